@@ -121,6 +121,7 @@ fn peers(endpoint_count: usize, members: usize, now: Instant) -> Vec<PeerCounts>
             rate: 1000.0,
             counts: counts(endpoint_count, 10),
             is_indirect: false,
+            is_unresponsive: false,
             address: [10, 1, 0, 1].into(),
         })
         .collect()

@@ -39,6 +39,7 @@ pub(crate) fn tier(members: Vec<(&str, MemberState, PoolFacts)>, now: Instant) -
             release: "".into(),
             commit: "".into(),
             heard_at: None,
+            is_unresponsive: false,
             pools: Arc::new([("emqx".into(), Arc::new(held))].into()),
         }
     };

@@ -352,6 +352,7 @@ async fn peers_connections_steer_picks_and_show_in_the_report() {
         rate: 0.0,
         counts: [(id(1), 5)].into_iter().collect(),
         is_indirect: false,
+        is_unresponsive: false,
         address: [10, 1, 0, 1].into(),
     };
     scene.pool.picker.lock().set_peers("a", vec![peer]);

@@ -6,7 +6,7 @@
 //! bounded term (shape) keeps each instance's own connections distributed like the global ones, so that the death of an instance does not
 //! unbalance the rest.
 //!
-//! Names as in the design: S, X, rho, U, amp, P, f, T, V. Without peers, rho, U and amp are 0 and f is 1. The echo, theta and shape terms
+//! Names as in `docs/design.md`, "The echo policy": S, X, rho, U, amp, P, f, T, V. Without peers, rho, U and amp are 0 and f is 1. The echo, theta and shape terms
 //! vanish, and V orders by (own + 0.5) / weight: exact weighted least connections.
 
 use super::history::{History, Look};
@@ -46,6 +46,7 @@ pub(super) struct Peer {
     pub(super) rate: f64,
     pub(super) counts: Counts,
     pub(super) is_indirect: bool,
+    pub(super) is_unresponsive: bool,
     /// In this instance's zone, so it prefers the same endpoints.
     pub(super) is_near: bool,
 }
@@ -87,9 +88,9 @@ impl Echo {
         }
         self.rebuilt_at = None;
         for (old, new) in before.iter().zip(&self.peers) {
-            if !old.counts.is(&new.counts) {
-                add(rows, &old.counts, -1.0);
-                add(rows, &new.counts, 1.0);
+            if !old.counts.is(&new.counts) || old.is_unresponsive != new.is_unresponsive {
+                add(rows, old, -1.0);
+                add(rows, new, 1.0);
             }
         }
         self.settle(rows);
@@ -113,12 +114,12 @@ impl Echo {
         for (index, row) in rows.iter_mut().enumerate() {
             let step = offset(rank, members, index as u64, endpoints);
             row.theta = f64::from(u32::try_from(step).unwrap_or(0)) / f64::from(self.members());
-            row.peers = 0.0;
+            (row.peers, row.unresponsive) = (0.0, 0.0);
             row.echo_base = 0.0;
             row.dispatched_base = row.dispatched;
         }
         for peer in &self.peers {
-            add(rows, &peer.counts, 1.0);
+            add(rows, peer, 1.0);
         }
         self.settle(rows);
     }
@@ -273,17 +274,19 @@ const fn offset(rank: u64, members: u64, index: u64, endpoints: u64) -> u64 {
 }
 
 /// Adds a peer's counts to the rows, or subtracts them: whole numbers, so no rounding error is left.
-fn add(rows: &mut [Row], counts: &Counts, sign: f64) {
+fn add(rows: &mut [Row], peer: &Peer, sign: f64) {
     // Records are sorted like the rows and mostly name the same endpoints: try the next row first.
     let mut next = 0;
-    for (id, count) in counts.iter() {
+    for (id, count) in peer.counts.iter() {
         if rows.get(next).is_none_or(|row| row.id != id) {
             match rows.binary_search_by_key(&id, |row| row.id) {
                 Ok(index) => next = index,
                 Err(_) => continue,
             }
         }
-        rows[next].peers += sign * f64::from(count);
+        let row = &mut rows[next];
+        let sum = if peer.is_unresponsive { &mut row.unresponsive } else { &mut row.peers };
+        *sum += sign * f64::from(count);
         next += 1;
     }
 }
@@ -295,7 +298,8 @@ mod tests {
     use crate::balance::tests::{
         endpoint, from, index_of, join, listing, picker_of, record, settings, traffic,
     };
-    use crate::balance::{Picker, PickerSettings};
+    use crate::balance::{Picker, PickerSettings, Refusal};
+    use crate::members::peer::PeerCounts;
     use std::time::{Duration, Instant};
 
     #[test]
@@ -394,6 +398,30 @@ mod tests {
         let now = Instant::now();
         let mut picker = uncapped(2, now);
         picker.set_peers("b", vec![record("a", now, 5.0, &[(0, 10)])]);
+        picker.set_peers("b", vec![]);
+        assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
+    }
+
+    #[test]
+    fn an_unresponsive_peer_is_left_out_of_the_choice_until_it_answers() {
+        let now = Instant::now();
+        let mut picker = uncapped(2, now);
+        let (a, c) = (record("a", now, 0.0, &[(0, 50)]), record("c", now, 0.0, &[(1, 20)]));
+        for (is_unresponsive, emptier) in [(false, 1), (true, 0), (false, 1)] {
+            picker.set_peers("b", vec![PeerCounts { is_unresponsive, ..a.clone() }, c.clone()]);
+            assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(emptier));
+            assert!(traffic(&picker).iter().map(|endpoint| endpoint.peers).eq([50, 20]));
+        }
+    }
+
+    #[test]
+    fn an_unresponsive_peer_counts_against_the_limit_until_it_is_lost() {
+        let now = Instant::now();
+        let limited = PickerSettings { max_connections: Some(10), ..settings() };
+        let mut picker = picker_of(1, limited, now);
+        let peer = PeerCounts { is_unresponsive: true, ..record("a", now, 0.0, &[(0, 10)]) };
+        picker.set_peers("b", vec![peer]);
+        assert_eq!(picker.pick(now, &from(1)).unwrap_err(), Refusal::Full);
         picker.set_peers("b", vec![]);
         assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
     }

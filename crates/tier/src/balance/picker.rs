@@ -159,6 +159,7 @@ impl Picker {
             rate: peer.rate,
             counts: peer.counts,
             is_indirect: peer.is_indirect,
+            is_unresponsive: peer.is_unresponsive,
         });
         self.echo.set_peers(own_id, peers.collect(), self.table.listed_mut());
         self.table.share_between(self.echo.members());

@@ -125,6 +125,8 @@ pub(super) struct Row {
     pub(super) next_turn: f64,
     /// Sum over the live peers' records: S.
     pub(super) peers: f64,
+    /// Sum over the records of unresponsive peers, which is not part of S.
+    pub(super) unresponsive: f64,
     /// X of the echo, as of the last rebuild: own dispatches since the peers' records were taken, scaled to the peers' rates.
     pub(super) echo_base: f64,
     /// `dispatched` at the last rebuild; later dispatches are echoed in full.
@@ -180,7 +182,7 @@ impl Row {
             Err(Refusal::NoEndpoint)
         } else if !excluded.is_empty() && excluded.contains(&self.id) {
             Err(Refusal::Excluded)
-        } else if self.total() >= self.max_connections {
+        } else if self.total() + self.unresponsive >= self.max_connections {
             Err(Refusal::Full)
         } else if self.silent {
             Err(Refusal::Pending)
@@ -391,6 +393,7 @@ impl Row {
             dispatched: 0.0,
             next_turn: 0.0,
             peers: 0.0,
+            unresponsive: 0.0,
             echo_base: 0.0,
             dispatched_base: 0.0,
             theta: 0.0,

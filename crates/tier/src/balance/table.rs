@@ -179,7 +179,7 @@ impl Table {
         }
         row.standing = Eligibility::Closed;
         row.queue.abandon();
-        row.peers = 0.0;
+        (row.peers, row.unresponsive) = (0.0, 0.0);
         rows.push(row);
     }
 
@@ -443,7 +443,7 @@ impl Table {
                 own: row.own,
                 pending: row.pending + row.queue.len(),
                 queued: row.queue.len(),
-                peers: super::whole(row.peers),
+                peers: super::whole(row.peers + row.unresponsive),
                 picks_total: ledger.picks_total,
                 ejections_total: ledger.ejections_total,
                 failures_total: ledger.failures_total,

@@ -79,6 +79,7 @@ pub(super) fn record(
         rate,
         counts: counts.iter().map(|(index, count)| (endpoint(*index), *count)).collect(),
         is_indirect: false,
+        is_unresponsive: false,
         address: [10, 1, 0, 1].into(),
     }
 }

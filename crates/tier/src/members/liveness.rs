@@ -5,6 +5,9 @@
 //! indirect probe without messages of its own: each heartbeat contains when its sender last received the other members.
 //!
 //! At 30 % loss, an instance misses a live member once in some ten thousand hours: five heartbeats and ten queries in a row are lost.
+//!
+//! The clients of a dead member do not wait for that certainty. So it is *unresponsive* much earlier ([`timing::UNANSWERED_FOR`]), which only
+//! takes its counts out of the choice of endpoints, and ends with its next message.
 
 use super::timing::{self, DEAD_AFTER, DEAD_ALONE_AFTER, DOUBTED_AFTER, INDIRECT_AFTER};
 use std::time::Duration;

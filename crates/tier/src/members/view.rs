@@ -74,6 +74,8 @@ pub struct Member {
     pub state: MemberState,
     /// When this state began.
     pub since: Instant,
+    /// No member gets an answer from it, but it is not lost yet.
+    pub is_unresponsive: bool,
     /// Release of its binary; empty until received.
     pub release: Arc<str>,
     /// Commit of its build; empty while unknown.
@@ -165,6 +167,7 @@ impl ClusterView {
                 rate: held.record.facts.rate,
                 counts: held.record.facts.counts.clone(),
                 is_indirect: member.state == MemberState::Indirect,
+                is_unresponsive: member.is_unresponsive,
                 address: member.addr.ip(),
             })
             .collect()

@@ -22,9 +22,6 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Waiting clients try again at least this often.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Delay before a disconnected client returns, milliseconds.
-pub(crate) const BACK_MS: std::ops::Range<u64> = 1000..5000;
-
 /// How often a client without a CONNACK checks whether its endpoint answers other clients.
 const LOOK_AGAIN_STRANDED: Duration = Duration::from_millis(250);
 
@@ -346,7 +343,8 @@ impl World {
     /// Lets a disconnected client return after a while.
     pub(crate) fn come_back(&mut self) {
         self.clients.away += 1;
-        let wait = self.random_us(BACK_MS.start * 1000..BACK_MS.end * 1000);
+        let delay = &self.setup.reconnect_ms;
+        let wait = self.random_us(delay.start * 1000..delay.end * 1000);
         let attempt = Attempt { since: Some(self.now + wait), ..Attempt::default() };
         self.after(wait, Event::Attempt(attempt));
     }

@@ -286,6 +286,54 @@ fn the_death_of_an_instance_does_not_tilt_the_rest() {
     assert!(watch.relative_max <= bound(0.01), "{watch:?}");
 }
 
+/// Kills one instance of a small tier. Returns the spread of its own connections, and that of the tier when its clients are back.
+fn killed_after_churn(setup: Setup) -> (u32, u32) {
+    let mut world = World::new(setup);
+    world.ramp(320, Duration::from_secs(2));
+    world.behave(0, Behaviour::Dead);
+    world.run_for(Duration::from_secs(5));
+    world.behave(0, Behaviour::Healthy);
+    world.run_for(Duration::from_secs(30));
+    // The empty endpoint gets every client until it has caught up. That levels the tier, but not the part of each instance.
+    for connection in world.clients.among(|_| true) {
+        world.close(connection);
+        world.run_for(Duration::from_millis(2));
+        world.connect_anywhere();
+        world.run_for(Duration::from_millis(10));
+    }
+    let any_phase_of_heartbeats = world.random_us(1_000_000..2_000_000);
+    world.run_for(any_phase_of_heartbeats);
+    let own = spread(&world.clients.held[0]);
+    world.kill(0);
+    world.run_for(Duration::from_secs(3));
+    assert_eq!(world.clients.live, 320);
+    (own, spread(&world.clients.totals))
+}
+
+#[test]
+fn clients_that_are_back_before_their_instance_is_lost_fill_its_gaps() {
+    for instances in [2, 3, 5] {
+        let setup = |seed| Setup { reconnect_ms: 200..1000, ..Setup::new(instances, 3, seed) };
+        let runs: Vec<_> =
+            (0..scaled(200)).map(|seed| killed_after_churn(setup(seed.into()))).collect();
+        assert!(runs.iter().any(|(own, _)| *own > 8), "there were gaps: {runs:?}");
+        let worst = runs.iter().map(|(_, tier)| *tier).max().unwrap_or(0);
+        let what =
+            format!("one of {instances} killed, clients back in 0.2 to 1 s: largest max - min");
+        report("5", &what, worst.into(), 4.0);
+        assert!(worst <= 4, "{instances} instances: {runs:?}");
+    }
+}
+
+#[test]
+fn clients_that_are_back_at_once_leave_no_more_than_the_gaps_of_their_instance() {
+    for seed in 0..scaled(200) {
+        let setup = Setup { reconnect_ms: 0..100, ..Setup::new(3, 3, seed.into()) };
+        let (own, tier) = killed_after_churn(setup);
+        assert!(tier <= own + 4, "seed {seed}: {tier} after {own}");
+    }
+}
+
 #[test]
 fn a_partition_and_its_healing_do_not_tilt() {
     let mut world = World::new(Setup::new(5, 10, 6));

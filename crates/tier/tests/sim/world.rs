@@ -37,6 +37,8 @@ pub(crate) struct Setup {
     pub(crate) outlier: OutlierSettings,
     pub(crate) thresholds: Thresholds,
     pub(crate) connack_timeout: Duration,
+    /// Delay before a disconnected client returns.
+    pub(crate) reconnect_ms: std::ops::Range<u64>,
     /// Without peers, each instance balances on its own.
     pub(crate) peers: bool,
     /// Members that probe each endpoint; `None`: all.
@@ -70,6 +72,7 @@ impl Setup {
             outlier: OutlierSettings::default(),
             thresholds: Thresholds { rise: 2, fall: 3 },
             connack_timeout: Duration::from_secs(5),
+            reconnect_ms: 1000..5000,
             peers: true,
             probers: None,
             budget: None,

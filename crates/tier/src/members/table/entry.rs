@@ -4,7 +4,9 @@ use crate::members::clock_offset::ClockOffset;
 use crate::members::record::{
     Heartbeat, MemberTag, MemberUpdate, Phase, PoolRecord, Sections, SinceLastHeard,
 };
-use crate::members::timing::{DEAD_AFTER, INDIRECT_AFTER, OVERTAKES_MAX, RETOLD_EVERY};
+use crate::members::timing::{
+    DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, OVERTAKES_MAX, RETOLD_EVERY, UNANSWERED_FOR,
+};
 use crate::members::view::{HeldRecord, Member, MemberState, Stale};
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -26,6 +28,10 @@ pub(super) struct Entry {
     pub(super) is_lost: bool,
     /// Others receive it, and this instance has not for long.
     pub(super) is_indirect: bool,
+    /// When it was first queried because of its silence.
+    doubted_since: Option<Instant>,
+    /// See [`Member::is_unresponsive`].
+    pub(super) is_unresponsive: bool,
     /// Where an earlier start with the same name is still alive, and when it was last received.
     pub(super) duplicate: Option<(SocketAddr, Instant)>,
     pub(super) since: Instant,
@@ -64,6 +70,8 @@ impl Entry {
             phase: Phase::Serving,
             is_lost: false,
             is_indirect: false,
+            doubted_since: None,
+            is_unresponsive: false,
             duplicate: None,
             since: now,
             release: Arc::from(""),
@@ -119,24 +127,46 @@ impl Entry {
         }
     }
 
-    /// It was received directly. `true` if that changes its state.
+    /// It was received directly. `true` if that changes the view.
     pub(super) fn greet(&mut self, now: Instant) -> bool {
         self.direct_at = now;
+        self.doubted_since = None;
+        let was_unresponsive = std::mem::take(&mut self.is_unresponsive);
         let is_back = self.is_lost || (self.is_indirect && self.deaf_since.is_none());
         let was_away = self.phase != Phase::Gone && is_back;
         if was_away {
             (self.is_lost, self.is_indirect) = (false, false);
             self.since = now;
         }
-        was_away
+        was_away || was_unresponsive
+    }
+
+    /// Notes a heartbeat to it, which is a query while it is in doubt.
+    pub(super) fn note_query(&mut self, now: Instant) {
+        if self.silence(now) >= DOUBTED_AFTER {
+            self.doubted_since.get_or_insert(now);
+        }
+    }
+
+    /// Measured from the first query, because the silence before may be a stall of this process.
+    pub(super) fn ignores_queries(&self, now: Instant) -> bool {
+        self.doubted_since.is_some_and(|since| now >= since + UNANSWERED_FOR)
+    }
+
+    /// Whether it had no doubt about the member in its last report.
+    pub(super) fn vouches_for(&self, tag: MemberTag) -> bool {
+        self.reported_silence(tag).is_some_and(|silence| silence < DOUBTED_AFTER)
     }
 
     /// Whether it has received the member recently, by its last report. `None`: it has sent none.
     pub(super) fn hears(&self, tag: MemberTag, now: Instant) -> Option<bool> {
         let age = now.saturating_duration_since(self.heard_told_at?);
+        Some(self.reported_silence(tag).is_some_and(|silence| silence + age < DEAD_AFTER))
+    }
+
+    fn reported_silence(&self, tag: MemberTag) -> Option<Duration> {
         let found = self.heard.binary_search_by_key(&tag, |(tag, _)| *tag);
-        let silence = found.ok().map(|at| self.heard[at].1.span());
-        Some(silence.is_some_and(|silence| silence + age < DEAD_AFTER))
+        found.ok().map(|at| self.heard[at].1.span())
     }
 
     pub(super) fn take_vitals(&mut self, heartbeat: Heartbeat, now: Instant) {
@@ -289,6 +319,7 @@ impl Entry {
             generation: self.generation,
             addr: self.addr,
             state,
+            is_unresponsive: self.is_unresponsive,
             since: self.since,
             release: Arc::clone(&self.release),
             commit: Arc::clone(&self.commit),

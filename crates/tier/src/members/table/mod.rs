@@ -293,10 +293,30 @@ impl MemberTable {
                 Liveness::Heard | Liveness::Doubted | Liveness::HeardByOthers => {}
             }
         }
+        changed |= self.mark_unresponsive(now);
         let before = self.members.len();
         self.members.retain(|_, entry| entry.counts() || now < entry.since + entry.kept());
         self.settle(now);
         changed || self.members.len() != before
+    }
+
+    /// Marks the members that answer no query and that no other member receives. `true` if a mark has changed.
+    fn mark_unresponsive(&mut self, now: Instant) -> bool {
+        let counting = || self.members.values().filter(|entry| entry.counts());
+        let has_witness =
+            |tag| counting().any(|other| !other.ignores_queries(now) && other.vouches_for(tag));
+        let unresponsive: Vec<MemberTag> = counting()
+            .filter(|entry| entry.ignores_queries(now) && !has_witness(entry.tag))
+            .map(|entry| entry.tag)
+            .collect();
+        let mut changed = false;
+        for entry in self.members.values_mut() {
+            entry.note_query(now);
+            let is_unresponsive = unresponsive.contains(&entry.tag);
+            changed |= entry.is_unresponsive != is_unresponsive;
+            entry.is_unresponsive = is_unresponsive;
+        }
+        changed
     }
 
     fn pulses(&self, now: Instant) -> Vec<(Arc<str>, Liveness)> {

@@ -3,7 +3,7 @@
 
 use crate::fixtures::{facts, record};
 use crate::members::table::*;
-use crate::members::timing::{DEAD_ALONE_AFTER, INDIRECT_AFTER};
+use crate::members::timing::{DEAD_ALONE_AFTER, INDIRECT_AFTER, UNANSWERED_FOR};
 use crate::members::view::MemberState;
 use Applied::Merged;
 use Origin::{Another, Itself};
@@ -141,6 +141,7 @@ fn a_member_that_others_hear_is_not_dead_and_their_word_on_its_counts_is_taken()
         asked += table.take_outgoing().iter().filter(|outgoing| **outgoing == of_c).count();
         table.expire(then);
         assert!(state(&table, "c").counts(), "one of two others hears it, {step}");
+        assert_eq!(unresponsive(&table), "", "{step}");
     }
     assert!((2..=4).contains(&asked), "once a second: {asked}");
     assert_eq!(state(&table, "c"), MemberState::Indirect);
@@ -159,6 +160,41 @@ fn a_member_that_others_hear_is_not_dead_and_their_word_on_its_counts_is_taken()
         table.expire(then);
     }
     assert_eq!(state(&table, "c"), MemberState::Lost);
+}
+
+/// The ids of the unresponsive members, joined.
+fn unresponsive(table: &MemberTable) -> String {
+    let peers = table.view(1).peer_counts("emqx");
+    peers.iter().filter(|peer| peer.is_unresponsive).map(|peer| &*peer.id).collect()
+}
+
+#[test]
+fn members_that_answer_no_query_are_unresponsive_until_their_next_message() {
+    let (mut table, now) = table();
+    table.looked_at(now);
+    // They die together, so the last report of each says that the other one is alive.
+    for (id, other) in [("a", "b"), ("b", "a")] {
+        table.apply(update(id, 1, 10, 7), Itself, now, 0);
+        table.apply(beat(id, &["me", other]), Itself, now, 0);
+    }
+    let queried = table.judge_until(now + DOUBTED_AFTER);
+    assert!(!table.expire(queried + UNANSWERED_FOR / 2));
+    let later = queried + UNANSWERED_FOR;
+    assert!(table.expire(later));
+    assert_eq!(unresponsive(&table), "ab");
+    assert_eq!((total(&table), state(&table, "a")), (14, MemberState::Alive));
+    assert_eq!(table.apply(beat("a", &["me"]), Itself, later, 0), Merged(Stale::Facts));
+    assert!(!table.expire(later + MS));
+    assert_eq!(unresponsive(&table), "b");
+}
+
+#[test]
+fn a_stall_of_this_process_makes_no_member_unresponsive() {
+    let (mut table, now) = table();
+    table.apply(update("a", 1, 10, 7), Itself, now, 0);
+    table.looked_at(now + BEAT);
+    table.expire(now + Duration::from_secs(30));
+    assert_eq!((total(&table), &*unresponsive(&table)), (7, ""));
 }
 
 #[test]
