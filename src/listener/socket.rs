@@ -108,8 +108,12 @@ mod tests {
 
     #[test]
     fn ipv6_leaves_the_ipv4_port_to_others() {
-        let first = bind_all(&settings("[::]:0"), 1).unwrap();
-        let port = first[0].local_addr().unwrap().port();
-        bind_all(&settings(&format!("0.0.0.0:{port}")), 1).unwrap();
+        let is_left = |_| {
+            let first = bind_all(&settings("[::]:0"), 1).unwrap();
+            let port = first[0].local_addr().unwrap().port();
+            bind_all(&settings(&format!("0.0.0.0:{port}")), 1).is_ok()
+        };
+        // A port that is free in IPv6 may be in use in IPv4. A socket for both would block every one.
+        assert!((0..10).any(is_left));
     }
 }
