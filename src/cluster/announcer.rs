@@ -90,6 +90,9 @@ fn log_members(before: &ClusterView, view: &ClusterView) {
         let old = place.ok().and_then(|place| before.members.get(place));
         let same_start = old.is_some_and(|old| old.generation == member.generation);
         if same_start && old.is_some_and(|old| old.state == member.state) {
+            if old.is_some_and(|old| old.is_unresponsive) && !member.is_unresponsive {
+                tracing::info!(member = &*member.id, addr = %member.addr, "member answers again after a short silence");
+            }
             continue;
         }
         let (id, addr, generation) = (&*member.id, member.addr, member.generation);

@@ -162,6 +162,11 @@ impl Row {
         f64::from(self.own) + self.peers
     }
 
+    /// T and the connections of unresponsive peers, for decisions that a false alarm must not change.
+    pub(super) fn total_reported(&self) -> f64 {
+        self.total() + self.unresponsive
+    }
+
     /// Eligible at this level, and its next join cap token comes soon enough.
     pub(super) fn takes(&self, tier: u32) -> bool {
         self.gate == tier && self.tokens >= self.tokens_min
@@ -182,7 +187,7 @@ impl Row {
             Err(Refusal::NoEndpoint)
         } else if !excluded.is_empty() && excluded.contains(&self.id) {
             Err(Refusal::Excluded)
-        } else if self.total() + self.unresponsive >= self.max_connections {
+        } else if self.total_reported() >= self.max_connections {
             Err(Refusal::Full)
         } else if self.silent {
             Err(Refusal::Pending)
@@ -347,7 +352,7 @@ impl Row {
         };
         let earned = part * self.weight / weights;
         self.credit = (self.credit + earned).min(CREDIT_MAX);
-        let has_caught_up = self.total() * self.weight_inverse >= mean;
+        let has_caught_up = self.total_reported() * self.weight_inverse >= mean;
         if part >= CATCHING_UP && has_caught_up {
             (self.part, self.credit) = (None, 0.0);
         }

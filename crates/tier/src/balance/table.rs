@@ -374,7 +374,7 @@ impl Table {
             // All endpoints are full: there is nothing to have a part of, and nothing to divide by.
             return;
         }
-        let all: f64 = eligible().map(Row::total).sum();
+        let all: f64 = eligible().map(Row::total_reported).sum();
         let mean = all / weights;
         for row in self.listed_mut() {
             row.earn(if row.is_near { near.max(row.weight) } else { weights }, mean);

@@ -6,8 +6,8 @@
 //!
 //! At 30 % loss, an instance misses a live member once in some ten thousand hours: five heartbeats and ten queries in a row are lost.
 //!
-//! The clients of a dead member do not wait for that certainty. So it is *unresponsive* much earlier ([`timing::UNANSWERED_FOR`]), which only
-//! takes its counts out of the choice of endpoints, and ends with its next message.
+//! The clients of a dead member do not wait for that certainty. So it is *unresponsive* much earlier ([`timing::UNRESPONSIVE_AFTER`]), which
+//! only takes its counts out of the choice of endpoints, and ends with its next message.
 
 use super::timing::{self, DEAD_AFTER, DEAD_ALONE_AFTER, DOUBTED_AFTER, INDIRECT_AFTER};
 use std::time::Duration;

@@ -161,6 +161,19 @@ fn lost_news_are_asked_for_with_the_next_beat_and_nothing_is_asked_twice() {
 }
 
 #[test]
+fn the_first_heartbeat_in_doubt_is_answered() {
+    let mut room = Room::new(&["a", "b"]);
+    room.cut = vec![(1, 0)];
+    room.pass(490 * MS);
+    room.cut.clear();
+    room.now.at += 10 * MS;
+    assert!(room.here[0].table.is_in_doubt(room.now.at));
+    assert!(room.here[0].send_heartbeat_if_due(room.now));
+    room.talk();
+    assert!(!room.here[0].table.is_in_doubt(room.now.at));
+}
+
+#[test]
 fn two_that_do_not_hear_each_other_count_each_other_by_the_third() {
     let mut room = Room::new(&["a", "b", "c"]);
     room.cut = vec![(0, 1), (1, 0)];

@@ -107,6 +107,11 @@ impl SinceLastHeard {
         Self(u8::try_from(units).unwrap_or(u8::MAX))
     }
 
+    /// Whether it was shorter than `limit`, which is rounded alike: a silence that has just reached the limit is sent as less.
+    pub fn is_below(self, limit: Duration) -> bool {
+        self < Self::new(limit)
+    }
+
     /// The duration.
     pub fn span(self) -> Duration {
         Self::UNIT * u32::from(self.0)

@@ -21,8 +21,12 @@ pub const OVERTAKES_MAX: Duration = Duration::from_millis(20);
 /// A member is in doubt after this silence.
 pub const DOUBTED_AFTER: Duration = Duration::from_millis(500);
 
-/// A member is unresponsive when it has been queried for this long, unless another one receives it.
-pub const UNANSWERED_FOR: Duration = Duration::from_millis(100);
+/// A member is unresponsive when it has not answered so many queries, unless another one receives it.
+pub const UNANSWERED_MAX: u32 = 2;
+
+/// Its silence by then.
+pub const UNRESPONSIVE_AFTER: Duration =
+    DOUBTED_AFTER.saturating_add(BEAT_IN_DOUBT.saturating_mul(UNANSWERED_MAX));
 
 /// A member is dead after this silence, unless others still receive its heartbeats.
 pub const DEAD_AFTER: Duration = Duration::from_secs(1);
@@ -48,7 +52,7 @@ const _: () = {
         DOUBTED_AFTER.as_millis() + 10 * BEAT_IN_DOUBT.as_millis() <= DEAD_AFTER.as_millis(),
         "ten heartbeats in doubt before a member is lost; fewer in large tiers, where datagrams wait to be read"
     );
-    assert!(BEAT_IN_DOUBT.as_millis() * 2 <= UNANSWERED_FOR.as_millis(), "one query may be lost");
+    assert!(UNRESPONSIVE_AFTER.as_millis() < DEAD_AFTER.as_millis());
     assert!(DEAD_AFTER.as_millis() < DEAD_ALONE_AFTER.as_millis());
     // With the heartbeat that was just missed and one step in doubt, a death is detected within 1.5 s.
     assert!(DEAD_ALONE_AFTER.as_millis() + BEAT_IN_DOUBT.as_millis() <= 1500);

@@ -164,6 +164,20 @@ fn the_death_of_instances_keeps_the_bound() {
 }
 
 #[test]
+fn a_short_stall_of_the_only_instance_of_a_zone_keeps_the_bound() {
+    for seed in 0..5 {
+        let mut world = World::new(Setup::new(3, 3, seed).with_zones(3));
+        world.ramp(3000, Duration::from_secs(3));
+        world.pause(0, Duration::from_millis(900));
+        for client in 0..100 {
+            world.connect(1 + client % 2);
+            world.run_for(Duration::from_millis(10));
+        }
+        world.check_bound(3, "an instance stalls for 0.9 s, 100/s");
+    }
+}
+
+#[test]
 fn thirty_connections_in_three_zones_are_ten_each_and_at_home() {
     for apart_ms in [0, 10, 100] {
         for seed in 0..10 {

@@ -5,7 +5,8 @@ use crate::members::record::{
     Heartbeat, MemberTag, MemberUpdate, Phase, PoolRecord, Sections, SinceLastHeard,
 };
 use crate::members::timing::{
-    DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, OVERTAKES_MAX, RETOLD_EVERY, UNANSWERED_FOR,
+    DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, OVERTAKES_MAX, RETOLD_EVERY, UNANSWERED_MAX,
+    UNRESPONSIVE_AFTER,
 };
 use crate::members::view::{HeldRecord, Member, MemberState, Stale};
 use std::collections::{BTreeMap, HashSet};
@@ -28,8 +29,8 @@ pub(super) struct Entry {
     pub(super) is_lost: bool,
     /// Others receive it, and this instance has not for long.
     pub(super) is_indirect: bool,
-    /// When it was first queried because of its silence.
-    doubted_since: Option<Instant>,
+    /// Queries since its last message.
+    unanswered: u32,
     /// See [`Member::is_unresponsive`].
     pub(super) is_unresponsive: bool,
     /// Where an earlier start with the same name is still alive, and when it was last received.
@@ -70,7 +71,7 @@ impl Entry {
             phase: Phase::Serving,
             is_lost: false,
             is_indirect: false,
-            doubted_since: None,
+            unanswered: 0,
             is_unresponsive: false,
             duplicate: None,
             since: now,
@@ -130,7 +131,7 @@ impl Entry {
     /// It was received directly. `true` if that changes the view.
     pub(super) fn greet(&mut self, now: Instant) -> bool {
         self.direct_at = now;
-        self.doubted_since = None;
+        self.unanswered = 0;
         let was_unresponsive = std::mem::take(&mut self.is_unresponsive);
         let is_back = self.is_lost || (self.is_indirect && self.deaf_since.is_none());
         let was_away = self.phase != Phase::Gone && is_back;
@@ -144,29 +145,29 @@ impl Entry {
     /// Notes a heartbeat to it, which is a query while it is in doubt.
     pub(super) fn note_query(&mut self, now: Instant) {
         if self.silence(now) >= DOUBTED_AFTER {
-            self.doubted_since.get_or_insert(now);
+            self.unanswered = self.unanswered.saturating_add(1);
         }
     }
 
-    /// Measured from the first query, because the silence before may be a stall of this process.
-    pub(super) fn ignores_queries(&self, now: Instant) -> bool {
-        self.doubted_since.is_some_and(|since| now >= since + UNANSWERED_FOR)
+    /// Counted and not timed, because the silence may be a stall of this process.
+    pub(super) const fn ignores_queries(&self) -> bool {
+        self.unanswered >= UNANSWERED_MAX
     }
 
-    /// Whether it had no doubt about the member in its last report.
+    /// Whether the member answers there, or may still do so, by its last report.
     pub(super) fn vouches_for(&self, tag: MemberTag) -> bool {
-        self.reported_silence(tag).is_some_and(|silence| silence < DOUBTED_AFTER)
+        self.reported_silence(tag).is_some_and(|silence| silence.is_below(UNRESPONSIVE_AFTER))
     }
 
     /// Whether it has received the member recently, by its last report. `None`: it has sent none.
     pub(super) fn hears(&self, tag: MemberTag, now: Instant) -> Option<bool> {
         let age = now.saturating_duration_since(self.heard_told_at?);
-        Some(self.reported_silence(tag).is_some_and(|silence| silence + age < DEAD_AFTER))
+        Some(self.reported_silence(tag).is_some_and(|silence| silence.span() + age < DEAD_AFTER))
     }
 
-    fn reported_silence(&self, tag: MemberTag) -> Option<Duration> {
+    fn reported_silence(&self, tag: MemberTag) -> Option<SinceLastHeard> {
         let found = self.heard.binary_search_by_key(&tag, |(tag, _)| *tag);
-        found.ok().map(|at| self.heard[at].1.span())
+        found.ok().map(|at| self.heard[at].1)
     }
 
     pub(super) fn take_vitals(&mut self, heartbeat: Heartbeat, now: Instant) {

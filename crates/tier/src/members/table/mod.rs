@@ -161,7 +161,7 @@ impl MemberTable {
             self.outgoing.push(Outgoing::Ask(addr, Question::Orders));
         }
         let hears_us = |(tag, silence): &(MemberTag, SinceLastHeard)| {
-            *tag == self.own_tag && silence.span() < DOUBTED_AFTER
+            *tag == self.own_tag && silence.is_below(DOUBTED_AFTER)
         };
         let hears_us = heartbeat.heard.iter().any(hears_us);
         if !hears_us {
@@ -169,7 +169,7 @@ impl MemberTable {
         }
         let is_cut_off = entry.note_ear(hears_us, now);
         let heard_now =
-            |(_, silence): &&(MemberTag, SinceLastHeard)| silence.span() < DOUBTED_AFTER;
+            |(_, silence): &&(MemberTag, SinceLastHeard)| silence.is_below(DOUBTED_AFTER);
         for (tag, _) in heartbeat.heard.iter().filter(heard_now) {
             if self.wants_retold(*tag, now) {
                 self.outgoing.push(Outgoing::Ask(addr, Question::Record(*tag)));
@@ -304,9 +304,9 @@ impl MemberTable {
     fn mark_unresponsive(&mut self, now: Instant) -> bool {
         let counting = || self.members.values().filter(|entry| entry.counts());
         let has_witness =
-            |tag| counting().any(|other| !other.ignores_queries(now) && other.vouches_for(tag));
+            |tag| counting().any(|other| !other.ignores_queries() && other.vouches_for(tag));
         let unresponsive: Vec<MemberTag> = counting()
-            .filter(|entry| entry.ignores_queries(now) && !has_witness(entry.tag))
+            .filter(|entry| entry.ignores_queries() && !has_witness(entry.tag))
             .map(|entry| entry.tag)
             .collect();
         let mut changed = false;

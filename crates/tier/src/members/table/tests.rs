@@ -3,7 +3,7 @@
 
 use crate::fixtures::{facts, record};
 use crate::members::table::*;
-use crate::members::timing::{DEAD_ALONE_AFTER, INDIRECT_AFTER, UNANSWERED_FOR};
+use crate::members::timing::{BEAT_IN_DOUBT, DEAD_ALONE_AFTER, INDIRECT_AFTER, UNRESPONSIVE_AFTER};
 use crate::members::view::MemberState;
 use Applied::Merged;
 use Origin::{Another, Itself};
@@ -178,8 +178,8 @@ fn members_that_answer_no_query_are_unresponsive_until_their_next_message() {
         table.apply(beat(id, &["me", other]), Itself, now, 0);
     }
     let queried = table.judge_until(now + DOUBTED_AFTER);
-    assert!(!table.expire(queried + UNANSWERED_FOR / 2));
-    let later = queried + UNANSWERED_FOR;
+    assert!(!table.expire(queried + BEAT_IN_DOUBT));
+    let later = now + UNRESPONSIVE_AFTER;
     assert!(table.expire(later));
     assert_eq!(unresponsive(&table), "ab");
     assert_eq!((total(&table), state(&table, "a")), (14, MemberState::Alive));
@@ -190,11 +190,14 @@ fn members_that_answer_no_query_are_unresponsive_until_their_next_message() {
 
 #[test]
 fn a_stall_of_this_process_makes_no_member_unresponsive() {
-    let (mut table, now) = table();
-    table.apply(update("a", 1, 10, 7), Itself, now, 0);
-    table.looked_at(now + BEAT);
-    table.expire(now + Duration::from_secs(30));
-    assert_eq!((total(&table), &*unresponsive(&table)), (7, ""));
+    for stalls_after in [BEAT, DOUBTED_AFTER] {
+        let (mut table, now) = table();
+        table.apply(update("a", 1, 10, 7), Itself, now, 0);
+        table.looked_at(now);
+        table.judge_until(now + stalls_after);
+        table.expire(now + Duration::from_secs(30));
+        assert_eq!((total(&table), &*unresponsive(&table)), (7, ""), "{stalls_after:?}");
+    }
 }
 
 #[test]
