@@ -1,6 +1,6 @@
 //! `/api/v1/bans`: addresses that no instance of the tier accepts.
 
-use super::escape::decoded;
+use super::url::{parse_query, set_once};
 use crate::units::parse_duration;
 use serde::Serialize;
 use std::time::Duration;
@@ -70,24 +70,16 @@ pub(super) const QUERY: &str = "?cidr=203.0.113.0/24&for=10m&reason=TEXT";
 /// forever.
 pub(super) fn parse(query: &str) -> Result<BanOrder, &str> {
     let (mut network, mut lasts, mut reason) = (None, None, None);
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (key, value) = pair.split_once('=').ok_or(pair)?;
-        let value = decoded(value).ok_or(pair)?;
-        let is_new = match key {
-            "cidr" => network.replace(value.parse().map_err(|_| pair)?).is_none(),
-            "for" => {
-                let span = parse_duration(&value).filter(|span| !span.is_zero());
-                lasts.replace(span.ok_or(pair)?).is_none()
-            }
-            "reason" if value.len() <= REASON_BYTES_MAX => {
-                reason.replace(value.into_owned()).is_none()
-            }
-            _ => false,
-        };
-        if !is_new {
-            return Err(pair);
+    parse_query(query, |key, value| match (key, value?) {
+        ("cidr", cidr) => set_once(&mut network, cidr.parse().ok()?),
+        ("for", span) => {
+            set_once(&mut lasts, parse_duration(&span).filter(|span| !span.is_zero())?)
         }
-    }
+        ("reason", text) if text.len() <= REASON_BYTES_MAX => {
+            set_once(&mut reason, text.into_owned())
+        }
+        _ => None,
+    })?;
     Ok(BanOrder {
         network: network.ok_or("")?,
         on: true,

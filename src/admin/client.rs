@@ -1,9 +1,9 @@
 //! HTTP client of the admin API, for the commands that query a running instance. Blocking, with one deadline and a size limit per request.
 //! Only plain http: the token is sent unencrypted, so use it on loopback or through a tunnel.
 
-use super::escape::encoded;
 use super::live::client_path;
 use super::route::{FORCE, NO_SUCH_PATH};
+use super::url::encoded;
 use crate::client_query::{ID_BYTES, beginning};
 use crate::secret::Secret;
 use crate::units::format_duration;

@@ -1,7 +1,7 @@
 //! `GET /api/v1/history`: query, response, and the joined response of all members.
 
-use super::live::MemberAnswer;
-use super::live::Scope;
+use super::live::{MemberAnswer, Scope};
+use super::url::parse_query;
 use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,21 +30,20 @@ pub struct HistoryQuery {
 pub(super) fn parse(query: &str) -> Result<(Scope, HistoryQuery), &str> {
     let mut scope = Scope::default();
     let mut found = HistoryQuery { span: HOUR, points: 120 };
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=') {
-            None if pair == "tier" => scope.tier = true,
-            Some(("span", span)) => {
-                let span = parse_duration(span).filter(|span| !span.is_zero());
-                found.span = span.filter(|span| *span <= SPAN_MAX).ok_or(pair)?;
+    parse_query(query, |key, value| {
+        match (key, value) {
+            ("tier", None) => scope.tier = true,
+            ("span", Some(span)) => {
+                found.span =
+                    parse_duration(&span).filter(|span| !span.is_zero() && *span <= SPAN_MAX)?;
             }
-            Some(("points", points)) => {
-                let points = points.parse().ok();
-                found.points =
-                    points.filter(|points| (1..=POINTS_MAX).contains(points)).ok_or(pair)?;
+            ("points", Some(points)) => {
+                found.points = points.parse().ok().filter(|n| (1..=POINTS_MAX).contains(n))?;
             }
-            _ => return Err(pair),
+            _ => return None,
         }
-    }
+        Some(())
+    })?;
     Ok((scope, found))
 }
 

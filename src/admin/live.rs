@@ -1,7 +1,7 @@
 //! Live connections in the API: query syntax and response format.
 
 use super::busiest::{self, BusiestView};
-use super::escape::{decoded, encoded};
+use super::url::{encoded, parse_query};
 use crate::admin::journal::Event;
 use crate::client_query::{
     ClientQuery, ClientSelector, ID_BYTES, LIMIT_MAX, NAME_BYTES, SORTS, Sort, beginning,
@@ -39,49 +39,36 @@ pub fn client_path(selector: &str, is_id: bool) -> String {
 }
 
 /// Parses a query; the error is the part that is not understood.
-pub(super) fn parse(query: &str) -> Result<(Scope, ClientQuery), String> {
+pub(super) fn parse(query: &str) -> Result<(Scope, ClientQuery), &str> {
     let mut found = ClientQuery::default();
     let mut scope = Scope::default();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair {
-            "tier" => scope.tier = true,
-            "id" => scope.is_id = true,
-            _ => {}
-        }
-        if ["tier", "id"].contains(&pair) {
-            continue;
-        }
-        let bad = || pair.to_owned();
-        let (key, value) = pair.split_once('=').ok_or_else(bad)?;
-        let value = decoded(value).filter(|value| !value.is_empty()).ok_or_else(bad)?;
-        match key {
-            "endpoint" => found.endpoint = Some(value.parse().map_err(|_| bad())?),
-            "address" => found.address = Some(value.parse().map_err(|_| bad())?),
-            "user" => found.user = Some(beginning(&value, NAME_BYTES).to_owned()),
-            "cn" => found.common_name = Some(beginning(&value, NAME_BYTES).to_owned()),
-            "listener" => found.listener = Some(value.into_owned()),
-            "pool" => found.pool = Some(value.into_owned()),
-            "idle_over" => found.idle_over = Some(parse_duration(&value).ok_or_else(bad)?),
-            "sort" => {
-                let mut sorts = SORTS.iter();
-                let sort = sorts.find(|(word, _)| *word == value).ok_or_else(bad)?;
-                found.sort = sort.1;
+    parse_query(query, |key, value| {
+        match (key, value.as_deref()) {
+            (_, Some("")) => return None,
+            ("tier", None) => scope.tier = true,
+            ("id", None) => scope.is_id = true,
+            ("endpoint", Some(addr)) => found.endpoint = Some(addr.parse().ok()?),
+            ("address", Some(addr)) => found.address = Some(addr.parse().ok()?),
+            ("user", Some(name)) => found.user = Some(beginning(name, NAME_BYTES).to_owned()),
+            ("cn", Some(name)) => found.common_name = Some(beginning(name, NAME_BYTES).to_owned()),
+            ("listener", Some(name)) => found.listener = Some(name.to_owned()),
+            ("pool", Some(name)) => found.pool = Some(name.to_owned()),
+            ("idle_over", Some(span)) => found.idle_over = Some(parse_duration(span)?),
+            ("sort", Some(name)) => found.sort = SORTS.iter().find(|sort| sort.0 == name)?.1,
+            ("limit", Some(limit)) => {
+                found.limit = limit.parse().ok().filter(|n| (1..=LIMIT_MAX).contains(n))?;
             }
-            "limit" => {
-                let limit = value.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
-                found.limit = limit.ok_or_else(bad)?;
+            ("cursor", Some(cursor)) => {
+                let (worker, index) = cursor.split_once('.')?;
+                found.cursor = (worker.parse().ok()?, index.parse().ok()?);
             }
-            "cursor" => {
-                let (worker, place) = value.split_once('.').ok_or_else(bad)?;
-                let number = |text: &str| text.parse().map_err(|_| bad());
-                found.cursor = (number(worker)?, number(place)?);
-            }
-            _ => return Err(bad()),
+            _ => return None,
         }
-    }
+        Some(())
+    })?;
     let of_open = ClientQuery { sort: found.sort, limit: found.limit, ..ClientQuery::default() };
     if found.sort == Sort::Connects && found != of_open {
-        return Err("sort=connects with a filter of open connections".to_owned());
+        return Err("sort=connects with a filter of open connections");
     }
     Ok((scope, found))
 }
@@ -94,13 +81,15 @@ pub(super) fn rate_of(text: &str) -> Option<u32> {
 /// Parses the query of a kick: `rate=N`, `id`. `None`: it is invalid.
 pub(super) fn parse_kick(query: &str) -> Option<(Scope, Option<u32>)> {
     let (mut scope, mut rate) = (Scope::default(), None);
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        if pair == "id" {
-            scope.is_id = true;
-        } else {
-            rate = Some(rate_of(pair.strip_prefix("rate=")?)?);
+    parse_query(query, |key, value| {
+        match (key, value) {
+            ("id", None) => scope.is_id = true,
+            ("rate", Some(text)) => rate = Some(rate_of(&text)?),
+            _ => return None,
         }
-    }
+        Some(())
+    })
+    .ok()?;
     Some((scope, rate))
 }
 
@@ -323,15 +312,17 @@ pub(super) struct EventQuery {
 pub(super) fn parse_events(query: &str) -> Option<(Scope, EventQuery)> {
     let mut scope = Scope::default();
     let (mut after, mut since, mut limit) = (0, 0, 100);
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=') {
-            None if pair == "tier" => scope.tier = true,
-            Some(("after", number)) => after = number.parse().ok()?,
-            Some(("since", unix_ms)) => since = unix_ms.parse().ok()?,
-            Some(("limit", number)) => limit = number.parse().ok().filter(|limit| *limit > 0)?,
+    parse_query(query, |key, value| {
+        match (key, value) {
+            ("tier", None) => scope.tier = true,
+            ("after", Some(number)) => after = number.parse().ok()?,
+            ("since", Some(unix_ms)) => since = unix_ms.parse().ok()?,
+            ("limit", Some(number)) => limit = number.parse().ok().filter(|limit| *limit > 0)?,
             _ => return None,
         }
-    }
+        Some(())
+    })
+    .ok()?;
     // Event numbers are valid on one instance only.
     if scope.tier && after > 0 {
         return None;
@@ -404,7 +395,7 @@ mod tests {
             "cursor=1",
             "idle_over=5",
         ] {
-            assert_eq!(parse(bad), Err(bad.to_owned()), "{bad}");
+            assert_eq!(parse(bad), Err(bad), "{bad}");
         }
     }
 

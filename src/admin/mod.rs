@@ -17,7 +17,6 @@ mod client_report;
 mod columns;
 mod connection;
 mod deadline;
-mod escape;
 pub mod eviction;
 mod guard;
 mod history;
@@ -37,6 +36,7 @@ mod source;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod url;
 mod views;
 
 pub use bans::{BanChange, BanError, BanOrder, BanView};

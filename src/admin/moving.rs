@@ -1,11 +1,11 @@
 //! Routes that make clients connect anew, on all members: `kick`, `empty` and `level`.
 
-use super::escape::encoded;
 use super::live::{self, MemberAnswer};
 use super::orders::{changed, refused};
 use super::reply::{Reply, failure, json};
-use super::route::{DrainQuery, Route, UnknownQuery, query_of};
+use super::route::{DrainQuery, Route, query_of};
 use super::source::{AdminBackend, Asked};
+use super::url::{encoded, parse_query};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use hyper::http::uri::PathAndQuery;
@@ -41,7 +41,7 @@ pub(super) async fn empty(
     peer: SocketAddr,
 ) -> Reply {
     let query = DrainQuery::parse(request.uri.query().unwrap_or(""));
-    let Some(query) = query.ok().filter(|query| query.value.is_none()) else {
+    let Some(query) = query.filter(|query| query.value.is_none()) else {
         let error = format!("the query is not {}", query_of("empty"));
         return failure(StatusCode::BAD_REQUEST, &error, &["?rate=100", "?for=2h30m"]);
     };
@@ -72,7 +72,7 @@ pub(super) async fn level(
     request: &Parts,
     peer: SocketAddr,
 ) -> Reply {
-    let Ok(query) = LevelQuery::parse(request.uri.query().unwrap_or("")) else {
+    let Some(query) = LevelQuery::parse(request.uri.query().unwrap_or("")) else {
         let error = "the query is not rate=N&rules&dry_run";
         return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?rules&dry_run"]);
     };
@@ -109,19 +109,19 @@ struct LevelQuery {
 }
 
 impl LevelQuery {
-    fn parse(text: &str) -> Result<Self, UnknownQuery> {
+    fn parse(text: &str) -> Option<Self> {
         let mut query = Self::default();
-        for part in text.split('&').filter(|part| !part.is_empty()) {
-            match part.split_once('=') {
-                Some(("rate", rate)) => {
-                    query.rate = Some(live::rate_of(rate).ok_or(UnknownQuery)?);
-                }
-                None if part == "rules" => query.by_rules = true,
-                None if part == "dry_run" => query.is_dry_run = true,
-                _ => return Err(UnknownQuery),
+        parse_query(text, |key, value| {
+            match (key, value) {
+                ("rate", Some(rate)) => query.rate = Some(live::rate_of(&rate)?),
+                ("rules", None) => query.by_rules = true,
+                ("dry_run", None) => query.is_dry_run = true,
+                _ => return None,
             }
-        }
-        if query.is_dry_run && !query.by_rules { Err(UnknownQuery) } else { Ok(query) }
+            Some(())
+        })
+        .ok()?;
+        (query.by_rules || !query.is_dry_run).then_some(query)
     }
 
     fn act(self, source: &dyn AdminBackend, pool: &str) -> Result<usize, String> {
@@ -159,12 +159,12 @@ pub(super) fn answer_member(
             source.kick(&scope.selector(selector), rate)
         }
         Route::Empty(address) => {
-            let query = DrainQuery::parse(query).ok()?;
+            let query = DrainQuery::parse(query)?;
             let endpoint = EndpointId(address.parse().ok()?);
             source.empty(endpoint, query.pool.as_deref(), query.rate)
         }
         // If this member is in doubt about a broker, its connections stay.
-        Route::Level(name) => LevelQuery::parse(query).ok()?.act(source, name).unwrap_or(0),
+        Route::Level(name) => LevelQuery::parse(query)?.act(source, name).unwrap_or(0),
         _ => return None,
     };
     Some(json!({ "connections": connections }).to_string())

@@ -24,10 +24,9 @@ pub(super) async fn order(
     let query = DrainQuery::parse(request.uri.query().unwrap_or(""));
     let parsed = query
         .as_ref()
-        .ok()
         .filter(|query| (command == "drain" || !query.force) && query.rate.is_none())
         .and_then(|query| EndpointOverride::parse(command, query.value.as_deref()));
-    let (Ok(query), Some((what, on))) = (&query, parsed) else {
+    let (Some(query), Some((what, on))) = (&query, parsed) else {
         let error = format!("the query is not {}", query_of(command));
         return failure(StatusCode::BAD_REQUEST, &error, &["?for=2h30m", "?reason=new%20disk"]);
     };

@@ -1,9 +1,9 @@
 //! Maps request paths to routes, and parses the queries of orders.
 
 use super::bans;
-use super::escape::decoded;
 use super::history;
 use super::live;
+use super::url::{decoded, parse_query, set_once};
 use crate::units::parse_duration;
 use hyper::Method;
 use std::borrow::Cow;
@@ -200,9 +200,6 @@ pub(super) const NO_SUCH_PATH: &str = "no such path";
 /// The query key that drains a pool's last endpoint.
 pub(super) const FORCE: &str = "?force";
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct UnknownQuery;
-
 /// The query of an order for an endpoint.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct DrainQuery<'q> {
@@ -219,35 +216,22 @@ pub(super) struct DrainQuery<'q> {
 
 impl<'q> DrainQuery<'q> {
     /// Rejects unknown keys: ignoring a misspelt one would drain the endpoint in ALL pools, or forever.
-    pub(super) fn parse(query: &'q str) -> Result<Self, UnknownQuery> {
+    pub(super) fn parse(query: &'q str) -> Option<Self> {
         let mut parsed = Self::default();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            if pair == "force" && !parsed.force {
-                parsed.force = true;
-                continue;
+        parse_query(query, |key, value| match (key, value) {
+            (_, Some(value)) if value.is_empty() => None,
+            ("force", None) => (!std::mem::replace(&mut parsed.force, true)).then_some(()),
+            ("pool", Some(name)) => set_once(&mut parsed.pool, name),
+            ("reason", Some(text)) => set_once(&mut parsed.reason, text),
+            ("value", Some(value)) => set_once(&mut parsed.value, value),
+            ("rate", Some(rate)) => set_once(&mut parsed.rate, live::rate_of(&rate)?),
+            ("for", Some(span)) => {
+                set_once(&mut parsed.lasts, parse_duration(&span).filter(|span| !span.is_zero())?)
             }
-            let (key, value) = pair.split_once('=').ok_or(UnknownQuery)?;
-            let value = decoded(value).filter(|value| !value.is_empty());
-            let value = value.ok_or(UnknownQuery)?;
-            let is_new = match key {
-                "pool" => parsed.pool.replace(value).is_none(),
-                "reason" => parsed.reason.replace(value).is_none(),
-                "value" => parsed.value.replace(value).is_none(),
-                "rate" => {
-                    let rate = live::rate_of(&value).ok_or(UnknownQuery)?;
-                    parsed.rate.replace(rate).is_none()
-                }
-                "for" => {
-                    let span = parse_duration(&value).filter(|span| !span.is_zero());
-                    parsed.lasts.replace(span.ok_or(UnknownQuery)?).is_none()
-                }
-                _ => false,
-            };
-            if !is_new {
-                return Err(UnknownQuery);
-            }
-        }
-        Ok(parsed)
+            _ => None,
+        })
+        .ok()?;
+        Some(parsed)
     }
 
     /// What the query says about an endpoint.
@@ -276,7 +260,7 @@ mod tests {
     #[test]
     fn misspelt_query_is_refused_and_not_passed_over() {
         let parse = DrainQuery::parse;
-        assert_eq!(parse(""), Ok(DrainQuery::default()));
+        assert_eq!(parse(""), Some(DrainQuery::default()));
         let all = DrainQuery {
             pool: Some("a&b".into()),
             lasts: Some(Duration::from_secs(5400)),
@@ -286,7 +270,7 @@ mod tests {
             force: true,
         };
         let query = "reason=new%20disk&force&pool=a%26b&for=1h30m";
-        assert_eq!(parse(query), Ok(all));
+        assert_eq!(parse(query), Some(all));
         for query in [
             "pol=emqx",
             "pool=",
@@ -300,7 +284,7 @@ mod tests {
             "force=no",
             "force&force",
         ] {
-            assert_eq!(parse(query), Err(UnknownQuery), "{query}");
+            assert_eq!(parse(query), None, "{query}");
         }
     }
 

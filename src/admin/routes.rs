@@ -2,7 +2,6 @@
 
 use super::answer::{Answer, EventStream};
 use super::bans::{self, BanOrder};
-use super::escape::decoded;
 use super::guard::{self, Foreign};
 use super::history;
 use super::live::{self, EventQuery};
@@ -14,6 +13,7 @@ use super::reply::{Reply, dense_json, failure, json, set, text};
 use super::route::{self, Access, NO_SUCH_PATH, Route};
 use super::server::Settings;
 use super::source::{AdminBackend, ReloadOrder};
+use super::url::decoded;
 use super::views::StatusView;
 use crate::admin::journal::Event;
 use crate::client_query::ClientQuery;
