@@ -29,6 +29,8 @@ from framed import Framed
 
 TIER = ("tidegate.test", 1883)
 BROKERS = ("brokers.test", 1883)
+# All sessions here are clean. `clients/connected` would count sockets, and that of a probe that was cut off stays for 90 s.
+SESSIONS = b"$SYS/broker/clients/total"
 FRAMED_PORT = 8083
 CONNECT_TIMEOUT = 3.0
 KEEP_ALIVE = 6
@@ -127,9 +129,10 @@ class Connection:
             self.abort()
 
 
-class Crowd:
+class ClientGroup:
     def __init__(self):
         self.failed = collections.Counter()
+        self.failed_at: collections.Counter[str] = collections.Counter()
         self.lost_connections = 0
         self.attempts = 0
         self.clients = []
@@ -162,6 +165,7 @@ class Crowd:
                     self.failed["reset"] += 1
                 except OSError as error:
                     self.failed[type(error).__name__] += 1
+                self.failed_at[address[0]] += 1
             await asyncio.sleep(random.uniform(0.2, 1.0))
 
     def is_open(self):
@@ -187,7 +191,7 @@ class Crowd:
 
         try:
             connection = await asyncio.wait_for(Connection.open(address, f"watch-{random.getrandbits(32):x}"), 2)
-            connection.send(packet(0x82, b"\0\1" + text(b"$SYS/broker/clients/connected") + b"\0"))
+            connection.send(packet(0x82, b"\0\1" + text(SESSIONS) + b"\0"))
             await connection.life(handle)
         except (OSError, Refused, TimeoutError, asyncio.IncompleteReadError):
             pass
@@ -196,22 +200,22 @@ class Crowd:
 
 
 class Idle:
-    def __init__(self, crowd, number):
-        self.crowd, self.name = crowd, f"idle-{number}"
+    def __init__(self, group, number):
+        self.group, self.name = group, f"idle-{number}"
         self.connection = None
         self.open = False
         self.leaving = False
 
     async def run(self):
         while True:
-            self.connection = await self.crowd.connect(self.name)
+            self.connection = await self.group.connect(self.name)
             self.open = True
             await self.connection.life(lambda *_: None)
             self.open = False
             if self.leaving:
                 self.leaving = False
                 continue
-            self.crowd.lost_connections += 1
+            self.group.lost_connections += 1
             await asyncio.sleep(random.uniform(0.2, 1.0))
 
     def leave(self):
@@ -222,8 +226,8 @@ class Idle:
 
 
 class Publisher:
-    def __init__(self, crowd, number):
-        self.crowd, self.name = crowd, f"publisher-{number}"
+    def __init__(self, group, number):
+        self.group, self.name = group, f"publisher-{number}"
         self.topic = f"qos1/{number}".encode()
         self.open = False
         self.next = 1
@@ -233,14 +237,14 @@ class Publisher:
 
     async def run(self):
         while True:
-            connection = await self.crowd.connect(self.name)
+            connection = await self.group.connect(self.name)
             self.open = True
             publishing = asyncio.ensure_future(self.publish(connection))
             await connection.life(self.handle)
             publishing.cancel()
             await asyncio.gather(publishing, return_exceptions=True)
             self.open = False
-            self.crowd.lost_connections += 1
+            self.group.lost_connections += 1
             await asyncio.sleep(random.uniform(0.2, 1.0))
 
     def message(self, number, again):
@@ -258,7 +262,7 @@ class Publisher:
             if time.monotonic() - oldest > STALLED_AFTER:
                 connection.abort()
                 return
-            if self.crowd.publishing:
+            if self.group.publishing:
                 number = self.next
                 self.next += 1
                 self.waiting[number] = [False, False, time.monotonic()]
@@ -290,41 +294,42 @@ class Publisher:
 
 class Commands:
     def __init__(self):
-        self.crowd = Crowd()
-        self.tasks = [asyncio.ensure_future(self.crowd.watch())]
+        self.group = ClientGroup()
+        self.tasks = [asyncio.ensure_future(self.group.watch())]
 
     async def open(self, command):
-        crowd = self.crowd
-        for kind, into, count in ((Idle, crowd.clients, command["idle"]), (Publisher, crowd.publishers, command["publishers"])):
+        group = self.group
+        for kind, into, count in ((Idle, group.clients, command["idle"]), (Publisher, group.publishers, command["publishers"])):
             for _ in range(count):
-                client = kind(crowd, len(into))
+                client = kind(group, len(into))
                 into.append(client)
                 self.tasks.append(asyncio.ensure_future(client.run()))
                 await asyncio.sleep(1 / 200)
         return self.report()
 
     async def turnover(self, command):
-        for client in list(self.crowd.clients):
+        for client in list(self.group.clients):
             client.leave()
             await asyncio.sleep(1 / command["rate"])
         return self.report()
 
     def report(self):
-        crowd = self.crowd
+        group = self.group
         return {
-            "open": crowd.is_open(),
-            "wanted": len(crowd.clients) + len(crowd.publishers),
-            "attempts": crowd.attempts,
-            "failed": sum(crowd.failed.values()),
-            "why": dict(crowd.failed),
-            "lost_connections": crowd.lost_connections,
-            "complete": sum(publisher.complete for publisher in crowd.publishers),
-            "under_way": sum(len(publisher.waiting) for publisher in crowd.publishers),
-            "brokers": dict(sorted(crowd.brokers.items())),
+            "open": group.is_open(),
+            "wanted": len(group.clients) + len(group.publishers),
+            "attempts": group.attempts,
+            "failed": sum(group.failed.values()),
+            "why": dict(group.failed),
+            "failed_at": dict(group.failed_at),
+            "lost_connections": group.lost_connections,
+            "complete": sum(publisher.complete for publisher in group.publishers),
+            "under_way": sum(len(publisher.waiting) for publisher in group.publishers),
+            "brokers": dict(sorted(group.brokers.items())),
         }
 
     async def settle(self, command):
-        self.crowd.publishing = False
+        self.group.publishing = False
         until = time.monotonic() + command["seconds"]
         while self.report()["under_way"] and time.monotonic() < until:
             await asyncio.sleep(0.05)
@@ -339,7 +344,7 @@ class Commands:
             case "settle":
                 return await self.settle(command)
             case "publish":
-                self.crowd.publishing = True
+                self.group.publishing = True
         return self.report()
 
 

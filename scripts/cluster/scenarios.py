@@ -2,7 +2,7 @@
 """Failure scenarios for the cluster that scripts/test-cluster.sh has started, and their effects on clients.
 
 Each scenario causes a failure or a change and waits until the brokers are balanced. Its results have to be within bounds:
-  failed    failed connects; the client then tries the next address
+  failed    failed connects; the client then tries the next address. Those to a killed instance are left out
   reconnect clients that lost their connection
   lost      QoS 1 messages that were never delivered, in spite of retries; always has to be 0
   seconds   time until the brokers have all clients, evenly spread
@@ -17,6 +17,7 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 
 from pods import Pod
 
@@ -46,6 +47,10 @@ def containers(service):
     """Returns the ids of the running containers of a service, oldest first."""
     labels = [f"label=com.docker.compose.project={PROJECT}", f"label=com.docker.compose.service={service}"]
     return docker("ps", "--quiet", "--no-trunc", "--filter", labels[0], "--filter", labels[1]).split()[::-1]
+
+
+def networks_of(container: str) -> dict[str, dict]:
+    return json.loads(docker("inspect", container))[0]["NetworkSettings"]["Networks"]
 
 
 def scale(brokers, instances):
@@ -145,6 +150,7 @@ class Scenario:
         self.before = self.clients.report()
         self.begun = time.monotonic()
         self.seconds = 0.0
+        self.failed_at_killed = 0
 
     def level(self, brokers, spread_max=None):
         """Waits until `brokers` brokers have all clients, evenly spread, and stores how long that took."""
@@ -181,6 +187,15 @@ class Scenario:
         wait(f"the loss of {held} connections", 40, lambda: self.clients.report()["lost_connections"] >= before + held)
 
     @contextlib.contextmanager
+    def killed(self, instance: str) -> Iterator[None]:
+        """Kills an instance. Connects to its address are counted apart: they only show how long Docker keeps it in DNS."""
+        address = networks_of(instance)[f"{PROJECT}_front"]["IPAddress"]
+        before = self.clients.report()["failed_at"].get(address, 0)
+        docker("kill", instance)
+        yield
+        self.failed_at_killed += self.clients.report()["failed_at"].get(address, 0) - before
+
+    @contextlib.contextmanager
     def aside(self):
         """Excludes what is done inside from the seconds of the row."""
         seconds = self.seconds
@@ -191,7 +206,7 @@ class Scenario:
         settled = self.clients.do("settle", seconds=20)
         lost = settled["under_way"]
         self.clients.do("publish")
-        failed = settled["failed"] - self.before["failed"]
+        failed = settled["failed"] - self.before["failed"] - self.failed_at_killed
         why = {cause: count - self.before["why"].get(cause, 0) for cause, count in settled["why"].items()}
         counts = " ".join(str(count) for count in settled["brokers"].values())
         messages = settled["complete"] - self.before["complete"]
@@ -281,8 +296,8 @@ def back_again(run, victim=None):
 
 def instance_kill(run):
     victim = containers("tidegate")[0]
-    docker("kill", victim)
-    run.level(3)
+    with run.killed(victim):
+        run.level(3)
     back_again(run, victim)
 
 
@@ -314,7 +329,7 @@ def instance_pause(run):
 @contextlib.contextmanager
 def cut(instance, *networks):
     """Disconnects an instance from networks, and connects it again with the same addresses."""
-    known = json.loads(docker("inspect", instance))[0]["NetworkSettings"]["Networks"]
+    known = networks_of(instance)
     names = [f"{PROJECT}_{network}" for network in networks]
     for name in names:
         docker("network", "disconnect", name, instance)
@@ -427,7 +442,7 @@ SCENARIOS = [
     (tier_2_to_3, Bounds(failed=0, reconnect=0, seconds=30, spread=4)),
     # Clients that are connecting to the killed broker are sent to another one.
     (broker_kill, Bounds(failed=5, reconnect=115, seconds=40, spread=4)),
-    (instance_kill, Bounds(failed=20, reconnect=160, seconds=30, spread=4)),
+    (instance_kill, Bounds(failed=0, reconnect=160, seconds=30, spread=4)),
     (instance_stop, Bounds(failed=80, reconnect=160, seconds=30, spread=4)),
     (instance_pause, Bounds(failed=400, reconnect=260, seconds=40, spread=4)),
     (cut_from_peers, Bounds(failed=0, reconnect=0, seconds=40, spread=4)),
