@@ -12,53 +12,52 @@ cd "$(dirname "$0")/.."
 . scripts/lib.sh
 export PATH=$PATH:/usr/sbin:/sbin
 
-# linted SUBCOMMAND...: cargo with clippy as the compiler of this workspace, whose warnings are errors. So every crate is read once, for its
-# warnings and for the tests. `cargo clippy` would need all libraries once more. Such a build is not measured: clippy has the compiler
-# optimise less. It does without jemalloc, whose build takes as long as that of all our code. The release build that
-# scripts/acceptance/all.sh makes by itself has it, as what ships.
+# linted SUBCOMMAND...: runs cargo with clippy as the compiler of this workspace, and warnings as errors. One build then serves the lints
+# and the tests; `cargo clippy` would build all libraries again. Do not measure this build: clippy turns some optimisations off. It also
+# leaves out jemalloc, which takes as long to build as all our code. Run by itself, scripts/acceptance/all.sh tests a build with jemalloc.
 linted() {
     RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ cargo "$1" --locked --no-default-features "${@:2}"
 }
-# The library of Debian instead of a build of its own.
+# Links Debian's zstd instead of compiling it.
 export ZSTD_SYS_USE_PKG_CONFIG=1
-# Notes for the next build are only worth their time where there is one.
+# CI builds once, so incremental state and debug information would only cost time.
 if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false; fi
 
-# beside NAME COMMAND...: begins something that has time until it is asked for, behind what runs meanwhile.
-beside_log=$(mktemp -d)
-declare -A beside_pid
-beside() {
+# start_job NAME COMMAND...: starts a job in the background, at a low priority.
+job_logs=$(mktemp -d)
+declare -A job_pids
+start_job() {
     local name=$1
     shift
-    # With job control it is a group of processes, which ends as a whole.
+    # Job control gives it a process group, which can be killed as a whole.
     set -m
-    { renice --priority 10 --pid "$BASHPID" >/dev/null && "$@"; } >"$beside_log/$name" 2>&1 &
+    { renice --priority 10 --pid "$BASHPID" >/dev/null && "$@"; } >"$job_logs/$name" 2>&1 &
     set +m
-    beside_pid[$name]=$!
+    job_pids[$name]=$!
 }
-# ended NAME: waits for it, and says what it has said.
-ended() {
+# wait_job NAME: waits for the job and prints its output.
+wait_job() {
     local status=0
-    wait "${beside_pid[$1]}" || status=$?
-    cat "$beside_log/$1"
+    wait "${job_pids[$1]}" || status=$?
+    cat "$job_logs/$1"
     return "$status"
 }
 finish() {
     # An interrupted installation would leave packages half configured, and services switched off.
-    wait "${beside_pid[packages]}" 2>/dev/null || true
-    for pid in "${beside_pid[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
-    # They remove their containers.
+    wait "${job_pids[packages]}" 2>/dev/null || true
+    for pid in "${job_pids[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
+    # The jobs remove their containers before they exit.
     wait 2>/dev/null || true
-    rm -rf "$beside_log"
+    rm -rf "$job_logs"
 }
 trap finish EXIT
 
-# All that any section needs, because only one can install at a time.
+# Installs the packages of all sections, because apt cannot run twice at a time.
 packages() {
     need make=make mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx \
         ip=iproute2 ss=iproute2 curl=curl jq=jq openssl=openssl python3=python3 shellcheck=shellcheck pkg-config=pkg-config \
         strace=strace taskset=util-linux valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
-    # No command tells whether these are there.
+    # These packages have no command to test for.
     [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || need nginx-stream-module=libnginx-mod-stream
     [ -e /usr/include/zstd.h ] || need zstd-headers=libzstd-dev
     /usr/bin/python3 -c 'import paho.mqtt' 2>/dev/null || need paho=python3-paho-mqtt
@@ -73,52 +72,50 @@ scripts() {
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check
 }
-beside packages packages
+start_job packages packages
 
 section "codecs and decisions"
-# Built in a minute or two: what strangers send is read by the one, and what members decide is in the other. Not optimised, because that
-# takes longer than the tests.
+# These crates come first because they build in a minute or two. Optimising them would take longer than their tests.
 unoptimised=()
 for crate in wire tier; do unoptimised+=(--config "profile.dev.package.tidegate-$crate.opt-level=0"); done
 linted test "${unoptimised[@]}" --package tidegate-wire --package tidegate-tier --package tidegate-import \
     --features tidegate-wire/tls --lib
 
 section "packages"
-ended packages
-beside scripts scripts
+wait_job packages
+start_job scripts scripts
 # Mostly downloads.
-if engine; then beside image ./scripts/test-deb.sh --image; fi
+if engine; then start_job image ./scripts/test-deb.sh --image; fi
 
 section "build"
 linted test --no-run --lib --test it --test cost
-# What the sections below run: what they look at, the debug build shows as well as another. With the examples, because without them
-# the dependencies have other features, and all of them would be built once more.
+# The sections below run this debug build. Without the examples, the dependencies would have other features and be built again.
 linted build --bins --examples --bench '*'
 debug=$(realpath "${CARGO_TARGET_DIR:-target}/debug")
 
 section "scripts and format"
-ended scripts
+wait_job scripts
 
-# Compilers and downloads, beside tests that mostly wait.
+# These checks compile and download, so they run beside the tests, which mostly wait.
 files() {
     section "docs"
     RUSTDOC=$PWD/scripts/doc-warnings.sh linted test --workspace --doc
-    # The codecs have to do without a TLS library, too.
+    # The codecs must also build without a TLS library.
     linted check --package tidegate-wire
     section "fuzz targets"
     ./scripts/fuzz.sh --check
     section "deploy"
     ./scripts/check-deploy.sh --binary "$debug/tidegate"
     section "release files"
-    ./scripts/test-release.sh --binary "$debug/tidegate" --out "$beside_log/release"
+    ./scripts/test-release.sh --binary "$debug/tidegate" --out "$job_logs/release"
     section_end
 }
-beside files files
+start_job files files
 
 section "tests"
 # Most of these tests wait most of the time.
 RUST_TEST_THREADS=$((2 * $(nproc))) linted test --lib --test it --test cost
-# The simulation is here and not above, because here the library that it runs is optimised. With both packages named, it is that of the tests.
+# The simulation needs the optimised library. Naming both packages makes cargo reuse the build of the tests above.
 linted test --package tidegate --package tidegate-tier --test sim
 
 section "system calls per message"
@@ -127,8 +124,8 @@ TIDEGATE=$debug/tidegate LOADGEN=$debug/examples/loadgen ./scripts/bench.sh --on
     --rounds 1 --check --out "$debug/../cost"
 
 section "demo"
-# Level in two of three: where the machine stalls between clients, they come as close together as what no balancer over several
-# instances can see (docs/design.md, "Limits of the echo estimate").
+# Two of three runs must be level. If the machine stalls, clients arrive at several instances at the same moment, which no tier can
+# balance exactly (docs/design.md, "Limits of the echo estimate").
 if ! linted run --example demo -- --once; then
     linted run --example demo -- --once
     linted run --example demo -- --once
@@ -141,10 +138,10 @@ else
     printf '\ncargo-deny is not installed: deny.toml was not checked\n'
 fi
 
-# What comes now looks at times of clients, too.
+# The remaining sections have deadlines, so the background jobs must end first.
 section "files: docs, fuzz targets, deploy, release"
-ended files
-if engine; then ended image; fi
+wait_job files
+if engine; then wait_job image; fi
 
 if [ "${TEST_ACCEPTANCE:-yes}" = yes ]; then
     section "acceptance, quick"
@@ -157,11 +154,10 @@ section "instructions per message"
 # Not beside the containers below: if those notice a dead member late, its clients spread unevenly.
 if engine; then
     section "Debian package"
-    ./scripts/test-deb.sh --package "$(echo "$beside_log"/release/tidegate_*.deb)"
+    ./scripts/test-deb.sh --package "$(echo "$job_logs"/release/tidegate_*.deb)"
 fi
 
-# The same tier in containers, and what happens when parts of it go. TEST_CLUSTER=all rehearses all that can, in ten minutes instead of
-# two; no leaves it out.
+# Failures of a tier in containers. All scenarios take ten minutes, these five take two.
 if [ "${TEST_CLUSTER:-yes}" != no ] && engine; then
     section "cluster of containers"
     scenarios=(start broker_kill instance_kill cut_from_brokers rolling_upgrade)
