@@ -1,26 +1,26 @@
 #!/usr/bin/env bash
-# What a connection, a message and a byte cost, in CPU and in memory, beside HAProxy and NGINX with one worker each.
-#   scripts/bench.sh                       everything, three rounds: about 45 minutes
-#   scripts/bench.sh --acceptance          the rows with a target
-#   scripts/bench.sh --only 'qos1-tls*'    some rows; --list names them
-#   scripts/bench.sh --quick               one short round, for looking whether it works
-#   scripts/bench.sh --scale               how cost grows with connections, endpoints and members
+# Measures the CPU and memory cost of a connection, a message and a byte, compared with HAProxy and NGINX. Each has one worker.
+#   scripts/bench.sh                       all rows, three rounds: about 45 minutes
+#   scripts/bench.sh --acceptance          the rows that have a target
+#   scripts/bench.sh --only 'qos1-tls*'    selected rows; --list prints their names
+#   scripts/bench.sh --quick               one short round, as a smoke test
+#   scripts/bench.sh --scale               how the cost grows with connections, endpoints and members
 #   scripts/bench.sh --publish             writes the results into docs/performance.md and README.md
-# TIDEGATE is the binary that is measured, by default this checkout as it ships (the profile `dist`). TIDEGATE_B is a second one, to
-# be compared with it: --contenders tidegate,tidegate-b. Results are kept in --out (target/bench), row by row: a run
-# replaces the rows that it measured, and table.md and results.json have all of them.
+# TIDEGATE is the binary to measure, by default this checkout built as it ships (profile `dist`). TIDEGATE_B is a second binary to compare
+# it with: --contenders tidegate,tidegate-b. Results are stored per row in --out (target/bench). A run replaces only the rows that it
+# measures; table.md and results.json contain all rows.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=scripts/lib.sh
 . "$here/lib.sh"
-# These two measure nothing, and need no build.
+# These two options measure nothing, so they need no build.
 case " $* " in *" --publish "* | *" --list "*) exec python3 "$here/bench/run.py" "$@" ;; esac
 if [ -z "${TIDEGATE_NAMESPACE:-}" ]; then
     need haproxy=haproxy nginx=nginx ip=iproute2 openssl=openssl python3=python3 taskset=util-linux strace=strace
     if [ ! -e /usr/lib/nginx/modules/ngx_stream_module.so ]; then
         need nginx-stream-module=libnginx-mod-stream
     fi
-    # Two builds, because one would give the program the features that only examples ask for.
+    # Build separately, because a joint build would enable features in the binary that only the examples need.
     cd "$here/.."
     if [ -z "${TIDEGATE:-}" ]; then
         cargo build --profile dist --locked --quiet --bin tidegate
@@ -31,7 +31,7 @@ if [ -z "${TIDEGATE_NAMESPACE:-}" ]; then
 fi
 # shellcheck source=scripts/experiment/namespace.sh
 . "$here/experiment/namespace.sh"
-# Short connections by the ten thousand leave as many in TIME_WAIT, and looking for a free port among them would become
-# the larger part of a connect. Above this many the kernel forgets them.
+# Tens of thousands of short connections leave as many sockets in TIME_WAIT, and the search for a free port would then dominate the cost of
+# a connect. The kernel keeps no more than this many.
 sysctl -qw net.ipv4.tcp_max_tw_buckets=4096 2>/dev/null || true
 exec python3 "$here/bench/run.py" "$@"

@@ -14,12 +14,12 @@ while [ $# -gt 0 ]; do
     case $1 in
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,6p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,5p "$0" >&2 && exit 64 ;;
     esac
 done
 need dpkg-deb=dpkg objdump=binutils python3=python3
 if [ -z "$binary" ]; then
-    # TIDEGATE_COMMIT names the commit where git does not; build.rs reads it.
+    # Outside a git checkout, set TIDEGATE_COMMIT to the commit; build.rs reads it.
     cargo build --locked --profile dist --bin tidegate
     binary=${CARGO_TARGET_DIR:-target}/dist/tidegate
 fi
@@ -29,7 +29,7 @@ architecture=$(dpkg --print-architecture)
 depends=""
 libraries=$(ldd "$binary" 2>/dev/null || true)
 if [[ $libraries == *"=> /"* ]]; then
-    # The newest symbol version that the binary asks for.
+    # The newest symbol version that the binary requires.
     libc=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -n 1)
     depends="Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1"
 fi
@@ -39,7 +39,7 @@ trap 'rm -rf "$root"' EXIT
 chmod 0755 "$root"
 install -D -m 0755 "$binary" "$root/usr/bin/tidegate"
 strip "$root/usr/bin/tidegate"
-# Editors find the schema by the first line of the file.
+# The first line of the configuration file points editors to the schema.
 schema=usr/share/tidegate/tidegate.schema.json
 install -D -m 0644 config/tidegate.schema.json "$root/$schema"
 sed "1s|\./tidegate.schema.json|file:///$schema|" config/tidegate.toml |
@@ -90,7 +90,7 @@ if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || true
 fi
 if [ "$1" = purge ]; then
-    # Keys that the operator put there stay, and with them the folder and the group: its number must not become another's.
+    # The operator's keys are kept, and with them the folder and the group, whose id must not be reused by another group.
     rmdir --ignore-fail-on-non-empty /etc/tidegate 2>/dev/null || true
 fi
 POSTRM

@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 # Checks the files in deploy/ without deploying them: ./scripts/check-deploy.sh [--binary FILE]
 #
-# Alert rules with promtool; the dashboard with Grafana's types; the compose files with docker-compose 1.29 and as the
-# Compose specification; the Helm chart with Helm's engine; kustomize; what both render against the schemas of the
-# Kubernetes API and against each other; each configuration inside with `tidegate check`. Tools come from Debian, and from
-# PyPI into target/deploy-tools.
+# Checks the alert rules with promtool, the dashboard against Grafana's types, and the compose files with docker-compose 1.29 and against
+# the Compose specification. Renders the Helm chart and the kustomize files, and compares the results with the Kubernetes API schemas and
+# with each other. Runs `tidegate check` on each embedded configuration. The tools come from Debian, and from PyPI into target/deploy-tools.
 #
 # --binary FILE  uses this tidegate [default: the debug build]
 set -euo pipefail
@@ -17,7 +16,7 @@ binary=""
 while [ $# -gt 0 ]; do
     case $1 in
     --binary) binary=$(realpath "$2") && shift 2 ;;
-    *) sed -n 2,9p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,8p "$0" >&2 && exit 64 ;;
     esac
 done
 if [ -z "$binary" ]; then
@@ -28,12 +27,12 @@ fi
 need promtool=prometheus docker-compose=docker-compose python3=python3 openssl=openssl
 (cd deploy/prometheus && promtool check rules rules.yml && promtool test rules ./*.test.yml && promtool check config --syntax-only prometheus.yml)
 
-# Keys are their owner's alone, unless containers are to read them.
+# Only the owner may read the keys, unless containers need them.
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 install -D scripts/gen-certs.sh "$copy/scripts/gen-certs.sh"
 for wanted in 600 "644 --containers"; do
-    # shellcheck disable=SC2086 # A mode and perhaps an option.
+    # shellcheck disable=SC2086 # A mode and an optional flag.
     set -- $wanted
     "$copy/scripts/gen-certs.sh" "${@:2}" >/dev/null
     modes=$(cd "$copy/deploy/secrets" && stat -c %a server.key gossip.keys admin.token | sort -u)
@@ -41,7 +40,7 @@ for wanted in 600 "644 --containers"; do
 done
 
 for files in "compose.yaml" "compose.yaml --profile observe" "compose.test.yaml" "compose.yaml --file deploy/compose.test.yaml"; do
-    # shellcheck disable=SC2086 # Words on purpose.
+    # shellcheck disable=SC2086 # Word splitting is intended.
     docker-compose --file deploy/$files config --quiet
     printf 'docker-compose %s: deploy/%s\n' "$(docker-compose version --short)" "$files"
     if docker compose version >/dev/null 2>&1; then

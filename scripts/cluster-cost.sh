@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Measures the cost of the tier: CPU and bytes per instance, age of records. scripts/cluster-cost.sh [--quick] [--members N]... [--changes N]...
+# Measures the cost of clustering: CPU and bytes per instance, and the age of records.
+#   scripts/cluster-cost.sh [--quick] [--members N]... [--changes N]...
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=scripts/experiment/namespace.sh

@@ -1,9 +1,9 @@
-"""CPU, bytes and staleness per instance at several tier sizes, at rest and under churn.
+"""Measures CPU, bytes and staleness per instance for several cluster sizes, at rest and under churn.
 
-CPU is what the scheduler accounts to the control thread, where gossip runs, beside that of the same churn through
-instances that do not talk; the difference is the tier's. A change is an open or a close. Above 1 / gap changes per second
-the rate makes no difference to the gossip: every push is due. So a machine that cannot carry 500 changes per second
-through each of 30 instances measures the same gossip at fewer.
+CPU is the time that the scheduler accounts to the control thread, which runs the gossip. The same churn is also measured on standalone
+instances; the difference is the cost of clustering. A change is an opened or closed connection. Above 1 / gap changes per second, every
+push has a change to send, so a higher rate causes no more gossip. A machine that cannot run 500 changes per second through each of 30
+instances therefore measures the same gossip at a lower rate.
 """
 
 import argparse
@@ -19,7 +19,7 @@ CLIENTS_PER_INSTANCE = 100
 
 
 def control_seconds(process):
-    """CPU of the threads by name: control, and all together."""
+    """Returns the CPU seconds of the control thread, and of all threads together."""
     control = whole = 0
     for task in pathlib.Path(f"/proc/{process.pid}/task").iterdir():
         spent = int((task / "schedstat").read_text().split()[0]) / 1e9
@@ -30,12 +30,13 @@ def control_seconds(process):
 
 
 def measure(kind, count, changes, endpoints, seconds):
-    """Per instance: CPU shares of the control thread and of all, bytes and datagrams out per second, ages in ms."""
+    """Returns the CPU shares (control thread, all threads), bytes and datagrams sent per second and instance; the record ages in ms; and
+    the achieved changes per second and instance."""
     pool = "join_rate = 0"
     with Tier(count, endpoints, kind=kind, connections=CLIENTS_PER_INSTANCE * count, pool=pool, health_ms=10_000) as tier:
         tier.crowd.targets(tier.doors())
         opened = tier.crowd.open(CLIENTS_PER_INSTANCE * count, 1000)
-        # The first probes of all endpoints, and the joining, are not what is measured.
+        # Exclude the first probes of all endpoints and the cluster join from the measurement.
         time.sleep(2)
         if changes:
             tier.crowd.start("churn", count * changes / 2, seconds + 2)
@@ -43,7 +44,7 @@ def measure(kind, count, changes, endpoints, seconds):
         before, begun = totals(tier), time.monotonic()
         ages, scrapes = [], 0
         while time.monotonic() - begun < seconds:
-            # Both kinds answer as many scrapes.
+            # Scrape standalone instances too, so that both kinds have the same overhead.
             page = tier.get(scrapes % count, "/metrics")
             scrapes += 1
             found = re.findall(r"^tidegate_cluster_record_age_seconds\{.*\} (\S+)", page, re.MULTILINE)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Takes the place of rustdoc in `cargo test --doc` and renders the pages for their warnings, private items included. There it gets the
-# libraries that the tests are built with; `cargo doc` would need all of them once more.
+# Replaces rustdoc in `cargo test --doc`, and renders the documentation, including private items, to check for warnings. This reuses the
+# libraries that were built for the tests; `cargo doc` would process all of them again.
 set -euo pipefail
 arguments=()
 while [ $# -gt 0 ]; do

@@ -1,4 +1,4 @@
-"""The runs of scripts/fairness.sh; each says what it does in its first line. Figures are the brokers' own counts."""
+"""The runs of scripts/fairness.sh. --help prints the docstring of each run. All counts come from the brokers."""
 
 import argparse
 import os
@@ -12,18 +12,18 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 from experiment import plot
 from experiment.tier import Tier, now_ms, wait_for
 
-# A picture needs a little of what comes after.
+# Seconds to keep recording after a run, so that its chart shows the final state.
 TAIL = 0.5
 
 
 class Table:
-    """Figure, bound and verdict of every check, printed as they come and once more at the end."""
+    """The figure, bound and verdict of each check. Rows are printed as they are added, and again at the end."""
 
     def __init__(self, out):
         self.rows, self.failed, self.out = [], 0, out
 
     def add(self, run, kind, size, what, figure, bound=None):
-        """`bound` is the largest good figure; None: for comparison only, as every figure of another kind is."""
+        """`bound` is the largest figure that passes. Figures without a bound, or of a kind other than tidegate, are only for comparison."""
         verdict = ""
         if bound is not None and kind == "tidegate":
             verdict = "ok" if figure <= bound else "FAIL"
@@ -58,7 +58,7 @@ def peak(counts):
 
 
 def window(series, start, end, endpoints=None):
-    """The counts of these endpoints, sample by sample."""
+    """Returns the counts of these endpoints for each sample between `start` and `end`."""
     return [
         [count for endpoint, count in sorted(row.items()) if endpoints is None or endpoint in endpoints]
         for at, row in series.items()
@@ -67,7 +67,7 @@ def window(series, start, end, endpoints=None):
 
 
 class Runs:
-    """What is common: sizes, table, pictures."""
+    """The runs, and what they share: sizes, the table and the charts."""
 
     def __init__(self, args, table):
         self.quick, self.table, self.out = args.quick, table, args.out
@@ -78,7 +78,7 @@ class Runs:
         return quick if self.quick else full
 
     def compare(self, run, title, one):
-        """The same run for every kind, side by side in one picture."""
+        """Repeats a run for each kind of balancer, and draws the results side by side in one chart."""
         panels = []
         for kind in self.kinds:
             panels.append((kind, one(kind)))
@@ -87,7 +87,7 @@ class Runs:
     # -- the runs of the table
 
     def exact(self):
-        """1: thirty connections over 3 x 3 are ten each."""
+        """1: thirty connections over 3 instances and 3 endpoints put ten on each endpoint."""
         modes = [("at once", 0, "cycle"), ("10 ms apart", 100, "cycle"), ("random, 10 ms apart", 100, "random")]
         if not self.quick:
             modes.insert(2, ("100 ms apart", 10, "cycle"))
@@ -119,7 +119,7 @@ class Runs:
         return sum(endpoint["cluster_connections"] for endpoint in tier.pools(index))
 
     def filled(self, kind, instances, endpoints, count, rate, **more):
-        """A tier with `count` clients, cycling, and what their ramp said."""
+        """Returns a tier with `count` clients, connected to the instances in turn. `tier.ramp` has the result of the ramp-up."""
         tier = Tier(instances, endpoints, kind=kind, connections=count, **more)
         try:
             tier.crowd.targets(tier.doors())
@@ -133,7 +133,7 @@ class Runs:
         return tier
 
     def ramp(self):
-        """2: a ramp over 5 x 10."""
+        """2: a ramp-up over 5 instances and 10 endpoints."""
         count, rate = self.scaled(40000, 3000), self.scaled(4000, 1500)
 
         def one(kind):
@@ -166,7 +166,7 @@ class Runs:
         self.compare(3, f"churn {rate}/s at {count} connections", one)
 
     def endpoint_killed(self):
-        """4: an endpoint dies, its clients are back within 1 to 5 s."""
+        """4: an endpoint dies, and its clients reconnect within 1 to 5 s."""
         count = self.scaled(20000, 2000)
 
         def one(kind):
@@ -181,7 +181,7 @@ class Runs:
                 time.sleep(TAIL)
                 series = tier.series()
                 rows = window(series, start, now_ms(), rest)
-                # Three connections of a small run are more than three thousandths.
+                # In a small run, three connections are already more than 0.3 %.
                 bound = max(1.003, 1 + 4 * 9 / count)
                 self.table.add(4, kind, f"5x10, {count // 1000}k", "survivors' max/mean, worst", max(map(peak, rows)), bound)
                 return {at: row for at, row in series.items() if at > start - 1000}
@@ -189,7 +189,7 @@ class Runs:
         self.compare(4, "an endpoint is killed, its clients come back in 1 to 5 s", one)
 
     def instance_killed(self):
-        """5: an instance dies, its clients go to the others."""
+        """5: an instance dies, and its clients move to the others."""
         count = self.scaled(20000, 2000)
 
         def one(kind):
@@ -210,7 +210,7 @@ class Runs:
         self.compare(5, "an instance is killed, its clients come back in 1 to 5 s", one)
 
     def partition(self):
-        """5: the tier falls in two and heals, under churn."""
+        """5: the cluster splits in two and heals, under churn."""
         count, rate, seconds = self.scaled(20000, 2000), self.scaled(500, 300), self.scaled(6, 3)
         with self.filled("tidegate", 5, 10, count, self.scaled(4000, 1500)) as tier:
             start = now_ms()
@@ -231,7 +231,7 @@ class Runs:
             plot.draw(self.out / "fairness-5-partition.svg", "the tier in two halves, and one again", [("tidegate", series)])
 
     def scale_out(self):
-        """6: an instance and an endpoint join together; the new instance takes 80 % of what comes."""
+        """6: an instance and an endpoint join together; the new instance gets 80 % of the new clients."""
         count, rate = self.scaled(20000, 2000), self.scaled(3000, 600)
         more = count * 2 // 5
 
@@ -255,7 +255,7 @@ class Runs:
         self.compare(6, "an instance and an endpoint join", one)
 
     def join_cap(self):
-        """7: an endpoint joins under a storm."""
+        """7: an endpoint joins during a reconnect storm."""
         count, rate, cap = self.scaled(12000, 2000), self.scaled(3000, 900), self.scaled(1000, 300)
 
         def one(kind):
@@ -267,7 +267,7 @@ class Runs:
                 said = tier.crowd.finish()
                 series = {at: row for at, row in tier.series().items() if at > start}
                 newcomer = [(at, row[tier.endpoints[9]]) for at, row in series.items()]
-                # What the churn closes there again is what it holds already: little, while it is new.
+                # Churn closes connections in proportion to those that an endpoint has, so a new one loses few.
                 gains = [(b - a) * 2 for (_, a), (_, b) in zip(newcomer, newcomer[10:])]
                 size = f"5x10, {count // 1000}k, storm {rate}/s"
                 self.table.add(7, kind, size, f"newcomer's connections/s in 0.5 s, cap {cap}", max(gains), cap * 1.3)
@@ -277,7 +277,7 @@ class Runs:
         self.compare(7, "an endpoint joins under a storm", one)
 
     def slow(self):
-        """8: an endpoint accepts and never answers."""
+        """8: an endpoint accepts connections but never replies."""
         count, rate, seconds = self.scaled(6000, 1000), self.scaled(500, 200), self.scaled(30, 8)
 
         def one(kind):

@@ -2,7 +2,7 @@
 # Builds the fuzz targets with the stable toolchain and runs each of them for a while.
 #
 #   scripts/fuzz.sh [seconds] [target...]   default: 60 seconds for each target
-#   scripts/fuzz.sh --check                 only has clippy read them
+#   scripts/fuzz.sh --check                 only runs clippy on them
 #
 # cargo-fuzz needs a nightly compiler for its sanitizers. The decoders are safe code, so the fuzzer only needs coverage,
 # which the stable compiler supports. libFuzzer itself needs a C++ compiler.
@@ -32,7 +32,7 @@ done
 
 command -v c++ >/dev/null || { echo "fuzz.sh: no C++ compiler (Debian: apt-get install g++)" >&2; exit 1; }
 
-# With --target the flags reach the targets and their libraries, and not build scripts and procedural macros.
+# With --target, the flags apply to the targets and their libraries, but not to build scripts and procedural macros.
 host=$(rustc -vV | sed -n 's/^host: //p')
 coverage="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4"
 coverage="$coverage -Cllvm-args=-sanitizer-coverage-inline-8bit-counters"
@@ -47,8 +47,8 @@ build() {
         cargo build --quiet --locked --release --manifest-path fuzz/Cargo.toml --target "$host" "${@/#/--bin=}"
 }
 
-# What decoders compare their input with is a help to find it. The input of `tls` is a script, and noting every comparison of a TLS
-# library takes more than half of the time.
+# Tracing comparisons helps the fuzzer find inputs for the decoders. `tls` is built without it: its input is a script, and tracing every
+# comparison in a TLS library takes more than half of the run time.
 folder_of() {
     case "$1" in
         tls) echo fuzz/target/scripted ;;
@@ -71,10 +71,10 @@ for target in "$@"; do
     seeds=$(find "fuzz/seeds/$target" -type f | wc -l)
     [ "$seeds" -gt 0 ] || { echo "fuzz.sh: fuzz/seeds/$target is empty" >&2; exit 1; }
     options=(-max_len=1024)
-    # A script of more steps finds nothing that a shorter one does not. To prefer rare features takes longer than an execution.
+    # Longer scripts find nothing that short ones miss. Prioritising rare features (-entropic) costs more than an execution.
     [ "$target" != tls ] || options=(-max_len=128 -entropic=0)
     echo "== $target: $seconds s, $seeds seeds"
-    # The first directory takes what is new; seeds are only read.
+    # New inputs are written to the first directory. The seeds are only read.
     "$(folder_of "$target")/$host/release/$target" "fuzz/corpus/$target" "fuzz/seeds/$target" \
         "${options[@]}" -max_total_time="$seconds" -timeout=5 -rss_limit_mb=1024 -print_final_stats=1 \
         -verbosity=0 -artifact_prefix="fuzz/artifacts/$target/" || { echo "== $target: FOUND something" >&2; failed=1; }

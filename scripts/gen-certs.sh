@@ -25,7 +25,7 @@ for name in "${@:-localhost}"; do
     esac
 done
 [ $# -gt 0 ] || names+=("IP:127.0.0.1")
-# What other containers call the tier.
+# The name under which other containers reach the tier.
 names+=("DNS:tidegate")
 
 if [ ! -e ca.crt ]; then

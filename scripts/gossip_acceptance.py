@@ -1,8 +1,9 @@
-"""A live tier of three: members die and come back, also while datagrams are lost, datagrams attack it, it is cut in two, one path is
-broken. Figures are printed as they come. `--loss SECONDS` does nothing but lose three datagrams of ten for so long.
+"""Tests a running cluster of three: members die and restart, with and without packet loss; invalid datagrams flood it; it is partitioned;
+and one member loses its path to a broker. Results are printed as they come. `--loss SECONDS` only drops 30 % of the datagrams for that
+time.
 
-The datagrams are real ones, taken off the wire: of this tier (replayed, truncated), of an instance with another key, of one
-with another cluster id; and such that never were gossip. Nothing of them may change what any member says.
+The flood uses captured datagrams: from this cluster (replayed or truncated), from an instance with a different key, and from one with a
+different cluster id. It also uses random bytes. None of them may change what any member reports.
 """
 
 import argparse
@@ -31,7 +32,7 @@ def check(what, good, figure=""):
 
 
 class Capture:
-    """UDP payloads on the loopback device: (source address, payload)."""
+    """Captures gossip datagrams on the loopback device as (source address, payload)."""
 
     def __init__(self):
         self.seen, self.stop = [], False
@@ -47,7 +48,7 @@ class Capture:
                 frame, (_, _, direction, _, _) = self.socket.recvfrom(70000)
             except TimeoutError:
                 continue
-            # Every packet on lo is seen twice: take it as it goes out (4).
+            # Every packet on lo is seen twice. Keep the outgoing copy (PACKET_OUTGOING, 4).
             if direction != 4 or frame[12:14] != b"\x08\x00" or frame[23] != 17:
                 continue
             header = 14 + (frame[14] & 15) * 4
@@ -68,7 +69,7 @@ def capture(seconds):
 
 
 def flood(target, datagrams, seconds):
-    """Sends them in turn at RATE per second; gives how many were sent."""
+    """Sends the datagrams in turn at RATE per second, and returns how many were sent."""
     sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     sender.bind(("127.0.66.6", 0))
     begun, sent = time.monotonic(), 0
@@ -95,7 +96,7 @@ def resident_kib(process):
 
 
 def stranger(tier, index, **change):
-    """Starts a fourth instance that is not of this tier, and gives the datagrams that it sends."""
+    """Starts a fourth instance that does not belong to this cluster, and returns the datagrams that it sends."""
     text = tier.configuration(index)
     for old, new in change.get("edits", []):
         text = text.replace(old, new)
@@ -111,7 +112,7 @@ def stranger(tier, index, **change):
 
 
 def picture(tier):
-    """What must not change: members with their generations, counts, verdicts."""
+    """Returns the state that must not change: members and their generations, connection counts and endpoint states."""
     found = []
     for index in tier.running:
         body = tier.api(index, "members")
@@ -137,7 +138,7 @@ def attack(seconds):
             "unsealed gossip": [bytes([0, 0]) + payload[40:] for payload in own if len(payload) > 48],
             "sealed with a wrong key": wrong_key,
             "of another cluster id": other_id,
-            # Fresh ones: older than 30 s they would be refused for that.
+            # Captured just before use, because datagrams older than 30 s would be rejected for their age.
             "replayed": None,
             "truncated": [payload[:cut] for payload in own[:50] for cut in (0, 1, len(payload) // 2, len(payload) - 1)],
         }
@@ -161,7 +162,7 @@ def attack(seconds):
 
 
 def use_of(tier, action, seconds):
-    """CPU of the attacked instance while `action` runs, as a share of a core, and what it gave."""
+    """Returns the CPU use of the attacked instance during `action`, as a share of a core, and the result of `action`."""
     before = cpu_seconds(tier.running[0])
     result = action()
     return (cpu_seconds(tier.running[0]) - before) / seconds, result
@@ -201,7 +202,8 @@ def partition(seconds):
 
 
 def lifetimes(rounds):
-    """Kill -9, restart, orderly stop: how long the others count what is gone, and that nothing is counted twice."""
+    """Checks how long the others keep counting a member's connections after kill -9 or a graceful stop, and that none are counted twice
+    after a restart."""
     with Tier(3, 3) as tier:
         tier.crowd.targets(tier.doors(range(2)))
         tier.crowd.open(20, 100)
@@ -214,7 +216,7 @@ def lifetimes(rounds):
             tier.kill_instance(2, signal.SIGKILL if kill else signal.SIGTERM)
             ended = time.monotonic()
             wait_for("its counts are gone", lambda: all(total(tier, index) == 20 for index in range(2)), step=0.005)
-            # A goodbye is said before the process ends, a death is seen after it.
+            # A graceful stop is announced before the process exits; a kill is detected afterwards.
             (deaths if kill else goodbyes).append(time.monotonic() - (begun if kill else ended))
             tier.start_instance(2)
             back = time.monotonic() + 2
@@ -229,7 +231,7 @@ def lifetimes(rounds):
 
 
 class Loss:
-    """Loses a share of the gossip, in percent."""
+    """Drops a percentage of the gossip datagrams."""
 
     def __init__(self, percent):
         self.percent = percent
@@ -246,12 +248,12 @@ class Loss:
 
 
 def lost_lines(tier):
-    """Members that were called lost, over all instances."""
+    """Returns how often a member was logged as lost, over all instances."""
     return sum(tier.log(index).count("member lost") for index in tier.running)
 
 
 def deaths_under_loss(percent, rounds):
-    """How long the others count whom `kill -9` has ended."""
+    """Measures how long the others keep counting the connections of a member after `kill -9`."""
     with Tier(3, 3) as tier, Loss(percent):
         took = []
         for _ in range(rounds):
@@ -269,7 +271,7 @@ def deaths_under_loss(percent, rounds):
 
 
 def calm_under_loss(percent, seconds):
-    """Nobody who lives is called dead."""
+    """Checks that no live member is declared dead."""
     for instances in (2, 3):
         with Tier(instances, 3) as tier, Loss(percent):
             time.sleep(seconds / 2)
@@ -278,7 +280,7 @@ def calm_under_loss(percent, seconds):
 
 
 def one_path(seconds):
-    # Its connections to brokers are told apart by the user that it runs as.
+    # One instance runs as a different user, so that the packet filter can match its connections to the brokers.
     with Tier(3, 3, users={1: 65534}) as tier:
         ill = tier.endpoints[0]
         address = ill.split(":")[0]

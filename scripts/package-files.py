@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Copies what goes with the program into a folder: scripts/package-files.py FOLDER
+"""Copies the files that ship with the program into a folder: scripts/package-files.py FOLDER
 
-README, manual, example files, alert rules and the dashboard, at the same paths as in the checkout, so that their links work. A link to
-what is not there becomes its text.
+These are the README, the manual, examples, alert rules and the dashboard. They keep their paths from the checkout, so that their links
+work. A link to a file that is not shipped is replaced with its text.
 """
 
 import pathlib

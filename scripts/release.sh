@@ -21,7 +21,7 @@ need python3=python3 dpkg-deb=dpkg objdump=binutils
 
 if [ -z "$binary" ]; then
     host=$(rustc -vV | sed -n 's/^host: //p')
-    # With --target the flag reaches the program but not build scripts and procedural macros, which cannot be static.
+    # With --target, the flag applies to the program but not to build scripts and procedural macros, which cannot be static.
     RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --bin tidegate --target "$host"
     binary=${CARGO_TARGET_DIR:-target}/$host/dist/tidegate
 fi

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""What the program consists of, as CycloneDX 1.5: scripts/sbom.py BINARY >sbom.cdx.json
+"""Prints a software bill of materials in CycloneDX 1.5: scripts/sbom.py BINARY >sbom.cdx.json
 
-Every crate that is compiled into it, by `cargo metadata`, with its licence and checksum. What only builds or tests ask for is left out.
+It lists every crate that `cargo metadata` reports as compiled into the program, with its licence and checksum. Build and test dependencies
+are omitted.
 """
 
 import hashlib

@@ -1,7 +1,8 @@
-"""Storms of clients at a tier, beside three HAProxy that know nothing of each other. The numbers are the brokers' and the clients' own.
+"""Measures reconnect storms on a cluster, compared with three independent HAProxy instances. Figures come from the brokers and clients.
 
-`--budget N` shows what the brokers get per second with `admission` and without; `--level` how even the brokers are afterwards, and with
-`--over tls` or `websocket` the same for clients that come by these: a Python process each, so that the times are its own as well.
+`--budget N` shows the connections per second that reach the brokers with and without `admission`. `--level` shows how evenly the brokers
+are loaded afterwards. `--over tls` or `--over websocket` shows the same for these transports. Their clients run in one Python process, so
+the times include its overhead.
 """
 
 import argparse
@@ -21,7 +22,7 @@ INSTANCES, BROKERS = 3, 4
 # Milliseconds from CONNECT to CONNACK, by broker.
 LATENCIES = ((50, 50, 50), (10, 50, 200))
 
-# How clients come: the listener, what clients.py has to know, and who else can do it.
+# For each transport: the listener settings, the options for clients.py, and the balancers to measure.
 OVER = {
     "tls": (
         f'protocol = "mqtt"\ntls = {{ cert = "{CERTIFICATE}", key = "{CERTIFICATE}" }}',
@@ -33,7 +34,7 @@ OVER = {
 
 
 def most_in_a_second(series: dict[int, dict[str, int]]) -> int:
-    """New clients of all brokers together in the worst second: nobody leaves meanwhile."""
+    """Returns the most new clients that all brokers together received in one second. No client disconnects during the run."""
     totals = {at: sum(row.values()) for at, row in series.items()}
     return max(total - totals[at - 1000] for at, total in totals.items() if at - 1000 in totals)
 
@@ -63,7 +64,7 @@ def within_budget(clients: int, budget: int) -> bool:
 
 
 def level(kind: str, clients: int, latencies: tuple[int, ...], rounds: int) -> tuple[list[float], list[int], int]:
-    """The spread of each burst in per cent of the mean, the p99 of its clients in milliseconds, and how many failed."""
+    """Returns the spread of each burst in per cent of the mean, the clients' p99 of each burst in ms, and the number of failures."""
     spreads, waits, failed = [], [], 0
     with Tier(INSTANCES, len(latencies), kind=kind, connections=clients) as tier:
         for endpoint, latency in zip(tier.endpoints, latencies, strict=True):
@@ -82,7 +83,7 @@ def level(kind: str, clients: int, latencies: tuple[int, ...], rounds: int) -> t
 
 
 def level_over(over: str, kind: str, clients: int, rounds: int) -> tuple[list[float], list[int], int]:
-    """As `level`, with brokers of 50 ms."""
+    """Like `level`, over the given transport and with brokers that reply after 50 ms."""
     spreads, waits, failed = [], [], 0
     listener, words, _ = OVER[over]
     with Tier(INSTANCES, 3, kind=kind, connections=clients, listener=listener) as tier:

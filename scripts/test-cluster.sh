@@ -39,7 +39,7 @@ fi
 state=$(mktemp -d)
 export COMPOSE_PROJECT_NAME=tidegate-test COMPOSE_FILE=deploy/compose.test.yaml
 export TIDEGATE_IMAGE=tidegate:test TIDEGATE_TEST_CONFIG=$state/config
-# What scripts/cluster/pods.py has started.
+# Removes the containers and volumes that scripts/cluster/pods.py created.
 remove_pods() {
     docker ps --all --quiet --filter label=tidegate-test-pod | xargs --no-run-if-empty docker rm --force >/dev/null 2>&1 || true
     docker volume ls --quiet --filter "name=$COMPOSE_PROJECT_NAME-lb-" | xargs --no-run-if-empty docker volume rm >/dev/null 2>&1 || true
@@ -64,7 +64,7 @@ finish() {
 }
 trap finish EXIT
 
-# image NAME COMMAND...: a scratch image of the folder $state/NAME.
+# image NAME COMMAND...: builds a scratch image from the folder $state/NAME.
 image() {
     local name=$1 words
     shift
@@ -82,13 +82,13 @@ mosquitto=$(command -v mosquitto)
 install -D "$mosquitto" "$root/mosquitto"
 install -m 0644 scripts/cluster/mosquitto.conf "$root/mosquitto.conf"
 copy_libraries "$root" "$mosquitto"
-# It asks for its own user by name.
+# mosquitto looks up its user by name.
 mkdir -p "$root/etc"
 printf 'root:x:0:0::/:\nmosquitto:x:65533:65533::/:\n' >"$root/etc/passwd"
 printf 'root:x:0:\nmosquitto:x:65533:\n' >"$root/etc/group"
 image broker /mosquitto -c /mosquitto.conf
 
-# Debian's python3, not what PATH may name: its files are where the package put them.
+# Use Debian's python3 rather than the one in PATH, because its files are at known paths.
 root=$state/clients
 version=$(/usr/bin/python3 -c 'import sys; print("python%d.%d" % sys.version_info[:2])')
 install -D "/usr/bin/$version" "$root/usr/bin/$version"

@@ -17,7 +17,7 @@ for argument in "$@"; do
     if [ "${previous-}" = --out ]; then files=$argument; fi
     previous=$argument
 done
-# shellcheck disable=SC2046 # A word for each.
+# shellcheck disable=SC2046 # One word per job.
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$folder"' EXIT
 ./scripts/release.sh --out "$files" "$@" >"$folder/log" || { cat "$folder/log" && exit 1; }
 (cd "$files" && sha256sum --check --quiet SHA256SUMS)

@@ -126,7 +126,7 @@ has() { [ "$("$TIDEGATE" clients --admin "http://$ADMIN" --listener "$1" --limit
 check "the nine processes before the last one have ended" wait_for 20 between_ended
 check "the last one has all MQTT connections without TLS" has mqtt $((count / 2))
 check "and all WebSocket connections" has ws "$framed"
-# A process that had begun anew would have a point for each whole step of ten seconds since its start.
+# A process that started without the history would have only one point for each full ten seconds of its own uptime.
 has_history() {
     local steps uptime
     steps=$(api '/api/v1/history?span=10m&points=60' | jq '[.instances[0].connections[] | values] | length')

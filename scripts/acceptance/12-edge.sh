@@ -199,8 +199,8 @@ for row in 'good:' 'none:alert certificate required' 'revoked:alert certificate 
     esac
 done
 
-# A new revocation list has the certificate that was valid so far. Its session must not resume any more. On a busy machine tidegate looks at
-# the files only every ten seconds.
+# The new revocation list contains the certificate that was valid until now, so its session must no longer resume. On a busy machine,
+# tidegate checks the files only every ten seconds.
 openssl ca -config ca.cnf -cert devices.crt -keyfile devices.key -revoke good.crt >>openssl.log 2>&1
 openssl ca -config ca.cnf -cert devices.crt -keyfile devices.key -gencrl -crldays 30 -out new.crl >>openssl.log 2>&1
 mv new.crl devices.crl
@@ -208,7 +208,7 @@ is_revoked() { openssl_client 127.0.0.12:8884 -tls1_3 -cert good.crt -key good.k
 check "a newly revoked device is refused within seconds, even with a session" wait_for 12 is_revoked
 
 # Renew the certificate under load: first slowly, file by file, then by rename.
-# The clients are one process in Python, which on a slow machine makes no more than 90 handshakes a second.
+# The clients run in one Python process, which manages at most 90 handshakes a second on a slow machine.
 rate=200 seconds=10
 [ "$QUICK" = no ] || rate=50 seconds=7
 start load "${clients[@]}" rate --target 127.0.0.11:8883 --ca ca.pem --rate "$rate" --seconds "$seconds" --hold 0.05

@@ -5,7 +5,7 @@ set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 if [ -z "${TIDEGATE_NAMESPACE:-}" ]; then
-    # The port range can only be changed in an own namespace.
+    # The port range can only be changed in a private network namespace.
     printf 'left out without a network namespace\n'
     exit 0
 fi

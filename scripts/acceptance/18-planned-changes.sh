@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Planned changes without a false alarm: devices with wills, while every instance is restarted, every broker is emptied, and the
-# brokers are levelled. A broker publishes a will when a connection just ends, so a plain restart would report half of them as offline.
+# Checks that planned changes cause no false alarms. Devices with wills stay in use while every instance is restarted, every broker is
+# emptied, and the brokers are levelled. A broker publishes the will of a connection that ends without a DISCONNECT, so a plain restart
+# would report half of the devices as offline.
 #
-# The three brokers are one mosquitto with three addresses: they share their sessions, as the nodes of a cluster do.
+# The three brokers are one mosquitto with three addresses, so they share their sessions like the nodes of a cluster.
 set -euo pipefail
 # shellcheck source=scripts/acceptance/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -143,7 +144,7 @@ sleep 2
 check "each once" is away ".wills == $wills"
 stop away
 
-# The same restart of others.
+# For comparison, restart HAProxy and NGINX.
 cat "$work/listener.pem" "$work/listener.key" >"$work/both.pem"
 cat >"$work/haproxy.cfg" <<CFG
 defaults

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs configurations in HAProxy and NGINX, and beside them in tidegate after `tidegate import`. The same clients have to get the same
-# results from both: which broker, which address the broker sees, and who is refused.
+# Runs configurations in HAProxy and NGINX, and side by side in tidegate after `tidegate import`. The same clients have to get the same
+# results from both: the broker they reach, the address that the broker sees, and whether they are refused.
 set -euo pipefail
 # shellcheck source=scripts/acceptance/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -15,7 +15,7 @@ for name in a b; do
         "listener 80$last 127.0.0.$last" "protocol websockets"
     mosquitto_pub -h "127.0.0.$last" -t name -m "$name" -r
 done
-# It prints the PROXY headers that it gets.
+# This broker prints the PROXY headers that it receives.
 start_fake header 127.0.0.33:1883 serve --proxy
 
 OTHER=127.0.0.20
@@ -60,7 +60,7 @@ same() {
     fi
 }
 
-# seen ADDRESS: whether the broker got this client address twice since the last call, from each of the two.
+# seen ADDRESS: whether the broker has received this client address twice since the last call, once from each balancer.
 seen() {
     local count
     count=$(grep -c "\"source\": \"$1|" "$work/header.log" || true)

@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
 # Runs all acceptance scripts: [TIDEGATE=path] scripts/acceptance/all.sh [--quick]
 #
-# With --quick several run at a time, because each mostly waits, in a network namespace of its own. Without it they also measure, one after
-# the other.
+# With --quick, several scripts run in parallel, each in its own network namespace, because they mostly wait. Without it, they also take
+# measurements, so they run one at a time.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 logs=$(mktemp -d)
-# Whoever stops this wants to know what was running.
+# On an interrupt, print the output of the scripts that were still running.
 trap 'cat "$logs"/*.log 2>/dev/null || true; rm -rf "$logs"' EXIT
 at_once=1
 order=()
 if [ "${1-}" = --quick ] && { unshare --net true || unshare --user --map-root-user --net true; } 2>/dev/null; then
     at_once=$(($(nproc) + 1))
-    # The last ones take longest, and begin first.
+    # The last scripts take longest, so they start first.
     order=(--reverse)
 fi
 
-# run LOGS AT_ONCE SCRIPT ARGUMENT...: beside another script, the output comes in one piece at the end.
+# run LOGS AT_ONCE SCRIPT ARGUMENT...: runs one script. In a parallel run, its output is printed in one piece when it ends.
 run() {
     local logs=$1 at_once=$2 name start=$SECONDS
     name=$(basename "$3")

@@ -57,7 +57,7 @@ class Device:
         return packet(0x82, b"\0\1" + (b"\0" if self.is_five else b"") + text(f"to/{self.name}".encode()) + b"\1")
 
     def take(self, body: bytes) -> bytes:
-        """Notes a message, and returns its acknowledgement."""
+        """Records a received message and returns its PUBACK."""
         topic = struct.unpack(">H", body[:2])[0] + 2
         payload = topic + 2
         if self.is_five:
@@ -89,7 +89,7 @@ class Fleet:
                 port, context = (8883, self.context) if device.has_tls else (1883, None)
                 reader, writer = await asyncio.open_connection(host, port, ssl=context)
             except OSError:
-                # As clients do that get several addresses from DNS.
+                # Try the next instance, like a client that gets several addresses from DNS.
                 await asyncio.sleep(0.1)
                 continue
             pings = None
@@ -121,7 +121,7 @@ class Fleet:
             await asyncio.sleep(random.uniform(*back))
 
     async def direct(self, device: Device, broker: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A connection to a broker, past tidegate."""
+        """Connects directly to a broker, bypassing tidegate."""
         reader, writer = await asyncio.open_connection(broker, 1883)
         writer.write(device.connect())
         await read_packet(reader)
@@ -181,7 +181,7 @@ class Fleet:
         tasks.append(asyncio.ensure_future(self.publish()))
         print("ready", flush=True)
         await self.stopped.wait()
-        # For the last messages.
+        # Wait for the last messages to arrive.
         await asyncio.sleep(2)
         print(json.dumps(self.report()), flush=True)
         for task in tasks:

@@ -1,6 +1,7 @@
-"""Connects MQTT clients to each target at the same time, and prints a line for each target: for each client the retained message of the
-topic `name`, which every broker has another one of, `served` if there is none, or `refused`. The clients of a target come one after the
-other and stay connected until the last one has its result.
+"""Connects MQTT clients to all targets in parallel, and prints one line per target with the result of each client.
+
+The result is the retained message of the topic `name`, which differs from broker to broker, `served` if there is no such message, or
+`refused`. The clients of a target connect one at a time and stay connected until the last one has its result.
 
 It needs only Python's standard library.
 """

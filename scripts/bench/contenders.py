@@ -1,4 +1,4 @@
-"""The programs that are measured: each started with one worker on one core, stopped after each measurement."""
+"""The programs under test. Each runs with one worker on one core, and is stopped after each measurement."""
 
 import base64
 import json
@@ -17,27 +17,27 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent.parent))
 from experiment.tier import wait_for
 
 HERE = pathlib.Path(__file__).parent
-# The load, and everything that is not measured, is on the first core that we may use, the contender on the last.
+# The contender runs on the last available core. The load generator and everything else run on the first.
 CORES = sorted(os.sched_getaffinity(0))
 LOAD_CORE, CONTENDER_CORE = CORES[0], CORES[-1]
-# Ports of the listeners; from the fourth on they are there for the rows that need them (`Row.listeners`).
+# Listener ports. All but the first three are opened only for the rows that need them (`Row.listeners`).
 PORTS = {"plain": 1883, "p256": 8883, "rsa": 8884, "many": 8885, "mutual": 8886, "sealed": 8887, "ws": 8083, "wss": 8084}
 PORTS |= {"denied": 1884, "ruled": 1885, "passed": 1886, "limited": 1887, "admitted": 8888}
 PLAIN_PORT = PORTS["plain"]
 MANY = 200
-# Ranges of addresses that are not let in, besides the clients' own.
+# Number of denied address ranges, in addition to the clients' own range.
 DENIED = 10_000
 ADDRESS = "127.0.10.1"
 PEERS = 2
 
 
 def endpoints(count):
-    """Addresses of the stand-in brokers."""
+    """Returns the addresses of the fake brokers."""
     return [f"127.0.20.{1 + index % 200}:{1883 + index // 200}" for index in range(count)]
 
 
 def make_secrets(folder):
-    """A P-256 and an RSA certificate, as files for everybody, and a gossip key."""
+    """Creates a P-256 and an RSA certificate, in the file formats of all contenders, and a gossip key."""
     for name, kind in (("p256", ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"]), ("rsa", ["rsa:2048"])):
         command = ["openssl", "req", "-x509", "-newkey", *kind, "-nodes", "-days", "30", "-subj", "/CN=bench.example"]
         command += ["-keyout", folder / f"{name}.key", "-out", folder / f"{name}.crt"]
@@ -50,13 +50,13 @@ def make_secrets(folder):
 
 
 def make_denied(folder):
-    """A list as long as those that are passed around, of ranges that do not touch."""
+    """Writes a deny list of non-adjacent ranges, as long as a typical public block list."""
     ranges = (f"10.{index // 128}.{index % 128 * 2}.0/24" for index in range(DENIED))
     (folder / "denied.cidr").write_text("\n".join(["127.0.0.0/8", *ranges]) + "\n")
 
 
 def make_edge_secrets(folder):
-    """Certificates for many names in one directory, as all contenders read them; and one for devices and brokers, signed."""
+    """Creates signed certificates: one directory with many names that all contenders can read, and one for devices and brokers."""
     many = folder / "many"
     if many.exists():
         return
@@ -81,10 +81,11 @@ def fill(template, **values):
 
 
 class Process:
-    """A contender that runs: its process identifiers, and where it is."""
+    """A running contender, with its process ids and its address."""
 
     address = ADDRESS
-    # Where clients were before whose session tickets it accepts. The others accept their own, as if they shared their keys.
+    # Address of another instance whose session tickets this one accepts. If empty, it accepts its own tickets, which simulates instances
+    # with shared keys.
     issuer = ""
 
     def __init__(self, folder, name, command, core=CONTENDER_CORE, environment=None):
@@ -99,7 +100,7 @@ class Process:
         return [self.process.pid]
 
     def workers(self):
-        """The tasks that move bytes."""
+        """Returns the ids of the tasks that forward data."""
         return self.pids()
 
     def port(self, listener):
@@ -116,7 +117,7 @@ class Process:
             return client.recv(4) == b"\x20\x02\x00\x00"
 
     def rss(self):
-        """Resident bytes of the processes that serve."""
+        """Returns the resident memory of the serving processes, in bytes."""
         total = 0
         for pid in self.pids():
             for line in pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
@@ -164,14 +165,14 @@ class Nginx(Process):
         super().__init__(folder, "nginx", ["nginx", "-e", "stderr", "-c", str(config)], environment=environment)
 
     def pids(self):
-        """The worker: the master only waits."""
+        """Returns only the worker, because the master is idle."""
         children = pathlib.Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
         return [int(pid) for pid in children]
 
 
 class Tidegate(Process):
     has_tier = True
-    # The first of the members without load.
+    # The first of the idle members.
     issuer = "127.0.10.2"
 
     def __init__(
@@ -183,7 +184,7 @@ class Tidegate(Process):
 
         self.address = f"127.0.10.{1 + index}"
         self.members, self.endpoints = members, len(servers) * (2 if listeners in ("edge", "storm") else 1)
-        # A seed that is not there costs nothing; ourselves as the only one is nobody.
+        # An unreachable seed costs nothing. An instance that is its own only seed runs alone.
         seeds = ", ".join(f'"127.0.10.{1 + other}:7946"' for other in range(min(members, 3)))
         config = folder / f"{name}.toml"
         text = fill("tidegate.toml", FOLDER=folder, ADDRESS=self.address, NAME=f"lb-{1 + index}", SERVERS=listed(servers), SEEDS=seeds)
@@ -202,7 +203,7 @@ class Tidegate(Process):
         return [int(task.name) for task in tasks if re.fullmatch(r"tidegate-\d+", (task / "comm").read_text().strip())]
 
     def control(self):
-        """The thread beside the data path."""
+        """Returns the id of the control thread, which is not on the data path."""
         for task in pathlib.Path(f"/proc/{self.process.pid}/task").iterdir():
             if (task / "comm").read_text().startswith("tidegate-contro"):
                 return int(task.name)
@@ -222,7 +223,10 @@ class Tidegate(Process):
 
 
 class Alone(Tidegate):
-    """Without a tier: what gossip costs the messages. The other members are on the load's core as always, and talk to each other."""
+    """tidegate without a cluster, to show what gossip adds to the cost of a message.
+
+    The other members still run on the load generator's core and gossip with each other.
+    """
 
     has_tier = False
     issuer = ""
@@ -232,7 +236,7 @@ class Alone(Tidegate):
 
 
 class Direct:
-    """No proxy: what the load can do by itself."""
+    """No proxy: shows what the load generator achieves on its own."""
 
     name = "direct"
 
@@ -253,12 +257,12 @@ class Direct:
 
 
 def sealed(servers):
-    """Where the brokers speak TLS."""
+    """Returns the TLS addresses of the brokers."""
     return [server.replace(":1883", ":8883") for server in servers]
 
 
 class SealedBrokers(Process):
-    """TLS in front of the stand-in brokers, on the load's core: what it costs is nobody's who is measured."""
+    """Terminates TLS in front of the fake brokers. It runs on the load generator's core, so its cost is not charged to a contender."""
 
     def __init__(self, folder, servers):
         self.address = servers[0].split(":")[0]
@@ -285,7 +289,7 @@ class SealedBrokers(Process):
 
 
 def start(name, folder, servers, row):
-    """`row`: what its load suggests to the contenders whose buffers are settings, and which listeners it needs."""
+    """Starts a contender. `row` sets the listeners that it needs, and its buffer size if that is configurable."""
     if name == "direct":
         return Direct(servers)
     if name == "haproxy":
@@ -302,7 +306,7 @@ def start(name, folder, servers, row):
 
 
 def start_peers(folder, servers, count=PEERS):
-    """Members without load, on the load's core: gossip is a part of what is measured."""
+    """Starts idle members on the load generator's core, so that the measurements include gossip."""
     peers = []
     for index in range(1, count + 1):
         peers.append(Tidegate(folder, servers, f"tidegate-peer-{index}", index=index, core=LOAD_CORE))

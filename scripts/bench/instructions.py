@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""Counts the instructions of user space for a message, a connection and what members do.
+"""Counts the user-space instructions for a message, a connection and the work of a cluster member.
 
-Times scatter by a third on a shared machine, and these counts by less than one percent: the binary runs under valgrind, with clients that
-come one after the other. The kernel's part is not in them: `scripts/bench.sh --only 'syscalls-*'` counts its calls.
+Timings vary by a third on a shared machine. These counts vary by less than one percent, because the binary runs under valgrind and clients
+connect one at a time. Kernel work is not included: `scripts/bench.sh --only 'syscalls-*'` counts the system calls.
 
 scripts/bench/instructions.py OLD NEW   compares binaries
-scripts/bench/instructions.py --check   fails when a figure has grown by more than 2 % since instructions.json. With another compiler, C
-                                        library or kind of processor it only prints the differences. If the figures are of this very
-                                        code, there is nothing to count.
-scripts/bench/instructions.py --write   puts the figures there: in the same commit as the change that needs them
-The last two make a release build, whose figures differ from those of the build that ships.
+scripts/bench/instructions.py --check   fails if a figure is more than 2 % above instructions.json. With a different compiler, C library
+                                        or processor type, it only prints the differences. It skips the count if the stored figures
+                                        belong to the current code.
+scripts/bench/instructions.py --write   updates instructions.json; commit it together with the change that caused the new figures
+The last two use a release build, whose figures differ from those of the build that ships.
 """
 
 import argparse
@@ -45,13 +45,13 @@ UPGRADE = (
     b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
     b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"
 )
-# Waits of a client: the program runs fifty times slower than usual.
+# Timeout for clients, in seconds. The program runs fifty times slower under valgrind.
 PATIENCE = 60
 
 
 @dataclasses.dataclass(frozen=True)
 class Load:
-    """Clients one after the other, each with some messages."""
+    """Clients that connect one at a time and each send a number of messages."""
 
     listener: str
     clients: int
@@ -61,7 +61,7 @@ class Load:
 
 @dataclasses.dataclass(frozen=True)
 class Difference:
-    """What one unit costs, from a short and a long run."""
+    """The cost of one unit, computed as the difference between a short and a long run."""
 
     few: Load
     many: Load
@@ -88,14 +88,14 @@ DIFFERENCES = {
     "connection, TLS": connection("tls", 100),
     "connection, TLS, resumed": connection("tls", 100, resumes=True),
 }
-# What is measured by function, with all that it calls.
+# Functions that are measured individually, including their callees.
 PICK = "Pool::try_pick"
 RECORD = ("members::codec::decode", "MemberProtocol::hear_update")
 BROKERS, CHANGES = 100, 150
 
 
 class Broker:
-    """Accepts everybody and acknowledges everything, at as many addresses as asked for."""
+    """A fake broker that accepts every client and acknowledges every message, on the given number of addresses."""
 
     def __init__(self, addresses: int = 1) -> None:
         first = socket.create_server(("127.0.0.1", 0))
@@ -175,18 +175,18 @@ def connected(address: str, port: int) -> socket.socket:
             return connection
 
 
-# One for each instance, so that no two want the same port.
+# Each instance gets its own address, so that their ports do not collide.
 ADDRESSES = (f"127.{2 + os.getpid() % 250}.0.{last}" for last in range(1, 255))
 PORTS = {"plain": 1883, "tls": 8883, "ws": 8083}
 
 
 class Instance:
-    """The program, under valgrind or not."""
+    """A tidegate process, optionally under valgrind."""
 
     def __init__(
         self, folder: pathlib.Path, binary: str, endpoints: list[str], *, seeds: tuple[str, ...] = (), is_counted: bool = True
     ) -> None:
-        """`seeds`: the addresses of a cluster, of which the first is its own."""
+        """`seeds` are the addresses of the cluster members. The first is that of this instance."""
         self.address = seeds[0] if seeds else next(ADDRESSES)
         cluster = ""
         if seeds:
@@ -222,7 +222,7 @@ health = {{ interval = "1h", fast_interval = "1h" }}
             raise
 
     def end(self) -> list[str]:
-        """The profile of each thread. The second signal ends the program at once."""
+        """Stops the process and returns the profile of each thread. The second signal makes it exit immediately."""
         self.process.send_signal(signal.SIGTERM)
         time.sleep(0.2)
         self.process.send_signal(signal.SIGTERM)
@@ -257,20 +257,20 @@ def profile(folder: pathlib.Path, binary: str, load: Load, tls: ssl.SSLContext, 
 
 
 def count(folder: pathlib.Path, binary: str, load: Load, tls: ssl.SSLContext) -> list[int]:
-    """Instructions of a whole run by thread, in the order in which they began."""
+    """Returns the instructions of a whole run per thread, in the order in which the threads started."""
     return [int(found[1]) for one in profile(folder, binary, load, tls) if (found := re.search(r"^totals: (\d+)", one, re.MULTILINE))]
 
 
 def difference(few: list[int], many: list[int]) -> int:
-    """Of the worker. The others do nothing that depends on the clients, and not always equally much of it."""
+    """Returns the worker's difference. The work of the other threads does not depend on the clients, but varies between runs."""
     return max(after - before for before, after in zip(few, many))
 
 
 def mean(profiles: list[str], name: str) -> int:
-    """Instructions of one call of a function."""
+    """Returns the mean number of instructions per call of a function."""
     calls = cost = 0
     for one in profiles:
-        # A name stands where its number comes first.
+        # callgrind writes a function's name only at the first use of its number.
         called, names = "", dict[str, str]()
         lines = iter(one.splitlines())
         for line in lines:
@@ -291,7 +291,7 @@ def pick(folder: pathlib.Path, binary: str, tls: ssl.SSLContext) -> int:
 
 
 def record(folder: pathlib.Path, binary: str, tls: ssl.SSLContext) -> int:
-    """A member tells another one of each change, and what it heard of 100 brokers."""
+    """Measures the cost of receiving a record. Another member sends one after each change, with its view of 100 brokers."""
     keys = folder / "gossip.keys"
     endpoints = Broker(BROKERS).endpoints
 
@@ -319,7 +319,7 @@ def certificate() -> Iterator[tuple[pathlib.Path, ssl.SSLContext]]:
         files = ["-keyout", str(folder / "server.key"), "-out", str(folder / "server.crt")]
         subprocess.run(["openssl", *request.split(), *files], check=True, capture_output=True)
         tls = ssl.create_default_context(cafile=str(folder / "server.crt"))
-        # Whatever the machine's openssl.cnf prefers.
+        # Override the preference of the machine's openssl.cnf.
         tls.set_ecdh_curve("X25519")
         yield folder, tls
 
@@ -338,14 +338,14 @@ def measure(binary: str) -> dict[str, int]:
 
 
 def circumstances() -> str:
-    """What changes the counts without a change of the code."""
+    """Describes the environment, which can change the counts without a change to the code."""
     compiler = subprocess.run(["rustc", "--version"], check=True, capture_output=True, text=True).stdout.strip()
     flags = set(re.findall(r"\b(?:avx2|bmi2|adx)\b", pathlib.Path("/proc/cpuinfo").read_text()))
     return ", ".join([compiler, "".join(platform.libc_ver()), *sorted(flags)])
 
 
 def code() -> str:
-    """A hash of what the binary is built from."""
+    """Returns a hash of the binary's sources."""
     folders = [ROOT / "src", *ROOT.glob("crates/*/src")]
     files = [ROOT / "build.rs", ROOT / "Cargo.lock", ROOT / "Cargo.toml", *ROOT.glob("crates/*/Cargo.toml")]
     files += [path for folder in folders for path in folder.rglob("*") if path.is_file()]

@@ -1,4 +1,4 @@
-"""The load generator's process: one command, one line of JSON."""
+"""Controls the load generator process, which answers each command with one line of JSON."""
 
 import json
 import os

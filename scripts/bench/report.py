@@ -1,4 +1,4 @@
-"""Results as JSON, as tables for developers (terminal and table.md), and as the tables of the manual."""
+"""Writes results as JSON, as tables for developers (terminal and table.md), and as the tables of the manual."""
 
 import dataclasses
 import json
@@ -9,11 +9,11 @@ from typing import Any
 
 from rows import TARGETS, Row, Target, all_rows
 
-# What results.json has; see run.py.
+# The content of results.json; see run.py.
 Results = dict[str, Any]
 
 PROXIES = {"tidegate": "tidegate", "haproxy": "HAProxy", "nginx": "NGINX"}
-# Without a fixed rate, "its core" has to be 95 % or more. Otherwise the load is the limit, or something else ran on the core.
+# Without a fixed rate, "its core" has to be 95 % or more. Otherwise the load generator was the limit, or the core was shared.
 LABELS = {
     "cpu_us": "CPU µs", "rate": "per second", "cpu_share": "its core", "load_cpu_share": "load's core",
     "beside_p50_us": "p50 beside, µs", "beside_p99_us": "p99 beside, µs",
@@ -26,7 +26,7 @@ LABELS = {
     "sent_bytes": "bytes sent", "log_lines": "log lines per 1000",
     "burst_ratio": "burst / before", "burst_rss_ratio": "the same, whole RSS", "rss_mb": "RSS, MB",
 }  # fmt: skip
-# Columns of scale.json that the manual has, and their headings there.
+# The columns of scale.json that appear in the manual, and their headings there.
 GROWTH = {
     "connections": "connections", "endpoints": "brokers", "members": "members",
     "CPU per message, us": "CPU µs per message", "CPU per connect, us": "CPU µs per new connection",
@@ -36,12 +36,13 @@ GROWTH = {
 
 @dataclasses.dataclass(frozen=True)
 class Headline:
-    """A line of the first table of docs/performance.md, in a unit that people think in."""
+    """A line of the first table in docs/performance.md, in an intuitive unit."""
 
     title: str
     row: str
     figure: str
-    # Divided by the figure, for example a second by the CPU time of a message: more is better. 0: the figure itself, less is better.
+    # If set, this is divided by the figure, for example one second by the CPU time of a message, and higher is better. If 0, the figure is
+    # shown as it is, and lower is better.
     budget: float = 0
 
     def values(self, results: Results) -> list[float | None]:
@@ -96,20 +97,20 @@ def shown(figure: str, value: float | None) -> str:
 
 
 def ratio(row: Results, figure: str, name: str, peer: str) -> float | None:
-    """Median of the rounds' ratios: what slows the machine down for a while slows both down."""
+    """Returns the median of the per-round ratios, because a temporary slowdown of the machine affects both contenders of a round."""
     both = (row["contenders"].get(one, {}).get("rounds", []) for one in (name, peer))
     ratios = [own[figure] / other[figure] for own, other in zip(*both) if own and other and other.get(figure)]
     return statistics.median(ratios) if ratios else None
 
 
 def spread(figures: Results, figure: str) -> float:
-    """Half of the distance between the extremes, relative to the median."""
+    """Returns half of the range of the rounds, relative to their median."""
     values = [one[figure] for one in figures["rounds"] if one]
     return (max(values) - min(values)) / 2 / (statistics.median(values) or 1)
 
 
 def row_text(row: Row, result: Results) -> str:
-    """A Markdown table of one row, a line per contender."""
+    """Returns a Markdown table for one row, with a line per contender."""
     first = row.figures[0]
     peers = [name for name in ("haproxy", "nginx", "tidegate") if name in result["contenders"]]
     labels = [LABELS.get(figure, figure) for figure in row.figures]
@@ -127,7 +128,7 @@ def row_text(row: Row, result: Results) -> str:
 
 
 def verdict(target: Target, results: Results, name: str = "tidegate") -> tuple[float, str, float, bool] | None:
-    """Figure, what it is divided by, the quotient, and whether that is enough; None when it was not measured."""
+    """Returns the figure, its baseline, their ratio, and whether the target is met. Returns None if it was not measured."""
     row = results["rows"].get(target.row)
     if row is None or target.figure not in row["contenders"].get(name, {}):
         return None
@@ -150,7 +151,7 @@ def verdict(target: Target, results: Results, name: str = "tidegate") -> tuple[f
 
 
 def acceptance(results: Results, names: set[str] | None = None) -> str:
-    """`names`: only the targets of these rows."""
+    """Returns the table of targets. `names` limits it to the targets of these rows."""
     lines = [machine(results), "| | tidegate | best peer | ratio | target | |", "|---|---|---|---|---|---|"]
     for target in TARGETS:
         if names is not None and target.row not in names:
@@ -169,13 +170,13 @@ def acceptance(results: Results, names: set[str] | None = None) -> str:
 
 
 def missed(results: Results, names: set[str]) -> list[str]:
-    """Titles of the targets on these rows that were not met. One that could not be computed was not met."""
+    """Returns the titles of the missed targets of these rows. A target that could not be computed counts as missed."""
     found = {target.title: verdict(target, results) for target in TARGETS if target.row in names}
     return [title for title, one in found.items() if one is None or not one[3]]
 
 
 def machine(results: Results) -> str:
-    """When, where and beside what the results were measured."""
+    """Describes the date, the machine and the versions of the other proxies."""
     host = results["host"]
     days = sorted(row["taken"][:10] for row in results["rows"].values())
     parts = [f"{host['cores']} cores of {host['cpu']}", f"Linux {host['kernel']}", f"TCP {host['congestion']}"]
@@ -184,19 +185,19 @@ def machine(results: Results) -> str:
 
 
 def measured(results: Results, row: str, figure: str) -> list[float | None]:
-    """The figure of each proxy."""
+    """Returns the figure of each proxy."""
     contenders = results["rows"].get(row, {"contenders": {}})["contenders"]
     return [contenders.get(name, {}).get(figure) for name in PROXIES]
 
 
 def rounded(value: float) -> str:
-    """Three digits, and thousands in groups."""
+    """Formats a value with three significant digits and grouped thousands."""
     text = f"{value:#.3g}" if value < 100 else f"{float(f'{value:.3g}'):,.0f}"
     return text.rstrip(".").replace(",", " ")
 
 
 def table(title: str, lines: list[tuple[str, list[float | None], bool]]) -> str:
-    """A line per title, figures, and whether more is better; the best figure is bold. Lines without any figure are left out."""
+    """Formats lines of (title, figures, higher is better) as a table. The best figure is bold. Lines without figures are omitted."""
     head = " | ".join(["", title, *PROXIES.values(), ""]).strip()
     text = [head, "|---" * (head.count("|") - 1) + "|"]
     for name, values, more in lines:
@@ -214,7 +215,7 @@ def growth(points: list[dict[str, str]]) -> str:
 
 
 def million(results: Results, points: list[dict[str, str]]) -> str:
-    """GB for a million connections: bytes at rest, and the kernel's for two sockets each where most were open."""
+    """Estimates the GB for a million connections: idle memory, plus kernel memory for two sockets each, from the largest run."""
     kernel = 2 * float(max(points, key=lambda point: int(point["connections"]))["kernel bytes per socket"])
     lines = []
     for row, word in (("idle-plain", "plain"), ("idle-tls", "TLS")):

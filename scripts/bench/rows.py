@@ -1,4 +1,4 @@
-"""What is measured, and what is asked of it."""
+"""The benchmark rows and their targets."""
 
 import dataclasses
 import fnmatch
@@ -11,7 +11,7 @@ import time
 
 from experiment.tier import wait_for
 
-# Bytes of one buffer, per kind of load: HAProxy and NGINX have one setting for all, and get the best for each.
+# Buffer size for each kind of load. HAProxy and NGINX have a single setting for all traffic, so each row uses the best value for it.
 MESSAGES = {"haproxy": "16384", "nginx": "16k"}
 IDLE = {"haproxy": "16384", "nginx": "4k"}
 BULK = {"haproxy": "65536", "nginx": "64k"}
@@ -19,19 +19,19 @@ BULK = {"haproxy": "65536", "nginx": "64k"}
 
 @dataclasses.dataclass(frozen=True)
 class Row:
-    """A load, and the figures that are told of it."""
+    """A load, and the figures that are reported for it."""
 
     name: str
     title: str
-    # Figures of a measurement by name; docs/performance.md has the first one.
+    # Names of the reported figures. docs/performance.md shows the first.
     figures: tuple
     run: object
     buffers: dict = dataclasses.field(default_factory=lambda: MESSAGES)
-    # Without a proxy it means something, too.
+    # Whether the row is also measured without a proxy.
     direct: bool = True
-    # The others cannot do it; a name that theirs begins with, or several.
+    # Name prefixes of the contenders that support this row. Empty: all contenders.
     only: str | tuple = ""
-    # The folder with further listeners for it.
+    # The folder with the additional listeners that the row needs.
     listeners: str = ""
 
 
@@ -43,14 +43,14 @@ class Target:
     row: str
     figure: str
     most: float
-    # Whose figure it is divided by: the better of them. None: the figure is judged as it is.
+    # The figure is divided by that of the best of these contenders. None: the figure itself is compared with `most`.
     peers: tuple | None = ("haproxy", "nginx")
-    # Another row, whose figure of tidegate itself it is divided by instead.
+    # If set, the figure is divided by tidegate's own figure in this row instead.
     other_row: str = ""
 
 
 class Session:
-    """What a row gets to work with."""
+    """The load generator, the contender and the settings for one measurement of a row."""
 
     def __init__(self, load, contender, seconds, warmup, crowd):
         self.load, self.contender, self.seconds, self.warmup, self.crowd = load, contender, seconds, warmup, crowd
@@ -93,7 +93,7 @@ def bulk(tls, direction):
     def run(session):
         answer = session.load.ask("bulk", **session.words(tls, direction=direction, connections=4))
         speed = {"cpu_s_per_gb": answer["cpu_s_per_gb"], "gb_per_s": answer["rate"] / 1e9}
-        # What a small message on another connection waits meanwhile.
+        # Latency of a small message on another connection during the transfer.
         beside = {"beside_p50_us": answer["latency_us"]["p50"], "beside_p99_us": answer["latency_us"]["p99"]}
         return cpu(answer) | speed | beside
 
@@ -115,14 +115,14 @@ def connects(tls, listener=None):
 
 
 def refused(listener, says, reason):
-    """A client that is turned away. `reason`: what tidegate has to call it."""
+    """Measures refused clients. `reason` is the close reason that tidegate has to report."""
 
     def run(session):
         contender = session.contender
         words = session.words("full" if listener == "mutual" and says == "connect" else "off", listener, says=says, connections=32)
         before = lines(contender)
         answer = session.load.ask("refused", **words)
-        # What is still in a queue gets written.
+        # Wait until the queued log lines are written.
         time.sleep(0.5)
         count = answer["refused"]
         if contender.name.startswith("tidegate"):
@@ -135,7 +135,7 @@ def refused(listener, says, reason):
 
 
 def flood(session):
-    """Clients at 5000 a second from an address that may not come in, whether they hear so or not."""
+    """Opens 5000 connections a second from a denied address, whether or not the clients see the refusal."""
     contender = session.contender
     before = lines(contender)
     answer = session.load.ask("flood", **session.words("off", "denied", rate=5000))
@@ -144,24 +144,24 @@ def flood(session):
 
 
 def lines(contender):
-    """How many its log has."""
+    """Returns the number of lines in the contender's log."""
     with open(contender.log, "rb") as log:
         return sum(part.count(b"\n") for part in iter(lambda: log.read(1 << 20), b""))
 
 
 def beside_handshakes(session):
-    """What a message on an established plain connection waits while clients come and go, each with a full RSA handshake."""
+    """Measures message latency on an established plain connection while other clients connect with full RSA handshakes and leave."""
     words = session.words("full", "rsa", connections=400)
     contender = session.contender
     answer = session.load.ask("connects", **words, beside=f"{contender.address}:{contender.port('plain')}")
     waits = {f"beside_{name}_us": answer["beside_us"][name] for name in ("p50", "p99")}
-    # Names of their own: beside a message's figures they would be taken for the message's.
+    # These get their own names, so that they are not mistaken for figures of the message.
     connects = {"connects": answer["rate"], "connect_cpu_us": answer["cpu_us_per_unit"]}
     return waits | connects | cpu(answer) | {"failed": answer["failed"]}
 
 
 def storm(listener):
-    """What everybody waits for when all come back at once, and what those wait who were there before."""
+    """Measures how long clients wait when all reconnect at once, and the latency of clients that are already connected."""
 
     def run(session):
         contender = session.contender
@@ -183,13 +183,13 @@ def storm(listener):
 
 
 def looked_at(session):
-    """What a message waits among 9000 clients, without and with ten open status pages."""
+    """Measures message latency with 9000 clients, first without and then with ten open status pages."""
     words = session.words("off", payload=64, connections=9000, rate=PACED)
     before = latency(session.load.ask("qos1", **words))
     answers, over = [], threading.Event()
 
     def look():
-        # As often as src/admin/page/main.js asks.
+        # Poll at the same intervals as src/admin/page/main.js.
         state = ("status", "listeners", "drains", "bans", "problems", "pools", "members")
         tier = (
             "problems?tier",
@@ -224,7 +224,7 @@ def idle(tls, listener=None):
     def run(session):
         load, contender, count = session.load, session.contender, session.crowd
         words = session.words(tls, listener)
-        # Whatever is allocated once for all connections is there before the first figure.
+        # Warm up, so that one-time allocations are part of the baseline.
         load.ask("open", **words, connections=64)
         load.ask("burst")
         load.ask("close")
@@ -234,7 +234,7 @@ def idle(tls, listener=None):
         time.sleep(1.5)
         held = contender.rss()
         load.ask("burst")
-        # At rest again: memory that goes back late goes back.
+        # Wait for memory that is released with a delay.
         time.sleep(3)
         after = contender.rss()
         load.ask("close")
@@ -252,16 +252,16 @@ def idle(tls, listener=None):
     return run
 
 
-# At a pace at which every message comes alone. The connections that are opened before are less than 0.05 of a call.
+# At this rate, each message arrives on its own. Opening the connections adds less than 0.05 system calls per message.
 ALONE = {"payload": 64, "connections": 10, "rate": 1000, "seconds": 4}
 
 
 def syscalls(tls, verb="qos1", load=None):
-    """Calls per message, or what else a unit of the load is, by name."""
+    """Counts system calls by kind, per message or other unit of the load."""
 
     def run(session):
         report = pathlib.Path(session.contender.log).with_suffix(".strace")
-        # Of tidegate the worker: its other threads talk to the tier and to the brokers' ports, whatever the messages do.
+        # For tidegate, trace only the worker. Its other threads gossip and probe the brokers regardless of the messages.
         tasks = session.contender.workers()
         command = ["strace", "-c", "-o", str(report), *(word for task in tasks for word in ("-p", str(task)))]
         strace = subprocess.Popen(command, stderr=subprocess.DEVNULL)
@@ -295,7 +295,7 @@ def traced(task):
     return "TracerPid:\t0" not in pathlib.Path(f"/proc/{task}/status").read_text()
 
 
-# Clients that come back at once.
+# Number of clients that reconnect at once.
 STORM = 5000
 ALL_IN = ("all_s", "client_p50_ms", "client_p99_ms", "beside_p50_us", "beside_p99_us", "failed", "cpu_share", "load_cpu_share")
 LOOKED_AT = ("p99_ratio", "answer_ms", "p50_us", "p99_us", "cpu_share", "load_cpu_share")
@@ -315,7 +315,7 @@ def all_rows():
         for payload in (64, 256, 1024):
             for connections in (200, 1000):
                 for rate, pace in ((0, ""), (PACED, "-paced")):
-                    # The ones with a target have the short names.
+                    # The main variant, which has a target, gets the short name.
                     canonical = payload == 256 and connections == 200
                     name = f"qos1-{kind}{pace}" + ("" if canonical else f"-{payload}-{connections}")
                     title = f"message, {word}, {payload} B, {connections} connections" + (", 10k/s" if rate else "")
@@ -384,14 +384,14 @@ TARGETS = (
     Target("TLS full P-256", "connect-tls-p256", "cpu_us", 0.40),
     Target("TLS full RSA", "connect-tls-rsa", "cpu_us", 0.70),
     Target("TLS resumed", "connect-tls-resumed", "cpu_us", 0.46),
-    # With splice, which HAProxy has too.
+    # Both tidegate and HAProxy use splice.
     Target("bulk plain up, CPU per GB", "bulk-plain-up", "cpu_s_per_gb", 0.50),
     Target("bulk plain down, CPU per GB", "bulk-plain-down", "cpu_s_per_gb", 0.50),
     Target("bulk TLS up, CPU per GB", "bulk-tls-up", "cpu_s_per_gb", 0.70),
     Target("bulk TLS down, CPU per GB", "bulk-tls-down", "cpu_s_per_gb", 0.70),
     Target("message beside bulk plain up, p50", "bulk-plain-up", "beside_p50_us", 1.00),
     Target("message beside bulk TLS up, p50", "bulk-tls-up", "beside_p50_us", 1.00),
-    # HAProxy's handshakes are tasks of their own kind, one in a turn.
+    # HAProxy runs handshakes in a separate task class, one per iteration of its event loop.
     Target("message beside 400 RSA handshakes, p50", "beside-handshakes", "beside_p50_us", 1.00, ("haproxy",)),
     Target("message beside 400 RSA handshakes, p99", "beside-handshakes", "beside_p99_us", 1.00, ("haproxy",)),
     Target("idle RSS per connection plain", "idle-plain", "bytes", 0.40, ("haproxy",)),
@@ -414,9 +414,9 @@ TARGETS = (
     Target("send per message plain", "syscalls-plain", "send", 2.02, None),
     Target("recv per message TLS", "syscalls-tls", "receive", 2.02, None),
     Target("send per message TLS", "syscalls-tls", "send", 2.02, None),
-    # ClientHello, Finished and CONNECT, CONNACK, the client's goodbye, the broker's end.
+    # ClientHello; Finished and CONNECT; CONNACK; the client's DISCONNECT; the broker's close.
     Target("recv per TLS connect", "syscalls-connect-tls", "receive", 5.25, None),
-    # ServerHello to Finished, CONNECT, ticket and CONNACK, goodbye; and now and then a write that wakes the control thread.
+    # ServerHello to Finished; CONNECT; ticket and CONNACK; DISCONNECT; and an occasional write that wakes the control thread.
     Target("send per TLS connect", "syscalls-connect-tls", "send", 4.25, None),
     Target("other calls per message plain", "syscalls-plain", "rest", 0.05, None),
     Target("other calls per message TLS", "syscalls-tls", "rest", 0.05, None),

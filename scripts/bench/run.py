@@ -1,4 +1,4 @@
-"""Measures rows, contenders in turn, and keeps the results; see scripts/bench.sh."""
+"""Measures each row with the contenders in turn, and stores the results; see scripts/bench.sh."""
 
 import argparse
 import datetime
@@ -25,7 +25,7 @@ from rows import Session, select
 
 
 def main():
-    # An end by a time-out is an end in order: what was started is stopped.
+    # On SIGTERM, for example from `timeout`, exit cleanly so that the child processes are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     args = arguments()
     rows = select(args.only, args.acceptance)
@@ -38,7 +38,7 @@ def main():
         report.publish(args.out, HERE.parent.parent)
         return
     if args.quick:
-        # Whether it works, not what it gives.
+        # A smoke test: the figures are not meaningful.
         args.rounds, args.seconds, args.warmup, args.crowd = 1, 1.0, 0.5, 1000
     if args.scale:
         scale.run(args)
@@ -111,7 +111,7 @@ def default_contenders():
 
 
 def measure(row, names, args, load, folder, servers):
-    """Medians over rounds by contender and figure, and what failed."""
+    """Returns the medians of the rounds by contender and figure, and the failures."""
     taken = {name: [] for name in names if name.startswith(row.only) and (name != "direct" or row.direct)}
     problems = []
     for number in range(args.rounds):
@@ -119,7 +119,7 @@ def measure(row, names, args, load, folder, servers):
             try:
                 results.append(once(row, name, args, load, folder, servers))
             except (RuntimeError, TimeoutError, OSError) as error:
-                # Its place is kept: ratios are those of one round.
+                # Keep a placeholder, because ratios compare results of the same round.
                 results.append(None)
                 problems.append(f"round {number + 1}, {name}: {error}")
                 print(f"{row.name}: {problems[-1]}", file=sys.stderr, flush=True)
@@ -136,7 +136,7 @@ def once(row, name, args, load, folder, servers):
     if row.listeners == "edge":
         contenders.make_edge_secrets(folder)
         brokers = contenders.SealedBrokers(folder, servers)
-        # NGINX takes a broker for dead for ten seconds that was not there once.
+        # After one failed connect, NGINX treats a broker as down for ten seconds.
         brokers.wait()
     contender = contenders.start(name, folder, servers, row)
     try:

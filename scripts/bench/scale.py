@@ -1,6 +1,6 @@
-"""How cost grows with connections, endpoints and members: one of the three changes, the others stay.
+"""Measures how the cost grows with connections, endpoints and members, varying one of them at a time.
 
-Control is the thread beside the data path: gossip, probes, pools. The last point has the most of everything.
+"Control" is the thread outside the data path that runs gossip, probes and pools. The last point has the maximum of all three.
 """
 
 import json
@@ -50,7 +50,7 @@ def measure(connections, endpoints, members, args):
     try:
         contender = contenders.Tidegate(folder, servers, members=members)
         contender.wait()
-        # The first probes and the joining are over.
+        # Wait until the first probes and the cluster join have finished.
         time.sleep(3)
         words = {"target": f"{contender.address}:{contenders.PLAIN_PORT}", "pids": contender.process.pid}
         words |= {"tid": contender.control(), "seconds": args.seconds, "warmup": args.warmup}
@@ -59,7 +59,7 @@ def measure(connections, endpoints, members, args):
         before = kernel_bytes()
         load.ask("open", **words, connections=connections)
         time.sleep(2)
-        # A client, two ends in the contender, a broker.
+        # Four sockets per connection: one in the client, two in the contender, one in the broker.
         kernel = (kernel_bytes() - before) / (4 * connections)
         rest = load.ask("rest", **words | {"seconds": 5})
         memory = contender.rss()
@@ -81,6 +81,6 @@ def measure(connections, endpoints, members, args):
 
 
 def kernel_bytes():
-    """What the kernel's slabs hold: sockets, files, names, epoll's items. Queued data is in pages and not in it."""
+    """Returns the kernel's slab memory: sockets, files, dentries and epoll items. Queued data is kept in pages and is not included."""
     lines = pathlib.Path("/proc/meminfo").read_text().splitlines()
     return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("Slab:"))

@@ -16,7 +16,7 @@ OF_PROMETHEUS = {"step", "titleFormat", "textFormat"}
 
 
 def unknown(written, read, path=""):
-    """The settings that are lost when Grafana's types read and write the file."""
+    """Yields the settings that are lost in a round trip through Grafana's types."""
     if isinstance(written, dict):
         for key, value in written.items():
             if key not in read:

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Makes deploy/prometheus/incidents.test.yml from what incidents.py has recorded.
+"""Generates deploy/prometheus/incidents.test.yml from the recordings of incidents.py.
 
   incident_tests.py FOLDER/recorded.json...
 
-The series are those that the rules use, in steps of a scrape. Addresses are replaced by those of an example. Series that change nothing are
-left out. Each incident declares the alert that has to fire, and when at the latest; no other may fire at any time.
+It keeps the series that the rules use, with one value per scrape, and replaces addresses with example addresses. Series that affect no
+alert are omitted. Each incident declares the alert that has to fire, and its deadline. No other alert may fire at any time.
 """
 
 import json
@@ -32,7 +32,7 @@ tests:
 
 
 def selectors():
-    """The metrics that the rules use, with the values of labels that they select."""
+    """Returns the metrics that the rules use, with their label matchers."""
     found = []
     for name, conditions in re.findall(
         r"\b((?:tidegate|process)_\w+|up)(?:\{([^}]*)\}|\b(?!\w*:))", (PROMETHEUS / "rules.yml").read_text()
@@ -54,7 +54,7 @@ def number(value):
 
 
 def steps(samples, count, shift):
-    """One value for each scrape; None where there was none."""
+    """Returns one value per scrape, or None where a sample is missing."""
     values = [None] * count
     for at, value in samples:
         index = int(at // SCRAPE_S)
@@ -64,7 +64,7 @@ def steps(samples, count, shift):
 
 
 def notation(values):
-    """The values as promtool reads them: `0x8 3+2x4 stale`."""
+    """Formats the values in promtool's notation: `0x8 3+2x4 stale`."""
     words, at, is_there = [], 0, False
     while at < len(values):
         end = at + 1
@@ -97,7 +97,7 @@ def labels(metric, *without):
 
 
 def is_needed(metric, values, failing):
-    """Without the other series, the alerts would be the same."""
+    """Whether the series can affect an alert."""
     name = metric["__name__"]
     if LEFT_OUT.match(name):
         return False

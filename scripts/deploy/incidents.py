@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Plays incidents on tiers of tidegate, while a Prometheus with the rules in deploy/prometheus records them.
+"""Simulates incidents on tidegate clusters, while a Prometheus with the rules in deploy/prometheus records them.
 
   incidents.py TIDEGATE FOLDER [--minutes 16] [--only NAME]...
 
-Each incident has a tier of its own, with real mosquitto brokers, and devices that connect, stay for a while and come back. All runs at the
-same time in one network namespace. After three minutes the incident begins. FOLDER then has the database of Prometheus, the logs, and
-recorded.json: the samples of the metrics that the rules use. incident_tests.py makes the tests for promtool from it.
+Each incident has its own cluster, with real mosquitto brokers, and devices that connect, stay for a while and reconnect. All clusters run
+in parallel in one network namespace. The incidents begin after three minutes. Afterwards, FOLDER contains the Prometheus database, the
+logs, and recorded.json with the samples of the metrics that the rules use. incident_tests.py generates the promtool tests from it.
 
 Needs root and Debian's packages prometheus, mosquitto, dnsmasq-base, faketime, nftables and openssl.
 """
@@ -136,7 +136,7 @@ bind = "{address}:1883"
         self.start(home.name, self.tidegate, "run", "-c", home / "tidegate.toml", **environment)
 
     async def device(self, name, stay=None, back=None, login=None, hosts=None):
-        """A client that always comes back."""
+        """Runs a client that always reconnects."""
         flags, credentials = 0x02, b""
         if login:
             flags, credentials = 0xC2, text(login[0].encode()) + text(login[1].encode())
@@ -161,10 +161,10 @@ bind = "{address}:1883"
         self.tasks.append(asyncio.create_task(work))
 
     def prepare(self):
-        """Files that the incident needs."""
+        """Creates the files that the incident needs."""
 
     async def strike(self):
-        """The incident."""
+        """Causes the incident."""
 
     async def live(self):
         run(self.tidegate, "keygen", self.folder / "gossip.keys")
@@ -355,7 +355,7 @@ class Loop(Tier):
 
 
 class Logins(Tier):
-    """Half of the brokers' logins fail from the beginning of the incident on; see the subclasses."""
+    """Base class for incidents with brokers that require a password. The subclasses make logins fail."""
 
     def start_brokers(self):
         file = self.folder / "passwords"
@@ -414,7 +414,7 @@ class Certificate(Tier):
     tls = True
 
     def prepare(self):
-        # Ninety days that end soon after the incident has begun.
+        # The certificate is valid for ninety days and expires shortly after the incident begins.
         begin = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time() - 90 * 86400 + BEGIN_S + 20))
         subject = ["-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-subj", "/CN=mqtt.example", "-addext"]
         files = ["-keyout", self.folder / "server.key", "-out", self.folder / "server.crt"]
@@ -508,7 +508,7 @@ def ask(path, **query):
 
 
 def record(folder, minutes, began):
-    """Everything that was scraped, and the alerts, as [seconds since the beginning, value]."""
+    """Saves all scraped series and the alerts, as [seconds since the start, value]."""
     found = []
     for series in ask("query", query=f'{{namespace=~".+"}}[{minutes + 1}m]')["result"]:
         found.append([series["metric"], [[round(at - began, 1), value] for at, value in series["values"]]])

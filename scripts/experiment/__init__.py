@@ -1,1 +1,1 @@
-"""What the experiments share: processes, series of counts, pictures. Python's standard library alone."""
+"""Shared code of the experiments: processes, time series and charts. Needs only Python's standard library."""

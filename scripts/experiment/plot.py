@@ -1,4 +1,4 @@
-"""Connections per endpoint over time, as SVG: one panel per way of balancing, one line per endpoint."""
+"""Draws connections per endpoint over time as SVG: one panel per balancer, one line per endpoint."""
 
 import html
 
@@ -7,7 +7,7 @@ COLOURS = ["#1b6ca8", "#d1495b", "#2e933c", "#edae49", "#6a4c93", "#00798c", "#8
 
 
 def draw(path, title, panels):
-    """`panels`: (label, {unix ms: {endpoint: count}}) each; all have the same axes, so that they can be compared."""
+    """Each panel is (label, {unix ms: {endpoint: count}}). All panels have the same axes, so that they can be compared."""
     panels = [(label, series) for label, series in panels if series]
     if not panels:
         return
@@ -40,7 +40,7 @@ def panel(label, series, top, span):
         parts.append(f'<text x="{MARGIN - 4}" y="{y + 4:.1f}" text-anchor="end">{share * top:.0f}</text>')
         x = MARGIN + share * (right - MARGIN)
         parts.append(f'<text x="{x:.1f}" y="{bottom + 16}" text-anchor="middle">{share * span / 1000:.1f} s</text>')
-    # A few hundred points are all that a panel can show.
+    # A panel can show only a few hundred points.
     times = list(series)[:: max(1, len(series) // 400)]
     for index, endpoint in enumerate(sorted(series[start])):
         points = " ".join(place(at, series[at][endpoint]) for at in times)

@@ -1,6 +1,6 @@
-"""A tier of real processes on loopback addresses: tidegate or HAProxy, stand-in brokers, clients.
+"""A tier of real processes on loopback addresses: tidegate or HAProxy, fake brokers and clients.
 
-Every number is read from outside: connections are what the brokers count, not what tidegate says of itself.
+All figures are measured externally: connection counts come from the brokers, not from tidegate.
 """
 
 import base64
@@ -17,9 +17,9 @@ import time
 import urllib.request
 
 GOSSIP_PORT, ADMIN_PORT, MQTT_PORT = 7946, 9090, 1883
-# Where `make_certificate` puts one with its key.
+# `make_certificate` writes the certificate and its key to this file.
 CERTIFICATE = str(pathlib.Path(tempfile.gettempdir()) / f"tidegate-{os.getuid()}.pem")
-# Both ends of a connection through an instance are descriptors of it, and a process may open 20000.
+# Connections per process. An instance needs two descriptors for each connection, and a process may open 20000.
 PER_PROCESS = 18000
 
 
@@ -28,7 +28,7 @@ def now_ms():
 
 
 def wait_for(what, condition, seconds=15.0, step=0.02):
-    """Polls until the condition holds; ends the experiment when it never does."""
+    """Polls until the condition holds. Raises TimeoutError after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
         try:
@@ -42,7 +42,7 @@ def wait_for(what, condition, seconds=15.0, step=0.02):
 
 
 class Talker:
-    """A loadgen process: one line in, one line out."""
+    """A loadgen process, which answers each command line with one line."""
 
     def __init__(self, *words):
         self.process = subprocess.Popen([os.environ["LOADGEN"], *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -72,7 +72,7 @@ def numbers(line):
 
 
 class Crowd:
-    """Clients, spread over as many processes as their number asks for."""
+    """Clients, spread over as many processes as their number requires."""
 
     def __init__(self, processes=1):
         self.parts = [Talker("clients", "--prefix", f"c{index}") for index in range(processes)]
@@ -82,13 +82,13 @@ class Crowd:
             part.ask(line)
 
     def targets(self, targets):
-        # Each process begins at another instance.
+        # Each process starts with a different instance.
         for index, part in enumerate(self.parts):
             shift = index % len(targets)
             part.ask("targets " + " ".join(targets[shift:] + targets[:shift]))
 
     def start(self, verb, first, second):
-        """Begins `open COUNT RATE` or `churn RATE SECONDS`, shared by the processes."""
+        """Starts `open COUNT RATE` or `churn RATE SECONDS`, divided among the processes."""
         parts = len(self.parts)
         for index, part in enumerate(self.parts):
             if verb == "open":
@@ -214,7 +214,7 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
 """
 
     def ready(self, eligible):
-        """Waits until every running instance takes connections, sees every endpoint and, in a tier, every other one."""
+        """Waits until every running instance accepts connections and sees all endpoints and, in a cluster, all other members."""
         if self.kind == "haproxy":
             time.sleep(2.0)
             return
@@ -265,7 +265,7 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
                 talker.ask(f"{verb} {endpoint}")
 
     def counts(self):
-        """Clients per endpoint, as the brokers count them now."""
+        """Returns the current number of clients per endpoint, as counted by the brokers."""
         found = {}
         for talker, _ in self.brokers:
             for word in talker.ask("counts").split():
@@ -274,12 +274,12 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
         return [found[endpoint] for endpoint in self.endpoints]
 
     def settle(self, count):
-        """Waits until brokers count as many clients as there are, and gives the counts."""
+        """Waits until the brokers have `count` clients in total, and returns their counts."""
         wait_for(f"brokers count {count} clients", lambda: sum(self.counts()) == count)
         return self.counts()
 
     def series(self):
-        """{unix ms: {endpoint: count}} for the times that have a row of every endpoint."""
+        """Returns {unix ms: {endpoint: count}} for the times that have a sample of every endpoint."""
         times = {}
         for path in self.folder.glob("series-*.csv"):
             for line in path.read_text().splitlines():
@@ -305,7 +305,7 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
 
 
 def make_certificate() -> None:
-    """For the first instances of a tier, good for a day."""
+    """Creates a certificate for the first ten instances, valid for a day."""
     names = ",".join(f"IP:127.0.10.{last}" for last in range(1, 11))
     words = [
         "openssl",

@@ -1,4 +1,4 @@
-// Requests to this instance. Nothing else is asked.
+// Requests to this instance. The page contacts no other server.
 
 const PATIENCE_MS = 5000;
 let token = sessionStorage.getItem("token");
@@ -17,13 +17,13 @@ const ask = async (method, path, patience = PATIENCE_MS) => {
   return said;
 };
 const get = (path, patience) => ask("GET", "api/v1/" + path, patience);
-// Members of older releases have fewer routes: the page shows what there is.
+// Members of older releases lack some routes. The page shows what is available.
 const getIfKnown = (path, patience) =>
   get(path, patience).catch(error => {
     if (error.status === 404 || error.status === 400) return null;
     throw error;
   });
-// For what others have to be asked. Undefined if it comes too late: what is shown stays.
+// For requests that query other members. Returns undefined on a timeout or failure, so the page keeps its previous data.
 const getLater = path =>
   getIfKnown(path, 3 * PATIENCE_MS).catch(error => {
     if (error.status === 401) throw error;

@@ -1,7 +1,7 @@
-// 2. Do the brokers take clients?
+// 2. Do the brokers accept clients?
 
 const STATES = { half_open: "on trial", unproven: "not probed yet", vanished: "gone from DNS" }, BROKERS_SHOWN = 12;
-// [heading, values, what the last minute was like, least height, is any of it bad?]
+// [heading, values, summary of the last minute, minimum scale, whether a value above zero is bad]
 const BROKER_PLOTS = [
   ["connections", broker => [broker.connections], null, 5],
   ["connects / s", broker => [broker.connects_per_s], ([connects]) => short(mean(connects)), 1],

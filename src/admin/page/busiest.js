@@ -1,4 +1,4 @@
-// 5. Who makes most trouble?
+// 5. Which clients cause the most load?
 
 const BUSIEST = 8, KINDS = { client_id: "client id", user: "user name", address: "address" };
 const ranking = (name, about, entries, empty) =>

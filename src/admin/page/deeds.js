@@ -1,4 +1,4 @@
-// Orders. Each is confirmed in a dialog that says what will happen and how to undo it; a refused one shows the text of the API.
+// Operator actions. A dialog confirms each and explains its effect and how to undo it. If the API refuses, its message is shown.
 
 const connectionsOn = ({ address, pool }) => {
   const endpoints = pools.filter(one => one.name === pool).flatMap(one => one.endpoints).filter(endpoint =>
@@ -110,7 +110,7 @@ const open = async (name, data) => {
   const words = await Promise.resolve(data).then(meaning).catch(error => error.message);
   if (deed === own) at("meaning").textContent = words;
 };
-// What the API said beyond "done".
+// Additional details from the API's response.
 const outcome = answer =>
   [
     answer.connections !== undefined && are(answer.connections) + " being closed.",

@@ -11,7 +11,7 @@ const soft = (...parts) => make("span", "soft", ...parts);
 const code = text => text ? make("code", "", String(text)) : "";
 // Isolated, so that right-to-left text does not reorder its neighbours.
 const foreign = (text, most = 300) => make("bdi", "foreign", beginning(visible(text), most));
-// What a click does is in `data`, because a refresh keeps the element and changes its data. See `DEEDS`.
+// The click action is stored in `data`, because a refresh keeps the element and only updates its data. See `DEEDS`.
 const button = (text, deed, data = {}, kind = "") => {
   const element = Object.assign(make("button", kind, text), { type: "button" });
   Object.assign(element.dataset, { deed }, data);
@@ -19,8 +19,8 @@ const button = (text, deed, data = {}, kind = "") => {
 };
 const verdict = (tone, ...words) => make("span", "state " + tone, ...words);
 
-// A column is a heading and a class; a row has an element or a text for each, and a key. Narrow screens show the heading in the cell. The
-// roles keep it a table for screen readers when the style makes cards of the rows.
+// A column is [heading, class]. A row is a key followed by an element or text per column. Narrow screens show the heading in the cell. The
+// roles keep it a table for screen readers when the style turns rows into cards.
 const table = (name, columns, rows) => {
   const as = (role, element) => Object.assign(element, { role });
   const head = make(
@@ -52,7 +52,7 @@ const table = (name, columns, rows) => {
 
 const PROPERTIES = ["className", "href", "ariaLabel", "plot"];
 const isSame = (old, made) => old && old.nodeName === made.nodeName && old.dataset?.key === made.dataset?.key;
-// Makes `old` equal to `made` and touches only what differs, so that the focus, the scroll position and open parts stay.
+// Updates `old` to match `made`. It changes only what differs, to preserve the focus, the scroll position and expanded parts.
 const patch = (old, made) => {
   if (old.nodeType === Node.TEXT_NODE) {
     if (old.data !== made.data) old.data = made.data;
@@ -85,7 +85,7 @@ const patchInside = (old, wanted) => {
   }
 };
 
-// A refresh would remove a selection, which may be about to be copied.
+// A refresh would clear a selection that the user may be about to copy.
 const isSelected = element => {
   const selection = getSelection();
   return !selection.isCollapsed && selection.containsNode(element, true);
@@ -94,7 +94,7 @@ const fill = (id, ...parts) => {
   const element = at(id), focused = document.activeElement;
   if (isSelected(element)) return;
   patchInside(element, parts.flat().filter(Boolean).map(part => typeof part === "string" ? document.createTextNode(part) : part));
-  // A row that moved has lost the focus.
+  // Moving a row removes its focus, so restore it.
   if (focused.isConnected && focused !== document.activeElement) focused.focus({ preventScroll: true });
   for (const canvas of element.querySelectorAll("canvas")) draw(canvas);
 };

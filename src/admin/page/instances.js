@@ -1,4 +1,4 @@
-// 3. Are the instances well?
+// 3. Are the instances healthy?
 
 const HOST_PLOTS = [
   ["connections", host => [host.connections], null, 5],

@@ -1,4 +1,4 @@
-// Asks for the data, and shows it: the state every 2 s, what all members have to be asked for every 10 s, and nothing while nobody looks.
+// Fetches and shows the data: local state every 2 s, data from all members every 10 s, and nothing while the tab is hidden.
 
 const STATE_MS = 2000, TIER_MS = 10000, DAY_MS = 86400000, SKEW_MS = 900000, EVENTS_KEPT = 3000;
 let pools = [],
@@ -40,7 +40,7 @@ const showState = () => {
   if (!latest) return;
   const { status, listeners, drains, bans } = latest;
   const problems = merged(own, tier.problems),
-    // Members of the first release have no commit, and do not know these questions.
+    // Members of the first release report no commit, and do not support these queries.
     isEarlier = name => members.some(member => member.id === name && !member.commit),
     silent = silentOnes(tier.members).filter(name => !isEarlier(name) && !problems.some(problem => problem.text.includes(name)));
   if (silent.length) {
@@ -87,13 +87,13 @@ const tick = () => {
   const words = "✖ " + trouble + "." + (answered ? " What you see is from " + time(answered) + "." : "");
   if (isStale && at("trouble").textContent !== words) at("trouble").textContent = words;
   if (isStale) document.title = "✖ " + trouble;
-  // With the time zone, because the commands and the log have UTC.
+  // Include the time zone, because the commands and the log use UTC.
   at("age").textContent = (getSelection().isCollapsed ? "" : "selected text waits · ") +
     (answered ? time(answered) + new Date(answered).toTimeString().slice(8, 17) : "");
 };
-// A link names a section, which the browser cannot scroll to before it is shown.
+// Scrolls to the section in the URL. The browser cannot do that while the section is still hidden.
 const follow = () => at(location.hash.slice(1))?.scrollIntoView();
-// Runs `job` again and again, but not while the tab is hidden.
+// Runs `job` repeatedly, except while the tab is hidden.
 const repeat = (pause, job) => {
   let timer = 0, round = 0;
   const run = async () => {
@@ -155,7 +155,7 @@ const whole = repeat(TIER_MS, async isCurrent => {
   if (isLocked || !latest) return;
   const day = at("day").checked, since = Math.max(0, Math.min(events.until, Date.now()) - SKEW_MS);
   const isFirst = hours.version === 0;
-  // Each answer is shown when it comes: a member that hangs delays some of them.
+  // Show each response as it arrives, because a member that hangs delays some of them.
   const part = async (path, take, ...shows) => {
     const answer = await getLater(path);
     if (answer === undefined || !isCurrent()) return;

@@ -1,4 +1,4 @@
-// 6. What did operators order?  7. What is open to clients?
+// 6. Which orders and bans are active?  7. Which listeners are open?
 
 const BANS_SHOWN = 50;
 const ends = seconds => seconds === null ? "until it is revoked" : "for another " + span(seconds);

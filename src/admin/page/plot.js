@@ -1,7 +1,7 @@
-// Plots on canvases. `canvas.plot` says what is on one, and `draw` paints it whenever the data, the width or the colours have changed.
+// Plots on canvases. `canvas.plot` describes the content, and `draw` repaints it when the data, the width or the colours change.
 
 const style = name => getComputedStyle(document.documentElement).getPropertyValue(name);
-// Lines differ by colour and by dash, because not everybody sees all colours.
+// Lines differ in both colour and dash pattern, for colour-blind users.
 const DASHES = [[], [6, 3], [2, 2], [9, 3, 2, 3], [14, 4], [4, 2, 1, 2]], COLOURS = 6;
 // The next round number, so that the scale rarely changes.
 const roundUp = value => {
@@ -25,7 +25,7 @@ const SHAPES = {
     [[0, -4.5], [5, 4], [-5, 4]].forEach(([right, down], index) => pen[index ? "lineTo" : "moveTo"](x + right, y + down)),
 };
 
-// Ends of `lines` without a value after them would be invisible, so single values are dots.
+// A value without neighbours would be invisible as a line, so it is drawn as a dot.
 const drawLine = (pen, line, x, y, floor) => {
   const { values } = line;
   pen.strokeStyle = pen.fillStyle = style(line.colour);
@@ -111,10 +111,10 @@ const drawAll = () => document.querySelectorAll("canvas").forEach(draw);
 isDark.addEventListener("change", drawAll);
 addEventListener("resize", drawAll);
 
-// Without a name, screen readers pass it over: the number beside it says enough.
+// Screen readers skip a canvas without a name. The number next to it is sufficient.
 const canvas = (kind, plot, name) =>
   Object.assign(make("canvas", kind), { plot }, name ? { role: "img", ariaLabel: name } : { ariaHidden: "true" });
-// Cells of a table: a number of now above its past. All rows of a column have one scale, so that they can be compared.
+// Table cells with the current value above its history. All rows of a column share one scale, so that they can be compared.
 const headings = plots => plots.map(([heading]) => [heading, "plot"]);
 const plotsOf = (plots, pasts) => {
   const scales = plots.map(([, valuesOf, , least]) => highest(pasts.flatMap(valuesOf).filter(Boolean), least));

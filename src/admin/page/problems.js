@@ -10,7 +10,7 @@ const SECTIONS = {
 };
 const problemOf = (level, section, text, advice = "") => ({ level, section, text, advice, instance: "", for_s: null });
 
-// What /readyz says, which needs no token: for the page that is locked, and for an instance that has no list of problems.
+// Problems derived from /readyz, which needs no token. Used while the page is locked, and for instances without a list of problems.
 const ownProblems = ready => [
   ...(ready.phase === "ready"
     ? []
@@ -20,7 +20,7 @@ const ownProblems = ready => [
   ),
   ...(/^(off|joined: \d+ members)$/.test(ready.cluster) ? [] : [problemOf("warn", "instances", "Cluster: " + ready.cluster + ".")]),
 ];
-// This instance is asked more often than the others, so what it alone has said to all may be over.
+// This instance is polled more often than the cluster, so its own problems in the cluster's list may be out of date.
 const merged = (own, tier) => {
   const theirs = tier.filter(problem => problem.instance !== selfName),
     all = own.map(problem => theirs.find(other => other.text === problem.text) || problem);
@@ -30,7 +30,7 @@ const merged = (own, tier) => {
 };
 const silentOnes = members => members.filter(reply => !reply.answered).map(reply => reply.member);
 
-// Commands are between backquotes.
+// Text between backquotes is a command.
 const prose = text => beginning(text, 300).split("`").map((part, index) => part && (index % 2 ? code(visible(part)) : foreign(part)));
 const showProblem = problem => {
   const isError = problem.level === "error", target = SECTIONS[problem.section];
@@ -63,7 +63,7 @@ const showProblems = (problems, calm) => {
     "problem-list",
     problems.length ? make("ul", "", problems.map(showProblem)) : make("p", "calm", make("span", "sign", "✔"), make("span", "", calm)),
   );
-  // A screen reader says it when it changes, and not every two seconds.
+  // Update only on a change, so that screen readers do not repeat it every two seconds.
   const told = problems.length ? counted(problems.length, "problem") + ": " + visible(problems[0].text) : "no problems";
   if (at("told").textContent !== told) at("told").textContent = told;
 };

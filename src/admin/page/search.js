@@ -92,7 +92,7 @@ const showFound = (name, answers) => {
   const clients = answers.flatMap(answer => answer.clients),
     refused = answers.flatMap(answer => answer.refused || []),
     live = clients.filter(client => !client.ended).length;
-  // A client that is closed every second would fill the screen.
+  // Limit the ended connections per client, because one that is closed every second would fill the screen.
   const ends = new Map(), others = new Map(), rivals = new Map(), stories = [];
   for (const client of clients) {
     const { client_id: id, ended, rival } = client, end = ended && ended.reason + " " + id;
@@ -140,7 +140,7 @@ const showFound = (name, answers) => {
 };
 // `kind` is known for names that the page itself shows; what an operator types may be any of the three.
 const search = async (text, kind) => {
-  // No more is kept of an id.
+  // tidegate stores no more of a client id than this.
   const name = [...text].slice(0, 256).join("");
   const either = path("clients", name) + "?tier", user = "clients?" + query({ tier: true, user: name });
   at("wanted").value = name;
@@ -150,7 +150,7 @@ const search = async (text, kind) => {
     const [first, second] = await Promise.all(
       ({ client_id: [either + "&id"], address: [either], user: [user] }[kind] || [either, user]).map(one => get(one)),
     );
-    // Some use their client id as user name.
+    // Avoid duplicates of clients whose user name equals their client id.
     if (second) second.clients = second.clients.filter(client => client.client_id !== name);
     showFound(name, second ? [first, second] : [first]);
   } catch (error) {

@@ -1,9 +1,9 @@
 "use strict";
-// Numbers, times and foreign text as people read them.
+// Formats numbers, times and untrusted text for display.
 
 const count = number => Math.round(number).toLocaleString("en").replaceAll(",", "\u202f");
 const counted = (number, noun) => count(number) + " " + noun + (Math.round(number) === 1 ? "" : "s");
-// Few digits: what differs at a glance.
+// Few digits, so that differences are visible at a glance.
 const short = (number, unit = "") =>
   number === null
     ? "–"
@@ -24,14 +24,14 @@ const time = (ms, length = 8) => {
 };
 const listed = words => words.length < 2 ? words.join("") : words.slice(0, -1).join(", ") + " and " + words.at(-1);
 
-// Clients choose their ids and names. Control characters, and those that turn the writing direction, are shown as in the log.
+// Clients choose their ids and names, so control and bidirectional formatting characters are escaped as in the log.
 const visible = text => String(text).replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, sign => "\\u{" + sign.codePointAt(0).toString(16) + "}");
 const beginning = (text, most) => text.length > most ? text.slice(0, most - 1).replace(/[\ud800-\udbff]$/, "") + "…" : text;
 
-// REASONS comes from the program: what happened in few words, and what to do about it.
+// tidegate inserts REASONS into the page: a short description and a remedy for each close reason.
 const reasonWords = reason => (REASONS[reason] || [String(reason || "").replaceAll("_", " ")])[0];
 
-// CONNACK codes of MQTT 5.0, and those of 3.1.1 that mean the same.
+// CONNACK codes of MQTT 5.0. `codeWords` maps those of 3.1.1 to their equivalents.
 const CODES = {
   128: "unspecified error",
   129: "malformed packet",

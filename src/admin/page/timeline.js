@@ -1,14 +1,14 @@
-// 4. What happened when? All plots have one time line, and one moment whose values the legends show.
+// 4. What happened when? All plots share one time axis, and their legends show the values at one selected moment.
 
 const LANES = { brokers: "Brokers", members: "Instances", orders: "Orders", bans: "Bans", other: "Other" };
 const LEGEND = 4, EVENTS_SHOWN = 100, SAME_MS = 15000, POINTS_MIN = 20;
 
-// An answer of /history, by names.
+// Indexes a response of /history by instance and broker.
 const curves = (answer, number) => {
   const history = answer || { until_ms: Date.now(), step_s: 3600, instances: [], endpoints: [] };
   const hosts = new Map(history.instances.map(host => [host.instance, host])),
     brokers = new Map(history.endpoints.map(broker => [broker.pool + " " + broker.address, broker]));
-  // After the start of the tier, the plots show only the time that is known.
+  // Shortly after the cluster starts, the plots show only the period that has data.
   const all = [...hosts.values(), ...brokers.values()], size = Math.max(2, ...all.map(one => one.connections.length));
   const begin = all.map(one => one.connections.findIndex(value => value !== null)).filter(index => index >= 0);
   const unknown = Math.max(0, Math.min(size - POINTS_MIN, ...begin)), points = size - unknown;
@@ -28,12 +28,12 @@ const curves = (answer, number) => {
     brokerOf: (pool, address) => brokers.get(pool + " " + address) || {},
   };
 };
-// `moment` is the chosen time, `pointed` that under the pointer; without both, the legends show the latest values. They are times, so that they
-// stay when the plots move on or show another span.
+// `moment` is the selected time and `pointed` the time under the pointer. If both are null, the legends show the latest values. They are
+// times rather than positions, so they stay valid when the plots advance or show another span.
 let hours = curves(null, 0), minute = curves(null, 0), moment = null, pointed = null;
 const chosen = () => pointed ?? moment;
 
-// Log lines as sentences: the same event has the same words on all members, and is shown once.
+// Turns log lines into sentences. An event gets the same text on all members, so it is shown only once.
 const kindOf = text =>
   /^(banned|ban |operator changed a ban|network refused)/.test(text)
     ? "bans"
@@ -141,7 +141,7 @@ const showTracks = found => {
     if (!lines.length) return "";
     const height = highest(lines.map(line => line.values), least),
       valueOf = line => chosen() === null ? last(line.values) : line.values[pointAt()];
-    // Of many lines, the highest at this moment have a colour.
+    // If there are many lines, only the highest at this moment are coloured.
     const isMany = lines.length > COLOURS,
       told = isMany ? [...lines].sort((one, other) => valueOf(other) - valueOf(one)).slice(0, LEGEND) : lines;
     told.forEach((line, index) => Object.assign(line, { colour: "--line-" + index, dash: DASHES[index], width: 1.5 }));
@@ -214,7 +214,7 @@ const showTimeline = () => {
   showTracks(events.groups);
   if (pointed === null) showEvents(events.groups);
 };
-// The time at a place in a plot.
+// Returns the time at a horizontal position in a plot.
 const choose = (element, x) => {
   const { left, width } = element.getBoundingClientRect(), part = (x - left) / width;
   return part >= 1 ? null : hours.from + Math.max(0, part) * hours.length;
