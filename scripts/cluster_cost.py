@@ -34,12 +34,12 @@ def measure(kind, count, changes, endpoints, seconds):
     the achieved changes per second and instance."""
     pool = "join_rate = 0"
     with Tier(count, endpoints, kind=kind, connections=CLIENTS_PER_INSTANCE * count, pool=pool, health_ms=10_000) as tier:
-        tier.crowd.targets(tier.doors())
-        opened = tier.crowd.open(CLIENTS_PER_INSTANCE * count, 1000)
+        tier.clients.targets(tier.addresses())
+        opened = tier.clients.open(CLIENTS_PER_INSTANCE * count, 1000)
         # Exclude the first probes of all endpoints and the cluster join from the measurement.
         time.sleep(2)
         if changes:
-            tier.crowd.start("churn", count * changes / 2, seconds + 2)
+            tier.clients.start("churn", count * changes / 2, seconds + 2)
         time.sleep(1)
         before, begun = totals(tier), time.monotonic()
         ages, scrapes = [], 0
@@ -52,11 +52,11 @@ def measure(kind, count, changes, endpoints, seconds):
             time.sleep(0.05)
         took = time.monotonic() - begun
         after = totals(tier)
-        said = tier.crowd.finish() if changes else {"ok": 0, "failed": 0, "ms": 1000}
+        result = tier.clients.finish() if changes else {"ok": 0, "failed": 0, "ms": 1000}
         per = [(b - a) / took / count for a, b in zip(before, after)]
-        reached = 2 * said["ok"] / (said["ms"] / 1000) / count
-        if opened["failed"] or said["failed"]:
-            print(f"note: {opened['failed'] + said['failed']} connects failed")
+        reached = 2 * result["ok"] / (result["ms"] / 1000) / count
+        if opened["failed"] or result["failed"]:
+            print(f"note: {opened['failed'] + result['failed']} connects failed")
         return per, sorted(ages), reached
 
 

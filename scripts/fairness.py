@@ -93,22 +93,22 @@ class Runs:
             modes.insert(2, ("100 ms apart", 10, "cycle"))
         for kind in self.kinds:
             with Tier(3, 3, kind=kind) as tier:
-                tier.crowd.targets(tier.doors())
+                tier.clients.targets(tier.addresses())
                 for name, rate, choose in modes:
-                    tier.crowd.all(f"choose {choose}")
+                    tier.clients.all(f"choose {choose}")
                     uneven = sum(distance(self.thirty(tier, rate)) > 0 for _ in range(self.repeats))
                     bound = self.repeats // 20 if choose == "random" else 0
                     if self.quick and choose == "random":
                         bound = 1
                     self.table.add(1, kind, "3x3, 30", f"uneven of {self.repeats}, {name}", uneven, bound)
-                tier.crowd.targets(tier.doors([0]))
+                tier.clients.targets(tier.addresses([0]))
                 worst = max(distance(self.thirty(tier, 0)) for _ in range(self.repeats))
                 self.table.add(1, kind, "1x3, 30", "max-min, one instance has all clients", worst, 1)
 
     def thirty(self, tier, rate):
-        tier.crowd.open(30, rate)
+        tier.clients.open(30, rate)
         counts = tier.settle(30)
-        tier.crowd.all("close 30")
+        tier.clients.all("close 30")
         tier.settle(0)
         if tier.kind != "haproxy":
             wait_for("the tier knows that all is closed", lambda: all(self.total(tier, index) == 0 for index in tier.running))
@@ -122,8 +122,8 @@ class Runs:
         """Returns a tier with `count` clients, connected to the instances in turn. `tier.ramp` has the result of the ramp-up."""
         tier = Tier(instances, endpoints, kind=kind, connections=count, **more)
         try:
-            tier.crowd.targets(tier.doors())
-            tier.ramp = tier.crowd.open(count, rate)
+            tier.clients.targets(tier.addresses())
+            tier.ramp = tier.clients.open(count, rate)
             if tier.ramp["failed"]:
                 print(f"note: {tier.ramp['failed']} connects failed in the ramp")
             tier.settle(tier.ramp["ok"])
@@ -155,12 +155,12 @@ class Runs:
         def one(kind):
             with self.filled(kind, 5, 10, count, self.scaled(4000, 1500)) as tier:
                 start = now_ms()
-                said = tier.crowd.churn(rate, seconds)
+                result = tier.clients.churn(rate, seconds)
                 rows = window(tier.series(), start + 1000, now_ms())
                 mean = sum(map(distance, rows)) / len(rows)
                 size = f"5x10, {count // 1000}k, {rate}/s"
                 self.table.add(3, kind, size, "mean max-min", mean, 8)
-                self.table.add(3, kind, size, "failed connects", said["failed"], 0)
+                self.table.add(3, kind, size, "failed connects", result["failed"], 0)
                 return {at: row for at, row in tier.series().items() if at > start}
 
         self.compare(3, f"churn {rate}/s at {count} connections", one)
@@ -173,10 +173,10 @@ class Runs:
             with self.filled(kind, 5, 10, count, self.scaled(4000, 1500)) as tier:
                 lost = tier.endpoints[3]
                 rest = set(tier.endpoints) - {lost}
-                tier.crowd.all("reconnect 1000 5000")
+                tier.clients.all("reconnect 1000 5000")
                 start = now_ms()
                 tier.broker("close", lost)
-                wait_for("all clients are back", lambda: tier.crowd.counts()["open"] == count, 30)
+                wait_for("all clients are back", lambda: tier.clients.counts()["open"] == count, 30)
                 tier.settle(count)
                 time.sleep(TAIL)
                 series = tier.series()
@@ -194,11 +194,11 @@ class Runs:
 
         def one(kind):
             with self.filled(kind, 5, 10, count, self.scaled(4000, 1500)) as tier:
-                tier.crowd.all("reconnect 1000 5000")
-                tier.crowd.targets(tier.doors(range(4)))
+                tier.clients.all("reconnect 1000 5000")
+                tier.clients.targets(tier.addresses(range(4)))
                 start = now_ms()
                 tier.kill_instance(4)
-                wait_for("all clients are back", lambda: tier.crowd.counts()["open"] == count, 30)
+                wait_for("all clients are back", lambda: tier.clients.counts()["open"] == count, 30)
                 tier.settle(count)
                 time.sleep(TAIL)
                 series = tier.series()
@@ -214,19 +214,19 @@ class Runs:
         count, rate, seconds = self.scaled(20000, 2000), self.scaled(500, 300), self.scaled(6, 3)
         with self.filled("tidegate", 5, 10, count, self.scaled(4000, 1500)) as tier:
             start = now_ms()
-            tier.crowd.start("churn", rate, 2.5 * seconds)
+            tier.clients.start("churn", rate, 2.5 * seconds)
             with Partition(tier.instances[:2], tier.instances[2:]):
                 wait_for("both halves see it", lambda: members(tier, 0) == 2 and members(tier, 4) == 3)
                 time.sleep(seconds)
             healed = time.monotonic()
             wait_for("healed", lambda: all(members(tier, index) == 5 for index in tier.running))
             took = time.monotonic() - healed
-            said = tier.crowd.finish()
+            result = tier.clients.finish()
             series = tier.series()
             rows = window(series, start, now_ms())
             size = f"5x10, {count // 1000}k, {rate}/s"
             self.table.add(5, "tidegate", size, "spread, worst, partition 2|3", max(map(spread, rows)), max(0.01, 12 * 10 / count))
-            self.table.add(5, "tidegate", size, "failed connects, partition", said["failed"], 0)
+            self.table.add(5, "tidegate", size, "failed connects, partition", result["failed"], 0)
             self.table.add(5, "tidegate", size, "healed after, s", took, 1)
             plot.draw(self.out / "fairness-5-partition.svg", "the tier in two halves, and one again", [("tidegate", series)])
 
@@ -237,15 +237,15 @@ class Runs:
 
         def one(kind):
             with Tier(5, 10, kind=kind, connections=count + more, start=4, closed=["127.0.20.10:1883"]) as tier:
-                tier.crowd.targets(tier.doors(range(4)))
-                tier.settle(tier.crowd.open(count, rate)["ok"])
+                tier.clients.targets(tier.addresses(range(4)))
+                tier.settle(tier.clients.open(count, rate)["ok"])
                 start = now_ms()
                 tier.start_instance(4)
                 tier.broker("open", tier.endpoints[9])
                 tier.ready(10)
-                tier.crowd.targets([*tier.doors(range(4)), tier.doors([4])[0] + "*16"])
-                tier.crowd.open(more, rate)
-                counts = tier.settle(tier.crowd.counts()["open"])
+                tier.clients.targets([*tier.addresses(range(4)), tier.addresses([4])[0] + "*16"])
+                tier.clients.open(more, rate)
+                counts = tier.settle(tier.clients.counts()["open"])
                 size = f"5x10, {count // 1000}k + {more / 1000:g}k"
                 bound = max(0.005, 3 * 10 / (count + more))
                 self.table.add(6, kind, size, "spread at the end", spread(counts), bound)
@@ -262,16 +262,16 @@ class Runs:
             pool = f"join_rate = {cap}"
             with self.filled(kind, 5, 10, count, rate, pool=pool, closed=["127.0.20.10:1883"]) as tier:
                 start = now_ms()
-                tier.crowd.start("churn", rate, self.scaled(6, 3))
+                tier.clients.start("churn", rate, self.scaled(6, 3))
                 tier.broker("open", tier.endpoints[9])
-                said = tier.crowd.finish()
+                result = tier.clients.finish()
                 series = {at: row for at, row in tier.series().items() if at > start}
                 newcomer = [(at, row[tier.endpoints[9]]) for at, row in series.items()]
                 # Churn closes connections in proportion to those that an endpoint has, so a new one loses few.
                 gains = [(b - a) * 2 for (_, a), (_, b) in zip(newcomer, newcomer[10:])]
                 size = f"5x10, {count // 1000}k, storm {rate}/s"
                 self.table.add(7, kind, size, f"newcomer's connections/s in 0.5 s, cap {cap}", max(gains), cap * 1.3)
-                self.table.add(7, kind, size, "failed connects", said["failed"], 0)
+                self.table.add(7, kind, size, "failed connects", result["failed"], 0)
                 return series
 
         self.compare(7, "an endpoint joins under a storm", one)
@@ -284,14 +284,14 @@ class Runs:
             with self.filled(kind, 5, 10, count, self.scaled(3000, 1000), pool='connack_timeout = "1s"') as tier:
                 ill, start = tier.endpoints[3], now_ms()
                 tier.broker("hang", ill)
-                said = tier.crowd.churn(rate, seconds)
+                result = tier.clients.churn(rate, seconds)
                 size = f"5x10, {rate}/s for {seconds} s"
                 if kind != "haproxy":
                     attempts = sum(
                         endpoint["failures_total"] for index in tier.running for endpoint in tier.pools(index) if endpoint["address"] == ill
                     )
                     self.table.add(8, kind, size, "failed connects to the slow one", attempts, 200)
-                self.table.add(8, kind, size, "clients that failed", said["failed"], 0)
+                self.table.add(8, kind, size, "clients that failed", result["failed"], 0)
                 return {at: row for at, row in tier.series().items() if at > start - 1000}
 
         self.compare(8, "an endpoint accepts and never answers", one)

@@ -95,7 +95,7 @@ def resident_kib(process):
     return int(status.split("VmRSS:")[1].split()[0])
 
 
-def stranger(tier, index, **change):
+def foreign_datagrams(tier, index, **change):
     """Starts a fourth instance that does not belong to this cluster, and returns the datagrams that it sends."""
     text = tier.configuration(index)
     for old, new in change.get("edits", []):
@@ -124,12 +124,12 @@ def picture(tier):
 
 def attack(seconds):
     with Tier(4, 3, start=3) as tier:
-        tier.crowd.targets(tier.doors(range(3)))
-        tier.crowd.open(30, 100)
+        tier.clients.targets(tier.addresses(range(3)))
+        tier.clients.open(30, 100)
         tier.settle(30)
         (tier.folder / "wrong.keys").write_text(new_key() + "\n")
-        wrong_key = stranger(tier, 3, edits=[("gossip.keys", "wrong.keys")])
-        other_id = stranger(tier, 3, edits=[("[cluster]", '[cluster]\nid = "other"')])
+        wrong_key = foreign_datagrams(tier, 3, edits=[("gossip.keys", "wrong.keys")])
+        other_id = foreign_datagrams(tier, 3, edits=[("[cluster]", '[cluster]\nid = "other"')])
         check("a stranger was heard", bool(wrong_key and other_id), f"{len(wrong_key)} and {len(other_id)} datagrams")
         own = [payload for _, payload in capture(2.0)]
         kinds = {
@@ -156,7 +156,7 @@ def attack(seconds):
             check(f"{name}: nothing changes", picture(tier) == before, figure)
             check(f"{name}: counted by reason, CPU below a half", sum(counted.values()) > sent / 50 and share < 0.5)
             check(f"{name}: memory", resident_kib(tier.running[0]) - memory < 4096, f"{resident_kib(tier.running[0]) - memory:+} KiB")
-        tier.crowd.open(3, 100)
+        tier.clients.open(3, 100)
         wait_for("new clients are counted by all", lambda: all(total(tier, index) == 33 for index in range(3)))
         check("no gossip task was restarted", sum(tier.metric(i, "tidegate_cluster_restarts_total") for i in range(3)) == 0)
 
@@ -183,15 +183,15 @@ def total(tier, index):
 
 def partition(seconds):
     with Tier(3, 3) as tier:
-        tier.crowd.targets(tier.doors())
-        tier.crowd.open(30, 100)
+        tier.clients.targets(tier.addresses())
+        tier.clients.open(30, 100)
         generations = [row[1] for row in picture(tier)[0]]
         with Partition(tier.instances[:1], tier.instances[1:]):
             begun = time.monotonic()
             wait_for("both halves notice", lambda: members(tier, 0) == 1 and members(tier, 1) == 2)
             print(f"      halves noticed after {time.monotonic() - begun:.2f} s")
-            said = tier.crowd.open(30, 100)
-            check("both halves serve", said["failed"] == 0, str(said))
+            outcome = tier.clients.open(30, 100)
+            check("both halves serve", outcome["failed"] == 0, str(outcome))
             check("the half of one says that it is alone", "alone" in tier.get(0, "/readyz"))
             time.sleep(seconds)
         begun = time.monotonic()
@@ -205,12 +205,12 @@ def lifetimes(rounds):
     """Checks how long the others keep counting a member's connections after kill -9 or a graceful stop, and that none are counted twice
     after a restart."""
     with Tier(3, 3) as tier:
-        tier.crowd.targets(tier.doors(range(2)))
-        tier.crowd.open(20, 100)
+        tier.clients.targets(tier.addresses(range(2)))
+        tier.clients.open(20, 100)
         deaths, goodbyes, twice = [], [], 0
         for kill in [True, False] * rounds:
-            tier.crowd.targets(tier.doors([2]))
-            tier.crowd.open(10, 100)
+            tier.clients.targets(tier.addresses([2]))
+            tier.clients.open(10, 100)
             wait_for("all count thirty", lambda: all(total(tier, index) == 30 for index in range(3)))
             begun = time.monotonic()
             tier.kill_instance(2, signal.SIGKILL if kill else signal.SIGTERM)
@@ -257,8 +257,8 @@ def deaths_under_loss(percent, rounds):
     with Tier(3, 3) as tier, Loss(percent):
         took = []
         for _ in range(rounds):
-            tier.crowd.targets(tier.doors([2]))
-            tier.crowd.open(10, 100)
+            tier.clients.targets(tier.addresses([2]))
+            tier.clients.open(10, 100)
             wait_for("all count ten", lambda: all(total(tier, index) == 10 for index in range(3)))
             begun = time.monotonic()
             tier.kill_instance(2, signal.SIGKILL)
@@ -296,14 +296,14 @@ def one_path(seconds):
             wait_for("the one avoids it", lambda: not state(1)["eligible"])
             picks = state(1)["picks_total"]
             flaps, others = 0, [state(0)["picks_total"], state(2)["picks_total"]]
-            tier.crowd.targets(tier.doors())
-            tier.crowd.start("open", int(30 * seconds), 30)
+            tier.clients.targets(tier.addresses())
+            tier.clients.start("open", int(30 * seconds), 30)
             end = time.monotonic() + seconds
             while time.monotonic() < end:
                 flaps += state(1)["eligible"] or not (state(0)["eligible"] and state(2)["eligible"])
                 time.sleep(0.1)
-            said = tier.crowd.finish()
-            check("one path is broken: all clients are served", said["failed"] == 0, str(said))
+            outcome = tier.clients.finish()
+            check("one path is broken: all clients are served", outcome["failed"] == 0, str(outcome))
             check("that instance avoids the endpoint", state(1)["picks_total"] == picks, f"{state(1)['why']}")
             gained = [state(0)["picks_total"] - others[0], state(2)["picks_total"] - others[1]]
             check("the others go on using it", min(gained) > 0, f"{gained} picks")

@@ -41,8 +41,8 @@ def most_in_a_second(series: dict[int, dict[str, int]]) -> int:
 
 def storm(kind: str, clients: int, pool: str = "") -> dict[str, int]:
     with Tier(INSTANCES, BROKERS, kind=kind, connections=clients, pool=pool) as tier:
-        tier.crowd.targets(tier.doors())
-        answer = tier.crowd.open(clients, 0)
+        tier.clients.targets(tier.addresses())
+        answer = tier.clients.open(clients, 0)
         time.sleep(1.2)
         return answer | {"peak": most_in_a_second(tier.series())}
 
@@ -69,14 +69,14 @@ def level(kind: str, clients: int, latencies: tuple[int, ...], rounds: int) -> t
     with Tier(INSTANCES, len(latencies), kind=kind, connections=clients) as tier:
         for endpoint, latency in zip(tier.endpoints, latencies, strict=True):
             tier.broker(f"delay {latency}", endpoint)
-        tier.crowd.targets(tier.doors())
+        tier.clients.targets(tier.addresses())
         for _ in range(rounds):
-            answer = tier.crowd.open(clients, 0)
+            answer = tier.clients.open(clients, 0)
             counts = tier.settle(answer["ok"])
             spreads.append(100 * (max(counts) - min(counts)) * len(counts) / sum(counts))
             waits.append(answer["p99_us"] // 1000)
             failed += answer["failed"]
-            tier.crowd.all(f"close {clients}")
+            tier.clients.all(f"close {clients}")
             tier.settle(0)
             time.sleep(1)
     return spreads, waits, failed
@@ -85,18 +85,18 @@ def level(kind: str, clients: int, latencies: tuple[int, ...], rounds: int) -> t
 def level_over(over: str, kind: str, clients: int, rounds: int) -> tuple[list[float], list[int], int]:
     """Like `level`, over the given transport and with brokers that reply after 50 ms."""
     spreads, waits, failed = [], [], 0
-    listener, words, _ = OVER[over]
+    listener, options, _ = OVER[over]
     with Tier(INSTANCES, 3, kind=kind, connections=clients, listener=listener) as tier:
         for endpoint in tier.endpoints:
             tier.broker("delay 50", endpoint)
         for _ in range(rounds):
-            targets = [word for door in tier.doors() for word in ("--target", door)]
+            targets = [word for address in tier.addresses() for word in ("--target", address)]
             command = [
                 sys.executable,
                 str(CLIENTS),
                 "idle",
                 *targets,
-                *words,
+                *options,
                 "--count",
                 str(clients),
                 "--parallel",
@@ -104,15 +104,15 @@ def level_over(over: str, kind: str, clients: int, rounds: int) -> tuple[list[fl
                 "--timeout",
                 "30",
             ]
-            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as crowd:
-                assert crowd.stdout
-                answer = json.loads(crowd.stdout.readline().removeprefix("ready"))
+            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+                assert process.stdout
+                answer = json.loads(process.stdout.readline().removeprefix("ready"))
                 counts = tier.settle(answer["open"])
                 spreads.append(100 * (max(counts) - min(counts)) * len(counts) / sum(counts))
                 waits.append(round(answer["p99_ms"]))
                 failed += answer["failed"]
-                crowd.terminate()
-                crowd.communicate()
+                process.terminate()
+                process.communicate()
             tier.settle(0)
             time.sleep(1)
     return spreads, waits, failed

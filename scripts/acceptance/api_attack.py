@@ -39,10 +39,10 @@ def request(method, path, *headers, body=b"", host="127.0.0.10", version="HTTP/1
     return "\r\n".join([*lines, "", ""]).encode("latin-1") + body
 
 
-def exchange(target, data, patience=REQUEST_S_MAX):
+def exchange(target, data, timeout=REQUEST_S_MAX):
     """Sends data and returns everything that is received until the server closes the connection."""
     received = b""
-    with socket.create_connection(target, timeout=patience) as stream:
+    with socket.create_connection(target, timeout=timeout) as stream:
         try:
             stream.sendall(data)
         except OSError:
@@ -57,7 +57,7 @@ def exchange(target, data, patience=REQUEST_S_MAX):
     return received
 
 
-def in_words(answer):
+def describe(answer):
     """Returns the HTTP statuses in an answer, or "closed"."""
     found = collections.Counter(word.decode() for word in re.findall(rb"HTTP/1\.[01] (\d{3}|open)", answer))
     return ", ".join(status if count == 1 else f"{count} x {status}" for status, count in found.items()) or "closed"
@@ -124,8 +124,8 @@ class Attack:
     def expect(self, what, target, data, expected):
         """Sends one request and compares the answer with the regular expression `expected`."""
         answer = exchange(target, data)
-        said = in_words(answer)
-        self.row(what, said, DATA.search(answer) and "IT GOT DATA", not re.fullmatch(expected, said) and f"EXPECTED {expected}")
+        summary = describe(answer)
+        self.row(what, summary, DATA.search(answer) and "IT GOT DATA", not re.fullmatch(expected, summary) and f"EXPECTED {expected}")
 
     # Requests without a token or with a wrong one.
 
@@ -233,7 +233,7 @@ class Attack:
         for target in (self.open, self.guarded):
             answer = exchange(target, request("OPTIONS", DRAIN, *asks, host=host))
             allowed = b"access-control-" in answer.lower()
-            self.row(f"a page asks whether it may write, on :{target[1]}", in_words(answer), allowed and "IT MAY")
+            self.row(f"a page asks whether it may write, on :{target[1]}", describe(answer), allowed and "IT MAY")
 
     def messages(self):
         """Request smuggling, and invalid requests."""
@@ -318,7 +318,7 @@ class Attack:
         for stream in streams:
             stream.close()
 
-    def crowd(self, what, head):
+    def flood(self, what, head):
         """A thousand connections, each opened again as soon as it is closed."""
         poll, streams, cut = select.poll(), {}, 0
 
@@ -442,8 +442,8 @@ class Attack:
         before = self.rss()
         self.trickle("50 slow headers", b"GET /healthz HTTP/1.1\r\nX: ")
         self.trickle("50 slow bodies", request("GET", "/healthz", "Content-Length: 60000"))
-        self.crowd("a thousand silent connections that come back", b"")
-        self.crowd("a thousand half requests that come back", b"GET /healthz HT")
+        self.flood("a thousand silent connections that come back", b"")
+        self.flood("a thousand half requests that come back", b"GET /healthz HT")
         metrics = request("GET", "/metrics", self.bearer(self.read), close=False)
         self.deaf("64 ask for metrics and never read", metrics * 50)
         events = request("GET", "/api/v1/events", self.bearer(self.read), "Accept: text/event-stream", close=False)

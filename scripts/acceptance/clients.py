@@ -179,11 +179,11 @@ async def idle(options):
         if not stopped.is_set():
             lost += 1
 
-    gate = asyncio.Semaphore(options.parallel)
+    semaphore = asyncio.Semaphore(options.parallel)
     watchers = []
 
     async def one():
-        async with gate:
+        async with semaphore:
             connection, seconds, failure = await opener.attempt()
         if failure:
             why[failure] += 1
@@ -203,7 +203,7 @@ async def idle(options):
     print("done", json.dumps({"lost": lost}), flush=True)
 
 
-class Talker:
+class EchoClient:
     """A client that subscribes to its own topic and counts the messages that it sends and receives."""
 
     def __init__(self, number, reader, writer):
@@ -213,7 +213,7 @@ class Talker:
         self.lost = False
         writer.write(bytes([0x82, len(self.topic) + 3]) + b"\0\1" + self.topic + b"\1")
 
-    def say(self):
+    def publish(self):
         self.sent += 1
         body = self.topic + struct.pack(">H", self.sent % 65535 + 1) + b"hello"
         self.writer.write(bytes([0x32, len(body)]) + body)
@@ -235,32 +235,32 @@ async def talk(options):
     stopped = stop_event()
     options.version = "311"
     opener = Opener(options)
-    gate = asyncio.Semaphore(options.parallel)
-    talkers, tasks, why = [], [], collections.Counter()
+    semaphore = asyncio.Semaphore(options.parallel)
+    clients, tasks, why = [], [], collections.Counter()
 
     async def one(number):
-        async with gate:
+        async with semaphore:
             connection, _, failure = await opener.attempt()
         if failure:
             why[failure] += 1
         else:
-            talkers.append(Talker(number, *connection))
-            tasks.append(asyncio.ensure_future(talkers[-1].listen()))
+            clients.append(EchoClient(number, *connection))
+            tasks.append(asyncio.ensure_future(clients[-1].listen()))
 
     await asyncio.gather(*(one(number) for number in range(options.count)))
-    print("ready", json.dumps({"open": len(talkers), "failed": sum(why.values()), "why": why}), flush=True)
+    print("ready", json.dumps({"open": len(clients), "failed": sum(why.values()), "why": why}), flush=True)
     while not stopped.is_set():
         # A tenth of the clients sends at a time, so that the messages are spread evenly.
         for part in range(10):
-            for talker in talkers[part::10]:
-                if not talker.lost:
-                    talker.say()
+            for client in clients[part::10]:
+                if not client.lost:
+                    client.publish()
             await asyncio.sleep(options.every / 10)
     await asyncio.sleep(options.timeout / 2)
     report = {
-        "lost": sum(talker.lost for talker in talkers),
-        "sent": sum(talker.sent for talker in talkers),
-        "missing": sum(talker.sent - talker.back for talker in talkers),
+        "lost": sum(client.lost for client in clients),
+        "sent": sum(client.sent for client in clients),
+        "missing": sum(client.sent - client.back for client in clients),
     }
     print("done", json.dumps(report), flush=True)
 

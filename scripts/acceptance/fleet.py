@@ -66,7 +66,7 @@ class Device:
         return packet(0x40, body[topic : topic + 2])
 
 
-class Fleet:
+class DeviceGroup:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.context = ssl.create_default_context(cafile=options.ca)
@@ -213,7 +213,7 @@ def main() -> None:
     parser.add_argument("--pause", type=float, default=0.002, help="seconds between the first connects")
     options = parser.parse_args()
     try:
-        asyncio.run(Fleet(options).run())
+        asyncio.run(DeviceGroup(options).run())
     except asyncio.CancelledError:
         sys.exit(0)
 

@@ -209,7 +209,7 @@ async def limit(options):
     print(json.dumps({"admitted": [admitted[at] for at in seconds], "asked": [asked[at] for at in seconds]}))
 
 
-def slow_words(stage):
+def slow_payload(stage):
     """Returns the bytes that are sent slowly in this stage. They never complete it."""
     return {
         "accept": b"",
@@ -238,14 +238,14 @@ class Slow:
         self.living[client.fileno()] = (client, stage, time.monotonic())
         self.poller.register(client.fileno(), select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR)
 
-    def say(self, words, at):
+    def send(self, payloads, at):
         for client, stage, _ in self.living.values():
             try:
-                client.send(words[stage][at : at + 1])
+                client.send(payloads[stage][at : at + 1])
             except OSError:
                 pass
 
-    def look(self, seconds):
+    def poll(self, seconds):
         for descriptor, _ in self.poller.poll(seconds, 1000):
             client, stage, since = self.living[descriptor]
             if was_closed(client):
@@ -258,7 +258,7 @@ class Slow:
 def slow(options):
     """Prints how long the connections of each stage lasted, and the memory that one costs the process."""
     stages = dict(stage.split("=") for stage in options.stage)
-    words = {stage: slow_words(stage) for stage in stages}
+    payloads = {stage: slow_payload(stage) for stage in stages}
     before = rss_kib(options.pid)
     most, of = before, 1
     slow_ones = Slow()
@@ -275,14 +275,14 @@ def slow(options):
         for stage, target in stages.items():
             slow_ones.begin(source, stage, address(target))
         if number % 50 == 0:
-            slow_ones.look(0)
+            slow_ones.poll(0)
             weigh()
-    said = 0
+    sent = 0
     while slow_ones.living and time.monotonic() < begin + options.seconds:
-        if time.monotonic() - begin >= said:
-            slow_ones.say(words, said)
-            said += 1
-        slow_ones.look(0.05)
+        if time.monotonic() - begin >= sent:
+            slow_ones.send(payloads, sent)
+            sent += 1
+        slow_ones.poll(0.05)
         weigh()
     for stage in stages:
         spans = slow_ones.lasted[stage]
@@ -307,21 +307,21 @@ def enter(target, client_id):
     return client
 
 
-def last_words(target, said):
+def reply_until_close(target, sent):
     """Sends data and returns what the client receives until the connection is closed."""
     with enter(target, "breaks") as client:
-        client.sendall(said)
-        heard = b""
+        client.sendall(sent)
+        received = b""
         while piece := client.recv(4096):
-            heard += piece
-        return heard
+            received += piece
+        return received
 
 
-def eager(target, said):
+def eager(target, sent):
     """Returns how long two pings take that are sent after the data. The first may be read together with the data."""
     with enter(target, "eager") as client:
         begin = time.monotonic()
-        client.sendall(said)
+        client.sendall(sent)
         for _ in range(2):
             client.sendall(b"\xc0\0")
             client.recv(2, socket.MSG_WAITALL)
@@ -342,11 +342,11 @@ def packets(options):
         ("no end of its length", b"\x30\xff\xff\xff\xff\x01", 0x81),
     ]
     good = True
-    for name, said, code in rules:
-        heard = last_words(target, said)
-        is_right = heard == bytes([0xE0, 1, code])
+    for name, sent, code in rules:
+        received = reply_until_close(target, sent)
+        is_right = received == bytes([0xE0, 1, code])
         good &= is_right
-        print(f"{name}: {said[:12].hex()}... heard {heard.hex() or 'nothing'}{'' if is_right else f', not {code:#x}'}")
+        print(f"{name}: {sent[:12].hex()}... heard {received.hex() or 'nothing'}{'' if is_right else f', not {code:#x}'}")
     count = 3 * int(options.rate)
     took = eager(target, publish(b"a") * count)
     print(f"{count} messages at once, {options.rate:.0f} a second allowed: the next word is heard after {took:.1f} s")

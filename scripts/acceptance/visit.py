@@ -67,7 +67,7 @@ async def visit(options, target, number, kept):
         return "refused"
 
 
-async def crowd(options, target):
+async def visit_all(options, target):
     kept = []
     results = [await visit(options, target, number, kept) for number in range(options.count)]
     for writer in kept:
@@ -76,7 +76,7 @@ async def crowd(options, target):
 
 
 async def main(options):
-    print(*await asyncio.gather(*(crowd(options, target) for target in options.target)), sep="\n")
+    print(*await asyncio.gather(*(visit_all(options, target) for target in options.target)), sep="\n")
 
 
 if __name__ == "__main__":

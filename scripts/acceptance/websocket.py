@@ -27,8 +27,8 @@ def talk(host, port, largest, ca=None):
         client.ws_set_options(path="/mqtt")
         if ca:
             client.tls_set(ca)
-        heard, ready = {}, threading.Event()
-        client.on_message = lambda _client, _data, message: heard.__setitem__(message.topic, message.payload)
+        received, ready = {}, threading.Event()
+        client.on_message = lambda _client, _data, message: received.__setitem__(message.topic, message.payload)
         client.on_subscribe = lambda *_: ready.set()
         client.connect(host, int(port), keepalive=30)
         client.loop_start()
@@ -40,9 +40,9 @@ def talk(host, port, largest, ca=None):
             topic, payload = f"there/{qos}/{length}", random.randbytes(length)
             client.publish(topic, payload, qos).wait_for_publish(20)
             until = time.monotonic() + 20
-            while topic not in heard and time.monotonic() < until:
+            while topic not in received and time.monotonic() < until:
                 time.sleep(0.002)
-            if heard.get(topic) != payload:
+            if received.get(topic) != payload:
                 print(f"{name}: QoS {qos} of {length} bytes did not come back")
                 failures += 1
         client.disconnect()
@@ -83,11 +83,11 @@ def hostile(host, port, count):
                 slow.discard(sock)
         for key, _ in selector.select(1):
             try:
-                said = key.fileobj.recv(65536)
+                reply = key.fileobj.recv(65536)
             except OSError:
-                said = b""
+                reply = b""
             longest = max(longest, time.monotonic() - began[key.fileobj])
-            answers[said[9:12].decode("latin-1") or "nothing"] += 1
+            answers[reply[9:12].decode("latin-1") or "nothing"] += 1
             selector.unregister(key.fileobj)
             slow.discard(key.fileobj)
             key.fileobj.close()

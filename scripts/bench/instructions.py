@@ -46,7 +46,7 @@ UPGRADE = (
     b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"
 )
 # Timeout for clients, in seconds. The program runs fifty times slower under valgrind.
-PATIENCE = 60
+TIMEOUT = 60
 
 
 @dataclasses.dataclass(frozen=True)
@@ -162,10 +162,10 @@ class Client:
 
 
 def connected(address: str, port: int) -> socket.socket:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while True:
         try:
-            connection = socket.create_connection((address, port), timeout=PATIENCE)
+            connection = socket.create_connection((address, port), timeout=TIMEOUT)
         except (ConnectionRefusedError, ConnectionResetError):
             if time.monotonic() > end:
                 raise
@@ -227,7 +227,7 @@ health = {{ interval = "1h", fast_interval = "1h" }}
         time.sleep(0.2)
         self.process.send_signal(signal.SIGTERM)
         try:
-            self.process.wait(timeout=PATIENCE)
+            self.process.wait(timeout=TIMEOUT)
         finally:
             self.process.kill()
         return [path.read_text() for path in sorted(self.profile.parent.glob(f"{self.profile.name}-*"))]
@@ -298,16 +298,16 @@ def record(folder: pathlib.Path, binary: str, tls: ssl.SSLContext) -> int:
     keys.write_text(base64.b64encode(os.urandom(32)).decode() + "\n")
     keys.chmod(0o600)
     first, second = next(ADDRESSES), next(ADDRESSES)
-    hears = Instance(folder, binary, endpoints, seeds=(first, second))
-    tells = Instance(folder, binary, endpoints, seeds=(second, first), is_counted=False)
+    receiver = Instance(folder, binary, endpoints, seeds=(first, second))
+    sender = Instance(folder, binary, endpoints, seeds=(second, first), is_counted=False)
     try:
         time.sleep(3)
         for _ in range(CHANGES):
-            visit(tells.address, Load("plain", 1), tls)
+            visit(sender.address, Load("plain", 1), tls)
             time.sleep(0.02)
     finally:
-        tells.end()
-        profiles = hears.end()
+        sender.end()
+        profiles = receiver.end()
     return sum(mean(profiles, name) for name in RECORD)
 
 

@@ -18,12 +18,12 @@ class Load:
         if self.process.stdout.readline().strip() != "ready":
             raise RuntimeError("loadgen did not start")
 
-    def say(self, verb, **words):
-        line = " ".join([verb, *(f"{name}={value}" for name, value in words.items())])
+    def send(self, verb, **params):
+        line = " ".join([verb, *(f"{name}={value}" for name, value in params.items())])
         self.process.stdin.write(line + "\n")
         self.process.stdin.flush()
 
-    def answer(self):
+    def receive(self):
         line = self.process.stdout.readline()
         if not line:
             raise RuntimeError("loadgen ended")
@@ -32,9 +32,9 @@ class Load:
             raise RuntimeError(answer["error"].replace("\n", ""))
         return answer
 
-    def ask(self, verb, **words):
-        self.say(verb, **words)
-        return self.answer()
+    def request(self, verb, **params):
+        self.send(verb, **params)
+        return self.receive()
 
     def end(self):
         self.process.kill()

@@ -52,10 +52,10 @@ class Target:
 class Session:
     """The load generator, the contender and the settings for one measurement of a row."""
 
-    def __init__(self, load, contender, seconds, warmup, crowd):
-        self.load, self.contender, self.seconds, self.warmup, self.crowd = load, contender, seconds, warmup, crowd
+    def __init__(self, load, contender, seconds, warmup, idle_connections):
+        self.load, self.contender, self.seconds, self.warmup, self.idle_connections = load, contender, seconds, warmup, idle_connections
 
-    def words(self, tls, listener=None, **more):
+    def params(self, tls, listener=None, **more):
         listener = listener or ("plain" if tls == "off" else "p256")
         more["target"] = f"{self.contender.address}:{self.contender.port(listener)}"
         more["transport"] = "ws" if listener in ("ws", "wss") else "tcp"
@@ -80,8 +80,8 @@ def latency(answer):
 
 def messages(tls, payload, connections, rate=0, listener=None):
     def run(session):
-        words = session.words(tls, listener, payload=payload, connections=connections, rate=rate)
-        answer = session.load.ask("qos1", **words)
+        params = session.params(tls, listener, payload=payload, connections=connections, rate=rate)
+        answer = session.load.request("qos1", **params)
         if rate and abs(answer["rate"] / rate - 1) > 0.02:
             raise RuntimeError(f"{answer['rate']:.0f} messages a second instead of {rate}")
         return cpu(answer) | latency(answer)
@@ -91,7 +91,7 @@ def messages(tls, payload, connections, rate=0, listener=None):
 
 def bulk(tls, direction):
     def run(session):
-        answer = session.load.ask("bulk", **session.words(tls, direction=direction, connections=4))
+        answer = session.load.request("bulk", **session.params(tls, direction=direction, connections=4))
         speed = {"cpu_s_per_gb": answer["cpu_s_per_gb"], "gb_per_s": answer["rate"] / 1e9}
         # Latency of a small message on another connection during the transfer.
         beside = {"beside_p50_us": answer["latency_us"]["p50"], "beside_p99_us": answer["latency_us"]["p99"]}
@@ -102,10 +102,10 @@ def bulk(tls, direction):
 
 def connects(tls, listener=None):
     def run(session):
-        words = session.words(tls, listener, connections=32)
+        params = session.params(tls, listener, connections=32)
         if listener == "mutual":
-            words["identity"] = session.contender.log.parent / "device.pem"
-        answer = session.load.ask("connects", **words)
+            params["identity"] = session.contender.log.parent / "device.pem"
+        answer = session.load.request("connects", **params)
         expected = answer["units"] if tls == "resumed" else 0
         if abs(answer["resumed"] - expected) > answer["units"] * 0.01:
             raise RuntimeError(f"{answer['resumed']} of {answer['units']} handshakes were resumed")
@@ -119,9 +119,9 @@ def refused(listener, says, reason):
 
     def run(session):
         contender = session.contender
-        words = session.words("full" if listener == "mutual" and says == "connect" else "off", listener, says=says, connections=32)
+        params = session.params("full" if listener == "mutual" and says == "connect" else "off", listener, says=says, connections=32)
         before = lines(contender)
-        answer = session.load.ask("refused", **words)
+        answer = session.load.request("refused", **params)
         # Wait until the queued log lines are written.
         time.sleep(0.5)
         count = answer["refused"]
@@ -138,7 +138,7 @@ def flood(session):
     """Opens 5000 connections a second from a denied address, whether or not the clients see the refusal."""
     contender = session.contender
     before = lines(contender)
-    answer = session.load.ask("flood", **session.words("off", "denied", rate=5000))
+    answer = session.load.request("flood", **session.params("off", "denied", rate=5000))
     time.sleep(0.5)
     return cpu(answer) | {"sent_bytes": 0, "log_lines": 1000 * (lines(contender) - before) / answer["refused"]}
 
@@ -151,9 +151,9 @@ def lines(contender):
 
 def beside_handshakes(session):
     """Measures message latency on an established plain connection while other clients connect with full RSA handshakes and leave."""
-    words = session.words("full", "rsa", connections=400)
+    params = session.params("full", "rsa", connections=400)
     contender = session.contender
-    answer = session.load.ask("connects", **words, beside=f"{contender.address}:{contender.port('plain')}")
+    answer = session.load.request("connects", **params, beside=f"{contender.address}:{contender.port('plain')}")
     waits = {f"beside_{name}_us": answer["beside_us"][name] for name in ("p50", "p99")}
     # These get their own names, so that they are not mistaken for figures of the message.
     connects = {"connects": answer["rate"], "connect_cpu_us": answer["cpu_us_per_unit"]}
@@ -165,12 +165,12 @@ def storm(listener):
 
     def run(session):
         contender = session.contender
-        words = session.words("resumed", listener, connections=STORM)
-        words["beside"] = f"{contender.address}:{contender.port('plain')}"
+        params = session.params("resumed", listener, connections=STORM)
+        params["beside"] = f"{contender.address}:{contender.port('plain')}"
         # The other members have no listener with admission.
         issuer = contender.issuer if listener == "p256" else ""
-        words["tickets"] = f"{issuer or contender.address}:{contender.port(listener)}"
-        answer = session.load.ask("storm", **words)
+        params["tickets"] = f"{issuer or contender.address}:{contender.port(listener)}"
+        answer = session.load.request("storm", **params)
         if answer["resumed"] < 0.49 * STORM:
             raise RuntimeError(
                 f"{answer['resumed']} of {STORM} handshakes were resumed, {answer['failed']} failed: {answer['first_error']}"
@@ -182,13 +182,13 @@ def storm(listener):
     return run
 
 
-def looked_at(session):
+def with_status_pages(session):
     """Measures message latency with 9000 clients, first without and then with ten open status pages."""
-    words = session.words("off", payload=64, connections=9000, rate=PACED)
-    before = latency(session.load.ask("qos1", **words))
+    params = session.params("off", payload=64, connections=9000, rate=PACED)
+    before = latency(session.load.request("qos1", **params))
     answers, over = [], threading.Event()
 
-    def look():
+    def poll():
         # Poll at the same intervals as src/admin/page/main.js.
         state = ("status", "listeners", "drains", "bans", "problems", "pools", "members")
         tier = (
@@ -206,11 +206,11 @@ def looked_at(session):
                 answers.append(time.monotonic() - began)
             turn += 1
 
-    watchers = [threading.Thread(target=look) for _ in range(10)]
+    watchers = [threading.Thread(target=poll) for _ in range(10)]
     for watcher in watchers:
         watcher.start()
     try:
-        answer = session.load.ask("qos1", **words)
+        answer = session.load.request("qos1", **params)
     finally:
         over.set()
         for watcher in watchers:
@@ -222,22 +222,22 @@ def looked_at(session):
 
 def idle(tls, listener=None):
     def run(session):
-        load, contender, count = session.load, session.contender, session.crowd
-        words = session.words(tls, listener)
+        load, contender, count = session.load, session.contender, session.idle_connections
+        params = session.params(tls, listener)
         # Warm up, so that one-time allocations are part of the baseline.
-        load.ask("open", **words, connections=64)
-        load.ask("burst")
-        load.ask("close")
+        load.request("open", **params, connections=64)
+        load.request("burst")
+        load.request("close")
         time.sleep(1.5)
         empty = contender.rss()
-        load.ask("open", **words, connections=count)
+        load.request("open", **params, connections=count)
         time.sleep(1.5)
         held = contender.rss()
-        load.ask("burst")
+        load.request("burst")
         # Wait for memory that is released with a delay.
         time.sleep(3)
         after = contender.rss()
-        load.ask("close")
+        load.request("close")
         time.sleep(3)
         closed = contender.rss()
         return {
@@ -266,7 +266,7 @@ def syscalls(tls, verb="qos1", load=None):
         command = ["strace", "-c", "-o", str(report), *(word for task in tasks for word in ("-p", str(task)))]
         strace = subprocess.Popen(command, stderr=subprocess.DEVNULL)
         wait_for("strace is attached", lambda: all(traced(task) for task in tasks))
-        units = session.load.ask(verb, **session.words(tls) | {"warmup": 0} | (load or ALONE))["units"]
+        units = session.load.request(verb, **session.params(tls) | {"warmup": 0} | (load or ALONE))["units"]
         strace.send_signal(signal.SIGINT)
         strace.wait(timeout=10)
         counts = {}
@@ -298,7 +298,7 @@ def traced(task):
 # Number of clients that reconnect at once.
 STORM = 5000
 ALL_IN = ("all_s", "client_p50_ms", "client_p99_ms", "beside_p50_us", "beside_p99_us", "failed", "cpu_share", "load_cpu_share")
-LOOKED_AT = ("p99_ratio", "answer_ms", "p50_us", "p99_us", "cpu_share", "load_cpu_share")
+STATUS_PAGES = ("p99_ratio", "answer_ms", "p50_us", "p99_us", "cpu_share", "load_cpu_share")
 CPU_US = ("cpu_us", "rate", "cpu_share", "load_cpu_share", "p50_us", "p99_us", "p999_us")
 PER_GB = ("cpu_s_per_gb", "gb_per_s", "beside_p50_us", "beside_p99_us", "cpu_share", "load_cpu_share")
 BESIDE = ("beside_p50_us", "beside_p99_us", "connects", "connect_cpu_us", "cpu_share", "load_cpu_share")
@@ -360,7 +360,7 @@ def all_rows():
     title += ", admission of 2000 a second"
     rows.append(Row("storm-admitted", title, ALL_IN, storm("admitted"), direct=False, only="tidegate", listeners="storm"))
     title = "message among 9000 clients, with ten open status pages"
-    rows.append(Row("looked-at", title, LOOKED_AT, looked_at, direct=False, only="tidegate"))
+    rows.append(Row("looked-at", title, STATUS_PAGES, with_status_pages, direct=False, only="tidegate"))
     for tls, name, word in (("off", "ws", "WebSocket"), ("full", "wss", "WebSocket over TLS")):
         ws = {"direct": tls == "off", "listeners": "websocket"}
         run = messages(tls, 256, 200, listener=name)

@@ -52,19 +52,19 @@ def measure(connections, endpoints, members, args):
         contender.wait()
         # Wait until the first probes and the cluster join have finished.
         time.sleep(3)
-        words = {"target": f"{contender.address}:{contenders.PLAIN_PORT}", "pids": contender.process.pid}
-        words |= {"tid": contender.control(), "seconds": args.seconds, "warmup": args.warmup}
-        message = load.ask("qos1", **words, connections=connections, payload=256)
+        params = {"target": f"{contender.address}:{contenders.PLAIN_PORT}", "pids": contender.process.pid}
+        params |= {"tid": contender.control(), "seconds": args.seconds, "warmup": args.warmup}
+        message = load.request("qos1", **params, connections=connections, payload=256)
         time.sleep(2)
         before = kernel_bytes()
-        load.ask("open", **words, connections=connections)
+        load.request("open", **params, connections=connections)
         time.sleep(2)
         # Four sockets per connection: one in the client, two in the contender, one in the broker.
         kernel = (kernel_bytes() - before) / (4 * connections)
-        rest = load.ask("rest", **words | {"seconds": 5})
+        rest = load.request("rest", **params | {"seconds": 5})
         memory = contender.rss()
-        connect = load.ask("connects", **words, connections=32)
-        load.ask("close")
+        connect = load.request("connects", **params, connections=32)
+        load.request("close")
         control = connect["thread_cpu_share"] * connect["seconds"] * 1e6 / connect["units"]
         return [
             str(connections), str(endpoints), str(members),

@@ -41,26 +41,26 @@ def wait_for(what, condition, seconds=15.0, step=0.02):
         time.sleep(step)
 
 
-class Talker:
+class Loadgen:
     """A loadgen process, which answers each command line with one line."""
 
-    def __init__(self, *words):
-        self.process = subprocess.Popen([os.environ["LOADGEN"], *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self.answer()
+    def __init__(self, *args):
+        self.process = subprocess.Popen([os.environ["LOADGEN"], *args], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.receive()
 
-    def say(self, line):
+    def send(self, line):
         self.process.stdin.write(line + "\n")
         self.process.stdin.flush()
 
-    def answer(self):
+    def receive(self):
         line = self.process.stdout.readline().strip()
         if not line or line.startswith("error"):
             raise RuntimeError(f"loadgen: {line or 'ended'}")
         return line
 
-    def ask(self, line):
-        self.say(line)
-        return self.answer()
+    def request(self, line):
+        self.send(line)
+        return self.receive()
 
     def end(self):
         self.process.kill()
@@ -71,21 +71,21 @@ def numbers(line):
     return {name: int(value) for name, value in re.findall(r"(\w+)=(\d+)", line)}
 
 
-class Crowd:
+class ClientGroup:
     """Clients, spread over as many processes as their number requires."""
 
     def __init__(self, processes=1):
-        self.parts = [Talker("clients", "--prefix", f"c{index}") for index in range(processes)]
+        self.parts = [Loadgen("clients", "--prefix", f"c{index}") for index in range(processes)]
 
     def all(self, line):
         for part in self.parts:
-            part.ask(line)
+            part.request(line)
 
     def targets(self, targets):
         # Each process starts with a different instance.
         for index, part in enumerate(self.parts):
             shift = index % len(targets)
-            part.ask("targets " + " ".join(targets[shift:] + targets[:shift]))
+            part.request("targets " + " ".join(targets[shift:] + targets[:shift]))
 
     def start(self, verb, first, second):
         """Starts `open COUNT RATE` or `churn RATE SECONDS`, divided among the processes."""
@@ -93,12 +93,12 @@ class Crowd:
         for index, part in enumerate(self.parts):
             if verb == "open":
                 count = first // parts + (index < first % parts)
-                part.say(f"open {count} {second / parts}")
+                part.send(f"open {count} {second / parts}")
             else:
-                part.say(f"churn {first / parts} {second}")
+                part.send(f"churn {first / parts} {second}")
 
     def finish(self):
-        answers = [numbers(part.answer()) for part in self.parts]
+        answers = [numbers(part.receive()) for part in self.parts]
         total = {name: sum(answer[name] for answer in answers) for name in ("ok", "failed")}
         return total | {name: max(answer[name] for answer in answers) for name in ("ms", "p50_us", "p99_us")}
 
@@ -111,7 +111,7 @@ class Crowd:
         return self.finish()
 
     def counts(self):
-        answers = [numbers(part.ask("counts")) for part in self.parts]
+        answers = [numbers(part.request("counts")) for part in self.parts]
         return {name: sum(answer[name] for answer in answers) for name in answers[0]}
 
     def end(self):
@@ -149,10 +149,10 @@ class Tier:
         self.brokers = []
         for part in range(parts):
             mine = self.endpoints[part::parts]
-            self.brokers.append((Talker("broker", "--series", str(self.folder / f"series-{part}.csv"), *mine), mine))
+            self.brokers.append((Loadgen("broker", "--series", str(self.folder / f"series-{part}.csv"), *mine), mine))
         for endpoint in closed:
             self.broker("close", endpoint)
-        self.crowd = Crowd(1 + connections // PER_PROCESS)
+        self.clients = ClientGroup(1 + connections // PER_PROCESS)
         for index in range(instances if start is None else start):
             self.start_instance(index)
         self.ready(len(self.endpoints) - len(closed))
@@ -170,13 +170,13 @@ class Tier:
             config = self.folder / f"haproxy-{index}.cfg"
             certificate = f" ssl crt {CERTIFICATE}" if CERTIFICATE in self.listener else ""
             config.write_text(haproxy(address + f":{MQTT_PORT}" + certificate, self.endpoints, self.health_ms))
-            words = ["haproxy", "-db", "-f", str(config)]
+            args = ["haproxy", "-db", "-f", str(config)]
         else:
             config = self.folder / f"lb-{index + 1}.toml"
             config.write_text(self.configuration(index))
-            words = [os.environ["TIDEGATE"], "run", "-c", str(config)]
+            args = [os.environ["TIDEGATE"], "run", "-c", str(config)]
         log = open(self.folder / f"lb-{index + 1}.log", "a", encoding="utf-8")  # noqa: SIM115 - the process has it
-        self.running[index] = subprocess.Popen(words, stdout=log, stderr=log, user=self.users.get(index))
+        self.running[index] = subprocess.Popen(args, stdout=log, stderr=log, user=self.users.get(index))
 
     def configuration(self, index):
         address = self.instances[index]
@@ -253,22 +253,22 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
         process.send_signal(how)
         process.wait()
 
-    def doors(self, indices=None):
+    def addresses(self, indices=None):
         indices = range(len(self.running)) if indices is None else indices
         return [f"{self.instances[index]}:{MQTT_PORT}" for index in indices]
 
     # -- brokers
 
     def broker(self, verb, endpoint):
-        for talker, mine in self.brokers:
+        for loadgen, mine in self.brokers:
             if endpoint in mine:
-                talker.ask(f"{verb} {endpoint}")
+                loadgen.request(f"{verb} {endpoint}")
 
     def counts(self):
         """Returns the current number of clients per endpoint, as counted by the brokers."""
         found = {}
-        for talker, _ in self.brokers:
-            for word in talker.ask("counts").split():
+        for loadgen, _ in self.brokers:
+            for word in loadgen.request("counts").split():
                 endpoint, count = word.rsplit("=", 1)
                 found[endpoint] = int(count)
         return [found[endpoint] for endpoint in self.endpoints]
@@ -292,12 +292,12 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
         return self
 
     def __exit__(self, kind, *_):
-        self.crowd.end()
+        self.clients.end()
         for process in self.running.values():
             process.kill()
             process.wait()
-        for talker, _ in self.brokers:
-            talker.end()
+        for loadgen, _ in self.brokers:
+            loadgen.end()
         if kind is None:
             shutil.rmtree(self.folder)
         else:
@@ -307,7 +307,7 @@ health = {{ probe = "tcp", interval = "{self.health_ms}ms", fast_interval = "{ma
 def make_certificate() -> None:
     """Creates a certificate for the first ten instances, valid for a day."""
     names = ",".join(f"IP:127.0.10.{last}" for last in range(1, 11))
-    words = [
+    args = [
         "openssl",
         "req",
         "-x509",
@@ -325,7 +325,7 @@ def make_certificate() -> None:
         "-keyout",
         "-",
     ]
-    made = subprocess.run(words, check=True, capture_output=True, text=True)
+    made = subprocess.run(args, check=True, capture_output=True, text=True)
     pathlib.Path(CERTIFICATE).write_text(made.stdout, encoding="utf-8")
 
 

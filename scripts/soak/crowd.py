@@ -15,17 +15,17 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent.parent / "acceptance"))
-from clients import Talker, client_hello, connect_packet, send_hostile, stop_event
+from clients import EchoClient, client_hello, connect_packet, send_hostile, stop_event
 
 # Linux: a socket that is closed in this state sends no FIN or RST.
 TCP_REPAIR = 19
 # Prefix of the client addresses that are banned from time to time.
-STRANGERS = "127.0.66"
+BANNED_PREFIX = "127.0.66"
 # Maximum time for a reply, or for the end of a faulty connection: longer than all timeouts and the longest stop of a process.
-PATIENCE = 30
+CLIENT_TIMEOUT = 30
 
 
-class Crowd:
+class ClientGroup:
     def __init__(self, options, stopped):
         self.options, self.stopped = options, stopped
         self.random = random.Random(options.seed)
@@ -44,18 +44,18 @@ class Crowd:
 
     async def connect(self, port=0):
         """Opens a TCP connection, or a TLS connection in 30 % of the cases. Returns its addresses, a reader and a writer."""
-        door = self.random.choice(self.options.door)
-        source = (f"{STRANGERS}.{self.random.randint(1, 250)}", 0) if self.random.random() < 0.2 else None
+        instance = self.random.choice(self.options.door)
+        source = (f"{BANNED_PREFIX}.{self.random.randint(1, 250)}", 0) if self.random.random() < 0.2 else None
         secured = {"ssl": self.context, "server_hostname": "soak.example"} if not port and self.random.random() < 0.3 else {}
         port = port or (8883 if secured else 1883)
-        opening = asyncio.open_connection(door, port, local_addr=source, **secured)
+        opening = asyncio.open_connection(instance, port, local_addr=source, **secured)
         reader, writer = await asyncio.wait_for(opening, 10)
         # There is no address if the connection has already been closed.
         name = writer.get_extra_info("sockname")
         if name is None:
             raise ConnectionResetError
         host, port = name
-        return {"instance": door, "client": f"{host}:{port}"}, reader, writer
+        return {"instance": instance, "client": f"{host}:{port}"}, reader, writer
 
     async def join(self, keep_alive=60):
         where, reader, writer = await self.connect()
@@ -85,19 +85,19 @@ class Crowd:
         """Sends messages to itself, and disconnects when all have arrived."""
         where, reader, writer = await self.join()
         self.number += 1
-        talker = Talker(self.number, reader, writer)
-        listening = asyncio.ensure_future(talker.listen())
+        client = EchoClient(self.number, reader, writer)
+        listening = asyncio.ensure_future(client.listen())
         until = time.monotonic() + self.random.uniform(2, 20)
-        while not talker.lost and time.monotonic() < until and await self.pause(0.1, 1):
-            talker.say()
-        deadline = time.monotonic() + PATIENCE
-        while not talker.lost and talker.back < talker.sent and time.monotonic() < deadline:
+        while not client.lost and time.monotonic() < until and await self.pause(0.1, 1):
+            client.publish()
+        deadline = time.monotonic() + CLIENT_TIMEOUT
+        while not client.lost and client.back < client.sent and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
-        self.sent += talker.sent
-        if talker.lost:
-            self.cut(where, f"{talker.sent} sent, {talker.back} back")
-        elif talker.back < talker.sent:
-            self.missing.append(where | {"messages": talker.sent - talker.back})
+        self.sent += client.sent
+        if client.lost:
+            self.cut(where, f"{client.sent} sent, {client.back} back")
+        elif client.back < client.sent:
+            self.missing.append(where | {"messages": client.sent - client.back})
         listening.cancel()
         leave(writer)
 
@@ -142,7 +142,7 @@ class Crowd:
 
     async def be_turned_away(self, where, reader, writer):
         try:
-            await asyncio.wait_for(reader.read(), PATIENCE)
+            await asyncio.wait_for(reader.read(), CLIENT_TIMEOUT)
         except TimeoutError:
             self.kept.append(where)
         finally:
@@ -187,12 +187,12 @@ async def main():
     parser.add_argument("--clients", type=int, default=200, help="at once")
     parser.add_argument("--seed", type=int, required=True)
     options = parser.parse_args()
-    crowd = Crowd(options, stop_event())
-    watching = asyncio.ensure_future(crowd.watch_lag())
-    await asyncio.gather(*(crowd.one_after_another() for _ in range(options.clients)))
+    group = ClientGroup(options, stop_event())
+    watching = asyncio.ensure_future(group.watch_lag())
+    await asyncio.gather(*(group.one_after_another() for _ in range(options.clients)))
     watching.cancel()
     names = ("kinds", "failed", "sent", "cuts", "missing", "kept", "lag")
-    print(json.dumps({name: getattr(crowd, name) for name in names}))
+    print(json.dumps({name: getattr(group, name) for name in names}))
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ import datetime
 import subprocess
 import urllib.error
 
-from crowd import STRANGERS
+from crowd import BANNED_PREFIX
 
 # Minimum time between two faults of the same process, seconds, so that it can recover.
 REST = 4
@@ -51,7 +51,7 @@ def plan(random, seconds, instances, brokers):
     return faults
 
 
-class Hands:
+class FaultInjector:
     """Begins and ends faults. `refused` has the errors that occurred."""
 
     def __init__(self, tier):
@@ -67,7 +67,7 @@ class Hands:
                 "lossy": lose_packets,
                 "changed": self.change_settings,
                 "renewed": self.tier.show_certificate,
-                "banned": lambda: self.order(f"bans?cidr={STRANGERS}.0/24&reason=soak", "POST"),
+                "banned": lambda: self.order(f"bans?cidr={BANNED_PREFIX}.0/24&reason=soak", "POST"),
             }[fault.what]
         )
 
@@ -76,9 +76,9 @@ class Hands:
         self.do(
             {
                 "killed": lambda: self.tier.find(fault.victim).start(),
-                "stopped": lambda: self.tier.find(fault.victim).go_on(),
+                "stopped": lambda: self.tier.find(fault.victim).resume(),
                 "lossy": lose_none,
-                "banned": lambda: self.order(f"bans/{STRANGERS}.0/24", "DELETE"),
+                "banned": lambda: self.order(f"bans/{BANNED_PREFIX}.0/24", "DELETE"),
             }.get(fault.what, lambda: None)
         )
 
@@ -88,9 +88,9 @@ class Hands:
         with open(self.tier.folder / "faults.log", "a", encoding="utf-8") as log:
             log.write(f"{now} {what}\n")
 
-    def do(self, deed):
+    def do(self, action):
         try:
-            deed()
+            action()
         except (OSError, RuntimeError) as error:
             self.refused.append(f"{type(error).__name__}: {error}")
 

@@ -41,7 +41,7 @@ class Part:
         self.process.send_signal(signal.SIGSTOP)
         self.hangs = True
 
-    def go_on(self):
+    def resume(self):
         self.process.send_signal(signal.SIGCONT)
         self.hangs = False
 
@@ -147,7 +147,7 @@ class Tier:
         self.settings = 0
         self.certificates = 0
         # Processes with clients, which are killed at the end.
-        self.crowds = []
+        self.client_processes = []
         (folder / "gossip.keys").write_text(new_key() + "\n")
         make_certificates(folder)
         self.show_certificate()
@@ -174,9 +174,9 @@ class Tier:
             new.rename(self.folder / f"listener.{ending}")
 
     def end(self):
-        for crowd in self.crowds:
-            crowd.kill()
-            crowd.wait()
+        for process in self.client_processes:
+            process.kill()
+            process.wait()
         for part in self.parts():
             if part.process is not None:
                 part.kill()

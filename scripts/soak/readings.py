@@ -5,7 +5,7 @@ import pathlib
 import re
 import time
 
-from crowd import STRANGERS
+from crowd import BANNED_PREFIX
 
 # How much more memory a process may use at the end than at the start: for the history of past clients, and for free memory that the
 # allocator keeps.
@@ -70,14 +70,14 @@ def thread_name(task):
 
 def read_at_rest(instance):
     """Returns the lowest values of several readings, because probes and API requests use descriptors for a moment."""
-    looks = [read(instance)]
+    samples = [read(instance)]
     for _ in range(20):
         time.sleep(0.1)
-        looks.append(read(instance, asks=False))
-    if None in looks:
+        samples.append(read(instance, asks=False))
+    if None in samples:
         return None
-    fewest = {name: min(getattr(look, name) for look in looks) for name in ("rss_kib", "descriptors", "threads")}
-    return dataclasses.replace(looks[0], **fewest)
+    fewest = {name: min(getattr(sample, name) for sample in samples) for name in ("rss_kib", "descriptors", "threads")}
+    return dataclasses.replace(samples[0], **fewest)
 
 
 def is_empty(instance):
@@ -123,7 +123,7 @@ def unexplained(cuts, faults, lag):
 
     def explains(fault, cut):
         by_kill = fault.what == "killed" and (fault.victim == cut["instance"] or fault.victim.startswith("broker"))
-        by_ban = fault.what == "banned" and cut["client"].startswith(STRANGERS)
+        by_ban = fault.what == "banned" and cut["client"].startswith(BANNED_PREFIX)
         return (by_kill or by_ban) and fault.at <= cut["at"] <= fault.until + CUT_AFTER + TURNS * lag
 
     return [cut for cut in cuts if not any(explains(fault, cut) for fault in faults)]

@@ -14,9 +14,9 @@ import sys
 import time
 
 import readings
-from crowd import PATIENCE
+from crowd import CLIENT_TIMEOUT
 from experiment.tier import wait_for
-from faults import Hands, plan
+from faults import FaultInjector, plan
 from parts import Tier
 
 HERE = pathlib.Path(__file__).parent
@@ -62,28 +62,28 @@ def soak(tier, args):
     for instance in tier.instances:
         wait_for(f"{instance.name} is ready", instance.is_ready, 30)
     # The first clients cause allocations that stay, so they connect before the first reading.
-    warm_up = Crowd(tier, args.clients, args.seed)
+    warm_up = ClientGroup(tier, args.clients, args.seed)
     time.sleep(min(60, max(8, args.seconds / 20)))
     warm_up.end()
     quiet = min(60, max(10, args.seconds / 20))
     found, before = rest(tier, quiet)
     if found:
         return ["before any fault:", *found]
-    hands = Hands(tier)
-    crowd = Crowd(tier, args.clients, args.seed + 1)
+    injector = FaultInjector(tier)
+    group = ClientGroup(tier, args.clients, args.seed + 1)
     with open(args.out / "table.csv", "w", encoding="utf-8", newline="") as file:
-        faults = churn(tier, hands, args, csv.writer(file))
+        faults = churn(tier, injector, args, csv.writer(file))
     for instance in tier.instances:
         wait_for(f"{instance.name} answers", lambda: instance.api("status"), 30)
-    hands.do(lambda: hands.change_settings(to=0))
-    clients = crowd.end()
+    injector.do(lambda: injector.change_settings(to=0))
+    clients = group.end()
     found, after = rest(tier, quiet)
     summary(tier, before, after, faults, clients)
     for instance, first, last in zip(tier.instances, before, after):
         found += readings.against(instance, first, last) + readings.in_log(instance)
-    found += hands.refused
+    found += injector.refused
     found += [f"messages did not arrive, although the connection stayed open: {missing}" for missing in clients["missing"][:5]]
-    found += [f"not closed within {PATIENCE} s: {kept}" for kept in clients["kept"][:5]]
+    found += [f"not closed within {CLIENT_TIMEOUT} s: {kept}" for kept in clients["kept"][:5]]
     by_address = [dataclasses.replace(fault, victim=address(tier, fault.victim)) for fault in faults]
     cuts = readings.unexplained(clients["cuts"], by_address, clients["lag"])
     if cuts:
@@ -97,14 +97,14 @@ def address(tier, victim):
     return next((instance.address for instance in tier.instances if instance.name == victim), victim)
 
 
-class Crowd:
+class ClientGroup:
     def __init__(self, tier, clients, seed):
-        doors = [word for instance in tier.instances for word in ("--door", instance.address)]
+        targets = [word for instance in tier.instances for word in ("--door", instance.address)]
         words = ["--ca", tier.folder / "ca.crt", "--clients", str(clients), "--seed", str(seed)]
         with open(tier.folder / "crowd.log", "a", encoding="utf-8") as log:
-            command = [sys.executable, HERE / "crowd.py", *doors, *words]
+            command = [sys.executable, HERE / "crowd.py", *targets, *words]
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
-        tier.crowds.append(self.process)
+        tier.client_processes.append(self.process)
 
     def end(self):
         self.process.terminate()
@@ -126,7 +126,7 @@ def rest(tier, quiet):
     return found, [readings.read_at_rest(instance) for instance in tier.instances]
 
 
-def churn(tier, hands, args, table):
+def churn(tier, injector, args, table):
     """Causes the planned faults. Returns them with the times at which they really happened."""
     faults = plan(random.Random(args.seed), args.seconds, [one.name for one in tier.instances], [one.name for one in tier.brokers])
     steps = [(fault.at, "begin", fault) for fault in faults] + [(fault.until, "end", fault) for fault in faults]
@@ -138,9 +138,9 @@ def churn(tier, hands, args, table):
         now = time.monotonic()
         if step == "begin":
             under_way[fault] = now
-            hands.begin(fault)
+            injector.begin(fault)
         elif step == "end":
-            hands.end(fault)
+            injector.end(fault)
             done.append(dataclasses.replace(fault, at=under_way.pop(fault), until=time.monotonic()))
         else:
             words = ", ".join(map(str, under_way))
@@ -150,7 +150,7 @@ def churn(tier, hands, args, table):
                 table.writerow([round(now - start), instance.name, *values, words])
         for part in tier.parts():
             if part.has_ended():
-                hands.refused.append(f"{part.name} ended by itself, with {part.process.returncode}")
+                injector.refused.append(f"{part.name} ended by itself, with {part.process.returncode}")
                 part.start()
     return done
 
