@@ -20,9 +20,9 @@ use tidegate_tier::balance::{
 };
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::codec;
-use tidegate_tier::members::counts::{Counts, KnownLists};
+use tidegate_tier::members::counts::{ConnectionCounts, KnownLists};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
-use tidegate_tier::members::record::{MemberUpdate, Phase, PoolRecord};
+use tidegate_tier::members::record::{MemberPhase, MemberUpdate, PoolRecord};
 use tidegate_wire::network::Network;
 use tidegate_wire::{mqtt, proxy_protocol};
 
@@ -48,19 +48,19 @@ fn endpoints(count: usize) -> Vec<EndpointId> {
 }
 
 /// Counts as in a peer's record: `count` connections on each endpoint.
-fn counts(endpoint_count: usize, count: u32) -> Counts {
+fn counts(endpoint_count: usize, count: u32) -> ConnectionCounts {
     let counts = endpoints(endpoint_count).into_iter().map(|id| (id, count));
     counts.collect()
 }
 
 /// A picker in steady state, with 1000 connections.
-struct World {
+struct PickerFixture {
     picker: Picker,
     now: Instant,
     held: std::collections::VecDeque<SlotKey>,
 }
 
-impl World {
+impl PickerFixture {
     fn new(endpoint_count: usize, members: usize, affinity: Affinity) -> Self {
         let now = Instant::now();
         let settings = PickerSettings {
@@ -79,16 +79,16 @@ impl World {
             weight: 1,
             priority: 0,
             max_connections: None,
-            standing: Eligibility::Open,
+            eligibility: Eligibility::Open,
         };
         let listings: Vec<_> = endpoints(endpoint_count).into_iter().map(listing).collect();
         picker.set_endpoints(&listings);
         picker.set_peers("lb-0", peers(endpoint_count, members, now));
-        let mut world = Self { picker, now, held: std::collections::VecDeque::new() };
+        let mut fixture = Self { picker, now, held: std::collections::VecDeque::new() };
         for _ in 0..1000 {
-            world.open(None);
+            fixture.open(None);
         }
-        world
+        fixture
     }
 
     fn open(&mut self, route_key: Option<&[u8]>) {
@@ -97,7 +97,7 @@ impl World {
             excluded: &[],
             source: IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)),
             route_key,
-            takes_anybody: false,
+            allows_last_resort: false,
         };
         let picked = self.picker.pick(self.now, &request).expect("all are eligible");
         self.picker.established(picked.key, self.now);
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Opens a connection and closes the oldest.
-    fn turn(&mut self, route_key: Option<&[u8]>) {
+    fn churn(&mut self, route_key: Option<&[u8]>) {
         self.open(route_key);
         if let Some(oldest) = self.held.pop_front() {
             self.picker.release(oldest, false);
@@ -130,18 +130,18 @@ fn peers(endpoint_count: usize, members: usize, now: Instant) -> Vec<PeerCounts>
 /// A pick, its CONNACK, and the end of another connection.
 #[divan::bench(args = ENDPOINTS, consts = MEMBERS)]
 fn pick<const MEMBERS: usize>(bencher: divan::Bencher<'_, '_>, endpoint_count: usize) {
-    let mut world = World::new(endpoint_count, MEMBERS, Affinity::None);
-    bencher.bench_local(|| world.turn(None));
+    let mut fixture = PickerFixture::new(endpoint_count, MEMBERS, Affinity::None);
+    bencher.bench_local(|| fixture.churn(None));
 }
 
 /// The same with affinity by client id.
 #[divan::bench(args = ENDPOINTS)]
 fn pick_sticky(bencher: divan::Bencher<'_, '_>, endpoint_count: usize) {
-    let mut world = World::new(endpoint_count, 3, Affinity::ClientId);
+    let mut fixture = PickerFixture::new(endpoint_count, 3, Affinity::ClientId);
     let mut number = 0_u32;
     bencher.bench_local(|| {
         number += 1;
-        world.turn(Some(&number.to_be_bytes()));
+        fixture.churn(Some(&number.to_be_bytes()));
     });
 }
 
@@ -151,11 +151,11 @@ fn pick_after_a_record<const MEMBERS: usize>(
     bencher: divan::Bencher<'_, '_>,
     endpoint_count: usize,
 ) {
-    let mut world = World::new(endpoint_count, MEMBERS, Affinity::None);
+    let mut fixture = PickerFixture::new(endpoint_count, MEMBERS, Affinity::None);
     bencher.with_inputs(|| peers(endpoint_count, MEMBERS, Instant::now())).bench_local_values(
         |peers| {
-            world.picker.set_peers("lb-0", peers);
-            world.turn(None);
+            fixture.picker.set_peers("lb-0", peers);
+            fixture.churn(None);
         },
     );
 }
@@ -165,7 +165,7 @@ fn pick_after_a_record<const MEMBERS: usize>(
 fn denied(bencher: divan::Bencher<'_, '_>) {
     // The odd factor scatters the addresses without duplicates.
     let address = |number: u32| IpAddr::from(number.wrapping_mul(0x9e37_79b1).to_be_bytes());
-    let list = (0..1_000_000).map(|number| Network::around(address(number), 32, 128));
+    let list = (0..1_000_000).map(|number| Network::containing(address(number), 32, 128));
     let list: AddressSet = list.collect();
     let mut number = 0_u32;
     bencher.bench_local(|| {
@@ -203,7 +203,7 @@ fn update(endpoint_count: usize) -> MemberUpdate {
         addr: SocketAddr::from(([10, 0, 0, 5], 7946)),
         release: "0.1.0".into(),
         commit: "0123456789ab".into(),
-        phase: Phase::Serving,
+        phase: MemberPhase::Serving,
         complete: false,
         sent_us: 1_000_100,
         follows_us: Some(0),
@@ -244,7 +244,7 @@ const HEADER: proxy_protocol::Header<'_> = proxy_protocol::Header {
         resumed: false,
         verified: true,
     }),
-    passed_on: proxy_protocol::Tlvs::EMPTY,
+    forwarded: proxy_protocol::Tlvs::EMPTY,
 };
 
 #[divan::bench]
@@ -271,15 +271,15 @@ fn distribution() {
     println!("|---|---|---|---|---|");
     for endpoint_count in ENDPOINTS {
         for members in MEMBERS {
-            let mut world = World::new(endpoint_count, members, Affinity::None);
+            let mut fixture = PickerFixture::new(endpoint_count, members, Affinity::None);
             let mut times: Vec<u128> = (0..200_000)
                 .map(|_| {
                     let begun = Instant::now();
-                    world.open(None);
-                    let taken = begun.elapsed().as_nanos();
-                    let oldest = world.held.pop_front().expect("a thousand are held");
-                    world.picker.release(oldest, false);
-                    taken
+                    fixture.open(None);
+                    let elapsed = begun.elapsed().as_nanos();
+                    let oldest = fixture.held.pop_front().expect("a thousand are held");
+                    fixture.picker.release(oldest, false);
+                    elapsed
                 })
                 .collect();
             times.sort_unstable();

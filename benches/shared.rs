@@ -1,6 +1,6 @@
-//! What the workers of an instance share, by itself: `cargo bench --bench shared [SECONDS]`.
+//! Benchmarks of the state that the workers of an instance share: `cargo bench --bench shared [SECONDS]`.
 //!
-//! Threads do nothing but this: no sockets, no TLS, no messages. So a line is the most that an instance could do with that many workers if
+//! The threads use no sockets, TLS or messages. So each row is an upper bound for an instance with that many workers, reached only if
 //! all else cost nothing. The waits are those of one operation; with more threads than cores, the longest ones are waits for a core.
 
 #![expect(
@@ -16,8 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
-use tidegate::listener::{self, ConnectionLimit, ListenerLimits, Protocol, SourceLimits};
-use tidegate::metrics::Registry;
+use tidegate::listener::{self, ConnectionLimit, ListenerLimits, ListenerProtocol, SourceLimits};
+use tidegate::metrics::MetricsRegistry;
 use tidegate::pool::{PickRequest, Pool, Settings};
 use tidegate::relay;
 use tidegate_tier::endpoint::{EndpointId, Target};
@@ -31,30 +31,31 @@ const THREADS: [usize; 5] = [1, 2, 4, 8, 16];
 const ENDPOINTS: u8 = 100;
 /// Open connections of a worker.
 const HELD: usize = 1000;
-/// Messages between two readings of the clock, which would be most of their time.
+/// Messages between two clock reads, which would otherwise dominate the time.
 const MESSAGES: u64 = 1000;
 
 fn main() {
-    let seconds = std::env::args().skip(1).find_map(|word| word.parse().ok()).unwrap_or(1.0);
-    // `cargo test --benches` only looks whether it works.
-    let is_test = !std::env::args().any(|word| word == "--bench");
+    let seconds = std::env::args().skip(1).find_map(|arg| arg.parse().ok()).unwrap_or(1.0);
+    // `cargo test --benches` only checks that it works.
+    let is_test = !std::env::args().any(|arg| arg == "--bench");
     let time = Duration::from_secs_f64(if is_test { 0.01 } else { seconds });
     println!(
         "| threads | what | a second | p50, µs | p99, µs | longest, µs |\n|---|---|---|---|---|---|"
     );
     let pool = pool();
-    let room = ConnectionLimit::new(10_000_000);
-    let limits = limits(&room);
-    let registry = Registry::new(("", ""), "");
+    let connection_limit = ConnectionLimit::new(10_000_000);
+    let limits = limits(&connection_limit);
+    let registry = MetricsRegistry::new(("", ""), "");
     for threads in THREADS {
         measure("connections: limits, pick, CONNACK, end", threads, time, 1, |worker| {
             let mut held = VecDeque::new();
-            let (pool, room, limits) = (Arc::clone(&pool), Arc::clone(&room), Arc::clone(&limits));
+            let (pool, connection_limit, limits) =
+                (Arc::clone(&pool), Arc::clone(&connection_limit), Arc::clone(&limits));
             let mut number = worker as u32;
             move || {
                 number = number.wrapping_add(THREADS.len() as u32);
                 let client = IpAddr::V4(Ipv4Addr::from_bits(0x0a00_0000 | number & 0xffff));
-                held.push_back(connect(&pool, &room, &limits, client));
+                held.push_back(connect(&pool, &connection_limit, &limits, client));
                 if held.len() > HELD {
                     held.pop_front();
                 }
@@ -63,7 +64,7 @@ fn main() {
     }
     for threads in THREADS {
         measure("messages: counters", threads, time, MESSAGES, |worker| {
-            let tallies = registry.listeners.of("mqtt", "emqx", worker);
+            let tallies = registry.listeners.for_worker("mqtt", "emqx", worker);
             move || {
                 for _ in 0..MESSAGES {
                     tallies.bytes_from_clients.add(256);
@@ -77,13 +78,13 @@ fn main() {
 /// What a connection does with the pool and the listener's limits, in this order.
 fn connect(
     pool: &Arc<Pool>,
-    room: &Arc<ConnectionLimit>,
+    connection_limit: &Arc<ConnectionLimit>,
     limits: &Arc<ListenerLimits>,
     client: IpAddr,
 ) -> impl Sized + use<> {
-    let admitted = limits.admit(client, room.try_place().expect("there is room"));
+    let admitted = limits.admit(client, connection_limit.try_acquire().expect("there is room"));
     let request =
-        PickRequest { excluded: &[], source: client, route_key: None, takes_anybody: false };
+        PickRequest { excluded: &[], source: client, route_key: None, allows_last_resort: false };
     let picked = pool.pick(Instant::now(), &request).expect("all are eligible");
     let (mut slot, _) = std::hint::black_box(picked);
     slot.answered(Duration::from_millis(1));
@@ -175,11 +176,11 @@ fn pool() -> Arc<Pool> {
 }
 
 /// With a limit per address, which has a table under a lock.
-fn limits(room: &Arc<ConnectionLimit>) -> Arc<ListenerLimits> {
+fn limits(connection_limit: &Arc<ConnectionLimit>) -> Arc<ListenerLimits> {
     let settings = listener::Settings {
         name: "mqtt".into(),
         bind: SocketAddr::from(([127, 0, 0, 1], 1883)),
-        protocol: Protocol::Mqtt,
+        protocol: ListenerProtocol::Mqtt,
         pool: "emqx".into(),
         tls: None,
         routes: None,
@@ -191,5 +192,5 @@ fn limits(room: &Arc<ConnectionLimit>) -> Arc<ListenerLimits> {
         lists: listener::ListFiles::default(),
         relay: relay::Settings::default(),
     };
-    ListenerLimits::new(&settings, Arc::clone(room), Arc::default(), &Arc::default())
+    ListenerLimits::new(&settings, Arc::clone(connection_limit), Arc::default(), &Arc::default())
 }

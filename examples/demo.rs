@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use support::brokers::Broker;
 use support::certs::{Authority, Folder};
-use support::client::{Client, Door};
+use support::client::{Client, Dialer};
 use support::dns::DnsServer;
 use support::packet::{Connect, Version};
 use tidegate::app::{Instance, Signals};
@@ -33,7 +33,7 @@ const NAME: &str = "brokers.demo";
 const TIER: &str = "tidegate.demo";
 const CLIENTS: usize = 30;
 /// Longer than the minimum of 10 ms between two updates of an instance, so that all instances count the previous client. With a shorter
-/// interval the brokers are level to one or two connections (ARCHITECTURE.md, "What the echo cannot see").
+/// interval the brokers are level to one or two connections (docs/design.md, "Limits of the echo estimate").
 const BETWEEN_CLIENTS: Duration = Duration::from_millis(20);
 
 fn main() -> anyhow::Result<()> {
@@ -66,7 +66,7 @@ async fn run(once: bool) -> anyhow::Result<()> {
     let echoed = publish(&mut clients).await;
     println!("{echoed} of {CLIENTS} QoS 1 messages went through the tier and came back");
 
-    let outcome = if once { Ok(()) } else { stay(&instances, folder.path()).await };
+    let outcome = if once { Ok(()) } else { serve_until_ctrl_c(&instances, folder.path()).await };
     drop(clients);
     for instance in &instances {
         instance.stop();
@@ -182,14 +182,14 @@ async fn connect_clients(
         tokio::time::sleep(BETWEEN_CLIENTS).await;
         let instance = &instances[index % instances.len()];
         let (name, addr) = &instance.listeners()[(index / instances.len()) % 3];
-        let door = match &**name {
-            "mqtts" => Door::tls(*addr, "localhost", Arc::clone(&tls)),
-            "ws" => Door::plain(*addr).websocket("/mqtt", &[]),
-            _ => Door::plain(*addr),
+        let dialer = match &**name {
+            "mqtts" => Dialer::tls(*addr, "localhost", Arc::clone(&tls)),
+            "ws" => Dialer::plain(*addr).websocket("/mqtt", &[]),
+            _ => Dialer::plain(*addr),
         };
         let version = [Version::V311, Version::V5][index % 2];
         let connect = Connect::new(version, &format!("demo-{index}"));
-        let client = Client::connect(&door, &connect).await;
+        let client = Client::connect(&dialer, &connect).await;
         clients
             .push(client.map_err(|error| anyhow::anyhow!("client {index} on {addr}: {error:?}"))?);
     }
@@ -230,7 +230,7 @@ async fn publish(clients: &mut [Client]) -> usize {
     echoed
 }
 
-async fn stay(instances: &[Instance], folder: &Path) -> anyhow::Result<()> {
+async fn serve_until_ctrl_c(instances: &[Instance], folder: &Path) -> anyhow::Result<()> {
     println!("\nUp until Ctrl-C. Connect a client of your own:");
     for instance in instances {
         for (name, addr) in instance.listeners() {

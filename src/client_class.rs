@@ -65,13 +65,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_class_has_its_number_and_its_words() {
+    fn each_class_has_its_index_and_its_labels() {
         for (index, class) in ClientClass::all().enumerate() {
             assert_eq!(class.index(), index);
         }
-        let words = |class: ClientClass| [class.version(), class.session(), class.will()];
-        assert_eq!(words(ClientClass::new(4, false, None)), ["3.1.1", "clean", "none"]);
-        assert_eq!(words(ClientClass::new(0x85, true, Some(9))), ["5.0", "kept", "delayed"]);
-        assert_eq!(words(ClientClass::new(3, true, Some(0))), ["3.1", "kept", "immediate"]);
+        let labels = |class: ClientClass| [class.version(), class.session(), class.will()];
+        assert_eq!(labels(ClientClass::new(4, false, None)), ["3.1.1", "clean", "none"]);
+        assert_eq!(labels(ClientClass::new(0x85, true, Some(9))), ["5.0", "kept", "delayed"]);
+        assert_eq!(labels(ClientClass::new(3, true, Some(0))), ["3.1", "kept", "immediate"]);
     }
 }

@@ -54,7 +54,12 @@ impl ClientSelector {
     }
 
     /// Whether this client is selected.
-    pub fn is(&self, id: Option<&str>, client: SocketAddr, endpoint: Option<SocketAddr>) -> bool {
+    pub fn matches(
+        &self,
+        id: Option<&str>,
+        client: SocketAddr,
+        endpoint: Option<SocketAddr>,
+    ) -> bool {
         match self {
             Self::At(network) => network.contains(client.ip()),
             Self::Socket(socket) => client == *socket || endpoint == Some(*socket),
@@ -65,7 +70,7 @@ impl ClientSelector {
 
 /// The order of the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Sort {
+pub enum ClientSort {
     /// As found, which is cheapest.
     #[default]
     None,
@@ -75,16 +80,16 @@ pub enum Sort {
     Age,
     /// Most bytes per second first, over the whole connection.
     Rate,
-    /// Not open connections, but who connected most often lately.
+    /// Not open connections, but the clients that connected most often lately.
     Connects,
 }
 
 /// The names of the orders: `bytes|age|rate|connects`.
-pub const SORTS: [(&str, Sort); 4] = [
-    ("bytes", Sort::Bytes),
-    ("age", Sort::Age),
-    ("rate", Sort::Rate),
-    ("connects", Sort::Connects),
+pub const SORTS: [(&str, ClientSort); 4] = [
+    ("bytes", ClientSort::Bytes),
+    ("age", ClientSort::Age),
+    ("rate", ClientSort::Rate),
+    ("connects", ClientSort::Connects),
 ];
 
 /// Most clients in one response.
@@ -110,7 +115,7 @@ pub struct ClientQuery {
     /// Clients without traffic for longer than this.
     pub idle_over: Option<Duration>,
     /// The order of the result.
-    pub sort: Sort,
+    pub sort: ClientSort,
     /// Most clients to return, 1 to [`LIMIT_MAX`], default 100.
     pub limit: usize,
     /// Where the previous response ended: worker and position.
@@ -128,7 +133,7 @@ impl Default for ClientQuery {
             listener: None,
             pool: None,
             idle_over: None,
-            sort: Sort::None,
+            sort: ClientSort::None,
             limit: 100,
             cursor: (0, 0),
         }
@@ -142,12 +147,12 @@ mod tests {
     #[test]
     fn one_word_is_an_address_a_broker_a_range_or_a_client_id() {
         let client = "10.0.0.5:40000".parse().unwrap();
-        assert!(ClientSelector::id("0.0.0.0/0").is(Some("0.0.0.0/0"), client, None));
-        assert!(!ClientSelector::id("0.0.0.0/0").is(Some("meter-7"), client, None));
+        assert!(ClientSelector::id("0.0.0.0/0").matches(Some("0.0.0.0/0"), client, None));
+        assert!(!ClientSelector::id("0.0.0.0/0").matches(Some("meter-7"), client, None));
         let long = "\u{fc}".repeat(200);
-        assert!(ClientSelector::of(&long).is(Some(&long[..ID_BYTES]), client, None));
+        assert!(ClientSelector::of(&long).matches(Some(&long[..ID_BYTES]), client, None));
         let broker = "10.0.1.1:1883".parse().unwrap();
-        for (word, is_it) in [
+        for (word, expected) in [
             ("10.0.0.5", true),
             ("10.0.0.5:40000", true),
             ("10.0.0.5:1", false),
@@ -158,7 +163,7 @@ mod tests {
             ("meter", false),
         ] {
             let selector = ClientSelector::of(word);
-            assert_eq!(selector.is(Some("meter-7"), client, Some(broker)), is_it, "{word}");
+            assert_eq!(selector.matches(Some("meter-7"), client, Some(broker)), expected, "{word}");
         }
     }
 }

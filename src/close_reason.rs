@@ -1,4 +1,4 @@
-//! Why a client connection ended. Logs, metrics, `tidegate why`, the page and the manual take all that they say about a reason from here.
+//! Why a client connection ended. Logs, metrics, `tidegate why`, the page and the manual take all texts about a reason from here.
 
 use std::ops::Index;
 use strum::{EnumMessage, EnumProperty, IntoStaticStr, VariantArray};
@@ -191,7 +191,7 @@ pub enum CloseReason {
 enum Outcome {
     /// A client that had a broker.
     Served,
-    /// tidegate closed it for the operator's good, not for a fault.
+    /// tidegate closed it as a planned operation, not because of a fault.
     Planned,
     /// It wanted no broker, or did not wait for one. A port scan is one of them.
     NotServed,
@@ -247,13 +247,13 @@ impl CloseReason {
         }
     }
 
-    /// Whether tidegate closes the connection for the operator's good, not for a fault: the client gets time to leave, and its will is
-    /// held.
+    /// Whether tidegate closes the connection as a planned operation, not because of a fault: the client gets time to leave, and its will
+    /// is held.
     pub const fn is_planned(self) -> bool {
         matches!(self.outcome(), Outcome::Planned)
     }
 
-    /// Whether the client wanted a broker and got none. A client that said nothing, such as a port scan, wanted none.
+    /// Whether the client wanted a broker and got none. A client that sent nothing, such as a port scan, wanted none.
     pub const fn is_refusal(self) -> bool {
         matches!(self.outcome(), Outcome::RefusedForClient | Outcome::RefusedForTier)
     }
@@ -274,7 +274,7 @@ impl CloseReason {
     }
 
     /// What happened, in few words.
-    pub fn words(self) -> &'static str {
+    pub fn summary(self) -> &'static str {
         self.get_message().unwrap_or_default()
     }
 
@@ -358,11 +358,11 @@ mod tests {
 
     #[test]
     fn each_way_not_to_be_a_connect_has_its_reason() {
-        use tidegate_wire::mqtt::{Version, Violation};
+        use tidegate_wire::mqtt::{PacketViolation, Version};
         let malformed =
-            ConnectError::Malformed { version: None, violation: Violation::TrailingBytes };
+            ConnectError::Malformed { version: None, violation: PacketViolation::TrailingBytes };
         let too_large = ConnectError::TooLarge { length: 9, bytes_max: 8, version: Version::V5 };
-        let unsupported = ConnectError::UnsupportedVersion { level: 6, answer_in: Version::V5 };
+        let unsupported = ConnectError::UnsupportedVersion { level: 6, reply_version: Version::V5 };
         for (error, reason) in [
             (ConnectError::NotConnect(0x47), CloseReason::NotMqtt),
             (ConnectError::ProtocolName, CloseReason::NotMqtt),
@@ -379,7 +379,7 @@ mod tests {
 
     #[test]
     fn each_reason_is_explained_in_its_own_words() {
-        let texts = [CloseReason::label, CloseReason::words, CloseReason::sentence];
+        let texts = [CloseReason::label, CloseReason::summary, CloseReason::sentence];
         for text in texts {
             let distinct: HashSet<_> = CloseReason::ALL.into_iter().map(text).collect();
             assert_eq!(distinct.len(), CloseReason::COUNT);

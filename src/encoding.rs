@@ -1,13 +1,13 @@
-//! From the bytes of a file to its text: UTF-8, or words for what it is instead.
+//! Decodes the bytes of a file as UTF-8 text, or reports which encoding they have instead.
 
 use std::fmt;
 
-/// So much of a file is enough to see that it is UTF-16.
+/// This many bytes are enough to detect UTF-16.
 const START_BYTES: usize = 64;
 
-/// Why bytes are no text of ours.
+/// Why bytes are not UTF-8 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotText {
+pub(crate) enum EncodingError {
     /// Two bytes per character, as PowerShell's `>` and some editors write it.
     Utf16,
     /// One byte per character above ASCII, such as Latin-1; the line, from 1.
@@ -16,7 +16,7 @@ pub(crate) enum NotText {
     Binary,
 }
 
-impl fmt::Display for NotText {
+impl fmt::Display for EncodingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Utf16 => f.write_str("UTF-16 text"),
@@ -27,16 +27,16 @@ impl fmt::Display for NotText {
 }
 
 /// The text, without a byte order mark.
-pub(crate) fn text(content: Vec<u8>) -> Result<String, NotText> {
+pub(crate) fn text(content: Vec<u8>) -> Result<String, EncodingError> {
     if content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff") {
-        return Err(NotText::Utf16);
+        return Err(EncodingError::Utf16);
     }
     if content.contains(&0) {
-        // Of ASCII in UTF-16 every second byte is zero.
+        // In UTF-16, every second byte of ASCII text is zero.
         let start = content.get(..START_BYTES).unwrap_or(&content);
         let is_wide = |first| start.iter().skip(first).step_by(2).all(|byte| *byte == 0);
         let wide = is_wide(0) || is_wide(1);
-        return Err(if wide { NotText::Utf16 } else { NotText::Binary });
+        return Err(if wide { EncodingError::Utf16 } else { EncodingError::Binary });
     }
     match String::from_utf8(content) {
         Ok(text) => Ok(match text.strip_prefix('\u{feff}') {
@@ -48,26 +48,27 @@ pub(crate) fn text(content: Vec<u8>) -> Result<String, NotText> {
             let controls =
                 bytes.iter().filter(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
             if controls.count() > 0 {
-                return Err(NotText::Binary);
+                return Err(EncodingError::Binary);
             }
             let good = bytes.get(..error.utf8_error().valid_up_to()).unwrap_or_default();
             let line = good.split(|byte| *byte == b'\n').count();
-            Err(NotText::OneByte(line))
+            Err(EncodingError::OneByte(line))
         }
     }
 }
 
-/// The text of a file of another program. Such programs take any bytes in comments, and PowerShell writes the output of kubectl in UTF-16.
-pub(crate) fn text_of_others(content: Vec<u8>) -> Result<String, String> {
+/// The text of a file of another program. Such programs accept any bytes in comments, and PowerShell writes the output of kubectl in
+/// UTF-16.
+pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, String> {
     let unit: fn([u8; 2]) -> u16 = match content.get(..2) {
         Some(b"\xff\xfe") => u16::from_le_bytes,
         Some(b"\xfe\xff") => u16::from_be_bytes,
         _ => {
-            // Only needed if the bytes are no text of ours.
+            // Only needed if the bytes are not UTF-8.
             let lossy = |content: &[u8]| String::from_utf8_lossy(content).into_owned();
             let fallback = std::str::from_utf8(&content).is_err().then(|| lossy(&content));
             return match (text(content), fallback) {
-                (Err(NotText::OneByte(_)), Some(lossy)) => Ok(lossy),
+                (Err(EncodingError::OneByte(_)), Some(lossy)) => Ok(lossy),
                 (text, _) => text.map_err(|wrong| format!("{wrong}; save it as UTF-8 text")),
             };
         }
@@ -89,14 +90,14 @@ mod tests {
             (b"a = 1\n", Ok("a = 1\n")),
             (b"\xef\xbb\xbfa", Ok("a")),
             ("# caf\u{e9}".as_bytes(), Ok("# caf\u{e9}")),
-            (b"\xff\xfea\0", Err(NotText::Utf16)),
-            (b"\xfe\xff\0a", Err(NotText::Utf16)),
-            (b"a\0=\x001\0\n\0", Err(NotText::Utf16)),
-            (b"\0a\0=\x001", Err(NotText::Utf16)),
-            (b"a = 1\n# caf\xe9\n", Err(NotText::OneByte(2))),
-            (b"a = \"\0\"", Err(NotText::Binary)),
-            (b"\x7fELF\x02\x01\x01\0\0\0\0\0", Err(NotText::Binary)),
-            (b"\x01\x02\xff", Err(NotText::Binary)),
+            (b"\xff\xfea\0", Err(EncodingError::Utf16)),
+            (b"\xfe\xff\0a", Err(EncodingError::Utf16)),
+            (b"a\0=\x001\0\n\0", Err(EncodingError::Utf16)),
+            (b"\0a\0=\x001", Err(EncodingError::Utf16)),
+            (b"a = 1\n# caf\xe9\n", Err(EncodingError::OneByte(2))),
+            (b"a = \"\0\"", Err(EncodingError::Binary)),
+            (b"\x7fELF\x02\x01\x01\0\0\0\0\0", Err(EncodingError::Binary)),
+            (b"\x01\x02\xff", Err(EncodingError::Binary)),
         ] {
             let found = text(content.to_vec());
             assert_eq!(found.as_deref(), expected.as_ref().copied(), "{content:?}");
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn other_programs_take_more() {
+    fn lenient_decoding_accepts_utf16_and_latin1() {
         for (content, expected) in [
             (&b"\xff\xfea\0\n\0"[..], Ok("a\n")),
             (b"\xfe\xff\0a\0\n\0", Ok("a\n")),
@@ -116,7 +117,7 @@ mod tests {
                 Err("binary data and no text; save it as UTF-8 text"),
             ),
         ] {
-            let found = text_of_others(content.to_vec());
+            let found = text_lenient(content.to_vec());
             assert_eq!(found.as_deref().map_err(String::as_str), expected, "{content:?}");
         }
     }

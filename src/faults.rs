@@ -6,7 +6,7 @@
 
 /// The system calls that can fail.
 #[derive(Clone, Copy, Debug)]
-pub enum Call {
+pub enum SystemCall {
     /// A read or write on a connection.
     Transfer,
     /// A connect to a broker.
@@ -17,7 +17,7 @@ pub enum Call {
 
 #[cfg(debug_assertions)]
 mod on_purpose {
-    use super::Call;
+    use super::SystemCall;
     use rustix::io::Errno;
     use std::cell::RefCell;
 
@@ -32,11 +32,11 @@ mod on_purpose {
     }
 
     thread_local! {
-        static FAULTS: RefCell<Faults> = RefCell::new(Faults::wanted());
+        static FAULTS: RefCell<Faults> = RefCell::new(Faults::from_env());
     }
 
     impl Faults {
-        fn wanted() -> Self {
+        fn from_env() -> Self {
             let mut faults = Self::default();
             let Ok(text) = std::env::var("TIDEGATE_FAULTS") else {
                 return faults;
@@ -81,12 +81,12 @@ mod on_purpose {
     }
 
     /// The error that a call returns, if it has to fail.
-    pub fn error(call: Call) -> Option<Errno> {
+    pub fn error(call: SystemCall) -> Option<Errno> {
         FAULTS.with_borrow_mut(|faults| {
             let (is_due, errno) = match call {
-                Call::Transfer => (faults.is_due(|faults| faults.reset), Errno::CONNRESET),
-                Call::Connect => (faults.is_due(|faults| faults.refused), Errno::CONNREFUSED),
-                Call::Accept => {
+                SystemCall::Transfer => (faults.is_due(|faults| faults.reset), Errno::CONNRESET),
+                SystemCall::Connect => (faults.is_due(|faults| faults.refused), Errno::CONNREFUSED),
+                SystemCall::Accept => {
                     let is_due = faults.is_due(|faults| faults.shortage);
                     let rng = faults.rng.as_mut();
                     let is_memory = rng.is_some_and(fastrand::Rng::bool);
@@ -112,6 +112,6 @@ pub const fn part_of(length: usize) -> usize {
 /// Release builds have no faults.
 #[cfg(not(debug_assertions))]
 #[inline]
-pub const fn error(_call: Call) -> Option<rustix::io::Errno> {
+pub const fn error(_call: SystemCall) -> Option<rustix::io::Errno> {
     None
 }

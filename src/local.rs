@@ -15,7 +15,7 @@ pub fn connect_from(socket: &impl AsFd, address: IpAddr) -> io::Result<()> {
 }
 
 /// The addresses that can reach a broker, which are those of its family.
-pub fn towards(addresses: &[IpAddr], broker: SocketAddr) -> impl Iterator<Item = IpAddr> {
+pub fn for_broker(addresses: &[IpAddr], broker: SocketAddr) -> impl Iterator<Item = IpAddr> {
     let is_v4 = broker.ip().to_canonical().is_ipv4();
     let addresses = addresses.iter().copied();
     addresses.filter(move |address| address.is_ipv4() == is_v4)
@@ -76,14 +76,15 @@ mod tests {
     #[test]
     fn each_broker_is_reached_by_addresses_of_its_family() {
         let all = ["10.0.0.5", "fd00::5", "10.0.0.6"].map(|address| address.parse().unwrap());
-        let towards = |broker: &str| towards(&all, broker.parse().unwrap()).collect::<Vec<_>>();
-        assert_eq!(towards("10.0.0.11:1883"), [all[0], all[2]]);
-        assert_eq!(towards("[fd00::11]:1883"), [all[1]]);
+        let for_broker =
+            |broker: &str| for_broker(&all, broker.parse().unwrap()).collect::<Vec<_>>();
+        assert_eq!(for_broker("10.0.0.11:1883"), [all[0], all[2]]);
+        assert_eq!(for_broker("[fd00::11]:1883"), [all[1]]);
         assert!(ports() > 0);
     }
 
     #[test]
-    fn a_port_that_takes_a_capability_is_told_with_its_name() {
+    fn the_hint_for_a_privileged_port_names_the_capability() {
         let hint = |port, kind| {
             let addr = SocketAddr::from(([0, 0, 0, 0], port));
             hint_on_port(&addr, &io::Error::from(kind))

@@ -7,13 +7,13 @@ use crate::clock::{WallClock, unix_ms};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::orders::book::{OrderBook, OrdersView};
-use tidegate_tier::orders::{Full, Order, OrderEntry, Subject};
+use tidegate_tier::orders::{Order, OrderEntry, OrderLimitError, OrderSubject};
 use tokio::sync::{Notify, watch};
 
 /// Orders end by the wall clock, which may be set.
-const CLOCK_MAY_JUMP: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// See the module. Clones are the same.
+/// See the module. Clones share the table.
 #[derive(Clone)]
 pub struct Orders(Arc<Inner>);
 
@@ -56,8 +56,8 @@ impl Orders {
     /// Writes orders, all or none. They are in force on this instance when this returns, and on the others a moment later.
     ///
     /// # Errors
-    /// [`Full`].
-    pub fn write(&self, entries: &[OrderEntry]) -> Result<(), Full> {
+    /// [`OrderLimitError`].
+    pub fn write(&self, entries: &[OrderEntry]) -> Result<(), OrderLimitError> {
         self.0.book.write(entries, unix_ms(&self.0.clock))?;
         self.publish();
         self.0.written.notify_one();
@@ -70,14 +70,14 @@ impl Orders {
         self.0.written.notified().await;
     }
 
-    /// Shows what the cluster's task has merged or ended.
+    /// Publishes the orders that the cluster's task has merged or expired.
     pub fn publish(&self) {
         let is_known = |held: &Arc<OrdersView>| Arc::ptr_eq(held, &self.0.book.view());
         // Most calls have nothing new.
         if is_known(&self.0.view.borrow()) {
             return;
         }
-        // Read again behind the lock: of two callers at once the later one must not bring an older view back.
+        // Read again under the lock, so that the later of two concurrent callers does not restore an older view.
         self.0.view.send_if_modified(|held| {
             let new = self.0.book.view();
             let differs = !Arc::ptr_eq(held, &new);
@@ -86,7 +86,7 @@ impl Orders {
         });
     }
 
-    /// Ends orders in time on an instance without a cluster, whose task does it otherwise.
+    /// Expires orders on an instance without a cluster. With one, the cluster's task does that.
     pub async fn expire(self) {
         loop {
             // There are no other members to send them to.
@@ -94,7 +94,7 @@ impl Orders {
             let next = self
                 .now()
                 .next_end_in(self.wall_ms())
-                .map_or(CLOCK_MAY_JUMP, |next| next.min(CLOCK_MAY_JUMP));
+                .map_or(POLL_INTERVAL_MAX, |next| next.min(POLL_INTERVAL_MAX));
             tokio::select! {
                 () = tokio::time::sleep(next) => {}
                 () = self.written() => {}
@@ -109,14 +109,14 @@ impl Orders {
 fn log(entry: &OrderEntry) {
     let OrderEntry { subject, on, .. } = entry;
     match subject {
-        Subject::Endpoint { pool, endpoint, what } => {
+        OrderSubject::Endpoint { pool, endpoint, action: what } => {
             tracing::info!(pool, %endpoint, %what, on, "order written");
         }
         // A flood has hundreds of sources, some of which are logged where they are banned.
-        Subject::Ban { network, is_automatic: true } => {
+        OrderSubject::Ban { network, is_automatic: true } => {
             tracing::debug!(%network, on, "ban written");
         }
-        Subject::Ban { network, .. } => tracing::info!(%network, on, "ban written"),
+        OrderSubject::Ban { network, .. } => tracing::info!(%network, on, "ban written"),
     }
 }
 
@@ -131,17 +131,17 @@ mod tests {
     async fn a_drain_ends_when_its_time_is_over_and_the_others_outlive_a_restart() {
         let orders = Orders::new("a", Vec::new(), system_clock());
         let drain = |lasts| OrderEntry {
-            subject: Subject::Endpoint {
+            subject: OrderSubject::Endpoint {
                 pool: "emqx".into(),
                 endpoint: EndpointId(([10, 0, 0, 1], 1883).into()),
-                what: EndpointOverride::Drain,
+                action: EndpointOverride::Drain,
             },
             on: true,
             lasts,
             reason: String::new(),
         };
         let mut view = orders.view();
-        let look = async {
+        let check = async {
             let brief = drain(Some(Duration::from_millis(50)));
             orders.write(&[brief]).unwrap();
             assert_eq!(view.borrow_and_update().of_endpoints.len(), 1);
@@ -149,7 +149,7 @@ mod tests {
             assert_eq!(orders.book().take_unsent(), [], "nothing piles up");
         };
         tokio::select! {
-            () = look => {}
+            () = check => {}
             () = orders.clone().expire() => {}
         }
         orders.write(&[drain(None)]).unwrap();

@@ -1,5 +1,5 @@
-//! What the data path costs, in things that can be counted on any machine: allocations per message and heap bytes per
-//! connection. Seconds are for scripts/bench.sh, system calls for scripts/test.sh.
+//! The cost of the data path, in units that are the same on any machine: allocations per message and heap bytes per
+//! connection. scripts/bench.sh measures time, and scripts/test.sh counts system calls.
 //!
 //! A binary of its own, because its allocator counts for the whole process: the instance runs in it, clients and brokers
 //! are plain sockets that the test's thread reads and writes in turn, and allocate nothing.
@@ -31,24 +31,24 @@ use std::time::Duration;
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The counters are the process's: one test at a time.
+/// The counters are process-wide, so only one test runs at a time.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 const PUBLISH_PAYLOAD: usize = 64;
 const MESSAGES: usize = 2000;
-/// Timers and the admin thread may allocate meanwhile; once per hundred messages is none per message.
+/// Timers and the admin thread may allocate meanwhile; one allocation per hundred messages counts as none per message.
 const STRAY_ALLOCATIONS_MAX: usize = MESSAGES / 100;
-const CROWD: usize = 500;
+const CONNECTIONS: usize = 500;
 /// Heap that other threads may take meanwhile.
 const STRAY_BYTES_MAX: usize = 8192;
-/// Nothing here takes as long.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Only reached on a failure.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// rustls 0.23 allocates for each record that it seals, and copies each that it opens into a `Vec`; a round trip is two
-/// records at the client, which is in this process, and two at the instance. What is ours is none, in TLS as well.
+/// records at the client, which is in this process, and two at the instance. tidegate itself allocates nothing, with TLS too.
 const TLS_ALLOCATIONS_PER_MESSAGE: usize = 4;
-/// Heap bytes of a joined connection: its session and its entry in the registry. What was measured (506) and a tenth.
+/// Heap bytes of a joined connection: its session and its entry in the registry. The measured value (506) plus 10 %.
 const PLAIN_BYTES_MAX: usize = 556;
-/// The same and rustls' state (2810).
+/// The same plus rustls' state (measured: 2810).
 const TLS_BYTES_MAX: usize = 3090;
 
 fn allocations() -> usize {
@@ -62,7 +62,7 @@ fn live_bytes() -> usize {
 }
 
 /// An instance in front of one broker, and the thread that plays both ends.
-struct Stage {
+struct Fixture {
     rig: Rig,
     broker: TcpListener,
     runtime: tokio::runtime::Runtime,
@@ -70,7 +70,7 @@ struct Stage {
 }
 
 /// One connection through the instance.
-struct Line {
+struct Connection {
     client: Client,
     broker: TcpStream,
 }
@@ -82,7 +82,7 @@ struct Client {
     sealed: Vec<u8>,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         let broker = TcpListener::bind("127.0.0.1:0").unwrap();
         let rig = Rig::start_on(1, &[broker.local_addr().unwrap()], "", "join_rate = 0", "");
@@ -91,32 +91,32 @@ impl Stage {
         Self { rig, broker, runtime, buffer: vec![0; 64 * 1024] }
     }
 
-    fn open(&mut self, config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> Line {
-        let door: SocketAddr = self.rig.addr(if config.is_some() { "mqtts" } else { "mqtt" });
+    fn open(&mut self, config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> Connection {
+        let addr: SocketAddr = self.rig.addr(if config.is_some() { "mqtts" } else { "mqtt" });
         let mut client = Client {
-            socket: TcpStream::connect(door).unwrap(),
+            socket: TcpStream::connect(addr).unwrap(),
             tls: config.map(|config| Box::new(tls::Tls::new(config).unwrap())),
             plain: Vec::with_capacity(8192),
             sealed: Vec::with_capacity(8192),
         };
         client.socket.set_nodelay(true).unwrap();
-        client.socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.socket.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         // MQTT 3.1.1, clean, keep-alive 600 s, client id "cost".
         let connect = b"\x10\x10\x00\x04MQTT\x04\x02\x02\x58\x00\x04cost";
-        client.shake_hands(&mut self.buffer);
+        client.handshake(&mut self.buffer);
         client.send(connect);
         let mut broker = self.accept(connect);
         broker.set_nodelay(true).unwrap();
         broker.write_all(b"\x20\x02\x00\x00").unwrap();
-        client.hear(b"\x20\x02\x00\x00", &mut self.buffer);
-        Line { client, broker }
+        client.expect_received(b"\x20\x02\x00\x00", &mut self.buffer);
+        Connection { client, broker }
     }
 
-    /// The connection whose first bytes are these: probes come and go.
+    /// Accepts the connection that starts with these bytes, and skips probes.
     fn accept(&self, first: &[u8]) -> TcpStream {
         loop {
             let (mut broker, _) = self.broker.accept().unwrap();
-            broker.set_read_timeout(Some(PATIENCE)).unwrap();
+            broker.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
             let mut got = vec![0; first.len()];
             if broker.read_exact(&mut got).is_ok() && got == first {
                 return broker;
@@ -139,7 +139,7 @@ impl Stage {
 }
 
 impl Client {
-    fn shake_hands(&mut self, buffer: &mut [u8]) {
+    fn handshake(&mut self, buffer: &mut [u8]) {
         let Some(tls) = &mut self.tls else { return };
         let mut length = 0;
         loop {
@@ -167,7 +167,7 @@ impl Client {
         }
     }
 
-    fn hear(&mut self, expected: &[u8], buffer: &mut [u8]) {
+    fn expect_received(&mut self, expected: &[u8], buffer: &mut [u8]) {
         self.plain.clear();
         while self.plain.len() < expected.len() {
             let Some(tls) = &mut self.tls else {
@@ -187,8 +187,8 @@ impl Client {
     }
 }
 
-impl Line {
-    fn broker_hears(&mut self, expected: &[u8], buffer: &mut [u8]) {
+impl Connection {
+    fn expect_at_broker(&mut self, expected: &[u8], buffer: &mut [u8]) {
         self.broker.read_exact(&mut buffer[..expected.len()]).unwrap();
         assert_eq!(&buffer[..expected.len()], expected);
     }
@@ -196,13 +196,13 @@ impl Line {
     /// PUBLISH and PUBACK.
     fn round_trip(&mut self, publish: &[u8], buffer: &mut [u8]) {
         self.client.send(publish);
-        self.broker_hears(publish, buffer);
+        self.expect_at_broker(publish, buffer);
         self.broker.write_all(b"\x40\x02\x00\x01").unwrap();
-        self.client.hear(b"\x40\x02\x00\x01", buffer);
+        self.client.expect_received(b"\x40\x02\x00\x01", buffer);
     }
 
-    /// Both ends close. What the client's TLS holds stays, so that only the relay's memory goes.
-    fn hang_up(&self) {
+    /// Closes both ends. The client keeps its TLS state, so that only the relay's memory is freed.
+    fn close(&self) {
         self.client.socket.shutdown(Shutdown::Both).unwrap();
         self.broker.shutdown(Shutdown::Both).unwrap();
     }
@@ -223,15 +223,15 @@ fn publish(payload: usize) -> Vec<u8> {
 }
 
 fn messages_do_not_allocate(config: Option<&std::sync::Arc<rustls::ClientConfig>>) {
-    let mut stage = Stage::new();
-    let mut line = stage.open(config);
+    let mut fixture = Fixture::new();
+    let mut connection = fixture.open(config);
     let publish = publish(PUBLISH_PAYLOAD);
     for _ in 0..100 {
-        line.round_trip(&publish, &mut stage.buffer);
+        connection.round_trip(&publish, &mut fixture.buffer);
     }
     let before = allocations();
     for _ in 0..MESSAGES {
-        line.round_trip(&publish, &mut stage.buffer);
+        connection.round_trip(&publish, &mut fixture.buffer);
     }
     let during = allocations() - before;
     println!("{during} allocations during {MESSAGES} messages");
@@ -242,46 +242,46 @@ fn messages_do_not_allocate(config: Option<&std::sync::Arc<rustls::ClientConfig>
     );
 }
 
-/// Checks the heap bytes of one connection. The least of several looks counts: a table that happens to grow for all of them is 45 bytes
-/// each, and in some looks two do.
-fn idle_connections_hold(config: Option<&std::sync::Arc<rustls::ClientConfig>>, bytes_max: usize) {
-    const LOOKS: usize = 10;
-    let mut looks = Vec::new();
-    while looks.iter().all(|held| *held > bytes_max) {
+/// Checks the heap bytes of one connection. The smallest of several samples counts: a shared table that happens to grow adds 45 bytes
+/// per connection, and in some samples two tables grow.
+fn assert_idle_bytes(config: Option<&std::sync::Arc<rustls::ClientConfig>>, bytes_max: usize) {
+    const SAMPLES_MAX: usize = 10;
+    let mut samples = Vec::new();
+    while samples.iter().all(|held| *held > bytes_max) {
         assert!(
-            looks.len() < LOOKS,
-            "{looks:?} heap bytes per idle connection, at most {bytes_max}"
+            samples.len() < SAMPLES_MAX,
+            "{samples:?} heap bytes per idle connection, at most {bytes_max}"
         );
-        looks.push(idle_connection_holds(config));
+        samples.push(measure_idle_bytes(config));
     }
 }
 
-/// Gives the heap bytes of one connection, and checks that bursts leave none behind.
-fn idle_connection_holds(config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> usize {
-    let mut stage = Stage::new();
-    // What is allocated once for all connections, and the tables' growth.
-    let warm: Vec<Line> = (0..CROWD).map(|_| stage.open(config)).collect();
-    warm.iter().for_each(Line::hang_up);
-    stage.wait_for_connections(0);
+/// Returns the heap bytes of one connection, and checks that bursts leave none behind.
+fn measure_idle_bytes(config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> usize {
+    let mut fixture = Fixture::new();
+    // Warm-up: one-time allocations, and the growth of the tables.
+    let warm: Vec<Connection> = (0..CONNECTIONS).map(|_| fixture.open(config)).collect();
+    warm.iter().for_each(Connection::close);
+    fixture.wait_for_connections(0);
     drop(warm);
     let none = live_bytes();
 
-    let mut crowd: Vec<Line> = (0..CROWD).map(|_| stage.open(config)).collect();
-    stage.wait_for_connections(CROWD as u64);
+    let mut connections: Vec<Connection> = (0..CONNECTIONS).map(|_| fixture.open(config)).collect();
+    fixture.wait_for_connections(CONNECTIONS as u64);
     let open = live_bytes();
     let publish = publish(4096);
-    for line in &mut crowd {
-        line.round_trip(&publish, &mut stage.buffer);
+    for connection in &mut connections {
+        connection.round_trip(&publish, &mut fixture.buffer);
     }
-    let rested = live_bytes();
-    crowd.iter().for_each(Line::hang_up);
-    stage.wait_for_connections(0);
+    let after_burst = live_bytes();
+    connections.iter().for_each(Connection::close);
+    fixture.wait_for_connections(0);
     let closed = live_bytes();
-    drop(crowd);
-    // The last that ended are remembered: `tidegate why` tells of them.
-    let remembered = live_bytes().saturating_sub(none) / CROWD;
-    let held = open.saturating_sub(closed) / CROWD + remembered;
-    let left = rested.saturating_sub(open).saturating_sub(STRAY_BYTES_MAX) / CROWD;
+    drop(connections);
+    // The most recently closed connections are kept for `tidegate why`.
+    let remembered = live_bytes().saturating_sub(none) / CONNECTIONS;
+    let held = open.saturating_sub(closed) / CONNECTIONS + remembered;
+    let left = after_burst.saturating_sub(open).saturating_sub(STRAY_BYTES_MAX) / CONNECTIONS;
     println!(
         "{held} heap bytes per idle connection, {left} more after a burst, {remembered} after its end"
     );
@@ -299,17 +299,17 @@ fn a_message_allocates_nothing() {
 #[test]
 fn a_message_in_tls_allocates_only_in_rustls() {
     let _guard = ONE_AT_A_TIME.lock();
-    messages_do_not_allocate(Some(&tls::config(&tls::Terms::default()).unwrap()));
+    messages_do_not_allocate(Some(&tls::config(&tls::TlsOptions::default()).unwrap()));
 }
 
 #[test]
 fn an_idle_connection_is_small_after_a_burst_too() {
     let _guard = ONE_AT_A_TIME.lock();
-    idle_connections_hold(None, PLAIN_BYTES_MAX);
+    assert_idle_bytes(None, PLAIN_BYTES_MAX);
 }
 
 #[test]
 fn an_idle_connection_in_tls_is_small_after_a_burst_too() {
     let _guard = ONE_AT_A_TIME.lock();
-    idle_connections_hold(Some(&tls::config(&tls::Terms::default()).unwrap()), TLS_BYTES_MAX);
+    assert_idle_bytes(Some(&tls::config(&tls::TlsOptions::default()).unwrap()), TLS_BYTES_MAX);
 }

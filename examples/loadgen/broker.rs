@@ -32,28 +32,28 @@ struct Endpoint {
 }
 
 /// Counts a client until it is dropped.
-struct Counted(Arc<Endpoint>);
+struct CountGuard(Arc<Endpoint>);
 
-impl Counted {
+impl CountGuard {
     fn new(endpoint: &Arc<Endpoint>) -> Self {
         endpoint.count.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(endpoint))
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         self.0.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-struct Running {
+struct Broker {
     addr: SocketAddr,
     endpoint: Arc<Endpoint>,
     open: Option<CancellationToken>,
 }
 
-impl Running {
+impl Broker {
     fn open(&mut self) -> io::Result<()> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -67,35 +67,35 @@ impl Running {
 }
 
 pub(crate) async fn run(addrs: &[SocketAddr], series: Option<&str>) -> anyhow::Result<()> {
-    let mut running = Vec::new();
+    let mut brokers = Vec::new();
     for addr in addrs {
-        let mut one = Running { addr: *addr, endpoint: Arc::default(), open: None };
+        let mut one = Broker { addr: *addr, endpoint: Arc::default(), open: None };
         one.open()?;
-        running.push(one);
+        brokers.push(one);
     }
     if let Some(path) = series {
         let file = io::BufWriter::new(std::fs::File::create(path)?);
-        let endpoints = running.iter().map(|one| (one.addr, Arc::clone(&one.endpoint))).collect();
+        let endpoints = brokers.iter().map(|one| (one.addr, Arc::clone(&one.endpoint))).collect();
         tokio::spawn(sample(file, endpoints));
     }
     println!("ready");
     let mut lines = crate::commands();
     while let Some(line) = lines.recv().await {
-        println!("{}", obey(&line, &mut running));
+        println!("{}", execute(&line, &mut brokers));
     }
     Ok(())
 }
 
-fn obey(line: &str, running: &mut [Running]) -> String {
+fn execute(line: &str, brokers: &mut [Broker]) -> String {
     let (verb, addr) = line.rsplit_once(' ').unwrap_or((line, ""));
     if verb == "counts" {
-        let count = |one: &Running| {
+        let count = |one: &Broker| {
             let count = one.endpoint.count.load(Ordering::Relaxed);
             format!("{}={count}", one.addr)
         };
-        return running.iter().map(count).collect::<Vec<_>>().join(" ");
+        return brokers.iter().map(count).collect::<Vec<_>>().join(" ");
     }
-    let Some(one) = running.iter_mut().find(|one| one.addr.to_string() == addr) else {
+    let Some(one) = brokers.iter_mut().find(|one| one.addr.to_string() == addr) else {
         return format!("error: no such address in {line:?}");
     };
     match verb {
@@ -126,8 +126,8 @@ async fn accept(listener: TcpListener, endpoint: Arc<Endpoint>, cancel: Cancella
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let talk = talk(stream, Arc::clone(&endpoint));
-                tokio::spawn(cancel.clone().run_until_cancelled_owned(talk));
+                let serving = serve(stream, Arc::clone(&endpoint));
+                tokio::spawn(cancel.clone().run_until_cancelled_owned(serving));
             }
             // No descriptor is left; the client waits in the accept queue.
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
@@ -136,9 +136,9 @@ async fn accept(listener: TcpListener, endpoint: Arc<Endpoint>, cancel: Cancella
 }
 
 /// Serves a client until it disconnects. Between packets it only holds the rest of an incomplete one.
-async fn talk(stream: TcpStream, endpoint: Arc<Endpoint>) {
+async fn serve(stream: TcpStream, endpoint: Arc<Endpoint>) {
     let mut unread = Vec::new();
-    let mut counted = None;
+    let mut guard = None;
     loop {
         if stream.readable().await.is_err() {
             return;
@@ -150,7 +150,7 @@ async fn talk(stream: TcpStream, endpoint: Arc<Endpoint>) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(_) => return,
         }
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         while let Some((packet, rest)) = packet::split(&unread) {
             match packet::kind(packet) {
                 1 if endpoint.hangs.load(Ordering::Relaxed) => {}
@@ -159,11 +159,11 @@ async fn talk(stream: TcpStream, endpoint: Arc<Endpoint>) {
                     if delay_ms > 0 {
                         tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
                     }
-                    answers.extend(packet::connack(packet));
-                    counted = Some(Counted::new(&endpoint));
+                    replies.extend(packet::connack(packet));
+                    guard = Some(CountGuard::new(&endpoint));
                 }
-                3 => answers.extend(packet::puback(packet).into_iter().flatten()),
-                12 => answers.extend([0xd0, 0]),
+                3 => replies.extend(packet::puback(packet).into_iter().flatten()),
+                12 => replies.extend([0xd0, 0]),
                 14 => return,
                 _ => {}
             }
@@ -173,11 +173,11 @@ async fn talk(stream: TcpStream, endpoint: Arc<Endpoint>) {
             unread = Vec::new();
         }
         // Small replies fit into the socket's buffer, unless the client does not read at all.
-        if !answers.is_empty() && stream.try_write(&answers).is_err() {
+        if !replies.is_empty() && stream.try_write(&replies).is_err() {
             return;
         }
         // Counted until this function returns.
-        debug_assert!(counted.is_none() || endpoint.count.load(Ordering::Relaxed) > 0);
+        debug_assert!(guard.is_none() || endpoint.count.load(Ordering::Relaxed) > 0);
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-struct Crowd {
+struct Clients {
     prefix: String,
     state: Mutex<State>,
     number: AtomicU64,
@@ -46,29 +46,29 @@ struct State {
     clients: VecDeque<AbortHandle>,
 }
 
-struct Open(Arc<Crowd>);
+struct OpenGuard(Arc<Clients>);
 
-impl Drop for Open {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 pub(crate) async fn run(prefix: &str) -> anyhow::Result<()> {
-    let crowd = Arc::new(Crowd { prefix: prefix.to_owned(), ..Crowd::default() });
+    let clients = Arc::new(Clients { prefix: prefix.to_owned(), ..Clients::default() });
     println!("ready");
     let mut lines = crate::commands();
     while let Some(line) = lines.recv().await {
-        match crowd.obey(&line).await {
-            Some(answer) => println!("{answer}"),
+        match clients.execute(&line).await {
+            Some(reply) => println!("{reply}"),
             None => println!("error: not understood: {line:?}"),
         }
     }
     Ok(())
 }
 
-impl Crowd {
-    async fn obey(self: &Arc<Self>, line: &str) -> Option<String> {
+impl Clients {
+    async fn execute(self: &Arc<Self>, line: &str) -> Option<String> {
         let words: Vec<_> = line.split_whitespace().collect();
         match words.as_slice() {
             ["targets", targets @ ..] if !targets.is_empty() => {
@@ -131,11 +131,11 @@ impl Crowd {
             if replace {
                 self.close_one();
             }
-            let crowd = Arc::clone(self);
-            let target = crowd.next_target();
+            let clients = Arc::clone(self);
+            let target = clients.next_target();
             attempts.spawn(async move {
                 let begun = Instant::now();
-                crowd.admit(target).await.then(|| begun.elapsed())
+                clients.start_client(target).await.then(|| begun.elapsed())
             });
         }
         let mut times: Vec<Duration> = attempts.join_all().await.into_iter().flatten().collect();
@@ -179,18 +179,18 @@ impl Crowd {
     }
 
     /// Connects, and spawns a task that lives as long as the client.
-    async fn admit(self: Arc<Self>, target: SocketAddr) -> bool {
+    async fn start_client(self: Arc<Self>, target: SocketAddr) -> bool {
         let connected = self.connect(target).await;
-        let came = connected.is_some();
-        if came || self.change(|state| state.reconnect.is_some()) {
-            let client = tokio::spawn(Arc::clone(&self).live(connected));
+        let is_connected = connected.is_some();
+        if is_connected || self.change(|state| state.reconnect.is_some()) {
+            let client = tokio::spawn(Arc::clone(&self).stay_connected(connected));
             self.change(|state| state.clients.push_back(client.abort_handle()));
         }
-        came
+        is_connected
     }
 
     /// Keeps a client connected: waits until its connection is lost, then reconnects.
-    async fn live(self: Arc<Self>, mut connected: Option<(TcpStream, Open)>) {
+    async fn stay_connected(self: Arc<Self>, mut connected: Option<(TcpStream, OpenGuard)>) {
         loop {
             if let Some((stream, _open)) = connected.take() {
                 until_closed(&stream).await;
@@ -204,13 +204,13 @@ impl Crowd {
         }
     }
 
-    async fn connect(self: &Arc<Self>, target: SocketAddr) -> Option<(TcpStream, Open)> {
+    async fn connect(self: &Arc<Self>, target: SocketAddr) -> Option<(TcpStream, OpenGuard)> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let id = format!("{}-{number}", self.prefix);
         match tokio::time::timeout(CONNECT_TIMEOUT, connect(target, &id)).await {
             Ok(Ok(Some(stream))) => {
                 self.open.fetch_add(1, Ordering::Relaxed);
-                return Some((stream, Open(Arc::clone(self))));
+                return Some((stream, OpenGuard(Arc::clone(self))));
             }
             Ok(Ok(None)) => self.refused.fetch_add(1, Ordering::Relaxed),
             Ok(Err(_)) | Err(_) => 0,

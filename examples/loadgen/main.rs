@@ -28,9 +28,9 @@ const USAGE: &str = "usage: loadgen broker [--series FILE] ADDRESS...
        loadgen bench ADDRESS...";
 
 fn main() -> anyhow::Result<()> {
-    let mut words = std::env::args().skip(1);
-    let role = words.next().unwrap_or_default();
-    let rest: Vec<String> = words.collect();
+    let mut args = std::env::args().skip(1);
+    let role = args.next().unwrap_or_default();
+    let rest: Vec<String> = args.collect();
     match role.as_str() {
         "bench" => bench::run(&addresses(&rest)?),
         "broker" => {
@@ -50,16 +50,16 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-fn addresses(words: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
-    anyhow::ensure!(!words.is_empty(), USAGE);
-    Ok(words.iter().map(|addr| addr.parse()).collect::<Result<_, _>>()?)
+fn addresses(args: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
+    anyhow::ensure!(!args.is_empty(), USAGE);
+    Ok(args.iter().map(|addr| addr.parse()).collect::<Result<_, _>>()?)
 }
 
 /// The value of the option if the words begin with it, and the remaining words.
-fn option<'a>(words: &'a [String], name: &str) -> (Option<&'a str>, &'a [String]) {
-    match words {
+fn option<'a>(args: &'a [String], name: &str) -> (Option<&'a str>, &'a [String]) {
+    match args {
         [first, value, rest @ ..] if first == name => (Some(value), rest),
-        _ => (None, words),
+        _ => (None, args),
     }
 }
 

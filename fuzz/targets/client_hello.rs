@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tidegate_wire::client_hello::{Hello, HelloReader, decode_client_hello};
+use tidegate_wire::client_hello::{DecodedHello, HelloReader, decode_client_hello};
 
 fuzz_target!(|bytes: &[u8]| {
     let whole = decode_client_hello(bytes);
@@ -13,10 +13,10 @@ fuzz_target!(|bytes: &[u8]| {
     let ends = (piece..bytes.len()).step_by(piece).chain([bytes.len()]);
     for end in ends {
         match reader.read(&bytes[..end]) {
-            Hello::Incomplete { need } => {
+            DecodedHello::Incomplete { need } => {
                 assert_ne!(need, 0);
                 if end == bytes.len() {
-                    assert_eq!(Hello::Incomplete { need }, whole);
+                    assert_eq!(DecodedHello::Incomplete { need }, whole);
                 }
             }
             answer => {
@@ -25,8 +25,8 @@ fuzz_target!(|bytes: &[u8]| {
             }
         }
     }
-    if let Hello::Whole(hello) = whole
-        && let (Some(name), Some(place)) = (hello.server_name, hello.server_name_place)
+    if let DecodedHello::Complete(hello) = whole
+        && let (Some(name), Some(place)) = (hello.server_name, hello.server_name_offset)
     {
         assert!(name.len() < bytes.len());
         let kind = place.in_wire.map(|at| bytes[at]);

@@ -20,7 +20,7 @@ fuzz_target!(|bytes: &[u8]| {
         Ok(Decoded::Incomplete { .. }) => {}
         Err(error) => {
             let limit = packet_bytes_max(bytes);
-            if let Some(answer) = error.answer(limit) {
+            if let Some(answer) = error.connack(limit) {
                 check_answer(answer, limit);
             }
         }

@@ -3,12 +3,12 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tidegate_import::{Files, ImportError, import};
+use tidegate_import::{FileAccess, ImportError, import};
 
 /// A folder with one file, which may include itself.
 struct Folder<'a>(&'a str);
 
-impl Files for Folder<'_> {
+impl FileAccess for Folder<'_> {
     fn variable(&self, name: &str) -> Option<String> {
         name.starts_with('A').then(|| "1883".to_owned())
     }

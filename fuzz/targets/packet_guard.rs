@@ -1,5 +1,5 @@
 //! Packet limits: the result does not depend on how reads split the stream. The accepted part ends at a packet boundary, and bytes may
-//! bypass the guard when it says so.
+//! bypass the guard when it allows that.
 //!
 //! The first byte of the input selects the version and the limits, the second one the size of the reads.
 
@@ -9,7 +9,9 @@
 use libfuzzer_sys::fuzz_target;
 use std::num::NonZeroU32;
 use std::time::Instant;
-use tidegate_wire::mqtt::{Breach, Decoded, FixedHeader, Guard, Limits, Then, Version};
+use tidegate_wire::mqtt::{
+    Breach, Decoded, FixedHeader, GuardAction, PacketGuard, PacketLimits, Version,
+};
 
 fuzz_target!(|input: &[u8]| {
     let [choice, size, stream @ ..] = input else {
@@ -18,9 +20,9 @@ fuzz_target!(|input: &[u8]| {
     let (limits, size) = (limits(*choice), usize::from(*size).max(1));
     let version = [Version::V5, Version::V311][usize::from(choice & 1)];
     let now = Instant::now();
-    let start = (Guard::new(version, now), now);
+    let start = (PacketGuard::new(version, now), now);
     let whole = judge(start, &limits, stream, usize::MAX, false);
-    let tried = Limits { shadow: true, ..limits.clone() };
+    let tried = PacketLimits { shadow: true, ..limits.clone() };
     let told = judge(start, &tried, stream, usize::MAX, false);
     assert_eq!(whole.breaches.is_empty(), told.breaches.is_empty());
     assert!(whole.breaches.iter().all(|end| told.breaches.contains(end)));
@@ -58,12 +60,12 @@ struct Judged {
     passed: usize,
     /// Sorted.
     breaches: Vec<Breach>,
-    guard: Guard,
+    guard: PacketGuard,
 }
 
 fn judge(
-    (mut guard, now): (Guard, Instant),
-    limits: &Limits,
+    (mut guard, now): (PacketGuard, Instant),
+    limits: &PacketLimits,
     mut stream: &[u8],
     size: usize,
     skips: bool,
@@ -73,20 +75,20 @@ fn judge(
     let mut empty = if limits.shadow { Breach::ALL.len() } else { 0 };
     while !stream.is_empty() || empty > 0 {
         let size = size.min(stream.len());
-        let unseen = guard.unseen().min(size);
+        let unseen = guard.skippable().min(size);
         if skips && unseen > 0 {
-            assert_eq!(guard.skip(limits, unseen, now), Then::GoOn);
+            assert_eq!(guard.skip(limits, unseen, now), GuardAction::Continue);
             passed += unseen;
             stream = &stream[unseen..];
             continue;
         }
         empty -= usize::from(stream.is_empty());
-        let verdict = guard.judge(limits, &stream[..size], now);
+        let verdict = guard.evaluate(limits, &stream[..size], now);
         passed += verdict.pass;
-        match verdict.then {
-            Then::GoOn => {}
-            Then::Wait(wait) => panic!("waits {wait:?}"),
-            Then::End(breach) => breaches.push(breach),
+        match verdict.action {
+            GuardAction::Continue => {}
+            GuardAction::Wait(wait) => panic!("waits {wait:?}"),
+            GuardAction::Close(breach) => breaches.push(breach),
         }
         if !limits.shadow && !breaches.is_empty() {
             break;
@@ -98,9 +100,9 @@ fn judge(
     Judged { passed, breaches, guard }
 }
 
-fn limits(choice: u8) -> Limits {
+fn limits(choice: u8) -> PacketLimits {
     let has = |bit: u8| choice >> bit & 1 == 1;
-    Limits {
+    PacketLimits {
         packet_bytes_max: has(1).then_some(100),
         // So high that nothing is delayed; only the computed delay is compared.
         publishes_per_second: NonZeroU32::new(u32::MAX),

@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use rustls_pki_types::pem::{PemObject, SectionKind};
 use std::collections::BTreeSet;
-use tidegate_wire::pem::{Pem, Section, read};
+use tidegate_wire::pem::{Pem, PemSection, read};
 
 fuzz_target!(|bytes: &[u8]| {
     let pem = read(bytes);
@@ -18,7 +18,7 @@ fuzz_target!(|bytes: &[u8]| {
 fn check_identity(bytes: &[u8], pem: &Pem) {
     let mut named: BTreeSet<usize> = pem.sections.iter().map(|section| section.line).collect();
     assert_eq!(named.len(), pem.sections.len(), "two sections on one line");
-    named.extend(pem.oddities.iter().map(|oddity| oddity.line));
+    named.extend(pem.warnings.iter().map(|oddity| oddity.line));
     for fault in &pem.faults {
         named.insert(fault.line);
         named.extend(fault.section.as_ref().map(|(_, line)| *line));
@@ -49,15 +49,15 @@ fn check_own_form(pem: &Pem) {
     let text: String =
         pem.sections.iter().map(|section| section.canonical(&section.label)).collect();
     let again = read(text.as_bytes());
-    assert!(again.faults.is_empty() && again.oddities.is_empty(), "{again:?}");
-    let content = |section: &Section| (section.label.clone(), section.body.clone());
+    assert!(again.faults.is_empty() && again.warnings.is_empty(), "{again:?}");
+    let content = |section: &PemSection| (section.label.clone(), section.body.clone());
     assert!(again.sections.iter().map(content).eq(pem.sections.iter().map(content)));
 }
 
 /// If neither parser reports a problem, both have the same result.
 fn check_against_the_other_reader(bytes: &[u8], pem: &Pem) {
     let has_marks = bytes.windows(3).any(|part| part == b"\xef\xbb\xbf");
-    if has_marks || !pem.faults.is_empty() || !pem.oddities.is_empty() {
+    if has_marks || !pem.faults.is_empty() || !pem.warnings.is_empty() {
         return;
     }
     let theirs = <(SectionKind, Vec<u8>)>::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();

@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use std::net::SocketAddr;
 use tidegate_fuzz::{BYTES_MAX, check_prefixes};
 use tidegate_wire::proxy_protocol::{
-    Decoded, HEADER_BYTES_MAX, Header, Proxied, decode, encode_v1, encode_v2, tlv,
+    Decoded, DecodedHeader, HEADER_BYTES_MAX, Header, decode, encode_v1, encode_v2, tlv,
 };
 use tidegate_wire::proxy_protocol::{TlsInfo, Tlvs};
 
@@ -26,10 +26,10 @@ fuzz_target!(|bytes: &[u8]| {
 fn check_identity(
     source: SocketAddr,
     destination: SocketAddr,
-    proxied: &Proxied<'_>,
+    proxied: &DecodedHeader<'_>,
     packet: &[u8],
 ) {
-    let header = Header { source, destination, tls: None, passed_on: Tlvs::EMPTY };
+    let header = Header { source, destination, tls: None, forwarded: Tlvs::EMPTY };
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let both = (canonical(source), canonical(destination));
     let one_form = both == (source, destination) || both.0.is_ipv4() != both.1.is_ipv4();
@@ -46,7 +46,7 @@ fn check_identity(
 }
 
 /// Names in the header are copied to the new one or omitted. The result is always valid for a broker.
-fn check_tls(source: SocketAddr, destination: SocketAddr, proxied: &Proxied<'_>) {
+fn check_tls(source: SocketAddr, destination: SocketAddr, proxied: &DecodedHeader<'_>) {
     let Some(ssl) = proxied.tlvs.ssl() else {
         return;
     };
@@ -66,7 +66,7 @@ fn check_tls(source: SocketAddr, destination: SocketAddr, proxied: &Proxied<'_>)
         resumed: ssl.client & tlv::CLIENT_CERT_CONN == 0,
         verified: ssl.verify == 0,
     };
-    let bytes = encode_v2(&Header { source, destination, tls: Some(tls), passed_on: Tlvs::EMPTY });
+    let bytes = encode_v2(&Header { source, destination, tls: Some(tls), forwarded: Tlvs::EMPTY });
     assert!(bytes.len() <= HEADER_BYTES_MAX);
     let decoded = decode(&bytes, HEADER_BYTES_MAX).expect("we wrote it").value().expect("complete");
     let ours = decoded.tlvs.ssl().expect("written for every TLS client");

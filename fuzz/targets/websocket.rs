@@ -7,8 +7,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use tidegate_wire::websocket::{
-    Asked, Frames, Heard, Keep, Rules, empty_lines, forwarded_for, head_length, normal_origin,
-    read_answer, read_request,
+    Frames, KeptHeaders, ParsedRequest, PeerCloseState, UpgradeRules, empty_lines, forwarded_for,
+    head_length, normal_origin, read_request, read_response,
 };
 
 const MESSAGE_BYTES_MAX: u64 = 300;
@@ -18,7 +18,7 @@ fuzz_target!(|input: &[u8]| {
         None => {}
         Some((0, request)) => check_request(request),
         Some((1, answer)) => {
-            if let Ok(Some(length)) = read_answer(answer, [0; 16]) {
+            if let Ok(Some(length)) = read_response(answer, [0; 16]) {
                 assert!(length <= answer.len());
             }
         }
@@ -37,12 +37,12 @@ fn check_frames(cut: usize, wire: &[u8]) {
     let mut answers = answers;
     let opened = client.open(&mut answers, &mut Vec::new());
     assert!(opened.plain.is_empty());
-    assert_eq!(client.heard() == Heard::Open, heard == Heard::Open);
-    assert!(!matches!(client.heard(), Heard::Failed(_)));
+    assert_eq!(client.peer_state() == PeerCloseState::Open, heard == PeerCloseState::Open);
+    assert!(!matches!(client.peer_state(), PeerCloseState::Failed(_)));
 }
 
 /// Returns the application data, the replies and the final state.
-fn hear<'w>(reads: impl IntoIterator<Item = &'w [u8]>) -> (Vec<u8>, Vec<u8>, Heard) {
+fn hear<'w>(reads: impl IntoIterator<Item = &'w [u8]>) -> (Vec<u8>, Vec<u8>, PeerCloseState) {
     let mut frames = Frames::server(MESSAGE_BYTES_MAX);
     let (mut plain, mut answers) = (Vec::new(), Vec::new());
     for read in reads {
@@ -51,7 +51,7 @@ fn hear<'w>(reads: impl IntoIterator<Item = &'w [u8]>) -> (Vec<u8>, Vec<u8>, Hea
         plain.extend_from_slice(&read[opened.plain]);
         assert!(frames.held() <= 256);
     }
-    (plain, answers, frames.heard())
+    (plain, answers, frames.peer_state())
 }
 
 fn check_request(bytes: &[u8]) {
@@ -61,18 +61,18 @@ fn check_request(bytes: &[u8]) {
     let Some(length) = length else {
         return;
     };
-    let rules = Rules {
+    let rules = UpgradeRules {
         path: "/mqtt".into(),
         origins: vec!["https://*.a".into()],
         health_path: Some("/h".into()),
     };
-    let keep = Keep {
+    let keep = KeptHeaders {
         headers: &["cookie".to_owned(), "x".to_owned()],
         forwarded: Some("x-forwarded-for"),
     };
     match read_request(&bytes[..length], &rules, keep) {
-        Ok(Asked::Upgrade(upgrade)) => {
-            let answer = upgrade.answer();
+        Ok(ParsedRequest::Upgrade(upgrade)) => {
+            let answer = upgrade.response();
             assert_eq!(head_length(&answer, 0), Some(answer.len()));
             // A client's header cannot inject another one for the broker.
             for line in upgrade.kept.split_terminator("\r\n") {
@@ -88,9 +88,9 @@ fn check_request(bytes: &[u8]) {
             }
             let _ = forwarded_for(upgrade.forwarded.iter().map(String::as_str), &[]);
         }
-        Ok(Asked::Health { .. }) => {}
+        Ok(ParsedRequest::Health { .. }) => {}
         Err(refusal) => {
-            assert!(head_length(&refusal.answer(), 0).is_some());
+            assert!(head_length(&refusal.response(), 0).is_some());
         }
     }
 }

@@ -90,7 +90,7 @@ DIFFERENCES = {
 }
 # Functions that are measured individually, including their callees.
 PICK = "Pool::try_pick"
-RECORD = ("members::codec::decode", "MemberProtocol::hear_update")
+RECORD = ("members::codec::decode", "MemberProtocol::receive_update")
 BROKERS, CHANGES = 100, 150
 
 

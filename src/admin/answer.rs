@@ -12,37 +12,37 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-pub(super) type Answer = Either<Full<Bytes>, EventStream>;
+pub(super) type ReplyBody = Either<Full<Bytes>, EventStream>;
 
 /// Server-sent events (WHATWG HTML §9.2). The stream ends before the connection's idle timeout, and the browser resumes with a new request.
 /// So a client that does not read occupies a connection no longer than others.
 pub(super) struct EventStream {
-    source: Arc<dyn AdminBackend>,
+    backend: Arc<dyn AdminBackend>,
     last: u64,
-    look: Pin<Box<Sleep>>,
+    poll_timer: Pin<Box<Sleep>>,
     until: Instant,
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-const LASTS: Duration = Duration::from_secs(45);
+const STREAM_DURATION: Duration = Duration::from_secs(45);
 
 impl EventStream {
     /// Streams the events after `last`.
-    pub(super) fn new(source: Arc<dyn AdminBackend>, last: u64) -> Self {
+    pub(super) fn new(backend: Arc<dyn AdminBackend>, last: u64) -> Self {
         let now = Instant::now();
-        Self { source, last, look: Box::pin(sleep_until(now)), until: now + LASTS }
+        Self { backend, last, poll_timer: Box::pin(sleep_until(now)), until: now + STREAM_DURATION }
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
-            ready!(self.look.as_mut().poll(context));
+            ready!(self.poll_timer.as_mut().poll(context));
             let now = Instant::now();
-            self.look.as_mut().reset(now + POLL_INTERVAL);
-            let events = self.source.events(self.last, usize::MAX);
+            self.poll_timer.as_mut().reset(now + POLL_INTERVAL);
+            let events = self.backend.events(self.last, usize::MAX);
             if let Some(latest) = events.last() {
                 self.last = latest.number;
-                return Poll::Ready(Some(written(&events).into()));
+                return Poll::Ready(Some(encode_events(&events).into()));
             }
             if now >= self.until {
                 return Poll::Ready(None);
@@ -51,7 +51,7 @@ impl EventStream {
     }
 }
 
-fn written(events: &[Event]) -> String {
+fn encode_events(events: &[Event]) -> String {
     let mut out = String::new();
     for event in events {
         let data = serde_json::to_string(event).unwrap_or_default();

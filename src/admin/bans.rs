@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ban_is_understood_whole_or_not_at_all() {
+    fn a_ban_query_with_any_invalid_part_is_rejected() {
         let ban = parse("for=10m&cidr=203.0.113.7%2F24&reason=a%20scan").unwrap();
         assert_eq!(ban.network.to_string(), "203.0.113.0/24");
         assert_eq!(ban.lasts, Some(Duration::from_secs(600)));

@@ -1,9 +1,9 @@
-//! `GET /api/v1/clients?sort=connects`: who connected most often lately.
+//! `GET /api/v1/clients?sort=connects`: the clients that connected most often lately.
 
 use super::cell::{cell, plain, rows, text};
 use super::client_report::cut_name;
 use super::columns::{Columns, Width};
-use super::live::MemberAnswer;
+use super::live::MemberResponse;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::cmp::Reverse;
@@ -31,7 +31,7 @@ pub struct BusiestView {
     pub instances: Vec<String>,
 }
 
-/// Adds up what several workers or members know of the same name, and returns the first `limit` by connections, by refused
+/// Adds up the entries of several workers or members for the same name, and returns the first `limit` by connections, by refused
 /// ones, and by bytes.
 pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<BusiestView> {
     let mut all: Vec<_> = all.into_iter().collect();
@@ -51,34 +51,34 @@ pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<
         one.instances.sort();
         one.instances.dedup();
     }
-    // The first of each order, because those that are refused or send most may connect less often than others.
+    // Keeps the first of each order, because the clients that are refused most or send most may connect less often than others.
     let orders: [fn(&BusiestView) -> u64; 3] =
         [|one| one.bytes, |one| one.refused, |one| one.connects];
-    let mut places = vec![usize::MAX; all.len()];
+    let mut best_ranks = vec![usize::MAX; all.len()];
     for order in orders {
         let mut ranks: Vec<_> = (0..all.len()).collect();
         ranks.sort_by_key(|index| Reverse(order(&all[*index])));
-        for (place, index) in ranks.into_iter().enumerate() {
-            places[index] = places[index].min(place);
+        for (rank, index) in ranks.into_iter().enumerate() {
+            best_ranks[index] = best_ranks[index].min(rank);
         }
     }
-    let mut places = places.into_iter();
-    all.retain(|_| places.next().is_some_and(|place| place < limit));
+    let mut best_ranks = best_ranks.into_iter();
+    all.retain(|_| best_ranks.next().is_some_and(|rank| rank < limit));
     all.sort_by_key(|one| Reverse(one.connects));
     all
 }
 
-/// Adds the others' lists. Releases without one have none.
-pub(super) fn merge(own: &mut Value, others: &[MemberAnswer], limit: usize) {
-    let answers = others.iter().filter_map(|member| member.answer.as_ref());
-    let lists = answers.map(|answer| &answer["busiest"]).chain([&own["busiest"]]);
+/// Adds the lists of the other members. Earlier releases send none.
+pub(super) fn merge(own: &mut Value, others: &[MemberResponse], limit: usize) {
+    let responses = others.iter().filter_map(|member| member.response.as_ref());
+    let lists = responses.map(|response| &response["busiest"]).chain([&own["busiest"]]);
     let all = lists.filter_map(Value::as_array).flatten();
     let all = all.filter_map(|one| BusiestView::deserialize(one).ok());
     own["busiest"] = serde_json::to_value(busiest(all, limit)).unwrap_or_default();
 }
 
 /// `tidegate clients --sort connects`
-pub fn busiest_table(answer: &Value, width: Width) -> String {
+pub fn busiest_table(response: &Value, width: Width) -> String {
     let columns = [
         ("WHO", Width::Narrow, "kind"),
         ("", Width::Narrow, "name"),
@@ -89,7 +89,7 @@ pub fn busiest_table(answer: &Value, width: Width) -> String {
         (">BYTES", Width::Wide, "bytes"),
         ("INSTANCES", Width::Wide, "instances"),
     ];
-    let all = rows(answer, "busiest");
+    let all = rows(response, "busiest");
     let table = Columns::new(&columns, width, &all, |one, key| match key {
         "kind" => text(one, key).replace('_', " "),
         "name" => cut_name(text(one, key), width),
@@ -125,9 +125,9 @@ mod tests {
     fn members_add_up_and_the_last_end_is_the_latest() {
         let other = json!({ "busiest": [one("client_id", "loop", 50, 1, "lb-2"), one("user", "loop", 9, 1, "lb-2")] });
         let others = [
-            MemberAnswer { member: "lb-2".into(), answer: Some(other) },
-            MemberAnswer { member: "lb-3".into(), answer: Some(json!({ "clients": [] })) },
-            MemberAnswer { member: "lb-4".into(), answer: None },
+            MemberResponse { member: "lb-2".into(), response: Some(other) },
+            MemberResponse { member: "lb-3".into(), response: Some(json!({ "clients": [] })) },
+            MemberResponse { member: "lb-4".into(), response: None },
         ];
         let mut own = json!({ "busiest": [one("client_id", "b", 60, 0, "lb-1"), one("client_id", "loop", 40, 5, "lb-1")] });
         merge(&mut own, &others, 2);

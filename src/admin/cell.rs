@@ -13,7 +13,7 @@ pub(super) fn text(value: &Value, key: &str) -> String {
 }
 
 /// Characters that change the text direction (Unicode Technical Report 36 §2.7), and could make a row read as another one.
-const fn turns(c: char) -> bool {
+const fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -26,7 +26,9 @@ pub fn plain(value: &Value) -> String {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    text.chars().map(|c| if c.is_control() || turns(c) { '\u{fffd}' } else { c }).collect()
+    text.chars()
+        .map(|c| if c.is_control() || is_bidi_control(c) { '\u{fffd}' } else { c })
+        .collect()
 }
 
 /// A value of a row in the unit that its key ends in.

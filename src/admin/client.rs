@@ -19,7 +19,7 @@ use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
-use tidegate_tier::orders::resolve::Order;
+use tidegate_tier::orders::resolve::OrderRequest;
 use tidegate_wire::network::Network;
 use tokio::net::TcpStream;
 
@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Size limit of a response: 100 endpoints take about 60 KB.
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +98,7 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether a retry may succeed: the instance may be restarting or handing over to a new process.
-    pub const fn is_passing(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::Connect { .. }
@@ -151,7 +151,7 @@ impl Client {
     pub fn status_or_readiness(&self) -> Result<Value, ClientError> {
         match self.get("/api/v1/status") {
             Err(ClientError::Unauthorized(_)) => self.get("/readyz"),
-            answer => answer,
+            response => response,
         }
     }
 
@@ -206,7 +206,7 @@ impl Client {
         if status.is_success() {
             return Ok(String::from_utf8_lossy(&body).into_owned());
         }
-        self.judge(status, &body).map(|answer| answer.to_string())
+        self.parse_response(status, &body).map(|response| response.to_string())
     }
 
     /// `POST /api/v1/reload`. A file with errors is a normal response. `check`: only report the changes.
@@ -237,13 +237,13 @@ impl Client {
     }
 
     /// Applies or revokes an override of an endpoint, in one pool or in all that have it.
-    pub fn order(&self, order: &Order<'_>) -> Result<Value, ClientError> {
-        let (verb, value) = order.what.command(order.on);
+    pub fn order(&self, order: &OrderRequest<'_>) -> Result<Value, ClientError> {
+        let (verb, value) = order.action.command(order.on);
         self.endpoint(verb, ("value", value), order)
     }
 
     /// Drains an endpoint and closes its clients, at most `rate` a second.
-    pub fn empty(&self, drain: &Order<'_>, rate: Option<u32>) -> Result<Value, ClientError> {
+    pub fn empty(&self, drain: &OrderRequest<'_>, rate: Option<u32>) -> Result<Value, ClientError> {
         self.endpoint("empty", ("rate", rate.map(|rate| rate.to_string())), drain)
     }
 
@@ -264,7 +264,7 @@ impl Client {
         &self,
         verb: &str,
         (key, value): (&str, Option<String>),
-        order: &Order<'_>,
+        order: &OrderRequest<'_>,
     ) -> Result<Value, ClientError> {
         let path = format!("/api/v1/endpoints/{}/{verb}", encoded(order.endpoint));
         let query = [
@@ -279,7 +279,7 @@ impl Client {
 
     fn request(&self, method: Method, path: &str) -> Result<Value, ClientError> {
         let (status, body) = self.fetch(method, path)?;
-        self.judge(status, &body)
+        self.parse_response(status, &body)
     }
 
     fn fetch(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
@@ -321,9 +321,9 @@ impl Client {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
         let mut exchange = pin!(async {
-            let answer = sender.send_request(request).await.map_err(broken)?;
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+            let response = sender.send_request(request).await.map_err(broken)?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
             let body = body.map_err(|error| match error.downcast::<hyper::Error>() {
                 Ok(source) => broken(*source),
                 Err(other) => {
@@ -346,7 +346,7 @@ impl Client {
         }
     }
 
-    fn judge(&self, status: StatusCode, body: &[u8]) -> Result<Value, ClientError> {
+    fn parse_response(&self, status: StatusCode, body: &[u8]) -> Result<Value, ClientError> {
         if status == StatusCode::UNAUTHORIZED {
             return Err(match self.token {
                 None => ClientError::Unauthorized(self.authority.clone()),
@@ -358,11 +358,11 @@ impl Client {
         if status.is_success() || status == StatusCode::UNPROCESSABLE_ENTITY || is_not_ready {
             return value.ok_or_else(|| ClientError::NotJson(self.authority.clone()));
         }
-        let said = value.as_ref().and_then(|value| value["error"].as_str());
-        if (status, said) == (StatusCode::NOT_FOUND, Some(NO_SUCH_PATH)) {
+        let server_message = value.as_ref().and_then(|value| value["error"].as_str());
+        if (status, server_message) == (StatusCode::NOT_FOUND, Some(NO_SUCH_PATH)) {
             return Err(ClientError::OtherRelease(self.authority.clone()));
         }
-        let mut message = said.unwrap_or("the request was refused").to_owned();
+        let mut message = server_message.unwrap_or("the request was refused").to_owned();
         let hints = value.as_ref().and_then(|value| value["try"].as_array());
         let hints: Vec<_> = hints
             .into_iter()
@@ -378,7 +378,7 @@ impl Client {
     }
 }
 
-/// A path with those keys of a query that have a value. An empty one is not written.
+/// Builds a request target. A key without a value is left out; one with an empty value is written as a flag.
 fn target<'k>(path: &str, query: impl IntoIterator<Item = (&'k str, Option<String>)>) -> String {
     let pair = |(key, value): (&str, Option<String>)| match value?.as_str() {
         "" => Some(key.to_owned()),
@@ -438,35 +438,35 @@ mod tests {
     }
 
     #[test]
-    fn refusal_is_told_in_the_servers_words() {
+    fn a_refusal_has_the_message_of_the_server() {
         let client = Client::new("127.0.0.1:9090", None).unwrap();
         let body = br#"{"error": "no pool of this name", "try": ["emqx", "other"]}"#;
-        let error = client.judge(StatusCode::NOT_FOUND, body).unwrap_err();
+        let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
         assert_eq!(error.to_string(), "no pool of this name; try emqx, other (404)");
         let body = br#"{"error": "there is no endpoint x", "try": ["10.0.0.1:1883", "GET /api/v1/pools"]}"#;
-        let error = client.judge(StatusCode::NOT_FOUND, body).unwrap_err();
+        let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
         assert_eq!(
             error.to_string(),
             "there is no endpoint x; try 10.0.0.1:1883, tidegate pools (404)"
         );
         let body =
             br#"{"error": "no such path", "try": ["GET /api/v1/pools", "GET /api/v1/status"]}"#;
-        let error = client.judge(StatusCode::NOT_FOUND, body).unwrap_err();
+        let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
         assert!(error.to_string().contains("another release"), "{error}");
         let body = br#"{"error": "it is the last one", "try": ["?force"]}"#;
-        let error = client.judge(StatusCode::CONFLICT, body).unwrap_err();
+        let error = client.parse_response(StatusCode::CONFLICT, body).unwrap_err();
         assert_eq!(error.to_string(), "it is the last one; try --force (409)");
-        let error = client.judge(StatusCode::BAD_GATEWAY, b"<html>").unwrap_err();
+        let error = client.parse_response(StatusCode::BAD_GATEWAY, b"<html>").unwrap_err();
         assert_eq!(error.to_string(), "the request was refused (502)");
         let refused = |token: Option<&str>| {
             let token = token.map(|token| Secret::new(token.to_owned()));
             let client = Client::new("127.0.0.1:9090", token).unwrap();
-            let error = client.judge(StatusCode::UNAUTHORIZED, b"{}").unwrap_err();
+            let error = client.parse_response(StatusCode::UNAUTHORIZED, b"{}").unwrap_err();
             error.to_string()
         };
         assert!(refused(None).contains("requires a token; give it"));
         assert!(refused(Some("wrong")).starts_with("the token was refused by 127.0.0.1:9090"));
-        let error = client.judge(StatusCode::OK, b"<html>").unwrap_err();
+        let error = client.parse_response(StatusCode::OK, b"<html>").unwrap_err();
         assert!(matches!(error, ClientError::NotJson(_)));
     }
 }

@@ -6,11 +6,11 @@ use crate::close_reason::CloseReason;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use tidegate_wire::mqtt::code_word;
+use tidegate_wire::mqtt::code_description;
 use time::OffsetDateTime;
 
 /// `tidegate clients`: one line per connection, in the order of the response.
-pub fn clients_table(answer: &Value, width: Width) -> String {
+pub fn clients_table(response: &Value, width: Width) -> String {
     let columns = [
         ("CLIENT", Width::Narrow, "client_id"),
         ("ADDRESS", Width::Narrow, "address"),
@@ -29,17 +29,17 @@ pub fn clients_table(answer: &Value, width: Width) -> String {
         (">OUT", Width::Narrow, "to_client_bytes"),
         (">PER S", Width::Wide, "bytes_per_s"),
     ];
-    let clients = rows(answer, "clients");
+    let clients = rows(response, "clients");
     let table = Columns::new(&columns, width, &clients, |client, key| match key {
         "client_id" => cut_name(text(client, key), width),
         _ => cell(client, key),
     });
     let out = if clients.is_empty() { "no such clients\n".to_owned() } else { table.print() };
-    out + &more(answer) + &silent(answer)
+    out + &more_hint(response) + &member_notes(response)
 }
 
-fn more(answer: &Value) -> String {
-    if answer["cursor"].is_string() || answer["is_cut"] == true {
+fn more_hint(response: &Value) -> String {
+    if response["cursor"].is_string() || response["is_cut"] == true {
         return "there are more: `tidegate clients --limit N` shows more of them, and --endpoint or --address fewer\n"
             .to_owned();
     }
@@ -47,43 +47,44 @@ fn more(answer: &Value) -> String {
 }
 
 /// Number of ended connections per client that are shown in full. A client that is closed every second would fill the screen.
-const LAST: u32 = 2;
+const ENDED_SHOWN_MAX: u32 = 2;
 
 /// `tidegate why`: all that is known about each connection. The error says that there is none, and lists the members that did not reply.
-pub fn client_stories(answer: &Value) -> Result<String, String> {
-    let clients = rows(answer, "clients");
+pub fn client_reports(response: &Value) -> Result<String, String> {
+    let clients = rows(response, "clients");
     let mut out = String::new();
-    let has_rival = |client: &&&Value| !client["rival"].is_null();
-    let rivals = clients.iter().filter(has_rival);
-    let rivals: BTreeSet<_> = rivals.map(|client| (name(client), text(client, "rival"))).collect();
-    for (id, rival) in rivals {
-        writeln!(out, "two clients use client id {id}, and the broker closes the one when the other comes: {rival} is one").ok();
+    let has_conflict = |client: &&&Value| !client["rival"].is_null();
+    let conflicts = clients.iter().filter(has_conflict);
+    let conflicts: BTreeSet<_> =
+        conflicts.map(|client| (name(client), text(client, "rival"))).collect();
+    for (id, other_client) in conflicts {
+        writeln!(out, "two clients use client id {id}, and the broker closes the one when the other comes: {other_client} is one").ok();
     }
-    let (mut told, mut others) = (BTreeMap::new(), BTreeMap::new());
+    let (mut ended_counts, mut others) = (BTreeMap::new(), BTreeMap::new());
     for client in &clients {
         let id = name(client);
-        let told: &mut u32 = told.entry(id.clone()).or_default();
+        let ended_count: &mut u32 = ended_counts.entry(id.clone()).or_default();
         if !client["ended"].is_null() {
-            *told += 1;
-            if *told > LAST {
+            *ended_count += 1;
+            if *ended_count > ENDED_SHOWN_MAX {
                 let reason = text(&client["ended"], "reason");
                 *others.entry((id, reason)).or_insert(0_u32) += 1;
                 continue;
             }
         }
-        story(&mut out, client);
+        write_report(&mut out, client);
     }
     for ((id, reason), count) in others {
         writeln!(out, "{id}: {count} more before that, ended by {reason}").ok();
     }
-    let refused = rows(answer, "refused");
+    let refused = rows(response, "refused");
     for refusal in &refused {
         refused_line(&mut out, refusal);
     }
     if clients.is_empty() && refused.is_empty() {
-        return Err(silent(answer));
+        return Err(member_notes(response));
     }
-    Ok(out + &more(answer) + &silent(answer))
+    Ok(out + &more_hint(response) + &member_notes(response))
 }
 
 /// A refused source, the reason, and how an operator can change that.
@@ -126,8 +127,8 @@ fn name(client: &Value) -> String {
     }
 }
 
-fn story(out: &mut String, client: &Value) {
-    let said = |key: &str| !client[key].is_null();
+fn write_report(out: &mut String, client: &Value) {
+    let has = |key: &str| !client[key].is_null();
     let id = name(client);
     let (address, instance) = (text(client, "address"), text(client, "instance"));
     let (listener, age) = (text(client, "listener"), cell(client, "age_s"));
@@ -140,32 +141,32 @@ fn story(out: &mut String, client: &Value) {
         ("common_name", "certificate"),
         ("server_name", "asked for"),
     ] {
-        if said(key) {
+        if has(key) {
             facts.push(format!("{name} {}", text(client, key)).trim().to_owned());
         }
     }
-    for (key, usual, words) in [("session", "clean", "session"), ("will", "none", "will")] {
+    for (key, usual, noun) in [("session", "clean", "session"), ("will", "none", "will")] {
         let value = text(client, key);
-        if said(key) && value != usual {
-            facts.push(format!("{value} {words}"));
+        if has(key) && value != usual {
+            facts.push(format!("{value} {noun}"));
         }
     }
     line(out, "client", &facts.join(", "));
     let tried: Vec<_> = rows(client, "tried").into_iter().map(plain).collect();
     line(out, "tried", &tried.join(", "));
-    if said("endpoint") {
+    if has("endpoint") {
         let (endpoint, pool) = (text(client, "endpoint"), text(client, "pool"));
         let joined = client["join_ms"].as_u64().unwrap_or(0);
         line(out, "broker", &format!("{endpoint} of pool {pool}, answered after {joined} ms"));
-        if said("rule") {
+        if has("rule") {
             line(out, "rule", &text(client, "rule"));
         }
-        if said("instead_of") {
+        if has("instead_of") {
             let own = text(client, "instead_of");
             line(out, "pool", &format!("{pool} is the fallback of {own}, which took no clients"));
         }
         line(out, "why", &text(client, "why"));
-    } else if said("protocol") && !said("ended") {
+    } else if has("protocol") && !has("ended") {
         line(out, "broker", "none has accepted it yet; `tidegate pools` shows their state");
     }
     if client["ended"].is_null() {
@@ -203,7 +204,7 @@ fn ending(client: &Value) -> String {
     let mut how = format!("{} ago: {}", cell(ended, "ago_s"), text(ended, "reason"));
     let code = client["connack"].as_u64();
     if let Some(code) = code.and_then(|code| u8::try_from(code).ok()) {
-        write!(how, ", CONNACK 0x{code:02x} {}", code_word(code)).ok();
+        write!(how, ", CONNACK 0x{code:02x} {}", code_description(code)).ok();
     }
     if !ended["error"].is_null() {
         write!(how, ", {}", text(ended, "error")).ok();
@@ -218,23 +219,23 @@ fn line(out: &mut String, name: &str, what: &str) {
 }
 
 /// `tidegate kick`: the number of closed connections, and the members that did not reply.
-pub fn kick_lines(answer: &Value) -> String {
-    let count = answer["connections"].as_u64().unwrap_or(0);
-    let mut members = rows(answer, "members");
+pub fn kick_lines(response: &Value) -> String {
+    let count = response["connections"].as_u64().unwrap_or(0);
+    let mut members = rows(response, "members");
     members.retain(|member| member["connections"].as_u64().unwrap_or(0) > 0);
     let on: Vec<_> = members.iter().map(|member| text(member, "member")).collect();
-    let did = match count {
+    let summary = match count {
         0 => "no matching connections\n".to_owned(),
         1 => format!("1 connection is being closed, on {}\n", on.join(", ")),
         _ => format!("{count} connections are being closed, on {}\n", on.join(", ")),
     };
-    did + &silent(answer)
+    summary + &member_notes(response)
 }
 
-/// `tidegate events`: one line in UTC per event not yet `seen`, and the members that did not reply, once.
-pub fn event_lines(answer: &Value, seen: &mut Seen) -> String {
+/// `tidegate events`: one line in UTC per event not yet `printed`, and the members that did not reply, once.
+pub fn event_lines(response: &Value, printed: &mut PrintedEvents) -> String {
     let mut out = String::new();
-    for event in seen.new_ones(answer) {
+    for event in printed.filter_new(response) {
         let instance = text(event, "instance");
         let at = clock(event["at_ms"].as_u64().unwrap_or(0));
         let level = match text(event, "level").as_str() {
@@ -243,10 +244,10 @@ pub fn event_lines(answer: &Value, seen: &mut Seen) -> String {
         };
         writeln!(out, "{at}  {instance}  {level}{}", text(event, "text")).ok();
     }
-    for member in rows(answer, "members") {
+    for member in rows(response, "members") {
         let name = text(member, "member");
-        let silent = member["answered"] == false;
-        if silent && seen.events.insert((name.clone(), u64::MAX, 0)) {
+        let is_unresponsive = member["answered"] == false;
+        if is_unresponsive && printed.events.insert((name.clone(), u64::MAX, 0)) {
             writeln!(out, "{name} has not answered").ok();
         }
         if member["is_cut"] == true {
@@ -258,15 +259,15 @@ pub fn event_lines(answer: &Value, seen: &mut Seen) -> String {
 
 /// Events already printed, by instance, number and time: numbers start again when an instance restarts.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct PrintedEvents {
     events: BTreeSet<(String, u64, u64)>,
 }
 
-impl Seen {
-    /// The events of a response that were in none before.
-    pub fn new_ones<'a>(&mut self, answer: &'a Value) -> Vec<&'a Value> {
+impl PrintedEvents {
+    /// Returns the events that no earlier response contained, and remembers them.
+    pub fn filter_new<'a>(&mut self, response: &'a Value) -> Vec<&'a Value> {
         let number = |event: &Value, key: &str| event[key].as_u64().unwrap_or(0);
-        let mut events = rows(answer, "events");
+        let mut events = rows(response, "events");
         events.retain(|event| {
             let (count, at_ms) = (number(event, "number"), number(event, "at_ms"));
             self.events.insert((text(event, "instance"), count, at_ms))
@@ -275,7 +276,7 @@ impl Seen {
     }
 
     /// The time of the latest event, in Unix milliseconds.
-    pub fn until(&self) -> u64 {
+    pub fn latest_ms(&self) -> u64 {
         self.events.iter().map(|(_, _, at_ms)| *at_ms).max().unwrap_or(0)
     }
 }
@@ -292,8 +293,8 @@ pub fn clock(unix_ms: u64) -> String {
 }
 
 /// Members that did not reply, or whose response was cut.
-fn silent(answer: &Value) -> String {
-    let mut members = rows(answer, "members");
+fn member_notes(response: &Value) -> String {
+    let mut members = rows(response, "members");
     members.sort_by_key(|member| by_address(&member["member"]));
     let mut out = String::new();
     for member in members {
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_is_a_story_with_its_end_and_who_is_silent() {
+    fn a_report_shows_how_a_client_ended_and_unresponsive_members() {
         let client = json!({
             "instance": "lb-2", "client_id": "meter-7", "address": "10.0.0.5:40000", "user": "meter", "protocol": "5.0",
             "tls": "TLSv1.3", "listener": "mqtts", "pool": "emqx", "endpoint": "10.0.1.2:1883",
@@ -350,10 +351,10 @@ mod tests {
             "join_ms": 2, "age_s": 75, "from_client_bytes": 1200, "to_client_bytes": 4, "bytes_per_s": 16, "quiet_s": 1,
             "keep_alive_s": 60, "connack": 135, "ended": { "reason": "connect_refused", "error": null, "ago_s": 3 },
         });
-        let mut answer =
+        let mut response =
             json!({ "clients": [client], "members": [{ "member": "lb-3", "answered": false }] });
         assert_eq!(
-            client_stories(&answer).unwrap(),
+            client_reports(&response).unwrap(),
             "meter-7 from 10.0.0.5:40000, on lb-2 by listener mqtts, for 1 min 15 s\n  \
              client  MQTT 5.0, TLSv1.3, user meter\n  \
              tried   10.0.1.1:1883:connack_timeout\n  \
@@ -364,69 +365,75 @@ mod tests {
              bytes   1.2 KB from it, 4 B to it, 16 B a second\n\
              lb-3 has not answered\n"
         );
-        let table = clients_table(&answer, Width::Narrow);
+        let table = clients_table(&response, Width::Narrow);
         assert!(
             table.contains("meter-7  10.0.0.5:40000  10.0.1.2:1883  1 min 15 s  1.2 KB  4 B"),
             "{table}"
         );
-        let mut taken = answer["clients"][0].clone();
-        taken["rival"] = "10.0.0.6:40000 on lb-3".into();
-        answer["clients"] = vec![taken; 9].into();
-        let told = client_stories(&answer).unwrap();
+        let mut conflicting = response["clients"][0].clone();
+        conflicting["rival"] = "10.0.0.6:40000 on lb-3".into();
+        response["clients"] = vec![conflicting; 9].into();
+        let output = client_reports(&response).unwrap();
         let first = "two clients use client id meter-7, and the broker closes the one when the other comes: \
                      10.0.0.6:40000 on lb-3 is one\n";
-        assert!(told.starts_with(first), "{told}");
+        assert!(output.starts_with(first), "{output}");
         let others = "meter-7: 7 more before that, ended by connect_refused\n";
-        assert!(told.contains(others), "{told}");
-        assert_eq!(told.matches("on lb-2").count(), 2, "{told}");
-        answer["clients"] = json!([]);
-        answer["refused"] = json!([
+        assert!(output.contains(others), "{output}");
+        assert_eq!(output.matches("on lb-2").count(), 2, "{output}");
+        response["clients"] = json!([]);
+        response["refused"] = json!([
             { "instance": "lb-1", "address": "10.0.0.5", "listener": "mqtt", "reason": "banned", "count": 12, "first_ago_s": 75, "last_ago_s": 3,
               "ban": "10.0.0.0/24" },
             { "instance": "lb-2", "address": "10.0.0.5", "listener": "mqtt", "reason": "source_rate", "count": 1, "first_ago_s": 80,
               "last_ago_s": 80, "ban": null },
         ]);
         assert_eq!(
-            client_stories(&answer).unwrap(),
+            client_reports(&response).unwrap(),
             "10.0.0.5 was refused 12 times within 1 min 15 s by listener mqtt on lb-1, last 3 s ago: banned\n  \
              remedy  `tidegate bans` says why 10.0.0.0/24 is banned, `tidegate unban 10.0.0.0/24` ends it\n\
              10.0.0.5 was refused once by listener mqtt on lb-2, last 1 min 20 s ago: source_rate\n  \
              remedy  Check for a device that reconnects in a loop. The limit is `source` of the listener.\n\
              lb-3 has not answered\n"
         );
-        answer["refused"] = json!([]);
-        assert_eq!(client_stories(&answer), Err("lb-3 has not answered\n".to_owned()));
-        assert_eq!(clients_table(&answer, Width::Wide), "no such clients\nlb-3 has not answered\n");
-    }
-
-    #[test]
-    fn a_client_without_a_broker_is_said_to_wait_for_one_until_it_ends() {
-        let mut answer = json!({ "clients": [{ "client_id": "meter-7", "protocol": "5.0" }] });
-        let waits = "broker  none has accepted it yet";
-        assert!(client_stories(&answer).unwrap().contains(waits));
-        answer["clients"][0]["ended"] = json!({ "reason": "client_gone" });
-        assert!(!client_stories(&answer).unwrap().contains(waits));
-    }
-
-    #[test]
-    fn events_are_told_once_with_their_time_in_words() {
-        let event = |number: u64, at_ms: u64, level: &str| json!({ "instance": "a", "number": number, "at_ms": at_ms, "level": level, "text": "x y=1" });
-        let mut answer = json!({ "events": [event(1, 1_709_210_096_789, "info")], "members": [{ "member": "b", "answered": false }] });
-        let mut seen = Seen::default();
+        response["refused"] = json!([]);
+        assert_eq!(client_reports(&response), Err("lb-3 has not answered\n".to_owned()));
         assert_eq!(
-            event_lines(&answer, &mut seen),
+            clients_table(&response, Width::Wide),
+            "no such clients\nlb-3 has not answered\n"
+        );
+    }
+
+    #[test]
+    fn a_client_without_a_broker_is_shown_as_waiting_until_it_ends() {
+        let mut response = json!({ "clients": [{ "client_id": "meter-7", "protocol": "5.0" }] });
+        let waits = "broker  none has accepted it yet";
+        assert!(client_reports(&response).unwrap().contains(waits));
+        response["clients"][0]["ended"] = json!({ "reason": "client_gone" });
+        assert!(!client_reports(&response).unwrap().contains(waits));
+    }
+
+    #[test]
+    fn events_are_printed_once_with_a_readable_time() {
+        let event = |number: u64, at_ms: u64, level: &str| json!({ "instance": "a", "number": number, "at_ms": at_ms, "level": level, "text": "x y=1" });
+        let mut response = json!({ "events": [event(1, 1_709_210_096_789, "info")], "members": [{ "member": "b", "answered": false }] });
+        let mut printed = PrintedEvents::default();
+        assert_eq!(
+            event_lines(&response, &mut printed),
             "2024-02-29 12:34:56.789  a  x y=1\nb has not answered\n"
         );
         // The same number at another time is an event after a restart.
-        answer["events"] = json!([event(1, 1_709_210_096_789, "info"), event(1, 0, "warn")]);
-        assert_eq!(event_lines(&answer, &mut seen), "1970-01-01 00:00:00.000  a  WARN x y=1\n");
+        response["events"] = json!([event(1, 1_709_210_096_789, "info"), event(1, 0, "warn")]);
+        assert_eq!(
+            event_lines(&response, &mut printed),
+            "1970-01-01 00:00:00.000  a  WARN x y=1\n"
+        );
     }
 
     #[test]
-    fn a_kick_says_how_many_and_where() {
+    fn a_kick_prints_the_count_and_the_members() {
         let member = |name: &str, connections: u64| json!({ "member": name, "answered": true, "connections": connections });
-        let answer = json!({ "connections": 3, "members": [member("a", 1), member("b", 2), member("c", 0)] });
-        assert_eq!(kick_lines(&answer), "3 connections are being closed, on a, b\n");
+        let response = json!({ "connections": 3, "members": [member("a", 1), member("b", 2), member("c", 0)] });
+        assert_eq!(kick_lines(&response), "3 connections are being closed, on a, b\n");
         assert_eq!(kick_lines(&json!({ "connections": 0 })), "no matching connections\n");
     }
 }

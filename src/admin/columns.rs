@@ -49,15 +49,15 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    /// A table with these rows. A column has a heading, which `>` aligns to the right, a minimum width, and the key of its values, of which
-    /// `cell` makes a text.
+    /// A table with these rows. A column has a heading, which `>` aligns to the right, a minimum width, and the key of its values, which
+    /// `cell` formats.
     pub(super) fn new(
         columns: &[(&str, Width, &str)],
-        looks: impl Into<TableStyle>,
+        style: impl Into<TableStyle>,
         rows: &[&Value],
         cell: impl Fn(&Value, &str) -> String,
     ) -> Self {
-        let TableStyle { width, colors } = looks.into();
+        let TableStyle { width, colors } = style.into();
         let columns = || columns.iter();
         let names = columns().map(|(heading, ..)| heading.trim_start_matches('>').to_owned());
         let names: Vec<_> = names.collect();
@@ -65,7 +65,7 @@ impl Columns {
         Self {
             right: columns().map(|(heading, ..)| heading.starts_with('>')).collect(),
             shown: columns()
-                .map(|(_, least, _)| width == Width::Wide || *least == Width::Narrow)
+                .map(|(_, min_width, _)| width == Width::Wide || *min_width == Width::Narrow)
                 .collect(),
             states: names.iter().position(|name| colors && name == "STATE"),
             rows: [names].into_iter().chain(cells).collect(),
@@ -107,16 +107,16 @@ impl Columns {
                     continue;
                 }
                 // Escape sequences take no space, so the padding is computed from the plain text.
-                let room = " ".repeat(widths[column] - cell.chars().count());
+                let padding = " ".repeat(widths[column] - cell.chars().count());
                 let color = color(cell).filter(|_| self.states == Some(column));
                 let cell = match color {
                     Some(code) => format!("\x1b[{code}m{cell}\x1b[0m"),
                     None => cell.clone(),
                 };
                 let wrote = if self.right[column] {
-                    write!(line, "{room}{cell}  ")
+                    write!(line, "{padding}{cell}  ")
                 } else {
-                    write!(line, "{cell}{room}  ")
+                    write!(line, "{cell}{padding}  ")
                 };
                 debug_assert!(wrote.is_ok(), "a string takes everything");
             }

@@ -1,9 +1,9 @@
 //! One connection of the admin API, from accept to close.
 
-use super::deadline::{Deadline, Watched};
-use super::place::Place;
+use super::deadline::{ConnectionDeadline, DeadlineStream};
+use super::place::ConnectionSlot;
 use super::routes;
-use super::server::Shared;
+use super::server::AdminShared;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -19,35 +19,35 @@ use std::task::Poll;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-pub(super) struct Connection {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct AdminConnection {
+    pub(super) shared: Arc<AdminShared>,
     pub(super) cancel: CancellationToken,
     pub(super) peer: SocketAddr,
-    pub(super) place: Arc<Place>,
+    pub(super) slot: Arc<ConnectionSlot>,
 }
 
-impl Connection {
+impl AdminConnection {
     /// Serves requests until the client closes, a deadline passes or the connection is evicted.
     pub(super) async fn serve(self, stream: TcpStream) {
-        let cut = self.place.cut();
-        if cut.run_until_cancelled(self.answer_all(stream)).await.is_none() {
+        let eviction = self.slot.eviction();
+        if eviction.run_until_cancelled(self.serve_requests(stream)).await.is_none() {
             tracing::debug!(peer = %self.peer, "admin connection closed to make room for another one");
         }
     }
 
-    async fn answer_all(&self, stream: TcpStream) {
+    async fn serve_requests(&self, stream: TcpStream) {
         let limits = self.shared.limits;
-        let deadline = Arc::new(Deadline::new(
+        let deadline = Arc::new(ConnectionDeadline::new(
             limits.request_timeout,
             limits.idle_timeout,
-            Arc::clone(&self.place),
+            Arc::clone(&self.slot),
         ));
-        let io = TokioIo::new(Watched::new(stream, Arc::clone(&deadline)));
+        let io = TokioIo::new(DeadlineStream::new(stream, Arc::clone(&deadline)));
         let service = service_fn(|request| {
             let deadline = Arc::clone(&deadline);
             async move {
-                let reply = self.answer(request).await;
-                deadline.answered();
+                let reply = self.respond(request).await;
+                deadline.responded();
                 // Pipelined requests of one client must not delay those of others.
                 tokio::task::yield_now().await;
                 Ok::<_, Infallible>(reply)
@@ -60,12 +60,12 @@ impl Connection {
                 .header_read_timeout(None)
                 .serve_connection(io, service)
         );
-        let mut leave = pin!(self.cancel.cancelled());
-        let mut leaving = false;
-        let mut alarm = pin!(tokio::time::sleep_until(deadline.at()));
+        let mut shutdown = pin!(self.cancel.cancelled());
+        let mut is_shutting_down = false;
+        let mut timer = pin!(tokio::time::sleep_until(deadline.at()));
         poll_fn(|context| {
-            if !leaving && leave.as_mut().poll(context).is_ready() {
-                leaving = true;
+            if !is_shutting_down && shutdown.as_mut().poll(context).is_ready() {
+                is_shutting_down = true;
                 connection.as_mut().graceful_shutdown();
             }
             if let Poll::Ready(ended) = connection.as_mut().poll(context) {
@@ -75,24 +75,24 @@ impl Connection {
                 return Poll::Ready(());
             }
             // The poll above may have moved the deadline either way.
-            if alarm.deadline() != deadline.at() {
-                alarm.as_mut().reset(deadline.at());
+            if timer.deadline() != deadline.at() {
+                timer.as_mut().reset(deadline.at());
             }
-            alarm.as_mut().poll(context)
+            timer.as_mut().poll(context)
         })
         .await;
     }
 
     /// Authorizes the head before it reads the body, so that an unauthorized client cannot hold the connection with a slow body.
-    async fn answer(&self, request: Request<Incoming>) -> super::reply::Reply {
-        let Shared { source, settings, limits } = &*self.shared;
+    async fn respond(&self, request: Request<Incoming>) -> super::reply::ApiReply {
+        let AdminShared { backend, settings, limits } = &*self.shared;
         let (parts, body) = request.into_parts();
-        let admitted = match routes::admit(&**source, &settings.load(), &parts) {
+        let admitted = match routes::admit(&**backend, &settings.load(), &parts) {
             Ok(admitted) => admitted,
             Err(refusal) => return *refusal,
         };
-        if admitted.has_shown_the_token {
-            self.place.trust();
+        if admitted.is_authenticated {
+            self.slot.trust();
         }
         // No route uses a body. A small one is read and discarded so that the connection can be reused.
         let has_body = parts.headers.contains_key(header::CONTENT_LENGTH)
@@ -105,6 +105,6 @@ impl Connection {
                 }
             }
         }
-        routes::respond(source, admitted, &parts, self.peer).await
+        routes::respond(backend, admitted, &parts, self.peer).await
     }
 }

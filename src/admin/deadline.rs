@@ -1,8 +1,8 @@
 //! The deadline of an admin connection, which moves with each request and response. There is no timer here: the connection's future reads
-//! the deadline after each poll. The same transitions are reported to the eviction order (`Place`).
+//! the deadline after each poll. The same transitions are reported to the eviction order (`ConnectionSlot`).
 
-use super::eviction::Doing;
-use super::place::Place;
+use super::eviction::RequestState;
+use super::place::ConnectionSlot;
 use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
@@ -14,11 +14,11 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 /// When a connection is closed. Updated while the connection is polled, and read right after.
-pub(super) struct Deadline {
+pub(super) struct ConnectionDeadline {
     state: Mutex<State>,
     request_timeout: Duration,
     idle_timeout: Duration,
-    place: Arc<Place>,
+    slot: Arc<ConnectionSlot>,
 }
 
 struct State {
@@ -26,15 +26,15 @@ struct State {
     between_requests: bool,
 }
 
-impl Deadline {
+impl ConnectionDeadline {
     /// For a connection that was just accepted and has not sent a request.
     pub(super) fn new(
         request_timeout: Duration,
         idle_timeout: Duration,
-        place: Arc<Place>,
+        slot: Arc<ConnectionSlot>,
     ) -> Self {
         let state = State { at: Instant::now() + request_timeout, between_requests: false };
-        Self { state: Mutex::new(state), request_timeout, idle_timeout, place }
+        Self { state: Mutex::new(state), request_timeout, idle_timeout, slot }
     }
 
     pub(super) fn at(&self) -> Instant {
@@ -46,32 +46,32 @@ impl Deadline {
         let mut state = self.state.lock();
         if state.between_requests {
             *state = State { at: Instant::now() + self.request_timeout, between_requests: false };
-            self.place.turn(Doing::Asking);
+            self.slot.set_state(RequestState::Incomplete);
         }
     }
 
     /// A request was read and its response is ready to be sent.
-    pub(super) fn answered(&self) {
+    pub(super) fn responded(&self) {
         let at = Instant::now() + self.idle_timeout;
         let mut state = self.state.lock();
         *state = State { at, between_requests: true };
-        self.place.turn(Doing::Answered);
+        self.slot.set_state(RequestState::Responded);
     }
 }
 
-/// A stream that reports received bytes to its [`Deadline`].
-pub(super) struct Watched {
+/// A stream that reports received bytes to its [`ConnectionDeadline`].
+pub(super) struct DeadlineStream {
     stream: TcpStream,
-    deadline: Arc<Deadline>,
+    deadline: Arc<ConnectionDeadline>,
 }
 
-impl Watched {
-    pub(super) const fn new(stream: TcpStream, deadline: Arc<Deadline>) -> Self {
+impl DeadlineStream {
+    pub(super) const fn new(stream: TcpStream, deadline: Arc<ConnectionDeadline>) -> Self {
         Self { stream, deadline }
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for DeadlineStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -86,7 +86,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for DeadlineStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -118,20 +118,20 @@ impl AsyncWrite for Watched {
 
 #[cfg(test)]
 mod tests {
-    use super::super::place::Table;
+    use super::super::place::ConnectionTable;
     use super::*;
     use std::net::Ipv4Addr;
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_of_a_begun_request_gain_no_time() {
-        let (place, _) = Table::new(1).take(Ipv4Addr::LOCALHOST.into());
+    async fn more_bytes_of_a_request_do_not_extend_the_deadline() {
+        let (slot, _) = ConnectionTable::new(1).register(Ipv4Addr::LOCALHOST.into());
         let timeouts = (Duration::from_secs(5), Duration::from_secs(60));
-        let deadline = Deadline::new(timeouts.0, timeouts.1, Arc::new(place));
+        let deadline = ConnectionDeadline::new(timeouts.0, timeouts.1, Arc::new(slot));
         let begun = Instant::now();
         tokio::time::advance(Duration::from_secs(4)).await;
         deadline.received();
         assert_eq!(deadline.at() - begun, Duration::from_secs(5));
-        deadline.answered();
+        deadline.responded();
         assert_eq!(deadline.at() - begun, Duration::from_secs(64));
         tokio::time::advance(Duration::from_secs(10)).await;
         deadline.received();

@@ -3,16 +3,17 @@
 //! A client without the token can occupy a connection with an incomplete request, by not reading the response, or by idling between
 //! requests, and can reconnect as soon as it is closed. So a new connection is always accepted, and another one is closed, in this order:
 //!
-//! 1. Connections that have shown the token come last, as long as they use at most three quarters of the limit. Beyond that they come
+//! 1. Authenticated connections come last, as long as they use at most three quarters of the limit. Beyond that they come
 //!    first: authenticated clients that never read must not block a health check.
 //! 2. Connections of the source that has the most, so that one source's flood does not affect others.
 //! 3. Of these: requests incomplete for longer than [`REQUEST_TIMEOUT`], then connections that have had a response, then recent requests.
 //!    The oldest first.
 //!
-//! Two more rules apply to connections without the token. When half of the limit is in use, requests incomplete for [`HASTE`] are closed.
-//! When a source has more than [`UNFINISHED_PER_SOURCE`] incomplete requests, the excess is closed once older than [`REQUEST_TIMEOUT`].
+//! Two more rules apply to connections without the token. When half of the limit is in use, requests incomplete for
+//! [`BUSY_REQUEST_TIMEOUT`] are closed. When a source has more than [`UNFINISHED_PER_SOURCE`] incomplete requests, the excess is closed
+//! once older than [`REQUEST_TIMEOUT`].
 //!
-//! `admin::deadline` limits the duration of a request while there is room.
+//! `admin::deadline` limits the duration of a request while the limit is not reached.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,144 +24,144 @@ use std::time::{Duration, Instant};
 pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The longest an incomplete request may take once half of the limit is in use.
-pub const HASTE: Duration = Duration::from_secs(1);
+pub const BUSY_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A probe needs one connection, a browser opens six.
 pub const UNFINISHED_PER_SOURCE: usize = 8;
 
 /// Identifies a connection. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PlaceId(u64);
+pub struct SlotId(u64);
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
+pub enum RequestState {
     /// Its request is incomplete.
-    Asking,
+    Incomplete,
     /// Its response was sent or is being sent.
-    Answered,
+    Responded,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct Entry {
     source: IpAddr,
     trusted: bool,
-    doing: Doing,
+    state: RequestState,
     since: Instant,
 }
 
 /// All open connections.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct EvictionOrder {
     max: usize,
-    held: BTreeMap<PlaceId, Held>,
+    entries: BTreeMap<SlotId, Entry>,
     next: u64,
 }
 
-impl Places {
+impl EvictionOrder {
     /// `max` is at least one, so that a new connection is always accepted.
     pub fn new(max: usize) -> Self {
-        Self { max: max.max(1), held: BTreeMap::new(), next: 0 }
+        Self { max: max.max(1), entries: BTreeMap::new(), next: 0 }
     }
 
     /// Registers a new connection. Returns its id and the connections to close, which are no longer registered.
     #[must_use = "the caller must close these connections"]
-    pub fn arrive(&mut self, from: IpAddr, now: Instant) -> (PlaceId, Vec<PlaceId>) {
-        let newcomer = PlaceId(self.next);
+    pub fn register(&mut self, from: IpAddr, now: Instant) -> (SlotId, Vec<SlotId>) {
+        let newcomer = SlotId(self.next);
         self.next += 1;
         let source = source_of(from);
-        let held = Held { source, trusted: false, doing: Doing::Asking, since: now };
-        self.held.insert(newcomer, held);
-        let mut going = Vec::new();
-        if self.held.len() > self.max / 2 {
-            going.extend(self.overdue(HASTE, None, now));
+        let entry = Entry { source, trusted: false, state: RequestState::Incomplete, since: now };
+        self.entries.insert(newcomer, entry);
+        let mut evicted = Vec::new();
+        if self.entries.len() > self.max / 2 {
+            evicted.extend(self.overdue(BUSY_REQUEST_TIMEOUT, None, now));
         }
-        let patient = self.overdue(REQUEST_TIMEOUT, Some(source), now);
+        let overdue = self.overdue(REQUEST_TIMEOUT, Some(source), now);
         let unfinished = self
-            .strangers()
-            .filter(|(_, held)| held.source == source && held.doing == Doing::Asking)
+            .untrusted()
+            .filter(|(_, entry)| entry.source == source && entry.state == RequestState::Incomplete)
             .count();
-        going.extend(patient.into_iter().take(unfinished.saturating_sub(UNFINISHED_PER_SOURCE)));
-        going.sort_unstable();
-        going.dedup();
-        for id in &going {
-            self.held.remove(id);
+        evicted.extend(overdue.into_iter().take(unfinished.saturating_sub(UNFINISHED_PER_SOURCE)));
+        evicted.sort_unstable();
+        evicted.dedup();
+        for id in &evicted {
+            self.entries.remove(id);
         }
-        while self.held.len() > self.max
-            && let Some(first) = self.first_to_go(newcomer, now)
+        while self.entries.len() > self.max
+            && let Some(first) = self.next_victim(newcomer, now)
         {
-            self.held.remove(&first);
-            going.push(first);
+            self.entries.remove(&first);
+            evicted.push(first);
         }
-        debug_assert!(self.held.len() <= self.max);
-        debug_assert!(self.held.contains_key(&newcomer));
-        (newcomer, going)
+        debug_assert!(self.entries.len() <= self.max);
+        debug_assert!(self.entries.contains_key(&newcomer));
+        (newcomer, evicted)
     }
 
     /// Updates the state of a connection. One that was already removed is ignored.
-    pub fn turn(&mut self, id: PlaceId, doing: Doing, now: Instant) {
-        if let Some(held) = self.held.get_mut(&id) {
-            held.doing = doing;
-            held.since = now;
+    pub fn set_state(&mut self, id: SlotId, state: RequestState, now: Instant) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.state = state;
+            entry.since = now;
         }
     }
 
-    /// The connection has shown the token.
-    pub fn trust(&mut self, id: PlaceId) {
-        if let Some(held) = self.held.get_mut(&id) {
-            held.trusted = true;
+    /// Marks a connection as authenticated.
+    pub fn trust(&mut self, id: SlotId) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.trusted = true;
         }
     }
 
     /// The connection has ended.
-    pub fn leave(&mut self, id: PlaceId) {
-        self.held.remove(&id);
+    pub fn remove(&mut self, id: SlotId) {
+        self.entries.remove(&id);
     }
 
-    fn strangers(&self) -> impl Iterator<Item = (PlaceId, &Held)> {
-        self.held.iter().filter(|(_, held)| !held.trusted).map(|(id, held)| (*id, held))
+    fn untrusted(&self) -> impl Iterator<Item = (SlotId, &Entry)> {
+        self.entries.iter().filter(|(_, entry)| !entry.trusted).map(|(id, entry)| (*id, entry))
     }
 
     /// Connections without the token whose request has been incomplete for `wait`, of one source or of all; the oldest first.
-    fn overdue(&self, wait: Duration, source: Option<IpAddr>, now: Instant) -> Vec<PlaceId> {
+    fn overdue(&self, wait: Duration, source: Option<IpAddr>, now: Instant) -> Vec<SlotId> {
         let mut overdue: Vec<_> = self
-            .strangers()
-            .filter(|(_, held)| source.is_none_or(|source| held.source == source))
-            .filter(|(_, held)| held.owes(wait, now))
-            .map(|(id, held)| (held.since, id))
+            .untrusted()
+            .filter(|(_, entry)| source.is_none_or(|source| entry.source == source))
+            .filter(|(_, entry)| entry.is_overdue(wait, now))
+            .map(|(id, entry)| (entry.since, id))
             .collect();
         overdue.sort_unstable();
         overdue.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Applies the order in the module's documentation.
-    fn first_to_go(&self, newcomer: PlaceId, now: Instant) -> Option<PlaceId> {
-        let mut crowds: BTreeMap<IpAddr, usize> = BTreeMap::new();
-        for (_, held) in self.strangers() {
-            *crowds.entry(held.source).or_default() += 1;
+    fn next_victim(&self, newcomer: SlotId, now: Instant) -> Option<SlotId> {
+        let mut per_source: BTreeMap<IpAddr, usize> = BTreeMap::new();
+        for (_, entry) in self.untrusted() {
+            *per_source.entry(entry.source).or_default() += 1;
         }
-        let trusted = self.held.values().filter(|held| held.trusted).count();
-        let are_kept = trusted <= self.max - self.max / 4;
-        let rank = |held: &Held| {
-            let crowd = crowds.get(&held.source).copied().unwrap_or(0);
-            let manners = match held.doing {
-                Doing::Asking if held.owes(REQUEST_TIMEOUT, now) => 0,
-                Doing::Answered => 1,
-                Doing::Asking => 2,
+        let trusted = self.entries.values().filter(|entry| entry.trusted).count();
+        let protects_trusted = trusted <= self.max - self.max / 4;
+        let rank = |entry: &Entry| {
+            let source_count = per_source.get(&entry.source).copied().unwrap_or(0);
+            let state_rank = match entry.state {
+                RequestState::Incomplete if entry.is_overdue(REQUEST_TIMEOUT, now) => 0,
+                RequestState::Responded => 1,
+                RequestState::Incomplete => 2,
             };
-            (held.trusted == are_kept, Reverse(crowd), manners, held.since)
+            (entry.trusted == protects_trusted, Reverse(source_count), state_rank, entry.since)
         };
-        self.held
+        self.entries
             .iter()
             .filter(|(id, _)| **id != newcomer)
-            .min_by_key(|(id, held)| (rank(held), **id))
+            .min_by_key(|(id, entry)| (rank(entry), **id))
             .map(|(id, _)| *id)
     }
 }
 
-impl Held {
-    fn owes(&self, wait: Duration, now: Instant) -> bool {
-        self.doing == Doing::Asking && now.saturating_duration_since(self.since) >= wait
+impl Entry {
+    fn is_overdue(&self, wait: Duration, now: Instant) -> bool {
+        self.state == RequestState::Incomplete && now.saturating_duration_since(self.since) >= wait
     }
 }
 
@@ -190,96 +191,96 @@ mod tests {
     }
 
     /// Opens `count` connections, none of which evicts another.
-    fn fill(places: &mut Places, from: IpAddr, count: usize, now: Instant) -> Vec<PlaceId> {
+    fn fill(eviction: &mut EvictionOrder, from: IpAddr, count: usize, now: Instant) -> Vec<SlotId> {
         (0..count)
             .map(|_| {
-                let (id, going) = places.arrive(from, now);
-                assert_eq!(going, [], "there is room");
+                let (id, evicted) = eviction.register(from, now);
+                assert_eq!(evicted, [], "there is room");
                 id
             })
             .collect()
     }
 
     #[test]
-    fn the_newcomer_is_let_in_and_the_oldest_of_the_crowd_goes() {
+    fn a_new_connection_evicts_the_oldest_of_the_busiest_source() {
         let start = Instant::now();
-        let mut places = Places::new(4);
-        let [alone] = fill(&mut places, B, 1, start)[..] else {
+        let mut eviction = EvictionOrder::new(4);
+        let [alone] = fill(&mut eviction, B, 1, start)[..] else {
             panic!("one");
         };
-        let crowd = fill(&mut places, A, 3, start + ms(10));
-        let (_, going) = places.arrive(A, start + ms(20));
-        assert_eq!(going, [crowd[0]]);
-        let (_, going) = places.arrive(B, start + ms(20));
-        assert_eq!(going, [crowd[1]], "the older one has nothing to do with it");
-        places.leave(alone);
+        let flood = fill(&mut eviction, A, 3, start + ms(10));
+        let (_, evicted) = eviction.register(A, start + ms(20));
+        assert_eq!(evicted, [flood[0]]);
+        let (_, evicted) = eviction.register(B, start + ms(20));
+        assert_eq!(evicted, [flood[1]], "the older one has nothing to do with it");
+        eviction.remove(alone);
     }
 
     #[test]
-    fn within_a_crowd_half_requests_go_before_answers_and_answers_before_fresh_ones() {
+    fn overdue_requests_are_evicted_first_and_recent_ones_last() {
         let start = Instant::now();
-        let mut places = Places::new(3);
-        let [answered, half, fresh] = fill(&mut places, A, 3, start)[..] else {
+        let mut eviction = EvictionOrder::new(3);
+        let [responded, half, fresh] = fill(&mut eviction, A, 3, start)[..] else {
             panic!("three");
         };
-        places.turn(answered, Doing::Answered, start);
-        places.turn(fresh, Doing::Asking, start + ms(90));
+        eviction.set_state(responded, RequestState::Responded, start);
+        eviction.set_state(fresh, RequestState::Incomplete, start + ms(90));
         let order: Vec<_> =
-            (0..3).flat_map(|_| places.arrive(A, start + REQUEST_TIMEOUT).1).collect();
-        assert_eq!(order, [half, answered, fresh]);
+            (0..3).flat_map(|_| eviction.register(A, start + REQUEST_TIMEOUT).1).collect();
+        assert_eq!(order, [half, responded, fresh]);
     }
 
     #[test]
-    fn who_has_shown_the_token_goes_last() {
+    fn authenticated_connections_are_evicted_last() {
         let start = Instant::now();
-        let mut places = Places::new(2);
-        let [trusted, stranger] = fill(&mut places, A, 2, start)[..] else {
+        let mut eviction = EvictionOrder::new(2);
+        let [trusted, untrusted] = fill(&mut eviction, A, 2, start)[..] else {
             panic!("two");
         };
-        places.trust(trusted);
-        let (next, going) = places.arrive(A, start + ms(500));
-        assert_eq!(going, [stranger]);
-        places.trust(next);
-        let (last, going) = places.arrive(A, start + ms(500));
-        assert_eq!(going, [trusted], "but it does go when all have");
-        places.trust(last);
+        eviction.trust(trusted);
+        let (next, evicted) = eviction.register(A, start + ms(500));
+        assert_eq!(evicted, [untrusted]);
+        eviction.trust(next);
+        let (last, evicted) = eviction.register(A, start + ms(500));
+        assert_eq!(evicted, [trusted], "but it does go when all have");
+        eviction.trust(last);
     }
 
     #[test]
-    fn who_has_shown_the_token_leaves_a_quarter_of_the_places_to_others() {
+    fn authenticated_connections_leave_a_quarter_of_the_limit_to_others() {
         let start = Instant::now();
-        let mut places = Places::new(8);
-        let deaf = fill(&mut places, A, 8, start);
-        for id in &deaf {
-            places.trust(*id);
-            places.turn(*id, Doing::Answered, start);
+        let mut eviction = EvictionOrder::new(8);
+        let not_reading = fill(&mut eviction, A, 8, start);
+        for id in &not_reading {
+            eviction.trust(*id);
+            eviction.set_state(*id, RequestState::Responded, start);
         }
-        let probes: Vec<_> = (0..3).map(|_| places.arrive(B, start)).collect();
-        assert_eq!(probes[0].1, [deaf[0]]);
-        assert_eq!(probes[1].1, [deaf[1]]);
+        let probes: Vec<_> = (0..3).map(|_| eviction.register(B, start)).collect();
+        assert_eq!(probes[0].1, [not_reading[0]]);
+        assert_eq!(probes[1].1, [not_reading[1]]);
         assert_eq!(probes[2].1, [probes[0].0], "six are left");
     }
 
     #[test]
-    fn half_requests_are_hurried_once_half_of_the_places_are_taken() {
+    fn incomplete_requests_time_out_sooner_above_half_of_the_limit() {
         let start = Instant::now();
-        let mut places = Places::new(8);
-        let old = fill(&mut places, A, 3, start);
-        let (_, going) = places.arrive(B, start + HASTE);
-        assert_eq!(going, []);
-        let (_, going) = places.arrive(B, start + HASTE);
-        assert_eq!(going, old);
+        let mut eviction = EvictionOrder::new(8);
+        let old = fill(&mut eviction, A, 3, start);
+        let (_, evicted) = eviction.register(B, start + BUSY_REQUEST_TIMEOUT);
+        assert_eq!(evicted, []);
+        let (_, evicted) = eviction.register(B, start + BUSY_REQUEST_TIMEOUT);
+        assert_eq!(evicted, old);
     }
 
     #[test]
-    fn one_source_keeps_eight_half_requests() {
+    fn one_source_keeps_eight_incomplete_requests() {
         let start = Instant::now();
-        let mut places = Places::new(64);
-        let crowd = fill(&mut places, A, 12, start);
-        let (_, going) = places.arrive(B, start + REQUEST_TIMEOUT);
-        assert_eq!(going, [], "only those of the newcomer's source are judged");
-        let (_, going) = places.arrive(A, start + REQUEST_TIMEOUT);
-        assert_eq!(going, crowd[..5]);
+        let mut eviction = EvictionOrder::new(64);
+        let flood = fill(&mut eviction, A, 12, start);
+        let (_, evicted) = eviction.register(B, start + REQUEST_TIMEOUT);
+        assert_eq!(evicted, [], "only those of the newcomer's source are judged");
+        let (_, evicted) = eviction.register(A, start + REQUEST_TIMEOUT);
+        assert_eq!(evicted, flood[..5]);
     }
 
     #[test]
@@ -299,24 +300,24 @@ mod tests {
     proptest! {
         /// No connection is evicted twice, and a new one always gets in.
         #[test]
-        fn places_are_never_overdrawn(steps in prop::collection::vec((0..5u8, 0..4u8, 0..200u64), 1..200)) {
+        fn the_limit_is_never_exceeded(steps in prop::collection::vec((0..5u8, 0..4u8, 0..200u64), 1..200)) {
             let mut now = Instant::now();
-            let mut places = Places::new(6);
-            let mut inside: Vec<PlaceId> = Vec::new();
+            let mut eviction = EvictionOrder::new(6);
+            let mut inside: Vec<SlotId> = Vec::new();
             for (step, source, pause) in steps {
                 now += ms(pause);
                 let some = inside.get(usize::from(source)).copied();
                 match (step, some) {
                     (0, Some(id)) => {
-                        places.leave(id);
+                        eviction.remove(id);
                         inside.retain(|other| *other != id);
                     }
-                    (1, Some(id)) => places.trust(id),
-                    (2, Some(id)) => places.turn(id, Doing::Answered, now),
-                    (3, Some(id)) => places.turn(id, Doing::Asking, now),
+                    (1, Some(id)) => eviction.trust(id),
+                    (2, Some(id)) => eviction.set_state(id, RequestState::Responded, now),
+                    (3, Some(id)) => eviction.set_state(id, RequestState::Incomplete, now),
                     _ => {
-                        let (id, going) = places.arrive(Ipv4Addr::new(10, 0, 0, source).into(), now);
-                        for gone in going {
+                        let (id, evicted) = eviction.register(Ipv4Addr::new(10, 0, 0, source).into(), now);
+                        for gone in evicted {
                             prop_assert!(inside.contains(&gone));
                             inside.retain(|other| *other != gone);
                         }
@@ -324,7 +325,7 @@ mod tests {
                     }
                 }
                 prop_assert!(inside.len() <= 6);
-                prop_assert!(inside.iter().eq(places.held.keys()));
+                prop_assert!(inside.iter().eq(eviction.entries.keys()));
             }
         }
     }

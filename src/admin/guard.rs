@@ -9,25 +9,25 @@ use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Version};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// What a request may do, by the configured tokens and the one it contains.
+/// The permissions of a request, given the configured tokens and the one it contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rights {
     pub(super) reads: bool,
     pub(super) writes: bool,
     /// It contains a valid token.
-    pub(super) is_known: bool,
+    pub(super) is_authenticated: bool,
 }
 
 /// Without a write token, a client that may read may also write.
 pub(super) fn rights(settings: &Settings, headers: &HeaderMap) -> Rights {
-    let shows = |token: &Option<Secret>| token.as_ref().map(|token| shows(token, headers));
-    let (read, write) = (shows(&settings.token), shows(&settings.write_token));
+    let has_token = |token: &Option<Secret>| token.as_ref().map(|token| has_token(token, headers));
+    let (read, write) = (has_token(&settings.token), has_token(&settings.write_token));
     let writer = write == Some(true);
     let reads = read.unwrap_or(true) || writer;
-    Rights { reads, writes: write.unwrap_or(reads), is_known: writer || read == Some(true) }
+    Rights { reads, writes: write.unwrap_or(reads), is_authenticated: writer || read == Some(true) }
 }
 
-fn shows(token: &Secret, headers: &HeaderMap) -> bool {
+fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
         return false;
@@ -55,7 +55,7 @@ pub(super) fn is_json(headers: &HeaderMap) -> bool {
 
 /// Why a request without a token is rejected: it could come from a web page in an operator's browser.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Foreign {
+pub(super) enum ForeignHeader {
     /// `Host` is not a name of this instance. With DNS rebinding, a page's own host name resolves to this address. The page then has the
     /// same origin as the API and can read the responses.
     Host,
@@ -68,28 +68,28 @@ pub(super) enum Foreign {
 ///
 /// `name` is that of the instance. Browsers send `Origin` with every write and every cross-origin request that a script can read, and do
 /// not let a page choose `Host`.
-pub(super) fn foreign(parts: &Parts, name: &str, writes: bool) -> Option<Foreign> {
+pub(super) fn foreign(parts: &Parts, name: &str, writes: bool) -> Option<ForeignHeader> {
     let Some(host) = host(parts) else {
-        return Some(Foreign::Host);
+        return Some(ForeignHeader::Host);
     };
     if !host.is_empty() && !is_ours(host, name) {
-        return Some(Foreign::Host);
+        return Some(ForeignHeader::Host);
     }
     if is_part_of_a_page(&parts.headers) {
-        return Some(Foreign::Origin);
+        return Some(ForeignHeader::Origin);
     }
     let mut origins = parts.headers.get_all(ORIGIN).iter();
     let origin = origins.next()?;
     let same = !writes && origins.next().is_none() && is_origin(origin.as_bytes(), host);
-    (!same).then_some(Foreign::Origin)
+    (!same).then_some(ForeignHeader::Origin)
 }
 
 /// Whether a page of another origin loads this as an image, script or frame (Fetch Metadata §2), for which browsers send no `Origin`. The
 /// page cannot read the response, but could trigger queries of the whole tier again and again. Following a link is allowed.
 fn is_part_of_a_page(headers: &HeaderMap) -> bool {
-    let said = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
-    let is_foreign = matches!(said("sec-fetch-site"), Some(b"cross-site" | b"same-site"));
-    is_foreign && said("sec-fetch-dest") != Some(b"document")
+    let header = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
+    let is_foreign = matches!(header("sec-fetch-site"), Some(b"cross-site" | b"same-site"));
+    is_foreign && header("sec-fetch-dest") != Some(b"document")
 }
 
 /// The `Host` of a request with its port. Empty if HTTP/1.0 has none; `None` if it is missing, duplicated or unreadable (RFC 9112 §3.2). A
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn who_writes_reads_and_who_reads_writes_only_without_a_token_for_it() {
+    fn the_write_token_also_reads_and_is_required_for_writes() {
         let both = settings(Some("read"), Some("write"));
         let alone = settings(None, Some("write"));
         for (settings, token, expected) in [
@@ -163,13 +163,13 @@ mod tests {
             (&alone, None, (true, false, false)),
             (&alone, Some("Bearer write"), (true, true, true)),
         ] {
-            let Rights { reads, writes, is_known } = rights(settings, &carrying(token));
-            assert_eq!((reads, writes, is_known), expected, "{token:?}");
+            let Rights { reads, writes, is_authenticated } = rights(settings, &carrying(token));
+            assert_eq!((reads, writes, is_authenticated), expected, "{token:?}");
         }
     }
 
     #[test]
-    fn only_the_whole_token_opens() {
+    fn only_the_exact_token_is_accepted() {
         check(None, None, true);
         check(None, Some("Bearer whatever"), true);
         check(Some("s3cret"), Some("Bearer s3cret"), true);
@@ -184,18 +184,18 @@ mod tests {
     }
 
     #[test]
-    fn two_authorizations_open_nothing() {
+    fn two_authorization_headers_are_rejected() {
         let mut headers = HeaderMap::new();
         headers.append(AUTHORIZATION, HeaderValue::from_static("Bearer s3cret"));
         headers.append(AUTHORIZATION, HeaderValue::from_static("Bearer s3cret"));
-        assert!(!shows(&Secret::new("s3cret".into()), &headers));
+        assert!(!has_token(&Secret::new("s3cret".into()), &headers));
     }
 
     #[track_caller]
     fn check_foreign(
         request: hyper::http::request::Builder,
         writes: bool,
-        expected: Option<Foreign>,
+        expected: Option<ForeignHeader>,
     ) {
         let (parts, ()) = request.body(()).unwrap().into_parts();
         assert_eq!(foreign(&parts, "lb-1.example", writes), expected, "{parts:?}");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_a_name_server_decides_on_is_foreign() {
+    fn a_host_that_depends_on_dns_is_foreign() {
         for ours in [
             "127.0.0.1:9090",
             "127.0.0.1",
@@ -237,31 +237,31 @@ mod tests {
             "",
         ] {
             let request = request().header(HOST, foreign);
-            check_foreign(request, false, Some(Foreign::Host));
+            check_foreign(request, false, Some(ForeignHeader::Host));
         }
     }
 
     #[test]
-    fn the_host_is_said_once_and_the_target_rules_over_it() {
-        check_foreign(request(), false, Some(Foreign::Host));
+    fn one_host_header_is_required_and_an_absolute_target_overrides_it() {
+        check_foreign(request(), false, Some(ForeignHeader::Host));
         check_foreign(request().version(Version::HTTP_10), false, None);
         let twice = request().header(HOST, "127.0.0.1").header(HOST, "127.0.0.1");
-        check_foreign(twice, false, Some(Foreign::Host));
+        check_foreign(twice, false, Some(ForeignHeader::Host));
         let absolute = hyper::Request::get("http://evil.example/").header(HOST, "127.0.0.1");
-        check_foreign(absolute, false, Some(Foreign::Host));
+        check_foreign(absolute, false, Some(ForeignHeader::Host));
         let absolute = hyper::Request::get("http://127.0.0.1:9090/").header(HOST, "x");
         check_foreign(absolute, false, None);
     }
 
     #[test]
-    fn a_page_of_others_loads_nothing_and_a_link_is_followed() {
+    fn other_sites_may_link_but_not_embed() {
         for (site, dest, expected) in [
             ("same-origin", "empty", None),
             ("none", "document", None),
             ("cross-site", "document", None),
-            ("cross-site", "image", Some(Foreign::Origin)),
-            ("cross-site", "iframe", Some(Foreign::Origin)),
-            ("same-site", "script", Some(Foreign::Origin)),
+            ("cross-site", "image", Some(ForeignHeader::Origin)),
+            ("cross-site", "iframe", Some(ForeignHeader::Origin)),
+            ("same-site", "script", Some(ForeignHeader::Origin)),
         ] {
             let request = request()
                 .header(HOST, "127.0.0.1:9090")
@@ -276,7 +276,7 @@ mod tests {
         let from =
             |origin: &'static str| request().header(HOST, "127.0.0.1:9090").header(ORIGIN, origin);
         check_foreign(from("http://127.0.0.1:9090"), false, None);
-        check_foreign(from("http://127.0.0.1:9090"), true, Some(Foreign::Origin));
+        check_foreign(from("http://127.0.0.1:9090"), true, Some(ForeignHeader::Origin));
         for origin in [
             "null",
             "",
@@ -286,9 +286,9 @@ mod tests {
             "https://127.0.0.1:9090",
             "http://127.0.0.1:9090.evil.example",
         ] {
-            check_foreign(from(origin), false, Some(Foreign::Origin));
+            check_foreign(from(origin), false, Some(ForeignHeader::Origin));
         }
         let twice = from("http://127.0.0.1:9090").header(ORIGIN, "http://evil.example");
-        check_foreign(twice, false, Some(Foreign::Origin));
+        check_foreign(twice, false, Some(ForeignHeader::Origin));
     }
 }

@@ -1,6 +1,6 @@
 //! `GET /api/v1/history`: query, response, and the joined response of all members.
 
-use super::live::{MemberAnswer, Scope};
+use super::live::{MemberResponse, QueryScope};
 use super::url::parse_query;
 use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ const HOUR: Duration = Duration::from_secs(60 * 60);
 /// A day in steps of a minute.
 const POINTS_MAX: usize = 1440;
 
-/// How far back, and in how many points.
+/// The time span and the resolution of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryQuery {
     /// The time until now.
@@ -27,8 +27,8 @@ pub struct HistoryQuery {
 }
 
 /// Parses a query; the error is the part that is not understood.
-pub(super) fn parse(query: &str) -> Result<(Scope, HistoryQuery), &str> {
-    let mut scope = Scope::default();
+pub(super) fn parse(query: &str) -> Result<(QueryScope, HistoryQuery), &str> {
+    let mut scope = QueryScope::default();
     let mut found = HistoryQuery { span: HOUR, points: 120 };
     parse_query(query, |key, value| {
         match (key, value) {
@@ -47,7 +47,7 @@ pub(super) fn parse(query: &str) -> Result<(Scope, HistoryQuery), &str> {
     Ok((scope, found))
 }
 
-/// A value for each point, the oldest first. `None`: nothing is known of that time.
+/// A value for each point, the oldest first. `None`: there is no data for that time.
 pub type Series<T> = Vec<Option<T>>;
 
 /// Points at equal distances.
@@ -101,7 +101,7 @@ pub struct EndpointHistory {
     pub connack_p99_ms: Series<u16>,
 }
 
-/// The response of one member to another one. If it is too long it has fewer points, and then fewer brokers.
+/// Serializes the response to another member. If it is too long, drops points first, then brokers.
 pub(super) fn fitted(
     history: impl Fn(HistoryQuery) -> HistoryView,
     mut query: HistoryQuery,
@@ -126,15 +126,16 @@ pub(super) fn fitted(
     }
 }
 
-/// One response for all members.
-pub(super) fn merge(mut own: HistoryView, others: Vec<MemberAnswer>) -> Value {
+/// Merges the responses of all members.
+pub(super) fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value {
     let mut members = Vec::new();
-    // For each broker the clients per second of the member that its median is of.
+    // For each broker, the connect rate of the member whose median is used.
     let rate = |endpoint: &EndpointHistory| endpoint.connects_per_s.clone();
     let mut median_of: Vec<_> = own.endpoints.iter().map(rate).collect();
-    for MemberAnswer { member, answer } in others {
-        let is_cut = answer.as_ref().is_some_and(|answer| answer["is_cut"] == true);
-        let view = answer.and_then(|answer| serde_json::from_value::<HistoryView>(answer).ok());
+    for MemberResponse { member, response } in others {
+        let is_cut = response.as_ref().is_some_and(|response| response["is_cut"] == true);
+        let view =
+            response.and_then(|response| serde_json::from_value::<HistoryView>(response).ok());
         members.push(json!({ "member": member, "answered": view.is_some(), "is_cut": is_cut }));
         if let Some(view) = view {
             own.add(view, &mut median_of);
@@ -151,16 +152,16 @@ impl HistoryView {
     }
 
     fn add(&mut self, other: Self, median_of: &mut Vec<Series<f64>>) {
-        let places = self.places_in(&other);
+        let indices = self.indices_in(&other);
         let Self { instances, endpoints, .. } = other;
-        self.instances.extend(instances.into_iter().map(|instance| instance.at(&places)));
+        self.instances.extend(instances.into_iter().map(|instance| instance.at(&indices)));
         for endpoint in endpoints {
-            let endpoint = endpoint.at(&places);
+            let endpoint = endpoint.at(&indices);
             let is_same = |own: &EndpointHistory| {
                 own.address == endpoint.address && own.pool == endpoint.pool
             };
-            if let Some(place) = self.endpoints.iter().position(is_same) {
-                self.endpoints[place].add(&endpoint, &mut median_of[place]);
+            if let Some(index) = self.endpoints.iter().position(is_same) {
+                self.endpoints[index].add(&endpoint, &mut median_of[index]);
             } else {
                 median_of.push(endpoint.connects_per_s.clone());
                 self.endpoints.push(endpoint);
@@ -168,24 +169,24 @@ impl HistoryView {
         }
     }
 
-    /// Where the other one has what happened at the time of each own point. Its steps may be longer, and its clock may differ a little.
-    fn places_in(&self, other: &Self) -> Vec<Option<usize>> {
+    /// For each own point, the index of the same time in `other`. Its steps may be longer, and its clock may differ a little.
+    fn indices_in(&self, other: &Self) -> Vec<Option<usize>> {
         let (count, other_step_ms) = (self.len(), other.step_s.max(1) * 1000);
-        // If the clocks differ by more than a step, one is wrong. Both have just answered, so both end now.
+        // If the clocks differ by more than a step, one is wrong. Both have just responded, so both end now.
         let is_near = self.until_ms.abs_diff(other.until_ms) <= (self.step_s + other.step_s) * 1000;
         let other_until_ms = if is_near { other.until_ms } else { self.until_ms };
-        let place = |index: usize| {
+        let other_index = |index: usize| {
             let ago_ms = (count - 1 - index) as u64 * self.step_s * 1000;
             let at_ms = self.until_ms.checked_sub(ago_ms + self.step_s * 500)?;
             let before = other_until_ms.saturating_sub(at_ms) / other_step_ms;
             other.len().checked_sub(1 + usize::try_from(before).ok()?)
         };
-        (0..count).map(place).collect()
+        (0..count).map(other_index).collect()
     }
 }
 
-fn at<T: Copy>(series: &Series<T>, places: &[Option<usize>]) -> Series<T> {
-    places.iter().map(|place| *series.get((*place)?)?).collect()
+fn at<T: Copy>(series: &Series<T>, indices: &[Option<usize>]) -> Series<T> {
+    indices.iter().map(|index| *series.get((*index)?)?).collect()
 }
 
 /// Joins two series where both, or one of them, have a value.
@@ -199,29 +200,29 @@ fn join<T: Copy>(own: &mut Series<T>, other: &Series<T>, both: impl Fn(T, T) -> 
 }
 
 impl InstanceHistory {
-    fn at(&self, places: &[Option<usize>]) -> Self {
+    fn at(&self, indices: &[Option<usize>]) -> Self {
         Self {
             instance: self.instance.clone(),
-            connections: at(&self.connections, places),
-            connects_per_s: at(&self.connects_per_s, places),
-            refused_per_s: at(&self.refused_per_s, places),
-            bytes_per_s: at(&self.bytes_per_s, places),
-            cpu_percent: at(&self.cpu_percent, places),
-            memory_mb: at(&self.memory_mb, places),
+            connections: at(&self.connections, indices),
+            connects_per_s: at(&self.connects_per_s, indices),
+            refused_per_s: at(&self.refused_per_s, indices),
+            bytes_per_s: at(&self.bytes_per_s, indices),
+            cpu_percent: at(&self.cpu_percent, indices),
+            memory_mb: at(&self.memory_mb, indices),
         }
     }
 }
 
 impl EndpointHistory {
-    fn at(&self, places: &[Option<usize>]) -> Self {
+    fn at(&self, indices: &[Option<usize>]) -> Self {
         Self {
             pool: self.pool.clone(),
             address: self.address.clone(),
-            connections: at(&self.connections, places),
-            connects_per_s: at(&self.connects_per_s, places),
-            failures_per_s: at(&self.failures_per_s, places),
-            connack_median_ms: at(&self.connack_median_ms, places),
-            connack_p99_ms: at(&self.connack_p99_ms, places),
+            connections: at(&self.connections, indices),
+            connects_per_s: at(&self.connects_per_s, indices),
+            failures_per_s: at(&self.failures_per_s, indices),
+            connack_median_ms: at(&self.connack_median_ms, indices),
+            connack_p99_ms: at(&self.connack_p99_ms, indices),
         }
     }
 
@@ -230,7 +231,7 @@ impl EndpointHistory {
         let medians = self.connack_median_ms.iter_mut().zip(&other.connack_median_ms);
         let rates = median_of.iter_mut().zip(&other.connects_per_s);
         for ((own, other), (own_rate, other_rate)) in medians.zip(rates) {
-            // That of the member with most of the clients.
+            // Uses the median of the member with the most clients.
             if own.is_none() || (other_rate > own_rate && other.is_some()) {
                 (*own, *own_rate) = (*other, *other_rate);
             }
@@ -242,7 +243,7 @@ impl EndpointHistory {
     }
 }
 
-/// Of numbers with three decimals, without the noise behind them.
+/// Adds numbers with three decimals, and rounds off the floating-point error.
 fn sum(one: f64, other: f64) -> f64 {
     (1000.0 * (one + other)).round() / 1000.0
 }
@@ -252,9 +253,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_understood_whole_or_refused() {
+    fn a_query_with_any_invalid_part_is_rejected() {
         let hour = HistoryQuery { span: HOUR, points: 120 };
-        assert_eq!(parse(""), Ok((Scope::default(), hour)));
+        assert_eq!(parse(""), Ok((QueryScope::default(), hour)));
         let (scope, query) = parse("tier&span=24h&points=1440").unwrap();
         assert!(scope.tier);
         assert_eq!(query, HistoryQuery { span: SPAN_MAX, points: POINTS_MAX });
@@ -288,9 +289,9 @@ mod tests {
     fn members_with_other_clocks_and_steps_are_added_at_the_right_time() {
         let own = view("lb-1", 1_000_000, 10, &[None, Some(1.0), Some(2.0), Some(0.1)]);
         let other = view("lb-2", 1_002_000, 20, &[Some(7.0), Some(0.2)]);
-        let silent = MemberAnswer { member: "lb-3".into(), answer: None };
-        let answer = serde_json::to_value(other).unwrap();
-        let other = MemberAnswer { member: "lb-2".into(), answer: Some(answer) };
+        let silent = MemberResponse { member: "lb-3".into(), response: None };
+        let response = serde_json::to_value(other).unwrap();
+        let other = MemberResponse { member: "lb-2".into(), response: Some(response) };
         let all = merge(own, vec![other, silent]);
         let endpoint = &all["endpoints"][0];
         assert_eq!(endpoint["connects_per_s"], json!([7.0, 8.0, 2.2, 0.3]));
@@ -304,17 +305,18 @@ mod tests {
 
     #[test]
     fn the_median_is_that_of_the_member_with_most_clients() {
-        let answer = |rate| {
+        let response = |rate| {
             let view = view("lb", 1_000_000, 10, &[Some(rate)]);
-            MemberAnswer { member: "lb".into(), answer: serde_json::to_value(view).ok() }
+            MemberResponse { member: "lb".into(), response: serde_json::to_value(view).ok() }
         };
-        let all = merge(view("lb-1", 1_000_000, 10, &[Some(5.0)]), vec![answer(6.0), answer(7.0)]);
+        let all =
+            merge(view("lb-1", 1_000_000, 10, &[Some(5.0)]), vec![response(6.0), response(7.0)]);
         assert_eq!(all["endpoints"][0]["connack_median_ms"], json!([7]));
         assert_eq!(all["endpoints"][0]["connects_per_s"], json!([18.0]));
     }
 
     #[test]
-    fn an_answer_for_another_member_is_never_too_long() {
+    fn a_response_to_another_member_is_never_too_long() {
         let history = |query: HistoryQuery| {
             let mut all = view("lb-1", 1_000_000, 10, &vec![Some(1234.5); query.points]);
             all.endpoints = vec![all.endpoints[0].clone(); 200];

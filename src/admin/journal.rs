@@ -28,7 +28,7 @@ pub struct Journal {
 
 impl Journal {
     /// Appends an event.
-    pub fn note(&mut self, at_ms: u64, level: &str, text: String) {
+    pub fn record(&mut self, at_ms: u64, level: &str, text: String) {
         if self.events.len() >= KEPT {
             self.events.pop_front();
         }
@@ -37,12 +37,12 @@ impl Journal {
     }
 
     /// Prepends the events of the old process, with their numbers.
-    pub fn go_on(&mut self, earlier: Vec<Event>) {
+    pub fn inherit(&mut self, earlier: Vec<Event>) {
         let own = std::mem::take(&mut self.events);
         self.last = earlier.last().map_or(0, |event| event.number);
         self.events = earlier.into();
         for event in own {
-            self.note(event.at_ms, &event.level, event.text);
+            self.record(event.at_ms, &event.level, event.text);
         }
     }
 
@@ -61,11 +61,11 @@ mod tests {
     use crate::admin::journal::*;
 
     #[test]
-    fn the_last_events_are_kept_and_who_has_some_gets_the_others() {
+    fn the_last_events_are_kept_and_a_reader_can_resume_by_number() {
         let mut journal = Journal::default();
         assert!(journal.after(0, 10).is_empty());
         for at_ms in 1..=2000 {
-            journal.note(at_ms, "info", at_ms.to_string());
+            journal.record(at_ms, "info", at_ms.to_string());
         }
         let numbers =
             |events: Vec<Event>| -> Vec<_> { events.iter().map(|event| event.number).collect() };
@@ -75,8 +75,8 @@ mod tests {
         assert!(journal.after(2000, 10).is_empty());
         assert_eq!(numbers(journal.after(u64::MAX, 2)), [1999, 2000]);
         let mut next = Journal::default();
-        next.note(3000, "info", "started".into());
-        next.go_on(journal.after(1998, 10));
+        next.record(3000, "info", "started".into());
+        next.inherit(journal.after(1998, 10));
         let texts = next.after(0, 10).into_iter().map(|event| event.text);
         assert_eq!(texts.collect::<Vec<_>>(), ["1999", "2000", "started"]);
         assert_eq!(numbers(next.after(2000, 10)), [2001]);

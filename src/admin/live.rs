@@ -4,7 +4,7 @@ use super::busiest::{self, BusiestView};
 use super::url::{encoded, parse_query};
 use crate::admin::journal::Event;
 use crate::client_query::{
-    ClientQuery, ClientSelector, ID_BYTES, LIMIT_MAX, NAME_BYTES, SORTS, Sort, beginning,
+    ClientQuery, ClientSelector, ClientSort, ID_BYTES, LIMIT_MAX, NAME_BYTES, SORTS, beginning,
 };
 use crate::units::parse_duration;
 use serde::Serialize;
@@ -14,17 +14,17 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The part of a query that selects members and the meaning of the client's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Scope {
+pub(super) struct QueryScope {
     /// Query all members, not only this one.
     pub(super) tier: bool,
     /// The selector is a client id, even if it looks like an address.
     pub(super) is_id: bool,
 }
 
-impl Scope {
+impl QueryScope {
     /// Interprets the segment of the path that names a client.
-    pub(super) fn selector(self, word: &str) -> ClientSelector {
-        if self.is_id { ClientSelector::id(word) } else { ClientSelector::of(word) }
+    pub(super) fn selector(self, segment: &str) -> ClientSelector {
+        if self.is_id { ClientSelector::id(segment) } else { ClientSelector::of(segment) }
     }
 }
 
@@ -39,9 +39,9 @@ pub fn client_path(selector: &str, is_id: bool) -> String {
 }
 
 /// Parses a query; the error is the part that is not understood.
-pub(super) fn parse(query: &str) -> Result<(Scope, ClientQuery), &str> {
+pub(super) fn parse(query: &str) -> Result<(QueryScope, ClientQuery), &str> {
     let mut found = ClientQuery::default();
-    let mut scope = Scope::default();
+    let mut scope = QueryScope::default();
     parse_query(query, |key, value| {
         match (key, value.as_deref()) {
             (_, Some("")) => return None,
@@ -66,8 +66,9 @@ pub(super) fn parse(query: &str) -> Result<(Scope, ClientQuery), &str> {
         }
         Some(())
     })?;
-    let of_open = ClientQuery { sort: found.sort, limit: found.limit, ..ClientQuery::default() };
-    if found.sort == Sort::Connects && found != of_open {
+    let without_filters =
+        ClientQuery { sort: found.sort, limit: found.limit, ..ClientQuery::default() };
+    if found.sort == ClientSort::Connects && found != without_filters {
         return Err("sort=connects with a filter of open connections");
     }
     Ok((scope, found))
@@ -79,8 +80,8 @@ pub(super) fn rate_of(text: &str) -> Option<u32> {
 }
 
 /// Parses the query of a kick: `rate=N`, `id`. `None`: it is invalid.
-pub(super) fn parse_kick(query: &str) -> Option<(Scope, Option<u32>)> {
-    let (mut scope, mut rate) = (Scope::default(), None);
+pub(super) fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
+    let (mut scope, mut rate) = (QueryScope::default(), None);
     parse_query(query, |key, value| {
         match (key, value) {
             ("id", None) => scope.is_id = true,
@@ -215,16 +216,16 @@ pub const CLIENTS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 impl ClientView {
     /// Approximate size in a response. Strings that the client chose are counted as JSON escapes them; the rest is bounded.
-    pub fn answer_bytes(&self) -> usize {
+    pub fn response_bytes(&self) -> usize {
         const REST: usize = 800;
-        let written = |byte: u8| match byte {
+        let escaped_len = |byte: u8| match byte {
             b'"' | b'\\' => 2,
             0..=0x1f => 6,
             _ => 1,
         };
-        let said = [&self.user, &self.common_name, &self.server_name];
-        let said = said.into_iter().flatten().chain([&self.client_id]);
-        REST + said.flat_map(|text| text.bytes()).map(written).sum::<usize>()
+        let client_texts = [&self.user, &self.common_name, &self.server_name];
+        let client_texts = client_texts.into_iter().flatten().chain([&self.client_id]);
+        REST + client_texts.flat_map(|text| text.bytes()).map(escaped_len).sum::<usize>()
     }
 }
 
@@ -243,30 +244,30 @@ pub struct EndView {
 
 /// One member's response to a query of the whole tier.
 #[derive(Clone, Debug, PartialEq)]
-pub struct MemberAnswer {
+pub struct MemberResponse {
     /// Its name.
     pub member: String,
     /// Its response; `None`: it did not reply.
-    pub answer: Option<Value>,
+    pub response: Option<Value>,
 }
 
-impl MemberAnswer {
-    /// A list in its response, and what the joined response says of the member.
+impl MemberResponse {
+    /// A list in its response, and the member's entry in the merged response.
     pub(super) fn list(&self, key: &str) -> (&[Value], Value) {
-        let answer = self.answer.as_ref().unwrap_or(&Value::Null);
-        let (list, is_cut) = (answer[key].as_array(), answer["is_cut"] == true);
-        let said = json!({ "member": self.member, "answered": list.is_some(), "is_cut": is_cut });
-        (list.map_or(&[], Vec::as_slice), said)
+        let response = self.response.as_ref().unwrap_or(&Value::Null);
+        let (list, is_cut) = (response[key].as_array(), response["is_cut"] == true);
+        let status = json!({ "member": self.member, "answered": list.is_some(), "is_cut": is_cut });
+        (list.map_or(&[], Vec::as_slice), status)
     }
 }
 
 /// Appends the clients of other members in the requested order, and lists which members replied.
-pub(super) fn merge(mut own: Value, others: &[MemberAnswer], query: &ClientQuery) -> Value {
+pub(super) fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> Value {
     busiest::merge(&mut own, others, query.limit);
     let mut members = Vec::new();
     let mut has_more = own["cursor"].is_string() || own["is_cut"] == true;
     for other in others {
-        has_more |= other.answer.as_ref().is_some_and(|answer| answer["cursor"].is_string());
+        has_more |= other.response.as_ref().is_some_and(|response| response["cursor"].is_string());
         members.push(other.list("clients").1);
         // Earlier releases do not send refusals.
         for key in ["clients", "refused"] {
@@ -281,14 +282,14 @@ pub(super) fn merge(mut own: Value, others: &[MemberAnswer], query: &ClientQuery
     if let Some(all) = own["clients"].as_array_mut() {
         let number = |client: &Value, key: &str| client[key].as_u64().unwrap_or(0);
         match query.sort {
-            Sort::None | Sort::Connects => {
+            ClientSort::None | ClientSort::Connects => {
                 all.sort_by_key(|client| client["ended"]["ago_s"].as_u64());
             }
-            Sort::Bytes => all.sort_by_key(|client| {
+            ClientSort::Bytes => all.sort_by_key(|client| {
                 Reverse(number(client, "from_client_bytes") + number(client, "to_client_bytes"))
             }),
-            Sort::Age => all.sort_by_key(|client| Reverse(number(client, "age_s"))),
-            Sort::Rate => all.sort_by_key(|client| Reverse(number(client, "bytes_per_s"))),
+            ClientSort::Age => all.sort_by_key(|client| Reverse(number(client, "age_s"))),
+            ClientSort::Rate => all.sort_by_key(|client| Reverse(number(client, "bytes_per_s"))),
         }
         has_more |= all.len() > query.limit;
         all.truncate(query.limit);
@@ -309,8 +310,8 @@ pub(super) struct EventQuery {
 }
 
 /// `None`: the query is invalid.
-pub(super) fn parse_events(query: &str) -> Option<(Scope, EventQuery)> {
-    let mut scope = Scope::default();
+pub(super) fn parse_events(query: &str) -> Option<(QueryScope, EventQuery)> {
+    let mut scope = QueryScope::default();
     let (mut after, mut since, mut limit) = (0, 0, 100);
     parse_query(query, |key, value| {
         match (key, value) {
@@ -341,25 +342,25 @@ pub(super) fn events(instance: &str, events: Vec<Event>) -> Value {
 }
 
 /// The same as text, without the oldest events if it is too long.
-pub(super) fn fitted_events(instance: &str, mut said: Vec<Event>, bytes_max: usize) -> String {
-    let all = said.len();
+pub(super) fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usize) -> String {
+    let all = kept.len();
     loop {
-        let mut answer = events(instance, said.clone());
-        answer["is_cut"] = (said.len() < all).into();
-        let text = answer.to_string();
-        if text.len() <= bytes_max || said.is_empty() {
+        let mut response = events(instance, kept.clone());
+        response["is_cut"] = (kept.len() < all).into();
+        let text = response.to_string();
+        if text.len() <= bytes_max || kept.is_empty() {
             return text;
         }
-        said.drain(..said.len().div_ceil(4));
+        kept.drain(..kept.len().div_ceil(4));
     }
 }
 
 /// Merges events by time, according to each instance's own clock.
-pub(super) fn merge_events(mut own: Value, others: &[MemberAnswer], limit: usize) -> Value {
+pub(super) fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> Value {
     let mut members = Vec::new();
     for other in others {
-        let (events, said) = other.list("events");
-        members.push(said);
+        let (events, status) = other.list("events");
+        members.push(status);
         if let Some(all) = own["events"].as_array_mut() {
             all.extend_from_slice(events);
         }
@@ -377,12 +378,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_says_what_it_means_or_is_refused() {
+    fn a_query_with_any_invalid_part_is_rejected() {
         let (scope, query) =
             parse("tier&endpoint=10.0.0.1:1883&sort=rate&limit=5&idle_over=1h&cn=a%20b").unwrap();
         assert!(scope.tier);
         assert_eq!(query.common_name.as_deref(), Some("a b"));
-        assert_eq!((query.sort, query.limit), (Sort::Rate, 5));
+        assert_eq!((query.sort, query.limit), (ClientSort::Rate, 5));
         assert_eq!(parse("cursor=1.77").unwrap().1.cursor, (1, 77));
         for bad in [
             "endpoint=10.0.0.1",
@@ -400,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_says_of_itself_is_counted_as_json_has_it() {
+    fn strings_of_a_client_are_counted_with_their_json_escapes() {
         let mut client = ClientView {
             instance: "lb-1".into(),
             client_id: String::new(),
@@ -430,29 +431,29 @@ mod tests {
             ended: None,
             rival: None,
         };
-        let written = |client: &ClientView| serde_json::to_string_pretty(client).unwrap().len();
-        let short = written(&client);
-        assert!(client.answer_bytes() >= short, "{short}");
-        let counted = client.answer_bytes();
+        let json_len = |client: &ClientView| serde_json::to_string_pretty(client).unwrap().len();
+        let short = json_len(&client);
+        assert!(client.response_bytes() >= short, "{short}");
+        let counted = client.response_bytes();
         client.client_id = "\u{1}\"\\\u{e9}a\u{7f}".into();
         client.user = Some("\u{1f}".into());
         // `user` was null before.
-        let more = written(&client) - short + "null".len() - "\"\"".len();
-        assert_eq!(client.answer_bytes() - counted, more);
+        let more = json_len(&client) - short + "null".len() - "\"\"".len();
+        assert_eq!(client.response_bytes() - counted, more);
     }
 
     #[test]
-    fn answers_of_members_are_one_list_and_who_is_silent_is_named() {
+    fn responses_are_merged_and_unresponsive_members_are_named() {
         let client = |id: &str, bytes: u64| json!({ "client_id": id, "from_client_bytes": bytes, "to_client_bytes": 1 });
         let own = json!({ "clients": [client("a", 5)], "cursor": null });
         let others = [
-            MemberAnswer {
+            MemberResponse {
                 member: "lb-2".into(),
-                answer: Some(json!({ "clients": [client("b", 9), client("c", 1)] })),
+                response: Some(json!({ "clients": [client("b", 9), client("c", 1)] })),
             },
-            MemberAnswer { member: "lb-3".into(), answer: None },
+            MemberResponse { member: "lb-3".into(), response: None },
         ];
-        let query = ClientQuery { sort: Sort::Bytes, limit: 2, ..ClientQuery::default() };
+        let query = ClientQuery { sort: ClientSort::Bytes, limit: 2, ..ClientQuery::default() };
         let all = merge(own, &others, &query);
         let ids: Vec<_> =
             all["clients"].as_array().unwrap().iter().map(|client| &client["client_id"]).collect();

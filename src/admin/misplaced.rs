@@ -4,8 +4,8 @@ use super::cell::{plain, span, text};
 use serde_json::Value;
 
 /// `tidegate level --rules --dry-run`
-pub fn reassigned_line(answer: &Value) -> String {
-    let (pool, count) = (text(answer, "pool"), answer["connections"].as_u64().unwrap_or(0));
+pub fn reassigned_line(response: &Value) -> String {
+    let (pool, count) = (text(response, "pool"), response["connections"].as_u64().unwrap_or(0));
     match count {
         0 => format!("pool {pool}: all clients belong there\n"),
         1 => format!("pool {pool}: 1 client belongs to another pool\n"),
@@ -29,7 +29,7 @@ pub fn level_line(pool: &Value) -> String {
     }
 }
 
-/// Says where the clients of a pool are, if not there.
+/// Names the fallback pool while it serves the clients of this one.
 pub(super) fn fallback(pool: &Value) -> String {
     let fallback = &pool["fallback"];
     let Some(seconds) = fallback["on_for_s"].as_u64() else {

@@ -1,9 +1,10 @@
 //! The admin API: health, metrics and JSON. It has its own thread and runtime, so that it responds while the data path is saturated.
 //!
 //! Reading order:
-//! - the API: `views` and `live` (the JSON), `source` (the backend that supplies it), `route` and `guard` (parsing and authorization),
+//! - the API: `views` and `live` (the JSON), `backend` (which supplies it), `route` and `guard` (parsing and authorization),
 //!   `routes`, `orders`, `bans`, `page`
-//! - the server: `server`, `connection`, `deadline`, and `eviction` with `place` (which connection is closed when all are in use)
+//! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which connection is closed when all are in
+//!   use)
 //! - the client side, for the commands: `client`, `tables`, `client_report`
 //!
 //! Non-goals: TLS (bind to loopback or use a TLS proxy), and routes that change the configuration.
@@ -44,25 +45,28 @@ pub use busiest::{BusiestView, busiest, busiest_table};
 pub use cell::{plain, span};
 pub use client::{Client, ClientError};
 pub use client_report::{
-    Seen, bytes, client_stories, clients_table, clock, event_lines, kick_lines,
+    PrintedEvents, bytes, client_reports, clients_table, clock, event_lines, kick_lines,
 };
 pub use columns::{TableStyle, Width};
 pub use history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 pub use live::{
-    CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, MemberAnswer, REFUSED_MAX, RefusalView,
+    CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, MemberResponse, REFUSED_MAX, RefusalView,
     client_path,
 };
 pub use misplaced::{level_line, reassigned_line};
-pub use problems::{Level, ProblemView, Section, problem_lines, sort as sort_problems};
-pub use routes::answer_member;
+pub use problems::{
+    ProblemLevel, ProblemSection, ProblemView, problem_lines, sort as sort_problems,
+};
+pub use routes::respond_to_member;
 pub use server::Settings;
-pub use server::{Handle, StartError, bind, start};
-pub use source::{AdminBackend, Asked, DrainError, ReloadOrder, Stored};
+pub use server::{AdminHandle, AdminStartError, bind, start};
+pub use source::{AdminBackend, OverrideError, PendingResponses, PendingSave, ReloadOrder};
 pub use tables::{
     ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, mistakes_of,
     pools_table, reload_lines, status_table,
 };
 pub use views::{
     ChangeView, DiscoveryView, DrainView, EndpointView, FallbackView, LevelView, ListenerView,
-    MemberView, OutageView, PoolView, Readiness, ReloadView, SeenBy, Spread, StatusView,
+    MemberView, OutageView, PoolView, ReadinessView, ReloadView, SeenByView, SpreadView,
+    StatusView,
 };

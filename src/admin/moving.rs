@@ -1,10 +1,10 @@
-//! Routes that make clients connect anew, on all members: `kick`, `empty` and `level`.
+//! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
 
-use super::live::{self, MemberAnswer};
-use super::orders::{changed, refused};
-use super::reply::{Reply, failure, json};
-use super::route::{DrainQuery, Route, query_of};
-use super::source::{AdminBackend, Asked};
+use super::live::{self, MemberResponse};
+use super::orders::{log_and_describe, refusal_reply};
+use super::reply::{ApiReply, failure, json};
+use super::route::{OverrideQuery, Route, query_of};
+use super::source::{AdminBackend, PendingResponses};
 use super::url::{encoded, parse_query};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
@@ -16,11 +16,11 @@ use tidegate_tier::orders::EndpointOverride;
 
 /// Closes connections on all instances, because the client may be connected to any of them.
 pub(super) async fn kick(
-    source: &dyn AdminBackend,
+    backend: &dyn AdminBackend,
     selector: &str,
     request: &Parts,
     peer: SocketAddr,
-) -> Reply {
+) -> ApiReply {
     let Some((scope, rate)) = live::parse_kick(request.uri.query().unwrap_or("")) else {
         let error = "the query is not rate=N or id";
         return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?id"]);
@@ -28,55 +28,55 @@ pub(super) async fn kick(
     let selector = scope.selector(selector);
     tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = source.ask_others(target);
-    let own = source.kick(&selector, rate);
-    json(StatusCode::OK, &of_all(source.name(), own, others).await)
+    let others = backend.query_members(target);
+    let own = backend.kick(&selector, rate);
+    json(StatusCode::OK, &sum_counts(backend.name(), own, others).await)
 }
 
 /// Drains an endpoint and closes its clients.
 pub(super) async fn empty(
-    source: &dyn AdminBackend,
+    backend: &dyn AdminBackend,
     address: &str,
     request: &Parts,
     peer: SocketAddr,
-) -> Reply {
-    let query = DrainQuery::parse(request.uri.query().unwrap_or(""));
+) -> ApiReply {
+    let query = OverrideQuery::parse(request.uri.query().unwrap_or(""));
     let Some(query) = query.filter(|query| query.value.is_none()) else {
         let error = format!("the query is not {}", query_of("empty"));
         return failure(StatusCode::BAD_REQUEST, &error, &["?rate=100", "?for=2h30m"]);
     };
     let order = query.order(address, EndpointOverride::Drain, true);
-    let stored = source.stored();
-    let decision = match source.order(&order) {
+    let stored = backend.save_result();
+    let decision = match backend.order(&order) {
         Ok(decision) => decision,
-        Err(error) => return refused(&error),
+        Err(error) => return refusal_reply(&error),
     };
-    let mut said = changed(&order, &decision, stored.await.as_deref(), peer);
+    let mut body = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
     let endpoint = decision.endpoint;
     let pool = query.pool.as_deref().map(|pool| format!("&pool={}", encoded(pool)));
     let rate = query.rate.map(|rate| format!("&rate={rate}"));
     let (pool, rate_text) = (pool.unwrap_or_default(), rate.unwrap_or_default());
     let target = format!("/api/v1/endpoints/{endpoint}/empty?{pool}{rate_text}");
-    let others = source.ask_others(&target);
-    let own = source.empty(endpoint, query.pool.as_deref(), query.rate);
-    let counts = of_all(source.name(), own, others).await;
-    said["connections"] = counts["connections"].clone();
-    said["members"] = counts["members"].clone();
-    json(StatusCode::OK, &said)
+    let others = backend.query_members(&target);
+    let own = backend.empty(endpoint, query.pool.as_deref(), query.rate);
+    let counts = sum_counts(backend.name(), own, others).await;
+    body["connections"] = counts["connections"].clone();
+    body["members"] = counts["members"].clone();
+    json(StatusCode::OK, &body)
 }
 
 /// Closes connections that endpoints have above their shares, or those that belong to another pool.
 pub(super) async fn level(
-    source: &dyn AdminBackend,
+    backend: &dyn AdminBackend,
     pool: &str,
     request: &Parts,
     peer: SocketAddr,
-) -> Reply {
+) -> ApiReply {
     let Some(query) = LevelQuery::parse(request.uri.query().unwrap_or("")) else {
         let error = "the query is not rate=N&rules&dry_run";
         return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?rules&dry_run"]);
     };
-    let pools = source.pools();
+    let pools = backend.pools();
     if !pools.iter().any(|known| known.name == pool) {
         let known: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
         return failure(StatusCode::NOT_FOUND, &format!("there is no pool {pool}"), &known);
@@ -85,7 +85,7 @@ pub(super) async fn level(
     if !is_dry_run {
         tracing::info!(%peer, pool, rate, by_rules, "operator levels a pool");
     }
-    let own = match query.act(source, pool) {
+    let own = match query.apply(backend, pool) {
         Ok(own) => own,
         Err(why) => {
             let error = format!("pool {pool} cannot be levelled now: {why}");
@@ -93,12 +93,12 @@ pub(super) async fn level(
         }
     };
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let mut said = of_all(source.name(), own, source.ask_others(target)).await;
-    said["pool"] = pool.into();
-    json(StatusCode::OK, &said)
+    let mut body = sum_counts(backend.name(), own, backend.query_members(target)).await;
+    body["pool"] = pool.into();
+    json(StatusCode::OK, &body)
 }
 
-/// What the route `level` takes.
+/// The query of the route `level`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LevelQuery {
     rate: Option<u32>,
@@ -124,47 +124,47 @@ impl LevelQuery {
         (query.by_rules || !query.is_dry_run).then_some(query)
     }
 
-    fn act(self, source: &dyn AdminBackend, pool: &str) -> Result<usize, String> {
+    fn apply(self, backend: &dyn AdminBackend, pool: &str) -> Result<usize, String> {
         if self.by_rules {
-            Ok(source.reassign(pool, self.rate, self.is_dry_run))
+            Ok(backend.reassign(pool, self.rate, self.is_dry_run))
         } else {
-            source.level(pool, self.rate)
+            backend.level(pool, self.rate)
         }
     }
 }
 
-/// What each member closes, and the sum.
-async fn of_all(name: &str, own: usize, others: Asked) -> Value {
+/// The number of connections that each member closes, and the sum.
+async fn sum_counts(name: &str, own: usize, others: PendingResponses) -> Value {
     let mut members = vec![json!({ "member": name, "answered": true, "connections": own })];
-    for MemberAnswer { member, answer } in others.await {
+    for MemberResponse { member, response } in others.await {
         let connections =
-            answer.as_ref().map_or(0, |answer| answer["connections"].as_u64().unwrap_or(0));
+            response.as_ref().map_or(0, |response| response["connections"].as_u64().unwrap_or(0));
         members.push(
-            json!({ "member": member, "answered": answer.is_some(), "connections": connections }),
+            json!({ "member": member, "answered": response.is_some(), "connections": connections }),
         );
     }
     let total: u64 = members.iter().filter_map(|member| member["connections"].as_u64()).sum();
     json!({ "connections": total, "members": members })
 }
 
-/// Does the same for another member, which has told the operator's order to all. `None`: another route, or a bad query.
-pub(super) fn answer_member(
-    source: &dyn AdminBackend,
+/// Executes an operator's request that another member has forwarded. `None`: another route, or a bad query.
+pub(super) fn respond_to_member(
+    backend: &dyn AdminBackend,
     route: &Route<'_>,
     query: &str,
 ) -> Option<String> {
     let connections = match route {
         Route::Kick(selector) => {
             let (scope, rate) = live::parse_kick(query)?;
-            source.kick(&scope.selector(selector), rate)
+            backend.kick(&scope.selector(selector), rate)
         }
         Route::Empty(address) => {
-            let query = DrainQuery::parse(query)?;
+            let query = OverrideQuery::parse(query)?;
             let endpoint = EndpointId(address.parse().ok()?);
-            source.empty(endpoint, query.pool.as_deref(), query.rate)
+            backend.empty(endpoint, query.pool.as_deref(), query.rate)
         }
         // If this member is in doubt about a broker, its connections stay.
-        Route::Level(name) => LevelQuery::parse(query)?.act(source, name).unwrap_or(0),
+        Route::Level(name) => LevelQuery::parse(query)?.apply(backend, name).unwrap_or(0),
         _ => return None,
     };
     Some(json!({ "connections": connections }).to_string())

@@ -1,9 +1,9 @@
 //! Routes that apply operators' orders, and log them with the client's address.
 
 use super::bans::{BanChange, BanError, BanOrder};
-use super::reply::{Reply, failure, json};
-use super::route::{DrainQuery, FORCE, query_of};
-use super::source::{AdminBackend, DrainError};
+use super::reply::{ApiReply, failure, json};
+use super::route::{FORCE, OverrideQuery, query_of};
+use super::source::{AdminBackend, OverrideError};
 use crate::units::format_duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::EndpointOverride;
-use tidegate_tier::orders::resolve::{Decision, Order, Refusal};
+use tidegate_tier::orders::resolve::{Decision, OrderRefusal, OrderRequest};
 use tidegate_wire::network::Network;
 
 pub(super) async fn order(
-    source: &dyn AdminBackend,
+    backend: &dyn AdminBackend,
     request: &Parts,
     peer: SocketAddr,
     address: &str,
     command: &str,
-) -> Reply {
-    let query = DrainQuery::parse(request.uri.query().unwrap_or(""));
+) -> ApiReply {
+    let query = OverrideQuery::parse(request.uri.query().unwrap_or(""));
     let parsed = query
         .as_ref()
         .filter(|query| (command == "drain" || !query.force) && query.rate.is_none())
@@ -31,20 +31,25 @@ pub(super) async fn order(
         return failure(StatusCode::BAD_REQUEST, &error, &["?for=2h30m", "?reason=new%20disk"]);
     };
     let order = query.order(address, what, on);
-    let stored = source.stored();
-    match source.order(&order) {
-        Ok(decision) => {
-            json(StatusCode::OK, &changed(&order, &decision, stored.await.as_deref(), peer))
-        }
-        Err(error) => refused(&error),
+    let stored = backend.save_result();
+    match backend.order(&order) {
+        Ok(decision) => json(
+            StatusCode::OK,
+            &log_and_describe(&order, &decision, stored.await.as_deref(), peer),
+        ),
+        Err(error) => refusal_reply(&error),
     }
 }
 
 /// Bans an address or a range, or lifts the ban.
-pub(super) async fn ban(source: &dyn AdminBackend, order: &BanOrder, peer: SocketAddr) -> Reply {
+pub(super) async fn ban(
+    backend: &dyn AdminBackend,
+    order: &BanOrder,
+    peer: SocketAddr,
+) -> ApiReply {
     let BanOrder { network, on, lasts, reason } = order;
-    let stored = source.stored();
-    let BanChange { ended, within } = match source.ban(order) {
+    let stored = backend.save_result();
+    let BanChange { ended, within } = match backend.ban(order) {
         Ok(change) => change,
         Err(error) => {
             let status = match error {
@@ -74,24 +79,24 @@ pub(super) async fn ban(source: &dyn AdminBackend, order: &BanOrder, peer: Socke
 }
 
 /// Logs an order, and describes its effect.
-pub(super) fn changed(
-    order: &Order<'_>,
+pub(super) fn log_and_describe(
+    order: &OrderRequest<'_>,
     decision: &Decision,
     not_stored: Option<&str>,
     peer: SocketAddr,
 ) -> Value {
-    let Order { what, on, lasts, reason, .. } = *order;
+    let OrderRequest { action: what, on, lasts, reason, .. } = *order;
     let lasts = lasts.map(format_duration).unwrap_or_default();
     let Decision { endpoint, pools, without_endpoint, no_longer_ends } = decision;
     let (command, value) = what.command(on);
-    let said =
+    let command_line =
         [Some(command), value.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(" ");
     // Operators later search the log for when a broker was taken out, and from where.
     if without_endpoint.is_empty() {
-        tracing::info!(%endpoint, what = said, ?pools, lasts, reason, %peer, "operator changed an endpoint");
+        tracing::info!(%endpoint, what = command_line, ?pools, lasts, reason, %peer, "operator changed an endpoint");
     } else {
         tracing::warn!(
-            %endpoint, what = said, ?pools, lasts, reason, %peer, ?without_endpoint,
+            %endpoint, what = command_line, ?pools, lasts, reason, %peer, ?without_endpoint,
             "operator changed an endpoint; no other one accepts clients"
         );
     }
@@ -107,24 +112,26 @@ pub(super) fn changed(
                 .to_owned(),
         );
     }
-    let mut said = json!({ "endpoint": endpoint, "order": what.to_string(), "on": on, "pools": pools, "warnings": warnings, "not_stored": not_stored });
+    let mut body = json!({ "endpoint": endpoint, "order": what.to_string(), "on": on, "pools": pools, "warnings": warnings, "not_stored": not_stored });
     if what == EndpointOverride::Drain {
-        said["drain"] = on.into();
+        body["drain"] = on.into();
     }
-    said
+    body
 }
 
-pub(super) fn refused(error: &DrainError) -> Reply {
-    let DrainError::Refused(refusal) = error else {
+pub(super) fn refusal_reply(error: &OverrideError) -> ApiReply {
+    let OverrideError::Refused(refusal) = error else {
         return failure(StatusCode::CONFLICT, &error.to_string(), &[]);
     };
     let (status, mut hints) = match refusal {
-        Refusal::UnknownPool { pools, .. } => (StatusCode::NOT_FOUND, pools.clone()),
-        Refusal::UnknownEndpoint { endpoints, .. } => (StatusCode::NOT_FOUND, describe(endpoints)),
-        Refusal::Ambiguous { endpoints, .. } => (StatusCode::BAD_REQUEST, describe(endpoints)),
-        Refusal::LongReason(_) => (StatusCode::BAD_REQUEST, Vec::new()),
-        Refusal::NotOrdered { .. } => (StatusCode::CONFLICT, Vec::new()),
-        Refusal::LastEndpoint { .. } => (StatusCode::CONFLICT, vec![FORCE.to_owned()]),
+        OrderRefusal::UnknownPool { pools, .. } => (StatusCode::NOT_FOUND, pools.clone()),
+        OrderRefusal::UnknownEndpoint { endpoints, .. } => {
+            (StatusCode::NOT_FOUND, describe(endpoints))
+        }
+        OrderRefusal::Ambiguous { endpoints, .. } => (StatusCode::BAD_REQUEST, describe(endpoints)),
+        OrderRefusal::LongReason(_) => (StatusCode::BAD_REQUEST, Vec::new()),
+        OrderRefusal::NotOrdered { .. } => (StatusCode::CONFLICT, Vec::new()),
+        OrderRefusal::LastEndpoint { .. } => (StatusCode::CONFLICT, vec![FORCE.to_owned()]),
     };
     hints.push("GET /api/v1/pools".to_owned());
     let hints: Vec<_> = hints.iter().map(String::as_str).collect();

@@ -1,8 +1,8 @@
 //! The page at `/` and its content security policy. The page contains no data, so it needs no token: it queries the API with the token that
 //! an operator enters.
 //!
-//! `page.html` has the elements that always exist. `page/` has the style and the script, a file for each job; `main.js` says what is asked
-//! when. They are sent as one response, so that a browser that has the page needs nothing else, whatever fails later.
+//! `page.html` has the elements that always exist. `page/` has the style and the script, a file for each job; `main.js` schedules the
+//! queries. They are sent as one response, so that a browser that has the page needs nothing else, whatever fails later.
 //!
 //! `tests/page.rs` checks that the responses have every field that the page reads.
 
@@ -37,12 +37,12 @@ const SOURCES: &str = concat!(
     "</script>\n</html>\n",
 );
 
-/// The sources without indentation, lines of comment, and line ends that separate nothing. The script begins with the words of
+/// The sources without indentation, comment lines and needless line ends. The script begins with the descriptions of
 /// all close reasons, and the remedies of refusals.
 pub(super) static PAGE: LazyLock<String> = LazyLock::new(|| {
     let reasons = CloseReason::ALL.into_iter().map(|reason| {
         let remedy = Some(reason.remedy()).filter(|_| reason.is_refusal());
-        (reason.label(), [Some(reason.words()), remedy])
+        (reason.label(), [Some(reason.summary()), remedy])
     });
     let reasons: BTreeMap<_, _> = reasons.collect();
     let script = format!("<script>\nconst REASONS = {};\n", serde_json::json!(reasons));

@@ -1,6 +1,6 @@
 //! Shares `admin::eviction` between connections, and closes those that it evicts.
 
-use crate::admin::eviction::{Doing, PlaceId, Places};
+use crate::admin::eviction::{EvictionOrder, RequestState, SlotId};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -10,61 +10,64 @@ use tokio_util::sync::CancellationToken;
 
 /// All open connections of the server. Clones share the state.
 #[derive(Clone)]
-pub(super) struct Table(Arc<Mutex<State>>);
+pub(super) struct ConnectionTable(Arc<Mutex<State>>);
 
 struct State {
-    places: Places,
-    cuts: HashMap<PlaceId, CancellationToken>,
+    order: EvictionOrder,
+    evictions: HashMap<SlotId, CancellationToken>,
 }
 
-impl Table {
+impl ConnectionTable {
     pub(super) fn new(connections: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { places: Places::new(connections), cuts: HashMap::new() })))
+        Self(Arc::new(Mutex::new(State {
+            order: EvictionOrder::new(connections),
+            evictions: HashMap::new(),
+        })))
     }
 
     /// Registers an accepted connection. Also returns how many others were closed for it.
-    pub(super) fn take(&self, from: IpAddr) -> (Place, usize) {
+    pub(super) fn register(&self, from: IpAddr) -> (ConnectionSlot, usize) {
         let mut state = self.0.lock();
-        let (id, going) = state.places.arrive(from, Instant::now().into_std());
-        for id in &going {
-            if let Some(cut) = state.cuts.remove(id) {
-                cut.cancel();
+        let (id, evicted) = state.order.register(from, Instant::now().into_std());
+        for id in &evicted {
+            if let Some(eviction) = state.evictions.remove(id) {
+                eviction.cancel();
             }
         }
-        let cut = CancellationToken::new();
-        state.cuts.insert(id, cut.clone());
-        let place = Place { id, cut, table: self.clone() };
-        (place, going.len())
+        let eviction = CancellationToken::new();
+        state.evictions.insert(id, eviction.clone());
+        let slot = ConnectionSlot { id, eviction, table: self.clone() };
+        (slot, evicted.len())
     }
 }
 
 /// A connection's registration, removed on drop.
-pub(super) struct Place {
-    id: PlaceId,
-    cut: CancellationToken,
-    table: Table,
+pub(super) struct ConnectionSlot {
+    id: SlotId,
+    eviction: CancellationToken,
+    table: ConnectionTable,
 }
 
-impl Place {
+impl ConnectionSlot {
     /// Cancelled when the connection is evicted.
-    pub(super) fn cut(&self) -> CancellationToken {
-        self.cut.clone()
+    pub(super) fn eviction(&self) -> CancellationToken {
+        self.eviction.clone()
     }
 
     pub(super) fn trust(&self) {
-        self.table.0.lock().places.trust(self.id);
+        self.table.0.lock().order.trust(self.id);
     }
 
-    pub(super) fn turn(&self, doing: Doing) {
+    pub(super) fn set_state(&self, state: RequestState) {
         let now = Instant::now().into_std();
-        self.table.0.lock().places.turn(self.id, doing, now);
+        self.table.0.lock().order.set_state(self.id, state, now);
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut state = self.table.0.lock();
-        state.places.leave(self.id);
-        state.cuts.remove(&self.id);
+        state.order.remove(self.id);
+        state.evictions.remove(&self.id);
     }
 }

@@ -1,14 +1,14 @@
 //! `GET /api/v1/problems`: what is wrong with the tier, in sentences.
 
 use super::cell::{rows, span, text};
-use super::live::MemberAnswer;
+use super::live::MemberResponse;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// How bad a problem is. The order is that of the list.
+/// The severity of a problem. The list is sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum ProblemLevel {
     /// Clients are refused or cut.
     Error,
     /// Clients are served, but something needs attention.
@@ -18,7 +18,7 @@ pub enum Level {
 /// The section of the status page that shows more, in their order there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Section {
+pub enum ProblemSection {
     /// The brokers of a pool, and its discovery.
     Brokers,
     /// The members of the tier.
@@ -37,9 +37,9 @@ pub struct ProblemView {
     /// The instance that has found it; several with `?tier`.
     pub instance: String,
     /// "error": clients are refused or cut; "warn": they are served.
-    pub level: Level,
+    pub level: ProblemLevel,
     /// "brokers", "instances", "busiest", "orders" or "listeners": where the status page shows more.
-    pub section: Section,
+    pub section: ProblemSection,
     /// The pool.
     pub pool: Option<String>,
     /// The broker.
@@ -52,7 +52,7 @@ pub struct ProblemView {
     pub for_s: Option<u64>,
 }
 
-/// The response of one member to another one, without the least ones if it is too long.
+/// Serializes the response to another member. If it is too long, drops the least severe problems.
 pub(super) fn fitted(mut problems: Vec<ProblemView>, bytes_max: usize) -> Option<String> {
     let all = problems.len();
     loop {
@@ -65,12 +65,12 @@ pub(super) fn fitted(mut problems: Vec<ProblemView>, bytes_max: usize) -> Option
     }
 }
 
-/// Adds the others' problems. The same sentence of several members is one problem.
-pub(super) fn merge(mut own: Vec<ProblemView>, others: &[MemberAnswer]) -> Value {
+/// Adds the problems of the other members. Problems with the same text are merged.
+pub(super) fn merge(mut own: Vec<ProblemView>, others: &[MemberResponse]) -> Value {
     let mut members = Vec::new();
     for other in others {
-        let (problems, said) = other.list("problems");
-        members.push(said);
+        let (problems, status) = other.list("problems");
+        members.push(status);
         // Later releases may have other levels and sections.
         for problem in problems.iter().filter_map(|one| ProblemView::deserialize(one).ok()) {
             match own.iter_mut().find(|own| own.text == problem.text) {
@@ -93,7 +93,7 @@ pub fn sort(problems: &mut [ProblemView]) {
 }
 
 /// A line for each problem, and its remedy.
-pub fn problem_lines(answer: &Value) -> String {
+pub fn problem_lines(response: &Value) -> String {
     let line = |problem: &&Value| {
         let since = problem["for_s"].as_u64().map(|seconds| format!(", for {}", span(seconds)));
         let advice = problem["advice"].as_str().filter(|advice| !advice.is_empty());
@@ -102,7 +102,7 @@ pub fn problem_lines(answer: &Value) -> String {
         let (level, what) = (text(problem, "level"), text(problem, "text"));
         format!("{level}: {what}{}{advice}\n", since.unwrap_or_default())
     };
-    rows(answer, "problems").iter().map(line).collect()
+    rows(response, "problems").iter().map(line).collect()
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
         let problem = |instance: &str, level, text: &str, for_s| ProblemView {
             instance: instance.into(),
             level,
-            section: Section::Brokers,
+            section: ProblemSection::Brokers,
             pool: None,
             endpoint: None,
             text: text.into(),
@@ -122,17 +122,19 @@ mod tests {
             for_s,
         };
         let own = vec![
-            problem("lb-1", Level::Warn, "a", None),
-            problem("lb-1", Level::Warn, "b", Some(3)),
+            problem("lb-1", ProblemLevel::Warn, "a", None),
+            problem("lb-1", ProblemLevel::Warn, "b", Some(3)),
         ];
-        let others =
-            [problem("lb-2", Level::Error, "b", Some(5)), problem("lb-2", Level::Warn, "c", None)];
-        let answers = [
-            MemberAnswer { member: "lb-2".into(), answer: Some(json!({ "problems": others })) },
-            MemberAnswer { member: "lb-3".into(), answer: None },
+        let others = [
+            problem("lb-2", ProblemLevel::Error, "b", Some(5)),
+            problem("lb-2", ProblemLevel::Warn, "c", None),
         ];
-        let all = merge(own, &answers);
-        let both = problem("lb-1, lb-2", Level::Error, "b", Some(5));
+        let responses = [
+            MemberResponse { member: "lb-2".into(), response: Some(json!({ "problems": others })) },
+            MemberResponse { member: "lb-3".into(), response: None },
+        ];
+        let all = merge(own, &responses);
+        let both = problem("lb-1, lb-2", ProblemLevel::Error, "b", Some(5));
         assert_eq!(all["problems"][0], serde_json::to_value(both).unwrap());
         assert_eq!(all["problems"].as_array().unwrap().len(), 3);
         assert_eq!(all["members"][1]["answered"], false);

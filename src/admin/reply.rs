@@ -1,16 +1,16 @@
 //! Builds responses with the headers that all of them have.
 
-use super::answer::Answer;
+use super::answer::ReplyBody;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
 
-pub(super) type Reply = Response<Answer>;
+pub(super) type ApiReply = Response<ReplyBody>;
 
 /// An error message, with hints on what to try instead.
-pub(super) fn failure(status: StatusCode, error: &str, hints: &[&str]) -> Reply {
+pub(super) fn failure(status: StatusCode, error: &str, hints: &[&str]) -> ApiReply {
     let mut body = json!({ "error": error });
     if !hints.is_empty() {
         body["try"] = json!(hints);
@@ -18,16 +18,16 @@ pub(super) fn failure(status: StatusCode, error: &str, hints: &[&str]) -> Reply 
     json(status, &body)
 }
 
-pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> Reply {
-    written(status, serde_json::to_string_pretty(value))
+pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> ApiReply {
+    json_reply(status, serde_json::to_string_pretty(value))
 }
 
 /// On one line, for long lists of numbers.
-pub(super) fn dense_json(value: &impl serde::Serialize) -> Reply {
-    written(StatusCode::OK, serde_json::to_string(value))
+pub(super) fn dense_json(value: &impl serde::Serialize) -> ApiReply {
+    json_reply(StatusCode::OK, serde_json::to_string(value))
 }
 
-fn written(status: StatusCode, body: serde_json::Result<String>) -> Reply {
+fn json_reply(status: StatusCode, body: serde_json::Result<String>) -> ApiReply {
     match body {
         Ok(body) => text(status, "application/json", body + "\n"),
         // Serialization fails only for a map whose keys are not strings, which would be a bug here.
@@ -40,8 +40,8 @@ fn written(status: StatusCode, body: serde_json::Result<String>) -> Reply {
 }
 
 /// Any text, with the common headers.
-pub(super) fn text(status: StatusCode, kind: &'static str, body: String) -> Reply {
-    let mut reply = Response::new(Answer::Left(Full::new(Bytes::from(body))));
+pub(super) fn text(status: StatusCode, kind: &'static str, body: String) -> ApiReply {
+    let mut reply = Response::new(ReplyBody::Left(Full::new(Bytes::from(body))));
     *reply.status_mut() = status;
     set(&mut reply, header::CONTENT_TYPE, kind);
     set(&mut reply, header::CACHE_CONTROL, "no-store");
@@ -54,6 +54,6 @@ pub(super) fn text(status: StatusCode, kind: &'static str, body: String) -> Repl
     reply
 }
 
-pub(super) fn set(reply: &mut Reply, name: HeaderName, value: &'static str) {
+pub(super) fn set(reply: &mut ApiReply, name: HeaderName, value: &'static str) {
     reply.headers_mut().insert(name, HeaderValue::from_static(value));
 }

@@ -9,7 +9,7 @@ use hyper::Method;
 use std::borrow::Cow;
 use std::time::Duration;
 use tidegate_tier::orders::EndpointOverride;
-use tidegate_tier::orders::resolve::Order;
+use tidegate_tier::orders::resolve::OrderRequest;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Route<'p> {
@@ -46,7 +46,7 @@ pub(super) enum Route<'p> {
 
 /// The authorization and the methods of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum RouteAccess {
     /// No token: health checks have none, and neither does a browser that loads the page which asks for it.
     Open,
     /// Requires the token, if one is configured.
@@ -57,8 +57,8 @@ pub(super) enum Access {
     Delete,
 }
 
-impl Access {
-    pub(super) fn takes(self, method: &Method) -> bool {
+impl RouteAccess {
+    pub(super) fn allows(self, method: &Method) -> bool {
         match self {
             // HAProxy's `option httpchk` sends OPTIONS by default.
             Self::Open => [Method::GET, Method::HEAD, Method::OPTIONS].contains(method),
@@ -84,63 +84,64 @@ impl Access {
 }
 
 /// The path, where a segment in capitals matches any segment, its query for messages, and the route, which takes that segment.
-type Entry = (Access, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
+type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [Entry; 28] = [
-    (Access::Open, "/", "", |_| Route::Page),
-    (Access::Open, "/healthz", "", |_| Route::Health),
-    (Access::Open, "/readyz", "", |_| Route::Ready),
-    (Access::Read, "/metrics", "", |_| Route::Metrics),
-    (Access::Read, "/api/v1/status", "", |_| Route::Status),
-    (Access::Read, "/api/v1/pools", "", |_| Route::Pools),
-    (Access::Read, "/api/v1/pools/NAME", "", |name| Route::Pool(name)),
-    (Access::Read, "/api/v1/members", "", |_| Route::Members),
-    (Access::Read, "/api/v1/listeners", "", |_| Route::Listeners),
-    (Access::Read, "/api/v1/config", "", |_| Route::Config),
-    (Access::Read, "/api/v1/problems", "?tier", |_| Route::Problems),
-    (Access::Read, "/api/v1/history", history::QUERY, |_| Route::History),
-    (Access::Read, "/api/v1/drains", "", |_| Route::Drains),
-    (Access::Read, "/api/v1/bans", "", |_| Route::Bans),
-    (Access::Write, "/api/v1/bans", bans::QUERY, |_| Route::Ban),
-    (Access::Delete, "/api/v1/bans/CIDR", "", |cidr| Route::Unban(cidr)),
-    (Access::Read, "/api/v1/clients", live::QUERY, |_| Route::Clients),
-    (Access::Read, "/api/v1/clients/ID", "?tier", |selector| Route::Client(selector)),
-    (Access::Write, "/api/v1/clients/ID/kick", "?rate=N", |selector| Route::Kick(selector)),
-    (Access::Read, "/api/v1/events", "?tier&after=N&limit=N", |_| Route::Events),
-    (Access::Write, "/api/v1/log/LEVEL", "?module=NAME", |level| Route::Log(level)),
-    (Access::Write, "/api/v1/reload", "?check", |_| Route::Reload),
+const ROUTES: [RouteEntry; 28] = [
+    (RouteAccess::Open, "/", "", |_| Route::Page),
+    (RouteAccess::Open, "/healthz", "", |_| Route::Health),
+    (RouteAccess::Open, "/readyz", "", |_| Route::Ready),
+    (RouteAccess::Read, "/metrics", "", |_| Route::Metrics),
+    (RouteAccess::Read, "/api/v1/status", "", |_| Route::Status),
+    (RouteAccess::Read, "/api/v1/pools", "", |_| Route::Pools),
+    (RouteAccess::Read, "/api/v1/pools/NAME", "", |name| Route::Pool(name)),
+    (RouteAccess::Read, "/api/v1/members", "", |_| Route::Members),
+    (RouteAccess::Read, "/api/v1/listeners", "", |_| Route::Listeners),
+    (RouteAccess::Read, "/api/v1/config", "", |_| Route::Config),
+    (RouteAccess::Read, "/api/v1/problems", "?tier", |_| Route::Problems),
+    (RouteAccess::Read, "/api/v1/history", history::QUERY, |_| Route::History),
+    (RouteAccess::Read, "/api/v1/drains", "", |_| Route::Drains),
+    (RouteAccess::Read, "/api/v1/bans", "", |_| Route::Bans),
+    (RouteAccess::Write, "/api/v1/bans", bans::QUERY, |_| Route::Ban),
+    (RouteAccess::Delete, "/api/v1/bans/CIDR", "", |cidr| Route::Unban(cidr)),
+    (RouteAccess::Read, "/api/v1/clients", live::QUERY, |_| Route::Clients),
+    (RouteAccess::Read, "/api/v1/clients/ID", "?tier", |selector| Route::Client(selector)),
+    (RouteAccess::Write, "/api/v1/clients/ID/kick", "?rate=N", |selector| Route::Kick(selector)),
+    (RouteAccess::Read, "/api/v1/events", "?tier&after=N&limit=N", |_| Route::Events),
+    (RouteAccess::Write, "/api/v1/log/LEVEL", "?module=NAME", |level| Route::Log(level)),
+    (RouteAccess::Write, "/api/v1/reload", "?check", |_| Route::Reload),
     (
-        Access::Write,
+        RouteAccess::Write,
         "/api/v1/endpoints/ADDRESS/drain",
         "?pool=NAME&for=2h&reason=TEXT&force",
         |address| Route::Override { address, command: "drain" },
     ),
     (
-        Access::Write,
+        RouteAccess::Write,
         "/api/v1/endpoints/ADDRESS/empty",
         "?rate=N&pool=NAME&for=2h&reason=TEXT&force",
         |address| Route::Empty(address),
     ),
-    (Access::Write, "/api/v1/pools/NAME/level", "?rate=N&rules&dry_run", |name| Route::Level(name)),
-    (Access::Write, "/api/v1/endpoints/ADDRESS/undrain", "?pool=NAME", |address| Route::Override {
-        address,
-        command: "undrain",
+    (RouteAccess::Write, "/api/v1/pools/NAME/level", "?rate=N&rules&dry_run", |name| {
+        Route::Level(name)
+    }),
+    (RouteAccess::Write, "/api/v1/endpoints/ADDRESS/undrain", "?pool=NAME", |address| {
+        Route::Override { address, command: "undrain" }
     }),
     (
-        Access::Write,
+        RouteAccess::Write,
         "/api/v1/endpoints/ADDRESS/weight",
         "?value=1 to 65535|reset&pool=NAME&for=2h&reason=TEXT",
         |address| Route::Override { address, command: "weight" },
     ),
     (
-        Access::Write,
+        RouteAccess::Write,
         "/api/v1/endpoints/ADDRESS/max",
         "?value=1 to 100000000|reset&pool=NAME&for=2h&reason=TEXT",
         |address| Route::Override { address, command: "max" },
     ),
 ];
 
-/// The segment of a path that a pattern leaves open, or an empty one. `None`: the path does not match.
+/// The path segment that matches the pattern's placeholder; empty without one. `None`: the path does not match.
 fn matched<'p>(pattern: &str, path: &'p str) -> Option<Cow<'p, str>> {
     let mut value = Cow::Borrowed("");
     // A CIDR range contains a slash, which some clients do not escape.
@@ -149,10 +150,10 @@ fn matched<'p>(pattern: &str, path: &'p str) -> Option<Cow<'p, str>> {
     loop {
         match (mine.next(), theirs.next()) {
             (None, None) => return Some(value),
-            (Some(name), Some(said)) if name.starts_with(|c: char| c.is_ascii_uppercase()) => {
-                value = decoded(said)?;
+            (Some(name), Some(segment)) if name.starts_with(|c: char| c.is_ascii_uppercase()) => {
+                value = decoded(segment)?;
             }
-            (Some(name), Some(said)) if name == said => {}
+            (Some(name), Some(segment)) if name == segment => {}
             _ => return None,
         }
     }
@@ -160,31 +161,32 @@ fn matched<'p>(pattern: &str, path: &'p str) -> Option<Cow<'p, str>> {
 
 impl<'p> Route<'p> {
     /// `None`: no such path. If the path exists but not with this method, the returned access does not allow the method
-    /// ([`Access::takes`]).
-    pub(super) fn parse(method: &Method, path: &'p str) -> Option<(Access, Self)> {
+    /// ([`RouteAccess::allows`]).
+    pub(super) fn parse(method: &Method, path: &'p str) -> Option<(RouteAccess, Self)> {
         // A trailing slash is ignored.
         let bare = path.strip_suffix('/');
         let bare = bare.filter(|bare| !bare.is_empty() && !bare.ends_with('/'));
         let path = bare.unwrap_or(path);
-        let route =
-            |(access, pattern, _, route): Entry| Some((access, route(matched(pattern, path)?)));
+        let route = |(access, pattern, _, route): RouteEntry| {
+            Some((access, route(matched(pattern, path)?)))
+        };
         let mut found = ROUTES.into_iter().filter_map(route);
         let first = found.next()?;
-        if first.0.takes(method) {
+        if first.0.allows(method) {
             return Some(first);
         }
-        let other = found.find(|(access, _)| access.takes(method));
+        let other = found.find(|(access, _)| access.allows(method));
         other.or(Some(first))
     }
 }
 
 /// The valid paths, as hints for a wrong one.
 pub(super) fn paths() -> Vec<String> {
-    let word = |(access, path, query, _): Entry| {
+    let describe = |(access, path, query, _): RouteEntry| {
         let method = if access.writes() { format!("{} ", access.methods()) } else { String::new() };
         format!("{method}{path}{query}")
     };
-    ROUTES.into_iter().skip(1).map(word).collect()
+    ROUTES.into_iter().skip(1).map(describe).collect()
 }
 
 /// The valid query of a command for an endpoint, for messages.
@@ -202,7 +204,7 @@ pub(super) const FORCE: &str = "?force";
 
 /// The query of an order for an endpoint.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct DrainQuery<'q> {
+pub(super) struct OverrideQuery<'q> {
     pub(super) pool: Option<Cow<'q, str>>,
     pub(super) lasts: Option<Duration>,
     pub(super) reason: Option<Cow<'q, str>>,
@@ -214,7 +216,7 @@ pub(super) struct DrainQuery<'q> {
     pub(super) force: bool,
 }
 
-impl<'q> DrainQuery<'q> {
+impl<'q> OverrideQuery<'q> {
     /// Rejects unknown keys: ignoring a misspelt one would drain the endpoint in ALL pools, or forever.
     pub(super) fn parse(query: &'q str) -> Option<Self> {
         let mut parsed = Self::default();
@@ -234,17 +236,17 @@ impl<'q> DrainQuery<'q> {
         Some(parsed)
     }
 
-    /// What the query says about an endpoint.
+    /// Builds the order for an endpoint from the query.
     pub(super) fn order<'o>(
         &'o self,
         endpoint: &'o str,
         what: EndpointOverride,
         on: bool,
-    ) -> Order<'o> {
-        Order {
+    ) -> OrderRequest<'o> {
+        OrderRequest {
             endpoint,
             pool: self.pool.as_deref(),
-            what,
+            action: what,
             on,
             lasts: self.lasts.filter(|_| on),
             reason: self.reason.as_deref().unwrap_or(""),
@@ -258,10 +260,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn misspelt_query_is_refused_and_not_passed_over() {
-        let parse = DrainQuery::parse;
-        assert_eq!(parse(""), Some(DrainQuery::default()));
-        let all = DrainQuery {
+    fn a_misspelt_query_is_rejected_and_not_ignored() {
+        let parse = OverrideQuery::parse;
+        assert_eq!(parse(""), Some(OverrideQuery::default()));
+        let all = OverrideQuery {
             pool: Some("a&b".into()),
             lasts: Some(Duration::from_secs(5400)),
             reason: Some("new disk".into()),
@@ -298,7 +300,7 @@ mod tests {
         let drain = Route::Override { address: "[::1]:1883".into(), command: "undrain" };
         assert_eq!(
             Route::parse(&Method::POST, "/api/v1/endpoints/%5B::1]:1883/undrain"),
-            Some((Access::Write, drain))
+            Some((RouteAccess::Write, drain))
         );
     }
 
@@ -318,12 +320,12 @@ mod tests {
     fn a_path_with_several_methods_has_a_route_for_each() {
         let parse = |method, path| Route::parse(&method, path);
         let bans = "/api/v1/bans";
-        assert_eq!(parse(Method::GET, bans), Some((Access::Read, Route::Bans)));
-        assert_eq!(parse(Method::POST, bans), Some((Access::Write, Route::Ban)));
-        assert_eq!(parse(Method::PUT, bans), Some((Access::Read, Route::Bans)));
+        assert_eq!(parse(Method::GET, bans), Some((RouteAccess::Read, Route::Bans)));
+        assert_eq!(parse(Method::POST, bans), Some((RouteAccess::Write, Route::Ban)));
+        assert_eq!(parse(Method::PUT, bans), Some((RouteAccess::Read, Route::Bans)));
         for path in ["/api/v1/bans/10.0.0.0/8", "/api/v1/bans/10.0.0.0%2F8"] {
             let cidr = "10.0.0.0/8".into();
-            let unban = (Access::Delete, Route::Unban(cidr));
+            let unban = (RouteAccess::Delete, Route::Unban(cidr));
             assert_eq!(parse(Method::DELETE, path), Some(unban));
         }
     }

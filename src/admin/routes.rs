@@ -1,16 +1,16 @@
 //! From a request's head to its response. Does no socket I/O.
 
-use super::answer::{Answer, EventStream};
+use super::answer::{EventStream, ReplyBody};
 use super::bans::{self, BanOrder};
-use super::guard::{self, Foreign};
+use super::guard::{self, ForeignHeader};
 use super::history;
 use super::live::{self, EventQuery};
 use super::moving;
 use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::problems;
-use super::reply::{Reply, dense_json, failure, json, set, text};
-use super::route::{self, Access, NO_SUCH_PATH, Route};
+use super::reply::{ApiReply, dense_json, failure, json, set, text};
+use super::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use super::server::Settings;
 use super::source::{AdminBackend, ReloadOrder};
 use super::url::decoded;
@@ -27,27 +27,27 @@ use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_wire::network::NoNetwork;
+use tidegate_wire::network::InvalidNetwork;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Admitted<'p> {
+pub(super) struct AdmittedRequest<'p> {
     route: Route<'p>,
     /// A token is configured, and the request contains it.
-    pub(super) has_shown_the_token: bool,
+    pub(super) is_authenticated: bool,
     /// The token allows orders.
     may_write: bool,
 }
 
 /// Authorizes a request by its head. The error is the complete response.
 pub(super) fn admit<'p>(
-    source: &dyn AdminBackend,
+    backend: &dyn AdminBackend,
     settings: &Settings,
     request: &'p Parts,
-) -> Result<Admitted<'p>, Box<Reply>> {
+) -> Result<AdmittedRequest<'p>, Box<ApiReply>> {
     let found = Route::parse(&request.method, request.uri.path());
     let access = found.as_ref().map(|(access, _)| *access);
-    let is_open = access == Some(Access::Open);
-    let writes = access.is_some_and(Access::writes);
+    let is_open = access == Some(RouteAccess::Open);
+    let writes = access.is_some_and(RouteAccess::writes);
     let rights = guard::rights(settings, &request.headers);
     // This check comes first: without the token, a client does not even learn which paths exist.
     if !is_open && !rights.reads {
@@ -56,15 +56,15 @@ pub(super) fn admit<'p>(
         return Err(reply.into());
     }
     if !is_open
-        && !rights.is_known
-        && let Some(foreign) = guard::foreign(request, source.name(), writes)
+        && !rights.is_authenticated
+        && let Some(foreign) = guard::foreign(request, backend.name(), writes)
     {
-        return Err(refuse_foreign(foreign, source.name()).into());
+        return Err(refuse_foreign(foreign, backend.name()).into());
     }
     // `?check` changes nothing, and reports only what a reader may see.
-    let only_looks =
+    let is_check_only =
         request.uri.query() == Some("check") && matches!(found, Some((_, Route::Reload)));
-    if writes && !rights.writes && !only_looks {
+    if writes && !rights.writes && !is_check_only {
         let error = "this needs the token that may write";
         return Err(failure(StatusCode::FORBIDDEN, error, &["admin.write_token_file"]).into());
     }
@@ -82,21 +82,21 @@ pub(super) fn admit<'p>(
         let paths: Vec<_> = paths.iter().map(String::as_str).collect();
         return Err(failure(StatusCode::NOT_FOUND, NO_SUCH_PATH, &paths).into());
     };
-    if !access.takes(&request.method) {
+    if !access.allows(&request.method) {
         let allow = access.methods();
         let mut reply = failure(StatusCode::METHOD_NOT_ALLOWED, "wrong method", &[allow]);
         set(&mut reply, header::ALLOW, allow);
         return Err(reply.into());
     }
-    let may_write = rights.writes && rights.is_known;
-    Ok(Admitted { route, has_shown_the_token: rights.is_known, may_write })
+    let may_write = rights.writes && rights.is_authenticated;
+    Ok(AdmittedRequest { route, is_authenticated: rights.is_authenticated, may_write })
 }
 
 /// Names the alternatives, because the request may be legitimate: tunnels and reverse proxies use other host names.
-fn refuse_foreign(foreign: Foreign, name: &str) -> Reply {
+fn refuse_foreign(foreign: ForeignHeader, name: &str) -> ApiReply {
     let token = "admin.token_file";
     match foreign {
-        Foreign::Host => failure(
+        ForeignHeader::Host => failure(
             StatusCode::MISDIRECTED_REQUEST,
             &format!(
                 "without a token only requests to an address, to localhost or to {name} are answered: any other name can be \
@@ -104,7 +104,7 @@ fn refuse_foreign(foreign: Foreign, name: &str) -> Reply {
             ),
             &["http://127.0.0.1:PORT", token],
         ),
-        Foreign::Origin => failure(
+        ForeignHeader::Origin => failure(
             StatusCode::FORBIDDEN,
             "web pages may not write here, and those of other origins may not read, unless a token is configured",
             &[token],
@@ -114,32 +114,32 @@ fn refuse_foreign(foreign: Foreign, name: &str) -> Reply {
 
 pub(super) async fn respond(
     shared: &Arc<dyn AdminBackend>,
-    admitted: Admitted<'_>,
+    admitted: AdmittedRequest<'_>,
     request: &Parts,
     peer: SocketAddr,
-) -> Reply {
-    let source = &**shared;
+) -> ApiReply {
+    let backend = &**shared;
     match admitted.route {
         Route::Page => page(),
         Route::Health => text(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".into()),
         Route::Ready => {
-            let ready = source.ready();
+            let ready = backend.ready();
             let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             json(status, &ready)
         }
-        Route::Metrics => scrape(source, &request.headers),
-        Route::Status => status(source, admitted.may_write),
-        Route::Pools => json(StatusCode::OK, &json!({ "pools": source.pools() })),
-        Route::Pool(name) => pool(source, &name),
-        Route::Members => json(StatusCode::OK, &json!({ "members": source.members() })),
-        Route::Listeners => json(StatusCode::OK, &json!({ "listeners": source.listeners() })),
-        Route::Config => json(StatusCode::OK, &source.config()),
-        Route::Problems => problems(source, request).await,
-        Route::History => history(source, request).await,
-        Route::Drains => json(StatusCode::OK, &json!({ "drains": source.drains() })),
-        Route::Bans => json(StatusCode::OK, &json!({ "bans": source.bans() })),
+        Route::Metrics => scrape(backend, &request.headers),
+        Route::Status => status(backend, admitted.may_write),
+        Route::Pools => json(StatusCode::OK, &json!({ "pools": backend.pools() })),
+        Route::Pool(name) => pool(backend, &name),
+        Route::Members => json(StatusCode::OK, &json!({ "members": backend.members() })),
+        Route::Listeners => json(StatusCode::OK, &json!({ "listeners": backend.listeners() })),
+        Route::Config => json(StatusCode::OK, &backend.config()),
+        Route::Problems => problems(backend, request).await,
+        Route::History => history(backend, request).await,
+        Route::Drains => json(StatusCode::OK, &json!({ "drains": backend.drains() })),
+        Route::Bans => json(StatusCode::OK, &json!({ "bans": backend.bans() })),
         Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
-            Ok(order) => ban(source, &order, peer).await,
+            Ok(order) => ban(backend, &order, peer).await,
             Err(part) => {
                 let error = format!("{part:?} is not understood, or there is no cidr");
                 failure(StatusCode::BAD_REQUEST, &error, &[bans::QUERY])
@@ -148,52 +148,52 @@ pub(super) async fn respond(
         Route::Unban(cidr) => match cidr.parse() {
             Ok(network) => {
                 let (on, lasts, reason) = (false, None, String::new());
-                ban(source, &BanOrder { network, on, lasts, reason }, peer).await
+                ban(backend, &BanOrder { network, on, lasts, reason }, peer).await
             }
-            Err(error) => failure(StatusCode::BAD_REQUEST, &NoNetwork::to_string(&error), &[]),
+            Err(error) => failure(StatusCode::BAD_REQUEST, &InvalidNetwork::to_string(&error), &[]),
         },
         Route::Override { address, command } => {
-            order(source, request, peer, &address, command).await
+            order(backend, request, peer, &address, command).await
         }
-        Route::Reload => reload(source, request.uri.query(), peer).await,
+        Route::Reload => reload(backend, request.uri.query(), peer).await,
         Route::Clients | Route::Client(_) => {
             let selector = match admitted.route {
                 Route::Client(selector) => Some(selector),
                 _ => None,
             };
-            clients(source, selector.as_deref(), request).await
+            clients(backend, selector.as_deref(), request).await
         }
-        Route::Kick(selector) => moving::kick(source, &selector, request, peer).await,
-        Route::Empty(address) => moving::empty(source, &address, request, peer).await,
-        Route::Level(name) => moving::level(source, &name, request, peer).await,
+        Route::Kick(selector) => moving::kick(backend, &selector, request, peer).await,
+        Route::Empty(address) => moving::empty(backend, &address, request, peer).await,
+        Route::Level(name) => moving::level(backend, &name, request, peer).await,
         Route::Events => events(shared, request).await,
-        Route::Log(level) => log(source, &level, request, peer),
+        Route::Log(level) => log(backend, &level, request, peer),
     }
 }
 
-fn status(source: &dyn AdminBackend, may_write: bool) -> Reply {
+fn status(backend: &dyn AdminBackend, may_write: bool) -> ApiReply {
     #[derive(Serialize)]
-    struct Answer {
+    struct StatusBody {
         #[serde(flatten)]
         status: StatusView,
         may_write: bool,
     }
-    json(StatusCode::OK, &Answer { status: source.status(), may_write })
+    json(StatusCode::OK, &StatusBody { status: backend.status(), may_write })
 }
 
-async fn problems(source: &dyn AdminBackend, request: &Parts) -> Reply {
+async fn problems(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
     match request.uri.query().unwrap_or("") {
-        "" => json(StatusCode::OK, &json!({ "problems": source.problems() })),
+        "" => json(StatusCode::OK, &json!({ "problems": backend.problems() })),
         "tier" => {
-            let own = source.problems();
-            let others = source.ask_others("/api/v1/problems").await;
+            let own = backend.problems();
+            let others = backend.query_members("/api/v1/problems").await;
             json(StatusCode::OK, &problems::merge(own, &others))
         }
         _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
     }
 }
 
-async fn history(source: &dyn AdminBackend, request: &Parts) -> Reply {
+async fn history(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
     let (scope, query) = match history::parse(request.uri.query().unwrap_or("")) {
         Ok(parsed) => parsed,
         Err(part) => {
@@ -201,17 +201,17 @@ async fn history(source: &dyn AdminBackend, request: &Parts) -> Reply {
             return failure(StatusCode::BAD_REQUEST, &error, &[history::QUERY]);
         }
     };
-    let own = source.history(query);
+    let own = backend.history(query);
     if !scope.tier {
         return dense_json(&own);
     }
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = source.ask_others(target).await;
+    let others = backend.query_members(target).await;
     dense_json(&history::merge(own, others))
 }
 
 /// As JSON, of this instance or of all members; or as an event stream if the client accepts one.
-async fn events(source: &Arc<dyn AdminBackend>, request: &Parts) -> Reply {
+async fn events(backend: &Arc<dyn AdminBackend>, request: &Parts) -> ApiReply {
     let Some((scope, query)) = live::parse_events(request.uri.query().unwrap_or("")) else {
         let error =
             "the query is not tier, after=NUMBER (of one instance), since=UNIX_MS or limit=N";
@@ -219,29 +219,29 @@ async fn events(source: &Arc<dyn AdminBackend>, request: &Parts) -> Reply {
     };
     let accept = request.headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     if accept.is_some_and(|accept| accept.contains("text/event-stream")) {
-        let seen =
+        let last_id =
             request.headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
-        let stream = EventStream::new(Arc::clone(source), seen.unwrap_or(query.after));
+        let stream = EventStream::new(Arc::clone(backend), last_id.unwrap_or(query.after));
         let mut reply = text(StatusCode::OK, "text/event-stream", String::new());
-        *reply.body_mut() = Answer::Right(stream);
+        *reply.body_mut() = ReplyBody::Right(stream);
         return reply;
     }
-    let own = live::events(source.name(), happened(&**source, query));
+    let own = live::events(backend.name(), matching_events(&**backend, query));
     if !scope.tier {
         return json(StatusCode::OK, &own);
     }
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = source.ask_others(target).await;
+    let others = backend.query_members(target).await;
     json(StatusCode::OK, &live::merge_events(own, &others, query.limit))
 }
 
-fn happened(source: &dyn AdminBackend, query: EventQuery) -> Vec<Event> {
-    let mut events = source.events(query.after, query.limit);
+fn matching_events(backend: &dyn AdminBackend, query: EventQuery) -> Vec<Event> {
+    let mut events = backend.events(query.after, query.limit);
     events.retain(|event| event.at_ms >= query.since);
     events
 }
 
-fn log(source: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAddr) -> Reply {
+fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAddr) -> ApiReply {
     let module = match request.uri.query().unwrap_or("") {
         "" => None,
         query => match query.strip_prefix("module=").and_then(decoded) {
@@ -253,17 +253,17 @@ fn log(source: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAddr
         },
     };
     tracing::info!(%peer, level, module = module.as_deref(), "operator changes the log level");
-    match source.set_log(level, module.as_deref()) {
+    match backend.set_log(level, module.as_deref()) {
         Ok(()) => json(StatusCode::OK, &json!({ "level": level, "module": module })),
         Err(error) => failure(StatusCode::BAD_REQUEST, &error, &[]),
     }
 }
 
-async fn clients(source: &dyn AdminBackend, selector: Option<&str>, request: &Parts) -> Reply {
+async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &Parts) -> ApiReply {
     let query = request.uri.query().unwrap_or("");
     let (scope, query) = match live::parse(query) {
         Ok((scope, query)) => {
-            let selector = selector.map(|word| scope.selector(word));
+            let selector = selector.map(|segment| scope.selector(segment));
             (scope, ClientQuery { selector, ..query })
         }
         Err(part) => {
@@ -275,48 +275,52 @@ async fn clients(source: &dyn AdminBackend, selector: Option<&str>, request: &Pa
         let error = "a cursor is of one instance; ask each by itself, without \"tier\"";
         return failure(StatusCode::BAD_REQUEST, error, &[live::QUERY]);
     }
-    let own = source.clients(&query);
+    let own = backend.clients(&query);
     if !scope.tier {
         return json(StatusCode::OK, &own);
     }
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = source.ask_others(target).await;
+    let others = backend.query_members(target).await;
     let own = serde_json::to_value(own).unwrap_or_default();
     json(StatusCode::OK, &live::merge(own, &others, &query))
 }
 
 /// Responds to a query of another member, with data of this instance only. `target` is the path and query of a route. `None`: the route is
 /// not available to members. A list longer than `bytes_max` is cut.
-pub fn answer_member(source: &dyn AdminBackend, target: &str, bytes_max: usize) -> Option<String> {
+pub fn respond_to_member(
+    backend: &dyn AdminBackend,
+    target: &str,
+    bytes_max: usize,
+) -> Option<String> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (_, route) = Route::parse(&Method::GET, path)?;
     match route {
         // `tidegate check --host` only needs to know that the instance responds.
-        Route::Status => Some(json!({ "instance": source.name() }).to_string()),
+        Route::Status => Some(json!({ "instance": backend.name() }).to_string()),
         Route::Clients => {
             let (_, query) = live::parse(query).ok()?;
-            live::fitted(source.clients(&query), bytes_max)
+            live::fitted(backend.clients(&query), bytes_max)
         }
         Route::Client(selector) => {
             let (scope, query) = live::parse(query).ok()?;
             let selector = Some(scope.selector(&selector));
-            live::fitted(source.clients(&ClientQuery { selector, ..query }), bytes_max)
+            live::fitted(backend.clients(&ClientQuery { selector, ..query }), bytes_max)
         }
         Route::Events => {
             let (_, query) = live::parse_events(query)?;
-            Some(live::fitted_events(source.name(), happened(source, query), bytes_max))
+            Some(live::fitted_events(backend.name(), matching_events(backend, query), bytes_max))
         }
-        Route::Problems => problems::fitted(source.problems(), bytes_max),
+        Route::Problems => problems::fitted(backend.problems(), bytes_max),
         Route::History => {
             let (_, query) = history::parse(query).ok()?;
-            history::fitted(|query| source.history(query), query, bytes_max)
+            history::fitted(|query| backend.history(query), query, bytes_max)
         }
-        route => moving::answer_member(source, &route, query),
+        route => moving::respond_to_member(backend, &route, query),
     }
 }
 
 /// Waits for the result for less time than a request may take.
-async fn reload(source: &dyn AdminBackend, query: Option<&str>, peer: SocketAddr) -> Reply {
+async fn reload(backend: &dyn AdminBackend, query: Option<&str>, peer: SocketAddr) -> ApiReply {
     const TIMEOUT: Duration = Duration::from_secs(4);
     let order = match query {
         None | Some("") => ReloadOrder::Take,
@@ -327,11 +331,11 @@ async fn reload(source: &dyn AdminBackend, query: Option<&str>, peer: SocketAddr
         }
     };
     tracing::info!(%peer, ?order, "operator requests a reload");
-    let Some(answer) = source.reload(order) else {
+    let Some(receiver) = backend.reload(order) else {
         let error = "reloads are waiting already, or this instance has no configuration file";
         return failure(StatusCode::SERVICE_UNAVAILABLE, error, &[]);
     };
-    match tokio::time::timeout(TIMEOUT, answer).await {
+    match tokio::time::timeout(TIMEOUT, receiver).await {
         Ok(Ok(view)) if view.mistakes.is_empty() => json(StatusCode::OK, &view),
         Ok(Ok(view)) => json(StatusCode::UNPROCESSABLE_ENTITY, &view),
         Ok(Err(_gone)) => failure(StatusCode::SERVICE_UNAVAILABLE, "the instance stops", &[]),
@@ -342,7 +346,7 @@ async fn reload(source: &dyn AdminBackend, query: Option<&str>, peer: SocketAddr
     }
 }
 
-pub(super) fn unreadable(too_large: bool) -> Reply {
+pub(super) fn unreadable(too_large: bool) -> ApiReply {
     if too_large {
         failure(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large", &[])
     } else {
@@ -350,8 +354,8 @@ pub(super) fn unreadable(too_large: bool) -> Reply {
     }
 }
 
-fn pool(source: &dyn AdminBackend, name: &str) -> Reply {
-    let pools = source.pools();
+fn pool(backend: &dyn AdminBackend, name: &str) -> ApiReply {
+    let pools = backend.pools();
     if let Some(pool) = pools.iter().find(|pool| pool.name == name) {
         return json(StatusCode::OK, pool);
     }
@@ -360,11 +364,11 @@ fn pool(source: &dyn AdminBackend, name: &str) -> Reply {
 }
 
 /// `OpenMetrics` if the client accepts it, as Prometheus does; otherwise the older text format.
-fn scrape(source: &dyn AdminBackend, headers: &HeaderMap) -> Reply {
+fn scrape(backend: &dyn AdminBackend, headers: &HeaderMap) -> ApiReply {
     let mut accepts =
         headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let open = accepts.any(|value| value.contains("application/openmetrics-text"));
-    let scrape = source.metrics();
+    let scrape = backend.metrics();
     let mut reply = if open {
         text(StatusCode::OK, metrics::OPEN_METRICS_TYPE, scrape)
     } else {
@@ -374,7 +378,7 @@ fn scrape(source: &dyn AdminBackend, headers: &HeaderMap) -> Reply {
     reply
 }
 
-fn page() -> Reply {
+fn page() -> ApiReply {
     let mut reply = text(StatusCode::OK, "text/html; charset=utf-8", PAGE.to_owned());
     let headers = reply.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, POLICY.clone());

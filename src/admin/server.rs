@@ -5,8 +5,8 @@
 //! `request_timeout` from its first byte to its last; the response and the following idle time `idle_timeout`. hyper's header timeout is
 //! not used: it includes the idle time between requests, and would close every scraper's connection.
 
-use super::connection::Connection;
-use super::place::Table;
+use super::connection::AdminConnection;
+use super::place::ConnectionTable;
 use super::source::AdminBackend;
 use crate::secret::Secret;
 use arc_swap::ArcSwap;
@@ -26,21 +26,21 @@ const BACKLOG: i32 = 4096;
 
 /// Send buffer per connection. The kernel's default is megabytes: a client that requests metrics repeatedly without reading them would keep
 /// the thread busy for a second, and a probe would wait.
-const UNREAD_BYTES: usize = 64 * 1024;
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Number of connections accepted between two [`CROWD_PAUSE`]s while each one evicts another. Evicted clients reconnect at once. This
+/// Number of connections accepted between two [`EVICTION_PAUSE`]s while each one evicts another. Evicted clients reconnect at once. This
 /// limits the CPU that they cost, and keeps every new connection open for about 20 ms, so that a delayed probe can send its request.
-const CROWD_BURST: u32 = 8;
+const EVICTION_BURST: u32 = 8;
 
-/// See [`CROWD_BURST`]. The smallest step of a timer.
-const CROWD_PAUSE: Duration = Duration::from_millis(1);
+/// See [`EVICTION_BURST`]. The smallest step of a timer.
+const EVICTION_PAUSE: Duration = Duration::from_millis(1);
 
 /// Pause after an accept failed for lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Why the server did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum AdminStartError {
     /// The runtime could not be built.
     #[error("cannot build the runtime of the admin api")]
     Runtime(#[source] io::Error),
@@ -60,68 +60,68 @@ pub fn bind(settings: &Settings) -> io::Result<std::net::TcpListener> {
     // After a restart, connections of the old process may still be in TIME_WAIT.
     socket.set_reuse_address(true)?;
     // Accepted connections inherit it.
-    socket.set_send_buffer_size(UNREAD_BYTES)?;
+    socket.set_send_buffer_size(SEND_BUFFER_BYTES)?;
     socket.bind(&settings.bind.into())?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())
 }
 
-/// Serves on its own thread until [`Handle::stop`].
+/// Serves on its own thread until [`AdminHandle::stop`].
 pub fn start(
     settings: Settings,
-    source: Arc<dyn AdminBackend>,
+    backend: Arc<dyn AdminBackend>,
     listener: std::net::TcpListener,
-) -> Result<Handle, StartError> {
-    start_with(Limits::default(), settings, source, listener)
+) -> Result<AdminHandle, AdminStartError> {
+    start_with(AdminLimits::default(), settings, backend, listener)
 }
 
 pub(super) fn start_with(
-    limits: Limits,
+    limits: AdminLimits,
     settings: Settings,
-    source: Arc<dyn AdminBackend>,
+    backend: Arc<dyn AdminBackend>,
     listener: std::net::TcpListener,
-) -> Result<Handle, StartError> {
+) -> Result<AdminHandle, AdminStartError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .enable_time()
         .build()
-        .map_err(StartError::Runtime)?;
-    listener.set_nonblocking(true).map_err(StartError::Listener)?;
+        .map_err(AdminStartError::Runtime)?;
+    listener.set_nonblocking(true).map_err(AdminStartError::Listener)?;
     let listener = {
         let _context = runtime.enter();
-        TcpListener::from_std(listener).map_err(StartError::Listener)?
+        TcpListener::from_std(listener).map_err(AdminStartError::Listener)?
     };
     let cancel = CancellationToken::new();
     let settings = Arc::new(ArcSwap::from_pointee(settings));
     let server = Server {
-        shared: Arc::new(Shared { source, settings: Arc::clone(&settings), limits }),
+        shared: Arc::new(AdminShared { backend, settings: Arc::clone(&settings), limits }),
         cancel: cancel.clone(),
-        places: Table::new(limits.connections),
+        table: ConnectionTable::new(limits.connections),
         tasks: TaskTracker::new(),
     };
     let thread = std::thread::Builder::new()
         .name("admin".to_owned())
         .spawn(move || {
-            // On Linux this applies to the thread alone. Where it shares a core with a worker, clients' messages go before answers to
+            // On Linux this applies to the thread alone. Where it shares a core with a worker, clients' messages go before responses to
             // operators: with ten open status pages their 99th percentile was three times as long otherwise. If it fails, they share.
             rustix::process::nice(10).ok();
             runtime.block_on(server.run(listener));
         })
-        .map_err(StartError::Thread)?;
-    Ok(Handle { settings, cancel, thread: Some(thread) })
+        .map_err(AdminStartError::Thread)?;
+    Ok(AdminHandle { settings, cancel, thread: Some(thread) })
 }
 
 /// The running server. Dropping it stops the server without waiting.
 #[derive(Debug)]
 #[must_use = "dropping the handle stops the server"]
-pub struct Handle {
+pub struct AdminHandle {
     settings: Arc<ArcSwap<Settings>>,
     cancel: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Handle {
+impl AdminHandle {
     /// Replaces the tokens, from the next request on. The address does not change.
     pub fn configure(&self, settings: Settings) {
         self.settings.store(Arc::new(settings));
@@ -144,38 +144,38 @@ impl Handle {
     }
 }
 
-impl Drop for Handle {
+impl Drop for AdminHandle {
     fn drop(&mut self) {
         self.cancel.cancel();
     }
 }
 
 struct Server {
-    shared: Arc<Shared>,
+    shared: Arc<AdminShared>,
     cancel: CancellationToken,
-    places: Table,
+    table: ConnectionTable,
     tasks: TaskTracker,
 }
 
 impl Server {
     async fn run(self, listener: TcpListener) {
-        let mut crowd = 0;
+        let mut evicting_accepts = 0;
         while let Some((stream, peer)) = self.next(&listener).await {
-            let (place, cut) = self.places.take(peer.ip());
-            let connection = Connection {
+            let (slot, evicted) = self.table.register(peer.ip());
+            let connection = AdminConnection {
                 shared: Arc::clone(&self.shared),
                 cancel: self.cancel.clone(),
                 peer,
-                place: Arc::new(place),
+                slot: Arc::new(slot),
             };
             self.tasks.spawn(connection.serve(stream));
-            crowd = if cut > 0 { crowd + 1 } else { 0 };
-            if crowd < CROWD_BURST {
+            evicting_accepts = if evicted > 0 { evicting_accepts + 1 } else { 0 };
+            if evicting_accepts < EVICTION_BURST {
                 // Poll the new connection before the next accept, which may evict it.
                 tokio::task::yield_now().await;
             } else {
-                crowd = 0;
-                tokio::time::sleep(CROWD_PAUSE).await;
+                evicting_accepts = 0;
+                tokio::time::sleep(EVICTION_PAUSE).await;
             }
         }
         drop(listener);
@@ -222,7 +222,7 @@ impl Default for Settings {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct AdminLimits {
     pub(super) connections: usize,
     /// From the first byte of a request (or the accept) to its last.
     pub(super) request_timeout: Duration,
@@ -234,7 +234,7 @@ pub(super) struct Limits {
     pub(super) stop_timeout: Duration,
 }
 
-impl Default for Limits {
+impl Default for AdminLimits {
     fn default() -> Self {
         Self {
             connections: 64,
@@ -247,9 +247,9 @@ impl Default for Limits {
     }
 }
 
-pub(super) struct Shared {
-    pub(super) source: Arc<dyn AdminBackend>,
+pub(super) struct AdminShared {
+    pub(super) backend: Arc<dyn AdminBackend>,
     /// Only the tokens can change: the address is that of the socket.
     pub(super) settings: Arc<ArcSwap<Settings>>,
-    pub(super) limits: Limits,
+    pub(super) limits: AdminLimits,
 }

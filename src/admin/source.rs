@@ -2,16 +2,16 @@
 
 use super::bans::{BanChange, BanError, BanOrder, BanView};
 use super::history::{HistoryQuery, HistoryView};
-use super::live::{ClientsView, MemberAnswer};
+use super::live::{ClientsView, MemberResponse};
 use super::problems::ProblemView;
 use super::views::{
-    DrainView, ListenerView, MemberView, PoolView, Readiness, ReloadView, StatusView,
+    DrainView, ListenerView, MemberView, PoolView, ReadinessView, ReloadView, StatusView,
 };
 use crate::admin::journal::Event;
 use crate::client_query::{ClientQuery, ClientSelector};
 use std::pin::Pin;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::orders::resolve::{Decision, Order, Refusal};
+use tidegate_tier::orders::resolve::{Decision, OrderRefusal, OrderRequest};
 use tokio::sync::oneshot;
 
 /// The backend of the API. All methods run on the admin thread and must not block: read published state, or enqueue a request and return.
@@ -23,7 +23,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn status(&self) -> StatusView;
 
     /// Whether load balancers should send clients to this instance.
-    fn ready(&self) -> Readiness;
+    fn ready(&self) -> ReadinessView;
 
     /// All pools, sorted by name.
     fn pools(&self) -> Vec<PoolView>;
@@ -34,10 +34,10 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// All listeners, sorted by name.
     fn listeners(&self) -> Vec<ListenerView>;
 
-    /// The configuration in force, every default filled in, secrets redacted.
+    /// The active configuration, every default filled in, secrets redacted.
     fn config(&self) -> serde_json::Value;
 
-    /// What is wrong, the worst first.
+    /// Current problems, the worst first.
     fn problems(&self) -> Vec<ProblemView>;
 
     /// The last hours of this instance.
@@ -46,7 +46,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// A scrape, in the `OpenMetrics` text format.
     fn metrics(&self) -> String;
 
-    /// Operators' overrides of endpoints that are in force: drains, weights, limits.
+    /// Operators' active overrides of endpoints: drains, weights, limits.
     fn drains(&self) -> Vec<DrainView>;
 
     /// Active bans of the tier.
@@ -56,10 +56,10 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError>;
 
     /// Reports whether an order was saved. Call it before the order is applied, and await the result afterwards.
-    fn stored(&self) -> Stored;
+    fn save_result(&self) -> PendingSave;
 
     /// Applies an operator's override to an endpoint.
-    fn order(&self, order: &Order<'_>) -> Result<Decision, DrainError>;
+    fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError>;
 
     /// Live connections of this instance. With [`ClientQuery::selector`] also those that ended recently.
     fn clients(&self, query: &ClientQuery) -> ClientsView;
@@ -79,7 +79,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize;
 
     /// Sends a request to all other members: the path and query of an API route.
-    fn ask_others(&self, target: &str) -> Asked;
+    fn query_members(&self, target: &str) -> PendingResponses;
 
     /// The last `limit` events of this instance with a number greater than `after`.
     fn events(&self, after: u64, limit: usize) -> Vec<Event>;
@@ -92,15 +92,15 @@ pub trait AdminBackend: Send + Sync + 'static {
 }
 
 /// Resolves when all other members have replied or the timeout has passed.
-pub type Asked = Pin<Box<dyn Future<Output = Vec<MemberAnswer>> + Send>>;
+pub type PendingResponses = Pin<Box<dyn Future<Output = Vec<MemberResponse>> + Send>>;
 
 /// Why orders could not be saved for the next start; `None` if they were.
-pub type Stored = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
+pub type PendingSave = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
 /// What to do with the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReloadOrder {
-    /// Put it in force.
+    /// Apply it.
     Take,
     /// Report what would change.
     Check,
@@ -108,10 +108,10 @@ pub enum ReloadOrder {
 
 /// Why an order for an endpoint was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DrainError {
+pub enum OverrideError {
     /// The order is invalid.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] OrderRefusal),
     /// The limit of stored orders is reached.
     #[error("drain limit reached ({0}); `tidegate drains` lists them")]
     TooMany(usize),

@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 /// `tidegate pools`, for all pools or one: a summary line per pool and a table of its endpoints, sorted by name and address.
-pub fn pools_table(answer: &Value, looks: impl Into<TableStyle>) -> String {
-    let looks = looks.into();
+pub fn pools_table(response: &Value, style: impl Into<TableStyle>) -> String {
+    let style = style.into();
     let mut pools: Vec<&Value> =
-        if answer["endpoints"].is_array() { vec![answer] } else { rows(answer, "pools") };
+        if response["endpoints"].is_array() { vec![response] } else { rows(response, "pools") };
     pools.sort_by_key(|pool| text(pool, "name"));
     let mut out = String::new();
     for pool in pools {
@@ -33,14 +33,14 @@ pub fn pools_table(answer: &Value, looks: impl Into<TableStyle>) -> String {
             zone.unwrap_or_default(),
         );
         out.push_str(&line);
-        out.push_str(&endpoints_table(pool, looks).print());
+        out.push_str(&endpoints_table(pool, style).print());
         out.push_str(&fallback(pool));
         out.push_str(&uneven(pool));
     }
     if out.is_empty() { "no pools\n".to_owned() } else { out }
 }
 
-fn endpoints_table(pool: &Value, looks: TableStyle) -> Columns {
+fn endpoints_table(pool: &Value, style: TableStyle) -> Columns {
     let mut endpoints = rows(pool, "endpoints");
     endpoints.sort_by_key(|endpoint| by_address(&endpoint["address"]));
     // A column in which all values are equal is shown in wide tables only. Different priorities mean that some brokers are a fallback.
@@ -65,7 +65,7 @@ fn endpoints_table(pool: &Value, looks: TableStyle) -> Columns {
         (">FAILED", Width::Narrow, "failures_total"),
         ("WHY", Width::Narrow, "why"),
     ];
-    let mut table = Columns::new(&columns, looks, &endpoints, |endpoint, key| match key {
+    let mut table = Columns::new(&columns, style, &endpoints, |endpoint, key| match key {
         "eligible" if endpoint["last_resort"] == true => "last".to_owned(),
         "eligible" => yes_no(&endpoint[key]),
         _ => cell(endpoint, key),
@@ -77,15 +77,15 @@ fn endpoints_table(pool: &Value, looks: TableStyle) -> Columns {
 }
 
 /// `tidegate members`: one line per member, sorted by id. A star marks the one that replied.
-pub fn members_table(answer: &Value, looks: impl Into<TableStyle>) -> String {
-    let looks = looks.into();
-    let mut members = rows(answer, "members");
+pub fn members_table(response: &Value, style: impl Into<TableStyle>) -> String {
+    let style = style.into();
+    let mut members = rows(response, "members");
     members.sort_by_key(|member| text(member, "id"));
     // A column in which all values are equal is shown in wide tables only.
-    let told = members.iter();
-    let told = told.filter_map(|member| member["listeners_fingerprint"].as_str());
-    let told: BTreeSet<_> = told.filter(|told| !told.is_empty()).collect();
-    let listeners = if told.len() > 1 { Width::Narrow } else { Width::Wide };
+    let reported = members.iter();
+    let reported = reported.filter_map(|member| member["listeners_fingerprint"].as_str());
+    let reported: BTreeSet<_> = reported.filter(|reported| !reported.is_empty()).collect();
+    let listeners = if reported.len() > 1 { Width::Narrow } else { Width::Wide };
     // The commit distinguishes builds of the same version.
     let differs =
         |pair: &[&Value]| matches!(pair, [one, other] if one["commit"] != other["commit"]);
@@ -102,9 +102,9 @@ pub fn members_table(answer: &Value, looks: impl Into<TableStyle>) -> String {
         ("LISTENERS", listeners, "listeners_fingerprint"),
         (">GENERATION", Width::Wide, "generation"),
     ];
-    let table = Columns::new(&columns, looks, &members, |member, key| match key {
+    let table = Columns::new(&columns, style, &members, |member, key| match key {
         "id" if member["self"] == true => text(member, key) + " *",
-        "config_fingerprint" | "listeners_fingerprint" if looks.width == Width::Narrow => {
+        "config_fingerprint" | "listeners_fingerprint" if style.width == Width::Narrow => {
             text(member, key).chars().take(FINGERPRINT_SHOWN).collect()
         }
         _ => cell(member, key),
@@ -113,8 +113,8 @@ pub fn members_table(answer: &Value, looks: impl Into<TableStyle>) -> String {
 }
 
 /// `tidegate drains`: one line per order, sorted by pool and address.
-pub fn drains_table(answer: &Value) -> String {
-    let mut drains = rows(answer, "drains");
+pub fn drains_table(response: &Value) -> String {
+    let mut drains = rows(response, "drains");
     if drains.is_empty() {
         return "no drains, and no weights or limits by operators\n".to_owned();
     }
@@ -137,8 +137,8 @@ pub fn drains_table(answer: &Value) -> String {
 }
 
 /// `tidegate bans`: one line per ban, operators' bans first.
-pub fn bans_table(answer: &Value) -> String {
-    let bans = rows(answer, "bans");
+pub fn bans_table(response: &Value) -> String {
+    let bans = rows(response, "bans");
     if bans.is_empty() {
         return "no active bans\n".to_owned();
     }
@@ -166,35 +166,35 @@ fn order_cell(order: &Value, key: &str) -> String {
 }
 
 /// `tidegate ban` and `unban`: the result.
-pub fn ban_lines(answer: &Value) -> String {
-    let cidr = text(answer, "cidr");
-    let did = match (answer["banned"] == true, answer["for"].as_str()) {
+pub fn ban_lines(response: &Value) -> String {
+    let cidr = text(response, "cidr");
+    let summary = match (response["banned"] == true, response["for"].as_str()) {
         (true, Some(lasts)) => format!("{cidr} is banned for {lasts}\n"),
         (true, None) => format!("{cidr} is banned until `tidegate unban {cidr}`\n"),
         (false, _) => {
-            let ended = rows(answer, "ended").into_iter().map(plain);
+            let ended = rows(response, "ended").into_iter().map(plain);
             let others: Vec<_> = ended.filter(|network| *network != cidr).collect();
-            let mut said = format!("{cidr} is no longer banned");
+            let mut line = format!("{cidr} is no longer banned");
             if !others.is_empty() {
-                write!(said, ", nor is {}", others.join(", ")).ok();
+                write!(line, ", nor is {}", others.join(", ")).ok();
             }
-            if let Some(wider) = answer["within"].as_str() {
-                write!(said, "; {wider}, which contains it, is still banned").ok();
+            if let Some(wider) = response["within"].as_str() {
+                write!(line, "; {wider}, which contains it, is still banned").ok();
             }
-            said + "\n"
+            line + "\n"
         }
     };
-    did + &not_stored(answer)
+    summary + &not_stored(response)
 }
 
 /// Number of fingerprint digits shown; enough to tell two configurations apart.
 const FINGERPRINT_SHOWN: usize = 8;
 
 /// `tidegate status`: one value per line.
-pub fn status_table(answer: &Value) -> String {
+pub fn status_table(response: &Value) -> String {
     let mut table = Columns::bare(2);
-    // That of `/readyz` has no name.
-    let is_whole = !answer["name"].is_null();
+    // The response of `/readyz` has no name.
+    let is_whole = !response["name"].is_null();
     for (label, key) in [
         ("name", "name"),
         ("version", "version"),
@@ -209,47 +209,47 @@ pub fn status_table(answer: &Value) -> String {
         ("pools", "pools"),
         ("config", "config_fingerprint"),
     ] {
-        if !is_whole && answer[key].is_null() {
+        if !is_whole && response[key].is_null() {
             continue;
         }
-        let value = match (key, answer[key].as_u64()) {
+        let value = match (key, response[key].as_u64()) {
             ("uptime_s", Some(seconds)) => span(seconds),
-            ("ready", _) => yes_no(&answer[key]),
-            _ => text(answer, key),
+            ("ready", _) => yes_no(&response[key]),
+            _ => text(response, key),
         };
         table.row([label.to_owned(), value]);
     }
     if !is_whole {
         table.row(["more".to_owned(), "with the token of the admin API: --token-file".to_owned()]);
     }
-    if answer["config_file_differs"] == true {
+    if response["config_file_differs"] == true {
         let value = "is not what is in force; tidegate reload --check says how it differs";
         table.row(["file".to_owned(), value.to_owned()]);
     }
-    if answer["short_of_memory"] == true {
+    if response["short_of_memory"] == true {
         let value = "is at limits.memory: new clients are refused";
         table.row(["memory".to_owned(), value.to_owned()]);
     }
-    if answer["name_taken"] == true {
+    if response["name_taken"] == true {
         let value = "another instance has it too, and the others count one of the two; the log says where it is";
         table.row(["twin".to_owned(), value.to_owned()]);
     }
-    for outage in rows(answer, "outages") {
+    for outage in rows(response, "outages") {
         let since = outage["for_s"].as_u64().map_or_else(|| "-".to_owned(), span);
         let value =
             format!("pool {} has had no healthy endpoint for {since}", text(outage, "pool"));
         table.row(["outage".to_owned(), value]);
     }
-    table.print() + &problem_lines(answer)
+    table.print() + &problem_lines(response)
 }
 
 /// `tidegate drain` and `undrain`: the result in one line, and warnings.
-pub fn drain_lines(answer: &Value) -> String {
-    let pools: Vec<String> = rows(answer, "pools").into_iter().map(plain).collect();
-    let order = text(answer, "order");
+pub fn drain_lines(response: &Value) -> String {
+    let pools: Vec<String> = rows(response, "pools").into_iter().map(plain).collect();
+    let order = text(response, "order");
     // Releases without weights and limits have the field `drain` instead.
-    let on = answer["on"].as_bool().or_else(|| answer["drain"].as_bool());
-    let did = match (order.as_str(), on == Some(true)) {
+    let on = response["on"].as_bool().or_else(|| response["drain"].as_bool());
+    let summary = match (order.as_str(), on == Some(true)) {
         ("drain" | "-", true) => "drains".to_owned(),
         ("drain" | "-", false) => "takes connections again".to_owned(),
         (order, true) => format!("has {order}"),
@@ -258,30 +258,30 @@ pub fn drain_lines(answer: &Value) -> String {
             format!("has its {name} of the configuration again")
         }
     };
-    let mut out = format!("{} {did} in {}\n", text(answer, "endpoint"), pools.join(", "));
-    for warning in rows(answer, "warnings") {
+    let mut out = format!("{} {summary} in {}\n", text(response, "endpoint"), pools.join(", "));
+    for warning in rows(response, "warnings") {
         out.push_str("warning: ");
         out.push_str(&plain(warning));
         out.push('\n');
     }
-    out + &not_stored(answer)
+    out + &not_stored(response)
 }
 
 /// `tidegate empty`: the same, and how many connections are being closed.
-pub fn empty_lines(answer: &Value) -> String {
-    drain_lines(answer) + &kick_lines(answer)
+pub fn empty_lines(response: &Value) -> String {
+    drain_lines(response) + &kick_lines(response)
 }
 
-/// Warns that an order is in force but was not saved for the next start.
-fn not_stored(answer: &Value) -> String {
-    let why = answer["not_stored"].as_str();
+/// Warns that an order is active but was not saved for the next start.
+fn not_stored(response: &Value) -> String {
+    let why = response["not_stored"].as_str();
     why.map_or_else(String::new, |why| format!("warning: not stored: {}\n", plain(&why.into())))
 }
 
 /// `tidegate reload`: the changed keys.
-pub fn reload_lines(answer: &Value) -> String {
-    let changes = rows(answer, "changes");
-    let did = match (answer["taken"] == true, changes.is_empty()) {
+pub fn reload_lines(response: &Value) -> String {
+    let changes = rows(response, "changes");
+    let heading = match (response["taken"] == true, changes.is_empty()) {
         (true, true) => {
             "reloaded; files of certificates and keys were read again, nothing else was new"
         }
@@ -289,7 +289,7 @@ pub fn reload_lines(answer: &Value) -> String {
         (false, true) => "nothing would change",
         (false, false) => "this would change:",
     };
-    let mut out = format!("{did}\n");
+    let mut out = format!("{heading}\n");
     for change in changes {
         let (from, to) = (&change["from"], &change["to"]);
         let what = match (from.is_null(), to.is_null()) {
@@ -300,15 +300,15 @@ pub fn reload_lines(answer: &Value) -> String {
         };
         writeln!(out, "  {}: {what}", text(change, "key")).ok();
     }
-    for warning in rows(answer, "warnings") {
+    for warning in rows(response, "warnings") {
         writeln!(out, "warning: {}", plain(warning)).ok();
     }
     out
 }
 
 /// Why a reload was rejected.
-pub fn mistakes_of(answer: &Value) -> Vec<String> {
-    rows(answer, "mistakes").into_iter().map(plain).collect()
+pub fn mistakes_of(response: &Value) -> Vec<String> {
+    rows(response, "mistakes").into_iter().map(plain).collect()
 }
 
 /// Largest minus smallest number of connections per weight, and the percentage of the mean unless the mean is small.
@@ -388,35 +388,35 @@ mod tests {
 
     #[test]
     fn colours_change_no_column() {
-        let mut answer = pools();
-        answer["pools"][1]["endpoints"][0]["state"] = "draining".into();
-        answer["pools"][1]["endpoints"][1]["state"] = "down".into();
+        let mut response = pools();
+        response["pools"][1]["endpoints"][0]["state"] = "draining".into();
+        response["pools"][1]["endpoints"][1]["state"] = "down".into();
         // Clients and brokers control the text of this column, so it is not coloured.
-        answer["pools"][1]["endpoints"][1]["why"] = "down".into();
-        let looks = |colors| TableStyle { width: Width::Narrow, colors };
-        let colored = pools_table(&answer, looks(true));
+        response["pools"][1]["endpoints"][1]["why"] = "down".into();
+        let style = |colors| TableStyle { width: Width::Narrow, colors };
+        let colored = pools_table(&response, style(true));
         for state in ["\x1b[33mdraining\x1b[0m  ", "\x1b[31mdown\x1b[0m      "] {
             assert!(colored.contains(state), "{colored}");
         }
         let bare = ["31", "33", "0"]
             .iter()
             .fold(colored, |text, code| text.replace(&format!("\x1b[{code}m"), ""));
-        assert_eq!(bare, pools_table(&answer, looks(false)));
+        assert_eq!(bare, pools_table(&response, style(false)));
     }
 
     #[test]
     fn a_backup_broker_does_not_look_like_the_others() {
-        let mut answer = pools();
-        answer["pools"][1]["endpoints"][0]["priority"] = 10.into();
-        let table = pools_table(&answer, Width::Narrow);
+        let mut response = pools();
+        response["pools"][1]["endpoints"][0]["priority"] = 10.into();
+        let table = pools_table(&response, Width::Narrow);
         assert!(table.contains("STATE  PRIORITY  HERE"), "{table}");
-        answer["pools"][1]["endpoints"][0]["weight"] = 2.into();
-        let table = pools_table(&answer, Width::Narrow);
+        response["pools"][1]["endpoints"][0]["weight"] = 2.into();
+        let table = pools_table(&response, Width::Narrow);
         assert!(table.contains("PRIORITY  WEIGHT  HERE"), "{table}");
     }
 
     #[test]
-    fn spread_is_told_in_connections_and_as_a_share_where_that_says_something() {
+    fn spread_has_a_percentage_only_when_the_mean_is_large_enough() {
         let check = |total: u64, endpoints: usize, apart: f64, expected: &str| {
             let endpoints = vec![endpoint("10.0.0.1:1", 0, ""); endpoints];
             let pool = json!({ "cluster_connections": total, "spread": apart * endpoints.len() as f64 / total as f64,
@@ -436,29 +436,29 @@ mod tests {
     #[test]
     fn members_are_sorted_and_the_answering_one_is_marked() {
         let fingerprint = "700e1f51b34ea2cd";
-        let answer = json!({ "members": [
+        let response = json!({ "members": [
             { "id": "lb-2", "address": "10.0.0.2:7946", "generation": "7", "state": "lost", "record_age_ms": 12,
               "version": "0.1.0", "config_fingerprint": fingerprint, "connections": 5, "self": false },
             { "id": "lb-1", "address": null, "generation": 7, "state": "alive", "record_age_ms": 0,
               "version": "0.1.0", "config_fingerprint": fingerprint, "connections": 10, "self": true },
         ]});
         assert_eq!(
-            members_table(&answer, Width::Narrow),
+            members_table(&response, Width::Narrow),
             "MEMBER  ADDRESS        STATE  CONNECTIONS    AGE  VERSION  CONFIG\n\
              lb-1 *  -              alive           10   0 ms  0.1.0    700e1f51\n\
              lb-2    10.0.0.2:7946  lost             5  12 ms  0.1.0    700e1f51\n"
         );
-        let mut two_builds = answer.clone();
+        let mut two_builds = response.clone();
         two_builds["members"][0]["commit"] = "0123456789ab".into();
         let table = members_table(&two_builds, Width::Narrow);
         assert!(table.contains("VERSION  COMMIT        CONFIG\n"), "{table}");
         assert!(table.contains("0.1.0    0123456789ab  "), "{table}");
-        let wide = members_table(&answer, Width::Wide);
+        let wide = members_table(&response, Width::Wide);
         assert_eq!(wide.matches(fingerprint).count(), 2);
         assert!(wide.contains("GENERATION\n"), "{wide}");
-        let mut differing = answer;
-        for (index, told) in ["0123456789ab", "ba9876543210"].into_iter().enumerate() {
-            differing["members"][index]["listeners_fingerprint"] = told.into();
+        let mut differing = response;
+        for (index, reported) in ["0123456789ab", "ba9876543210"].into_iter().enumerate() {
+            differing["members"][index]["listeners_fingerprint"] = reported.into();
         }
         let table = members_table(&differing, Width::Narrow);
         assert!(table.contains("LISTENERS\n") && table.contains("01234567\n"), "{table}");
@@ -466,8 +466,8 @@ mod tests {
 
     #[test]
     fn tables_of_a_usual_tier_fit_80_columns() {
-        let mut answer = pools();
-        answer["pools"][1]["endpoints"][0] = json!({ "address": "192.168.100.101:1883", "state": "half_open", "weight": 1, "priority": 0,
+        let mut response = pools();
+        response["pools"][1]["endpoints"][0] = json!({ "address": "192.168.100.101:1883", "state": "half_open", "weight": 1, "priority": 0,
             "own_connections": 10_000, "cluster_connections": 30_000, "latency_ms": 0.4, "picks_total": 99_999,
             "failures_total": 0, "why": "" });
         let member = json!({ "members": [
@@ -475,44 +475,44 @@ mod tests {
               "record_age_ms": 128, "version": "0.1.0", "config_fingerprint": "700e1f51b34ea2cd", "connections": 10_000,
               "self": true },
         ]});
-        let tables = pools_table(&answer, Width::Narrow) + &members_table(&member, Width::Narrow);
+        let tables = pools_table(&response, Width::Narrow) + &members_table(&member, Width::Narrow);
         for line in tables.lines().filter(|line| !line.starts_with("pool ")) {
             assert!(line.chars().count() <= 80, "{line}");
         }
     }
 
     #[test]
-    fn status_and_drain_are_told_in_lines() {
-        let answer = json!({ "name": "lb-1", "version": "0.1.0", "phase": "ready", "ready": true, "uptime_s": 3_700,
+    fn status_and_drain_are_printed_as_lines() {
+        let response = json!({ "name": "lb-1", "version": "0.1.0", "phase": "ready", "ready": true, "uptime_s": 3_700,
                              "connections": 3, "joined": 2, "members": 1, "pools": 5,
                              "outages": [{ "pool": "b", "for_s": 75 }] });
-        let table = status_table(&answer);
+        let table = status_table(&response);
         assert!(table.contains("uptime       1 h 1 min\n"), "{table}");
         assert!(table.contains("ready        yes\n"), "{table}");
         assert!(table.contains("config       -\n"), "{table}");
         let outage = "outage       pool b has had no healthy endpoint for 1 min 15 s\n";
         assert!(table.contains(outage), "{table}");
-        let answer = json!({ "endpoint": "10.0.0.9:1883", "drain": true, "on": true, "pools": ["emqx", "other"],
+        let response = json!({ "endpoint": "10.0.0.9:1883", "drain": true, "on": true, "pools": ["emqx", "other"],
                              "warnings": ["the last one"] });
         assert_eq!(
-            drain_lines(&answer),
+            drain_lines(&response),
             "10.0.0.9:1883 drains in emqx, other\nwarning: the last one\n"
         );
-        for (drain, did) in [(true, "drains"), (false, "takes connections again")] {
+        for (drain, summary) in [(true, "drains"), (false, "takes connections again")] {
             let old = json!({ "endpoint": "10.0.0.9:1883", "drain": drain, "pools": ["emqx"] });
-            assert_eq!(drain_lines(&old), format!("10.0.0.9:1883 {did} in emqx\n"));
+            assert_eq!(drain_lines(&old), format!("10.0.0.9:1883 {summary} in emqx\n"));
         }
     }
 
     #[test]
-    fn drains_are_listed_with_their_ends_and_those_that_nobody_sees() {
+    fn drains_are_listed_with_their_expiry_and_unknown_endpoints_are_marked() {
         let drain = |endpoint: &str, left_s: Value, known: bool| {
             json!({ "pool": "emqx", "endpoint": endpoint, "by": "lb-1", "age_s": 75, "left_s": left_s,
                     "reason": "new disk", "known": known })
         };
-        let answer = json!({ "drains": [drain("10.0.0.10:1883", json!(null), false), drain("10.0.0.9:1883", json!(3_700), true)] });
+        let response = json!({ "drains": [drain("10.0.0.10:1883", json!(null), false), drain("10.0.0.9:1883", json!(3_700), true)] });
         assert_eq!(
-            drains_table(&answer),
+            drains_table(&response),
             "POOL  ENDPOINT                              ORDER  SINCE           ENDS          BY    REASON\n\
              emqx  10.0.0.9:1883                         drain  1 min 15 s ago  in 1 h 1 min  lb-1  new disk\n\
              emqx  10.0.0.10:1883 (not in the pool now)  drain  1 min 15 s ago  -             lb-1  new disk\n"
@@ -521,12 +521,12 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_another_kind_do_not_panic() {
-        for answer in [json!(null), json!([]), json!({ "pools": 3, "members": "x" })] {
-            assert_eq!(pools_table(&answer, Width::Narrow), "no pools\n");
-            assert!(members_table(&answer, Width::Wide).starts_with("MEMBER"));
-            assert!(drains_table(&answer).starts_with("no drains"));
-            assert!(!status_table(&answer).is_empty() && !drain_lines(&answer).is_empty());
+    fn unexpected_responses_do_not_panic() {
+        for response in [json!(null), json!([]), json!({ "pools": 3, "members": "x" })] {
+            assert_eq!(pools_table(&response, Width::Narrow), "no pools\n");
+            assert!(members_table(&response, Width::Wide).starts_with("MEMBER"));
+            assert!(drains_table(&response).starts_with("no drains"));
+            assert!(!status_table(&response).is_empty() && !drain_lines(&response).is_empty());
         }
     }
 }

@@ -62,7 +62,7 @@ pub struct OutageView {
 
 /// `GET /readyz`. It needs no token, so it contains names but no addresses.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Readiness {
+pub struct ReadinessView {
     /// Whether load balancers should send clients here: status 200 or 503.
     pub ready: bool,
     /// As in [`StatusView::phase`].
@@ -90,7 +90,7 @@ pub struct PoolView {
     pub cluster_connections: u64,
     /// Imbalance of the tier's connections per weight among the endpoints that are up.
     #[serde(flatten)]
-    pub spread: Spread,
+    pub spread: SpreadView,
     /// What `tidegate level` would do.
     pub level: LevelView,
     /// Where clients go while no broker takes them.
@@ -188,12 +188,12 @@ pub struct EndpointView {
     /// How often it was ejected.
     pub ejections_total: u64,
     /// Health as each member reports it; empty without a cluster.
-    pub seen_by: Vec<SeenBy>,
+    pub seen_by: Vec<SeenByView>,
 }
 
 /// The health of an endpoint as one member reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SeenBy {
+pub struct SeenByView {
     /// The member.
     pub member: String,
     /// Whether probes and client connections of this member succeed.
@@ -305,7 +305,7 @@ pub struct ListenerView {
 
 /// Imbalance of a pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Spread {
+pub struct SpreadView {
     /// (max - min) / mean of the connections per weight; 0 for fewer than two endpoints or no connections. With only a few connections per
     /// endpoint it means little, because a single one is a large part of the mean.
     #[serde(rename = "spread")]
@@ -315,7 +315,7 @@ pub struct Spread {
     pub connections: f64,
 }
 
-impl Spread {
+impl SpreadView {
     /// Computed from the connections per weight of each endpoint.
     pub fn of(connections_per_weight: impl IntoIterator<Item = f64>) -> Self {
         let (mut count, mut sum) = (0.0, 0.0);
@@ -348,14 +348,14 @@ mod tests {
             (vec![9.0, 10.0, 11.0], 0.2, 2.0),
             (vec![0.0, 2.0], 2.0, 2.0),
         ] {
-            let spread = Spread::of(values.clone());
+            let spread = SpreadView::of(values.clone());
             assert!((spread.ratio - ratio).abs() < 1e-9, "{values:?}");
             assert!((spread.connections - connections).abs() < 1e-9, "{values:?}");
         }
     }
 
     #[test]
-    fn member_says_self_and_words_and_every_digit_of_its_generation() {
+    fn member_json_has_self_the_state_and_the_exact_generation() {
         let member = MemberView {
             id: "lb-1".into(),
             address: None,

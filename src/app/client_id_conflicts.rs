@@ -3,54 +3,58 @@
 
 use super::api::other_members;
 use super::tier::Tier;
-use crate::admin::{self, MemberAnswer};
+use crate::admin::{self, MemberResponse};
 use crate::pool::Pool;
-use crate::pool::client_id_conflicts::{OtherClient, Suspect};
+use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The pause between two suspects, because each query makes all members visit all their connections.
-const BREATH: Duration = Duration::from_secs(2);
+const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks the suspects of a pool, one after the other, for ever.
-pub(crate) async fn name(pool: Arc<Pool>, tier: Tier) {
+/// Checks the suspects of a pool, one after the other. Never returns.
+pub(crate) async fn report(pool: Arc<Pool>, tier: Tier) {
     loop {
-        let suspect = pool.rivalry().suspect().await;
-        let rival = match suspect.rival {
+        let suspect = pool.conflicts().suspect().await;
+        let other_client = match suspect.other_client {
             Some(client) => Some(OtherClient { client, member: None }),
-            None => elsewhere(&suspect, pool.name(), &tier).await,
+            None => find_on_other_members(&suspect, pool.name(), &tier).await,
         };
-        if let Some(rival) = rival {
-            say(&suspect, pool.name(), &rival);
-            pool.rivalry().name(&suspect.client_id, rival);
+        if let Some(other_client) = other_client {
+            log_conflict(&suspect, pool.name(), &other_client);
+            pool.conflicts().confirm(&suspect.client_id, other_client);
         }
-        sleep(BREATH).await;
+        sleep(QUERY_INTERVAL).await;
     }
 }
 
 /// Finds the client on another member that has the id now.
-async fn elsewhere(suspect: &Suspect, pool: &str, tier: &Tier) -> Option<OtherClient> {
-    let question = admin::client_path(&suspect.client_id, true);
-    let answers = other_members::ask(tier.cluster(), &question).await;
-    answers.into_iter().find_map(|answer| {
-        let MemberAnswer { member, answer } = answer;
-        let answer = answer?;
-        let mut clients = answer["clients"].as_array()?.iter();
-        let lives = |client: &&Value| client["ended"].is_null() && client["pool"] == pool;
-        let client = clients.find(lives)?["address"].as_str()?.parse().ok()?;
+async fn find_on_other_members(
+    suspect: &SuspectedConflict,
+    pool: &str,
+    tier: &Tier,
+) -> Option<OtherClient> {
+    let target = admin::client_path(&suspect.client_id, true);
+    let responses = other_members::query(tier.cluster(), &target).await;
+    responses.into_iter().find_map(|response| {
+        let MemberResponse { member, response } = response;
+        let response = response?;
+        let mut clients = response["clients"].as_array()?.iter();
+        let is_live = |client: &&Value| client["ended"].is_null() && client["pool"] == pool;
+        let client = clients.find(is_live)?["address"].as_str()?.parse().ok()?;
         let member = Some(member);
         Some(OtherClient { client, member })
     })
 }
 
-fn say(suspect: &Suspect, pool: &str, rival: &OtherClient) {
+fn log_conflict(suspect: &SuspectedConflict, pool: &str, other_client: &OtherClient) {
     tracing::warn!(
         client_id = &*suspect.client_id,
         client = %suspect.client,
-        rival = %rival.client,
-        rival_on = rival.member.as_deref(),
+        rival = %other_client.client,
+        rival_on = other_client.member.as_deref(),
         pool,
         "two clients use the same client id: the broker closes one when the other connects"
     );

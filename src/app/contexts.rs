@@ -3,20 +3,20 @@
 
 use super::pool_set::Pools;
 use crate::config::Config;
-use crate::listener::{Protocol, Settings, WorkerSlot};
-use crate::metrics::Registry as Metrics;
+use crate::listener::{ListenerProtocol, Settings, WorkerSlot};
+use crate::metrics::MetricsRegistry as Metrics;
 use crate::pool::Pool;
-use crate::relay::{AbuseTracker, ByZone, Context, Origin, Routes};
+use crate::relay::{AbuseTracker, ConnectionOrigin, ListenerContext, SniRoutes, ZoneContexts};
 use crate::tls::Store;
 use std::sync::Arc;
 use tidegate_tier::rules::Rule;
 use tokio::sync::Semaphore;
 
 /// What the contexts of all listeners have in common.
-pub(super) struct Shared<'a> {
-    pub(super) seats: &'a [WorkerSlot],
+pub(super) struct ContextDependencies<'a> {
+    pub(super) worker_slots: &'a [WorkerSlot],
     pub(super) metrics: &'a Metrics,
-    pub(super) offenders: &'a Arc<AbuseTracker>,
+    pub(super) abuse_tracker: &'a Arc<AbuseTracker>,
     pub(super) config: &'a Config,
     pub(super) pools: &'a Pools,
     /// Permits to compute TLS handshakes, for each worker.
@@ -25,7 +25,7 @@ pub(super) struct Shared<'a> {
 
 /// One listener on one worker.
 struct Builder<'a> {
-    shared: &'a Shared<'a>,
+    shared: &'a ContextDependencies<'a>,
     settings: &'a Settings,
     store: Option<&'a Arc<Store>>,
     worker: usize,
@@ -34,25 +34,25 @@ struct Builder<'a> {
 
 /// What led a client to a pool.
 #[derive(Clone, Copy, Default)]
-struct Way<'a> {
+struct PoolRoute<'a> {
     rule: Option<&'a Rule>,
     instead_of: Option<&'a str>,
 }
 
-impl Shared<'_> {
+impl ContextDependencies<'_> {
     /// The contexts of a listener, one for each worker.
     pub(super) fn contexts(
         &self,
         settings: &Settings,
         store: Option<&Arc<Store>>,
-    ) -> Vec<Arc<Context>> {
+    ) -> Vec<Arc<ListenerContext>> {
         let all_pools: Arc<[_]> =
-            self.pools.counted().map(|wired| Arc::clone(&wired.pool)).collect();
+            self.pools.counted().map(|running| Arc::clone(&running.pool)).collect();
         let of_worker = |worker| {
             let all_pools = &all_pools;
             Builder { shared: self, settings, store, worker, all_pools }.listener()
         };
-        (0..self.seats.len()).map(of_worker).collect()
+        (0..self.worker_slots.len()).map(of_worker).collect()
     }
 
     fn pool(&self, name: &str) -> &Arc<Pool> {
@@ -61,54 +61,55 @@ impl Shared<'_> {
 }
 
 impl Builder<'_> {
-    fn listener(&self) -> Arc<Context> {
+    fn listener(&self) -> Arc<ListenerContext> {
         let Settings { routes, rules, .. } = self.settings;
-        let routes = routes.as_ref().map(|written| {
-            let mut routes = Routes::default();
-            for (name, pool) in written {
-                *routes.entry(name) = Some(Arc::new(self.context(pool, Way::default())));
+        let routes = routes.as_ref().map(|configured| {
+            let mut routes = SniRoutes::default();
+            for (name, pool) in configured {
+                *routes.entry(name) = Some(Arc::new(self.context(pool, PoolRoute::default())));
             }
             routes
         });
         let by_rule = |rule: &Rule| {
-            let way = Way { rule: Some(rule), ..Way::default() };
-            (rule.clone(), Arc::new(self.context(&rule.pool, way)))
+            let route = PoolRoute { rule: Some(rule), ..PoolRoute::default() };
+            (rule.clone(), Arc::new(self.context(&rule.pool, route)))
         };
         let rules = rules.iter().map(by_rule).collect();
-        let own = self.context(&self.settings.pool, Way::default());
-        Arc::new(Context { routes, rules, ..own })
+        let own = self.context(&self.settings.pool, PoolRoute::default());
+        Arc::new(ListenerContext { routes, rules, ..own })
     }
 
     /// The context of one pool, with its fallbacks: the configuration was checked to have no loop of them.
-    fn context(&self, name: &str, way: Way<'_>) -> Context {
-        let Shared { seats, metrics, offenders, config, pools, handshakes } = self.shared;
+    fn context(&self, name: &str, route: PoolRoute<'_>) -> ListenerContext {
+        let ContextDependencies { worker_slots, metrics, abuse_tracker, config, pools, handshakes } =
+            self.shared;
         let Self { settings, worker, .. } = *self;
         let pool = self.shared.pool(name);
-        let of_pool = pools.get(name).map(|wired| &wired.settings);
+        let of_pool = pools.get(name).map(|running| &running.settings);
         let outbound = of_pool.and_then(|settings| settings.tls.clone());
-        let rule = way.rule.map(Rule::to_string);
+        let rule = route.rule.map(Rule::to_string);
         let fallback = of_pool.and_then(|settings| settings.pool.fallback.as_ref());
         let fallback = fallback.map(|fallback| {
-            let way = Way { instead_of: Some(way.instead_of.unwrap_or(name)), ..way };
-            Arc::new(self.context(&fallback.pool, way))
+            let route = PoolRoute { instead_of: Some(route.instead_of.unwrap_or(name)), ..route };
+            Arc::new(self.context(&fallback.pool, route))
         });
         // Also for clients that go on to a fallback.
-        let by_rule = way.rule.map(|rule| {
+        let by_rule = route.rule.map(|rule| {
             let labels = [settings.name.clone(), rule.label(), rule.pool.clone()];
-            metrics.rules.of(labels, worker)
+            metrics.rules.for_worker(labels, worker)
         });
-        let origin = Arc::new(Origin {
+        let origin = Arc::new(ConnectionOrigin {
             listener: settings.name.clone(),
             pool: name.to_owned(),
             rule,
-            instead_of: way.instead_of.map(str::to_owned),
+            instead_of: route.instead_of.map(str::to_owned),
         });
-        let seat = &seats[worker];
+        let worker_slot = &worker_slots[worker];
         // With routes, the client's own TLS goes through to the broker and is not encrypted again.
         let outbound = outbound.filter(|_| settings.routes.is_none());
-        let one = |tallies, by_zone| Context {
+        let one = |tallies, by_zone| ListenerContext {
             origin: Arc::clone(&origin),
-            parse_mqtt: settings.protocol != Protocol::Tcp,
+            parse_mqtt: settings.protocol != ListenerProtocol::Tcp,
             settings: settings.relay.clone(),
             pool: Arc::clone(pool),
             tls: self.store.cloned(),
@@ -120,21 +121,21 @@ impl Builder<'_> {
             tallies,
             by_rule: by_rule.clone(),
             by_zone,
-            registry: Arc::clone(&seat.registry),
-            clock: seat.clock.clone(),
+            registry: Arc::clone(&worker_slot.registry),
+            clock: worker_slot.clock.clone(),
             handshakes: Arc::clone(&handshakes[worker]),
-            offenders: Arc::clone(offenders),
+            abuse_tracker: Arc::clone(abuse_tracker),
             access: config.log.access,
         };
         let zones = of_pool.and_then(|settings| settings.pool.zones.clone());
         let by_zone = zones.filter(|zones| zones.own.is_some()).map(|zones| {
             let of = |is_near| {
-                let tallies = metrics.listeners.of_zone(&settings.name, name, is_near, worker);
+                let tallies = metrics.listeners.for_zone(&settings.name, name, is_near, worker);
                 Arc::new(one(tallies, None))
             };
-            ByZone { zones, near: of(true), far: of(false) }
+            ZoneContexts { zones, near: of(true), far: of(false) }
         });
-        let tallies = metrics.listeners.of(&settings.name, &settings.pool, worker);
-        Context { fallback, ..one(tallies, by_zone) }
+        let tallies = metrics.listeners.for_worker(&settings.name, &settings.pool, worker);
+        ListenerContext { fallback, ..one(tallies, by_zone) }
     }
 }

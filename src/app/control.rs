@@ -1,18 +1,18 @@
 //! The control thread: runs pools, discovery, health, cluster, reloads and the lifecycle of the instance.
 
-use super::api::InstanceSource;
-use super::api::clients::Clients;
+use super::api::InstanceBackend;
+use super::api::clients::LiveClients;
 use super::bans;
-use super::history::History;
+use super::history::MetricHistory;
 use super::levelling::Levelling;
-use super::lifecycle::{Lifecycle, Phase};
-use super::limits::Limits;
-use super::listeners::{Listeners, PreparedListeners};
-use super::orders::file::{OrderFile, Unstored};
+use super::lifecycle::{InstancePhase, Lifecycle};
+use super::limits::ResourceLimits;
+use super::listeners::{ListenerSet, PreparedListeners};
+use super::orders::file::{OrderFile, StoreErrorCollector};
 use super::own_sockets::OwnSockets;
 use super::pool_set::{PoolSet, Pools};
 use super::pools::PoolDependencies;
-use super::reload::active_config::{ActiveConfig, Request};
+use super::reload::active_config::{ActiveConfig, ReloadRequest};
 use super::reload::{self, Reloader};
 use super::start::{Signals, StartError};
 use super::systemd::notify;
@@ -23,13 +23,13 @@ use super::upgrade::handover::OldProcess;
 use super::upgrade::migration::MigrationReceiver;
 use super::upgrade::takeover;
 use super::watch::certificates::CertificateWatch;
-use super::watch::config_file::Differs;
+use super::watch::config_file::ConfigDrift;
 use crate::admin;
 use crate::clock::system_clock;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::discovery::Resolver;
-use crate::metrics::Registry as Metrics;
+use crate::metrics::MetricsRegistry as Metrics;
 use crate::orders::Orders;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -47,30 +47,30 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Control {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
-    pub(crate) phase: watch::Sender<Phase>,
+    pub(crate) phase: watch::Sender<InstancePhase>,
     pub(crate) signals: Signals,
     pub(crate) drain: CancellationToken,
     pub(crate) stop: CancellationToken,
     pub(crate) admin_socket: TcpListener,
     /// The old process, which serves until this one does, and the gossip socket inherited from it.
-    pub(crate) predecessor: Option<OldProcess>,
+    pub(crate) old_process: Option<OldProcess>,
     pub(crate) gossip: Option<UdpSocket>,
     /// They start to accept once there are pools.
     pub(crate) prepared: PreparedListeners,
-    pub(crate) listeners: Listeners,
-    pub(crate) limits: Limits,
-    pub(crate) history: Arc<History>,
+    pub(crate) listeners: ListenerSet,
+    pub(crate) limits: ResourceLimits,
+    pub(crate) history: Arc<MetricHistory>,
 }
 
 /// Most reloads that can wait. One takes milliseconds.
 const RELOADS_MAX: usize = 8;
 
 /// Why operators' orders could not be written to their file, updated after each attempt.
-type Failures = watch::Receiver<Option<String>>;
+type StoreErrorReceiver = watch::Receiver<Option<String>>;
 
-type Started = Result<Arc<InstanceSource>, StartError>;
+type StartResult = Result<Arc<InstanceBackend>, StartError>;
 
-struct Running {
+struct ControlLoop {
     signals: Signals,
     lifecycle: Lifecycle,
     drain: CancellationToken,
@@ -78,25 +78,25 @@ struct Running {
     /// Ends after the cluster has announced that this instance leaves.
     cluster: Tasks,
     reloader: Reloader,
-    desk: Option<ReloadSocket>,
+    reload_socket: Option<ReloadSocket>,
 }
 
 impl Control {
     /// Starts the thread and waits until connections are accepted.
-    pub(crate) fn start(self) -> Result<(JoinHandle<()>, Arc<InstanceSource>), StartError> {
-        let (report, started) = sync_channel::<Started>(1);
+    pub(crate) fn start(self) -> Result<(JoinHandle<()>, Arc<InstanceBackend>), StartError> {
+        let (report, started) = sync_channel::<StartResult>(1);
         let thread = std::thread::Builder::new()
             .name("tidegate-control".into())
             .spawn(move || self.run(&report))
             .map_err(StartError::Thread)?;
         let lost = |_gone| StartError::Thread(io::ErrorKind::BrokenPipe.into());
-        let source = started.recv().map_err(lost)??;
-        Ok((thread, source))
+        let backend = started.recv().map_err(lost)??;
+        Ok((thread, backend))
     }
 
-    fn run(self, report: &SyncSender<Started>) {
+    fn run(self, report: &SyncSender<StartResult>) {
         // When this thread ends, the instance stops, even after a panic.
-        let _with_us = self.stop.clone().drop_guard();
+        let _stop_on_exit = self.stop.clone().drop_guard();
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
@@ -110,8 +110,8 @@ impl Control {
                     report.send(Err(error)).ok();
                 }
                 Ok(running) => {
-                    report.send(Ok(Arc::clone(&running.reloader.source))).ok();
-                    running.live().await;
+                    report.send(Ok(Arc::clone(&running.reloader.backend))).ok();
+                    running.serve().await;
                 }
             }
         });
@@ -119,98 +119,100 @@ impl Control {
         runtime.shutdown_timeout(Duration::from_secs(1));
     }
 
-    async fn build(mut self) -> Result<Running, StartError> {
-        let former = (self.predecessor.take(), self.gossip.take());
+    async fn build(mut self) -> Result<ControlLoop, StartError> {
+        let former = (self.old_process.take(), self.gossip.take());
         let (config, metrics) = (&self.config, &self.metrics);
         let (path, digest) = self.signals.file();
-        let taken = watch::Sender::new(ActiveConfig::new(config, digest));
-        let wiring = self.wiring(&taken);
+        let active_config = watch::Sender::new(ActiveConfig::new(config, digest));
+        let pool_deps = self.pool_dependencies(&active_config);
         let cluster = Tasks::default();
         let pools = PoolSet::default();
         pools.register(metrics);
-        let tasks = (&wiring, &cluster);
-        let (tier, stored, predecessor) = self.join(&pools, path.as_deref(), former, tasks).await?;
+        let tasks = (&pool_deps, &cluster);
+        let (tier, store_error, old_process) =
+            self.join(&pools, path.as_deref(), former, tasks).await?;
         let (reloads, requests) = mpsc::channel(RELOADS_MAX);
-        let source = self.source(&pools, (&tier, stored), &taken, &reloads);
+        let backend = self.backend(&pools, (&tier, store_error), &active_config, &reloads);
         let mut listeners = self.listeners;
         listeners.commit(self.prepared, config, &pools);
         let lifecycle = Lifecycle {
-            source: Arc::clone(&source),
+            backend: Arc::clone(&backend),
             phase: self.phase,
-            registries: wiring.registries.clone(),
+            registries: pool_deps.registries.clone(),
             stop_accepting: listeners.stop_accepting.clone(),
         };
-        source.start_tasks(path.clone(), Arc::clone(&self.limits.memory), &wiring.tasks);
-        let api: Arc<dyn admin::AdminBackend> = Arc::<InstanceSource>::clone(&source);
-        tier::answer(tier.cluster(), (&api, &pools), &cluster).await;
+        backend.start_tasks(path.clone(), Arc::clone(&self.limits.memory), &pool_deps.tasks);
+        let api: Arc<dyn admin::AdminBackend> = Arc::<InstanceBackend>::clone(&backend);
+        tier::serve_queries(tier.cluster(), (&api, &pools), &cluster).await;
         let admin_socket = self.admin_socket.try_clone().map_err(StartError::Thread)?;
         let admin = admin::start(config.admin.clone(), api, self.admin_socket)
             .map_err(StartError::Admin)?;
         let (adopter, stop) = (listeners.adopter(), self.stop.clone());
-        let heir = MigrationReceiver { adopter, source: Arc::clone(&source), stop };
-        let door = takeover::take_the_rest(predecessor, heir, config)?;
-        listeners.outlive();
-        let obeys = self.signals != Signals::Ignore;
-        let desk = obeys.then(|| ReloadSocket::open(&reloads, &wiring.tasks)).flatten();
+        let migration_receiver = MigrationReceiver { adopter, backend: Arc::clone(&backend), stop };
+        let handover_socket = takeover::complete(old_process, migration_receiver, config)?;
+        listeners.store_in_systemd();
+        let handles_signals = self.signals != Signals::Ignore;
+        let reload_socket =
+            handles_signals.then(|| ReloadSocket::open(&reloads, &pool_deps.tasks)).flatten();
         let reloader = Reloader {
-            bans: bans::start(&tier, &listeners, &source.clients, &wiring),
+            bans: bans::start(&tier, &listeners, &backend.clients, &pool_deps),
             path,
-            taken,
+            active_config,
             listeners,
             limits: self.limits,
-            wiring,
+            pool_deps,
             admin,
             admin_socket: Some(admin_socket),
-            door,
-            departures: None,
-            source,
+            handover_socket,
+            migration_sender: None,
+            backend,
             requests,
             certificates: CertificateWatch::new(),
-            counts: reload::Counts::register(metrics),
+            counts: reload::ReloadCounts::register(metrics),
         };
-        Ok(Running {
+        Ok(ControlLoop {
             signals: self.signals,
             lifecycle,
             drain: self.drain,
             stop: self.stop,
             cluster,
             reloader,
-            desk,
+            reload_socket,
         })
     }
 
-    fn source(
+    fn backend(
         &self,
         pools: &PoolSet,
-        (tier, stored): (&Tier, Option<Failures>),
-        taken: &watch::Sender<Arc<ActiveConfig>>,
-        reloads: &mpsc::Sender<Request>,
-    ) -> Arc<InstanceSource> {
+        (tier, store_error): (&Tier, Option<StoreErrorReceiver>),
+        active_config: &watch::Sender<Arc<ActiveConfig>>,
+        reloads: &mpsc::Sender<ReloadRequest>,
+    ) -> Arc<InstanceBackend> {
         let (config, listeners) = (&self.config, &self.listeners);
-        let clients = Arc::new(Clients {
+        let clients = Arc::new(LiveClients {
             instance: config.instance.name.clone(),
-            seats: listeners.seats.as_slice().into(),
+            worker_slots: listeners.worker_slots.as_slice().into(),
             pools: pools.clone(),
-            in_force: taken.subscribe(),
+            active_config: active_config.subscribe(),
             runtime: Handle::current(),
         });
         let (tier_view, runs) = (tier.view(), Mutex::default());
         let levelling = Levelling { clients: Arc::clone(&clients), tier: tier_view, runs };
-        Arc::new(InstanceSource {
+        Arc::new(InstanceBackend {
             name: config.instance.name.clone(),
             started: tokio::time::Instant::now(),
             phase: self.phase.subscribe(),
-            in_force: taken.subscribe(),
+            active_config: active_config.subscribe(),
             metrics: self.metrics.clone(),
             pools: pools.clone(),
             tier: tier.clone(),
-            stored,
-            listeners: Arc::clone(&listeners.shown),
+            store_error,
+            listeners: Arc::clone(&listeners.active),
             reloads: self.signals.file().0.map(|_| reloads.clone()),
-            file_differs: Differs::register(&self.metrics),
+            file_differs: ConfigDrift::register(&self.metrics),
             levelling: Arc::new(levelling),
             clients,
-            room: Arc::clone(&self.limits.room),
+            connection_limit: Arc::clone(&self.limits.connection_limit),
             history: Arc::clone(&self.history),
             problems: Mutex::default(),
         })
@@ -221,77 +223,80 @@ impl Control {
         &self,
         pools: &PoolSet,
         path: Option<&Path>,
-        (predecessor, socket): (Option<OldProcess>, Option<UdpSocket>),
-        (wiring, tasks): (&PoolDependencies, &Tasks),
-    ) -> Result<(Tier, Option<Failures>, Option<OldProcess>), StartError> {
+        (old_process, socket): (Option<OldProcess>, Option<UdpSocket>),
+        (pool_deps, tasks): (&PoolDependencies, &Tasks),
+    ) -> Result<(Tier, Option<StoreErrorReceiver>, Option<OldProcess>), StartError> {
         let config = &self.config;
         let configured = config.pools.iter();
         pools.store(Pools {
-            current: configured.map(|settings| wiring.start(config, settings)).collect(),
+            current: configured.map(|settings| pool_deps.start(config, settings)).collect(),
             leaving: Vec::new(),
         });
-        let (predecessor, handed) =
-            takeover::take_over(predecessor, pools, (&self.metrics, &self.history)).await?;
+        let (old_process, inherited_orders) =
+            takeover::take_over(old_process, pools, (&self.metrics, &self.history)).await?;
         let file = OrderFile::of(config, path);
-        let mut said = file.as_ref().map(OrderFile::read).unwrap_or_default();
-        said.extend(handed);
+        let mut known_orders = file.as_ref().map(OrderFile::read).unwrap_or_default();
+        known_orders.extend(inherited_orders);
         let name = &config.instance.name;
-        let orders = Orders::new(name, said, system_clock());
+        let orders = Orders::new(name, known_orders, system_clock());
         let tier = if let Some(settings) = &config.cluster {
             let former = (orders.clone(), socket);
-            let (settings, resolver) = (settings.clone(), &wiring.resolver);
-            let counted = (pools, self.listeners.offenders());
+            let (settings, resolver) = (settings.clone(), &pool_deps.resolver);
+            let counted = (pools, self.listeners.abuse_tracker());
             let joined = tier::join(settings, config, counted, resolver, former, tasks);
             let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
             self.metrics.collector(Box::new(cluster.collector()));
-            if predecessor.is_some() {
-                tier::hear_the_others(&cluster).await;
+            if old_process.is_some() {
+                tier::wait_for_members(&cluster).await;
             }
             Tier::new(orders, cluster)
         } else {
             tasks.spawn(orders.clone().expire());
             Tier::alone(orders, name)
         };
-        let stored = file.map(|file| {
-            let (stored, failures) = watch::channel(None);
-            tasks.spawn(file.keep(tier.orders.view(), stored));
-            self.metrics.collector(Box::new(Unstored(failures.clone())));
+        let store_error = file.map(|file| {
+            let (store_error, failures) = watch::channel(None);
+            tasks.spawn(file.store_changes(tier.orders.view(), store_error));
+            self.metrics.collector(Box::new(StoreErrorCollector(failures.clone())));
             failures
         });
-        for wired in &pools.now().current {
-            tier::connect(wired, &tier);
-            wired.is_listed().await;
+        for running in &pools.now().current {
+            tier::connect(running, &tier);
+            running.wait_for_fixed_endpoints().await;
         }
-        Ok((tier, stored, predecessor))
+        Ok((tier, store_error, old_process))
     }
 
-    fn wiring(&self, taken: &watch::Sender<Arc<ActiveConfig>>) -> PoolDependencies {
-        let seats = self.listeners.seats.iter();
+    fn pool_dependencies(
+        &self,
+        active_config: &watch::Sender<Arc<ActiveConfig>>,
+    ) -> PoolDependencies {
+        let worker_slots = self.listeners.worker_slots.iter();
         let own = self.prepared.addrs(&[]).into_iter();
         PoolDependencies {
             resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),
             own: OwnSockets::new(own.chain(self.admin_socket.local_addr())),
-            registries: seats.map(|seat| Arc::clone(&seat.registry)).collect(),
-            in_force: taken.subscribe(),
+            registries: worker_slots.map(|worker_slot| Arc::clone(&worker_slot.registry)).collect(),
+            active_config: active_config.subscribe(),
             tasks: Tasks { end: self.stop.child_token(), ..Tasks::default() },
         }
     }
 }
 
-impl Running {
-    async fn live(mut self) {
-        let cluster = self.reloader.source.tier.cluster().cloned();
-        let obeys = self.signals != Signals::Ignore;
-        let is_followed = tokio::select! {
+impl ControlLoop {
+    async fn serve(mut self) {
+        let cluster = self.reloader.backend.tier.cluster().cloned();
+        let handles_signals = self.signals != Signals::Ignore;
+        let is_replaced = tokio::select! {
             () = self.stop.cancelled() => false,
             () = until_drained(&self.lifecycle, &self.signals, &self.drain, cluster.as_ref()) => false,
-            () = self.reloader.run(obeys) => true,
-            () = feed_watchdog(obeys, || true) => false,
+            () = self.reloader.run(handles_signals) => true,
+            () = feed_watchdog(handles_signals, || true) => false,
         };
-        if is_followed {
+        if is_replaced {
             // The new process has this instance's name, its sockets and the admin API.
             self.cluster.end.cancel();
-            self.see_out(obeys).await;
+            self.serve_remaining(handles_signals).await;
             self.stop.cancel();
             return;
         }
@@ -305,11 +310,11 @@ impl Running {
     }
 
     /// Serves the remaining connections. One signal, even before the takeover, closes them as in a drain, a second one at once.
-    async fn see_out(&mut self, obeys: bool) {
+    async fn serve_remaining(&mut self, handles_signals: bool) {
         let Self { signals, lifecycle, drain, stop, reloader, .. } = self;
-        let was_told = !reloader.source.is_ready();
-        let told = || async {
-            if !was_told {
+        let was_signalled = !reloader.backend.is_ready();
+        let first_signal = || async {
+            if !was_signalled {
                 tokio::select! {
                     () = drain.cancelled() => {}
                     () = signal(signals) => {}
@@ -317,21 +322,25 @@ impl Running {
             }
         };
         let at_once = async {
-            told().await;
-            if self.desk.as_ref().is_some_and(|desk| !desk.is_staffed()) {
+            first_signal().await;
+            if self
+                .reload_socket
+                .as_ref()
+                .is_some_and(|reload_socket| !reload_socket.is_listening())
+            {
                 // systemd waits for this process to end before it starts another one, and clients wait for that.
                 tracing::warn!("the new process has ended: stopping at once for a restart");
                 return;
             }
-            tokio::time::sleep(ONE_SIGNAL).await;
+            tokio::time::sleep(SIGNAL_DEBOUNCE).await;
             signal(signals).await;
         };
-        let is_watched = || !self.desk.as_ref().is_some_and(ReloadSocket::is_followed);
+        let is_watched = || !self.reload_socket.as_ref().is_some_and(ReloadSocket::is_replaced);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = reloader.see_out(lifecycle, told()) => {}
+            () = reloader.serve_remaining(lifecycle, first_signal()) => {}
             () = at_once => {}
-            () = feed_watchdog(obeys, is_watched) => {}
+            () = feed_watchdog(handles_signals, is_watched) => {}
         }
     }
 }
@@ -357,7 +366,7 @@ async fn until_drained(
     }
     let second_signal = async {
         // timeout(1) and terminals signal both the process and its group, which counts as one signal.
-        tokio::time::sleep(ONE_SIGNAL).await;
+        tokio::time::sleep(SIGNAL_DEBOUNCE).await;
         signal(signals).await;
     };
     tokio::select! {
@@ -370,15 +379,15 @@ async fn until_drained(
 }
 
 /// Runs forever. Does nothing for an instance embedded in another program.
-async fn feed_watchdog(obeys: bool, is_watched: impl Fn() -> bool) {
-    if !obeys {
+async fn feed_watchdog(handles_signals: bool, is_watched: impl Fn() -> bool) {
+    if !handles_signals {
         return std::future::pending().await;
     }
     notify::feed_watchdog(is_watched).await;
 }
 
 /// Signals within this time count as one.
-const ONE_SIGNAL: Duration = Duration::from_millis(100);
+const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(100);
 
 async fn signal(signals: &Signals) {
     use tokio::signal::unix::{SignalKind, signal};
@@ -400,7 +409,7 @@ async fn signal(signals: &Signals) {
         let (name, drains) = tokio::select! {
             _ = terminate.recv() => ("SIGTERM", true),
             _ = interrupt.recv() => ("SIGINT", true),
-            // HAProxy stops by one and NGINX opens its logs anew, so scripts may still send them. By default they end a process at once.
+            // Scripts may still send these: HAProxy stops on SIGUSR1 and NGINX reopens its logs. By default they end a process at once.
             _ = user1.recv() => ("SIGUSR1", false),
             _ = user2.recv() => ("SIGUSR2", false),
         };

@@ -1,59 +1,59 @@
-//! Wills that are held for clients of another instance: asks the members that may hold one to release it, and answers them.
+//! Wills that are held for clients of another instance: requests their release from other members, and serves such requests.
 
 use super::pool_set::PoolSet;
 use crate::cluster::Cluster;
 use crate::pool::Pool;
-use crate::pool::held_wills::{Asked, RELEASE_TIMEOUT, WillKey};
+use crate::pool::held_wills::{RELEASE_TIMEOUT, ReleaseReceiver, WillKey};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The first word of a question. The pool and the keys follow.
-const WORD: &str = "wills";
+/// The first word of a query. The pool and the keys follow.
+const QUERY_PREFIX: &str = "wills";
 
-/// Questions of a pool under way. The cluster allows more, which are left to other pools and to operators.
-const UNDER_WAY_MAX: usize = 8;
+/// Most queries of a pool in flight. The cluster allows more, which are left to other pools and to operators.
+const IN_FLIGHT_MAX: usize = 8;
 
-/// Asks for the clients of one pool for ever.
-pub(crate) async fn ask(pool: Arc<Pool>, cluster: Cluster) {
-    let (mut asked, mut under_way) = (Asked::default(), JoinSet::new());
+/// Sends the release requests for the clients of one pool. Never returns.
+pub(crate) async fn request_releases(pool: Arc<Pool>, cluster: Cluster) {
+    let (mut receiver, mut in_flight) = (ReleaseReceiver::default(), JoinSet::new());
     loop {
-        while under_way.len() >= UNDER_WAY_MAX {
-            under_way.join_next().await;
+        while in_flight.len() >= IN_FLIGHT_MAX {
+            in_flight.join_next().await;
         }
-        let (to, questions) = tokio::select! {
-            questions = pool.wills().questions(&mut asked) => questions,
-            Some(_) = under_way.join_next() => continue,
+        let (to, requests) = tokio::select! {
+            requests = pool.wills().release_requests(&mut receiver) => requests,
+            Some(_) = in_flight.join_next() => continue,
         };
-        let mut text = format!("{WORD} {}", pool.name());
-        for question in &questions {
+        let mut text = format!("{QUERY_PREFIX} {}", pool.name());
+        for request in &requests {
             // Writing to a string does not fail.
-            write!(text, " {}", question.key.0).ok();
+            write!(text, " {}", request.key.0).ok();
         }
-        let answers = cluster.inquire(text, to, RELEASE_TIMEOUT);
-        under_way.spawn(async move {
-            if let Ok(mut answers) = answers {
-                let all = async { while answers.recv().await.is_some() {} };
+        let replies = cluster.inquire(text, to, RELEASE_TIMEOUT);
+        in_flight.spawn(async move {
+            if let Ok(mut replies) = replies {
+                let all = async { while replies.recv().await.is_some() {} };
                 drop(timeout(RELEASE_TIMEOUT, all).await);
             }
-            // Now their clients go on.
-            drop(questions);
+            // This lets their clients continue.
+            drop(requests);
         });
     }
 }
 
-/// Releases what another member asks for; ready when the brokers have heard it. `None`: the question is about something else.
+/// Releases the wills that another member requests; ready when the brokers have received that. `None`: the query is not about wills.
 pub(crate) fn release(text: &str, pools: &PoolSet) -> Option<impl Future<Output = ()> + use<>> {
     let mut words = text.split(' ');
-    words.next().filter(|word| *word == WORD)?;
+    words.next().filter(|word| *word == QUERY_PREFIX)?;
     let name = words.next()?;
     let pools = pools.load();
-    let wired = pools.counted().find(|wired| wired.pool.name() == name);
+    let running = pools.counted().find(|running| running.pool.name() == name);
     let mut ended = Vec::new();
-    if let Some(wired) = wired {
+    if let Some(running) = running {
         let keys = words.filter_map(|key| Some(WillKey(key.parse().ok()?)));
-        ended.extend(keys.filter_map(|key| wired.pool.wills().release_here(key)));
+        ended.extend(keys.filter_map(|key| running.pool.wills().release_here(key)));
     }
     Some(async move {
         for ended in ended {

@@ -18,9 +18,9 @@ pub struct Host {
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct HostFinding {
     /// The current value, and what it is enough for.
-    pub what: String,
+    pub description: String,
     /// What to change. `None`: nothing.
     pub advice: Option<String>,
 }
@@ -38,12 +38,12 @@ impl Host {
     }
 
     /// Compares the limits with this configuration.
-    pub fn judge(&self, config: &Config) -> Vec<Finding> {
+    pub fn evaluate(&self, config: &Config) -> Vec<HostFinding> {
         /// Conntrack entries per client: one for its connection, one for the broker's, and as many again for connections that have just
         /// ended.
-        const TRACKED: u64 = 4;
+        const CONNTRACK_PER_CLIENT: u64 = 4;
         /// Assumes that clients are spread over at least this many brokers. Each broker has its own range of local ports.
-        const SHARE: u64 = 2;
+        const BROKERS_MIN: u64 = 2;
         let connections = connections_with(self.descriptors, config);
         let wanted = u64::from(config.limits.max_connections);
         let reserved = reserved(config);
@@ -53,8 +53,8 @@ impl Host {
         let backlog = config.listeners.iter().map(|listener| u64::from(listener.backlog));
         let backlog = backlog.max().unwrap_or(0);
         let mut findings = vec![
-            Finding {
-                what: format!("{} descriptors: {connections} connections", self.descriptors),
+            HostFinding {
+                description: format!("{} descriptors: {connections} connections", self.descriptors),
                 advice: match wanted {
                     0 if self.descriptors < 2 * reserved => Some(format!(
                         "set LimitNOFILE= (or ulimit -Hn) to {reserved} and two per client"
@@ -66,16 +66,16 @@ impl Host {
                     _ => None,
                 },
             },
-            Finding {
-                what: format!("{ports} local ports: as many connections to one broker"),
-                advice: (ports < connections / SHARE).then(|| {
+            HostFinding {
+                description: format!("{ports} local ports: as many connections to one broker"),
+                advice: (ports < connections / BROKERS_MIN).then(|| {
                     "set net.ipv4.ip_local_port_range = 1024 65535, or more source_addresses"
                         .to_owned()
                 }),
             },
         ];
-        let tracked = (TRACKED * connections).min(u64::from(u32::MAX));
-        for (name, is, needed, what) in [
+        let tracked = (CONNTRACK_PER_CLIENT * connections).min(u64::from(u32::MAX));
+        for (name, value, needed, description) in [
             ("net.core.somaxconn", self.somaxconn, backlog, "clients that wait to be accepted"),
             ("net.ipv4.tcp_max_syn_backlog", self.syn_backlog, 1024, "TCP handshakes under way"),
             (
@@ -85,20 +85,20 @@ impl Host {
                 "tracked connections, of which each client needs several; or no tracking for these ports",
             ),
         ] {
-            findings.extend(is.map(|is| Finding {
-                what: format!("{name} = {is}: {what}"),
-                advice: (is < needed).then(|| format!("set {name} = {needed}")),
+            findings.extend(value.map(|value| HostFinding {
+                description: format!("{name} = {value}: {description}"),
+                advice: (value < needed).then(|| format!("set {name} = {needed}")),
             }));
         }
         findings
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for HostFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.advice {
-            None => write!(f, "ok   {}", self.what),
-            Some(advice) => write!(f, "look {}; {advice}", self.what),
+            None => write!(f, "ok   {}", self.description),
+            Some(advice) => write!(f, "look {}; {advice}", self.description),
         }
     }
 }
@@ -108,11 +108,11 @@ fn setting(path: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
-/// Raises the limit of open files, makes room for them, and logs which host limits are too low.
+/// Raises the limit of open files, enlarges the descriptor table, and logs which host limits are too low.
 pub(crate) fn prepare(config: &Config) {
     raise_descriptor_limit();
     reserve_descriptors();
-    let low = Host::read().judge(config);
+    let low = Host::read().evaluate(config);
     let low: Vec<_> = low.iter().filter_map(|finding| finding.advice.as_deref()).collect();
     if !low.is_empty() {
         let advice = low.join("; ");
@@ -128,13 +128,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_told_what_is_too_little_and_nothing_else() {
-        let folder =
-            std::env::temp_dir().join(format!("tidegate-host-{}.toml", std::process::id()));
+    fn only_limits_that_are_too_low_get_advice() {
+        let path = std::env::temp_dir().join(format!("tidegate-host-{}.toml", std::process::id()));
         let text = "[[listeners]]\nbind = '127.0.0.1:0'\n[pools.p]\nendpoints = ['127.0.0.1:1']";
-        std::fs::write(&folder, text).unwrap();
-        let config = crate::config::load(&folder).unwrap();
-        std::fs::remove_file(folder).unwrap();
+        std::fs::write(&path, text).unwrap();
+        let config = crate::config::load(&path).unwrap();
+        std::fs::remove_file(path).unwrap();
         let good = Host {
             descriptors: 1 << 20,
             local_ports: 1 << 20,
@@ -143,7 +142,7 @@ mod tests {
             tracked_max: Some(u64::from(u32::MAX)),
         };
         let low = |host: Host| -> Vec<String> {
-            let findings = host.judge(&config);
+            let findings = host.evaluate(&config);
             findings.into_iter().filter_map(|finding| finding.advice).collect()
         };
         assert_eq!(low(good), Vec::<String>::new());

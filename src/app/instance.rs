@@ -7,20 +7,20 @@
 //! | `admin` | tokio | the admin API |
 //! | `tidegate-log` | none | writes log lines |
 
-use super::api::{COMMIT, InstanceSource, VERSION, views};
+use super::api::{COMMIT, InstanceBackend, VERSION, views};
 use super::control::Control;
 use super::host;
-use super::lifecycle::Phase;
-use super::limits::Limits;
-use super::listeners::{self, ActiveListener, ListenerError, Listeners};
+use super::lifecycle::InstancePhase;
+use super::limits::ResourceLimits;
+use super::listeners::{self, ActiveListener, ListenerError, ListenerSet};
 use super::start::{Signals, StartError, bind_admin};
 use super::systemd::fd_store::FdStore;
 use super::systemd::service;
 use super::upgrade::handover::OldProcess;
 use crate::config::Config;
 use crate::listener::{WorkerSlot, Workers};
-use crate::metrics::Registry as Metrics;
-use crate::relay::{Clock, Registry};
+use crate::metrics::MetricsRegistry as Metrics;
+use crate::relay::{ConnectionRegistry, WorkerClock};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub struct Instance {
     listeners: Vec<(String, SocketAddr)>,
     admin: SocketAddr,
-    source: Arc<InstanceSource>,
+    backend: Arc<InstanceBackend>,
     drain: CancellationToken,
     stop: CancellationToken,
     control: JoinHandle<()>,
@@ -45,12 +45,12 @@ impl Instance {
         host::prepare(config);
         let metrics = Metrics::new((VERSION, COMMIT), &config.instance.name);
         let worker_count = worker_count(config);
-        let obeys = signals != Signals::Ignore;
-        let handover = service::handover_path(&config.instance).filter(|_| obeys);
+        let handles_signals = signals != Signals::Ignore;
+        let handover = service::handover_path(&config.instance).filter(|_| handles_signals);
         let found = OldProcess::find(handover.as_deref(), &config.instance.name, VERSION)?;
-        let (predecessor, mut inherited) = found.unzip();
+        let (old_process, mut inherited) = found.unzip();
         let inherited = inherited.get_or_insert_default();
-        let store = FdStore::open(obeys, inherited);
+        let store = FdStore::open(handles_signals, inherited);
         let prepared = listeners::prepare(&[], config, worker_count, inherited);
         let prepared = prepared.map_err(|errors| StartError::Listener(first(errors)))?;
         let admin_socket = inherited.admin(config.admin.bind);
@@ -59,21 +59,21 @@ impl Instance {
         let cluster = config.cluster.as_ref();
         let gossip = cluster.and_then(|cluster| inherited.gossip(cluster.bind));
 
-        let phase = watch::Sender::new(Phase::Ready);
+        let phase = watch::Sender::new(InstancePhase::Ready);
         let drain = CancellationToken::new();
         let stop = CancellationToken::new();
-        let limits = Limits::of(config, worker_count);
+        let limits = ResourceLimits::of(config, worker_count);
         metrics.collector(Box::new(limits.clone()));
-        let seats: Vec<_> = (0..worker_count)
+        let worker_slots: Vec<_> = (0..worker_count)
             .map(|_| {
-                let registry = Registry::new(Arc::clone(&limits.buffers))?;
-                Ok(WorkerSlot { registry: Arc::new(registry), clock: Clock::default() })
+                let registry = ConnectionRegistry::new(Arc::clone(&limits.buffers))?;
+                Ok(WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() })
             })
             .collect::<io::Result<_>>()
             .map_err(StartError::Thread)?;
         let stop_accepting = stop.child_token();
         let (workers, threads) =
-            Workers::start(&seats, &stop).map_err(|error| stopped(&stop, error))?;
+            Workers::start(&worker_slots, &stop).map_err(|error| stopped(&stop, error))?;
         let control = Control {
             config: config.clone(),
             metrics: metrics.clone(),
@@ -82,27 +82,27 @@ impl Instance {
             drain: drain.clone(),
             stop: stop.clone(),
             admin_socket,
-            predecessor,
+            old_process,
             gossip,
             prepared,
-            listeners: Listeners::new(
+            listeners: ListenerSet::new(
                 workers,
-                seats,
+                worker_slots,
                 metrics,
-                Arc::clone(&limits.room),
+                Arc::clone(&limits.connection_limit),
                 stop_accepting,
                 store,
             ),
             limits,
             history: Arc::default(),
         };
-        let (control, source) = control.start().inspect_err(|_error| stop.cancel())?;
+        let (control, backend) = control.start().inspect_err(|_error| stop.cancel())?;
         tracing::info!(instance = %config.instance.name, version = VERSION, commit = COMMIT, %admin, "started");
-        let named = |shown: &ActiveListener| (shown.settings.name.clone(), shown.addr);
+        let named = |active: &ActiveListener| (active.settings.name.clone(), active.addr);
         Ok(Self {
-            listeners: source.listeners.load().iter().map(named).collect(),
+            listeners: backend.listeners.load().iter().map(named).collect(),
             admin,
-            source,
+            backend,
             drain,
             stop,
             control,
@@ -121,20 +121,20 @@ impl Instance {
     }
 
     /// The current phase.
-    pub fn phase(&self) -> Phase {
-        *self.source.phase.borrow()
+    pub fn phase(&self) -> InstancePhase {
+        *self.backend.phase.borrow()
     }
 
     /// Number of endpoints that are up, degraded or half-open, over all pools.
     pub fn eligible_endpoints(&self) -> usize {
-        let pools = self.source.pools.load();
+        let pools = self.backend.pools.load();
         let current = pools.current.iter();
-        current.flat_map(|wired| wired.pool.report()).filter(views::is_proven).count()
+        current.flat_map(|running| running.pool.report()).filter(views::is_proven).count()
     }
 
     /// Live members of the cluster, including this one.
     pub fn members(&self) -> usize {
-        self.source.tier.view().borrow().members() as usize
+        self.backend.tier.view().borrow().members() as usize
     }
 
     /// Starts the drain, as SIGTERM does.

@@ -1,8 +1,8 @@
 //! Levels a pool: closes connections on endpoints that have more than their share, quietly and at a pace, so that their clients connect to
-//! the others. An operator asks for it, or `pools.NAME.level` does so by itself. Every member closes its own part.
+//! the others. An operator starts it, or `pools.NAME.level` does so automatically. Every member closes its own part.
 
-use super::api::clients::Clients;
-use super::lifecycle::{POLL_INTERVAL, Spread};
+use super::api::clients::LiveClients;
+use super::lifecycle::{CloseSchedule, POLL_INTERVAL};
 use crate::client_class::ClientClass;
 use crate::clock::{system_clock, unix_ms};
 use crate::close_reason::CloseReason;
@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, Rank, excess, own_part, wanted};
+use tidegate_tier::balance::level::{
+    AffinityKey, EndpointLoad, Rank, excess, own_part, preferred_endpoint,
+};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::peer::PeerCounts;
@@ -26,24 +28,24 @@ use tokio::time::{Instant, sleep};
 /// Why a pool cannot be levelled now.
 pub(crate) const UNDER_WAY: &str = "it is being levelled, until the clients are back";
 
-/// All members look at the same time of the wall clock, so that they compute their parts from the same counts.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// All members check at the same time of the wall clock, so that they compute their parts from the same counts.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Endpoints and members have to be unchanged for this long before connections are levelled without an operator.
-const CALM_FOR: Duration = Duration::from_secs(60);
+const STABLE_FOR: Duration = Duration::from_secs(60);
 
 /// A client is not levelled again within this time.
-const RESTS_FOR: Duration = Duration::from_secs(600);
+const COOLDOWN: Duration = Duration::from_secs(600);
 
-/// Clients reconnect within this time, as far as they do.
-const COMES_BACK: Duration = Duration::from_secs(15);
+/// Clients that reconnect at all do so within this time.
+const RECONNECT_TIME: Duration = Duration::from_secs(15);
 
 /// A client that was silent for this long is idle.
 const IDLE_FOR: Duration = Duration::from_secs(10);
 
 /// See the module. Call its methods on the control thread or the admin thread.
 pub(crate) struct Levelling {
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) clients: Arc<LiveClients>,
     pub(crate) tier: watch::Receiver<Arc<ClusterView>>,
     /// The last run of each pool.
     pub(crate) runs: Mutex<BTreeMap<String, LastRun>>,
@@ -52,8 +54,8 @@ pub(crate) struct Levelling {
 #[derive(Debug)]
 pub(crate) struct LastRun {
     task: JoinHandle<()>,
-    /// Clients have stayed away. Only an operator may begin another run now.
-    rests: Arc<AtomicBool>,
+    /// Clients did not reconnect. Only an operator may begin another run now.
+    is_cooling_down: Arc<AtomicBool>,
 }
 
 /// What is to be closed.
@@ -124,43 +126,46 @@ fn by_zone(
     EndpointLoad { is_far, far: of_peers + if is_far { load.own.into() } else { 0 }, ..load }
 }
 
-/// Closes one connection of those that are meant, preferably of a client without a will, so that its client tries another broker. `false`:
+/// Closes one of the selected connections, preferably of a client without a will, so that its client tries another broker. `false`:
 /// there is none.
 pub(crate) fn level_one(
-    seats: &[WorkerSlot],
-    is_meant: impl Fn(&ConnectionView<'_>) -> bool,
+    worker_slots: &[WorkerSlot],
+    is_selected: impl Fn(&ConnectionView<'_>) -> bool,
 ) -> bool {
     let mut best: Option<(_, &WorkerSlot, ChosenConnection)> = None;
-    for seat in seats {
-        seat.registry.look(&seat.clock, 0, |look| {
-            let will = look.class().map_or(0, ClientClass::will_rank);
-            if is_meant(look) && best.as_ref().is_none_or(|(least, ..)| will < *least) {
-                best = Some((will, seat, look.choose()));
+    for worker_slot in worker_slots {
+        worker_slot.registry.scan(&worker_slot.clock, 0, |connection| {
+            let will = connection.class().map_or(0, ClientClass::will_rank);
+            if is_selected(connection) && best.as_ref().is_none_or(|(least, ..)| will < *least) {
+                best = Some((will, worker_slot, connection.choose()));
             }
             best.as_ref().is_none_or(|(least, ..)| *least > 0)
         });
     }
-    best.is_some_and(|(_, seat, one)| seat.registry.close_chosen(&one, CloseReason::Levelled))
+    best.is_some_and(|(_, worker_slot, candidate)| {
+        worker_slot.registry.close_chosen(&candidate, CloseReason::Levelled)
+    })
 }
 
 impl Levelling {
     /// Closes this instance's part at `rate` per second over the tier, and returns how many connections that is.
     ///
     /// # Errors
-    /// Why not now.
+    /// Why the pool cannot be levelled now.
     pub(crate) fn begin(&self, pool: &str, rate: u32) -> Result<usize, String> {
         let pools = self.clients.pools.load();
-        let wired = pools.get(pool).ok_or_else(|| format!("there is no pool {pool}"))?;
+        let running = pools.get(pool).ok_or_else(|| format!("there is no pool {pool}"))?;
         if self.is_under_way(pool) {
             return Err(UNDER_WAY.to_owned());
         }
-        self.start(&wired.pool, (0.0, rate), Duration::ZERO)
+        self.start(&running.pool, (0.0, rate), Duration::ZERO)
     }
 
     /// Whether a run still closes connections, or waits for their clients.
     pub(crate) fn is_under_way(&self, pool: &str) -> bool {
         let runs = self.runs.lock();
-        runs.get(pool).is_some_and(|run| !run.task.is_finished() && !run.rests.load(Relaxed))
+        runs.get(pool)
+            .is_some_and(|run| !run.task.is_finished() && !run.is_cooling_down.load(Relaxed))
     }
 
     fn start(
@@ -172,7 +177,7 @@ impl Levelling {
         let plan = self.plan(pool, above).inspect_err(|_| self.send_one_to_half_open(pool))?;
         let chosen = self.choose(pool, &plan, older_than);
         let count = chosen.len();
-        // Also without a part in it, because another run would count clients that are on their way.
+        // Also if this instance closes none, because another run would count clients that are still reconnecting.
         if plan.connections > 0 {
             tracing::info!(
                 pool = pool.name(),
@@ -180,10 +185,17 @@ impl Levelling {
                 of_tier = plan.connections,
                 "levelling connections"
             );
-            let rests = Arc::new(AtomicBool::new(false));
-            let (seats, resting) = (Arc::clone(&self.clients.seats), Arc::clone(&rests));
-            let closing = close(seats, Arc::clone(pool), chosen, (plan.connections, rate), resting);
-            let run = LastRun { task: self.clients.runtime.spawn(closing), rests };
+            let is_cooling_down = Arc::new(AtomicBool::new(false));
+            let (worker_slots, cooldown_flag) =
+                (Arc::clone(&self.clients.worker_slots), Arc::clone(&is_cooling_down));
+            let closing = close(
+                worker_slots,
+                Arc::clone(pool),
+                chosen,
+                (plan.connections, rate),
+                cooldown_flag,
+            );
+            let run = LastRun { task: self.clients.runtime.spawn(closing), is_cooling_down };
             if let Some(former) = self.runs.lock().insert(pool.name().to_owned(), run) {
                 former.task.abort();
             }
@@ -191,16 +203,16 @@ impl Levelling {
         Ok(count)
     }
 
-    /// An endpoint that was ejected needs a client that tries it. Where all stay connected, none comes by itself.
+    /// An endpoint that was ejected needs a client that tries it. If all clients stay connected, no new one arrives.
     fn send_one_to_half_open(&self, pool: &Pool) {
         let reports = pool.report();
         let mut endpoints = reports.iter().map(|report| &report.view);
         let Some(tried) = endpoints.find(|view| view.state == EndpointState::HalfOpen) else {
             return;
         };
-        level_one(&self.clients.seats, |look| {
-            let is_elsewhere = look.endpoint().is_some_and(|endpoint| endpoint != tried.id());
-            look.origin().pool == pool.name() && is_elsewhere
+        level_one(&self.clients.worker_slots, |connection| {
+            let is_elsewhere = connection.endpoint().is_some_and(|endpoint| endpoint != tried.id());
+            connection.origin().pool == pool.name() && is_elsewhere
         });
     }
 
@@ -230,10 +242,11 @@ impl Levelling {
     fn rank(&self) -> Rank {
         let view = self.tier.borrow();
         let before = view.counting().filter(|member| member.id < view.own_id).count();
-        Rank { place: u32::try_from(before).unwrap_or(0), members: view.members() }
+        Rank { position: u32::try_from(before).unwrap_or(0), members: view.members() }
     }
 
-    /// Those without a will first, idle ones before busy ones. With affinity, only those that it wants elsewhere: others would come back.
+    /// Clients without a will first, idle ones before busy ones. With affinity, only those that it maps to another endpoint: the others
+    /// would reconnect to the same one.
     fn choose(
         &self,
         pool: &Pool,
@@ -244,28 +257,29 @@ impl Levelling {
         let reports = pool.report();
         let taking = reports.iter().filter(|report| report.view.state == EndpointState::Up);
         let taking: Vec<_> = taking.map(|report| (report.view.id(), report.weight)).collect();
-        let is_home = |look: &ConnectionView<'_>| {
+        let is_on_preferred_endpoint = |connection: &ConnectionView<'_>| {
             affinity != Affinity::None && {
                 let client = AffinityKey {
-                    source: look.client().ip(),
-                    client_id: look.client_id().unwrap_or_default(),
-                    user: look.facts().username,
+                    source: connection.client().ip(),
+                    client_id: connection.client_id().unwrap_or_default(),
+                    user: connection.facts().username,
                 };
-                wanted(affinity, &client, &taking) == look.endpoint()
+                preferred_endpoint(affinity, &client, &taking) == connection.endpoint()
             }
         };
         let mut found: BTreeMap<EndpointId, Vec<_>> = BTreeMap::new();
-        for (worker, WorkerSlot { registry, clock }) in self.clients.seats.iter().enumerate() {
-            registry.look(clock, 0, |look| {
-                if let Some(endpoint) = look.endpoint()
+        for (worker, WorkerSlot { registry, clock }) in self.clients.worker_slots.iter().enumerate()
+        {
+            registry.scan(clock, 0, |connection| {
+                if let Some(endpoint) = connection.endpoint()
                     && plan.own.contains_key(&endpoint)
-                    && look.origin().pool == pool.name()
-                    && look.age() >= older_than
-                    && !is_home(look)
+                    && connection.origin().pool == pool.name()
+                    && connection.age() >= older_than
+                    && !is_on_preferred_endpoint(connection)
                 {
-                    let will = look.class().map_or(0, ClientClass::will_rank);
-                    let rank = (will, look.quiet() < IDLE_FOR);
-                    found.entry(endpoint).or_default().push((rank, worker, look.choose()));
+                    let will = connection.class().map_or(0, ClientClass::will_rank);
+                    let rank = (will, connection.idle_time() < IDLE_FOR);
+                    found.entry(endpoint).or_default().push((rank, worker, connection.choose()));
                 }
                 true
             });
@@ -276,78 +290,79 @@ impl Levelling {
             there.sort_by_key(|(rank, ..)| *rank);
             there.truncate(plan.own.get(&endpoint).copied().unwrap_or(0));
             let turns = there.into_iter().enumerate();
-            chosen.extend(turns.map(|(turn, (_, worker, one))| (turn, worker, one)));
+            chosen.extend(turns.map(|(turn, (_, worker, candidate))| (turn, worker, candidate)));
         }
         chosen.sort_by_key(|(turn, ..)| *turn);
-        chosen.into_iter().map(|(_, worker, one)| (worker, one)).collect()
+        chosen.into_iter().map(|(_, worker, candidate)| (worker, candidate)).collect()
     }
 
-    /// Levels the pools that have `level`, for ever.
+    /// Levels the pools that have `level`. Never returns.
     pub(crate) async fn watch(self: Arc<Self>) {
         let clock = system_clock();
         let (mut members, mut since) = (self.rank().members, Instant::now());
         loop {
-            let every = u64::try_from(LOOK_EVERY.as_millis()).unwrap_or(u64::MAX);
+            let every = u64::try_from(CHECK_INTERVAL.as_millis()).unwrap_or(u64::MAX);
             sleep(Duration::from_millis(every - unix_ms(&clock) % every)).await;
             let now = self.rank().members;
             if now != std::mem::replace(&mut members, now) {
                 since = Instant::now();
             }
-            if since.elapsed() >= CALM_FOR {
+            if since.elapsed() >= STABLE_FOR {
                 self.level_all();
             }
         }
     }
 
     fn level_all(&self) {
-        for wired in &self.clients.pools.now().current {
-            let pool = &wired.pool;
+        for running in &self.clients.pools.now().current {
+            let pool = &running.pool;
             let Some(level) = pool.settings().level else {
                 continue;
             };
             let now = Instant::now().into_std();
-            let is_calm = pool
+            let is_stable = pool
                 .snapshot()
                 .borrow()
                 .endpoints
                 .iter()
-                .all(|view| now.saturating_duration_since(view.since) >= CALM_FOR);
+                .all(|view| now.saturating_duration_since(view.since) >= STABLE_FOR);
             let is_running =
                 self.runs.lock().get(pool.name()).is_some_and(|run| !run.task.is_finished());
-            if is_calm && !is_running && !pool.wills().is_any() {
-                // A reason against it passes, and there is another look in a minute.
-                self.start(pool, (level.above, level.rate), RESTS_FOR).ok();
+            if is_stable && !is_running && !pool.wills().is_any() {
+                // Obstacles are temporary, and the next check is in a minute.
+                self.start(pool, (level.above, level.rate), COOLDOWN).ok();
             }
         }
     }
 }
 
 /// Closes the chosen connections evenly, as part of `connections` that the whole tier closes at this rate. Ends early when the brokers or
-/// the clients do not cope. If clients stay away, it ends only after [`RESTS_FOR`], which keeps the next automatic run from losing more.
+/// the clients do not cope. If clients do not reconnect, it ends only after [`COOLDOWN`], which keeps the next automatic run from losing
+/// more.
 async fn close(
-    seats: Arc<[WorkerSlot]>,
+    worker_slots: Arc<[WorkerSlot]>,
     pool: Arc<Pool>,
     mut chosen: VecDeque<(usize, ChosenConnection)>,
     (connections, rate): (u64, u32),
-    rests: Arc<AtomicBool>,
+    is_cooling_down: Arc<AtomicBool>,
 ) {
     let total = || pool.report().iter().map(|report| report.cluster).sum::<u64>();
     let (begun, before) = (Instant::now(), total());
     let away = || before.saturating_sub(total());
-    let away_max = connections.min(u64::from(rate) * COMES_BACK.as_secs()) + before / 20;
-    let mut spread =
-        Spread::over(Duration::from_secs_f64(connections as f64 / f64::from(rate.max(1))));
+    let away_max = connections.min(u64::from(rate) * RECONNECT_TIME.as_secs()) + before / 20;
+    let mut schedule =
+        CloseSchedule::over(Duration::from_secs_f64(connections as f64 / f64::from(rate.max(1))));
     while !chosen.is_empty() && away() <= away_max {
         if let Err(why) = excess_of(&pool, 0.0) {
             tracing::warn!(pool = pool.name(), left = chosen.len(), why, "levelling stopped");
             return;
         }
-        for (worker, one) in chosen.drain(..spread.due(begun.elapsed(), chosen.len())) {
-            seats[worker].registry.close_chosen(&one, CloseReason::Levelled);
+        for (worker, candidate) in chosen.drain(..schedule.due(begun.elapsed(), chosen.len())) {
+            worker_slots[worker].registry.close_chosen(&candidate, CloseReason::Levelled);
         }
         sleep(POLL_INTERVAL).await;
     }
-    sleep(COMES_BACK).await;
+    sleep(RECONNECT_TIME).await;
     // A held connection still counts at the broker that the client has left.
     let held_until = Instant::now() + pool.settings().hold;
     while pool.wills().is_any() && Instant::now() < held_until {
@@ -362,7 +377,7 @@ async fn close(
             why,
             "levelling stopped"
         );
-        rests.store(true, Relaxed);
-        sleep(RESTS_FOR).await;
+        is_cooling_down.store(true, Relaxed);
+        sleep(COOLDOWN).await;
     }
 }

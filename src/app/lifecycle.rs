@@ -1,9 +1,9 @@
 //! The phases of an instance, and the drain.
 
-use super::api::InstanceSource;
+use super::api::InstanceBackend;
 use crate::close_reason::CloseReason;
 use crate::config::DrainSettings;
-use crate::relay::Registry;
+use crate::relay::ConnectionRegistry;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::members::view::MemberState;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// The phase of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Phase {
+pub enum InstancePhase {
     /// Serving.
     Ready,
     /// Shutting down: not ready any more, but still accepting for `drain.delay`.
@@ -25,7 +25,7 @@ pub enum Phase {
     Stopping,
 }
 
-impl Phase {
+impl InstancePhase {
     /// The name in API and log.
     pub const fn label(self) -> &'static str {
         match self {
@@ -38,31 +38,31 @@ impl Phase {
 }
 
 pub(crate) struct Lifecycle {
-    pub(crate) source: Arc<InstanceSource>,
-    pub(crate) phase: watch::Sender<Phase>,
-    pub(crate) registries: Vec<Arc<Registry>>,
+    pub(crate) backend: Arc<InstanceBackend>,
+    pub(crate) phase: watch::Sender<InstancePhase>,
+    pub(crate) registries: Vec<Arc<ConnectionRegistry>>,
     pub(crate) stop_accepting: CancellationToken,
 }
 
-/// The time between two steps of what closes connections at a rate.
+/// The interval of the loops that close connections at a rate.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The last clients are closed this long before the deadline of a drain.
-const SPARE: Duration = Duration::from_secs(1);
+const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 
 /// One connection, in thousandths.
 const WHOLE: u64 = 1000;
 
 /// Paces a rate per second over steps of any length. Fractions carry over to the next step.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct ClosePacer {
     per_second: u32,
     members: u32,
     /// Thousandths of one, times `members`.
     credit: u64,
 }
 
-impl Pace {
+impl ClosePacer {
     pub(crate) const fn new(per_second: u32) -> Self {
         Self { per_second, members: 1, credit: 0 }
     }
@@ -99,13 +99,13 @@ impl Pace {
 /// Spreads closes evenly over a time: of N connections, the k-th is due after k/N of it. Each one that ends by itself leaves the others
 /// more time.
 #[derive(Debug)]
-pub(crate) struct Spread {
+pub(crate) struct CloseSchedule {
     over: Duration,
     /// Closes due until then have been counted.
     since: Duration,
 }
 
-impl Spread {
+impl CloseSchedule {
     pub(crate) const fn over(over: Duration) -> Self {
         Self { over, since: Duration::ZERO }
     }
@@ -129,7 +129,7 @@ impl Spread {
 
 /// The most members that can share `rate` so that each closes `open` clients within `left`. After that, the rest are closed at once.
 fn sharers_max(rate: u32, open: usize, left: Duration) -> u32 {
-    let left = left.saturating_sub(SPARE).as_millis();
+    let left = left.saturating_sub(DEADLINE_MARGIN).as_millis();
     let alone = u128::from(rate) * left / 1000;
     let sharers = alone / u128::try_from(open.max(1)).unwrap_or(u128::MAX);
     u32::try_from(sharers).unwrap_or(u32::MAX).max(1)
@@ -138,18 +138,18 @@ fn sharers_max(rate: u32, open: usize, left: Duration) -> u32 {
 impl Lifecycle {
     /// Runs the drain to its end. Readiness changes first, so that load balancers and DNS notice before connections are refused.
     pub(crate) async fn drain(&self) {
-        let settings = self.source.in_force.borrow().config.drain.clone();
+        let settings = self.backend.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
-        self.enter(Phase::Leaving);
+        self.enter(InstancePhase::Leaving);
         for registry in &self.registries {
-            registry.leave_soon();
+            registry.announce_shutdown();
         }
         let _elapsed = timeout_at(deadline, sleep(settings.delay)).await;
-        self.enter(Phase::Draining);
+        self.enter(InstancePhase::Draining);
         self.stop_accepting.cancel();
         // After the deadline, the stop closes the remaining connections.
         let others_serve = || {
-            let tier = self.source.tier.view();
+            let tier = self.backend.tier.view();
             tier.borrow().counting().any(|member| member.state != MemberState::Leaving)
         };
         if !others_serve() && self.open() > 0 {
@@ -160,25 +160,25 @@ impl Lifecycle {
         let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, others_serve)).await;
     }
 
-    /// After a takeover, which this ends early.
+    /// After a takeover and a signal: closes the remaining connections as in a drain.
     pub(crate) async fn finish(&self) {
-        let settings = self.source.in_force.borrow().config.drain.clone();
+        let settings = self.backend.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
         let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, || true)).await;
     }
 
     /// After a takeover: closes the remaining connections evenly over this time. Zero: waits until they end by themselves.
-    pub(crate) async fn see_out(&self, over: Duration) {
-        self.enter(Phase::Draining);
+    pub(crate) async fn close_remaining(&self, over: Duration) {
+        self.enter(InstancePhase::Draining);
         self.stop_accepting.cancel();
         // Connections that the kernel has just accepted are not counted yet.
         sleep(POLL_INTERVAL * 2).await;
         let begun = Instant::now();
-        let mut spread = Spread::over(over);
+        let mut schedule = CloseSchedule::over(over);
         while self.is_needed(true) {
             if !over.is_zero() {
                 let remaining = self.registries.iter().map(|registry| registry.remaining());
-                let mut due = spread.due(begun.elapsed(), remaining.sum());
+                let mut due = schedule.due(begun.elapsed(), remaining.sum());
                 for registry in &self.registries {
                     due -= registry.close_some(due, CloseReason::Drained);
                 }
@@ -188,7 +188,7 @@ impl Lifecycle {
     }
 
     pub(crate) fn stopping(&self) {
-        self.enter(Phase::Stopping);
+        self.enter(InstancePhase::Stopping);
     }
 
     /// Waits `grace` for connections to end by themselves, then closes them at `rate`, because closing all at once would cause a reconnect
@@ -200,20 +200,20 @@ impl Lifecycle {
         deadline: Instant,
         others_serve: impl Fn() -> bool,
     ) {
-        let patience = Instant::now() + settings.grace;
-        // As in `see_out`.
+        let grace_ends = Instant::now() + settings.grace;
+        // As in `close_remaining`.
         sleep(POLL_INTERVAL * 2).await;
-        let mut pace = Pace::new(settings.rate);
+        let mut pace = ClosePacer::new(settings.rate);
         while self.is_needed(others_serve()) {
-            if Instant::now() >= patience {
+            if Instant::now() >= grace_ends {
                 // The last clients that are closed need time to come back, too.
-                let hold = self.source.in_force.borrow().config.goodbye.hold;
+                let hold = self.backend.active_config.borrow().config.goodbye.hold;
                 let hold = if others_serve() { hold } else { Duration::ZERO };
                 let closed_by = deadline.checked_sub(hold).unwrap_or(deadline);
                 let left = closed_by.saturating_duration_since(Instant::now());
                 let sharers = sharers_max(settings.rate, self.open(), left);
                 // Members that leave at the same time share one rate.
-                let leaving = self.source.tier.view().borrow().leaving();
+                let leaving = self.backend.tier.view().borrow().leaving();
                 pace.share_among(sharers.min(leaving + 1));
                 let mut left = pace.next(POLL_INTERVAL);
                 for registry in &self.registries {
@@ -230,12 +230,12 @@ impl Lifecycle {
 
     /// Whether there are connections, or brokers' connections that are held for wills.
     fn is_needed(&self, others_serve: bool) -> bool {
-        let pools = self.source.pools.load();
-        let mut wills = pools.counted().map(|wired| wired.pool.wills().counts());
+        let pools = self.backend.pools.load();
+        let mut wills = pools.counted().map(|running| running.pool.wills().counts());
         self.open() > 0 || others_serve && wills.any(|wills| wills.held > 0)
     }
 
-    fn enter(&self, phase: Phase) {
+    fn enter(&self, phase: InstancePhase) {
         tracing::info!(phase = phase.label(), connections = self.open(), "instance phase");
         self.phase.send_replace(phase);
     }
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_shared_as_long_as_that_leaves_nobody_for_the_end() {
+    fn a_rate_is_shared_only_if_all_clients_are_closed_before_the_deadline() {
         for (open, left_s, sharers) in [(150, 9, 1), (150, 16, 2), (0, 9, 160), (150, 0, 1)] {
             let left = Duration::from_secs(left_s);
             assert_eq!(sharers_max(20, open, left), sharers, "{open} {left_s}");
@@ -257,9 +257,10 @@ mod tests {
     fn ends_are_spread_evenly_over_their_time_and_none_is_early() {
         let over = Duration::from_secs(900);
         for all in [1, 2, 3, 20, 7000] {
-            let (mut spread, mut left, mut now) = (Spread::over(over), all, Duration::ZERO);
+            let (mut schedule, mut left, mut now) =
+                (CloseSchedule::over(over), all, Duration::ZERO);
             while left > 0 {
-                let due = spread.due(now, left);
+                let due = schedule.due(now, left);
                 left -= due;
                 let closed = all - left;
                 let expected = closed as f64 / all as f64;
@@ -272,27 +273,27 @@ mod tests {
             assert!(now <= over + POLL_INTERVAL, "{all}");
         }
         // Connections that end by themselves do not make the others close earlier.
-        let mut spread = Spread::over(Duration::from_secs(100));
-        assert_eq!(spread.due(Duration::from_secs(10), 10), 1);
-        assert_eq!(spread.due(Duration::from_secs(20), 3), 0);
-        assert_eq!(spread.due(Duration::from_secs(39), 3), 0);
-        assert_eq!(spread.due(Duration::from_secs(40), 3), 1);
-        assert_eq!(spread.due(Duration::from_secs(100), 2), 2);
-        assert_eq!(spread.due(Duration::from_secs(100), 0), 0);
+        let mut schedule = CloseSchedule::over(Duration::from_secs(100));
+        assert_eq!(schedule.due(Duration::from_secs(10), 10), 1);
+        assert_eq!(schedule.due(Duration::from_secs(20), 3), 0);
+        assert_eq!(schedule.due(Duration::from_secs(39), 3), 0);
+        assert_eq!(schedule.due(Duration::from_secs(40), 3), 1);
+        assert_eq!(schedule.due(Duration::from_secs(100), 2), 2);
+        assert_eq!(schedule.due(Duration::from_secs(100), 0), 0);
     }
 
     #[test]
     fn a_rate_is_kept_however_small_its_steps_are() {
         for (rate, expected) in [(1, 1), (3, 3), (19, 19), (500, 500), (100_000, 100_000)] {
-            let mut pace = Pace::new(rate);
+            let mut pace = ClosePacer::new(rate);
             let first: usize = (0..10).map(|_| pace.next(POLL_INTERVAL)).sum();
             let second: usize = (0..10).map(|_| pace.next(POLL_INTERVAL)).sum();
             assert_eq!((first, second), (expected, expected), "{rate}");
         }
         // At most one second's worth is saved up.
-        assert_eq!(Pace::new(20).next(Duration::from_secs(3600)), 20);
+        assert_eq!(ClosePacer::new(20).next(Duration::from_secs(3600)), 20);
         // Three members share one per second, so each has one in three seconds.
-        let mut pace = Pace::shared(1, 3);
+        let mut pace = ClosePacer::shared(1, 3);
         let closed: usize = (0..300).map(|_| pace.next(Duration::from_millis(100))).sum();
         assert_eq!(closed, 10);
     }

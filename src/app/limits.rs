@@ -14,16 +14,16 @@ use std::sync::Arc;
 
 /// The limits and their current use. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Limits {
-    pub(crate) room: Arc<ConnectionLimit>,
+pub(crate) struct ResourceLimits {
+    pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) buffers: Arc<BufferBudget>,
     pub(crate) memory: Arc<Memory>,
 }
 
-impl Limits {
+impl ResourceLimits {
     pub(crate) fn of(config: &Config, workers: usize) -> Self {
         Self {
-            room: ConnectionLimit::new(connections_max(config)),
+            connection_limit: ConnectionLimit::new(connections_max(config)),
             buffers: Arc::new(BufferBudget::new(config.limits.buffers_max, workers)),
             memory: Arc::default(),
         }
@@ -31,19 +31,19 @@ impl Limits {
 
     /// Applies changed limits. Existing connections stay open.
     pub(crate) fn change(&self, config: &Config) {
-        self.room.set_max(connections_max(config));
+        self.connection_limit.set_max(connections_max(config));
         self.buffers.set_max(config.limits.buffers_max);
     }
 }
 
-impl Collector for Limits {
+impl Collector for ResourceLimits {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families::new(encoder);
         let rows = [
             (
                 "tidegate_connections_limit",
                 "Maximum number of client connections on this instance",
-                self.room.max(),
+                self.connection_limit.max(),
             ),
             (
                 "tidegate_buffers_held_bytes",
@@ -64,7 +64,7 @@ impl Collector for Limits {
         for (name, help, value) in rows {
             families.gauge(name, help, [([], i64::try_from(value).unwrap_or(i64::MAX))])?;
         }
-        if let Some((used, max)) = self.memory.seen() {
+        if let Some((used, max)) = self.memory.usage() {
             let used_for =
                 "Memory in use by the cgroup, or by this process if no cgroup has a limit";
             families.gauge("tidegate_memory_used_bytes", used_for, [([], used)])?;
@@ -79,14 +79,14 @@ impl Collector for Limits {
 /// accepted clients would use all of them, and none could be connected to a broker.
 pub(crate) fn connections_max(config: &Config) -> usize {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let carried = carried(descriptors, config);
+    let capacity = capacity(descriptors, config);
     let configured = u64::from(config.limits.max_connections);
-    if configured > carried {
+    if configured > capacity {
         let reserved = reserved(config);
         tracing::warn!(
             configured,
             descriptors,
-            taken = carried,
+            taken = capacity,
             "limits.max_connections is too high for the limit of open files; raise LimitNOFILE= or ulimit -n to twice the connections plus {reserved}"
         );
     }
@@ -94,15 +94,15 @@ pub(crate) fn connections_max(config: &Config) -> usize {
 }
 
 pub(crate) fn connections_with(descriptors: u64, config: &Config) -> u64 {
-    let carried = carried(descriptors, config);
+    let capacity = capacity(descriptors, config);
     match u64::from(config.limits.max_connections) {
-        0 => carried,
-        configured => configured.min(carried),
+        0 => capacity,
+        configured => configured.min(capacity),
     }
 }
 
 /// Connections possible with this many descriptors.
-fn carried(descriptors: u64, config: &Config) -> u64 {
+fn capacity(descriptors: u64, config: &Config) -> u64 {
     descriptors.saturating_sub(reserved(config)).max(2) / 2
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn raise_descriptor_limit() {
 pub(crate) fn reserve_descriptors() {
     const RESERVED: u64 = 1 << 17;
     let last = descriptors_max().min(RESERVED) - 1;
-    // Without room for one descriptor, the instance will not start and say so.
+    // If no descriptor is free, the start fails later and reports that.
     if let (Ok(any), Ok(last)) = (eventfd(0, EventfdFlags::CLOEXEC), i32::try_from(last)) {
         fcntl_dupfd_cloexec(any, last).ok();
     }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_has_room_for_descriptors_before_they_are_needed() {
+    fn the_descriptor_table_is_enlarged_in_advance() {
         raise_descriptor_limit();
         reserve_descriptors();
         let status = std::fs::read_to_string("/proc/self/status").unwrap();

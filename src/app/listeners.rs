@@ -1,19 +1,19 @@
 //! The listeners of the instance, across reloads.
 //!
 //! A socket belongs to its address: while a listener keeps its address, clients in the socket's queue are kept, even if the listener's name
-//! changes. Reading order: [`prepare`], which may fail and changes nothing, then [`Listeners::commit`], which does not fail.
+//! changes. Reading order: [`prepare`], which may fail and changes nothing, then [`ListenerSet::commit`], which does not fail.
 
-use super::contexts::Shared;
+use super::contexts::ContextDependencies;
 use super::pool_set::PoolSet;
 use super::systemd::fd_store::FdStore;
-use super::upgrade::handover::{Inherited, Leaving, Of};
+use super::upgrade::handover::{InheritedSockets, OutgoingSockets, SocketRole};
 use crate::config::{Config, Environment as _, System, files};
 use crate::listener::{
-    self, AccessList, Banned, BindError, ConnectionLimit, Contexts, ListCollector, ListError,
-    ListenerLimits, Lists, Settings, WorkerSlot, Workers,
+    self, AccessList, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts,
+    ListCollector, ListError, ListenerLimits, Settings, WorkerSlot, Workers,
 };
-use crate::metrics::{Live, Registry as Metrics};
-use crate::relay::{AbuseTracker, Context, MigratedConnection};
+use crate::metrics::{LiveCollector, MetricsRegistry as Metrics};
+use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use crate::tls::{self, CertificateError, Store};
 use arc_swap::ArcSwap;
 use std::io;
@@ -52,29 +52,29 @@ pub(crate) struct ActiveListener {
     /// The actual address, for port 0 in the configuration.
     pub(crate) addr: SocketAddr,
     pub(crate) store: Option<Arc<Store>>,
-    pub(crate) gate: Arc<AccessList>,
+    pub(crate) access_list: Arc<AccessList>,
 }
 
 /// All accepting listeners, for the admin API and for [`prepare`]. Clones share them.
 pub(crate) type ActiveListeners = Arc<ArcSwap<Vec<ActiveListener>>>;
 
 /// A listener after all steps that can fail.
-struct Prepared {
+struct PreparedListener {
     settings: Settings,
     /// New sockets; `None`: the listener at `kept` keeps its sockets.
     bound: Option<Vec<Arc<TcpListener>>>,
     /// Index among the currently accepting listeners.
     kept: Option<usize>,
-    identity: Option<Identity>,
-    lists: Lists,
+    identity: Option<PreparedTls>,
+    lists: AddressLists,
 }
 
-enum Identity {
+enum PreparedTls {
     Fresh(Arc<Store>),
-    Renewed(Arc<Store>, tls::Prepared),
+    Renewed(Arc<Store>, tls::PreparedIdentity),
 }
 
-pub(crate) struct PreparedListeners(Vec<Prepared>);
+pub(crate) struct PreparedListeners(Vec<PreparedListener>);
 
 /// Binds new addresses and reads all TLS files and address lists. Blocks.
 ///
@@ -84,7 +84,7 @@ pub(crate) fn prepare(
     before: &[ActiveListener],
     config: &Config,
     workers: usize,
-    inherited: &mut Inherited,
+    inherited: &mut InheritedSockets,
 ) -> Result<PreparedListeners, Vec<ListenerError>> {
     if config.uses_tls() {
         tls::seed_random_numbers();
@@ -95,9 +95,9 @@ pub(crate) fn prepare(
         let kept = before.iter().zip(&is_free).position(|(open, is_free)| {
             let same_name = open.settings.name == settings.name;
             // With port 0, several listeners may have the same address in the configuration.
-            let is_it =
+            let is_same_socket =
                 open.settings.bind == settings.bind && (settings.bind.port() != 0 || same_name);
-            *is_free && is_it
+            *is_free && is_same_socket
         });
         if let Some(kept) = kept {
             is_free[kept] = false;
@@ -110,12 +110,12 @@ pub(crate) fn prepare(
         let known = before.iter().find(|open| open.settings.lists == settings.lists);
         let lists = known.map_or_else(
             || settings.lists.read(|path| System.read_long(path)),
-            |open| Ok(Lists::clone(&open.gate.lists())),
+            |open| Ok(AddressLists::clone(&open.access_list.lists())),
         );
         let lists = lists.unwrap_or_else(|source| {
             let listener = settings.name.clone();
             errors.push(ListenerError::List { listener, source });
-            Lists::default()
+            AddressLists::default()
         });
         let bound = if kept.is_some() {
             None
@@ -128,7 +128,13 @@ pub(crate) fn prepare(
                 }
             }
         };
-        prepared.push(Prepared { settings: settings.clone(), bound, kept, identity, lists });
+        prepared.push(PreparedListener {
+            settings: settings.clone(),
+            bound,
+            kept,
+            identity,
+            lists,
+        });
     }
     if errors.is_empty() { Ok(PreparedListeners(prepared)) } else { Err(errors) }
 }
@@ -138,7 +144,7 @@ fn bind(
     before: &[ActiveListener],
     settings: &Settings,
     workers: usize,
-    inherited: &mut Inherited,
+    inherited: &mut InheritedSockets,
 ) -> Result<Vec<Arc<TcpListener>>, BindError> {
     let failed =
         |source| BindError { listener: settings.name.clone(), addr: settings.bind, source };
@@ -146,14 +152,14 @@ fn bind(
     if !sockets.is_empty() {
         return Ok(sockets);
     }
-    let beside_ours = inherited.has_beside(settings.bind)
-        || before.iter().any(|open| are_beside(open.addr, settings.bind));
-    let sockets = listener::bind_all(settings, workers, beside_ours)?;
+    let shares_own_port = inherited.has_port(settings.bind)
+        || before.iter().any(|open| share_port(open.addr, settings.bind));
+    let sockets = listener::bind_all(settings, workers, shares_own_port)?;
     Ok(sockets.into_iter().map(Arc::new).collect())
 }
 
 /// Whether two listeners share a port of the host: on the same address, or because one has all addresses.
-pub(crate) fn are_beside(one: SocketAddr, other: SocketAddr) -> bool {
+pub(crate) fn share_port(one: SocketAddr, other: SocketAddr) -> bool {
     let has_all = one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && (has_all || one.ip() == other.ip())
 }
@@ -162,7 +168,7 @@ pub(crate) fn are_beside(one: SocketAddr, other: SocketAddr) -> bool {
 fn identity(
     before: &[ActiveListener],
     settings: &Settings,
-) -> Result<Option<Identity>, ListenerError> {
+) -> Result<Option<PreparedTls>, ListenerError> {
     let Some(tls) = &settings.tls else {
         return Ok(None);
     };
@@ -171,17 +177,16 @@ fn identity(
     let identity = match stores.find(|store| store.name() == settings.name) {
         Some(store) => store
             .prepare(tls, &files)
-            .map(|prepared| Identity::Renewed(Arc::clone(store), prepared)),
-        None => {
-            Store::load(&settings.name, tls, &files).map(|store| Identity::Fresh(Arc::new(store)))
-        }
+            .map(|prepared| PreparedTls::Renewed(Arc::clone(store), prepared)),
+        None => Store::load(&settings.name, tls, &files)
+            .map(|store| PreparedTls::Fresh(Arc::new(store))),
     };
     identity
         .map(Some)
         .map_err(|source| ListenerError::Certificate { listener: settings.name.clone(), source })
 }
 
-impl Identity {
+impl PreparedTls {
     fn commit(self) -> Arc<Store> {
         let store = match self {
             Self::Fresh(store) => store,
@@ -190,13 +195,13 @@ impl Identity {
                 store
             }
         };
-        tell(&store.contents());
+        log_certificates(&store.contents());
         store
     }
 }
 
 /// Logs how much was read, so that a missing part of a chain or bundle is noticed.
-pub(crate) fn tell(contents: &tls::Contents) {
+pub(crate) fn log_certificates(contents: &tls::IdentitySummary) {
     tracing::info!(
         listener = contents.listener,
         certificates = contents.certificates,
@@ -211,7 +216,7 @@ pub(crate) fn tell(contents: &tls::Contents) {
 
 impl PreparedListeners {
     pub(crate) fn addrs(&self, before: &[ActiveListener]) -> Vec<SocketAddr> {
-        let addr = |prepared: &Prepared| match (&prepared.bound, prepared.kept) {
+        let addr = |prepared: &PreparedListener| match (&prepared.bound, prepared.kept) {
             (Some(sockets), _) => address(sockets, &prepared.settings),
             (None, kept) => kept.map_or(prepared.settings.bind, |kept| before[kept].addr),
         };
@@ -224,140 +229,141 @@ fn address(sockets: &[Arc<TcpListener>], settings: &Settings) -> SocketAddr {
     bound.unwrap_or(settings.bind)
 }
 
-pub(crate) struct Listeners {
+pub(crate) struct ListenerSet {
     pub(crate) workers: Workers,
-    pub(crate) seats: Vec<WorkerSlot>,
+    pub(crate) worker_slots: Vec<WorkerSlot>,
     pub(crate) metrics: Metrics,
-    pub(crate) room: Arc<ConnectionLimit>,
+    pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) stop_accepting: CancellationToken,
-    pub(crate) shown: ActiveListeners,
-    open: Vec<Open>,
-    banned: Arc<Banned>,
-    offenders: Arc<AbuseTracker>,
+    pub(crate) active: ActiveListeners,
+    open: Vec<OpenListener>,
+    banned: Arc<BannedAddresses>,
+    abuse_tracker: Arc<AbuseTracker>,
     store: FdStore,
 }
 
-struct Open {
+struct OpenListener {
     sockets: Vec<Arc<TcpListener>>,
     limits: Arc<ListenerLimits>,
     contexts: Contexts,
     stop: CancellationToken,
 }
 
-impl Listeners {
+impl ListenerSet {
     pub(crate) fn new(
         workers: Workers,
-        seats: Vec<WorkerSlot>,
+        worker_slots: Vec<WorkerSlot>,
         metrics: Metrics,
-        room: Arc<ConnectionLimit>,
+        connection_limit: Arc<ConnectionLimit>,
         stop_accepting: CancellationToken,
         store: FdStore,
     ) -> Self {
-        let shown = ActiveListeners::default();
-        let accepting = Arc::clone(&shown);
-        metrics.collector(Box::new(Live(move || {
+        let active = ActiveListeners::default();
+        let accepting = Arc::clone(&active);
+        metrics.collector(Box::new(LiveCollector(move || {
             let stores = accepting.load();
             let stores = stores.iter().filter_map(|open| open.store.clone());
-            tls::Collector(stores.collect())
+            tls::TlsCollector(stores.collect())
         })));
-        let accepting = Arc::clone(&shown);
-        metrics.collector(Box::new(Live(move || {
+        let accepting = Arc::clone(&active);
+        metrics.collector(Box::new(LiveCollector(move || {
             let listeners = accepting.load();
-            let gate = |open: &ActiveListener| (open.settings.name.clone(), Arc::clone(&open.gate));
-            ListCollector(listeners.iter().map(gate).collect())
+            let access_list =
+                |open: &ActiveListener| (open.settings.name.clone(), Arc::clone(&open.access_list));
+            ListCollector(listeners.iter().map(access_list).collect())
         })));
         Self {
             workers,
-            seats,
+            worker_slots,
             metrics,
-            room,
+            connection_limit,
             stop_accepting,
-            shown,
+            active,
             open: Vec::new(),
             banned: Arc::default(),
-            offenders: Arc::default(),
+            abuse_tracker: Arc::default(),
             store,
         }
     }
 
     /// Makes exactly these listeners accept. New ones start first. Removed ones still serve the connections in the kernel's queue.
     pub(crate) fn commit(&mut self, prepared: PreparedListeners, config: &Config, pools: &PoolSet) {
-        let offences = config.bans.as_ref().map(|bans| bans.offences.clone());
-        self.offenders.configure(offences);
-        let before = self.shown.load_full();
+        let violations = config.bans.as_ref().map(|bans| bans.violations.clone());
+        self.abuse_tracker.configure(violations);
+        let before = self.active.load_full();
         let mut open: Vec<_> = self.open.drain(..).map(Some).collect();
-        let mut shown = Vec::with_capacity(prepared.0.len());
+        let mut active = Vec::with_capacity(prepared.0.len());
         let handshakes: Vec<_> = self
-            .seats
+            .worker_slots
             .iter()
             .map(|_| Arc::new(Semaphore::new(config.limits.handshakes())))
             .collect();
         let pools = pools.now();
         for prepared in prepared.0 {
             let settings = prepared.settings;
-            let store = prepared.identity.map(Identity::commit);
-            let shared = Shared {
-                seats: &self.seats,
+            let store = prepared.identity.map(PreparedTls::commit);
+            let shared = ContextDependencies {
+                worker_slots: &self.worker_slots,
                 metrics: &self.metrics,
-                offenders: &self.offenders,
+                abuse_tracker: &self.abuse_tracker,
                 config,
                 pools: &pools,
                 handshakes: &handshakes,
             };
             let contexts = shared.contexts(&settings, store.as_ref());
             let kept = prepared.kept.and_then(|kept| Some((kept, open[kept].take()?)));
-            let (addr, is_open) = if let Some((kept, open)) = kept {
+            let (addr, open_listener) = if let Some((kept, open)) = kept {
                 open.change(contexts, &before[kept].settings, &settings);
                 (before[kept].addr, open)
             } else {
                 let sockets = prepared.bound.unwrap_or_default();
                 let addr = address(&sockets, &settings);
-                tracing::info!(listener = %settings.name, %addr, workers = self.seats.len(), "listening");
-                (addr, self.begin(sockets, contexts, &settings))
+                tracing::info!(listener = %settings.name, %addr, workers = self.worker_slots.len(), "listening");
+                (addr, self.start_accepting(sockets, contexts, &settings))
             };
-            let gate = Arc::clone(is_open.limits.gate());
-            gate.take(prepared.lists);
-            self.open.push(is_open);
-            shown.push(ActiveListener { settings, addr, store, gate });
+            let access_list = Arc::clone(open_listener.limits.access_list());
+            access_list.replace_lists(prepared.lists);
+            self.open.push(open_listener);
+            active.push(ActiveListener { settings, addr, store, access_list });
         }
-        for (gone, shown) in open.into_iter().zip(before.iter()) {
+        for (gone, active) in open.into_iter().zip(before.iter()) {
             if let Some(gone) = gone {
-                tracing::info!(listener = %shown.settings.name, addr = %shown.addr, "listener closed");
+                tracing::info!(listener = %active.settings.name, addr = %active.addr, "listener closed");
                 gone.stop.cancel();
             }
         }
-        let names: Vec<_> = shown.iter().map(|shown| shown.settings.name.as_str()).collect();
-        self.metrics.listeners.keep(&names);
-        self.metrics.rules.keep(|[listener, rule, pool]| {
-            let settings = shown.iter().map(|shown| &shown.settings);
+        let names: Vec<_> = active.iter().map(|active| active.settings.name.as_str()).collect();
+        self.metrics.listeners.retain(&names);
+        self.metrics.rules.retain(|[listener, rule, pool]| {
+            let settings = active.iter().map(|active| &active.settings);
             let rules = settings.filter(|settings| settings.name == *listener);
             let mut rules = rules.flat_map(|settings| &settings.rules);
             rules.any(|known| known.pool == *pool && known.label() == *rule)
         });
-        self.shown.store(Arc::new(shown));
+        self.active.store(Arc::new(active));
     }
 
-    pub(crate) const fn banned(&self) -> &Arc<Banned> {
+    pub(crate) const fn banned(&self) -> &Arc<BannedAddresses> {
         &self.banned
     }
 
-    pub(crate) const fn offenders(&self) -> &Arc<AbuseTracker> {
-        &self.offenders
+    pub(crate) const fn abuse_tracker(&self) -> &Arc<AbuseTracker> {
+        &self.abuse_tracker
     }
 
     /// Has systemd keep the sockets, so that clients wait for the next process if this one crashes. Call this only after the old process
-    /// has let go, because it removes all other sockets from systemd.
-    pub(crate) fn outlive(&mut self) {
-        let shown = self.shown.load();
-        let open = self.open.iter().zip(shown.iter());
-        let sockets = open.map(|(open, shown)| (shown.addr, &open.sockets[..]));
+    /// has stopped accepting, because it removes all other sockets from systemd.
+    pub(crate) fn store_in_systemd(&mut self) {
+        let active = self.active.load();
+        let open = self.open.iter().zip(active.iter());
+        let sockets = open.map(|(open, active)| (active.addr, &open.sockets[..]));
         self.store.keep(sockets);
     }
 
-    pub(crate) fn hand(&self, leaving: &mut Leaving) -> io::Result<()> {
-        for (open, shown) in self.open.iter().zip(self.shown.load().iter()) {
+    pub(crate) fn copy_sockets_to(&self, outgoing: &mut OutgoingSockets) -> io::Result<()> {
+        for (open, active) in self.open.iter().zip(self.active.load().iter()) {
             for socket in &open.sockets {
-                leaving.add(Of::Listener, shown.settings.bind, socket)?;
+                outgoing.add(SocketRole::Listener, active.settings.bind, socket)?;
             }
         }
         Ok(())
@@ -389,8 +395,8 @@ impl Listeners {
 
     /// For connections that already have a broker, from this process or the old one.
     pub(crate) fn adopter(&self) -> Adopter {
-        let shown = self.shown.load();
-        let names = shown.iter().map(|shown| shown.settings.name.clone());
+        let active = self.active.load();
+        let names = active.iter().map(|active| active.settings.name.clone());
         let listeners = names.zip(&self.open).map(|(name, open)| {
             let (limits, contexts) = (Arc::clone(&open.limits), Arc::clone(&open.contexts));
             (name, limits, contexts)
@@ -399,7 +405,7 @@ impl Listeners {
     }
 
     /// Closes all sockets for good, so that new clients are refused and connect elsewhere.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn close_permanently(&mut self) {
         self.store.keep(std::iter::empty());
         self.close();
     }
@@ -409,16 +415,22 @@ impl Listeners {
         self.open.clear();
     }
 
-    fn begin(
+    fn start_accepting(
         &self,
         sockets: Vec<Arc<TcpListener>>,
-        contexts: Vec<Arc<Context>>,
+        contexts: Vec<Arc<ListenerContext>>,
         settings: &Settings,
-    ) -> Open {
-        let (room, banned) = (Arc::clone(&self.room), Arc::clone(&self.banned));
-        let open = Open {
+    ) -> OpenListener {
+        let (connection_limit, banned) =
+            (Arc::clone(&self.connection_limit), Arc::clone(&self.banned));
+        let open = OpenListener {
             sockets,
-            limits: ListenerLimits::new(settings, room, banned, contexts[0].pool.crowd()),
+            limits: ListenerLimits::new(
+                settings,
+                connection_limit,
+                banned,
+                contexts[0].pool.source_limiter(),
+            ),
             contexts: Arc::new(ArcSwap::from_pointee(contexts)),
             stop: self.stop_accepting.child_token(),
         };
@@ -449,9 +461,9 @@ impl Adopter {
     }
 }
 
-impl Open {
-    fn change(&self, contexts: Vec<Arc<Context>>, before: &Settings, settings: &Settings) {
-        self.limits.configure(settings, contexts[0].pool.crowd());
+impl OpenListener {
+    fn change(&self, contexts: Vec<Arc<ListenerContext>>, before: &Settings, settings: &Settings) {
+        self.limits.configure(settings, contexts[0].pool.source_limiter());
         self.contexts.store(Arc::new(contexts));
         let of_socket = |settings: &Settings| {
             let relay = &settings.relay;

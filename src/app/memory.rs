@@ -11,10 +11,10 @@ use std::time::Duration;
 
 /// The polling interval, and the one above half of the limit. A storm of handshakes takes some hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const LOOK_NEAR: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(100);
 
 /// New clients are accepted again below this part of the limit.
-const ENOUGH: f64 = 0.95;
+const RESUME_BELOW: f64 = 0.95;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
@@ -25,39 +25,43 @@ pub(crate) struct Memory {
 
 impl Memory {
     /// Bytes in use and the limit; `None` without a limit.
-    pub(crate) fn seen(&self) -> Option<(u64, u64)> {
+    pub(crate) fn usage(&self) -> Option<(u64, u64)> {
         let max = self.max.load(Relaxed);
         (max > 0).then(|| (self.used.load(Relaxed), max))
     }
 
     pub(crate) async fn watch(
         self: Arc<Self>,
-        in_force: ConfigReceiver,
-        room: Arc<ConnectionLimit>,
+        active_config: ConfigReceiver,
+        connection_limit: Arc<ConnectionLimit>,
     ) {
-        let place = Place::find(|path| std::fs::read_to_string(path).ok());
+        let source = MemorySource::find(|path| std::fs::read_to_string(path).ok());
         loop {
-            let max = place.max(in_force.borrow().config.limits.memory);
-            let used = max.and_then(|_| place.used(|path| std::fs::read_to_string(path).ok()));
+            let max = source.max(active_config.borrow().config.limits.memory);
+            let used = max.and_then(|_| source.used(|path| std::fs::read_to_string(path).ok()));
             self.max.store(max.unwrap_or(0), Relaxed);
             let (Some(max), Some(used)) = (max, used) else {
-                room.set_short(false);
+                connection_limit.set_memory_short(false);
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             self.used.store(used, Relaxed);
-            let is_short =
-                if room.is_short() { used as f64 > max as f64 * ENOUGH } else { used >= max };
-            if room.set_short(is_short) != is_short {
-                tell(is_short, used, max);
+            let is_short = if connection_limit.is_memory_short() {
+                used as f64 > max as f64 * RESUME_BELOW
+            } else {
+                used >= max
+            };
+            if connection_limit.set_memory_short(is_short) != is_short {
+                log_shortage(is_short, used, max);
             }
             let is_near = used > max / 2;
-            tokio::time::sleep(if is_near { LOOK_NEAR } else { POLL_INTERVAL }).await;
+            tokio::time::sleep(if is_near { POLL_INTERVAL_NEAR_LIMIT } else { POLL_INTERVAL })
+                .await;
         }
     }
 }
 
-fn tell(is_short: bool, used: u64, max: u64) {
+fn log_shortage(is_short: bool, used: u64, max: u64) {
     if is_short {
         tracing::warn!(used, max, "memory has reached limits.memory: refusing new clients");
     } else {
@@ -67,14 +71,14 @@ fn tell(is_short: bool, used: u64, max: u64) {
 
 /// Where to read the memory in use, and its limit.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct MemorySource {
     /// For a cgroup with a limit: the files with its memory and its statistics, and the key of the reclaimable part.
     cgroup: Option<(PathBuf, PathBuf, &'static str)>,
     /// Bytes; `None`: unknown.
     limit: Option<u64>,
 }
 
-impl Place {
+impl MemorySource {
     /// Finds the process's cgroup or its nearest ancestor with a limit. Without one, the host's memory is the limit.
     fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
         let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
@@ -85,11 +89,11 @@ impl Place {
             let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
                 continue;
             };
-            let is_second = controllers.is_empty();
-            if !is_second && !controllers.split(',').any(|name| name == "memory") {
+            let is_v2 = controllers.is_empty();
+            if !is_v2 && !controllers.split(',').any(|name| name == "memory") {
                 continue;
             }
-            let (root, max, current, kept) = if is_second {
+            let (root, max, current, reclaimable) = if is_v2 {
                 (
                     "/sys/fs/cgroup",
                     // Above `memory.high` the kernel throttles processes until they hardly run.
@@ -111,7 +115,7 @@ impl Place {
                 let mut limits = max.iter().filter_map(|max| number(folder.join(max)));
                 let limit = limits.find(|limit| host.is_none_or(|host| *limit < host));
                 if limit.is_some() {
-                    let files = (folder.join(current), folder.join("memory.stat"), kept);
+                    let files = (folder.join(current), folder.join("memory.stat"), reclaimable);
                     let cgroup = Some(files);
                     return Self { cgroup, limit };
                 }
@@ -129,15 +133,15 @@ impl Place {
     }
 
     fn used(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-        let Some((current, stat, kept)) = &self.cgroup else {
+        let Some((current, stat, reclaimable)) = &self.cgroup else {
             return kilobytes(&read(Path::new("/proc/self/status"))?, "VmRSS:");
         };
         let used: u64 = read(current)?.trim().parse().ok()?;
         // Inactive file cache. The kernel reclaims it before it kills a process.
         let stat = read(stat).unwrap_or_default();
-        let kept = stat.lines().find_map(|line| line.strip_prefix(kept));
-        let kept = kept.and_then(|bytes| bytes.trim().parse().ok());
-        Some(used.saturating_sub(kept.unwrap_or(0)))
+        let reclaimable = stat.lines().find_map(|line| line.strip_prefix(reclaimable));
+        let reclaimable = reclaimable.and_then(|bytes| bytes.trim().parse().ok());
+        Some(used.saturating_sub(reclaimable.unwrap_or(0)))
     }
 }
 
@@ -167,14 +171,14 @@ mod tests {
     #[test]
     fn the_limit_is_that_of_the_cgroup_or_of_one_above_it_or_of_the_host() {
         let gib = 1_u64 << 30;
-        let second = [
+        let v2 = [
             ("/proc/self/cgroup", "0::/kubepods/pod1/c1\n"),
             ("/sys/fs/cgroup/kubepods/pod1/c1/memory.max", "max\n"),
             ("/sys/fs/cgroup/kubepods/pod1/memory.max", "1073741824\n"),
             ("/sys/fs/cgroup/kubepods/pod1/memory.current", "800000000\n"),
             ("/sys/fs/cgroup/kubepods/pod1/memory.stat", "anon 5\ninactive_file 300000000\n"),
         ];
-        let first = [
+        let v1 = [
             ("/proc/self/cgroup", "5:cpu:/a\n4:hugetlb,memory:/a\n"),
             ("/sys/fs/cgroup/memory/a/memory.limit_in_bytes", "1073741824"),
             ("/sys/fs/cgroup/memory/a/memory.usage_in_bytes", "500000000"),
@@ -191,23 +195,23 @@ mod tests {
             ("/proc/self/status", "VmRSS:\t    1000 kB\n"),
         ];
         for (files, limit, used) in [
-            (&second[..], gib, 500_000_000),
-            (&first, gib, 500_000_000),
+            (&v2[..], gib, 500_000_000),
+            (&v1, gib, 500_000_000),
             (&slowed, gib, 500_000_000),
             (&unlimited, 8 * gib, 1_024_000),
         ] {
-            let place = Place::find(reader(files));
-            assert_eq!(place.limit, Some(limit));
-            assert_eq!(place.used(reader(files)), Some(used));
-            assert_eq!(place.max(MemoryMax::Percent(50)), Some(limit / 100 * 50));
-            assert_eq!(place.max(MemoryMax::Any), None);
+            let source = MemorySource::find(reader(files));
+            assert_eq!(source.limit, Some(limit));
+            assert_eq!(source.used(reader(files)), Some(used));
+            assert_eq!(source.max(MemoryMax::Percent(50)), Some(limit / 100 * 50));
+            assert_eq!(source.max(MemoryMax::Any), None);
         }
     }
 
     #[test]
-    fn a_host_that_says_nothing_has_no_limit() {
-        let place = Place::find(|_| None);
-        assert_eq!(place.max(MemoryMax::Percent(80)), None);
-        assert_eq!(place.used(|_| None), None);
+    fn a_host_without_readable_files_has_no_limit() {
+        let source = MemorySource::find(|_| None);
+        assert_eq!(source.max(MemoryMax::Percent(80)), None);
+        assert_eq!(source.used(|_| None), None);
     }
 }

@@ -42,36 +42,36 @@ mod tier;
 mod upgrade;
 mod watch;
 
-pub use host::{Finding, Host};
+pub use host::{Host, HostFinding};
 pub use instance::Instance;
-pub use lifecycle::Phase;
+pub use lifecycle::InstancePhase;
 pub use listeners::ListenerError;
-pub use peer_check::look_around;
+pub use peer_check::check_peers;
 pub use start::{Signals, StartError};
-pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, desk_path};
+pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, reload_socket_path};
 pub use upgrade::handover::HandoverError;
 
-use crate::config::{ConfigError, Loaded};
+use crate::config::{ConfigError, LoadedConfig};
 use std::path::PathBuf;
 
 /// Runs one instance until it has drained after SIGTERM or SIGINT.
-pub fn run(loaded: &Loaded, path: PathBuf) -> anyhow::Result<()> {
+pub fn run(loaded: &LoadedConfig, path: PathBuf) -> anyhow::Result<()> {
     let sandbox = sandbox::enter(&loaded.config, &path);
     let _writer = log::start(&loaded.config.log);
     log::log_panics();
     for line in sandbox {
         line();
     }
-    warn_of(&loaded.warnings);
-    let signals = Signals::Obey { path, digest: loaded.digest };
-    let instance = Instance::start(&loaded.config, signals).map_err(not_started)?;
+    log_warnings(&loaded.warnings);
+    let signals = Signals::Handle { path, digest: loaded.digest };
+    let instance = Instance::start(&loaded.config, signals).map_err(start_failure)?;
     systemd::notify::ready();
     anyhow::ensure!(instance.wait(), "a worker thread panicked");
     Ok(())
 }
 
 /// Adds a hint for "too many open files": the kernel reports it for the last file, but the sum is the problem.
-fn not_started(error: StartError) -> anyhow::Error {
+fn start_failure(error: StartError) -> anyhow::Error {
     let hint = limits::is_out_of_descriptors(&error).then(|| {
         format!(
             "cannot start with {} open files (ulimit -Hn, LimitNOFILE): each worker takes two and one per listener; \
@@ -84,7 +84,7 @@ fn not_started(error: StartError) -> anyhow::Error {
 }
 
 /// Logs settings that are valid but probably not intended, at start and at each reload.
-fn warn_of(warnings: &[ConfigError]) {
+fn log_warnings(warnings: &[ConfigError]) {
     for warning in warnings {
         tracing::warn!(warning = warning.to_string(), "configuration warning");
     }

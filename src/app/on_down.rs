@@ -2,31 +2,31 @@
 //! one. A host that fails does not close its connections. Reports of other members do not count: they may fail to reach a broker that
 //! serves this instance's clients well.
 
-use super::lifecycle::{POLL_INTERVAL, Pace};
+use super::lifecycle::{ClosePacer, POLL_INTERVAL};
 use super::reload::active_config::ConfigReceiver;
 use crate::close_reason::CloseReason;
 use crate::pool::{OnDown, Pool};
-use crate::relay::Registry;
+use crate::relay::ConnectionRegistry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::{EndpointState, PoolSnapshot};
 
-/// How often to check for further connections after that.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+/// How often to check for further connections of an endpoint after all were closed.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const FOR_EVER: Duration = Duration::from_secs(86400);
 
-pub(crate) struct Watch {
+pub(crate) struct OnDownWatch {
     pub(crate) pool: Arc<Pool>,
-    pub(crate) registries: Vec<Arc<Registry>>,
-    pub(crate) in_force: ConfigReceiver,
+    pub(crate) registries: Vec<Arc<ConnectionRegistry>>,
+    pub(crate) active_config: ConfigReceiver,
 }
 
-impl Watch {
+impl OnDownWatch {
     pub(crate) async fn run(mut self) {
         let mut snapshots = self.pool.snapshot();
-        let mut pace = Pace::new(0);
+        let mut pace = ClosePacer::new(0);
         let mut closed = 0;
         loop {
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
@@ -38,15 +38,15 @@ impl Watch {
                 }
                 OnDown::Close | OnDown::Keep => (Vec::new(), None),
             };
-            pace.set(self.in_force.borrow_and_update().config.drain.rate);
-            let told = self.close_some(&due, pace.next(POLL_INTERVAL));
-            closed += told;
-            let look_at = if told > 0 {
+            pace.set(self.active_config.borrow_and_update().config.drain.rate);
+            let closed_now = self.close_some(&due, pace.next(POLL_INTERVAL));
+            closed += closed_now;
+            let check_at = if closed_now > 0 {
                 now + POLL_INTERVAL
             } else {
-                self.say(std::mem::take(&mut closed));
+                self.log_closed(std::mem::take(&mut closed));
                 // Clients may have been connecting to such an endpoint during the last check.
-                let again = (!due.is_empty()).then_some(now + LOOK_AGAIN);
+                let again = (!due.is_empty()).then_some(now + RECHECK_INTERVAL);
                 match (again, next.map(tokio::time::Instant::from)) {
                     (Some(again), Some(next)) => again.min(next),
                     (one, other) => one.or(other).unwrap_or(now + FOR_EVER),
@@ -55,8 +55,8 @@ impl Watch {
             tokio::select! {
                 changed = snapshots.changed() => if changed.is_err() { return },
                 // When this fails, there are no more reloads.
-                Ok(()) = self.in_force.changed() => {}
-                () = tokio::time::sleep_until(look_at) => {}
+                Ok(()) = self.active_config.changed() => {}
+                () = tokio::time::sleep_until(check_at) => {}
             }
         }
     }
@@ -67,13 +67,13 @@ impl Watch {
         for endpoint in endpoints {
             for registry in &self.registries {
                 let reason = CloseReason::EndpointDown;
-                left -= registry.close_of(self.pool.name(), Some(*endpoint), left, reason);
+                left -= registry.close_in_pool(self.pool.name(), Some(*endpoint), left, reason);
             }
         }
         allowed - left
     }
 
-    fn say(&self, connections: usize) {
+    fn log_closed(&self, connections: usize) {
         if connections > 0 {
             let pool = self.pool.name();
             tracing::warn!(pool, connections, "closed connections of endpoints that are down");
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_down_for_longer_than_the_grace_is_due_while_another_is_up() {
+    fn an_endpoint_that_is_down_beyond_the_grace_is_due_while_another_is_up() {
         use EndpointState::{Down, Ejected, Up};
         let now = tokio::time::Instant::now().into_std() + Duration::from_secs(3600);
         for (states, due, next_s) in [

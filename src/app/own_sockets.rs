@@ -25,17 +25,17 @@ impl OwnSockets {
         self.0.store(Arc::new(addrs.into_iter().collect()));
     }
 
-    /// Returns a queue that forwards to `events`, without brokers that are own sockets. It ends with its senders or with `finding`.
+    /// Returns a queue that forwards to `events`, without brokers that are own sockets. It ends with its senders or with `discovery_tasks`.
     pub(crate) fn guard(
         self,
         pool: &str,
         events: mpsc::Sender<PoolEvent>,
-        finding: &Tasks,
+        discovery_tasks: &Tasks,
     ) -> mpsc::Sender<PoolEvent> {
         // One event is enough here, because the pool has a queue of its own.
         let (guarded, mut found) = mpsc::channel(1);
         let pool = pool.to_owned();
-        finding.spawn(async move {
+        discovery_tasks.spawn(async move {
             while let Some(event) = found.recv().await {
                 // The pool has ended.
                 if events.send(self.without_own(&pool, event)).await.is_err() {
@@ -53,7 +53,7 @@ impl OwnSockets {
         targets.retain(|target| {
             let endpoint = target.id.addr();
             let name = target.name.as_str();
-            let Some((listener, certain)) = self.answering(endpoint) else {
+            let Some((listener, certain)) = self.accepting_socket(endpoint) else {
                 return true;
             };
             if certain {
@@ -77,7 +77,7 @@ impl OwnSockets {
     ///
     /// A wildcard socket accepts on all addresses of the host, but other rules may come first: IPVS adds the addresses of services to every
     /// host of a Kubernetes cluster, and a firewall may redirect a port. Only loopback is certain.
-    fn answering(&self, addr: SocketAddr) -> Option<(SocketAddr, bool)> {
+    fn accepting_socket(&self, addr: SocketAddr) -> Option<(SocketAddr, bool)> {
         let own = self.0.load();
         let own = own.iter().copied();
         let mut on_port = own.filter(|own| own.port() == addr.port());
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_leads_to_ourselves_and_to_brokers_gives_the_brokers() {
+    async fn own_addresses_are_removed_from_resolved_brokers() {
         let own = ["192.0.2.5:1883", "0.0.0.0:8883", "[::]:1884"].map(addr);
         let (events, mut pool) = mpsc::channel(8);
         let guarded = OwnSockets::new(own).guard("emqx", events, &Tasks::default());

@@ -1,6 +1,6 @@
 //! Checks whether the other members answer and whether their clocks agree, for `tidegate check --host`.
 
-use super::host::Finding;
+use super::host::HostFinding;
 use super::tier::seed_resolver;
 use crate::clock::system_clock;
 use crate::cluster;
@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-/// A greater difference between clocks gets an advice. From 30 s on, the other members ignore an instance that starts.
+/// A greater difference between clocks is reported with advice. From 30 s on, the other members ignore an instance that starts.
 const SKEW_MAX_MS: u64 = 1000;
 
 /// Queries all addresses of the seeds. Without a cluster there are none. Blocks for a second, plus the time for DNS.
-pub fn look_around(config: &Config) -> Vec<Finding> {
+pub fn check_peers(config: &Config) -> Vec<HostFinding> {
     let Some(settings) = &config.cluster else {
         return Vec::new();
     };
@@ -26,31 +26,31 @@ pub fn look_around(config: &Config) -> Vec<Finding> {
     for (seed, found) in resolve(config, &settings.seeds) {
         match found {
             Ok(found) => addrs.extend(found),
-            Err(error) => findings.push(Finding {
-                what: format!("cluster.seeds: {seed}: {error}"),
+            Err(error) => findings.push(HostFinding {
+                description: format!("cluster.seeds: {seed}: {error}"),
                 advice: Some("mend the name, or its name server".to_owned()),
             }),
         }
     }
     let addrs: Vec<_> = addrs.into_iter().collect();
-    match cluster::hail(settings, &system_clock(), "/api/v1/status", &addrs) {
-        Ok(heard) => {
+    match cluster::ping_members(settings, &system_clock(), "/api/v1/status", &addrs) {
+        Ok(replies) => {
             findings.extend(addrs.iter().map(|addr| {
-                let heard = heard.iter().find(|heard| heard.from == *addr);
-                heard.map_or_else(|| silent(*addr), answered)
+                let reply = replies.iter().find(|reply| reply.from == *addr);
+                reply.map_or_else(|| no_reply_finding(*addr), reply_finding)
             }));
         }
-        Err(error) => findings.push(Finding {
-            what: Chain(&error).to_string(),
+        Err(error) => findings.push(HostFinding {
+            description: Chain(&error).to_string(),
             advice: Some("mend cluster.bind, or the host's addresses".to_owned()),
         }),
     }
     findings
 }
 
-type Found = (String, Result<Vec<SocketAddr>, String>);
+type SeedLookup = (String, Result<Vec<SocketAddr>, String>);
 
-fn resolve(config: &Config, seeds: &[Seed]) -> Vec<Found> {
+fn resolve(config: &Config, seeds: &[Seed]) -> Vec<SeedLookup> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -71,16 +71,16 @@ fn resolve(config: &Config, seeds: &[Seed]) -> Vec<Found> {
     })
 }
 
-fn answered(heard: &cluster::Heard) -> Finding {
-    let ahead = heard.clock_ahead_ms;
-    let answer: Option<serde_json::Value> = serde_json::from_str(&heard.text).ok();
-    let name = answer.as_ref().and_then(|answer| answer["instance"].as_str());
+fn reply_finding(reply: &cluster::PingReply) -> HostFinding {
+    let ahead = reply.clock_ahead_ms;
+    let status: Option<serde_json::Value> = serde_json::from_str(&reply.text).ok();
+    let name = status.as_ref().and_then(|status| status["instance"].as_str());
     let side = if ahead < 0 { "behind" } else { "ahead" };
-    Finding {
-        what: format!(
+    HostFinding {
+        description: format!(
             "{} at {}/udp answers; its clock is {} ms {side}",
             name.unwrap_or("a member"),
-            heard.from,
+            reply.from,
             ahead.unsigned_abs()
         ),
         advice: (ahead.unsigned_abs() > SKEW_MAX_MS).then(|| {
@@ -90,16 +90,16 @@ fn answered(heard: &cluster::Heard) -> Finding {
     }
 }
 
-fn silent(addr: SocketAddr) -> Finding {
+fn no_reply_finding(addr: SocketAddr) -> HostFinding {
     // This only succeeds for an address of this host that is not in use.
     if UdpSocket::bind(addr).is_ok() {
-        return Finding {
-            what: format!("{addr}/udp is this host, and no instance runs there yet"),
+        return HostFinding {
+            description: format!("{addr}/udp is this host, and no instance runs there yet"),
             advice: None,
         };
     }
-    Finding {
-        what: format!("no answer from {addr}/udp"),
+    HostFinding {
+        description: format!("no answer from {addr}/udp"),
         advice: Some(
             "if an instance runs there: let UDP through in both directions, and compare cluster.id, keys_file and the clocks"
                 .to_owned(),

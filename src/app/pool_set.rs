@@ -3,7 +3,7 @@
 use super::pools::RunningPool;
 use crate::discovery::DiscoveryCollector;
 use crate::health::ProbeCollector;
-use crate::metrics::{Live, Registry as Metrics};
+use crate::metrics::{LiveCollector, MetricsRegistry as Metrics};
 use crate::pool::{Pool, PoolCollector};
 use arc_swap::{ArcSwap, Guard};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Pools {
 
     pub(crate) fn get(&self, name: &str) -> Option<&RunningPool> {
         let mut current = self.current.iter();
-        current.find(|wired| wired.pool.name() == name)
+        current.find(|running| running.pool.name() == name)
     }
 }
 
@@ -51,24 +51,24 @@ impl PoolSet {
     /// Registers metrics that use the current list at each scrape.
     pub(crate) fn register(&self, metrics: &Metrics) {
         let set = self.clone();
-        metrics.collector(Box::new(Live(move || {
+        metrics.collector(Box::new(LiveCollector(move || {
             let pools = set.load();
-            let pool = |wired: &RunningPool| -> Arc<Pool> { Arc::clone(&wired.pool) };
+            let pool = |running: &RunningPool| -> Arc<Pool> { Arc::clone(&running.pool) };
             PoolCollector(pools.counted().map(pool).collect())
         })));
         let set = self.clone();
-        metrics.collector(Box::new(Live(move || {
+        metrics.collector(Box::new(LiveCollector(move || {
             let pools = set.load();
-            let status = |wired: &RunningPool| {
-                let name = wired.pool.name().to_owned();
-                (name, wired.discovery.subscribe())
+            let status = |running: &RunningPool| {
+                let name = running.pool.name().to_owned();
+                (name, running.discovery.subscribe())
             };
             DiscoveryCollector(pools.counted().map(status).collect())
         })));
         let set = self.clone();
-        metrics.collector(Box::new(Live(move || {
+        metrics.collector(Box::new(LiveCollector(move || {
             let pools = set.load();
-            let probes = |wired: &RunningPool| Arc::clone(&wired.probes);
+            let probes = |running: &RunningPool| Arc::clone(&running.probes);
             ProbeCollector(pools.counted().map(probes).collect())
         })));
     }

@@ -9,10 +9,10 @@ use super::reload::fingerprint::{listeners_fingerprint, pool_fingerprint};
 use super::tasks::Tasks;
 use crate::config::{Config, PoolConfig};
 use crate::discovery::{self, Resolver, Source, Status};
-use crate::health::{self, LoadSettings, ProbeManager, Sealing};
+use crate::health::{self, LoadSettings, ProbeManager, ProbeTls};
 use crate::listener;
 use crate::pool::{Pool, Transport};
-use crate::relay::Registry;
+use crate::relay::ConnectionRegistry;
 use crate::tls;
 use arc_swap::ArcSwap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) struct RunningPool {
     /// The same for the pool's listeners.
     pub(crate) listeners: u64,
     pub(crate) discovery: watch::Sender<Status>,
-    pub(crate) probes: Arc<health::Stats>,
+    pub(crate) probes: Arc<health::ProbeStats>,
     /// Since when no endpoint has been up.
     pub(crate) outage: watch::Receiver<Option<Instant>>,
     health: watch::Sender<health::Settings>,
@@ -40,10 +40,10 @@ pub(crate) struct RunningPool {
     /// The configured sharing of probes. `cluster_updates` adds the current members for `probers`.
     pub(crate) sharing: watch::Sender<Option<ProberSet>>,
     pub(crate) probers: watch::Sender<Option<ProberSet>>,
-    /// The discovery.
-    finding: Tasks,
-    /// Everything that belongs to the pool.
-    pub(crate) life: Tasks,
+    /// The tasks of discovery.
+    discovery_tasks: Tasks,
+    /// All tasks of the pool.
+    pub(crate) tasks: Tasks,
 }
 
 /// Most requests for an immediate probe that can wait. Further ones are dropped, because the running probe answers them, too.
@@ -55,8 +55,8 @@ pub(crate) type SharedResolver = Arc<ArcSwap<Resolver>>;
 pub(crate) struct PoolDependencies {
     pub(crate) resolver: SharedResolver,
     pub(crate) own: OwnSockets,
-    pub(crate) registries: Vec<Arc<Registry>>,
-    pub(crate) in_force: ConfigReceiver,
+    pub(crate) registries: Vec<Arc<ConnectionRegistry>>,
+    pub(crate) active_config: ConfigReceiver,
     pub(crate) tasks: Tasks,
 }
 
@@ -67,7 +67,7 @@ impl RunningPool {
     }
 
     /// Waits until a fixed list of endpoints is loaded. Does not wait for DNS, which may never answer.
-    pub(crate) async fn is_listed(&self) {
+    pub(crate) async fn wait_for_fixed_endpoints(&self) {
         if let Source::Fixed(_) = self.settings.source {
             let mut snapshot = self.pool.snapshot();
             // An error means that the pool has ended.
@@ -76,20 +76,20 @@ impl RunningPool {
     }
 
     /// Publishes the brokers' DNS names for TLS, so that each broker is verified by its own name.
-    fn tell_names(&self, outbound: Option<&tls::Outbound>) {
+    fn publish_names(&self, outbound: Option<&tls::OutboundTls>) {
         let Some(outbound) = outbound else {
             return;
         };
-        let (told, mut snapshot) = (outbound.names(), self.pool.snapshot());
-        self.life.spawn(async move {
+        let (weak_names, mut snapshot) = (outbound.names(), self.pool.snapshot());
+        self.tasks.spawn(async move {
             snapshot.mark_changed();
             while snapshot.changed().await.is_ok()
-                && let Some(names) = told.upgrade()
+                && let Some(names) = weak_names.upgrade()
             {
                 let endpoints = snapshot.borrow_and_update();
                 let targets = endpoints.endpoints.iter().map(|endpoint| &endpoint.target);
                 let named = targets.filter(|target| !target.domain.is_empty());
-                let known: tls::Names =
+                let known: tls::BrokerNames =
                     named.map(|target| (target.id.addr(), target.domain.clone())).collect();
                 names.store(Arc::new(known));
             }
@@ -100,65 +100,68 @@ impl RunningPool {
 impl PoolDependencies {
     /// Starts a pool with its discovery and probes. Call this on the control runtime.
     pub(crate) fn start(&self, config: &Config, settings: &PoolConfig) -> RunningPool {
-        let life = self.tasks.group();
-        let (tracker, end) = (&life.tracker, &life.end);
+        let tasks = self.tasks.group();
+        let (tracker, end) = (&tasks.tracker, &tasks.end);
         let (recheck, rechecks) = mpsc::channel(RECHECKS);
         // The seed only affects ties and jitter, which should differ between instances.
         let seed = fastrand::u64(..);
         let pool =
             Pool::spawn(settings.pool.clone(), thresholds(settings), recheck, seed, tracker, end);
-        let (health, probed_like) = watch::channel(probed(config, settings));
+        let (health, health_rx) = watch::channel(probe_settings(config, settings));
         let sharing = shared_probing(config, settings);
         let (probers, shared) = watch::channel(sharing.clone());
-        let fleet = ProbeManager {
+        let probe_manager = ProbeManager {
             pool: settings.pool.name.clone(),
-            settings: probed_like,
+            settings: health_rx,
             snapshot: pool.snapshot(),
             events: pool.events(),
             recheck: rechecks,
             shared,
             seed,
         };
-        let (load, asked) = watch::channel(asked_load(settings));
+        let (load, load_rx) = watch::channel(load_settings(settings));
         let loads = Arc::clone(&pool);
-        life.spawn(async move {
-            let tell = |endpoint, load, every| loads.comparison.loaded(endpoint, load, every);
+        tasks.spawn(async move {
+            let on_load =
+                |endpoint, load, every| loads.comparison.record_load(endpoint, load, every);
             let forget = || loads.comparison.forget_loads();
-            health::watch_loads(asked, loads.snapshot(), tell, forget).await;
+            health::watch_loads(load_rx, loads.snapshot(), on_load, forget).await;
         });
-        let (registries, in_force) = (self.registries.clone(), self.in_force.clone());
-        life.spawn(on_down::Watch { pool: Arc::clone(&pool), registries, in_force }.run());
-        let wired = RunningPool {
-            outage: watch_pool(&pool, &life),
+        let (registries, active_config) = (self.registries.clone(), self.active_config.clone());
+        tasks.spawn(
+            on_down::OnDownWatch { pool: Arc::clone(&pool), registries, active_config }.run(),
+        );
+        let running = RunningPool {
+            outage: watch_pool(&pool, &tasks),
             pool,
             settings: Arc::new(settings.clone()),
             fingerprint: pool_fingerprint(settings),
             listeners: listeners_fingerprint(config, &settings.pool.name),
             discovery: watch::Sender::default(),
-            probes: fleet.spawn(tracker, end),
+            probes: probe_manager.spawn(tracker, end),
             health,
             load,
             sharing: watch::Sender::new(sharing),
             probers,
-            finding: life.group(),
-            life,
+            discovery_tasks: tasks.group(),
+            tasks,
         };
-        wired.tell_names(settings.tls.as_ref());
-        wired.tell_names(settings.load_tls.as_ref());
-        self.find(&wired);
-        wired
+        running.publish_names(settings.tls.as_ref());
+        running.publish_names(settings.load_tls.as_ref());
+        self.start_discovery(&running);
+        running
     }
 
-    /// Applies changed settings to a running pool. Its endpoints stay until discovery reports others. `looks_anew`: for changed DNS
-    /// settings.
+    /// Applies changed settings to a running pool. Its endpoints stay until discovery reports others. `dns_changed`: names are resolved
+    /// again.
     pub(crate) fn change(
         &self,
-        wired: &RunningPool,
+        running: &RunningPool,
         config: &Config,
         settings: &PoolConfig,
-        looks_anew: bool,
+        dns_changed: bool,
     ) -> RunningPool {
-        let before = &wired.settings;
+        let before = &running.settings;
         let mut settings = settings.clone();
         let has_other_tls = before.tls != settings.tls;
         if !has_other_tls {
@@ -174,79 +177,82 @@ impl PoolDependencies {
             settings: Arc::new(settings.clone()),
             fingerprint: pool_fingerprint(settings),
             listeners: listeners_fingerprint(config, &settings.pool.name),
-            ..wired.clone()
+            ..running.clone()
         };
         if before.pool != settings.pool || thresholds(before) != thresholds(settings) {
-            wired.pool.reconfigure(settings.pool.clone(), thresholds(settings));
+            running.pool.reconfigure(settings.pool.clone(), thresholds(settings));
         }
         let health = &settings.health;
         if (before.health.shared, before.health.probers) != (health.shared, health.probers) {
-            wired.sharing.send_replace(shared_probing(config, settings));
+            running.sharing.send_replace(shared_probing(config, settings));
         }
         if has_other_tls {
-            changed.tell_names(settings.tls.as_ref());
+            changed.publish_names(settings.tls.as_ref());
         }
         if has_other_load_tls {
-            changed.tell_names(settings.load_tls.as_ref());
+            changed.publish_names(settings.load_tls.as_ref());
         }
-        let comes_from = |settings: &PoolConfig| settings.pool.source_addresses.clone();
-        if before.health != *health || has_other_tls || comes_from(before) != comes_from(settings) {
-            wired.health.send_replace(probed(config, settings));
+        let source_addresses = |settings: &PoolConfig| settings.pool.source_addresses.clone();
+        if before.health != *health
+            || has_other_tls
+            || source_addresses(before) != source_addresses(settings)
+        {
+            running.health.send_replace(probe_settings(config, settings));
         }
-        let is_sealed_anew = (has_other_tls || has_other_load_tls) && settings.load.is_some();
-        if before.load != settings.load || is_sealed_anew {
-            wired.load.send_replace(asked_load(settings));
+        let needs_new_tls = (has_other_tls || has_other_load_tls) && settings.load.is_some();
+        if before.load != settings.load || needs_new_tls {
+            running.load.send_replace(load_settings(settings));
         }
         let is_looked_up = settings.source.is_looked_up();
-        if before.source != settings.source || looks_anew && is_looked_up {
-            wired.finding.end.cancel();
-            changed.finding = wired.life.group();
-            wired.discovery.send_modify(Status::begin_anew);
-            self.find(&changed);
+        if before.source != settings.source || dns_changed && is_looked_up {
+            running.discovery_tasks.end.cancel();
+            changed.discovery_tasks = running.tasks.group();
+            running.discovery.send_modify(Status::reset);
+            self.start_discovery(&changed);
         }
         changed
     }
 
-    fn find(&self, wired: &RunningPool) {
-        let (name, events) = (wired.pool.name(), wired.pool.events());
-        let source = wired.settings.source.clone();
+    fn start_discovery(&self, running: &RunningPool) {
+        let (name, events) = (running.pool.name(), running.pool.events());
+        let source = running.settings.source.clone();
         let found = match source {
             // Fixed addresses were checked when the file was read.
             Source::Fixed(_) => events,
             Source::Dns(_) | Source::Several { .. } => {
-                self.own.clone().guard(name, events, &wired.finding)
+                self.own.clone().guard(name, events, &running.discovery_tasks)
             }
         };
-        let status = wired.discovery.clone();
-        let Tasks { tracker, end } = &wired.finding;
+        let status = running.discovery.clone();
+        let Tasks { tracker, end } = &running.discovery_tasks;
         discovery::spawn(name, source, &self.resolver.load(), found, status, tracker, end);
     }
 }
 
-fn sealing(outbound: &tls::Outbound) -> Sealing {
+fn sealing(outbound: &tls::OutboundTls) -> ProbeTls {
     let outbound = outbound.clone();
-    Sealing::new(move |broker| outbound.towards(broker))
+    ProbeTls::new(move |broker| outbound.towards(broker))
 }
 
-fn asked_load(settings: &PoolConfig) -> Option<LoadSettings> {
+fn load_settings(settings: &PoolConfig) -> Option<LoadSettings> {
     let outbound = settings.load_tls.as_ref().or(settings.tls.as_ref());
     let load = settings.load.clone()?;
     Some(LoadSettings { tls: outbound.filter(|_| load.is_https).map(sealing), ..load })
 }
 
-fn probed(config: &Config, settings: &PoolConfig) -> health::Settings {
+fn probe_settings(config: &Config, settings: &PoolConfig) -> health::Settings {
     let websocket = match &settings.pool.transport {
         Transport::Tcp => None,
         Transport::Ws(upstream) => {
             // By default, brokers get the path that clients request from the listener.
-            let of_it = |listener: &&listener::Settings| {
+            let uses_pool = |listener: &&listener::Settings| {
                 let mut pools = listener.pools().flat_map(|pool| config.with_fallbacks(pool));
                 pools.any(|pool| pool == settings.pool.name)
             };
-            let mut listeners = config.listeners.iter().filter(of_it);
-            let asked =
+            let mut listeners = config.listeners.iter().filter(uses_pool);
+            let listener_path =
                 listeners.find_map(|listener| Some(&listener.relay.ws.as_ref()?.rules.path));
-            let path = upstream.path.as_ref().or(asked);
+            let path = upstream.path.as_ref().or(listener_path);
             Some(path.map_or(DEFAULT_PATH, String::as_str).to_owned())
         }
     };

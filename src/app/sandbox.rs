@@ -15,22 +15,22 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::path::{Path, PathBuf};
 
 /// Rights that newer kernels add are not restricted. Rights that older kernels lack are left out.
-const KNOWN: ABI = ABI::V5;
+const LANDLOCK_ABI: ABI = ABI::V5;
 
 /// Log lines that wait until there is a log.
-type Lines = Vec<Box<dyn FnOnce()>>;
+type DeferredLogs = Vec<Box<dyn FnOnce()>>;
 
-/// Call this before the process starts its first thread, and the result when it has a log.
-pub(crate) fn enter(config: &Config, configuration: &Path) -> Lines {
-    let mut lines: Lines = Vec::new();
+/// Call this before the process starts its first thread, and call the returned closures once it has a log.
+pub(crate) fn enter(config: &Config, configuration: &Path) -> DeferredLogs {
+    let mut lines: DeferredLogs = Vec::new();
     if !config.instance.sandbox {
         return lines;
     }
     let orders = OrderFile::of(config, Some(configuration));
     let handover = service::handover_path(&config.instance);
     let files = orders.as_ref().map(OrderFile::path).into_iter();
-    let desk = service::desk_path();
-    let files = files.chain(handover.as_deref()).chain(desk.as_deref());
+    let reload_socket = service::reload_socket_path();
+    let files = files.chain(handover.as_deref()).chain(reload_socket.as_deref());
     let folders: Vec<_> = files.filter_map(Path::parent).map(Path::to_owned).collect();
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         lines.push(Box::new(move || {
@@ -62,7 +62,7 @@ pub(crate) fn enter(config: &Config, configuration: &Path) -> Lines {
 }
 
 fn restrict(folders: &[PathBuf]) -> Result<RestrictionStatus, RulesetError> {
-    let writing = AccessFs::from_write(KNOWN);
+    let writing = AccessFs::from_write(LANDLOCK_ABI);
     Ruleset::default()
         .handle_access(writing | AccessFs::Execute)?
         .create()?

@@ -30,7 +30,7 @@ pub enum StartError {
     Cluster(#[source] Box<crate::cluster::ClusterError>),
     /// The admin API cannot start.
     #[error("admin")]
-    Admin(#[source] admin::StartError),
+    Admin(#[source] admin::AdminStartError),
     /// A thread or runtime cannot start.
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
@@ -40,7 +40,7 @@ pub enum StartError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Signals {
     /// SIGTERM and SIGINT drain, a second one stops at once, and SIGHUP reloads the file.
-    Obey {
+    Handle {
         /// The configuration file.
         path: PathBuf,
         /// Digest of its contents at the start.
@@ -54,7 +54,7 @@ impl Signals {
     /// Path and digest of the configuration file.
     pub(crate) fn file(&self) -> (Option<PathBuf>, Option<u64>) {
         match self {
-            Self::Obey { path, digest } => (Some(path.clone()), Some(*digest)),
+            Self::Handle { path, digest } => (Some(path.clone()), Some(*digest)),
             Self::Ignore => (None, None),
         }
     }

@@ -12,7 +12,7 @@ use super::tasks::Tasks;
 use crate::admin;
 use crate::clock::system_clock;
 use crate::cluster::{
-    self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, Reject, Seed,
+    self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, RejectReason, Seed,
     SeedResolver,
 };
 use crate::config::Config;
@@ -30,37 +30,37 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub(crate) struct Tier {
     pub(crate) orders: Orders,
-    others: Others,
+    membership: Membership,
 }
 
 #[derive(Clone)]
-enum Others {
-    Members(Cluster),
-    Nobody(watch::Sender<Arc<ClusterView>>),
+enum Membership {
+    Clustered(Cluster),
+    Standalone(watch::Sender<Arc<ClusterView>>),
 }
 
 impl Tier {
     pub(crate) const fn new(orders: Orders, cluster: Cluster) -> Self {
-        Self { orders, others: Others::Members(cluster) }
+        Self { orders, membership: Membership::Clustered(cluster) }
     }
 
     pub(crate) fn alone(orders: Orders, name: &str) -> Self {
         let now = tokio::time::Instant::now().into_std();
         let view = watch::Sender::new(Arc::new(ClusterView::alone(name.into(), now)));
-        Self { orders, others: Others::Nobody(view) }
+        Self { orders, membership: Membership::Standalone(view) }
     }
 
     pub(crate) const fn cluster(&self) -> Option<&Cluster> {
-        match &self.others {
-            Others::Members(cluster) => Some(cluster),
-            Others::Nobody(_) => None,
+        match &self.membership {
+            Membership::Clustered(cluster) => Some(cluster),
+            Membership::Standalone(_) => None,
         }
     }
 
     pub(crate) fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
-        match &self.others {
-            Others::Members(cluster) => cluster.view(),
-            Others::Nobody(view) => view.subscribe(),
+        match &self.membership {
+            Membership::Clustered(cluster) => cluster.view(),
+            Membership::Standalone(view) => view.subscribe(),
         }
     }
 }
@@ -69,7 +69,7 @@ impl Tier {
 pub(crate) async fn join(
     settings: cluster::Settings,
     config: &Config,
-    (pools, offenders): (&PoolSet, &Arc<AbuseTracker>),
+    (pools, abuse_tracker): (&PoolSet, &Arc<AbuseTracker>),
     resolver: &SharedResolver,
     (orders, socket): (Orders, Option<UdpSocket>),
     tasks: &Tasks,
@@ -88,15 +88,15 @@ pub(crate) async fn join(
         own,
         seed_resolver(Arc::clone(resolver)),
         PoolSide {
-            facts: fact_source(pools.clone(), Arc::clone(offenders)),
-            counts: count_sink(pools.clone(), Arc::clone(offenders)),
+            facts: fact_source(pools.clone(), Arc::clone(abuse_tracker)),
+            counts: count_sink(pools.clone(), Arc::clone(abuse_tracker)),
         },
         &tasks.tracker,
         tasks.end.clone(),
     )
     .await?;
-    tasks.spawn(watch_over(cluster.clone()));
-    tasks.spawn(tell_offences(Arc::clone(offenders), cluster.clone()));
+    tasks.spawn(log_problems(cluster.clone()));
+    tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
     Ok(cluster)
 }
 
@@ -113,58 +113,60 @@ pub(crate) fn seed_resolver(resolver: SharedResolver) -> SeedResolver {
     })
 }
 
-fn fact_source(pools: PoolSet, offenders: Arc<AbuseTracker>) -> FactSource {
-    let report = |wired: &RunningPool| PoolReport {
-        pool: wired.pool.name().to_owned(),
-        fingerprint: wired.fingerprint,
-        listeners: wired.listeners,
-        facts: wired.pool.facts(),
+fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> FactSource {
+    let report = |running: &RunningPool| PoolReport {
+        pool: running.pool.name().to_owned(),
+        fingerprint: running.fingerprint,
+        listeners: running.listeners,
+        facts: running.pool.facts(),
     };
     Arc::new(move || {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();
-        let bans = offenders.is_on();
+        let bans = abuse_tracker.is_on();
         for report in &mut reports {
             // Only automatic bans need this.
-            report.facts.crowd.has_clients &= bans;
+            report.facts.source_usage.has_clients &= bans;
         }
         // Violations belong to a source, not to a pool, so one report is enough.
         if let Some(first) = reports.first_mut() {
-            first.facts.crowd.offends = offenders.tell();
+            first.facts.source_usage.violations = abuse_tracker.reports();
         }
         reports
     })
 }
 
 /// Passes the counts directly to the pools, without waking a task.
-fn count_sink(pools: PoolSet, offenders: Arc<AbuseTracker>) -> CountSink {
+fn count_sink(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> CountSink {
     Arc::new(move |view| {
         let records = view.counting().flat_map(|member| member.pools.values());
-        offenders.hear(records.flat_map(|held| &held.record.facts.crowd.offends));
-        for wired in pools.load().counted() {
-            wired.pool.hear(view);
+        abuse_tracker
+            .receive_reports(records.flat_map(|held| &held.record.facts.source_usage.violations));
+        for running in pools.load().counted() {
+            running.pool.apply_cluster_view(view);
         }
     })
 }
 
 /// Logs that no other member answers, or that datagrams are rejected. At most once per minute, because anyone can send datagrams.
-async fn watch_over(cluster: Cluster) {
+async fn log_problems(cluster: Cluster) {
     const POLL_INTERVAL: Duration = Duration::from_secs(10);
     tokio::time::sleep(POLL_INTERVAL).await;
-    say_whether_alone(&cluster);
-    let mut told = 0;
+    warn_if_alone(&cluster);
+    let mut logged = 0;
     loop {
         let stats = cluster.stats();
-        let foreign = [Reject::Key, Reject::Cluster, Reject::Auth, Reject::Stale];
+        let foreign =
+            [RejectReason::Key, RejectReason::Cluster, RejectReason::Auth, RejectReason::Stale];
         let [key, cluster_id, auth, stale] = foreign.map(|reason| stats.rejected(reason));
-        if key + cluster_id + auth + stale > told {
-            told = key + cluster_id + auth + stale;
+        if key + cluster_id + auth + stale > logged {
+            logged = key + cluster_id + auth + stale;
             tracing::warn!(key, cluster_id, auth, stale, "datagrams rejected so far, by reason");
         }
         tokio::time::sleep(POLL_INTERVAL * 6).await;
     }
 }
 
-fn say_whether_alone(cluster: &Cluster) {
+fn warn_if_alone(cluster: &Cluster) {
     let view = Arc::clone(&cluster.view().borrow());
     // Duplicate names are logged elsewhere.
     if view.duplicate.is_some() || !(view.own_generation == 0 || view.is_alone()) {
@@ -180,57 +182,57 @@ fn say_whether_alone(cluster: &Cluster) {
 }
 
 /// Waits briefly for the state of another member. Without it, this instance would accept clients without knowing the brokers' load.
-pub(crate) async fn hear_the_others(cluster: &Cluster) {
-    const MOMENT: Duration = Duration::from_millis(250);
+pub(crate) async fn wait_for_members(cluster: &Cluster) {
+    const TIMEOUT: Duration = Duration::from_millis(250);
     let mut view = cluster.view();
-    let heard = view.wait_for(|view| !view.is_alone());
+    let joined = view.wait_for(|view| !view.is_alone());
     // After the timeout, there may be no other member.
-    drop(tokio::time::timeout(MOMENT, heard).await);
+    drop(tokio::time::timeout(TIMEOUT, joined).await);
 }
 
 /// Connects a pool with the cluster, in both directions.
-pub(crate) fn connect(wired: &RunningPool, tier: &Tier) {
-    let (pool, life) = (|| Arc::clone(&wired.pool), &wired.life);
-    let (sharing, probers) = (wired.sharing.subscribe(), wired.probers.clone());
-    life.spawn(cluster_updates::apply(pool(), sharing, probers, tier.clone()));
-    life.spawn(client_id_conflicts::name(pool(), tier.clone()));
+pub(crate) fn connect(running: &RunningPool, tier: &Tier) {
+    let (pool, tasks) = (|| Arc::clone(&running.pool), &running.tasks);
+    let (sharing, probers) = (running.sharing.subscribe(), running.probers.clone());
+    tasks.spawn(cluster_updates::apply(pool(), sharing, probers, tier.clone()));
+    tasks.spawn(client_id_conflicts::report(pool(), tier.clone()));
     if let Some(cluster) = tier.cluster() {
-        life.spawn(tell_changes(pool(), cluster.clone()));
-        life.spawn(held_wills::ask(pool(), cluster.clone()));
+        tasks.spawn(publish_changes(pool(), cluster.clone()));
+        tasks.spawn(held_wills::request_releases(pool(), cluster.clone()));
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn serve_queries(
     cluster: Option<&Cluster>,
     (api, pools): (&Arc<dyn admin::AdminBackend>, &PoolSet),
     tasks: &Tasks,
 ) {
     if let Some(cluster) = cluster
-        && let Some(asked) = cluster.inquiries().await
+        && let Some(inquiries) = cluster.inquiries().await
     {
-        tasks.spawn(other_members::answer(asked, Arc::clone(api), pools.clone()));
+        tasks.spawn(other_members::serve(inquiries, Arc::clone(api), pools.clone()));
     }
 }
 
 /// Sends changed violations to the other members, once per push.
-async fn tell_offences(offenders: Arc<AbuseTracker>, cluster: Cluster) {
+async fn publish_violations(abuse_tracker: Arc<AbuseTracker>, cluster: Cluster) {
     loop {
-        offenders.news().await;
-        cluster.tell_change().await;
+        abuse_tracker.reports_changed().await;
+        cluster.notify_change().await;
     }
 }
 
-async fn tell_changes(pool: Arc<Pool>, cluster: Cluster) {
-    let tell = async {
+async fn publish_changes(pool: Arc<Pool>, cluster: Cluster) {
+    let publish = async {
         loop {
             pool.changed().notified().await;
             // This returns after the next push has read the changes, so further changes until then do not wake this task.
-            cluster.tell_change().await;
+            cluster.notify_change().await;
         }
     };
     // After a takeover, the old process joins again, and another task waits for the same changes.
     tokio::select! {
         () = cluster.ended() => {}
-        () = tell => {}
+        () = publish => {}
     }
 }

@@ -40,19 +40,19 @@ fn reason_of(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-pub(super) fn ban(args: &BanArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
+pub(super) fn ban(args: &BanArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
     let reason = args.reason.as_deref().unwrap_or("");
-    let answer = asked.client()?.ban(args.network, args.lasts, reason)?;
-    asked.show(&answer, ban_lines)
+    let response = admin.client()?.ban(args.network, args.lasts, reason)?;
+    admin.show(&response, ban_lines)
 }
 
-pub(super) fn unban(args: &UnbanArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let answer = asked.client()?.unban(args.network)?;
-    asked.show(&answer, ban_lines)
+pub(super) fn unban(args: &UnbanArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let response = admin.client()?.unban(args.network)?;
+    admin.show(&response, ban_lines)
 }
 
-pub(super) fn bans(args: &ViewArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    args.show(before, |client| client.get("/api/v1/bans"), bans_table).map(drop)
+pub(super) fn bans(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    args.show(global, |client| client.get("/api/v1/bans"), bans_table).map(drop)
 }

@@ -1,9 +1,9 @@
 //! The commands about live connections, events and the log level.
 
-use super::remote::{AdminArgs, WideArgs, harmless, span_of};
-use super::{say, say_on};
+use super::remote::{AdminArgs, WideArgs, span_of, terminal_safe};
+use super::{print_line, try_print_line};
 use crate::admin::{
-    Client, Seen, busiest_table, client_stories, clients_table, event_lines, kick_lines,
+    Client, PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
 };
 use crate::client_query::ClientSelector;
 use crate::units::format_duration;
@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tidegate_wire::network::{Network, NoNetwork};
+use tidegate_wire::network::{InvalidNetwork, Network};
 
 /// Which connections, and in which order.
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ pub(super) struct ClientsArgs {
 }
 
 /// Validates a network but keeps the text, which is sent to the API as typed.
-fn network_of(text: &str) -> Result<String, NoNetwork> {
+fn network_of(text: &str) -> Result<String, InvalidNetwork> {
     text.parse().map(|_: Network| text.to_owned())
 }
 
@@ -130,48 +130,48 @@ fn module_of(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Assumed maximum clock difference between members.
-const CLOCKS_MS: u64 = 30_000;
+const CLOCK_SKEW_MS: u64 = 30_000;
 
 /// Number of events that an instance keeps.
 const EVENTS_MAX: usize = 1024;
 
-pub(super) fn events(args: &EventsArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let client = asked.client()?;
-    let mut seen = Seen::default();
-    let mut answer = client.events(args.limit.into(), 0)?;
+pub(super) fn events(args: &EventsArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let client = admin.client()?;
+    let mut printed = PrintedEvents::default();
+    let mut response = client.events(args.limit.into(), 0)?;
     if !args.follow {
-        return asked.show(&answer, |answer| event_lines(answer, &mut seen));
+        return admin.show(&response, |response| event_lines(response, &mut printed));
     }
     loop {
-        let lines = if asked.json {
-            let events: Vec<_> = seen.new_ones(&answer).iter().map(harmless).collect();
+        let lines = if admin.json {
+            let events: Vec<_> = printed.filter_new(&response).iter().map(terminal_safe).collect();
             events.join("\n")
         } else {
-            event_lines(&answer, &mut seen)
+            event_lines(&response, &mut printed)
         };
-        if !lines.is_empty() && !say_on(lines.trim_end())? {
+        if !lines.is_empty() && !try_print_line(lines.trim_end())? {
             return Ok(());
         }
-        let since = seen.until().saturating_sub(CLOCKS_MS);
+        let since = printed.latest_ms().saturating_sub(CLOCK_SKEW_MS);
         // There is no runtime here that this could block.
-        std::thread::park_timeout(AGAIN);
-        answer = client.events(EVENTS_MAX, since)?;
+        std::thread::park_timeout(POLL_INTERVAL);
+        response = client.events(EVENTS_MAX, since)?;
     }
 }
 
-pub(super) fn log(args: &LogArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let answer = asked.client()?.log(&args.level, args.module.as_deref())?;
+pub(super) fn log(args: &LogArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let response = admin.client()?.log(&args.level, args.module.as_deref())?;
     let of = args.module.as_deref().unwrap_or("all modules");
     let level = &args.level;
-    asked.show(&answer, |_| format!("log level of {of}: {level}, until the next reload"))
+    admin.show(&response, |_| format!("log level of {of}: {level}, until the next reload"))
 }
 
-pub(super) fn clients(args: &ClientsArgs, before: &AdminArgs) -> anyhow::Result<()> {
+pub(super) fn clients(args: &ClientsArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let sort = args.sort.and_then(|sort| sort.to_possible_value());
     let given = [
         ("endpoint", args.endpoint.map(|addr| addr.to_string())),
@@ -185,33 +185,33 @@ pub(super) fn clients(args: &ClientsArgs, before: &AdminArgs) -> anyhow::Result<
         ("limit", Some(args.limit.to_string())),
     ];
     let query: Vec<_> = given.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
-    let ask = |client: &Client| client.clients(!args.here, &query);
-    let is_of_open = !matches!(args.sort, Some(Sort::Connects));
-    let table = |answer: &Value| match args.wide.width() {
-        width if is_of_open => clients_table(answer, width),
-        width => busiest_table(answer, width),
+    let fetch = |client: &Client| client.clients(!args.here, &query);
+    let lists_open = !matches!(args.sort, Some(Sort::Connects));
+    let table = |response: &Value| match args.wide.width() {
+        width if lists_open => clients_table(response, width),
+        width => busiest_table(response, width),
     };
-    args.wide.view.show(before, ask, table).map(drop)
+    args.wide.view.show(global, fetch, table).map(drop)
 }
 
-pub(super) fn why(args: &WhyArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let answer = asked.client()?.client(&args.client, args.id)?;
-    match client_stories(&answer) {
-        Ok(stories) => asked.show(&answer, |_| stories),
-        Err(silent) => {
+pub(super) fn why(args: &WhyArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let response = admin.client()?.client(&args.client, args.id)?;
+    match client_reports(&response) {
+        Ok(reports) => admin.show(&response, |_| reports),
+        Err(member_notes) => {
             let client = &args.client;
             let message = format!(
-                "no client {client} is connected, and none was among the last that disconnected; write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{silent}"
+                "no client {client} is connected, and none was among the last that disconnected; write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{member_notes}"
             );
             bail!("{}", message.trim_end())
         }
     }
 }
 
-pub(super) fn kick(args: &KickArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let (client, selector) = (asked.client()?, args.selector.as_str());
+pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let (client, selector) = (admin.client()?, args.selector.as_str());
     // A client can choose `0.0.0.0/0` as its client id.
     if !args.id && !matches!(ClientSelector::of(selector), ClientSelector::Id(_)) {
         let named = client.client(selector, true)?;
@@ -222,15 +222,15 @@ pub(super) fn kick(args: &KickArgs, before: &AdminArgs) -> anyhow::Result<()> {
             );
         }
     }
-    let answer = client.kick(selector, args.id, args.rate)?;
-    asked.show(&answer, kick_lines)?;
-    // `drain` takes a broker's address without its port, and here it is that of clients.
-    if answer["connections"] == 0
-        && !(args.id || asked.json)
+    let response = client.kick(selector, args.id, args.rate)?;
+    admin.show(&response, kick_lines)?;
+    // `drain` accepts a broker's address without its port, but here a bare address selects clients.
+    if response["connections"] == 0
+        && !(args.id || admin.json)
         && let Ok(pools) = client.get("/api/v1/pools")
         && let Some(broker) = broker_at(&pools, selector)
     {
-        return say(&format!(
+        return print_line(&format!(
             "{selector} is a broker: `tidegate kick {broker}` closes its connections"
         ));
     }
@@ -242,8 +242,8 @@ fn broker_at(pools: &Value, address: &str) -> Option<String> {
     let address: IpAddr = address.parse().ok()?;
     let pools = pools["pools"].as_array()?.iter();
     let mut endpoints = pools.filter_map(|pool| pool["endpoints"].as_array()).flatten();
-    let is_it = |endpoint: &&str| {
+    let is_match = |endpoint: &&str| {
         endpoint.parse().is_ok_and(|endpoint: SocketAddr| endpoint.ip() == address)
     };
-    endpoints.find_map(|endpoint| endpoint["address"].as_str().filter(is_it)).map(str::to_owned)
+    endpoints.find_map(|endpoint| endpoint["address"].as_str().filter(is_match)).map(str::to_owned)
 }

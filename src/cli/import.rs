@@ -1,18 +1,18 @@
-//! `tidegate import`: reads the files of another balancer, prints ours, and checks it like `tidegate check`.
+//! `tidegate import`: reads the files of another balancer, prints a tidegate configuration, and checks it like `tidegate check`.
 //!
 //! The conversion is in the crate `tidegate-import`, which reads nothing itself.
 
-use super::{Failure, complain, counted, say};
-use crate::config::{self, Environment, Loaded, System};
+use super::{CliError, counted, eprint_line, print_line};
+use crate::config::{self, Environment, LoadedConfig, System};
 use anyhow::Context as _;
 use clap::Args;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use tidegate_import::{AddressList, Files, ImportError, Imported};
+use tidegate_import::{AddressList, FileAccess, ImportError, ImportOutput};
 
-/// What messages call the printed file.
+/// The name of the printed file in messages.
 const NAME: &str = "tidegate.toml";
 
 #[derive(Debug, Args)]
@@ -25,13 +25,13 @@ pub(super) struct ImportArgs {
     lists: Option<PathBuf>,
 }
 
-/// A converted configuration, and what `check` says about it.
+/// A converted configuration, and the result of `check` for it.
 #[derive(Debug)]
 pub struct Conversion {
     /// The configuration file and the lists that it needs.
-    pub imported: Imported,
+    pub imported: ImportOutput,
     /// Its settings and warnings, or its mistakes.
-    pub checked: Result<Loaded, config::Errors>,
+    pub checked: Result<LoadedConfig, config::ConfigErrors>,
 }
 
 /// Converts files, and checks the result as if it were in `folder` together with its `lists`.
@@ -42,18 +42,18 @@ pub fn convert(
     files: &[String],
     folder: &Path,
     has_lists: bool,
-    world: &dyn Environment,
+    environment: &dyn Environment,
 ) -> Result<Conversion, ImportError> {
-    let imported = tidegate_import::import(files, &Sources(world))?;
+    let imported = tidegate_import::import(files, &EnvironmentFiles(environment))?;
     let path = folder.join(NAME);
     let lists = if has_lists { &*imported.lists } else { &[] };
-    let world = WithOutput { world, path: &path, text: &imported.text, lists };
-    let checked = config::load_with(&path, &world);
+    let environment = WithOutput { environment, path: &path, text: &imported.text, lists };
+    let checked = config::load_with(&path, &environment);
     Ok(Conversion { imported, checked })
 }
 
 /// Prints the result in any case. It fails if `check` would.
-pub(super) fn import(args: &ImportArgs) -> Result<(), Failure> {
+pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
     let name = |path: &PathBuf| {
         let name = path.to_str().map(str::to_owned);
         name.with_context(|| format!("{}: the name is not UTF-8; rename the file", path.display()))
@@ -62,15 +62,15 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), Failure> {
     let folder = args.lists.as_deref().unwrap_or_else(|| Path::new(""));
     let Conversion { imported, checked } =
         convert(&files, folder, args.lists.is_some(), &System)
-            .map_err(|error| Failure::Refused(vec![error.to_string()]))?;
+            .map_err(|error| CliError::Refused(vec![error.to_string()]))?;
     if let Some(folder) = &args.lists {
         write_lists(folder, &imported.lists)?;
     }
-    say(imported.text.trim_end())?;
+    print_line(imported.text.trim_end())?;
     match checked {
         Ok(loaded) => {
             for warning in &loaded.warnings {
-                complain(&format!("warning: {warning}"));
+                eprint_line(&format!("warning: {warning}"));
             }
             let listeners = counted(loaded.config.listeners.len() as u64, "listener");
             let pools = counted(loaded.config.pools.len() as u64, "pool");
@@ -79,7 +79,7 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), Failure> {
                 1 => "; 1 comment begins with TODO".to_owned(),
                 todos => format!("; {todos} comments begin with TODO"),
             };
-            complain(&format!("{NAME}: ok: {listeners}, {pools}{todos}"));
+            eprint_line(&format!("{NAME}: ok: {listeners}, {pools}{todos}"));
             Ok(())
         }
         Err(errors) => {
@@ -88,7 +88,7 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), Failure> {
             } else {
                 "the result is printed all the same; with --lists FOLDER, the command also writes the address lists that it needs"
             };
-            Err(Failure::Refused(vec![errors.to_string(), remedy.to_owned()]))
+            Err(CliError::Refused(vec![errors.to_string(), remedy.to_owned()]))
         }
     }
 }
@@ -113,17 +113,17 @@ fn write_lists(folder: &Path, lists: &[AddressList]) -> anyhow::Result<()> {
 }
 
 /// Files and variables for the conversion.
-struct Sources<'w>(&'w dyn Environment);
+struct EnvironmentFiles<'w>(&'w dyn Environment);
 
-impl Files for Sources<'_> {
+impl FileAccess for EnvironmentFiles<'_> {
     fn variable(&self, name: &str) -> Option<String> {
         self.0.variable(name)
     }
 
     fn read(&self, path: &str) -> Result<String, String> {
         let content = self.0.read_long(Path::new(path)).map_err(|error| error.to_string())?;
-        let text = crate::encoding::text_of_others(content)?;
-        // Some editors still end lines like that.
+        let text = crate::encoding::text_lenient(content)?;
+        // Some editors still end lines with CR alone.
         Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
     }
 
@@ -141,9 +141,9 @@ impl Files for Sources<'_> {
     }
 }
 
-/// The world as it will be when the result has been saved.
+/// The environment as it will be when the result has been saved.
 struct WithOutput<'a> {
-    world: &'a dyn Environment,
+    environment: &'a dyn Environment,
     path: &'a Path,
     text: &'a str,
     lists: &'a [AddressList],
@@ -151,49 +151,49 @@ struct WithOutput<'a> {
 
 impl Environment for WithOutput<'_> {
     fn variable(&self, name: &str) -> Option<String> {
-        self.world.variable(name)
+        self.environment.variable(name)
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         if path == self.path {
             return config::within_limit(self.text.as_bytes().to_vec());
         }
-        let is_it = |list: &&AddressList| path == self.path.with_file_name(&list.name);
-        match self.lists.iter().find(is_it) {
+        let is_match = |list: &&AddressList| path == self.path.with_file_name(&list.name);
+        match self.lists.iter().find(is_match) {
             Some(list) => Ok(list.text.as_bytes().to_vec()),
-            None => self.world.read(path),
+            None => self.environment.read(path),
         }
     }
 
     fn read_long(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.read(path).or_else(|_| self.world.read_long(path))
+        self.read(path).or_else(|_| self.environment.read_long(path))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        self.world.list(folder)
+        self.environment.list(folder)
     }
 
     fn host_name(&self) -> String {
-        self.world.host_name()
+        self.environment.host_name()
     }
 
     fn is_folder(&self, path: &Path) -> bool {
-        self.world.is_folder(path)
+        self.environment.is_folder(path)
     }
 
     fn now(&self) -> SystemTime {
-        self.world.now()
+        self.environment.now()
     }
 
     fn exposed(&self, path: &Path) -> Option<u32> {
-        self.world.exposed(path)
+        self.environment.exposed(path)
     }
 
     fn is_own_address(&self, ip: IpAddr) -> bool {
-        self.world.is_own_address(ip)
+        self.environment.is_own_address(ip)
     }
 
     fn descriptors_max(&self) -> u64 {
-        self.world.descriptors_max()
+        self.environment.descriptors_max()
     }
 }

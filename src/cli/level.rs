@@ -1,7 +1,7 @@
 //! `tidegate level`: moves connections to the endpoints that have too few.
 
-use super::remote::{AdminArgs, harmless};
-use super::say;
+use super::print_line;
+use super::remote::{AdminArgs, terminal_safe};
 use crate::admin::{kick_lines, level_line, reassigned_line};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -26,27 +26,29 @@ pub(super) struct LevelArgs {
     admin: AdminArgs,
 }
 
-pub(super) fn level(args: &LevelArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let client = asked.client()?;
+pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let client = admin.client()?;
     let pools = match &args.pool {
         Some(name) => vec![client.pool(name)?],
         None => client.get("/api/v1/pools")?["pools"].as_array().cloned().unwrap_or_default(),
     };
-    let (mut answers, mut lines) = (Vec::new(), String::new());
+    let (mut responses, mut lines) = (Vec::new(), String::new());
     if args.rules {
         let options = if args.dry_run { &["rules", "dry_run"][..] } else { &["rules"] };
         for pool in &pools {
             let name = pool["name"].as_str().unwrap_or_default();
-            let answer = client.level(name, args.rate, options)?;
+            let response = client.level(name, args.rate, options)?;
             if args.dry_run {
-                lines += &reassigned_line(&answer);
+                lines += &reassigned_line(&response);
             } else {
-                lines.extend(["pool ", name, ": ", &kick_lines(&answer)]);
+                lines.extend(["pool ", name, ": ", &kick_lines(&response)]);
             }
-            answers.push(answer);
+            responses.push(response);
         }
-        return say(if asked.json { harmless(&Value::Array(answers)) } else { lines }.trim_end());
+        return print_line(
+            if admin.json { terminal_safe(&Value::Array(responses)) } else { lines }.trim_end(),
+        );
     }
     let (count, mut obstacles) = (pools.len(), 0);
     for mut pool in pools {
@@ -54,22 +56,24 @@ pub(super) fn level(args: &LevelArgs, before: &AdminArgs) -> anyhow::Result<()> 
             pool["level"]["rate"] = rate.into();
         }
         let level = &pool["level"];
-        // Of several pools, one that cannot be levelled does not keep the others from it.
+        // A pool that cannot be levelled does not block the others.
         let has_nothing =
             level["connections"] == 0 && (level["obstacle"].is_null() || args.pool.is_none());
         if args.dry_run || has_nothing {
             obstacles += usize::from(!args.dry_run && !level["obstacle"].is_null());
             lines += &level_line(&pool);
-            answers.push(json!({ "pool": pool["name"], "level": pool["level"] }));
+            responses.push(json!({ "pool": pool["name"], "level": pool["level"] }));
             continue;
         }
         let name = pool["name"].as_str().unwrap_or_default();
-        let answer = client.level(name, args.rate, &[])?;
-        lines.extend(["pool ", name, ": ", &kick_lines(&answer)]);
-        answers.push(answer);
+        let response = client.level(name, args.rate, &[])?;
+        lines.extend(["pool ", name, ": ", &kick_lines(&response)]);
+        responses.push(response);
     }
-    say(if asked.json { harmless(&Value::Array(answers)) } else { lines }.trim_end())?;
-    // Some pools may never be levelled, for their policy.
+    print_line(
+        if admin.json { terminal_safe(&Value::Array(responses)) } else { lines }.trim_end(),
+    )?;
+    // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Generates manual pages and shell completions from the definition of the command line, for packages and for manual installations.
 
-use super::{Cli, say};
+use super::{Cli, print_line};
 use anyhow::Context as _;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
@@ -46,7 +46,7 @@ const MORE: [(&str, &[(&str, &str)]); 4] = [
 pub(super) fn completions(shell: Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "tidegate", &mut script);
-    say(String::from_utf8(script)?.trim_end())
+    print_line(String::from_utf8(script)?.trim_end())
 }
 
 /// `tidegate man`: writes a page for the program and one for each command.

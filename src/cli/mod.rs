@@ -22,7 +22,7 @@ pub use import::{Conversion, convert};
 use crate::admin::ClientError;
 use crate::app::Host;
 use crate::cluster::generate_key;
-use crate::config::{self, Errors};
+use crate::config::{self, ConfigErrors};
 use crate::{app, config::System};
 use anyhow::Context as _;
 use clap::error::ErrorKind;
@@ -164,19 +164,19 @@ impl ConfigArgs {
     }
 }
 
-enum Failure {
+enum CliError {
     /// Errors in the configuration.
     Refused(Vec<String>),
     Other(anyhow::Error),
 }
 
-impl From<Errors> for Failure {
-    fn from(errors: Errors) -> Self {
+impl From<ConfigErrors> for CliError {
+    fn from(errors: ConfigErrors) -> Self {
         Self::Refused(vec![errors.to_string()])
     }
 }
 
-impl From<anyhow::Error> for Failure {
+impl From<anyhow::Error> for CliError {
     fn from(error: anyhow::Error) -> Self {
         Self::Other(error)
     }
@@ -199,12 +199,12 @@ pub fn main() -> ExitCode {
     }
     match execute(cli.command, &cli.admin) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Refused(mistakes)) => {
-            complain(&mistakes.join("\n"));
+        Err(CliError::Refused(mistakes)) => {
+            eprint_line(&mistakes.join("\n"));
             ExitCode::from(EXIT_USAGE)
         }
-        Err(Failure::Other(error)) => {
-            complain(&format!("tidegate: {error:#}"));
+        Err(CliError::Other(error)) => {
+            eprint_line(&format!("tidegate: {error:#}"));
             match error.downcast_ref() {
                 // The URL comes from the environment: an invalid option is rejected earlier.
                 Some(ClientError::Url(_) | ClientError::Scheme(_)) => ExitCode::from(EXIT_USAGE),
@@ -222,26 +222,26 @@ fn usage(error: &clap::Error) -> ExitCode {
 }
 
 /// Prints a line to stderr. Errors are ignored: if stderr is closed, there is nowhere to report them.
-fn complain(text: &str) {
+fn eprint_line(text: &str) {
     writeln!(io::stderr(), "{text}").ok();
 }
 
 /// Prints a line to stdout. It is not an error if the reader has closed the pipe (`| head`).
-fn say(text: &str) -> anyhow::Result<()> {
-    say_on(text).map(drop)
+fn print_line(text: &str) -> anyhow::Result<()> {
+    try_print_line(text).map(drop)
 }
 
-/// Like [`say`]; `false` if the reader has closed the pipe.
-fn say_on(text: &str) -> anyhow::Result<bool> {
+/// Like [`print_line`]; `false` if the reader has closed the pipe.
+fn try_print_line(text: &str) -> anyhow::Result<bool> {
     let mut stdout = io::stdout();
     match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        said => said.map(|()| true).context("cannot write to stdout"),
+        result => result.map(|()| true).context("cannot write to stdout"),
     }
 }
 
 /// `admin`: the options before the command.
-fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), Failure> {
+fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), CliError> {
     match command {
         Command::Run(args) => {
             let path = args.path();
@@ -252,14 +252,14 @@ fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), Failure> {
         Command::Import(args) => import::import(&args),
         Command::Keygen { file } => Ok(keygen(file.as_deref())?),
         Command::Remote(command) => command.execute(admin),
-        Command::Version => Ok(say(Cli::command().render_version().trim_end())?),
+        Command::Version => Ok(print_line(Cli::command().render_version().trim_end())?),
         Command::Completions { shell } => Ok(manual::completions(shell)?),
         Command::Man { folder } => Ok(manual::man(&folder)?),
     }
 }
 
 impl RemoteCommand {
-    fn execute(self, admin: &remote::AdminArgs) -> Result<(), Failure> {
+    fn execute(self, admin: &remote::AdminArgs) -> Result<(), CliError> {
         let done = match self {
             Self::Status(args) => remote::status(&args, admin),
             Self::Top(args) => top::top(&args, admin),
@@ -288,23 +288,23 @@ impl RemoteCommand {
 }
 
 /// Prints warnings to stderr; notes and the result go to stdout.
-fn check(args: CheckArgs, admin: &remote::AdminArgs) -> Result<(), Failure> {
+fn check(args: CheckArgs, admin: &remote::AdminArgs) -> Result<(), CliError> {
     let path = args.file.unwrap_or_else(|| args.config.path());
     let loaded = config::load_with(&path, &System)?;
     for warning in &loaded.warnings {
-        complain(&format!("warning: {warning}"));
+        eprint_line(&format!("warning: {warning}"));
     }
     for note in &loaded.notes {
-        say(&note.to_string())?;
+        print_line(&note.to_string())?;
     }
     let config = loaded.config;
     let listeners = counted(config.listeners.len() as u64, "listener");
     let pools = counted(config.pools.len() as u64, "pool");
-    say(&format!("{}: ok: {listeners}, {pools}", path.display()))?;
+    print_line(&format!("{}: ok: {listeners}, {pools}", path.display()))?;
     if args.host {
-        let findings = Host::read().judge(&config);
-        for finding in findings.into_iter().chain(app::look_around(&config)) {
-            say(&finding.to_string())?;
+        let findings = Host::read().evaluate(&config);
+        for finding in findings.into_iter().chain(app::check_peers(&config)) {
+            print_line(&finding.to_string())?;
         }
     }
     if args.against_running {
@@ -321,7 +321,7 @@ fn counted(count: u64, noun: &str) -> String {
 fn keygen(file: Option<&Path>) -> anyhow::Result<()> {
     let key = generate_key().context("cannot make a key")?;
     let Some(path) = file else {
-        return say(key.expose());
+        return print_line(key.expose());
     };
     // Never overwrites a file: the other members use the key in it, and its mode may be too open.
     let mut options = std::fs::OpenOptions::new();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_written_as_people_say_them() {
+    fn counted_nouns_have_the_right_plural() {
         assert_eq!(counted(1, "pool"), "1 pool");
         assert_eq!(counted(0, "pool"), "0 pools");
     }

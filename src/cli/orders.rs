@@ -8,7 +8,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::Value;
 use std::time::Duration;
-use tidegate_tier::orders::resolve::{Order, Refusal};
+use tidegate_tier::orders::resolve::{OrderRefusal, OrderRequest};
 use tidegate_tier::orders::{EndpointOverride, REASON_BYTES_MAX};
 
 /// What to drain, and whether to wait for it.
@@ -83,9 +83,9 @@ struct OrderArgs {
 }
 
 /// Checks the length before the request is sent: the server would reject the whole URL as too long.
-fn reason_of(text: &str) -> Result<String, Refusal> {
+fn reason_of(text: &str) -> Result<String, OrderRefusal> {
     if text.len() > REASON_BYTES_MAX {
-        return Err(Refusal::LongReason(text.len()));
+        return Err(OrderRefusal::LongReason(text.len()));
     }
     Ok(text.to_owned())
 }
@@ -103,46 +103,48 @@ pub(super) struct EndpointArgs {
     admin: AdminArgs,
 }
 
-pub(super) fn drain(args: &DrainArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let order = Order { force: args.force, ..args.order.order(EndpointOverride::Drain, true) };
-    let answer = args.order.endpoint.give(&order, before)?;
+pub(super) fn drain(args: &DrainArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let order =
+        OrderRequest { force: args.force, ..args.order.order(EndpointOverride::Drain, true) };
+    let response = args.order.endpoint.send(&order, global)?;
     if args.wait {
-        let asked = args.order.endpoint.admin.or(before);
-        return wait(&asked, &answer, args.timeout, None);
+        let admin = args.order.endpoint.admin.or(global);
+        return wait(&admin, &response, args.timeout, None);
     }
     Ok(())
 }
 
-pub(super) fn empty(args: &EmptyArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let order = Order { force: args.force, ..args.order.order(EndpointOverride::Drain, true) };
-    let asked = args.order.endpoint.admin.or(before);
-    let client = asked.client()?;
-    let answer = client.empty(&order, args.rate)?;
-    asked.show(&answer, empty_lines)?;
-    // For clients that connected to the endpoint before all members knew of the drain, and for members that did not answer.
+pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let order =
+        OrderRequest { force: args.force, ..args.order.order(EndpointOverride::Drain, true) };
+    let admin = args.order.endpoint.admin.or(global);
+    let client = admin.client()?;
+    let response = client.empty(&order, args.rate)?;
+    admin.show(&response, empty_lines)?;
+    // For clients that connected to the endpoint before all members knew of the drain, and for members that did not reply.
     let again = || client.empty(&order, args.rate).map(drop);
-    wait(&asked, &answer, args.timeout, Some(&again))
+    wait(&admin, &response, args.timeout, Some(&again))
 }
 
-pub(super) fn undrain(args: &EndpointArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    args.give(&args.order(EndpointOverride::Drain, false), before).map(drop)
+pub(super) fn undrain(args: &EndpointArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    args.send(&args.order(EndpointOverride::Drain, false), global).map(drop)
 }
 
 /// `tidegate weight` and `max`.
 pub(super) fn set<const MAX: u32>(
     command: &str,
     args: &SetArgs<MAX>,
-    before: &AdminArgs,
+    global: &AdminArgs,
 ) -> anyhow::Result<()> {
     let value = args.value.0.map_or_else(|| "reset".to_owned(), |value| value.to_string());
     let parsed = EndpointOverride::parse(command, Some(&value));
     let (what, on) = parsed.with_context(|| format!("{command} {value}: not valid"))?;
-    args.order.endpoint.give(&args.order.order(what, on), before).map(drop)
+    args.order.endpoint.send(&args.order.order(what, on), global).map(drop)
 }
 
 impl OrderArgs {
-    fn order(&self, what: EndpointOverride, on: bool) -> Order<'_> {
-        Order {
+    fn order(&self, what: EndpointOverride, on: bool) -> OrderRequest<'_> {
+        OrderRequest {
             lasts: self.lasts,
             reason: self.reason.as_deref().unwrap_or(""),
             ..self.endpoint.order(what, on)
@@ -151,11 +153,11 @@ impl OrderArgs {
 }
 
 impl EndpointArgs {
-    fn order(&self, what: EndpointOverride, on: bool) -> Order<'_> {
-        Order {
+    fn order(&self, what: EndpointOverride, on: bool) -> OrderRequest<'_> {
+        OrderRequest {
             endpoint: &self.endpoint,
             pool: self.pool.as_deref(),
-            what,
+            action: what,
             on,
             lasts: None,
             reason: "",
@@ -164,10 +166,10 @@ impl EndpointArgs {
     }
 
     /// Sends the order and prints the result.
-    fn give(&self, order: &Order<'_>, before: &AdminArgs) -> anyhow::Result<Value> {
-        let asked = self.admin.or(before);
-        let answer = asked.client()?.order(order)?;
-        asked.show(&answer, drain_lines)?;
-        Ok(answer)
+    fn send(&self, order: &OrderRequest<'_>, global: &AdminArgs) -> anyhow::Result<Value> {
+        let admin = self.admin.or(global);
+        let response = admin.client()?.order(order)?;
+        admin.show(&response, drain_lines)?;
+        Ok(response)
     }
 }

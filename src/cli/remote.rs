@@ -1,9 +1,9 @@
 //! The commands that query a running instance through its admin API.
 
 use super::service;
-use super::service::Outcome;
+use super::service::ServiceReload;
 use super::watch::WatchArgs;
-use super::{Failure, say};
+use super::{CliError, print_line};
 use crate::admin::{
     Client, ClientError, TableStyle, Width, drains_table, members_table, mistakes_of, pools_table,
     reload_lines, span, status_table,
@@ -104,12 +104,12 @@ pub(super) struct PoolsArgs {
 
 impl AdminArgs {
     /// Merges the options before the command with those after it, which take precedence.
-    pub(super) fn or(&self, before: &Self) -> Self {
+    pub(super) fn or(&self, global: &Self) -> Self {
         Self {
-            admin: self.admin.clone().or_else(|| before.admin.clone()),
-            token_file: self.token_file.clone().or_else(|| before.token_file.clone()),
-            json: self.json || before.json,
-            color: self.color.or(before.color),
+            admin: self.admin.clone().or_else(|| global.admin.clone()),
+            token_file: self.token_file.clone().or_else(|| global.token_file.clone()),
+            json: self.json || global.json,
+            color: self.color.or(global.color),
         }
     }
 
@@ -144,7 +144,7 @@ impl AdminArgs {
                 .map_err(|_text| anyhow!("{ADMIN_VARIABLE} is not UTF-8"))?
                 .unwrap_or_else(|| ADMIN_DEFAULT.to_owned()),
         };
-        let (file, said_by) = match &self.token_file {
+        let (file, origin) = match &self.token_file {
             Some(path) => (Some(path.clone()), "--token-file"),
             None => (variable(TOKEN_FILE_VARIABLE).map(PathBuf::from), TOKEN_FILE_VARIABLE),
         };
@@ -152,9 +152,9 @@ impl AdminArgs {
             None => None,
             Some(path) => {
                 let text = std::fs::read_to_string(&path)
-                    .with_context(|| format!("cannot read {said_by} {}", path.display()))?;
+                    .with_context(|| format!("cannot read {origin} {}", path.display()))?;
                 if text.trim().is_empty() {
-                    bail!("{said_by} {} is empty", path.display());
+                    bail!("{origin} {} is empty", path.display());
                 }
                 Some(Secret::new(text.trim().to_owned()))
             }
@@ -164,14 +164,15 @@ impl AdminArgs {
 
     pub(super) fn show(
         &self,
-        answer: &Value,
+        response: &Value,
         table: impl FnOnce(&Value) -> String,
     ) -> anyhow::Result<()> {
-        say(&self.text(answer, table))
+        print_line(&self.text(response, table))
     }
 
-    fn text(&self, answer: &Value, table: impl FnOnce(&Value) -> String) -> String {
-        let text = if self.json { harmless(&format_args!("{answer:#}")) } else { table(answer) };
+    fn text(&self, response: &Value, table: impl FnOnce(&Value) -> String) -> String {
+        let text =
+            if self.json { terminal_safe(&format_args!("{response:#}")) } else { table(response) };
         text.trim_end().to_owned()
     }
 }
@@ -180,14 +181,14 @@ impl ViewArgs {
     /// Queries and prints once or repeatedly. Returns the last response.
     pub(super) fn show(
         &self,
-        before: &AdminArgs,
-        ask: impl Fn(&Client) -> Result<Value, ClientError>,
+        global: &AdminArgs,
+        fetch: impl Fn(&Client) -> Result<Value, ClientError>,
         table: impl Fn(&Value) -> String,
     ) -> anyhow::Result<Value> {
-        let asked = self.admin.or(before);
-        let client = asked.client()?;
-        let text = |answer: &Value| asked.text(answer, &table);
-        self.watch.show(|| ask(&client), text)
+        let admin = self.admin.or(global);
+        let client = admin.client()?;
+        let text = |response: &Value| admin.text(response, &table);
+        self.watch.show(|| fetch(&client), text)
     }
 }
 
@@ -196,13 +197,13 @@ impl WideArgs {
         if self.wide { Width::Wide } else { Width::Narrow }
     }
 
-    fn looks(&self, before: &AdminArgs) -> TableStyle {
-        TableStyle { width: self.width(), colors: self.view.admin.or(before).colors() }
+    fn style(&self, global: &AdminArgs) -> TableStyle {
+        TableStyle { width: self.width(), colors: self.view.admin.or(global).colors() }
     }
 }
 
 /// Escapes U+007F to U+009F, which JSON allows in strings and some terminals interpret.
-pub(super) fn harmless(json: &impl fmt::Display) -> String {
+pub(super) fn terminal_safe(json: &impl fmt::Display) -> String {
     let mut out = String::new();
     for c in json.to_string().chars() {
         if ('\u{7f}'..='\u{9f}').contains(&c) {
@@ -220,29 +221,29 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 /// `tidegate status`: fails if the instance is not ready, so that it can serve as a health check.
-pub(super) fn status(args: &ViewArgs, before: &AdminArgs) -> anyhow::Result<()> {
+pub(super) fn status(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
     // Scripts that read the JSON rely on all of its keys.
-    let is_json = args.admin.or(before).json;
-    let ask = |client: &Client| {
+    let is_json = args.admin.or(global).json;
+    let fetch = |client: &Client| {
         if is_json {
             return client.get("/api/v1/status");
         }
         let mut status = client.status_or_readiness()?;
-        if let Ok(mut answer) = client.get("/api/v1/problems") {
-            status["problems"] = answer["problems"].take();
+        if let Ok(mut response) = client.get("/api/v1/problems") {
+            status["problems"] = response["problems"].take();
         }
         Ok(status)
     };
-    let answer = args.show(before, ask, status_table)?;
-    if answer["ready"] == true || args.watch.is_on() {
+    let response = args.show(global, fetch, status_table)?;
+    if response["ready"] == true || args.watch.is_on() {
         return Ok(());
     }
-    bail!("the instance is not ready: {}", why_not_ready(&answer));
+    bail!("the instance is not ready: {}", why_not_ready(&response));
 }
 
 /// Names the phase, or the pools without an endpoint.
-fn why_not_ready(answer: &Value) -> String {
-    let phase = answer["phase"].as_str().unwrap_or("unknown");
+fn why_not_ready(response: &Value) -> String {
+    let phase = response["phase"].as_str().unwrap_or("unknown");
     let outage = |outage: &Value| {
         let pool = outage["pool"].as_str()?;
         let since = span(outage["for_s"].as_u64()?);
@@ -250,73 +251,75 @@ fn why_not_ready(answer: &Value) -> String {
             "pool {pool} has had no healthy endpoint for {since}; `tidegate pools {pool}` shows why"
         ))
     };
-    let outages = answer["outages"].as_array().into_iter().flatten();
+    let outages = response["outages"].as_array().into_iter().flatten();
     let outages: Vec<_> = outages.filter_map(outage).collect();
     match phase {
         "ready" if !outages.is_empty() => outages.join("; "),
-        // What `/readyz` says.
-        "ready" if answer["pools_without_endpoint"].is_array() => {
-            format!("no endpoint is up in {}", harmless(&answer["pools_without_endpoint"]))
+        // The response of `/readyz`.
+        "ready" if response["pools_without_endpoint"].is_array() => {
+            format!("no endpoint is up in {}", terminal_safe(&response["pools_without_endpoint"]))
         }
         _ => format!("phase {phase}"),
     }
 }
 
-pub(super) fn pools(args: &PoolsArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let ask = |client: &Client| match &args.name {
+pub(super) fn pools(args: &PoolsArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let fetch = |client: &Client| match &args.name {
         Some(name) => client.pool(name),
         None => client.get("/api/v1/pools"),
     };
-    let looks = args.wide.looks(before);
-    let table = |answer: &Value| pools_table(answer, looks);
-    args.wide.view.show(before, ask, table).map(drop)
+    let style = args.wide.style(global);
+    let table = |response: &Value| pools_table(response, style);
+    args.wide.view.show(global, fetch, table).map(drop)
 }
 
-pub(super) fn members(args: &WideArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let looks = args.looks(before);
-    let table = |answer: &Value| members_table(answer, looks);
-    args.view.show(before, |client| client.get("/api/v1/members"), table).map(drop)
+pub(super) fn members(args: &WideArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let style = args.style(global);
+    let table = |response: &Value| members_table(response, style);
+    args.view.show(global, |client| client.get("/api/v1/members"), table).map(drop)
 }
 
-pub(super) fn drains(args: &ViewArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    args.show(before, |client| client.get("/api/v1/drains"), drains_table).map(drop)
+pub(super) fn drains(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    args.show(global, |client| client.get("/api/v1/drains"), drains_table).map(drop)
 }
 
 /// `tidegate reload`: errors in the file are a configuration error, as for `check`.
-pub(super) fn reload(args: &ReloadArgs, before: &AdminArgs) -> Result<(), Failure> {
-    let asked = args.admin.or(before);
-    let answer = if args.service {
+pub(super) fn reload(args: &ReloadArgs, global: &AdminArgs) -> Result<(), CliError> {
+    let admin = args.admin.or(global);
+    let response = if args.service {
         match service::reload()? {
-            Outcome::Reloaded(answer) => answer,
-            Outcome::Followed(words) => return Ok(say(&words)?),
+            ServiceReload::Reloaded(response) => response,
+            ServiceReload::Upgraded(message) => return Ok(print_line(&message)?),
         }
     } else {
-        let client = asked.client()?;
+        let client = admin.client()?;
         client.reload(args.check).map_err(anyhow::Error::from)?
     };
-    let mut mistakes = mistakes_of(&answer);
-    if asked.json || mistakes.is_empty() {
-        asked.show(&answer, reload_lines)?;
+    let mut mistakes = mistakes_of(&response);
+    if admin.json || mistakes.is_empty() {
+        admin.show(&response, reload_lines)?;
     }
     if mistakes.is_empty() {
         return Ok(());
     }
     mistakes.push("the running configuration was not changed".to_owned());
-    Err(Failure::Refused(mistakes))
+    Err(CliError::Refused(mistakes))
 }
 
-pub(super) fn compare(config: &Config, args: &AdminArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.or(before);
-    let running = asked.client()?.get("/api/v1/config")?;
+pub(super) fn compare(config: &Config, args: &AdminArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.or(global);
+    let running = admin.client()?.get("/api/v1/config")?;
     let found = differences(&running, &config.redacted_json());
-    if asked.json {
-        return say(&serde_json::to_string_pretty(&found)?);
+    if admin.json {
+        return print_line(&serde_json::to_string_pretty(&found)?);
     }
     if found.is_empty() {
-        return say("the running instance has the same configuration (secrets are not compared)");
+        return print_line(
+            "the running instance has the same configuration (secrets are not compared)",
+        );
     }
-    say("a reload would change (secrets are not compared):")?;
-    found.iter().try_for_each(|difference| say(&format!("  {difference}")))
+    print_line("a reload would change (secrets are not compared):")?;
+    found.iter().try_for_each(|difference| print_line(&format!("  {difference}")))
 }
 
 pub(super) fn span_of(text: &str) -> Result<Duration, String> {
@@ -332,18 +335,18 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_stands_after_the_command_rules_over_what_stands_before_it() {
-        let before = AdminArgs {
+    fn options_after_the_command_override_those_before_it() {
+        let global = AdminArgs {
             admin: Some("a".into()),
             token_file: Some("t".into()),
             ..AdminArgs::default()
         };
         let after = AdminArgs { admin: Some("b".into()), json: true, ..AdminArgs::default() };
-        let both = after.or(&before);
+        let both = after.or(&global);
         assert_eq!(both.admin.as_deref(), Some("b"));
-        assert_eq!(both.token_file, before.token_file);
+        assert_eq!(both.token_file, global.token_file);
         assert!(both.json);
-        assert_eq!(AdminArgs::default().or(&before).admin, before.admin);
+        assert_eq!(AdminArgs::default().or(&global).admin, global.admin);
         assert_eq!(AdminArgs::default().first_given(), None);
         assert_eq!(both.first_given(), Some("--admin"));
     }
@@ -351,7 +354,7 @@ mod tests {
     #[test]
     fn an_instance_that_is_not_ready_says_why() {
         let out = |pool: &str, for_s: u64| json!({ "pool": pool, "for_s": for_s });
-        for (answer, why) in [
+        for (response, why) in [
             (
                 json!({ "phase": "ready", "outages": [out("a", 75)] }),
                 "pool a has had no healthy endpoint for 1 min 15 s; `tidegate pools a` shows why",
@@ -364,7 +367,7 @@ mod tests {
             ),
             (json!({}), "phase unknown"),
         ] {
-            assert_eq!(why_not_ready(&answer), why);
+            assert_eq!(why_not_ready(&response), why);
         }
         let two = json!({ "phase": "ready", "outages": [out("a", 1), out("b", 2)] });
         assert!(why_not_ready(&two).contains("; pool b"));

@@ -20,23 +20,23 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The running process, connected through its reload socket.
-struct Running {
+struct RunningProcess {
     stream: BufReader<UnixStream>,
     pid: u32,
 }
 
-pub(super) enum Outcome {
+pub(super) enum ServiceReload {
     /// The response of the instance, as from its API.
     Reloaded(Value),
     /// A new process has taken over; the text names it.
-    Followed(String),
+    Upgraded(String),
 }
 
-pub(super) fn reload() -> anyhow::Result<Outcome> {
-    let path = app::desk_path()
+pub(super) fn reload() -> anyhow::Result<ServiceReload> {
+    let path = app::reload_socket_path()
         .context("--service is for ExecReload= of a systemd unit with RuntimeDirectory=")?;
     let find = || {
-        Running::find(&path).with_context(|| {
+        RunningProcess::find(&path).with_context(|| {
             format!(
                 "no instance answers at {}; if its release or its unit is too old for this socket, run `systemctl restart` once",
                 path.display()
@@ -48,17 +48,17 @@ pub(super) fn reload() -> anyhow::Result<Outcome> {
     let program = running.program()?;
     let own = Program::own().context("cannot tell which program this is")?;
     if program.file != own.file {
-        return succeed(pid, program, &path).map(Outcome::Followed);
+        return start_new_process(pid, program, &path).map(ServiceReload::Upgraded);
     }
     let running = find()?;
     if running.pid != pid {
         bail!("process {} has taken over from process {pid} meanwhile; try again", running.pid);
     }
-    let answer = running.reload().context("the instance did not answer")?;
-    Ok(Outcome::Reloaded(answer))
+    let response = running.reload().context("the instance did not answer")?;
+    Ok(ServiceReload::Reloaded(response))
 }
 
-impl Running {
+impl RunningProcess {
     fn find(path: &Path) -> io::Result<Self> {
         let mut stream = BufReader::new(UnixStream::connect(path)?);
         let mut line = String::new();
@@ -70,17 +70,17 @@ impl Running {
     /// The program it runs. This must not be guessed: if the old program stayed in place, the reload would report a successful upgrade.
     fn program(mut self) -> anyhow::Result<Program> {
         let pid = self.pid;
-        let mut said = Vec::new();
-        let asked = self.stream.get_ref().shutdown(Shutdown::Write);
-        asked
-            .and_then(|()| self.stream.read_to_end(&mut said))
+        let mut response = Vec::new();
+        let closed = self.stream.get_ref().shutdown(Shutdown::Write);
+        closed
+            .and_then(|()| self.stream.read_to_end(&mut response))
             .context("the instance did not answer")?;
-        if !said.is_empty()
-            && let Some(program) = serde_json::from_slice(&said)?
+        if !response.is_empty()
+            && let Some(program) = serde_json::from_slice(&response)?
         {
             return Ok(program);
         }
-        seen(pid).with_context(|| {
+        program_from_proc(pid).with_context(|| {
             format!(
                 "nothing was reloaded, and process {pid} keeps running: it has an earlier release, and its sandbox hides \
                  which program it runs; `systemctl restart` starts the installed program"
@@ -90,35 +90,35 @@ impl Running {
 
     fn reload(mut self) -> io::Result<Value> {
         self.stream.get_mut().write_all(&[app::RELOAD])?;
-        let mut answer = Vec::new();
-        self.stream.read_to_end(&mut answer)?;
-        Ok(serde_json::from_slice(&answer)?)
+        let mut response = Vec::new();
+        self.stream.read_to_end(&mut response)?;
+        Ok(serde_json::from_slice(&response)?)
     }
 }
 
 /// Reads the program of a process from `/proc`.
-fn seen(pid: u32) -> io::Result<Program> {
+fn program_from_proc(pid: u32) -> io::Result<Program> {
     let file = std::fs::metadata(format!("/proc/{pid}/exe"))?;
-    let words = |what: &str| {
-        let words = std::fs::read(format!("/proc/{pid}/{what}"))?;
-        let words = words.strip_suffix(b"\0").unwrap_or(&words);
-        let words = words.split(|byte| *byte == 0);
-        io::Result::Ok(words.map(<[u8]>::to_vec).collect::<Vec<_>>())
+    let entries = |what: &str| {
+        let entries = std::fs::read(format!("/proc/{pid}/{what}"))?;
+        let entries = entries.strip_suffix(b"\0").unwrap_or(&entries);
+        let entries = entries.split(|byte| *byte == 0);
+        io::Result::Ok(entries.map(<[u8]>::to_vec).collect::<Vec<_>>())
     };
     let watchdog = format!("{}=", app::WATCHDOG_VARIABLE);
-    let watchdog = words("environ")?
+    let watchdog = entries("environ")?
         .iter()
         .find_map(|variable| Some(variable.strip_prefix(watchdog.as_bytes())?.to_vec()));
     Ok(Program {
         file: (file.dev(), file.ino()),
-        arguments: words("cmdline")?.into_iter().skip(1).map(OsString::from_vec).collect(),
+        arguments: entries("cmdline")?.into_iter().skip(1).map(OsString::from_vec).collect(),
         watchdog: watchdog.map(OsString::from_vec),
     })
 }
 
 /// Starts the new program with the arguments of the running one, and returns when it serves. There is no timeout here: the new process has
 /// its own, and inherits the watchdog limit of the old one.
-fn succeed(pid: u32, running: Program, path: &Path) -> anyhow::Result<String> {
+fn start_new_process(pid: u32, running: Program, path: &Path) -> anyhow::Result<String> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(running.arguments);
     command.env_remove("WATCHDOG_PID");
@@ -126,14 +126,14 @@ fn succeed(pid: u32, running: Program, path: &Path) -> anyhow::Result<String> {
         command.env(app::WATCHDOG_VARIABLE, limit);
     }
     let spawned = command.spawn();
-    let mut successor = spawned.context("cannot start the new program")?;
+    let mut new_process = spawned.context("cannot start the new program")?;
     loop {
-        if let Some(status) = successor.try_wait()? {
+        if let Some(status) = new_process.try_wait()? {
             bail!("the new program did not take over ({status}); process {pid} keeps running");
         }
-        if Running::find(path).is_ok_and(|running| running.pid == successor.id()) {
+        if RunningProcess::find(path).is_ok_and(|running| running.pid == new_process.id()) {
             let version = super::VERSION;
-            let now = successor.id();
+            let now = new_process.id();
             return Ok(format!(
                 "process {now}, release {version}, has taken over from process {pid}"
             ));

@@ -1,7 +1,7 @@
 //! `tidegate drain --wait` and `empty`: wait until the endpoint has no connections, or for a timeout.
 
 use super::remote::AdminArgs;
-use super::{complain, counted, say};
+use super::{counted, eprint_line, print_line};
 use crate::admin::ClientError;
 use crate::units::format_duration;
 use anyhow::{Context as _, bail};
@@ -14,14 +14,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state of a drained endpoint in a response of `/api/v1/pools`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Left {
+struct DrainState {
     /// Over the whole tier, in all pools of the order.
     connections: u64,
     /// Whether it is drained in all of these pools that still have it.
     is_drained: bool,
 }
 
-impl Left {
+impl DrainState {
     /// `order`: the response to the drain. An endpoint that no longer exists has no connections.
     fn of(pools: &Value, order: &Value) -> Self {
         let pools = pools["pools"].as_array().into_iter().flatten();
@@ -42,7 +42,7 @@ impl Left {
 }
 
 /// How long the number of connections may stay the same before their closing is requested again.
-const STALLED: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When the number has not changed for this long, only held connections are left.
 const HELD_AFTER: Duration = Duration::from_secs(4);
@@ -51,28 +51,28 @@ const HELD: &str =
     "; those of clients that stay away are held for their wills, at most for goodbye.hold";
 
 /// Requests the closing of the connections that are left.
-type Again<'a> = &'a dyn Fn() -> Result<(), ClientError>;
+type CloseRequest<'a> = &'a dyn Fn() -> Result<(), ClientError>;
 
 /// Waits until a drain is complete, and prints the progress.
 pub(super) fn wait(
-    asked: &AdminArgs,
+    admin: &AdminArgs,
     order: &Value,
     timeout: Option<Duration>,
-    again: Option<Again<'_>>,
+    request_close: Option<CloseRequest<'_>>,
 ) -> anyhow::Result<()> {
-    let client = asked.client()?;
+    let client = admin.client()?;
     let endpoint = order["endpoint"].as_str().context("no endpoint in the answer")?;
-    let (mut progress, began) = (Progress::new(asked.json), Instant::now());
+    let (mut progress, began) = (Progress::new(admin.json), Instant::now());
     let (mut left, mut was_empty) = (None, false);
-    let (mut fewest, mut moved_at, mut asked_at) = (u64::MAX, began, began);
+    let (mut fewest, mut moved_at, mut requested_at) = (u64::MAX, began, began);
     loop {
-        let looked = client.get("/api/v1/pools");
+        let polled = client.get("/api/v1/pools");
         let is_over = timeout.is_some_and(|timeout| began.elapsed() >= timeout);
-        match looked {
+        match polled {
             Ok(pools) => {
-                let now = Left::of(&pools, order);
+                let now = DrainState::of(&pools, order);
                 let on = counted(now.connections, "connection");
-                let may_be_held = again.is_some() && moved_at.elapsed() >= HELD_AFTER;
+                let may_be_held = request_close.is_some() && moved_at.elapsed() >= HELD_AFTER;
                 let why = if may_be_held { HELD } else { "" };
                 let text = format!("{on} left on {endpoint}{why}");
                 progress.show(endpoint, Some(now.connections), &text)?;
@@ -84,23 +84,23 @@ pub(super) fn wait(
                 // A member may send it another client before it receives the drain, so zero has to be seen twice.
                 if now.connections == 0 && (was_empty || is_over) {
                     progress.end()?;
-                    name_the_lost(&client.get("/api/v1/members")?, endpoint);
+                    warn_of_lost_members(&client.get("/api/v1/members")?, endpoint);
                     return Ok(());
                 }
                 was_empty = now.connections == 0;
                 if now.connections < fewest {
                     (fewest, moved_at) = (now.connections, Instant::now());
-                    asked_at = moved_at;
-                } else if let Some(again) = again
-                    && asked_at.elapsed() >= STALLED
+                    requested_at = moved_at;
+                } else if let Some(request_close) = request_close
+                    && requested_at.elapsed() >= STALL_TIMEOUT
                 {
-                    again()
-                        .or_else(|error| if error.is_passing() { Ok(()) } else { Err(error) })?;
-                    asked_at = Instant::now();
+                    request_close()
+                        .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
+                    requested_at = Instant::now();
                 }
                 left = Some(on);
             }
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 let error = anyhow::Error::from(error);
                 progress.show(endpoint, None, &format!("{error:#}; retrying"))?;
             }
@@ -110,7 +110,7 @@ pub(super) fn wait(
             progress.end()?;
             let left = left.as_deref().unwrap_or("an unknown number of connections");
             let after = format_duration(timeout.unwrap_or_default());
-            let more = if again.is_some() {
+            let more = if request_close.is_some() {
                 "run this again to wait for them"
             } else {
                 "`tidegate empty` closes them"
@@ -124,11 +124,11 @@ pub(super) fn wait(
 }
 
 /// Warns of members that are cut off: they may still serve clients, but their connections are not counted.
-fn name_the_lost(members: &Value, endpoint: &str) {
+fn warn_of_lost_members(members: &Value, endpoint: &str) {
     let members = members["members"].as_array().into_iter().flatten();
     for member in members.filter(|member| member["state"] == "lost") {
         let name = member["id"].as_str().unwrap_or("a member");
-        complain(&format!(
+        eprint_line(&format!(
             "warning: {name} does not answer: its connections to {endpoint} are not counted"
         ));
     }
@@ -153,10 +153,10 @@ impl Progress {
         text.clone_into(&mut self.shown);
         match (self.json, left) {
             (true, Some(left)) => {
-                say(&json!({ "endpoint": endpoint, "connections": left }).to_string())
+                print_line(&json!({ "endpoint": endpoint, "connections": left }).to_string())
             }
             (true, None) => {
-                complain(text);
+                eprint_line(text);
                 Ok(())
             }
             (false, _) if self.in_place => {
@@ -164,12 +164,12 @@ impl Progress {
                 let written = write!(stdout, "\r{text}\x1b[K").and_then(|()| stdout.flush());
                 written.context("cannot write to stdout")
             }
-            (false, _) => say(text),
+            (false, _) => print_line(text),
         }
     }
 
     fn end(&self) -> anyhow::Result<()> {
-        if self.in_place { say("") } else { Ok(()) }
+        if self.in_place { print_line("") } else { Ok(()) }
     }
 }
 
@@ -187,8 +187,8 @@ mod tests {
         ]});
         let check = |endpoint: &str, names: &[&str], connections, is_drained| {
             let order = json!({ "endpoint": endpoint, "pools": names });
-            let left = Left { connections, is_drained };
-            assert_eq!(Left::of(&pools, &order), left, "{order}");
+            let left = DrainState { connections, is_drained };
+            assert_eq!(DrainState::of(&pools, &order), left, "{order}");
         };
         check("10.0.0.1:1", &["a", "b"], 7, true);
         check("10.0.0.1:1", &["b", "c"], 13, false);

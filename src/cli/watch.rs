@@ -1,9 +1,9 @@
 //! `--watch`: repeats a query and replaces the previous output.
 //!
-//! It uses no alternate screen, hidden cursor or signal handler. So the terminal is in order however the command ends, and keeps the last
+//! It uses no alternate screen, hidden cursor or signal handler. So the terminal stays usable however the command ends, and keeps the last
 //! output.
 
-use super::{complain, say_on};
+use super::{eprint_line, try_print_line};
 use crate::admin::ClientError;
 use anyhow::Context as _;
 use clap::Args;
@@ -35,81 +35,81 @@ impl WatchArgs {
     /// the instance may be unavailable for a while.
     pub(super) fn show(
         &self,
-        ask: impl Fn() -> Result<Value, ClientError>,
+        fetch: impl Fn() -> Result<Value, ClientError>,
         text: impl Fn(&Value) -> String,
     ) -> anyhow::Result<Value> {
-        let mut answer = ask()?;
+        let mut response = fetch()?;
         let Some(pause) = self.watch else {
-            say_on(&text(&answer))?;
-            return Ok(answer);
+            try_print_line(&text(&response))?;
+            return Ok(response);
         };
-        let mut screen = Screen::new();
-        let mut silence = None;
-        while screen.show(&text(&answer), silence.as_deref())? {
+        let mut screen = WatchOutput::new();
+        let mut failure = None;
+        while screen.show(&text(&response), failure.as_deref())? {
             // There is no runtime here that this could block.
             std::thread::park_timeout(pause);
-            match ask() {
-                Ok(news) => (answer, silence) = (news, None),
-                Err(error) if error.is_passing() => {
+            match fetch() {
+                Ok(fresh) => (response, failure) = (fresh, None),
+                Err(error) if error.is_transient() => {
                     let error = anyhow::Error::from(error);
-                    silence = Some(format!("{error:#}; retrying"));
+                    failure = Some(format!("{error:#}; retrying"));
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
 /// Replaces the previous output on a terminal; appends elsewhere.
-struct Screen {
+struct WatchOutput {
     in_place: bool,
     is_first: bool,
-    was_silent: bool,
+    had_failed: bool,
 }
 
-impl Screen {
+impl WatchOutput {
     fn new() -> Self {
-        Self { in_place: io::stdout().is_terminal(), is_first: true, was_silent: false }
+        Self { in_place: io::stdout().is_terminal(), is_first: true, had_failed: false }
     }
 
-    /// `silence`: why `text` is not current. Returns `false` if the reader has closed the pipe.
-    fn show(&mut self, text: &str, silence: Option<&str>) -> anyhow::Result<bool> {
+    /// `failure`: why `text` is not current. Returns `false` if the reader has closed the pipe.
+    fn show(&mut self, text: &str, failure: Option<&str>) -> anyhow::Result<bool> {
         let is_first = std::mem::take(&mut self.is_first);
         if self.in_place {
             let rows = tcgetwinsize(io::stdout()).map_or(24, |size| usize::from(size.ws_row));
             // Scrolls the previous content of the screen up instead of overwriting it.
-            let room = if is_first { "\n".repeat(rows) } else { String::new() };
+            let scroll = if is_first { "\n".repeat(rows) } else { String::new() };
             let mut stdout = io::stdout();
-            let written = write!(stdout, "{room}{}", frame(text, silence, rows));
+            let written = write!(stdout, "{scroll}{}", frame(text, failure, rows));
             written.and_then(|()| stdout.flush()).context("cannot write to stdout")?;
             return Ok(true);
         }
-        let was_silent = std::mem::replace(&mut self.was_silent, silence.is_some());
-        match silence {
-            Some(_) if was_silent => Ok(true),
-            Some(silence) => {
-                complain(&format!("tidegate: {silence}"));
+        let had_failed = std::mem::replace(&mut self.had_failed, failure.is_some());
+        match failure {
+            Some(_) if had_failed => Ok(true),
+            Some(failure) => {
+                eprint_line(&format!("tidegate: {failure}"));
                 Ok(true)
             }
-            None if is_first => say_on(text),
-            None => say_on(&format!("\n{text}")),
+            None if is_first => try_print_line(text),
+            None => try_print_line(&format!("\n{text}")),
         }
     }
 }
 
 /// Renders a screen of `rows` lines. Long lines are cut instead of wrapped, so that each takes one row. The rest of the previous frame is
 /// erased after each line and below the last.
-fn frame(text: &str, silence: Option<&str>, rows: usize) -> String {
+fn frame(text: &str, failure: Option<&str>, rows: usize) -> String {
     let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
     // The cursor is below the last line.
-    let room = rows.saturating_sub(1 + usize::from(silence.is_some())).max(1);
-    if lines.len() > room {
-        let hidden = lines.len() - (room - 1);
-        lines.truncate(room - 1);
+    let available = rows.saturating_sub(1 + usize::from(failure.is_some())).max(1);
+    if lines.len() > available {
+        let hidden = lines.len() - (available - 1);
+        lines.truncate(available - 1);
         lines.push(format!("and {hidden} more lines, for a higher window"));
     }
-    lines.extend(silence.map(str::to_owned));
+    lines.extend(failure.map(str::to_owned));
     let lines = lines.join("\x1b[K\r\n");
     format!("\x1b[?7l\x1b[H{lines}\x1b[K\r\n\x1b[J\x1b[?7h")
 }
@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn a_frame_is_never_higher_than_the_screen_and_says_what_it_hides() {
-        let rows = |text: &str, silence: Option<&str>, rows: usize| {
-            let frame = frame(text, silence, rows);
+        let rows = |text: &str, failure: Option<&str>, rows: usize| {
+            let frame = frame(text, failure, rows);
             let lines = frame.strip_prefix("\x1b[?7l\x1b[H").unwrap();
             let lines = lines.strip_suffix("\x1b[J\x1b[?7h").unwrap().to_owned();
             lines.replace("\x1b[K\r\n", "|")

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tidegate_tier::members::incompatible::Obstacle;
+use tidegate_tier::members::incompatible::Incompatibility;
 use tidegate_tier::members::name_conflict::OtherInstance;
 use tidegate_tier::members::own_record::OwnRecord;
 use tidegate_tier::members::view::{ClusterView, MemberState};
@@ -12,14 +12,14 @@ use tidegate_tier::members::view::{ClusterView, MemberState};
 const SKEW_MAX_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Announcer {
+pub(super) struct ChangeLogger {
     /// Members and pools whose difference was logged.
     differing: BTreeSet<(Arc<str>, Arc<str>)>,
     clock_is_wrong: bool,
 }
 
-impl Announcer {
-    pub(super) fn tell(&mut self, before: &ClusterView, view: &ClusterView) {
+impl ChangeLogger {
+    pub(super) fn log_changes(&mut self, before: &ClusterView, view: &ClusterView) {
         log_members(before, view);
         log_incompatible(before, view);
         self.log_differing(view);
@@ -58,14 +58,14 @@ impl Announcer {
     }
 }
 
-pub(super) fn log_outbid(own: &OwnRecord) {
+pub(super) fn log_generation_raised(own: &OwnRecord) {
     tracing::warn!(
         name = &**own.id(),
         "the tier knew a later start of this instance: the clock was set back, or a new process failed to take over"
     );
 }
 
-pub(super) fn log_twin(own: &OwnRecord, duplicate: OtherInstance) {
+pub(super) fn log_duplicate_name(own: &OwnRecord, duplicate: OtherInstance) {
     let is_later = duplicate.generation > own.generation();
     tracing::warn!(
         name = &**own.id(),
@@ -77,7 +77,7 @@ pub(super) fn log_twin(own: &OwnRecord, duplicate: OtherInstance) {
 }
 
 fn log_incompatible(before: &ClusterView, view: &ClusterView) {
-    let is_new = |found: &&(SocketAddr, Obstacle)| !before.incompatible.contains(found);
+    let is_new = |found: &&(SocketAddr, Incompatibility)| !before.incompatible.contains(found);
     for (addr, obstacle) in view.incompatible.iter().filter(is_new) {
         tracing::warn!(%addr, "an instance of this tier cannot be a member here: {obstacle}");
     }
@@ -86,8 +86,8 @@ fn log_incompatible(before: &ClusterView, view: &ClusterView) {
 fn log_members(before: &ClusterView, view: &ClusterView) {
     for member in &view.members {
         // Both are sorted. With fifty members, a linear search for each would take most of the time here.
-        let place = before.members.binary_search_by(|old| old.id.cmp(&member.id));
-        let old = place.ok().and_then(|place| before.members.get(place));
+        let index = before.members.binary_search_by(|old| old.id.cmp(&member.id));
+        let old = index.ok().and_then(|index| before.members.get(index));
         let same_start = old.is_some_and(|old| old.generation == member.generation);
         if same_start && old.is_some_and(|old| old.state == member.state) {
             if old.is_some_and(|old| old.is_unresponsive) && !member.is_unresponsive {

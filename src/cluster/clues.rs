@@ -1,78 +1,83 @@
 //! Learns from refused datagrams which instances of the tier have another format or another clock. Instances with different clocks query
-//! each other, and answer whatever the time. [`Incompatible`] decides.
+//! each other, and reply despite the difference. [`IncompatibleInstances`] decides.
 
-use super::datagram::Kind;
+use super::datagram::DatagramKind;
 use super::inquiry::ID_BYTES;
-use super::transport::{Clue, Opened, What, Wire};
+use super::transport::{ClusterTransport, OpenedMessage, SenderHint, SenderMismatch};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::members::incompatible::{Incompatible, Obstacle};
+use tidegate_tier::members::incompatible::{Incompatibility, IncompatibleInstances};
 
-/// Any query will do, because only the fact of an answer counts.
-const QUESTION: &[u8] = b"/api/v1/status";
+/// Any query will do, because only the arrival of a reply counts.
+const QUERY: &[u8] = b"/api/v1/status";
 
 /// Interval of the checks; their result is not urgent.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) struct Clues {
-    wire: Arc<Wire>,
-    table: Incompatible,
-    shown: Arc<Vec<(SocketAddr, Obstacle)>>,
-    look_at: Instant,
+pub(super) struct IncompatibilityDetector {
+    transport: Arc<ClusterTransport>,
+    table: IncompatibleInstances,
+    incompatible: Arc<Vec<(SocketAddr, Incompatibility)>>,
+    check_at: Instant,
 }
 
-impl Clues {
-    pub(super) fn new(wire: Arc<Wire>, now: Instant) -> Self {
-        Self { wire, table: Incompatible::default(), shown: Arc::default(), look_at: now }
+impl IncompatibilityDetector {
+    pub(super) fn new(transport: Arc<ClusterTransport>, now: Instant) -> Self {
+        Self {
+            transport,
+            table: IncompatibleInstances::default(),
+            incompatible: Arc::default(),
+            check_at: now,
+        }
     }
 
-    pub(super) fn take(&mut self, clue: Clue, now: Instant) {
-        let Clue { from, session, what } = clue;
-        let (kind, ahead_ms, body) = match what {
-            What::Foreign => return self.table.note(session, from, false, now),
-            What::Untimely { kind, ahead_ms, body } => (kind, ahead_ms, body),
+    pub(super) fn handle_hint(&mut self, hint: SenderHint, now: Instant) {
+        let SenderHint { from, session, mismatch } = hint;
+        let (kind, ahead_ms, body) = match mismatch {
+            SenderMismatch::Format => return self.table.record_datagram(session, from, false, now),
+            SenderMismatch::Clock { kind, ahead_ms, body } => (kind, ahead_ms, body),
         };
         let number = body.first_chunk::<ID_BYTES>();
         match (kind, number) {
-            (Kind::Reply, Some(number)) => {
+            (DatagramKind::Reply, Some(number)) => {
                 let number = u64::from_le_bytes(*number);
-                return self.table.answered(from, number, ahead_ms, now);
+                return self.table.record_reply(from, number, ahead_ms, now);
             }
-            (Kind::Reply, None) => return,
-            (Kind::Inquiry, Some(number)) => self.send(from, Kind::Reply, number),
+            (DatagramKind::Reply, None) => return,
+            (DatagramKind::Inquiry, Some(number)) => self.send(from, DatagramKind::Reply, number),
             _ => {}
         }
-        let number = self.table.question(from, fastrand::u64(..), now);
+        let number = self.table.start_query(from, fastrand::u64(..), now);
         if let Some(number) = number {
-            let question = [&number.to_le_bytes(), QUESTION].concat();
-            self.send(from, Kind::Inquiry, &question);
+            let query = [&number.to_le_bytes(), QUERY].concat();
+            self.send(from, DatagramKind::Inquiry, &query);
         }
     }
 
-    pub(super) fn note(&mut self, opened: &Opened, is_understood: bool, now: Instant) {
-        self.table.note(opened.session, opened.from, is_understood, now);
+    pub(super) fn record(&mut self, opened: &OpenedMessage, is_understood: bool, now: Instant) {
+        self.table.record_datagram(opened.session, opened.from, is_understood, now);
     }
 
-    /// `true` if [`Self::shown`] has changed.
+    /// `true` if [`Self::incompatible`] has changed.
     pub(super) fn refresh(&mut self, now: Instant) -> bool {
-        if now < self.look_at {
+        if now < self.check_at {
             return false;
         }
-        self.look_at = now + LOOK_EVERY;
-        let news = self.table.news(now).map(<[_]>::to_vec);
-        let is_new = news.is_some();
-        if let Some(news) = news {
-            self.shown = Arc::new(news);
+        self.check_at = now + POLL_INTERVAL;
+        let changed = self.table.take_if_changed(now).map(<[_]>::to_vec);
+        let is_new = changed.is_some();
+        if let Some(changed) = changed {
+            self.incompatible = Arc::new(changed);
         }
         is_new
     }
 
-    pub(super) const fn shown(&self) -> &Arc<Vec<(SocketAddr, Obstacle)>> {
-        &self.shown
+    pub(super) const fn incompatible(&self) -> &Arc<Vec<(SocketAddr, Incompatibility)>> {
+        &self.incompatible
     }
 
-    fn send(&self, to: SocketAddr, kind: Kind, message: &[u8]) {
-        self.wire.send(to, kind, &self.wire.seal(kind, message));
+    fn send(&self, to: SocketAddr, kind: DatagramKind, message: &[u8]) {
+        self.transport.send(to, kind, &self.transport.seal(kind, message));
     }
 }

@@ -1,13 +1,13 @@
 //! The cluster's one task. It passes received messages to the [`MemberProtocol`], which decides what to send and which members are alive.
 //! With one task and no lock, a datagram is in the view, and its counts are with the pickers, in the turn in which it arrives.
 
-use super::announcer::{self, Announcer};
-use super::clues::Clues;
-use super::datagram::{Kind, Reject};
-use super::inquiry::{Command, Inquiries};
-use super::reader::Reader;
+use super::announcer::{self, ChangeLogger};
+use super::clues::IncompatibilityDetector;
+use super::datagram::{DatagramKind, RejectReason};
+use super::inquiry::{ClusterCommand, Inquiries};
+use super::reader::DatagramReader;
 use super::signal::ChangeSignal;
-use super::transport::{Opened, Wire};
+use super::transport::{ClusterTransport, OpenedMessage};
 use crate::clock::{now, unix_ms};
 use crate::orders::Orders;
 use std::net::SocketAddr;
@@ -17,10 +17,12 @@ use std::time::{Duration, Instant};
 use tidegate_tier::members::codec::{self, DecodeError};
 use tidegate_tier::members::counts::KnownLists;
 use tidegate_tier::members::own_record::{OwnRecord, PoolReport};
-use tidegate_tier::members::protocol::{Envelope, MemberProtocol, Message, Note, Now, Receipt};
+use tidegate_tier::members::protocol::{
+    AddressedMessage, ClockReading, MemberProtocol, Message, ProtocolEvent, Receipt,
+};
 use tidegate_tier::members::push_schedule::Push;
-use tidegate_tier::members::record::{MemberUpdate, Phase};
-use tidegate_tier::members::view::{ClusterView, Stale};
+use tidegate_tier::members::record::{MemberPhase, MemberUpdate};
+use tidegate_tier::members::view::{ClusterView, Staleness};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -30,11 +32,11 @@ const GOODBYE_GAP: Duration = Duration::from_millis(20);
 /// Reads the facts of all pools. It is called for every push, so it must be cheap and never block.
 pub type FactSource = Arc<dyn Fn() -> Vec<PoolReport> + Send + Sync>;
 
-/// Receives the peers' counts after every batch of news. It must be just as cheap.
+/// Receives the peers' counts after every batch of updates. It must be just as cheap.
 pub type CountSink = Arc<dyn Fn(&ClusterView) + Send + Sync>;
 
-pub(super) struct Ends {
-    pub(super) commands: mpsc::Receiver<Command>,
+pub(super) struct CoreChannels {
+    pub(super) commands: mpsc::Receiver<ClusterCommand>,
     /// Addresses where members may be.
     pub(super) found: mpsc::Receiver<SocketAddr>,
     pub(super) addr: watch::Receiver<SocketAddr>,
@@ -46,8 +48,8 @@ pub(super) struct Ends {
 }
 
 pub(super) struct Core {
-    wire: Arc<Wire>,
-    reader: Reader,
+    transport: Arc<ClusterTransport>,
+    reader: DatagramReader,
     lists: KnownLists,
     protocol: MemberProtocol,
     orders: Orders,
@@ -55,62 +57,62 @@ pub(super) struct Core {
     changed: Arc<ChangeSignal>,
     /// When to check for changes, which do not wake the task before: during many changes, and while the socket is read at intervals.
     changes_at: Option<Instant>,
-    ends: Ends,
-    announcer: Announcer,
-    clues: Clues,
+    channels: CoreChannels,
+    change_logger: ChangeLogger,
+    detector: IncompatibilityDetector,
 }
 
 impl Core {
     pub(super) fn new(
-        wire: Arc<Wire>,
+        transport: Arc<ClusterTransport>,
         own_record: OwnRecord,
         facts: FactSource,
         changed: Arc<ChangeSignal>,
-        ends: Ends,
+        channels: CoreChannels,
         orders: Orders,
     ) -> Self {
-        let now = Now { at: now(), wall_ms: unix_ms(&wire.clock) };
+        let now = ClockReading { at: now(), wall_ms: unix_ms(&transport.clock) };
         let protocol = MemberProtocol::new(own_record, orders.book().clone(), now.at);
         Self {
-            reader: Reader::new(Arc::clone(&wire)),
-            clues: Clues::new(Arc::clone(&wire), now.at),
-            wire,
+            reader: DatagramReader::new(Arc::clone(&transport)),
+            detector: IncompatibilityDetector::new(Arc::clone(&transport), now.at),
+            transport,
             lists: KnownLists::default(),
             protocol,
             orders,
             facts,
             changed,
             changes_at: None,
-            ends,
-            announcer: Announcer::default(),
+            channels,
+            change_logger: ChangeLogger::default(),
         }
     }
 
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         let guard = cancel.clone().drop_guard();
         loop {
-            self.reader.settle(now());
+            self.reader.update_watch(now());
             let wake = tokio::time::Instant::from_std(self.next_wake());
             tokio::select! {
                 // The socket comes last, so that a flood of datagrams does not delay the own record or the goodbye.
                 biased;
                 () = cancel.cancelled() => break,
-                command = self.ends.commands.recv() => match command {
-                    Some(Command::Leave(answer)) => {
-                        self.leave(answer).await;
+                command = self.channels.commands.recv() => match command {
+                    Some(ClusterCommand::Leave(done)) => {
+                        self.leave(done).await;
                         break;
                     }
-                    Some(command) => self.obey(command),
+                    Some(command) => self.handle_command(command),
                     None => break,
                 },
                 () = self.changed.wait() => self.protocol.change(now()),
                 () = self.orders.written() => self.protocol.change(now()),
-                Ok(()) = self.ends.addr.changed() => {
-                    let addr = *self.ends.addr.borrow_and_update();
+                Ok(()) = self.channels.addr.changed() => {
+                    let addr = *self.channels.addr.borrow_and_update();
                     tracing::info!(advertise = %addr, "advertised address changed");
                     self.protocol.move_to(addr, now());
                 }
-                Some(addr) = self.ends.found.recv() => self.protocol.greet(addr, now()),
+                Some(addr) = self.channels.found.recv() => self.protocol.contact(addr, now()),
                 () = tokio::time::sleep_until(wake) => self.read(),
                 () = self.reader.readable() => self.read(),
             }
@@ -119,7 +121,7 @@ impl Core {
                 self.reader.pace.expect(self.protocol.members(), now());
             }
             self.push_if_due();
-            self.ends.inquiries.tick(now());
+            self.channels.inquiries.tick(now());
             self.send_messages();
             self.log_notes();
             self.publish();
@@ -127,40 +129,40 @@ impl Core {
         drop(guard);
     }
 
-    fn time(&self) -> Now {
-        Now { at: now(), wall_ms: unix_ms(&self.wire.clock) }
+    fn time(&self) -> ClockReading {
+        ClockReading { at: now(), wall_ms: unix_ms(&self.transport.clock) }
     }
 
     fn next_wake(&self) -> Instant {
         let wake = self.protocol.next_wake(now());
         let changes_at = self.changes_at.filter(|at| *at > now());
-        let wakes = [changes_at, self.ends.inquiries.exchange.next_wake()];
+        let wakes = [changes_at, self.channels.inquiries.exchange.next_wake()];
         let wake = wakes.into_iter().flatten().fold(wake, Instant::min);
         // While the socket is read at intervals, everything else is done with it, in one wake-up.
-        self.reader.pace.look_at().unwrap_or(wake)
+        self.reader.pace.poll_at().unwrap_or(wake)
     }
 
-    fn obey(&mut self, command: Command) {
+    fn handle_command(&mut self, command: ClusterCommand) {
         match command {
-            Command::AnnounceLeaving => self.protocol.set_phase(Phase::Leaving, now()),
-            Command::Inquire(text, to, replies) => {
-                // If there are too many queries already, there are no answers.
-                self.ends.inquiries.exchange.ask(text.into_bytes(), to, replies, now());
+            ClusterCommand::AnnounceLeaving => self.protocol.set_phase(MemberPhase::Leaving, now()),
+            ClusterCommand::Inquire(text, to, replies) => {
+                // If there are too many queries already, there are no replies.
+                self.channels.inquiries.exchange.query(text.into_bytes(), to, replies, now());
             }
-            Command::Reply(to, id, text) => self.ends.inquiries.reply(to, id, &text),
+            ClusterCommand::Reply(to, id, text) => self.channels.inquiries.reply(to, id, &text),
             // Handled by the loop.
-            Command::Leave(_) => {}
+            ClusterCommand::Leave(_) => {}
         }
     }
 
-    async fn leave(&mut self, answer: oneshot::Sender<()>) {
-        self.protocol.set_phase(Phase::Gone, now());
+    async fn leave(&mut self, done: oneshot::Sender<()>) {
+        self.protocol.set_phase(MemberPhase::Gone, now());
         self.push(Push::All);
         self.send_messages();
         tokio::time::sleep(GOODBYE_GAP).await;
         self.push(Push::All);
         self.send_messages();
-        if answer.send(()).is_err() {
+        if done.send(()).is_err() {
             tracing::debug!("leaving the cluster took longer than the caller waited");
         }
     }
@@ -168,51 +170,51 @@ impl Core {
     fn read(&mut self) {
         let members = self.protocol.members();
         while let Some(opened) = self.reader.next(members, now()) {
-            if opened.kind == Kind::Gossip {
+            if opened.kind == DatagramKind::Gossip {
                 // Gossip has the same format in all releases, and is all that a member sends while it starts.
-                self.pass_on(opened);
-            } else if matches!(opened.kind, Kind::Inquiry | Kind::Reply) {
-                self.ends.inquiries.hear(&opened);
-            } else if let Err(error) = self.hear(&opened) {
-                self.clues.note(&opened, false, now());
-                self.wire.stats.reject(match error {
-                    DecodeError::Version(_) => Reject::RecordVersion,
-                    DecodeError::Malformed => Reject::Decode,
+                self.forward_gossip(opened);
+            } else if matches!(opened.kind, DatagramKind::Inquiry | DatagramKind::Reply) {
+                self.channels.inquiries.receive(&opened);
+            } else if let Err(error) = self.handle_message(&opened) {
+                self.detector.record(&opened, false, now());
+                self.transport.stats.reject(match error {
+                    DecodeError::Version(_) => RejectReason::RecordVersion,
+                    DecodeError::Malformed => RejectReason::Decode,
                 });
             } else {
-                self.clues.note(&opened, true, now());
+                self.detector.record(&opened, true, now());
             }
         }
-        for clue in self.reader.inbound.take_clues() {
-            self.clues.take(clue, now());
+        for hint in self.reader.inbound.take_hints() {
+            self.detector.handle_hint(hint, now());
         }
     }
 
-    fn pass_on(&self, opened: Opened) {
+    fn forward_gossip(&self, opened: OpenedMessage) {
         let message = (opened.from, opened.message);
-        if self.ends.gossip_messages.try_send(message).is_err() {
-            self.wire.stats.reject(Reject::Overflow);
+        if self.channels.gossip_messages.try_send(message).is_err() {
+            self.transport.stats.reject(RejectReason::Overflow);
         }
     }
 
-    fn hear(&mut self, opened: &Opened) -> Result<(), DecodeError> {
+    fn handle_message(&mut self, opened: &OpenedMessage) -> Result<(), DecodeError> {
         let mut lacks_list = false;
         let mut update = |bytes| -> Result<MemberUpdate, DecodeError> {
             let decoded = codec::decode(bytes, &mut self.lists)?;
             lacks_list = decoded.lacks_list;
             Ok(decoded.update)
         };
-        let words = match opened.kind {
-            Kind::Push => Message::Push(update(&opened.message)?),
-            Kind::Beat => Message::Beat(update(&opened.message)?),
-            Kind::Answer => Message::Answer(update(&opened.message)?),
-            Kind::Ask => Message::Ask(codec::decode_question(&opened.message)?),
+        let message = match opened.kind {
+            DatagramKind::Push => Message::Push(update(&opened.message)?),
+            DatagramKind::Heartbeat => Message::Heartbeat(update(&opened.message)?),
+            DatagramKind::Response => Message::Reply(update(&opened.message)?),
+            DatagramKind::Query => Message::Query(codec::decode_query(&opened.message)?),
             // Handled by the caller.
-            Kind::Gossip | Kind::Inquiry | Kind::Reply => return Ok(()),
+            DatagramKind::Gossip | DatagramKind::Inquiry | DatagramKind::Reply => return Ok(()),
         };
         let receipt =
             Receipt { from: opened.from, clock_ahead_ms: opened.clock_ahead_ms, lacks_list };
-        self.protocol.hear(words, receipt, self.time());
+        self.protocol.receive(message, receipt, self.time());
         Ok(())
     }
 
@@ -229,7 +231,7 @@ impl Core {
     fn push(&mut self, push: Push) {
         let now = now();
         let was_found = self.changes_at.take().is_some();
-        let next = self.reader.pace.look_at().or_else(|| self.protocol.paced(now));
+        let next = self.reader.pace.poll_at().or_else(|| self.protocol.paced(now));
         if next.is_none() {
             self.changed.lower();
         }
@@ -243,18 +245,18 @@ impl Core {
     }
 
     fn send_messages(&mut self) {
-        for Envelope { words, to } in self.protocol.take_messages() {
-            let (kind, messages) = match words {
-                Message::Push(update) => (Kind::Push, self.encode(update)),
-                Message::Beat(update) => (Kind::Beat, self.encode(update)),
-                Message::Answer(update) => (Kind::Answer, self.encode(update)),
-                Message::Ask(question) => (Kind::Ask, vec![codec::encode_question(question)]),
+        for AddressedMessage { message: payload, to } in self.protocol.take_messages() {
+            let (kind, messages) = match payload {
+                Message::Push(update) => (DatagramKind::Push, self.encode(update)),
+                Message::Heartbeat(update) => (DatagramKind::Heartbeat, self.encode(update)),
+                Message::Reply(update) => (DatagramKind::Response, self.encode(update)),
+                Message::Query(query) => (DatagramKind::Query, vec![codec::encode_query(query)]),
             };
             for message in messages {
                 // Sealed once for all receivers.
-                let datagrams = self.wire.seal(kind, &message);
+                let datagrams = self.transport.seal(kind, &message);
                 for to in &to {
-                    self.wire.send(*to, kind, &datagrams);
+                    self.transport.send(*to, kind, &datagrams);
                 }
             }
         }
@@ -268,22 +270,24 @@ impl Core {
         let encoded = |piece| {
             let message = codec::encode(&piece, true);
             if message.is_none() {
-                self.wire.stats.oversize.fetch_add(1, Relaxed);
+                self.transport.stats.oversize.fetch_add(1, Relaxed);
             }
             message
         };
-        update.pieces().filter_map(encoded).collect()
+        update.split_by_pool().filter_map(encoded).collect()
     }
 
     fn log_notes(&mut self) {
-        for note in self.protocol.take_notes() {
+        for note in self.protocol.take_events() {
             match note {
-                Note::RestartWithGeneration => announcer::log_outbid(self.protocol.own_record()),
-                Note::Duplicate(duplicate) => {
-                    announcer::log_twin(self.protocol.own_record(), duplicate);
+                ProtocolEvent::RestartWithGeneration => {
+                    announcer::log_generation_raised(self.protocol.own_record());
                 }
-                Note::OwnName => self.wire.stats.reject(Reject::Name),
-                Note::Refused => self.wire.stats.reject(Reject::Full),
+                ProtocolEvent::Duplicate(duplicate) => {
+                    announcer::log_duplicate_name(self.protocol.own_record(), duplicate);
+                }
+                ProtocolEvent::OwnName => self.transport.stats.reject(RejectReason::Name),
+                ProtocolEvent::TableFull => self.transport.stats.reject(RejectReason::Full),
             }
         }
     }
@@ -291,22 +295,22 @@ impl Core {
     fn publish(&mut self) {
         self.orders.publish();
         let mut stale = self.protocol.take_stale();
-        if self.clues.refresh(now()) {
-            stale = Stale::Facts;
+        if self.detector.refresh(now()) {
+            stale = Staleness::Facts;
         }
-        if stale == Stale::No {
+        if stale == Staleness::No {
             return;
         }
         let mut view = self.protocol.view();
-        view.incompatible = Arc::clone(self.clues.shown());
-        (self.ends.counts)(&view);
-        self.announcer.log_clock(&view);
-        if stale == Stale::Facts {
-            self.announcer.tell(&self.ends.view.borrow(), &view);
+        view.incompatible = Arc::clone(self.detector.incompatible());
+        (self.channels.counts)(&view);
+        self.change_logger.log_clock(&view);
+        if stale == Staleness::Facts {
+            self.change_logger.log_changes(&self.channels.view.borrow(), &view);
         }
-        self.ends.view.send_if_modified(|held| {
+        self.channels.view.send_if_modified(|held| {
             *held = Arc::new(view);
-            stale == Stale::Facts
+            stale == Staleness::Facts
         });
     }
 }
@@ -314,9 +318,9 @@ impl Core {
 impl Drop for Core {
     /// Whatever ended the task, its last view must not stay valid.
     fn drop(&mut self) {
-        let own_id = Arc::clone(&self.ends.view.borrow().own_id);
+        let own_id = Arc::clone(&self.channels.view.borrow().own_id);
         let view = ClusterView::alone(own_id, now());
-        (self.ends.counts)(&view);
-        self.ends.view.send_replace(Arc::new(view));
+        (self.channels.counts)(&view);
+        self.channels.view.send_replace(Arc::new(view));
     }
 }

@@ -21,7 +21,7 @@
 
 use super::keyring::{KeyId, Keyring};
 use std::time::{Duration, Instant};
-use tidegate_tier::members::replay::{ReplayWindow, Session};
+use tidegate_tier::members::replay::{ReplayWindow, SenderSession};
 
 pub(super) const HEADER_BYTES: usize = 48;
 const TAG_BYTES: usize = 16;
@@ -38,31 +38,31 @@ const _: () = assert!(HEADER_BYTES == 24 + 24, "header = fixed fields + nonce");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(super) enum DatagramKind {
     /// A message of the gossip library.
     Gossip = 1,
-    /// A member's news.
+    /// A member's changed records.
     Push = 2,
     /// A heartbeat.
-    Beat = 3,
+    Heartbeat = 3,
     /// A query between members.
-    Ask = 4,
-    /// A record that the sender has.
-    Answer = 5,
+    Query = 4,
+    /// The response to a query: a record that the sender has.
+    Response = 5,
     /// A query of the admin API.
     Inquiry = 6,
-    /// The answer to an inquiry.
+    /// The reply to an inquiry.
     Reply = 7,
 }
 
-impl Kind {
+impl DatagramKind {
     /// All kinds with their labels in metrics, by code.
     pub(super) const ALL: [(Self, &'static str); 7] = [
         (Self::Gossip, "gossip"),
         (Self::Push, "push"),
-        (Self::Beat, "beat"),
-        (Self::Ask, "ask"),
-        (Self::Answer, "answer"),
+        (Self::Heartbeat, "beat"),
+        (Self::Query, "ask"),
+        (Self::Response, "answer"),
         (Self::Inquiry, "inquiry"),
         (Self::Reply, "reply"),
     ];
@@ -80,7 +80,7 @@ impl Kind {
 /// Why a datagram or message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub enum Reject {
+pub enum RejectReason {
     /// Shorter than a header and a tag.
     Short,
     /// Another protocol, or a format that this release does not know.
@@ -111,8 +111,8 @@ pub enum Reject {
     Full,
 }
 
-impl Reject {
-    /// All reasons with their labels in metrics and logs, in the order of [`Reject::index`].
+impl RejectReason {
+    /// All reasons with their labels in metrics and logs, in the order of [`RejectReason::index`].
     pub const ALL: [(Self, &'static str); 14] = [
         (Self::Short, "short"),
         (Self::Version, "version"),
@@ -160,11 +160,11 @@ impl ClusterTag {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Envelope {
-    pub(super) kind: Kind,
+pub(super) struct DatagramHeader {
+    pub(super) kind: DatagramKind,
     pub(super) part: u8,
     pub(super) parts: u8,
-    pub(super) session: Session,
+    pub(super) session: SenderSession,
     pub(super) counter: u64,
     /// The sender's wall clock.
     pub(super) unix_ms: u64,
@@ -174,20 +174,19 @@ pub(super) struct Envelope {
 pub(super) fn seal(
     keyring: &Keyring,
     cluster: &ClusterTag,
-    envelope: &Envelope,
+    header: &DatagramHeader,
     body: &[u8],
 ) -> Option<Vec<u8>> {
     keyring.sealing(|key_id, key| {
         let mut nonce = [0; 24];
-        nonce[..16].copy_from_slice(&envelope.session);
-        nonce[16..].copy_from_slice(&envelope.counter.to_le_bytes());
+        nonce[..16].copy_from_slice(&header.session);
+        nonce[16..].copy_from_slice(&header.counter.to_le_bytes());
         let mut datagram = Vec::with_capacity(OVERHEAD_BYTES + body.len());
-        let prefix =
-            [MAGIC, FORMAT_VERSION, envelope.kind as u8, envelope.part, envelope.parts, 0, 0, 0];
+        let prefix = [MAGIC, FORMAT_VERSION, header.kind as u8, header.part, header.parts, 0, 0, 0];
         datagram.extend_from_slice(&prefix);
         datagram.extend_from_slice(&cluster.tag);
         datagram.extend_from_slice(&key_id);
-        datagram.extend_from_slice(&envelope.unix_ms.to_le_bytes());
+        datagram.extend_from_slice(&header.unix_ms.to_le_bytes());
         datagram.extend_from_slice(&nonce);
         debug_assert_eq!(datagram.len(), HEADER_BYTES);
         let associated = cluster.associated(&datagram);
@@ -200,10 +199,10 @@ pub(super) fn seal(
 
 /// A datagram that [`open`] has refused for its format or its time.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Identified<'a> {
+pub(super) struct IdentifiedDatagram<'a> {
     pub(super) has_our_format: bool,
     /// `None`: one that this release does not know.
-    pub(super) kind: Option<Kind>,
+    pub(super) kind: Option<DatagramKind>,
     pub(super) unix_ms: u64,
     pub(super) body: &'a [u8],
 }
@@ -214,7 +213,7 @@ pub(super) fn identify<'a>(
     keyring: &Keyring,
     cluster: &ClusterTag,
     datagram: &'a mut [u8],
-) -> Option<Identified<'a>> {
+) -> Option<IdentifiedDatagram<'a>> {
     let (header, rest) = datagram.split_at_mut_checked(HEADER_BYTES)?;
     let is_ours = header[0] == MAGIC && header[8..12] == cluster.tag;
     let key_id: KeyId = field(header, 12);
@@ -224,9 +223,9 @@ pub(super) fn identify<'a>(
     let (body, tag) = rest.split_at_mut(rest.len().checked_sub(TAG_BYTES)?);
     let (nonce, associated) = (field(header, 24), cluster.associated(header));
     let is_authentic = keyring.open(key_id, &nonce, &associated, body, tag.first_chunk()?);
-    is_authentic.then(|| Identified {
+    is_authentic.then(|| IdentifiedDatagram {
         has_our_format: header[1] == FORMAT_VERSION,
-        kind: Kind::from_code(header[2]),
+        kind: DatagramKind::from_code(header[2]),
         unix_ms: u64::from_le_bytes(field(header, 16)),
         body,
     })
@@ -240,18 +239,18 @@ pub(super) fn open<'a>(
     unix_ms: u64,
     now: Instant,
     datagram: &'a mut [u8],
-) -> Result<(Envelope, &'a [u8]), Reject> {
-    let (header, rest) = datagram.split_at_mut_checked(HEADER_BYTES).ok_or(Reject::Short)?;
-    let body_bytes = rest.len().checked_sub(TAG_BYTES).ok_or(Reject::Short)?;
+) -> Result<(DatagramHeader, &'a [u8]), RejectReason> {
+    let (header, rest) = datagram.split_at_mut_checked(HEADER_BYTES).ok_or(RejectReason::Short)?;
+    let body_bytes = rest.len().checked_sub(TAG_BYTES).ok_or(RejectReason::Short)?;
     if header[0] != MAGIC || header[1] != FORMAT_VERSION {
-        return Err(Reject::Version);
+        return Err(RejectReason::Version);
     }
     if header[8..12] != cluster.tag {
-        return Err(Reject::Cluster);
+        return Err(RejectReason::Cluster);
     }
     let key_id: KeyId = field(header, 12);
     if !keyring.knows(key_id) {
-        return Err(Reject::Key);
+        return Err(RejectReason::Key);
     }
     // Before the cryptography, so that a wrong time costs no more than noise. In a known session the counter detects old datagrams, so that
     // setting a member's clock does not cut it off.
@@ -259,26 +258,33 @@ pub(super) fn open<'a>(
     let sent_ms = u64::from_le_bytes(field(header, 16));
     let is_off = u128::from(sent_ms.abs_diff(unix_ms)) > CLOCK_SKEW_MAX.as_millis();
     if is_off && !replay.knows(&session, now) {
-        return Err(Reject::Stale);
+        return Err(RejectReason::Stale);
     }
     let (body, tag) = rest.split_at_mut(body_bytes);
-    let tag = tag.first_chunk().ok_or(Reject::Short)?;
+    let tag = tag.first_chunk().ok_or(RejectReason::Short)?;
     if !keyring.open(key_id, &field(header, 24), &cluster.associated(header), body, tag) {
-        return Err(Reject::Auth);
+        return Err(RejectReason::Auth);
     }
     let counter = u64::from_le_bytes(field(header, 40));
     if !replay.admit(session, counter, now) {
-        return Err(Reject::Replay);
+        return Err(RejectReason::Replay);
     }
-    let kind = Kind::from_code(header[2]).ok_or(Reject::Kind)?;
+    let kind = DatagramKind::from_code(header[2]).ok_or(RejectReason::Kind)?;
     Ok((
-        Envelope { kind, part: header[3], parts: header[4], session, counter, unix_ms: sent_ms },
+        DatagramHeader {
+            kind,
+            part: header[3],
+            parts: header[4],
+            session,
+            counter,
+            unix_ms: sent_ms,
+        },
         body,
     ))
 }
 
 /// The sender's session; zeros if the datagram is too short.
-pub(super) fn session(datagram: &[u8]) -> Session {
+pub(super) fn session(datagram: &[u8]) -> SenderSession {
     field(datagram, 24)
 }
 

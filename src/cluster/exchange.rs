@@ -5,161 +5,163 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// When a query is sent again to members that have not answered, measured from the first time.
-const AGAIN: [Duration; 3] =
+/// When a query is sent again to members that have not replied, measured from the first time.
+const RETRANSMIT_AFTER: [Duration; 3] =
     [Duration::from_millis(60), Duration::from_millis(200), Duration::from_millis(600)];
 
-/// Members that have not answered by then are given up.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a query waits for replies.
+pub const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Maximum number of our own queries at once; more are refused. The admin API has as many connections, so readers never block an operator.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
-/// Maximum number of other members' queries that are remembered, with their answers.
-const TAKEN_MAX: usize = 64;
+/// Maximum number of other members' queries that are remembered, with their replies.
+const RECEIVED_MAX: usize = 64;
 
 /// Identifies a query of one member.
-pub type QuestionId = u64;
+pub type QueryId = u64;
 
 #[derive(Clone, Debug)]
-struct Asked<R> {
+struct SentQuery<R> {
     text: Vec<u8>,
     replies: R,
-    /// Members that have not answered.
-    open: Vec<SocketAddr>,
+    /// Members that have not replied.
+    waiting_for: Vec<SocketAddr>,
     at: Instant,
-    patience: Duration,
-    times: usize,
+    timeout: Duration,
+    attempts: usize,
 }
 
 #[derive(Clone, Debug)]
-struct Taken {
+struct ReceivedQuery {
     from: SocketAddr,
-    id: QuestionId,
-    answer: Option<Vec<u8>>,
+    id: QueryId,
+    reply: Option<Vec<u8>>,
 }
 
 /// What to do with a received query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum QueryStatus {
     /// Process it.
     New,
     /// Nothing, because it is being processed.
-    UnderWay,
-    /// Send the answer again, because it was lost.
-    Answered(Vec<u8>),
+    InProgress,
+    /// Send the reply again, because it was lost.
+    Replied(Vec<u8>),
 }
 
-/// See the module. `R`: where the answers to a query go.
+/// See the module. `R`: where the replies to a query go.
 #[derive(Clone, Debug)]
-pub struct Exchange<R> {
-    next: QuestionId,
-    asked: BTreeMap<QuestionId, Asked<R>>,
-    taken: VecDeque<Taken>,
+pub struct QueryExchange<R> {
+    next: QueryId,
+    sent: BTreeMap<QueryId, SentQuery<R>>,
+    received: VecDeque<ReceivedQuery>,
 }
 
-impl<R> Exchange<R> {
+impl<R> QueryExchange<R> {
     /// `first` is random, so that a restarted instance does not reuse ids.
-    pub const fn new(first: QuestionId) -> Self {
-        Self { next: first, asked: BTreeMap::new(), taken: VecDeque::new() }
+    pub const fn new(first: QueryId) -> Self {
+        Self { next: first, sent: BTreeMap::new(), received: VecDeque::new() }
     }
 
-    /// Starts a query to these members, which have `patience` to answer. `None`: there are too many already.
-    pub fn ask(
+    /// Starts a query to these members, which have `timeout` to reply. `None`: there are too many already.
+    pub fn query(
         &mut self,
         text: Vec<u8>,
-        (to, patience): (Vec<SocketAddr>, Duration),
+        (to, timeout): (Vec<SocketAddr>, Duration),
         replies: R,
         now: Instant,
-    ) -> Option<QuestionId> {
-        if self.asked.len() >= UNDER_WAY_MAX {
+    ) -> Option<QueryId> {
+        if self.sent.len() >= IN_FLIGHT_MAX {
             return None;
         }
         let id = self.next;
         self.next = self.next.wrapping_add(1);
-        let asked = Asked { text, replies, open: to, at: now, patience, times: 0 };
-        self.asked.insert(id, asked);
+        let sent = SentQuery { text, replies, waiting_for: to, at: now, timeout, attempts: 0 };
+        self.sent.insert(id, sent);
         Some(id)
     }
 
     /// The queries to send now, with their receivers.
-    pub fn due(&mut self, now: Instant) -> Vec<(QuestionId, Vec<u8>, Vec<SocketAddr>)> {
+    pub fn due(&mut self, now: Instant) -> Vec<(QueryId, Vec<u8>, Vec<SocketAddr>)> {
         let mut due = Vec::new();
-        for (id, asked) in &mut self.asked {
-            if asked.next_at().is_some_and(|at| at <= now) {
-                asked.times += 1;
-                due.push((*id, asked.text.clone(), asked.open.clone()));
+        for (id, sent) in &mut self.sent {
+            if sent.next_at().is_some_and(|at| at <= now) {
+                sent.attempts += 1;
+                due.push((*id, sent.text.clone(), sent.waiting_for.clone()));
             }
         }
         due
     }
 
-    /// When to call [`Self::due`] and [`Self::over`] next.
+    /// When to call [`Self::due`] and [`Self::expire`] next.
     pub fn next_wake(&self) -> Option<Instant> {
-        let wakes = self.asked.values();
-        wakes.map(Asked::next_wake).min()
+        let wakes = self.sent.values();
+        wakes.map(SentQuery::next_wake).min()
     }
 
-    /// A member has answered. `None`: no answer from it was expected.
-    pub fn answered(&mut self, id: QuestionId, from: SocketAddr) -> Option<&R> {
-        let asked = self.asked.get_mut(&id)?;
-        let before = asked.open.len();
-        asked.open.retain(|open| *open != from);
-        (before != asked.open.len()).then_some(&asked.replies)
+    /// A member has replied. `None`: no reply from it was expected.
+    pub fn on_reply(&mut self, id: QueryId, from: SocketAddr) -> Option<&R> {
+        let sent = self.sent.get_mut(&id)?;
+        let before = sent.waiting_for.len();
+        sent.waiting_for.retain(|addr| *addr != from);
+        (before != sent.waiting_for.len()).then_some(&sent.replies)
     }
 
     /// Removes the queries that all members have answered or whose time is up, which drops their `R`, and returns their ids.
-    pub fn over(&mut self, now: Instant) -> Vec<QuestionId> {
-        let is_over = |asked: &Asked<R>| asked.open.is_empty() || asked.over_at() <= now;
-        let over = self.asked.iter().filter(|(_, asked)| is_over(asked));
-        let over: Vec<_> = over.map(|(id, _)| *id).collect();
-        self.asked.retain(|id, _| !over.contains(id));
-        over
+    pub fn expire(&mut self, now: Instant) -> Vec<QueryId> {
+        let is_over = |sent: &SentQuery<R>| sent.waiting_for.is_empty() || sent.deadline() <= now;
+        let expired = self.sent.iter().filter(|(_, sent)| is_over(sent));
+        let expired: Vec<_> = expired.map(|(id, _)| *id).collect();
+        self.sent.retain(|id, _| !expired.contains(id));
+        expired
     }
 
     /// Another member's query has arrived.
-    pub fn hear(&mut self, from: SocketAddr, id: QuestionId) -> Heard {
-        let mut taken = self.taken.iter();
-        if let Some(taken) = taken.find(|taken| (taken.from, taken.id) == (from, id)) {
-            return taken.answer.clone().map_or(Heard::UnderWay, Heard::Answered);
+    pub fn on_query(&mut self, from: SocketAddr, id: QueryId) -> QueryStatus {
+        let mut received = self.received.iter();
+        if let Some(received) = received.find(|received| (received.from, received.id) == (from, id))
+        {
+            return received.reply.clone().map_or(QueryStatus::InProgress, QueryStatus::Replied);
         }
-        if self.taken.len() >= TAKEN_MAX {
-            self.taken.pop_front();
+        if self.received.len() >= RECEIVED_MAX {
+            self.received.pop_front();
         }
-        let answer = None;
-        self.taken.push_back(Taken { from, id, answer });
-        Heard::New
+        let reply = None;
+        self.received.push_back(ReceivedQuery { from, id, reply });
+        QueryStatus::New
     }
 
-    /// A query that could not be taken counts as new when it is repeated.
-    pub fn forget(&mut self, from: SocketAddr, id: QuestionId) {
-        self.taken.retain(|taken| (taken.from, taken.id) != (from, id));
+    /// A query that could not be queued counts as new when it is repeated.
+    pub fn forget(&mut self, from: SocketAddr, id: QueryId) {
+        self.received.retain(|received| (received.from, received.id) != (from, id));
     }
 
-    /// Stores an answer, in case it gets lost.
-    pub fn answer(&mut self, from: SocketAddr, id: QuestionId, answer: &[u8]) {
-        let mut taken = self.taken.iter_mut();
-        if let Some(taken) = taken.find(|taken| (taken.from, taken.id) == (from, id)) {
-            taken.answer = Some(answer.to_vec());
+    /// Stores a reply, in case it gets lost.
+    pub fn store_reply(&mut self, from: SocketAddr, id: QueryId, reply: &[u8]) {
+        let mut received = self.received.iter_mut();
+        if let Some(received) = received.find(|received| (received.from, received.id) == (from, id))
+        {
+            received.reply = Some(reply.to_vec());
         }
     }
 }
 
-impl<R> Asked<R> {
-    fn over_at(&self) -> Instant {
-        self.at + self.patience
+impl<R> SentQuery<R> {
+    fn deadline(&self) -> Instant {
+        self.at + self.timeout
     }
 
     fn next_wake(&self) -> Instant {
-        let over_at = self.over_at();
-        self.next_at().map_or(over_at, |next| next.min(over_at))
+        let deadline = self.deadline();
+        self.next_at().map_or(deadline, |next| next.min(deadline))
     }
 
     /// When it is sent next. `None`: it was sent often enough.
     fn next_at(&self) -> Option<Instant> {
-        match self.times {
+        match self.attempts {
             0 => Some(self.at),
-            times => AGAIN.get(times - 1).map(|after| self.at + *after),
+            attempts => RETRANSMIT_AFTER.get(attempts - 1).map(|after| self.at + *after),
         }
     }
 }
@@ -174,55 +176,55 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_answer_is_asked_again_and_given_up_at_last() {
+    fn a_query_is_retransmitted_to_a_silent_member_until_it_times_out() {
         let start = Instant::now();
-        let mut exchange = Exchange::new(7);
+        let mut exchange = QueryExchange::new(7);
         let both = vec![member(1), member(2)];
-        let id = exchange.ask(b"who".to_vec(), (both.clone(), ANSWER_TIMEOUT), (), start).unwrap();
+        let id = exchange.query(b"who".to_vec(), (both.clone(), REPLY_TIMEOUT), (), start).unwrap();
         assert_eq!(exchange.due(start), [(id, b"who".to_vec(), both)]);
-        assert!(exchange.answered(id, member(1)).is_some());
-        assert!(exchange.answered(id, member(1)).is_none(), "twice");
-        assert!(exchange.answered(id + 1, member(2)).is_none());
-        let mut asked = 0;
+        assert!(exchange.on_reply(id, member(1)).is_some());
+        assert!(exchange.on_reply(id, member(1)).is_none(), "twice");
+        assert!(exchange.on_reply(id + 1, member(2)).is_none());
+        let mut sent = 0;
         while let Some(at) = exchange.next_wake() {
             for (_, _, to) in exchange.due(at) {
                 assert_eq!(to, [member(2)]);
-                asked += 1;
+                sent += 1;
             }
-            if !exchange.over(at).is_empty() {
-                assert_eq!(at, start + ANSWER_TIMEOUT);
+            if !exchange.expire(at).is_empty() {
+                assert_eq!(at, start + REPLY_TIMEOUT);
             }
         }
-        assert_eq!(asked, AGAIN.len());
+        assert_eq!(sent, RETRANSMIT_AFTER.len());
     }
 
     #[test]
-    fn a_question_that_comes_twice_is_worked_on_once() {
-        let mut exchange = Exchange::<()>::new(0);
-        assert_eq!(exchange.hear(member(1), 5), Heard::New);
-        assert_eq!(exchange.hear(member(2), 5), Heard::New);
-        assert_eq!(exchange.hear(member(1), 5), Heard::UnderWay);
+    fn a_query_that_arrives_twice_is_processed_once() {
+        let mut exchange = QueryExchange::<()>::new(0);
+        assert_eq!(exchange.on_query(member(1), 5), QueryStatus::New);
+        assert_eq!(exchange.on_query(member(2), 5), QueryStatus::New);
+        assert_eq!(exchange.on_query(member(1), 5), QueryStatus::InProgress);
         exchange.forget(member(1), 5);
-        assert_eq!(exchange.hear(member(1), 5), Heard::New);
-        exchange.answer(member(1), 5, b"here");
-        assert_eq!(exchange.hear(member(1), 5), Heard::Answered(b"here".to_vec()));
+        assert_eq!(exchange.on_query(member(1), 5), QueryStatus::New);
+        exchange.store_reply(member(1), 5, b"here");
+        assert_eq!(exchange.on_query(member(1), 5), QueryStatus::Replied(b"here".to_vec()));
         for id in 0..1000 {
-            exchange.hear(member(3), id);
+            exchange.on_query(member(3), id);
         }
-        assert_eq!(exchange.taken.len(), TAKEN_MAX);
+        assert_eq!(exchange.received.len(), RECEIVED_MAX);
     }
 
     #[test]
-    fn there_are_so_many_questions_at_once_and_no_more() {
+    fn the_number_of_queries_in_flight_is_limited() {
         let now = Instant::now();
-        let mut exchange = Exchange::new(u64::MAX);
-        let mut ask = |to| exchange.ask(Vec::new(), (to, ANSWER_TIMEOUT), (), now);
-        for _ in 0..UNDER_WAY_MAX {
-            assert!(ask(vec![member(1)]).is_some());
+        let mut exchange = QueryExchange::new(u64::MAX);
+        let mut query = |to| exchange.query(Vec::new(), (to, REPLY_TIMEOUT), (), now);
+        for _ in 0..IN_FLIGHT_MAX {
+            assert!(query(vec![member(1)]).is_some());
         }
-        assert_eq!(ask(vec![member(1)]), None);
-        assert_eq!(exchange.over(now + ANSWER_TIMEOUT).len(), UNDER_WAY_MAX);
-        assert!(exchange.ask(Vec::new(), (vec![], ANSWER_TIMEOUT), (), now).is_some());
-        assert_eq!(exchange.over(now).len(), 1, "an answer is not required");
+        assert_eq!(query(vec![member(1)]), None);
+        assert_eq!(exchange.expire(now + REPLY_TIMEOUT).len(), IN_FLIGHT_MAX);
+        assert!(exchange.query(Vec::new(), (vec![], REPLY_TIMEOUT), (), now).is_some());
+        assert_eq!(exchange.expire(now).len(), 1, "an answer is not required");
     }
 }

@@ -5,10 +5,10 @@
 //! they count, so a slow round only delays a repair.
 //!
 //! It would resolve seeds itself, with the system's resolver and once a minute, so we call `gossip(addr)` with resolved addresses. Its task
-//! is restarted if it ends because of a bug or a bad message. Reading order: `run`, `live`, the sealed transport.
+//! is restarted if it ends because of a bug or a bad message. Reading order: `run`, `supervise`, the sealed transport.
 
-use super::datagram::{Kind, Reject};
-use super::transport::Wire;
+use super::datagram::{DatagramKind, RejectReason};
+use super::transport::ClusterTransport;
 use crate::clock::{WallClock, unix_nanos};
 use chitchat::transport::{Socket, Transport};
 use chitchat::{
@@ -54,14 +54,14 @@ const KEY: &str = "member";
 const SEEDS_PER_ROUND: usize = 5;
 const ALONE_ROUND: Duration = Duration::from_millis(200);
 
-/// With other members, one seed that is not a member is contacted this often.
+/// While there are other members, one seed that is not a member is contacted this often.
 const SEED_ROUND: Duration = Duration::from_secs(2);
 
 /// Wait before a restart of the task, doubling up to the second value.
 const RESTART_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// Opened gossip messages for chitchat. Shared, because a restarted task continues where the last one stopped.
-pub(super) type Inbox = Arc<Mutex<mpsc::Receiver<(SocketAddr, Vec<u8>)>>>;
+pub(super) type GossipInbox = Arc<Mutex<mpsc::Receiver<(SocketAddr, Vec<u8>)>>>;
 
 pub(super) struct Gossip {
     pub(super) id: String,
@@ -69,8 +69,8 @@ pub(super) struct Gossip {
     /// The address that peers send to; it may change.
     pub(super) addr: watch::Receiver<SocketAddr>,
     pub(super) interval: watch::Receiver<Duration>,
-    pub(super) wire: Arc<Wire>,
-    pub(super) inbox: Inbox,
+    pub(super) transport: Arc<ClusterTransport>,
+    pub(super) inbox: GossipInbox,
     pub(super) seeds: watch::Receiver<Arc<Vec<SocketAddr>>>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
     /// Addresses of members, known ones included.
@@ -78,7 +78,7 @@ pub(super) struct Gossip {
     pub(super) cancel: CancellationToken,
 }
 
-enum End {
+enum ExitReason {
     /// The cluster stops.
     Cancelled,
     /// Our address or the interval has changed.
@@ -91,24 +91,24 @@ impl Gossip {
     pub(super) async fn run(mut self) {
         // The cluster's other tasks end with this one, because no new members would be found.
         let _guard = self.cancel.clone().drop_guard();
-        let mut number = generation(&self.wire.clock);
+        let mut number = generation(&self.transport.clock);
         let mut wait = RESTART_WAIT.0;
         loop {
             let started_at = Instant::now();
             let end = match self.start(number).await {
-                Ok(handle) => self.live(handle).await,
-                Err(error) => End::Died(format!("{error:#}")),
+                Ok(handle) => self.supervise(handle).await,
+                Err(error) => ExitReason::Died(format!("{error:#}")),
             };
             // With the same generation, it would adopt its own old state.
-            number = generation(&self.wire.clock).max(number + 1);
+            number = generation(&self.transport.clock).max(number + 1);
             match end {
-                End::Cancelled => return,
-                End::Changed => continue,
-                End::Died(error) => {
+                ExitReason::Cancelled => return,
+                ExitReason::Changed => continue,
+                ExitReason::Died(error) => {
                     tracing::error!(error, "gossip task ended, restarting it");
                 }
             }
-            self.wire.stats.restarts.fetch_add(1, Relaxed);
+            self.transport.stats.restarts.fetch_add(1, Relaxed);
             if started_at.elapsed() > RESTART_WAIT.1 * 2 {
                 wait = RESTART_WAIT.0;
             }
@@ -139,37 +139,40 @@ impl Gossip {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let transport = Sealed { wire: Arc::clone(&self.wire), inbox: Arc::clone(&self.inbox) };
+        let transport = SealedTransport {
+            transport: Arc::clone(&self.transport),
+            inbox: Arc::clone(&self.inbox),
+        };
         let value = vec![(KEY.to_owned(), "1".to_owned())];
         let handle = spawn_chitchat(config, value, &transport).await?;
         let found = self.found.clone();
-        let tell = move |event: chitchat::KeyChangeEvent<'_>| {
+        let report = move |event: chitchat::KeyChangeEvent<'_>| {
             // Called under chitchat's lock. If the queue is full, the members left out will send heartbeats themselves.
             found.try_send(event.node.gossip_advertise_addr).ok();
         };
         handle
-            .with_chitchat(|chitchat| chitchat.subscribe_event(KEY, tell.clone()).forever())
+            .with_chitchat(|chitchat| chitchat.subscribe_event(KEY, report.clone()).forever())
             .await;
         Ok(handle)
     }
 
-    async fn live(&mut self, handle: ChitchatHandle) -> End {
+    async fn supervise(&mut self, handle: ChitchatHandle) -> ExitReason {
         let mut terminated = pin!(handle.termination_watcher());
         let end = loop {
             let alone = self.view.borrow().is_alone();
             self.try_seeds(&handle, alone);
-            self.tell_again(&handle).await;
+            self.report_known_addresses(&handle).await;
             let wait = if alone { ALONE_ROUND } else { SEED_ROUND };
             tokio::select! {
                 // First the stop, then the end of the task. The rest needs no order.
                 biased;
-                () = self.cancel.cancelled() => break End::Cancelled,
+                () = self.cancel.cancelled() => break ExitReason::Cancelled,
                 result = &mut terminated => {
                     let error = result.err().map_or_else(|| "ended by itself".to_owned(), |error| format!("{error:#}"));
-                    return End::Died(error);
+                    return ExitReason::Died(error);
                 }
-                Ok(()) = self.addr.changed() => break End::Changed,
-                Ok(()) = self.interval.changed() => break End::Changed,
+                Ok(()) = self.addr.changed() => break ExitReason::Changed,
+                Ok(()) = self.interval.changed() => break ExitReason::Changed,
                 Ok(()) = self.seeds.changed() => {}
                 () = tokio::time::sleep(wait) => {}
             }
@@ -180,7 +183,7 @@ impl Gossip {
     }
 
     /// Reports addresses that chitchat knows and that are not members, because a heartbeat may have been lost.
-    async fn tell_again(&self, handle: &ChitchatHandle) {
+    async fn report_known_addresses(&self, handle: &ChitchatHandle) {
         let known: BTreeSet<SocketAddr> = handle
             .with_chitchat(|chitchat| {
                 let nodes = chitchat.node_states().keys();
@@ -212,21 +215,21 @@ impl Gossip {
     }
 }
 
-/// chitchat's transport, and the one socket of it.
+/// chitchat's transport, which is also its only socket.
 #[derive(Clone)]
-struct Sealed {
-    wire: Arc<Wire>,
-    inbox: Inbox,
+struct SealedTransport {
+    transport: Arc<ClusterTransport>,
+    inbox: GossipInbox,
 }
 
 /// The trait uses a macro that boxes futures. Without it, the signatures look like this.
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send + 'a>>;
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = anyhow::Result<T>> + Send + 'a>>;
 
-impl Transport for Sealed {
+impl Transport for SealedTransport {
     fn open<'life0, 'async_trait>(
         &'life0 self,
         _listen_addr: SocketAddr,
-    ) -> Boxed<'async_trait, Box<dyn Socket>>
+    ) -> BoxFuture<'async_trait, Box<dyn Socket>>
     where
         'life0: 'async_trait,
         Self: 'async_trait,
@@ -236,19 +239,19 @@ impl Transport for Sealed {
     }
 }
 
-impl Socket for Sealed {
+impl Socket for SealedTransport {
     fn send<'life0, 'async_trait>(
         &'life0 mut self,
         to: SocketAddr,
         message: ChitchatMessage,
-    ) -> Boxed<'async_trait, ()>
+    ) -> BoxFuture<'async_trait, ()>
     where
         'life0: 'async_trait,
         Self: 'async_trait,
     {
         Box::pin(async move {
-            let datagrams = self.wire.seal(Kind::Gossip, &message.serialize_to_vec());
-            self.wire.send(to, Kind::Gossip, &datagrams);
+            let datagrams = self.transport.seal(DatagramKind::Gossip, &message.serialize_to_vec());
+            self.transport.send(to, DatagramKind::Gossip, &datagrams);
             Ok(())
         })
     }
@@ -256,7 +259,7 @@ impl Socket for Sealed {
     /// Cancel-safe, as chitchat requires: taking a message from the queue is the last step.
     fn recv<'life0, 'async_trait>(
         &'life0 mut self,
-    ) -> Boxed<'async_trait, (SocketAddr, ChitchatMessage)>
+    ) -> BoxFuture<'async_trait, (SocketAddr, ChitchatMessage)>
     where
         'life0: 'async_trait,
         Self: 'async_trait,
@@ -271,7 +274,7 @@ impl Socket for Sealed {
                 // Decoded in chitchat's own task, so that a panic in its decoder does not end the socket's task.
                 match ChitchatMessage::deserialize(&mut bytes.as_slice()) {
                     Ok(message) => return Ok((from, message)),
-                    Err(_) => self.wire.stats.reject(Reject::Decode),
+                    Err(_) => self.transport.stats.reject(RejectReason::Decode),
                 }
             }
         })
@@ -280,7 +283,7 @@ impl Socket for Sealed {
 
 /// A message as chitchat writes it after reading it. `None` if it cannot read it.
 #[cfg(test)]
-pub(super) fn again(message: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn reencode(message: &[u8]) -> Option<Vec<u8>> {
     let read = ChitchatMessage::deserialize(&mut &*message).ok()?;
     Some(read.serialize_to_vec())
 }

@@ -1,14 +1,14 @@
 //! The handle of the cluster, for the rest of the program.
 
-use super::core::{Core, CountSink, Ends, FactSource};
+use super::core::{Core, CoreChannels, CountSink, FactSource};
 use super::gossip::Gossip;
-use super::inquiry::{Command, Inquiries, Inquiry, Reply};
+use super::inquiry::{ClusterCommand, Inquiries, Inquiry, InquiryReply};
 use super::keyring::KeyError;
-use super::seeds::{Advertised, SeedResolver, Seeds};
+use super::seeds::{AdvertisedAddress, SeedResolver, Seeds};
 use super::settings::{Seed, Settings};
 use super::signal::ChangeSignal;
-use super::stats::{ClusterCollector, Stats};
-use super::transport::Wire;
+use super::stats::{ClusterCollector, ClusterStats};
+use super::transport::ClusterTransport;
 use crate::clock::{WallClock, unix_nanos};
 use crate::orders::Orders;
 use crate::secret::Secret;
@@ -80,12 +80,12 @@ pub struct PoolSide {
 pub(super) struct Inner {
     addr: watch::Receiver<SocketAddr>,
     view: watch::Receiver<Arc<ClusterView>>,
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::Sender<ClusterCommand>,
     inquiries: Mutex<Option<mpsc::Receiver<Inquiry>>>,
     pub(super) changed: Arc<ChangeSignal>,
     seeds: watch::Sender<Vec<Seed>>,
     interval: watch::Sender<Duration>,
-    pub(super) wire: Arc<Wire>,
+    pub(super) transport: Arc<ClusterTransport>,
 }
 
 /// This instance's membership in the tier. Clones share it.
@@ -115,14 +115,15 @@ impl Cluster {
         cancel: CancellationToken,
     ) -> Result<Self, ClusterError> {
         let (clock, socket) = (Arc::clone(&own.clock), own.socket.take());
-        let wire = Wire::bind(settings.bind, &settings.id, &settings.keys, clock, socket)?;
-        let advertised = Advertised::new(&settings, wire.bound);
+        let transport =
+            ClusterTransport::bind(settings.bind, &settings.id, &settings.keys, clock, socket)?;
+        let advertised = AdvertisedAddress::new(&settings, transport.bound);
         let addr = advertised.find_first(&settings.seeds, &seeds).await;
-        tracing::info!(name = own.name, bound = %wire.bound, advertise = %addr, "cluster");
+        tracing::info!(name = own.name, bound = %transport.bound, advertise = %addr, "cluster");
         // Ends with the given token. A task that ends by itself ends the others.
         let cancel = cancel.child_token();
-        let started = Start { settings, own, addr, advertised, wire: Arc::new(wire) };
-        Ok(started.tasks(seeds, pools, tracker, &cancel))
+        let startup = Startup { settings, own, addr, advertised, transport: Arc::new(transport) };
+        Ok(startup.tasks(seeds, pools, tracker, &cancel))
     }
 
     /// The tier as this instance sees it. The last value stays readable.
@@ -136,7 +137,7 @@ impl Cluster {
     }
 
     /// A pool's facts have changed: they are pushed as soon as the gap allows. Returns when they were read. For any thread. Cancel-safe.
-    pub async fn tell_change(&self) {
+    pub async fn notify_change(&self) {
         self.inner.changed.raise_until_read().await;
     }
 
@@ -166,10 +167,10 @@ impl Cluster {
 
     /// On an error the old keys stay.
     pub(super) fn set_keys(&self, keys: &[Secret]) -> Result<(), ClusterError> {
-        Ok(self.inner.wire.keyring.replace(keys)?)
+        Ok(self.inner.transport.keyring.replace(keys)?)
     }
 
-    /// Sends a query to the members at these addresses. The answers end when all have answered, or after `patience`.
+    /// Sends a query to the members at these addresses. The channel closes when all have replied, or after `timeout`.
     ///
     /// # Errors
     /// [`ClusterError::Busy`].
@@ -177,12 +178,12 @@ impl Cluster {
         &self,
         text: String,
         to: Vec<SocketAddr>,
-        patience: Duration,
-    ) -> Result<mpsc::Receiver<Reply>, ClusterError> {
-        let (replies, answers) = mpsc::channel(to.len().max(1));
-        let command = Command::Inquire(text, (to, patience), replies);
+        timeout: Duration,
+    ) -> Result<mpsc::Receiver<InquiryReply>, ClusterError> {
+        let (replies, receiver) = mpsc::channel(to.len().max(1));
+        let command = ClusterCommand::Inquire(text, (to, timeout), replies);
         let sent = self.inner.commands.try_send(command);
-        sent.map(|()| answers).map_err(|_| ClusterError::Busy)
+        sent.map(|()| receiver).map_err(|_| ClusterError::Busy)
     }
 
     /// The queries of other members. Only the first call returns them.
@@ -192,12 +193,12 @@ impl Cluster {
 
     /// The socket, to hand over to a new process. `None` if one has it.
     pub fn socket(&self) -> Option<Arc<UdpSocket>> {
-        self.inner.wire.socket.load_full()
+        self.inner.transport.socket.load_full()
     }
 
     /// Without a socket, nothing is sent and received, because a new process does so. Returns the one before, to continue if that has failed.
     pub fn exchange_socket(&self, socket: Option<Arc<UdpSocket>>) -> Option<Arc<UdpSocket>> {
-        self.inner.wire.socket.swap(socket)
+        self.inner.transport.socket.swap(socket)
     }
 
     /// Publishes that this instance takes no new connections. Those it has are still counted.
@@ -205,16 +206,19 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Busy`].
     pub fn announce_leaving(&self) -> Result<(), ClusterError> {
-        self.inner.commands.try_send(Command::AnnounceLeaving).map_err(|_| ClusterError::Busy)
+        self.inner
+            .commands
+            .try_send(ClusterCommand::AnnounceLeaving)
+            .map_err(|_| ClusterError::Busy)
     }
 
     /// Publishes that all counts are zero, twice to all members, and ends the tasks. Returns when that is done, or after a second.
     pub async fn leave(&self) {
-        let (answer, said) = oneshot::channel();
+        let (done, confirmation) = oneshot::channel();
         let leave = async {
-            if self.inner.commands.send(Command::Leave(answer)).await.is_ok() {
+            if self.inner.commands.send(ClusterCommand::Leave(done)).await.is_ok() {
                 // On an error the task was stopped in the meantime, and there is nothing to wait for.
-                drop(said.await);
+                drop(confirmation.await);
             }
         };
         // After a timeout, the peers detect the end within a second.
@@ -222,27 +226,27 @@ impl Cluster {
     }
 
     /// The counters.
-    pub fn stats(&self) -> &Stats {
-        &self.inner.wire.stats
+    pub fn stats(&self) -> &ClusterStats {
+        &self.inner.transport.stats
     }
 
     /// The counters and the members, for a registry.
     pub fn collector(&self) -> ClusterCollector {
-        ClusterCollector { stats: Arc::clone(&self.inner.wire.stats), view: self.view() }
+        ClusterCollector { stats: Arc::clone(&self.inner.transport.stats), view: self.view() }
     }
 }
 
-struct Start {
+struct Startup {
     settings: Settings,
     own: OwnInfo,
     addr: SocketAddr,
-    advertised: Advertised,
-    wire: Arc<Wire>,
+    advertised: AdvertisedAddress,
+    transport: Arc<ClusterTransport>,
 }
 
-impl Start {
+impl Startup {
     fn own_record(&self, now: Instant) -> OwnRecord {
-        let generation = unix_nanos(&self.wire.clock);
+        let generation = unix_nanos(&self.transport.clock);
         let name = Arc::from(self.own.name.as_str());
         let own_record = OwnRecord::new(name, self.own.release.clone(), self.addr, generation, now);
         own_record.built_from(self.own.commit.clone())
@@ -266,8 +270,8 @@ impl Start {
         let changed = Arc::new(ChangeSignal::default());
 
         let own_record = self.own_record(now);
-        let (inquiries, taken) = Inquiries::new(Arc::clone(&self.wire), commands.clone());
-        let ends = Ends {
+        let (inquiries, received) = Inquiries::new(Arc::clone(&self.transport), commands.clone());
+        let channels = CoreChannels {
             commands: command_queue,
             found: found_queue,
             addr: own_addr.clone(),
@@ -277,21 +281,21 @@ impl Start {
             inquiries,
         };
         let core = Core::new(
-            Arc::clone(&self.wire),
+            Arc::clone(&self.transport),
             own_record,
             pools.facts,
             Arc::clone(&changed),
-            ends,
+            channels,
             self.own.orders,
         );
         let (interval, rounds) = watch::channel(self.settings.interval);
-        let (written, configured) = watch::channel(self.settings.seeds);
+        let (seeds_tx, configured) = watch::channel(self.settings.seeds);
         let gossip = Gossip {
             id: self.own.name,
             cluster_id: self.settings.id,
             addr: own_addr.clone(),
             interval: rounds,
-            wire: Arc::clone(&self.wire),
+            transport: Arc::clone(&self.transport),
             inbox: Arc::new(Mutex::new(inbox)),
             seeds: seed_addrs,
             view: view_reader.clone(),
@@ -315,11 +319,11 @@ impl Start {
                 addr: own_addr,
                 view: view_reader,
                 commands,
-                inquiries: Mutex::new(Some(taken)),
+                inquiries: Mutex::new(Some(received)),
                 changed,
-                seeds: written,
+                seeds: seeds_tx,
                 interval,
-                wire: self.wire,
+                transport: self.transport,
             }),
         }
     }

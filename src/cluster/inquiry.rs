@@ -1,15 +1,15 @@
-//! Sends queries of the admin API to other members, and answers theirs. Their content is text to this layer.
+//! Sends queries of the admin API to other members, and replies to theirs. Their content is text to this layer.
 
-use super::datagram::{Kind, Reject};
-use super::exchange::{Exchange, Heard, QuestionId};
-use super::transport::{Opened, Wire};
+use super::datagram::{DatagramKind, RejectReason};
+use super::exchange::{QueryExchange, QueryId, QueryStatus};
+use super::transport::{ClusterTransport, OpenedMessage};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
-/// Maximum length of an answer: about forty datagrams.
-pub const ANSWER_BYTES_MAX: usize = 48 * 1024;
+/// Maximum length of a reply: about forty datagrams.
+pub const REPLY_BYTES_MAX: usize = 48 * 1024;
 
 /// Maximum number of other members' queries that wait to be processed.
 const WAITING_MAX: usize = 64;
@@ -20,107 +20,107 @@ pub struct Inquiry {
     /// The query.
     pub text: String,
     from: SocketAddr,
-    id: QuestionId,
-    commands: mpsc::Sender<Command>,
+    id: QueryId,
+    commands: mpsc::Sender<ClusterCommand>,
 }
 
 impl Inquiry {
-    /// Sends the answer, of at most [`ANSWER_BYTES_MAX`].
-    pub async fn answer(self, text: String) {
+    /// Sends the reply, of at most [`REPLY_BYTES_MAX`].
+    pub async fn reply(self, text: String) {
         let Self { from, id, commands, .. } = self;
         // On an error the cluster has ended, and the other members know that.
-        commands.send(Command::Reply(from, id, text)).await.ok();
+        commands.send(ClusterCommand::Reply(from, id, text)).await.ok();
     }
 }
 
 pub(super) struct Inquiries {
-    pub(super) exchange: Exchange<mpsc::Sender<Reply>>,
-    taken: mpsc::Sender<Inquiry>,
-    commands: mpsc::Sender<Command>,
-    wire: Arc<Wire>,
+    pub(super) exchange: QueryExchange<mpsc::Sender<InquiryReply>>,
+    received: mpsc::Sender<Inquiry>,
+    commands: mpsc::Sender<ClusterCommand>,
+    transport: Arc<ClusterTransport>,
 }
 
 /// Bytes of the query's id, which comes before the text in little endian.
-pub(super) const ID_BYTES: usize = size_of::<QuestionId>();
+pub(super) const ID_BYTES: usize = size_of::<QueryId>();
 
 impl Inquiries {
-    /// `commands`: the queue that returns answers to the cluster's task.
+    /// `commands`: the queue that returns replies to the cluster's task.
     pub(super) fn new(
-        wire: Arc<Wire>,
-        commands: mpsc::Sender<Command>,
+        transport: Arc<ClusterTransport>,
+        commands: mpsc::Sender<ClusterCommand>,
     ) -> (Self, mpsc::Receiver<Inquiry>) {
-        let (taken, inquiries) = mpsc::channel(WAITING_MAX);
-        let exchange = Exchange::new(fastrand::u64(..));
-        (Self { exchange, taken, commands, wire }, inquiries)
+        let (received, inquiries) = mpsc::channel(WAITING_MAX);
+        let exchange = QueryExchange::new(fastrand::u64(..));
+        (Self { exchange, received, commands, transport }, inquiries)
     }
 
-    pub(super) fn reply(&mut self, to: SocketAddr, id: QuestionId, text: &str) {
-        self.exchange.answer(to, id, text.as_bytes());
-        self.send(Kind::Reply, id, text.as_bytes(), &[to]);
+    pub(super) fn reply(&mut self, to: SocketAddr, id: QueryId, text: &str) {
+        self.exchange.store_reply(to, id, text.as_bytes());
+        self.send(DatagramKind::Reply, id, text.as_bytes(), &[to]);
     }
 
-    pub(super) fn hear(&mut self, opened: &Opened) {
+    pub(super) fn receive(&mut self, opened: &OpenedMessage) {
         let Some((id, text)) = opened.message.split_first_chunk::<ID_BYTES>() else {
-            return self.wire.stats.reject(Reject::Decode);
+            return self.transport.stats.reject(RejectReason::Decode);
         };
-        let (id, text) = (QuestionId::from_le_bytes(*id), text.to_vec());
+        let (id, text) = (QueryId::from_le_bytes(*id), text.to_vec());
         let Ok(text) = String::from_utf8(text) else {
-            return self.wire.stats.reject(Reject::Decode);
+            return self.transport.stats.reject(RejectReason::Decode);
         };
         let from = opened.from;
-        if opened.kind == Kind::Reply {
-            if let Some(replies) = self.exchange.answered(id, from) {
-                // There is room for one answer of each member. The receiver may be gone.
-                replies.try_send(Reply { from, text }).ok();
+        if opened.kind == DatagramKind::Reply {
+            if let Some(replies) = self.exchange.on_reply(id, from) {
+                // The channel has capacity for one reply of each member. The receiver may be gone.
+                replies.try_send(InquiryReply { from, text }).ok();
             }
             return;
         }
-        match self.exchange.hear(from, id) {
-            Heard::New => {
+        match self.exchange.on_query(from, id) {
+            QueryStatus::New => {
                 let inquiry = Inquiry { text, from, id, commands: self.commands.clone() };
-                if self.taken.try_send(inquiry).is_err() {
+                if self.received.try_send(inquiry).is_err() {
                     // The queue is full: the next repetition of the query is another chance.
                     self.exchange.forget(from, id);
                 }
             }
-            Heard::UnderWay => {}
-            Heard::Answered(answer) => self.send(Kind::Reply, id, &answer, &[from]),
+            QueryStatus::InProgress => {}
+            QueryStatus::Replied(reply) => self.send(DatagramKind::Reply, id, &reply, &[from]),
         }
     }
 
     pub(super) fn tick(&mut self, now: Instant) {
         for (id, text, to) in self.exchange.due(now) {
-            self.send(Kind::Inquiry, id, &text, &to);
+            self.send(DatagramKind::Inquiry, id, &text, &to);
         }
-        self.exchange.over(now);
+        self.exchange.expire(now);
     }
 
-    fn send(&self, kind: Kind, id: QuestionId, text: &[u8], to: &[SocketAddr]) {
+    fn send(&self, kind: DatagramKind, id: QueryId, text: &[u8], to: &[SocketAddr]) {
         let message = [&id.to_le_bytes(), text].concat();
-        let datagrams = self.wire.seal(kind, &message);
+        let datagrams = self.transport.seal(kind, &message);
         for to in to {
-            self.wire.send(*to, kind, &datagrams);
+            self.transport.send(*to, kind, &datagrams);
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) enum Command {
+pub(super) enum ClusterCommand {
     /// This instance is shutting down and still has connections.
     AnnounceLeaving,
-    /// Query these members, which have this time to answer.
-    Inquire(String, (Vec<SocketAddr>, Duration), mpsc::Sender<Reply>),
-    /// Send the answer to another member's query.
-    Reply(SocketAddr, QuestionId, String),
-    /// Say goodbye, confirm, stop.
+    /// Query these members, which have this time to reply.
+    Inquire(String, (Vec<SocketAddr>, Duration), mpsc::Sender<InquiryReply>),
+    /// Send the reply to another member's query.
+    Reply(SocketAddr, QueryId, String),
+    /// Send the goodbye, confirm, and stop.
     Leave(oneshot::Sender<()>),
 }
 
-/// The answer of another member.
+/// The reply of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
+pub struct InquiryReply {
     /// The member.
     pub from: SocketAddr,
-    /// The answer.
+    /// The body.
     pub text: String,
 }

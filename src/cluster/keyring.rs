@@ -202,13 +202,13 @@ mod tests {
     fn the_first_key_seals_and_every_key_opens() {
         let writer = Keyring::new(&[key(2)]).unwrap();
         let reader = Keyring::new(&[key(1), key(2)]).unwrap();
-        let stranger = Keyring::new(&[key(3)]).unwrap();
+        let other_ring = Keyring::new(&[key(3)]).unwrap();
         let mut body = *b"hello";
         let nonce = [9; 24];
         let (id, tag) =
             writer.sealing(|id, key| (id, key.seal(&nonce, b"aad", &mut body).unwrap())).unwrap();
         assert_ne!(&body, b"hello");
-        assert!(!stranger.open(id, &nonce, b"aad", &mut body.clone(), &tag));
+        assert!(!other_ring.open(id, &nonce, b"aad", &mut body.clone(), &tag));
         assert!(!reader.open(id, &nonce, b"AAD", &mut body.clone(), &tag));
         assert!(reader.open(id, &nonce, b"aad", &mut body, &tag));
         assert_eq!(&body, b"hello");

@@ -27,15 +27,15 @@ mod stats;
 mod transport;
 
 pub use core::{CountSink, FactSource};
-pub use datagram::Reject;
+pub use datagram::RejectReason;
 pub use handle::{Cluster, ClusterError, OwnInfo, PoolSide};
-pub use inquiry::Reply;
-pub use inquiry::{ANSWER_BYTES_MAX, Inquiry};
+pub use inquiry::InquiryReply;
+pub use inquiry::{Inquiry, REPLY_BYTES_MAX};
 pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key};
-pub use ping::{Heard, hail};
+pub use ping::{PingReply, ping_members};
 pub use seeds::{SeedFuture, SeedResolver};
 pub use settings::{Seed, Settings};
-pub use stats::{ClusterCollector, Stats};
+pub use stats::{ClusterCollector, ClusterStats};
 
 #[cfg(test)]
 mod tests;

@@ -4,10 +4,10 @@
 //! lost part, the next push or gossip round has newer data. One message per sender and kind is reassembled at a time, which bounds the
 //! memory.
 
-use super::datagram::{Envelope, Kind, OVERHEAD_BYTES, Reject};
+use super::datagram::{DatagramHeader, DatagramKind, OVERHEAD_BYTES, RejectReason};
 use std::collections::HashMap;
 use std::time::Instant;
-use tidegate_tier::members::replay::{SESSION_IDLE, Session};
+use tidegate_tier::members::replay::{SESSION_IDLE, SenderSession};
 
 /// The largest message of any kind. The gossip library's own limit is 65 507 bytes and a header.
 pub(super) const MESSAGE_BYTES_MAX: usize = 68_000;
@@ -22,7 +22,7 @@ pub(super) const PART_BYTES_MAX: usize = 1280 - HEADERS_BYTES - OVERHEAD_BYTES;
 const _: () = assert!(MESSAGE_BYTES_MAX.div_ceil(PART_BYTES_MAX) <= u8::MAX as usize);
 
 /// Splits a message. `None` if it is too large to send. An empty message has one empty part.
-pub(super) fn cut(message: &[u8]) -> Option<Vec<&[u8]>> {
+pub(super) fn split(message: &[u8]) -> Option<Vec<&[u8]>> {
     if message.len() > MESSAGE_BYTES_MAX {
         return None;
     }
@@ -32,7 +32,7 @@ pub(super) fn cut(message: &[u8]) -> Option<Vec<&[u8]>> {
     Some(message.chunks(PART_BYTES_MAX).collect())
 }
 
-struct Partial {
+struct PartialMessage {
     first_counter: u64,
     parts: Vec<Option<Box<[u8]>>>,
     missing: usize,
@@ -42,33 +42,33 @@ struct Partial {
 
 #[derive(Default)]
 pub(super) struct Assembler {
-    partial: HashMap<(Session, Kind), Partial>,
+    partial: HashMap<(SenderSession, DatagramKind), PartialMessage>,
 }
 
 impl Assembler {
     /// Adds an opened part. Returns the message when it is complete.
-    pub(super) fn take(
+    pub(super) fn add(
         &mut self,
-        envelope: &Envelope,
+        header: &DatagramHeader,
         body: &[u8],
         now: Instant,
-    ) -> Result<Option<Vec<u8>>, Reject> {
-        let parts = usize::from(envelope.parts);
-        let part = usize::from(envelope.part);
+    ) -> Result<Option<Vec<u8>>, RejectReason> {
+        let parts = usize::from(header.parts);
+        let part = usize::from(header.part);
         if parts == 0 || part >= parts || body.len() > MESSAGE_BYTES_MAX {
-            return Err(Reject::Parts);
+            return Err(RejectReason::Parts);
         }
         if parts == 1 {
             return Ok(Some(body.to_vec()));
         }
         let first_counter =
-            envelope.counter.checked_sub(u64::from(envelope.part)).ok_or(Reject::Parts)?;
-        let key = (envelope.session, envelope.kind);
-        self.make_room(now);
+            header.counter.checked_sub(u64::from(header.part)).ok_or(RejectReason::Parts)?;
+        let key = (header.session, header.kind);
+        self.evict_idle(now);
         if !self.partial.contains_key(&key) && self.partial.len() >= PARTIAL_MAX {
-            return Err(Reject::Parts);
+            return Err(RejectReason::Parts);
         }
-        let fresh = || Partial {
+        let fresh = || PartialMessage {
             first_counter,
             parts: vec![None; parts],
             missing: parts,
@@ -83,7 +83,7 @@ impl Assembler {
         if partial.first_counter < first_counter {
             *partial = fresh();
         }
-        let slot = partial.parts.get_mut(part).ok_or(Reject::Parts)?;
+        let slot = partial.parts.get_mut(part).ok_or(RejectReason::Parts)?;
         if slot.is_none() {
             *slot = Some(body.into());
             partial.missing -= 1;
@@ -91,7 +91,7 @@ impl Assembler {
         }
         if partial.bytes > MESSAGE_BYTES_MAX {
             self.partial.remove(&key);
-            return Err(Reject::Parts);
+            return Err(RejectReason::Parts);
         }
         if partial.missing > 0 {
             return Ok(None);
@@ -100,7 +100,7 @@ impl Assembler {
         Ok(Some(whole.into_iter().flatten().collect::<Vec<_>>().concat()))
     }
 
-    fn make_room(&mut self, now: Instant) {
+    fn evict_idle(&mut self, now: Instant) {
         if self.partial.len() >= PARTIAL_MAX {
             self.partial.retain(|_, partial| {
                 now.saturating_duration_since(partial.begun_at) < SESSION_IDLE
@@ -115,9 +115,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn envelope(kind: Kind, first: u64, part: usize, parts: usize) -> Envelope {
+    fn header(kind: DatagramKind, first: u64, part: usize, parts: usize) -> DatagramHeader {
         let (part, parts) = (u8::try_from(part).unwrap(), u8::try_from(parts).unwrap());
-        Envelope {
+        DatagramHeader {
             kind,
             part,
             parts,
@@ -131,13 +131,13 @@ mod tests {
     fn a_message_that_is_overtaken_is_given_up() {
         let now = Instant::now();
         let mut assembler = Assembler::default();
-        let mut take = |first, part, body: &[u8]| {
-            assembler.take(&envelope(Kind::Push, first, part, 2), body, now)
+        let mut add = |first, part, body: &[u8]| {
+            assembler.add(&header(DatagramKind::Push, first, part, 2), body, now)
         };
-        assert_eq!(take(1, 0, b"old"), Ok(None));
-        assert_eq!(take(3, 1, b"B"), Ok(None));
-        assert_eq!(take(1, 1, b"old"), Ok(None), "a straggler");
-        assert_eq!(take(3, 0, b"A"), Ok(Some(b"AB".to_vec())));
+        assert_eq!(add(1, 0, b"old"), Ok(None));
+        assert_eq!(add(3, 1, b"B"), Ok(None));
+        assert_eq!(add(1, 1, b"old"), Ok(None), "a straggler");
+        assert_eq!(add(3, 0, b"A"), Ok(Some(b"AB".to_vec())));
     }
 
     #[test]
@@ -145,12 +145,15 @@ mod tests {
         let now = Instant::now();
         let mut assembler = Assembler::default();
         for (part, parts) in [(0, 0), (1, 1), (2, 2)] {
-            let refused = assembler.take(&envelope(Kind::Push, 9, part, parts), b"", now);
-            assert_eq!(refused, Err(Reject::Parts), "{part} of {parts}");
+            let refused = assembler.add(&header(DatagramKind::Push, 9, part, parts), b"", now);
+            assert_eq!(refused, Err(RejectReason::Parts), "{part} of {parts}");
         }
-        assert_eq!(assembler.take(&envelope(Kind::Push, 9, 0, 2), b"", now), Ok(None));
-        assert_eq!(assembler.take(&envelope(Kind::Push, 9, 2, 3), b"", now), Err(Reject::Parts));
-        assert!(cut(&vec![0; MESSAGE_BYTES_MAX + 1]).is_none());
+        assert_eq!(assembler.add(&header(DatagramKind::Push, 9, 0, 2), b"", now), Ok(None));
+        assert_eq!(
+            assembler.add(&header(DatagramKind::Push, 9, 2, 3), b"", now),
+            Err(RejectReason::Parts)
+        );
+        assert!(split(&vec![0; MESSAGE_BYTES_MAX + 1]).is_none());
     }
 
     proptest! {
@@ -159,14 +162,14 @@ mod tests {
             let now = Instant::now();
             let mut rng = fastrand::Rng::with_seed(seed);
             let message: Vec<u8> = (0..length).map(|_| rng.u8(..)).collect();
-            let parts = cut(&message).unwrap();
+            let parts = split(&message).unwrap();
             let mut order: Vec<usize> = (0..parts.len()).collect();
             rng.shuffle(&mut order);
             let mut assembler = Assembler::default();
             let mut whole = Vec::new();
             for part in order {
-                let envelope = envelope(Kind::Push, 1, part, parts.len());
-                whole.extend(assembler.take(&envelope, parts[part], now).unwrap());
+                let header = header(DatagramKind::Push, 1, part, parts.len());
+                whole.extend(assembler.add(&header, parts[part], now).unwrap());
             }
             prop_assert_eq!(whole, vec![message]);
             prop_assert!(assembler.partial.is_empty());

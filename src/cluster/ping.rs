@@ -1,10 +1,10 @@
 //! Queries the members without joining the tier, to check the connection before an instance runs.
 
-use super::datagram::Kind;
+use super::datagram::DatagramKind;
 use super::handle::ClusterError;
 use super::inquiry::ID_BYTES;
 use super::settings::Settings;
-use super::transport::{Inbound, What, Wire};
+use super::transport::{ClusterTransport, ReceiveState, SenderMismatch};
 use crate::clock::WallClock;
 use std::io;
 use std::net::SocketAddr;
@@ -12,55 +12,57 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait for answers after each of two attempts, because a datagram may be lost.
-const ANSWER_TIMEOUT: [Duration; 2] = [Duration::from_millis(500); 2];
+/// How long to wait for replies after each of two attempts, because a datagram may be lost.
+const REPLY_TIMEOUTS: [Duration; 2] = [Duration::from_millis(500); 2];
 
-/// The answer of one member.
+/// The reply of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct PingReply {
     /// The member.
     pub from: SocketAddr,
-    /// The answer.
+    /// The body.
     pub text: String,
     /// How far its clock is ahead of ours, ignoring the network delay, milliseconds.
     pub clock_ahead_ms: i64,
 }
 
-/// Sends a query to these addresses and returns the answers that arrive within a second. Blocks.
+/// Sends a query to these addresses and returns the replies that arrive within a second. Blocks.
 ///
 /// # Errors
 /// Invalid keys, or no socket at the address of `cluster.bind`.
-pub fn hail(
+pub fn ping_members(
     settings: &Settings,
     clock: &WallClock,
-    question: &str,
+    query: &str,
     to: &[SocketAddr],
-) -> Result<Vec<Heard>, ClusterError> {
+) -> Result<Vec<PingReply>, ClusterError> {
     let addr = SocketAddr::new(settings.bind.ip(), 0);
     let failed = |source| ClusterError::Bind { addr, source };
-    let wire = Wire::bind(addr, &settings.id, &settings.keys, Arc::clone(clock), None)?;
-    let wire = Arc::new(wire);
-    let socket = wire.socket.load_full();
+    let transport =
+        ClusterTransport::bind(addr, &settings.id, &settings.keys, Arc::clone(clock), None)?;
+    let transport = Arc::new(transport);
+    let socket = transport.socket.load_full();
     let socket = socket.ok_or_else(|| failed(io::ErrorKind::NotConnected.into()))?;
     socket.set_nonblocking(false).map_err(failed)?;
-    let (mut inbound, mut buffer) = (Inbound::new(Arc::clone(&wire)), Inbound::buffer());
+    let (mut inbound, mut buffer) =
+        (ReceiveState::new(Arc::clone(&transport)), ReceiveState::buffer());
     let id = fastrand::u64(..).to_le_bytes();
-    let mut heard = Vec::<Heard>::new();
-    for patience in ANSWER_TIMEOUT {
-        let until = Instant::now() + patience;
+    let mut replies = Vec::<PingReply>::new();
+    for timeout in REPLY_TIMEOUTS {
+        let until = Instant::now() + timeout;
         // Sealed again, because members drop a repeated datagram.
-        let datagrams = wire.seal(Kind::Inquiry, &[&id, question.as_bytes()].concat());
-        let silent = |addr: &&SocketAddr| heard.iter().all(|heard| heard.from != **addr);
+        let datagrams = transport.seal(DatagramKind::Inquiry, &[&id, query.as_bytes()].concat());
+        let silent = |addr: &&SocketAddr| replies.iter().all(|reply| reply.from != **addr);
         for addr in to.iter().filter(silent) {
-            wire.send(*addr, Kind::Inquiry, &datagrams);
+            transport.send(*addr, DatagramKind::Inquiry, &datagrams);
         }
-        while heard.len() < to.len() {
+        while replies.len() < to.len() {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
             }
             socket.set_read_timeout(Some(left)).map_err(failed)?;
-            let Some((length, from)) = wire.try_receive(&mut buffer) else {
+            let Some((length, from)) = transport.try_receive(&mut buffer) else {
                 // The time is up, or the kernel reports that a port is closed.
                 continue;
             };
@@ -69,9 +71,9 @@ pub fn hail(
             else {
                 continue;
             };
-            let is_reply = kind == Kind::Reply && message.starts_with(&id);
-            if is_reply && heard.iter().all(|heard| heard.from != from) {
-                heard.push(Heard {
+            let is_reply = kind == DatagramKind::Reply && message.starts_with(&id);
+            if is_reply && replies.iter().all(|reply| reply.from != from) {
+                replies.push(PingReply {
                     from,
                     text: String::from_utf8_lossy(&message[ID_BYTES..]).into_owned(),
                     clock_ahead_ms,
@@ -79,20 +81,20 @@ pub fn hail(
             }
         }
     }
-    Ok(heard)
+    Ok(replies)
 }
 
-/// A received message, and how far its sender's clock is ahead. Members whose clock is too far off send an empty answer.
+/// A received message, and how far its sender's clock is ahead. Members whose clock is too far off send an empty reply.
 fn open(
-    inbound: &mut Inbound,
+    inbound: &mut ReceiveState,
     from: SocketAddr,
     datagram: &mut [u8],
-) -> Option<(Kind, Vec<u8>, i64)> {
+) -> Option<(DatagramKind, Vec<u8>, i64)> {
     if let Some(opened) = inbound.open(from, datagram, Instant::now().into_std()) {
         return Some((opened.kind, opened.message, opened.clock_ahead_ms));
     }
-    match inbound.take_clues().pop()?.what {
-        What::Untimely { kind, ahead_ms, body } => Some((kind, body, ahead_ms)),
-        What::Foreign => None,
+    match inbound.take_hints().pop()?.mismatch {
+        SenderMismatch::Clock { kind, ahead_ms, body } => Some((kind, body, ahead_ms)),
+        SenderMismatch::Format => None,
     }
 }

@@ -19,7 +19,7 @@ const EMPTY_MAX: u32 = 2;
 /// Decides whether the socket is watched or read at intervals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadPace {
-    look_at: Option<Instant>,
+    poll_at: Option<Instant>,
     read_at: Option<Instant>,
     empty: u32,
     /// The next read is for expected datagrams, and the socket is watched after it.
@@ -30,20 +30,20 @@ pub struct ReadPace {
 
 impl ReadPace {
     /// For a socket that cannot be watched: reads it at this time.
-    pub const fn looking(at: Instant) -> Self {
-        Self { look_at: Some(at), read_at: None, empty: 0, once: false, paced_until: None }
+    pub const fn polling(at: Instant) -> Self {
+        Self { poll_at: Some(at), read_at: None, empty: 0, once: false, paced_until: None }
     }
 
     /// When to read. `None`: whenever something arrives.
-    pub const fn look_at(&self) -> Option<Instant> {
-        self.look_at
+    pub const fn poll_at(&self) -> Option<Instant> {
+        self.poll_at
     }
 
     /// Several members are about to send at the same time, as with every heartbeat. They are read together.
     pub fn expect(&mut self, members: usize, now: Instant) {
         let pace = pace(members);
-        if self.look_at.is_none() && !pace.is_zero() {
-            self.look_at = Some(now + pace);
+        if self.poll_at.is_none() && !pace.is_zero() {
+            self.poll_at = Some(now + pace);
             self.once = true;
         }
     }
@@ -57,11 +57,11 @@ impl ReadPace {
             self.read_at = Some(now);
         }
         let once = std::mem::take(&mut self.once);
-        self.look_at = if more {
+        self.poll_at = if more {
             Some(now)
         } else if once || pace.is_zero() || self.empty >= EMPTY_MAX {
             None
-        } else if self.look_at.is_some() || dense {
+        } else if self.poll_at.is_some() || dense {
             Some(now + self.step(pace, datagrams, now))
         } else {
             None
@@ -88,15 +88,15 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn what_is_expected_is_read_at_one_time() {
+    fn expected_datagrams_are_read_together() {
         let start = Instant::now();
         let mut reading = ReadPace::default();
         reading.expect(5, start);
-        assert_eq!(reading.look_at(), None, "few are heard at once");
+        assert_eq!(reading.poll_at(), None, "few are heard at once");
         reading.expect(10, start);
-        assert_eq!(reading.look_at(), Some(start + 20 * MS));
+        assert_eq!(reading.poll_at(), Some(start + 20 * MS));
         reading.read(9, false, 10, start + 20 * MS);
-        assert_eq!(reading.look_at(), None);
+        assert_eq!(reading.poll_at(), None);
     }
 
     #[test]
@@ -104,32 +104,32 @@ mod tests {
         let start = Instant::now();
         let mut reading = ReadPace::default();
         reading.read(1, false, 7, start);
-        assert_eq!(reading.look_at(), None, "the first one");
+        assert_eq!(reading.poll_at(), None, "the first one");
         reading.read(1, false, 7, start + 2 * MS);
-        for look in 0..EMPTY_MAX {
-            assert!(reading.look_at().is_some(), "look {look}");
-            reading.read(0, false, 7, start + (10 + 8 * look) * MS);
+        for poll in 0..EMPTY_MAX {
+            assert!(reading.poll_at().is_some(), "look {poll}");
+            reading.read(0, false, 7, start + (10 + 8 * poll) * MS);
         }
-        assert_eq!(reading.look_at(), None, "watched again");
+        assert_eq!(reading.poll_at(), None, "watched again");
     }
 
     #[test]
-    fn a_burst_is_read_as_it_comes_and_what_lasts_once_per_pace() {
-        let looks_in = |seconds: u64| {
+    fn a_burst_is_read_quickly_and_sustained_traffic_once_per_interval() {
+        let polls_in = |seconds: u64| {
             let start = Instant::now();
             let mut reading = ReadPace::default();
             reading.read(1, false, 10, start);
             let mut now = start + MS;
-            let mut looks = 0;
+            let mut polls = 0;
             while now < start + Duration::from_secs(seconds) {
                 reading.read(1, false, 10, now);
-                now = reading.look_at().unwrap();
-                looks += 1;
+                now = reading.poll_at().unwrap();
+                polls += 1;
             }
-            looks
+            polls
         };
-        assert!((170..=190).contains(&looks_in(1)), "{}", looks_in(1));
-        let lasting = looks_in(11) - looks_in(1);
+        assert!((170..=190).contains(&polls_in(1)), "{}", polls_in(1));
+        let lasting = polls_in(11) - polls_in(1);
         assert!((495..=505).contains(&lasting), "{lasting} in ten seconds");
     }
 
@@ -139,11 +139,11 @@ mod tests {
         let mut reading = ReadPace::default();
         for step in 0..10 {
             reading.read(1, false, 7, start + 9 * step * MS);
-            assert_eq!(reading.look_at(), None);
+            assert_eq!(reading.poll_at(), None);
         }
         for _ in 0..10 {
             reading.read(5, false, 5, start + 60 * MS);
-            assert_eq!(reading.look_at(), None);
+            assert_eq!(reading.poll_at(), None);
         }
     }
 
@@ -152,8 +152,8 @@ mod tests {
         let now = Instant::now();
         let mut reading = ReadPace::default();
         reading.read(64, true, 3, now);
-        assert_eq!(reading.look_at(), Some(now));
+        assert_eq!(reading.poll_at(), Some(now));
         reading.read(64, false, 3, now);
-        assert_eq!(reading.look_at(), None);
+        assert_eq!(reading.poll_at(), None);
     }
 }

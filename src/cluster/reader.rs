@@ -1,7 +1,7 @@
 //! Reads the cluster's socket: when datagrams arrive while there are few, and at intervals while there are many.
 
 use super::read_pace::ReadPace;
-use super::transport::{Inbound, Opened, Wire};
+use super::transport::{ClusterTransport, OpenedMessage, ReceiveState};
 use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use tokio::io::unix::AsyncFd;
 const BATCH: usize = 64;
 
 /// Interval of the reads if the socket cannot be watched.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) struct Reader {
-    wire: Arc<Wire>,
-    pub(super) inbound: Inbound,
+pub(super) struct DatagramReader {
+    transport: Arc<ClusterTransport>,
+    pub(super) inbound: ReceiveState,
     buffer: Box<[u8]>,
     /// Datagrams read in this turn.
-    taken: usize,
+    read_count: usize,
     pub(super) pace: ReadPace,
     /// Wakes the task for datagrams. Dropped while the socket is read at intervals, because it wakes the thread for every one. Only for
     /// reading, because the socket becomes writable again after every datagram sent.
@@ -29,29 +29,29 @@ pub(super) struct Reader {
     spare: Option<UdpSocket>,
 }
 
-impl Reader {
-    pub(super) fn new(wire: Arc<Wire>) -> Self {
+impl DatagramReader {
+    pub(super) fn new(transport: Arc<ClusterTransport>) -> Self {
         Self {
-            inbound: Inbound::new(Arc::clone(&wire)),
-            wire,
-            taken: 0,
-            buffer: Inbound::buffer(),
+            inbound: ReceiveState::new(Arc::clone(&transport)),
+            transport,
+            read_count: 0,
+            buffer: ReceiveState::buffer(),
             pace: ReadPace::default(),
             watch: None,
             spare: None,
         }
     }
 
-    /// Begins or ends to watch the socket, as the pace requires.
-    pub(super) fn settle(&mut self, now: Instant) {
-        if self.pace.look_at().is_some() {
+    /// Starts or stops watching the socket, as the pace requires.
+    pub(super) fn update_watch(&mut self, now: Instant) {
+        if self.pace.poll_at().is_some() {
             self.spare = self.watch.take().map(AsyncFd::into_inner).or_else(|| self.spare.take());
         } else if self.watch.is_none() {
-            match watch(&self.wire, self.spare.take()) {
+            match watch(&self.transport, self.spare.take()) {
                 Ok(watch) => self.watch = Some(watch),
                 Err(error) => {
                     tracing::warn!(%error, "cannot watch the cluster's socket");
-                    self.pace = ReadPace::looking(now + LOOK_AGAIN);
+                    self.pace = ReadPace::polling(now + POLL_INTERVAL);
                 }
             }
         }
@@ -74,18 +74,18 @@ impl Reader {
     }
 
     /// The next message of this turn. `None` ends the turn and determines the next read.
-    pub(super) fn next(&mut self, members: usize, now: Instant) -> Option<Opened> {
-        while self.taken < BATCH
-            && let Some((bytes, from)) = self.wire.try_receive(&mut self.buffer)
+    pub(super) fn next(&mut self, members: usize, now: Instant) -> Option<OpenedMessage> {
+        while self.read_count < BATCH
+            && let Some((bytes, from)) = self.transport.try_receive(&mut self.buffer)
         {
-            self.taken += 1;
+            self.read_count += 1;
             let datagram = self.buffer.get_mut(..bytes)?;
             if let Some(opened) = self.inbound.open(from, datagram, now) {
                 return Some(opened);
             }
         }
-        let taken = std::mem::take(&mut self.taken);
-        self.pace.read(taken, taken == BATCH, members, now);
+        let read_count = std::mem::take(&mut self.read_count);
+        self.pace.read(read_count, read_count == BATCH, members, now);
         None
     }
 }
@@ -94,7 +94,7 @@ impl Reader {
     deprecated,
     reason = "the successor is unsafe, for types that may change their descriptor; std's socket does not"
 )]
-fn watch(wire: &Wire, spare: Option<UdpSocket>) -> io::Result<AsyncFd<UdpSocket>> {
-    let copy = || wire.socket.load_full().ok_or(io::ErrorKind::NotConnected)?.try_clone();
+fn watch(transport: &ClusterTransport, spare: Option<UdpSocket>) -> io::Result<AsyncFd<UdpSocket>> {
+    let copy = || transport.socket.load_full().ok_or(io::ErrorKind::NotConnected)?.try_clone();
     AsyncFd::with_interest(spare.map_or_else(copy, Ok)?, Interest::READABLE)
 }

@@ -23,9 +23,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same while the instance waits for it to start.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// While alone. If a whole tier starts at once, each instance at first finds only itself behind the tier's name.
-const ALONE_EVERY: Duration = Duration::from_secs(1);
-const TOGETHER_EVERY: Duration = Duration::from_secs(60);
-/// After a failed lookup with other members, doubling up to [`TOGETHER_EVERY`].
+const LOOKUP_INTERVAL_ALONE: Duration = Duration::from_secs(1);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failed lookup while there are other members. It doubles up to [`LOOKUP_INTERVAL`].
 const RETRY: Duration = Duration::from_secs(1);
 const ADDRS_MAX: usize = 256;
 
@@ -33,7 +33,7 @@ pub(super) struct Seeds {
     pub(super) configured: watch::Receiver<Vec<Seed>>,
     pub(super) resolver: SeedResolver,
     pub(super) addrs: watch::Sender<Arc<Vec<SocketAddr>>>,
-    pub(super) advertised: Advertised,
+    pub(super) advertised: AdvertisedAddress,
     pub(super) own_addr: watch::Sender<SocketAddr>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
     pub(super) cancel: CancellationToken,
@@ -56,30 +56,30 @@ impl Seeds {
         let mut errors: Vec<String> = Vec::new();
         loop {
             let mut failed = false;
-            let written = self.configured.borrow_and_update().clone();
-            if written != configured {
-                answers = vec![Vec::new(); written.len()];
-                errors = vec![String::new(); written.len()];
-                configured = written;
+            let current = self.configured.borrow_and_update().clone();
+            if current != configured {
+                answers = vec![Vec::new(); current.len()];
+                errors = vec![String::new(); current.len()];
+                configured = current;
                 if configured.is_empty() {
                     self.publish(Vec::new());
                 }
             }
-            for (seed, answer) in configured.iter().zip(0..) {
+            for (seed, index) in configured.iter().zip(0..) {
                 match resolve(&self.resolver, seed, LOOKUP_TIMEOUT).await {
                     Ok(addrs) => {
-                        answers[answer] = addrs;
-                        errors[answer].clear();
+                        answers[index] = addrs;
+                        errors[index].clear();
                     }
                     Err(error) => {
                         failed = true;
-                        if errors[answer] != error {
+                        if errors[index] != error {
                             tracing::warn!(
                                 ?seed,
                                 error,
                                 "seed not resolved, keeping the last answer"
                             );
-                            errors[answer] = error;
+                            errors[index] = error;
                         }
                     }
                 }
@@ -87,10 +87,10 @@ impl Seeds {
                 let all: BTreeSet<SocketAddr> = answers.iter().flatten().copied().collect();
                 self.publish(all.into_iter().collect());
             }
-            self.look_at_own_addr();
+            self.check_own_addr();
             let waited_from = Instant::now();
-            let longest = if failed { retry } else { TOGETHER_EVERY };
-            retry = if failed { (retry * 2).min(TOGETHER_EVERY) } else { RETRY };
+            let longest = if failed { retry } else { LOOKUP_INTERVAL };
+            retry = if failed { (retry * 2).min(LOOKUP_INTERVAL) } else { RETRY };
             if !self.wait(waited_from, longest).await {
                 return;
             }
@@ -98,7 +98,7 @@ impl Seeds {
     }
 
     /// If the network came up late or the address has changed, the instance is alone, because others send to the old address.
-    fn look_at_own_addr(&self) {
+    fn check_own_addr(&self) {
         let targets = self.addrs.borrow().to_vec();
         let current = self.own_addr.borrow().ip();
         if let Some(found) = self.advertised.find(&targets, Some(current)) {
@@ -125,7 +125,7 @@ impl Seeds {
     async fn wait(&mut self, from: Instant, longest: Duration) -> bool {
         loop {
             let alone = self.view.borrow_and_update().is_alone();
-            let until = from + if alone { longest.min(ALONE_EVERY) } else { longest };
+            let until = from + if alone { longest.min(LOOKUP_INTERVAL_ALONE) } else { longest };
             tokio::select! {
                 () = tokio::time::sleep_until(until) => return true,
                 changed = self.view.changed() => if changed.is_err() { return false },
@@ -153,12 +153,12 @@ async fn resolve(
 
 /// The address that peers send to: the configured one, else the bound one, else the local address that routes to the seeds.
 #[derive(Clone, Debug)]
-pub(super) struct Advertised {
+pub(super) struct AdvertisedAddress {
     configured: Option<SocketAddr>,
     bound: SocketAddr,
 }
 
-impl Advertised {
+impl AdvertisedAddress {
     pub(super) fn new(settings: &Settings, bound: SocketAddr) -> Self {
         Self { configured: settings.advertise, bound }
     }
@@ -244,14 +244,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_advertised_address_is_what_is_said_or_bound_or_routes_to_the_seeds() {
+    async fn the_advertised_address_is_configured_or_bound_or_routes_to_the_seeds() {
         let bound: SocketAddr = ([0, 0, 0, 0], 4000).into();
-        let said = Settings { advertise: Some(([10, 0, 0, 5], 0).into()), ..settings(Vec::new()) };
+        let configured =
+            Settings { advertise: Some(([10, 0, 0, 5], 0).into()), ..settings(Vec::new()) };
         let find = async |settings: &Settings, bound| {
-            let advertised = Advertised::new(settings, bound);
+            let advertised = AdvertisedAddress::new(settings, bound);
             advertised.find_first(&settings.seeds, &refusing()).await
         };
-        assert_eq!(find(&said, bound).await, ([10, 0, 0, 5], 4000).into());
+        assert_eq!(find(&configured, bound).await, ([10, 0, 0, 5], 4000).into());
         let here: SocketAddr = ([127, 0, 0, 7], 4000).into();
         assert_eq!(find(&settings(Vec::new()), here).await, here);
         let by_route = settings(vec![host("gone.example"), host("127.0.0.9")]);
@@ -263,11 +264,11 @@ mod tests {
     async fn lookups(alone: bool, fail_first: usize) -> Vec<u64> {
         let start = Instant::now();
         let times = Arc::new(std::sync::Mutex::new(Vec::new()));
-        let asked = AtomicUsize::new(0);
-        let noted = Arc::clone(&times);
+        let calls = AtomicUsize::new(0);
+        let recorded = Arc::clone(&times);
         let resolver: SeedResolver = Arc::new(move |_| {
-            noted.lock().unwrap().push(start.elapsed().as_secs());
-            let fails = asked.fetch_add(1, Ordering::Relaxed) < fail_first;
+            recorded.lock().unwrap().push(start.elapsed().as_secs());
+            let fails = calls.fetch_add(1, Ordering::Relaxed) < fail_first;
             Box::pin(async move {
                 if fails { Err("down".into()) } else { Ok(vec![([10, 0, 0, 1], 1).into()]) }
             })
@@ -281,7 +282,7 @@ mod tests {
             configured: watch::channel(vec![host("tier.example")]).1,
             resolver,
             addrs,
-            advertised: Advertised::new(&settings(Vec::new()), ([127, 0, 0, 1], 1).into()),
+            advertised: AdvertisedAddress::new(&settings(Vec::new()), ([127, 0, 0, 1], 1).into()),
             own_addr: watch::Sender::new(([127, 0, 0, 1], 1).into()),
             view,
             cancel,
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn seeds_are_asked_every_minute_in_company_and_every_second_alone() {
+    async fn seeds_are_resolved_every_minute_with_members_and_every_second_alone() {
         assert_eq!(lookups(false, 0).await, [0, 60]);
         assert!(lookups(true, 0).await.into_iter().eq(0..=69));
         assert_eq!(lookups(false, 3).await, [0, 1, 3, 7, 67], "1, 2, 4 s after failures");

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_is_told_when_it_was_read() {
+    async fn a_waiting_caller_is_woken_when_the_flag_is_lowered() {
         let signal = std::sync::Arc::new(ChangeSignal::default());
         let raiser = std::sync::Arc::clone(&signal);
         #[expect(clippy::disallowed_methods, reason = "a test's task, awaited below")]

@@ -1,6 +1,6 @@
 //! The cluster's metrics.
 
-use super::datagram::{Kind, Reject};
+use super::datagram::{DatagramKind, RejectReason};
 use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
@@ -23,24 +23,24 @@ impl Traffic {
 
 /// The counters. Plain atomics suffice, because tasks rarely write at the same time, and not on the data path.
 #[derive(Debug, Default)]
-pub struct Stats {
-    /// By [`Kind::index`]; inbound datagrams only if authentic.
-    pub(super) received: [Traffic; Kind::ALL.len()],
-    pub(super) sent: [Traffic; Kind::ALL.len()],
-    rejected: [AtomicU64; Reject::ALL.len()],
+pub struct ClusterStats {
+    /// By [`DatagramKind::index`]; inbound datagrams only if authentic.
+    pub(super) received: [Traffic; DatagramKind::ALL.len()],
+    pub(super) sent: [Traffic; DatagramKind::ALL.len()],
+    rejected: [AtomicU64; RejectReason::ALL.len()],
     pub(super) send_errors: AtomicU64,
     pub(super) oversize: AtomicU64,
     /// How often the gossip task ended by itself and was restarted.
     pub(super) restarts: AtomicU64,
 }
 
-impl Stats {
-    pub(super) fn reject(&self, reason: Reject) {
+impl ClusterStats {
+    pub(super) fn reject(&self, reason: RejectReason) {
         self.rejected[reason.index()].fetch_add(1, Relaxed);
     }
 
     /// Datagrams and messages dropped for one reason.
-    pub fn rejected(&self, reason: Reject) -> u64 {
+    pub fn rejected(&self, reason: RejectReason) -> u64 {
         self.rejected[reason.index()].load(Relaxed)
     }
 }
@@ -48,7 +48,7 @@ impl Stats {
 /// Exports the counters, and the members of the view.
 #[derive(Debug)]
 pub struct ClusterCollector {
-    pub(super) stats: Arc<Stats>,
+    pub(super) stats: Arc<ClusterStats>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
 }
 
@@ -58,7 +58,7 @@ impl Collector for ClusterCollector {
         let view = Arc::clone(&self.view.borrow());
         members(&view, families)?;
         self.traffic(families)?;
-        self.mistakes(families)
+        self.errors(families)
     }
 }
 
@@ -74,7 +74,7 @@ fn members(view: &ClusterView, families: &mut Families<'_>) -> fmt::Result {
         "tidegate_cluster_record_age_seconds",
         "Time since the last message from a member; only members that are counted",
         view.counting().filter_map(|member| {
-            let age = now.saturating_duration_since(member.heard_at?);
+            let age = now.saturating_duration_since(member.last_message_at?);
             Some(([("member", &*member.id)], age.as_secs_f64()))
         }),
     )?;
@@ -103,7 +103,7 @@ impl ClusterCollector {
         let directions = [("in", &self.stats.received), ("out", &self.stats.sent)];
         let rows = |count: fn(&Traffic) -> &AtomicU64| {
             directions.into_iter().flat_map(move |(direction, traffic)| {
-                Kind::ALL.map(|(kind, label)| {
+                DatagramKind::ALL.map(|(kind, label)| {
                     let labels = [("direction", direction), ("kind", label)];
                     (labels, count(&traffic[kind.index()]).load(Relaxed))
                 })
@@ -121,12 +121,12 @@ impl ClusterCollector {
         )
     }
 
-    fn mistakes(&self, families: &mut Families<'_>) -> fmt::Result {
+    fn errors(&self, families: &mut Families<'_>) -> fmt::Result {
         let stats = &*self.stats;
         families.counter(
             "tidegate_cluster_datagrams_rejected",
             "Dropped datagrams and messages, by reason",
-            Reject::ALL.map(|(reason, label)| ([("reason", label)], stats.rejected(reason))),
+            RejectReason::ALL.map(|(reason, label)| ([("reason", label)], stats.rejected(reason))),
         )?;
         for (name, help, count) in [
             (
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn the_page_names_every_number_with_bounded_labels() {
-        let stats = Arc::new(Stats::default());
-        stats.received[Kind::Push.index()].add(100);
-        stats.reject(Reject::Replay);
+        let stats = Arc::new(ClusterStats::default());
+        stats.received[DatagramKind::Push.index()].add(100);
+        stats.reject(RejectReason::Replay);
         stats.restarts.fetch_add(1, Relaxed);
         let view = Arc::new(ClusterView::alone("me".into(), std::time::Instant::now()));
         let (_keep, view) = watch::channel(view);

@@ -1,15 +1,16 @@
-//! The UDP socket of the cluster. Everything sent is sealed, and [`Inbound::open`] drops what is not.
+//! The UDP socket of the cluster. Everything sent is sealed, and [`ReceiveState::open`] drops what is not.
 //!
 //! Gossip and pushes share one socket: the firewall needs one port, and pushes prove that the path of gossip works. There are no retries,
 //! because the next datagram makes up for a lost one.
 
 use super::datagram::{
-    self, CLOCK_SKEW_MAX, ClusterTag, DATAGRAM_BYTES_MAX, Envelope, Kind, Reject,
+    self, CLOCK_SKEW_MAX, ClusterTag, DATAGRAM_BYTES_MAX, DatagramHeader, DatagramKind,
+    RejectReason,
 };
 use super::handle::ClusterError;
 use super::keyring::Keyring;
 use super::parts::{self, Assembler};
-use super::stats::Stats;
+use super::stats::ClusterStats;
 use crate::clock::{WallClock, unix_ms};
 use crate::secret::Secret;
 use arc_swap::ArcSwapOption;
@@ -18,7 +19,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tidegate_tier::members::replay::{ReplayWindow, Session};
+use tidegate_tier::members::replay::{ReplayWindow, SenderSession};
 
 /// Requested receive buffer: 64 KB of noise at 10 000/s must not push out a whole gossip round.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -26,25 +27,25 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// How many refused datagrams are decrypted per second to identify their senders. It limits the cost of noise.
 const IDENTIFIED_MAX: u32 = 100;
 
-const CLUES_MAX: usize = 64;
+const HINTS_MAX: usize = 64;
 
-pub(super) struct Wire {
+pub(super) struct ClusterTransport {
     /// Non-blocking. Without it nothing is sent or read, because a new process does so.
     pub(super) socket: ArcSwapOption<UdpSocket>,
     /// Where the socket was bound.
     pub(super) bound: SocketAddr,
     pub(super) keyring: Keyring,
     cluster: ClusterTag,
-    session: Session,
+    session: SenderSession,
     counter: AtomicU64,
     pub(super) clock: WallClock,
-    pub(super) stats: Arc<Stats>,
+    pub(super) stats: Arc<ClusterStats>,
     /// Addresses whose datagrams are dropped in both directions: a partition for tests.
     #[cfg(test)]
     pub(super) cut_off: std::sync::Mutex<std::collections::HashSet<SocketAddr>>,
 }
 
-impl Wire {
+impl ClusterTransport {
     /// `inherited`: the socket of the old process; `None`: binds `addr`.
     pub(super) fn bind(
         addr: SocketAddr,
@@ -56,7 +57,7 @@ impl Wire {
         let keyring = Keyring::new(keys)?;
         let failed = |source| ClusterError::Bind { addr, source };
         let socket = inherited.map_or_else(|| bind(addr).map(Arc::new), Ok).map_err(failed)?;
-        let mut session = Session::default();
+        let mut session = SenderSession::default();
         getrandom::fill(&mut session)
             .map_err(|error| failed(io::Error::other(error.to_string())))?;
         Ok(Self {
@@ -74,8 +75,8 @@ impl Wire {
     }
 
     /// Seals a message once for any number of receivers, because each receives each counter once. Empty if the message is too large.
-    pub(super) fn seal(&self, kind: Kind, message: &[u8]) -> Vec<Vec<u8>> {
-        let Some(bodies) = parts::cut(message) else {
+    pub(super) fn seal(&self, kind: DatagramKind, message: &[u8]) -> Vec<Vec<u8>> {
+        let Some(bodies) = parts::split(message) else {
             self.stats.oversize.fetch_add(1, Relaxed);
             return Vec::new();
         };
@@ -86,15 +87,21 @@ impl Wire {
             .zip(bodies)
             .filter_map(|(part, body)| {
                 let counter = first_counter + u64::from(part);
-                let envelope =
-                    Envelope { kind, part, parts: count, session: self.session, counter, unix_ms };
-                datagram::seal(&self.keyring, &self.cluster, &envelope, body)
+                let header = DatagramHeader {
+                    kind,
+                    part,
+                    parts: count,
+                    session: self.session,
+                    counter,
+                    unix_ms,
+                };
+                datagram::seal(&self.keyring, &self.cluster, &header, body)
             })
             .collect()
     }
 
     /// Errors are only counted: the failure detector notices an unreachable peer, and the next push repeats what was lost.
-    pub(super) fn send(&self, to: SocketAddr, kind: Kind, datagrams: &[Vec<u8>]) {
+    pub(super) fn send(&self, to: SocketAddr, kind: DatagramKind, datagrams: &[Vec<u8>]) {
         #[cfg(test)]
         if self.is_cut_off(to) {
             return;
@@ -135,49 +142,49 @@ fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-pub(super) struct Opened {
-    pub(super) kind: Kind,
+pub(super) struct OpenedMessage {
+    pub(super) kind: DatagramKind,
     pub(super) message: Vec<u8>,
     pub(super) from: SocketAddr,
     /// Identifies the start of the sender.
-    pub(super) session: Session,
+    pub(super) session: SenderSession,
     /// How far the sender's wall clock is ahead of ours, ignoring the network delay.
     pub(super) clock_ahead_ms: i64,
 }
 
 /// What a refused datagram reveals about its sender, which holds one of the tier's keys.
 #[derive(Debug)]
-pub(super) struct Clue {
+pub(super) struct SenderHint {
     pub(super) from: SocketAddr,
-    pub(super) session: Session,
-    pub(super) what: What,
+    pub(super) session: SenderSession,
+    pub(super) mismatch: SenderMismatch,
 }
 
 #[derive(Debug)]
-pub(super) enum What {
+pub(super) enum SenderMismatch {
     /// Fresh, but of a format or a kind that this release does not know.
-    Foreign,
-    /// From another time, or recorded.
-    Untimely { kind: Kind, ahead_ms: i64, body: Vec<u8> },
+    Format,
+    /// From a sender whose clock is too far off, or replayed.
+    Clock { kind: DatagramKind, ahead_ms: i64, body: Vec<u8> },
 }
 
 /// The state of the receiving side, owned by the one task that reads the socket.
-pub(super) struct Inbound {
-    wire: Arc<Wire>,
+pub(super) struct ReceiveState {
+    transport: Arc<ClusterTransport>,
     replay: ReplayWindow,
     assembler: Assembler,
-    clues: Vec<Clue>,
+    hints: Vec<SenderHint>,
     /// Datagrams that were decrypted to identify the sender in this second, and when it began.
     identified: (u32, Option<Instant>),
 }
 
-impl Inbound {
-    pub(super) fn new(wire: Arc<Wire>) -> Self {
+impl ReceiveState {
+    pub(super) fn new(transport: Arc<ClusterTransport>) -> Self {
         Self {
-            wire,
+            transport,
             replay: ReplayWindow::default(),
             assembler: Assembler::default(),
-            clues: Vec::new(),
+            hints: Vec::new(),
             identified: (0, None),
         }
     }
@@ -192,47 +199,56 @@ impl Inbound {
         from: SocketAddr,
         datagram: &mut [u8],
         now: Instant,
-    ) -> Option<Opened> {
+    ) -> Option<OpenedMessage> {
         #[cfg(test)]
-        if self.wire.is_cut_off(from) {
+        if self.transport.is_cut_off(from) {
             return None;
         }
         let bytes = datagram.len();
         match self.open_part(datagram, now) {
-            Ok((envelope, message)) => {
-                self.wire.stats.received[envelope.kind.index()].add(bytes);
-                let unix_ms = unix_ms(&self.wire.clock).cast_signed();
-                message.map(|message| Opened {
-                    kind: envelope.kind,
+            Ok((header, message)) => {
+                self.transport.stats.received[header.kind.index()].add(bytes);
+                let unix_ms = unix_ms(&self.transport.clock).cast_signed();
+                message.map(|message| OpenedMessage {
+                    kind: header.kind,
                     message,
                     from,
-                    session: envelope.session,
-                    clock_ahead_ms: envelope.unix_ms.cast_signed().saturating_sub(unix_ms),
+                    session: header.session,
+                    clock_ahead_ms: header.unix_ms.cast_signed().saturating_sub(unix_ms),
                 })
             }
             Err(reason) => {
                 tracing::trace!(%from, bytes, reason = reason.label(), "datagram dropped");
-                self.wire.stats.reject(reason);
-                if self.clues.len() < CLUES_MAX {
-                    let what = self.clue(reason, datagram, now);
+                self.transport.stats.reject(reason);
+                if self.hints.len() < HINTS_MAX {
+                    let mismatch = self.classify(reason, datagram, now);
                     let session = datagram::session(datagram);
-                    self.clues.extend(what.map(|what| Clue { from, session, what }));
+                    self.hints.extend(mismatch.map(|mismatch| SenderHint {
+                        from,
+                        session,
+                        mismatch,
+                    }));
                 }
                 None
             }
         }
     }
 
-    pub(super) fn take_clues(&mut self) -> Vec<Clue> {
-        std::mem::take(&mut self.clues)
+    pub(super) fn take_hints(&mut self) -> Vec<SenderHint> {
+        std::mem::take(&mut self.hints)
     }
 
-    fn clue(&mut self, reason: Reject, datagram: &mut [u8], now: Instant) -> Option<What> {
-        if reason == Reject::Kind {
+    fn classify(
+        &mut self,
+        reason: RejectReason,
+        datagram: &mut [u8],
+        now: Instant,
+    ) -> Option<SenderMismatch> {
+        if reason == RejectReason::Kind {
             // It was opened before.
-            return Some(What::Foreign);
+            return Some(SenderMismatch::Format);
         }
-        if !matches!(reason, Reject::Stale | Reject::Version) {
+        if !matches!(reason, RejectReason::Stale | RejectReason::Version) {
             return None;
         }
         let is_now = |begin| now.saturating_duration_since(begin) < Duration::from_secs(1);
@@ -243,14 +259,14 @@ impl Inbound {
             return None;
         }
         self.identified.0 += 1;
-        let found = datagram::identify(&self.wire.keyring, &self.wire.cluster, datagram)?;
-        let own_ms = unix_ms(&self.wire.clock).cast_signed();
+        let found = datagram::identify(&self.transport.keyring, &self.transport.cluster, datagram)?;
+        let own_ms = unix_ms(&self.transport.clock).cast_signed();
         let ahead_ms = found.unix_ms.cast_signed().saturating_sub(own_ms);
         let is_fresh = u128::from(ahead_ms.unsigned_abs()) <= CLOCK_SKEW_MAX.as_millis();
         match (found.has_our_format, found.kind) {
-            (false, _) => is_fresh.then_some(What::Foreign),
+            (false, _) => is_fresh.then_some(SenderMismatch::Format),
             (true, kind) => {
-                Some(What::Untimely { kind: kind?, ahead_ms, body: found.body.to_vec() })
+                Some(SenderMismatch::Clock { kind: kind?, ahead_ms, body: found.body.to_vec() })
             }
         }
     }
@@ -259,12 +275,18 @@ impl Inbound {
         &mut self,
         datagram: &mut [u8],
         now: Instant,
-    ) -> Result<(Envelope, Option<Vec<u8>>), Reject> {
-        let wire = &self.wire;
-        let unix_ms = unix_ms(&wire.clock);
-        let (envelope, body) =
-            datagram::open(&wire.keyring, &wire.cluster, &mut self.replay, unix_ms, now, datagram)?;
-        let message = self.assembler.take(&envelope, body, now)?;
-        Ok((envelope, message))
+    ) -> Result<(DatagramHeader, Option<Vec<u8>>), RejectReason> {
+        let transport = &self.transport;
+        let unix_ms = unix_ms(&transport.clock);
+        let (header, body) = datagram::open(
+            &transport.keyring,
+            &transport.cluster,
+            &mut self.replay,
+            unix_ms,
+            now,
+            datagram,
+        )?;
+        let message = self.assembler.add(&header, body, now)?;
+        Ok((header, message))
     }
 }

@@ -1,23 +1,23 @@
-//! What is different between two configurations, key by key, as [`super::Config::redacted_json`] writes them.
+//! The differences between two configurations, key by key, as [`super::Config::redacted_json`] writes them.
 //!
-//! Absent on purpose: secrets, which look the same there.
+//! Secrets are not compared, because they are redacted there.
 
-use super::context::Context;
+use super::context::ConfigContext;
 use super::environment::System;
-use super::table::Table;
+use super::table::ConfigTable;
 use crate::admin::ChangeView;
 use serde_json::{Map, Value};
 use std::path::Path;
 use toml::de::DeTable;
 
-/// Every key whose value differs, in the order of the document. Of a listener, a pool or a table that is new or gone, what is not as it
-/// is by default.
+/// Every key whose value differs, in the order of the document. A listener, pool or table that was added or removed is shown
+/// without its defaults.
 pub fn differences(old: &Value, new: &Value) -> Vec<ChangeView> {
     if old == new {
         return Vec::new();
     }
     let mut found = Vec::new();
-    compare("", (Some(old), Some(new)), &shown(PLAIN), &mut found);
+    compare("", (Some(old), Some(new)), &effective_json(BASELINE), &mut found);
     found
 }
 
@@ -42,12 +42,12 @@ fn compare(
         }
         return;
     }
-    let shown = |value: &Value| beside_defaults(value, default).to_string();
-    found.push(ChangeView { key: path.to_owned(), from: old.map(shown), to: new.map(shown) });
+    let render = |value: &Value| without_defaults(value, default).to_string();
+    found.push(ChangeView { key: path.to_owned(), from: old.map(render), to: new.map(render) });
 }
 
 /// A listener of each protocol, by its name, and a pool, with defaults, or with values that no real configuration has.
-const PLAIN: &str = r#"
+const BASELINE: &str = r#"
 bans = {}
 [[listeners]]
 name = "mqtt"
@@ -74,15 +74,15 @@ tls = {}
 load = {}
 "#;
 
-/// A configuration as [`super::Config::redacted_json`] writes it. [`PLAIN`] has mistakes, such as certificates that are none, which change
+/// A configuration as [`super::Config::redacted_json`] writes it. [`BASELINE`] has mistakes, such as invalid certificates, which change
 /// no default.
-fn shown(text: &str) -> Value {
-    let context = Context::new(Path::new(""), text, &System);
+fn effective_json(text: &str) -> Value {
+    let context = ConfigContext::new(Path::new(""), text, &System);
     let (entries, _) = DeTable::parse_recoverable(text);
-    Table::root(&context, Some(entries.get_ref())).redacted_json()
+    ConfigTable::root(&context, Some(entries.get_ref())).redacted_json()
 }
 
-/// The default of what stands under a key: of a listener that of its protocol, of a pool that of any.
+/// The default for a key. A listener gets the defaults of its protocol, a pool those of the pool `any`.
 fn default_of<'d>(defaults: &'d Value, key: &str, value: &Value) -> &'d Value {
     let named = |name: &str| {
         let mut items = defaults.as_array()?.iter();
@@ -94,29 +94,29 @@ fn default_of<'d>(defaults: &'d Value, key: &str, value: &Value) -> &'d Value {
     found.unwrap_or(&Value::Null)
 }
 
-/// Without what is so by default, or is not there.
-fn beside_defaults(value: &Value, default: &Value) -> Value {
+/// The value without its default and empty parts.
+fn without_defaults(value: &Value, default: &Value) -> Value {
     let table = match value {
         Value::Object(table) => table,
         Value::Array(items) => {
             let default = default.get(0).unwrap_or(&Value::Null);
-            let items = items.iter().map(|item| beside_defaults(item, default));
+            let items = items.iter().map(|item| without_defaults(item, default));
             return items.collect();
         }
         _ => return value.clone(),
     };
-    let is_said = |value: &Value, default: &Value| {
-        let is_nothing = value.is_null() || value.as_array().is_some_and(Vec::is_empty);
-        !is_nothing && value != default
+    let is_explicit = |value: &Value, default: &Value| {
+        let is_empty = value.is_null() || value.as_array().is_some_and(Vec::is_empty);
+        !is_empty && value != default
     };
-    let said = table.iter().filter_map(|(key, value)| {
+    let explicit = table.iter().filter_map(|(key, value)| {
         let default = default.get(key).unwrap_or(&Value::Null);
-        is_said(value, default).then(|| (key.clone(), beside_defaults(value, default)))
+        is_explicit(value, default).then(|| (key.clone(), without_defaults(value, default)))
     });
-    Value::Object(said.collect())
+    Value::Object(explicit.collect())
 }
 
-/// A table, or a list of tables that have a name or an address each: two of the same name are the same thing, wherever they stand.
+/// A table, or a list of tables that have a name or an address each: items are matched by name, not by position.
 fn by_name(value: &Value) -> Option<Map<String, Value>> {
     if let Value::Object(table) = value {
         return Some(table.clone());
@@ -135,14 +135,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn of_what_is_new_only_that_is_shown_which_is_no_default() {
+    fn a_new_table_is_shown_without_its_defaults() {
         let pool = "[pools.emqx]\nendpoints = [\"10.0.0.1:1883\"]\n";
         let listener = "[[listeners]]\nbind = \"0.0.0.0:1883\"\npool = \"emqx\"\n";
-        let old = shown(&format!("{listener}{pool}"));
+        let old = effective_json(&format!("{listener}{pool}"));
         let more = "[[listeners]]\nname = \"wss\"\nbind = \"0.0.0.0:8084\"\nprotocol = \"mqtt-ws\"\npool = \"more\"\nbacklog = 7\n\
                     tls = { cert = \"/dev/null\", key = \"/dev/null\", min_version = \"1.3\" }\n";
         let other = "[pools.more]\nendpoints = [\"10.0.0.2:1883\"]\npolicy = \"round-robin\"\nhealth = { fall = 9 }\n";
-        let new = shown(&format!("{listener}{more}{pool}{other}"));
+        let new = effective_json(&format!("{listener}{more}{pool}{other}"));
         let found = differences(&old, &new);
         let found: Vec<_> = found.iter().map(ToString::to_string).collect();
         assert_eq!(
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_named_with_both_values() {
+    fn a_difference_has_the_key_and_both_values() {
         let old = json!({
             "log": { "level": "info", "access": "all" },
             "cluster": null,

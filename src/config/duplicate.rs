@@ -1,68 +1,68 @@
-//! Where a key that is there twice stands for the other time.
+//! Finds the earlier occurrence of a duplicate key.
 //!
-//! The parser names the second one without the table that it is in. The two are put together again here: a header by the
-//! headers before it, a key by the tree, in which the parser has kept the first one.
+//! The parser reports the second occurrence without its table. The first one is found here: a header among the
+//! headers before it, a key in the tree, in which the parser has kept the first one.
 
 use super::table::{join, without_indexes};
 use std::collections::HashMap;
 use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
-/// How many keys of the same name are looked at for one duplicate. The other one is nearly always the nearest; a file with nothing
-/// but mistakes must not take the square of its length.
-const LOOKS_MAX: usize = 100;
+/// How many keys of the same name are checked for one duplicate. The match is nearly always the nearest; a file with nothing
+/// but mistakes must not take quadratic time.
+const CANDIDATES_MAX: usize = 100;
 
-/// The other one of two.
+/// One occurrence of a key or header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Other {
+pub(super) struct Occurrence {
     /// Its key path: `pools.emqx.endpoints`.
     pub(super) path: String,
-    /// Where it stands, in bytes.
+    /// Its byte offset.
     pub(super) offset: usize,
 }
 
-/// Where all headers and keys of a text stand.
-pub(super) struct Places<'t> {
+/// The positions of all headers and keys of a text.
+pub(super) struct KeyIndex<'t> {
     text: &'t str,
     /// In their order.
-    headers: Vec<Other>,
+    headers: Vec<Occurrence>,
     /// The offsets of each header, by its path.
-    same: HashMap<String, Vec<usize>>,
+    header_offsets: HashMap<String, Vec<usize>>,
     /// By the last part of the path, in the order of the text.
-    keys: HashMap<String, Vec<Key>>,
+    keys: HashMap<String, Vec<KeyEntry>>,
 }
 
-struct Key {
-    other: Other,
+struct KeyEntry {
+    occurrence: Occurrence,
     /// The inline table that it is in.
     within: Option<Range<usize>>,
 }
 
-impl<'t> Places<'t> {
+impl<'t> KeyIndex<'t> {
     /// `tree` is what the parser has made of `text`.
     pub(super) fn new(text: &'t str, tree: &DeTable<'_>) -> Self {
         let headers = headers(text);
-        let mut same: HashMap<String, Vec<usize>> = HashMap::new();
+        let mut header_offsets: HashMap<String, Vec<usize>> = HashMap::new();
         for header in &headers {
-            let offsets = same.entry(header.path.clone()).or_default();
+            let offsets = header_offsets.entry(header.path.clone()).or_default();
             offsets.push(header.offset);
         }
         let mut keys = HashMap::new();
         collect(tree, ("", None), &mut keys);
         for keys in keys.values_mut() {
-            keys.sort_by_key(|key: &Key| key.other.offset);
+            keys.sort_by_key(|key: &KeyEntry| key.occurrence.offset);
         }
-        Self { text, headers, same, keys }
+        Self { text, headers, header_offsets, keys }
     }
 
-    /// Looks for the one before the key at `second`. `None` when it cannot be told.
-    pub(super) fn before(&self, key: &str, second: usize) -> Option<Other> {
+    /// Finds the occurrence before the key at `second`. `None` if it cannot be determined.
+    pub(super) fn before(&self, key: &str, second: usize) -> Option<Occurrence> {
         let line_start = self.text.get(..second)?.rfind('\n').map_or(0, |at| at + 1);
         if let Some(path) = header(self.text.get(line_start..)?.lines().next()?) {
-            let offsets = self.same.get(&path).map_or(&[][..], Vec::as_slice);
+            let offsets = self.header_offsets.get(&path).map_or(&[][..], Vec::as_slice);
             let before = offsets.partition_point(|offset| *offset < line_start);
             let same = before.checked_sub(1).and_then(|last| offsets.get(last));
-            let same = same.map(|offset| Other { path, offset: *offset });
+            let same = same.map(|offset| Occurrence { path, offset: *offset });
             return same.or_else(|| self.nearest(key, second, ""));
         }
         let before = self.headers.partition_point(|header| header.offset < line_start);
@@ -71,26 +71,26 @@ impl<'t> Places<'t> {
         self.nearest(key, second, &table.unwrap_or_default())
     }
 
-    /// The nearest key of that name in front of `second`, in a table that `second` may be in, with a path that begins like this.
-    fn nearest(&self, key: &str, second: usize, begin: &str) -> Option<Other> {
+    /// The nearest key of that name in front of `second`, in a table that `second` may be in, whose path begins with `prefix`.
+    fn nearest(&self, key: &str, second: usize, prefix: &str) -> Option<Occurrence> {
         let keys = self.keys.get(key)?;
-        let before = keys.partition_point(|key| key.other.offset < second);
-        let is_it = |key: &&Key| {
+        let before = keys.partition_point(|key| key.occurrence.offset < second);
+        let is_match = |key: &&KeyEntry| {
             let is_around = key.within.as_ref().is_none_or(|span| span.contains(&second));
-            is_around && without_indexes(&key.other.path).starts_with(begin)
+            is_around && without_indexes(&key.occurrence.path).starts_with(prefix)
         };
-        let mut nearest = keys.get(..before)?.iter().rev().take(LOOKS_MAX);
-        nearest.find(is_it).map(|key| key.other.clone())
+        let mut nearest = keys.get(..before)?.iter().rev().take(CANDIDATES_MAX);
+        nearest.find(is_match).map(|key| key.occurrence.clone())
     }
 }
 
 /// The headers of a text, in their order. A line inside of a multi-line string may pass for one, which costs a wrong line in a
 /// message.
-fn headers(text: &str) -> Vec<Other> {
+fn headers(text: &str) -> Vec<Occurrence> {
     let mut offset = 0;
     let mut headers = Vec::new();
     for line in text.split_inclusive('\n') {
-        headers.extend(header(line).map(|path| Other { path, offset }));
+        headers.extend(header(line).map(|path| Occurrence { path, offset }));
         offset += line.len();
     }
     headers
@@ -108,20 +108,24 @@ fn header(line: &str) -> Option<String> {
 fn collect(
     table: &DeTable<'_>,
     (path, within): (&str, Option<&Range<usize>>),
-    found: &mut HashMap<String, Vec<Key>>,
+    found: &mut HashMap<String, Vec<KeyEntry>>,
 ) {
     for (name, value) in table {
         let path = join(path, name.get_ref());
-        let key = Key {
-            other: Other { path: path.clone(), offset: name.span().start },
+        let key = KeyEntry {
+            occurrence: Occurrence { path: path.clone(), offset: name.span().start },
             within: within.cloned(),
         };
         found.entry(name.get_ref().to_string()).or_default().push(key);
-        inner(value, &path, found);
+        collect_nested(value, &path, found);
     }
 }
 
-fn inner(value: &toml::Spanned<DeValue<'_>>, path: &str, found: &mut HashMap<String, Vec<Key>>) {
+fn collect_nested(
+    value: &toml::Spanned<DeValue<'_>>,
+    path: &str,
+    found: &mut HashMap<String, Vec<KeyEntry>>,
+) {
     match value.get_ref() {
         // A table by a header or by dots spans no more than its name; an inline one has all of its keys between its braces.
         DeValue::Table(table) => {
@@ -131,7 +135,7 @@ fn inner(value: &toml::Spanned<DeValue<'_>>, path: &str, found: &mut HashMap<Str
         }
         DeValue::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                inner(item, &format!("{path}[{index}]"), found);
+                collect_nested(item, &format!("{path}[{index}]"), found);
             }
         }
         _ => {}
@@ -142,23 +146,23 @@ fn inner(value: &toml::Spanned<DeValue<'_>>, path: &str, found: &mut HashMap<Str
 mod tests {
     use super::*;
 
-    /// Path and line of the one before, for every duplicate that the parser finds.
+    /// Path and line of the earlier occurrence, for every duplicate that the parser finds.
     fn check(text: &str, expected: &[(&str, usize)]) {
         let (tree, errors) = DeTable::parse_recoverable(text);
-        let places = Places::new(text, tree.get_ref());
+        let key_index = KeyIndex::new(text, tree.get_ref());
         let found = errors.iter().map(|error| {
             let span = error.span().unwrap();
             let key = &text[span.clone()];
-            let other = places.before(key, span.start);
-            let other = other.unwrap_or_else(|| panic!("{key} in {text}"));
-            (other.path, text[..other.offset].matches('\n').count() + 1)
+            let occurrence = key_index.before(key, span.start);
+            let occurrence = occurrence.unwrap_or_else(|| panic!("{key} in {text}"));
+            (occurrence.path, text[..occurrence.offset].matches('\n').count() + 1)
         });
         let expected = expected.iter().map(|(path, line)| ((*path).to_owned(), *line));
         assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>(), "{text}");
     }
 
     #[test]
-    fn the_one_before_is_found_in_the_table_of_the_second() {
+    fn the_earlier_occurrence_is_found_in_the_same_table() {
         check("a = 1\nb = 2\na = 3\n", &[("a", 1)]);
         check("[t]\na = 1\n[u]\na = 1\na = 2\n", &[("u.a", 4)]);
         check("[[l]]\na = 1\n[[l]]\na = 1\na = 2\n", &[("l[1].a", 4)]);

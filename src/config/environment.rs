@@ -17,7 +17,7 @@ use std::time::SystemTime;
 /// a log that was named by mistake does not fill the memory.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The same for a list of addresses, two million networks of IPv4, and for one of revoked certificates, a million of them.
+/// The same for lists: enough for two million IPv4 networks, or a million revoked certificates.
 const LIST_BYTES_MAX: u64 = 64 * FILE_BYTES_MAX;
 
 /// Everything outside of the configuration file that its meaning depends on.
@@ -42,11 +42,11 @@ pub trait Environment {
     /// Whether there is a folder at this path.
     fn is_folder(&self, path: &Path) -> bool;
 
-    /// Wall time, which certificates are judged for.
+    /// Wall time, at which certificates have to be valid.
     fn now(&self) -> SystemTime;
 
-    /// The permission bits of a secret's file that strangers can read or write, and that could be closed to them without
-    /// closing it to this process. `None`: it is closed, or nothing can be said.
+    /// The permission bits of a secret's file that other users can read or write, if their access could be removed without
+    /// locking out this process. `None`: it is not exposed, or that is unknown.
     fn exposed(&self, path: &Path) -> Option<u32>;
 
     /// Whether an address belongs to this host.
@@ -61,7 +61,7 @@ pub trait Environment {
     fn descriptors_max(&self) -> u64;
 }
 
-/// Whether this process still reads a file when the bits of all others are gone: as its owner, by a group, or as root. In a
+/// Whether this process can read a file without the permission bits for others: as its owner, by a group, or as root. In a
 /// container it often is none of these, and then the bits are how the file was meant to be handed in.
 fn reads_without_others(file: &Metadata) -> bool {
     let (user, group) = (geteuid(), getegid());
@@ -73,12 +73,12 @@ fn reads_without_others(file: &Metadata) -> bool {
         || (in_group && file.mode() & 0o040 != 0)
 }
 
-/// The files of a world, for certificates.
-pub fn files(world: &dyn Environment) -> tls::Files<'_> {
-    let read_long = |path: &Path| world.read_long(path);
-    let systems_cas = world.variable("SSL_CERT_FILE");
+/// Access to certificate files through an environment.
+pub fn files(env: &dyn Environment) -> tls::TlsFiles<'_> {
+    let read_long = |path: &Path| env.read_long(path);
+    let systems_cas = env.variable("SSL_CERT_FILE");
     let systems_cas = systems_cas.filter(|path| !path.is_empty());
-    tls::Files::new(|path| world.read(path), read_long, |folder| world.list(folder))
+    tls::TlsFiles::new(|path| env.read(path), read_long, |folder| env.list(folder))
         .with_systems_cas(systems_cas.map(PathBuf::from))
 }
 
@@ -105,7 +105,7 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// The real one.
+/// The real environment of this process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct System;
 
@@ -123,7 +123,7 @@ impl Environment for System {
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        // More is a folder that was named by mistake.
+        // A larger folder was named by mistake.
         const ENTRIES_MAX: usize = 100_000;
         let entries = std::fs::read_dir(folder)?.take(ENTRIES_MAX);
         entries.map(|entry| Ok(entry?.path())).collect()
@@ -148,7 +148,7 @@ impl Environment for System {
     fn exposed(&self, path: &Path) -> Option<u32> {
         let path = path.canonicalize().ok()?;
         let file = path.metadata().ok()?;
-        // A folder that strangers cannot enter closes what is in it.
+        // A folder that other users cannot enter protects its files.
         let is_open =
             |folder: &Path| folder.metadata().is_ok_and(|about| about.mode() & 0o001 != 0);
         let is_reached = path.ancestors().skip(1).all(is_open);
@@ -157,7 +157,7 @@ impl Environment for System {
     }
 
     fn is_own_address(&self, ip: IpAddr) -> bool {
-        // To an address of its own it goes from that address.
+        // The source address towards a local address is that address itself.
         ip.is_loopback() || self.source_towards(ip) == Some(ip)
     }
 
@@ -186,7 +186,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_secret_is_exposed_when_strangers_reach_it_and_need_not() {
+    fn a_secret_is_exposed_when_other_users_can_access_it() {
         let folder = std::env::temp_dir().join(format!("tidegate-exposed-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let file = folder.join("secret");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_too_large_to_be_meant_is_refused() {
+    fn a_file_over_the_size_limit_is_refused() {
         let file = std::env::temp_dir().join(format!("tidegate-large-{}", std::process::id()));
         for (bytes, is_read) in [(FILE_BYTES_MAX, true), (FILE_BYTES_MAX + 1, false)] {
             fs::File::create(&file).unwrap().set_len(bytes).unwrap();

@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, in the operator's words.
+//! The mistakes of a configuration, as messages for the operator.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -31,14 +31,14 @@ impl fmt::Display for ConfigError {
 
 /// All mistakes of one file, in the order of its lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Errors {
+pub struct ConfigErrors {
     /// The configuration file.
     pub file: PathBuf,
     /// At least one.
     pub mistakes: Vec<ConfigError>,
 }
 
-impl fmt::Display for Errors {
+impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for mistake in &self.mistakes {
             writeln!(f, "{mistake}")?;
@@ -49,7 +49,7 @@ impl fmt::Display for Errors {
     }
 }
 
-impl std::error::Error for Errors {}
+impl std::error::Error for ConfigErrors {}
 
 #[cfg(test)]
 mod tests {
@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(mistake.to_string(), "a.toml:3: m");
         mistake.key = "admin.bind".into();
         assert_eq!(mistake.to_string(), "a.toml:3: admin.bind: m");
-        let errors = Errors { file: "a.toml".into(), mistakes: vec![mistake] };
+        let errors = ConfigErrors { file: "a.toml".into(), mistakes: vec![mistake] };
         assert_eq!(errors.to_string(), "a.toml:3: admin.bind: m\n1 mistake in a.toml");
     }
 }

@@ -1,9 +1,9 @@
-//! One declaration for each key: where it is, what it takes, its default or an example, and its text. Reading a file goes by it, and so do
+//! One declaration for each key: where it is, what it takes, its default or an example, and its text. It drives the reading of a file,
 //! what the API shows, the reference, the JSON Schema and docs/configuration.md, which `tests/it/generated.rs` writes.
 
 use super::parse;
-use super::table::Table;
-use super::value::{REDACTED, Value, unknown_word};
+use super::table::ConfigTable;
+use super::value::{ConfigValue, REDACTED, unknown_word};
 use crate::units::{format_duration, format_size, parse_duration, parse_size};
 use serde::Serialize;
 use serde_json::Value as Json;
@@ -15,7 +15,7 @@ use toml::de::DeValue;
 
 /// What a key takes, for people and editors.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Form {
+pub enum ValueForm {
     /// `true` or `false`.
     Boolean,
     /// A whole number within these bounds.
@@ -41,27 +41,27 @@ pub enum Form {
 }
 
 /// The pattern of [`parse::is_name`].
-pub(super) const NAME: Form = Form::Text("^[A-Za-z0-9._-]{1,64}$");
+pub(super) const NAME: ValueForm = ValueForm::Text("^[A-Za-z0-9._-]{1,64}$");
 
 /// An IP address with a port.
-pub(super) const ADDRESS: Form = Form::Text(r"^(\[[0-9A-Fa-f:.%]+\]|[0-9.]+):[0-9]+$");
+pub(super) const ADDRESS: ValueForm = ValueForm::Text(r"^(\[[0-9A-Fa-f:.%]+\]|[0-9.]+):[0-9]+$");
 
 /// An address or a range of addresses.
-pub(super) const NETWORK: Form = Form::Text("^[0-9A-Fa-f:.]+(/[0-9]+)?$");
+pub(super) const NETWORK: ValueForm = ValueForm::Text("^[0-9A-Fa-f:.]+(/[0-9]+)?$");
 
 /// Any text.
-pub(super) const TEXT: Form = Form::Text("");
+pub(super) const TEXT: ValueForm = ValueForm::Text("");
 
-/// What stands for the value where nothing is written.
+/// What applies when a key is absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Absent {
+pub enum KeyDefault {
     /// This value, as TOML.
     Default(String),
     /// Nothing, or what the text says. An example, as TOML.
     Example(&'static str),
     /// It has to be written. An example, as TOML.
     Required(&'static str),
-    /// A table: `true` when its keys hold their defaults without it.
+    /// A table: `true` if the defaults of its keys apply when it is absent.
     Table(bool),
 }
 
@@ -71,29 +71,33 @@ pub struct Declaration {
     /// `pools.NAME.health.interval`
     pub path: String,
     /// What it takes.
-    pub form: Form,
-    /// What holds without it.
-    pub absent: Absent,
+    pub form: ValueForm,
+    /// What applies when it is absent.
+    pub absent: KeyDefault,
     /// What it does, and when to change it.
     pub text: &'static str,
 }
 
-type Read<'k, T> = Box<dyn FnMut(&Value<'_>) -> Option<T> + 'k>;
-type Show<'k, T> = Box<dyn Fn(&T) -> Json + 'k>;
+type ReadFn<'k, T> = Box<dyn FnMut(&ConfigValue<'_>) -> Option<T> + 'k>;
+type ShowFn<'k, T> = Box<dyn Fn(&T) -> Json + 'k>;
 
 /// Reads a value, and shows one as the API does.
-pub(super) struct Kind<'k, T> {
-    pub(super) form: Form,
-    read: Read<'k, T>,
-    show: Show<'k, T>,
+pub(super) struct ValueType<'k, T> {
+    pub(super) form: ValueForm,
+    read: ReadFn<'k, T>,
+    show: ShowFn<'k, T>,
 }
 
-/// Reads a key of a table by its name, declares it with its text, and shows what holds.
-pub(super) type Key<'k, T> = Box<dyn FnOnce(&Table<'_>, &'static str, &'static str) -> T + 'k>;
+/// Reads a key of a table by its name, declares it with its text, and shows the effective value.
+pub(super) type KeyReader<'k, T> =
+    Box<dyn FnOnce(&ConfigTable<'_>, &'static str, &'static str) -> T + 'k>;
 
-impl<'k, T: 'k> Kind<'k, T> {
+impl<'k, T: 'k> ValueType<'k, T> {
     /// A value that is shown as it is.
-    pub(super) fn custom(form: Form, read: impl FnMut(&Value<'_>) -> Option<T> + 'k) -> Self
+    pub(super) fn custom(
+        form: ValueForm,
+        read: impl FnMut(&ConfigValue<'_>) -> Option<T> + 'k,
+    ) -> Self
     where
         T: Serialize,
     {
@@ -102,29 +106,33 @@ impl<'k, T: 'k> Kind<'k, T> {
 
     /// A value that is shown in another form.
     pub(super) fn shown<S: Into<Json>>(
-        form: Form,
-        read: impl FnMut(&Value<'_>) -> Option<T> + 'k,
+        form: ValueForm,
+        read: impl FnMut(&ConfigValue<'_>) -> Option<T> + 'k,
         show: impl Fn(&T) -> S + 'k,
     ) -> Self {
         Self { form, read: Box::new(read), show: Box::new(move |value| show(value).into()) }
     }
 
     /// The value, or this default.
-    pub(super) fn or(self, default: T) -> Key<'k, T> {
-        self.or_shown(default, |shown| Absent::Default(shown.to_string()))
+    pub(super) fn or(self, default: T) -> KeyReader<'k, T> {
+        self.or_shown(default, |shown| KeyDefault::Default(shown.to_string()))
     }
 
     /// The value, or an empty one. `example` is TOML.
-    pub(super) fn or_empty(self, example: &'static str) -> Key<'k, T>
+    pub(super) fn or_empty(self, example: &'static str) -> KeyReader<'k, T>
     where
         T: Default,
     {
-        self.or_shown(T::default(), move |_| Absent::Example(example))
+        self.or_shown(T::default(), move |_| KeyDefault::Example(example))
     }
 
-    fn or_shown(self, default: T, absent: impl FnOnce(Json) -> Absent + 'k) -> Key<'k, T> {
+    fn or_shown(
+        self,
+        default: T,
+        absent: impl FnOnce(Json) -> KeyDefault + 'k,
+    ) -> KeyReader<'k, T> {
         Box::new(move |table, name, text| {
-            let (value, show) = self.at(table, (name, text), |show| absent(show(&default)));
+            let (value, show) = self.read_key(table, (name, text), |show| absent(show(&default)));
             value.unwrap_or_else(|| {
                 table.show(name, show(&default));
                 default
@@ -133,10 +141,10 @@ impl<'k, T: 'k> Kind<'k, T> {
     }
 
     /// The value, or this default if nothing is written. `None`: it is wrong.
-    pub(super) fn unless_wrong(self, default: T) -> Key<'k, Option<T>> {
+    pub(super) fn unless_wrong(self, default: T) -> KeyReader<'k, Option<T>> {
         Box::new(move |table, name, text| {
-            let absent = |show: &Show<'k, T>| Absent::Default(show(&default).to_string());
-            let (value, show) = self.at(table, (name, text), absent);
+            let absent = |show: &ShowFn<'k, T>| KeyDefault::Default(show(&default).to_string());
+            let (value, show) = self.read_key(table, (name, text), absent);
             if table.has(name) {
                 return value;
             }
@@ -145,14 +153,14 @@ impl<'k, T: 'k> Kind<'k, T> {
         })
     }
 
-    /// The value, if there is one. `example` is TOML; the text says what holds without it.
-    pub(super) fn option(self, example: &'static str) -> Key<'k, Option<T>> {
-        self.declared(Absent::Example(example))
+    /// The value, if there is one. `example` is TOML; the text says what applies without it.
+    pub(super) fn option(self, example: &'static str) -> KeyReader<'k, Option<T>> {
+        self.declared(KeyDefault::Example(example))
     }
 
-    /// The value, if there is one. Whether it is missing is for the caller to say.
-    pub(super) fn declared(self, absent: Absent) -> Key<'k, Option<T>> {
-        Box::new(move |table, name, text| self.at(table, (name, text), |_| absent).0)
+    /// The value, if there is one. The caller reports it if it is missing.
+    pub(super) fn declared(self, absent: KeyDefault) -> KeyReader<'k, Option<T>> {
+        Box::new(move |table, name, text| self.read_key(table, (name, text), |_| absent).0)
     }
 
     /// The value, whose absence is a mistake that says what to write.
@@ -160,18 +168,18 @@ impl<'k, T: 'k> Kind<'k, T> {
         self,
         example: &'static str,
         what_to_write: &'k str,
-    ) -> Key<'k, Option<T>> {
+    ) -> KeyReader<'k, Option<T>> {
         Box::new(move |table, name, text| {
             if !table.has(name) {
-                table.is_missing(name, what_to_write);
+                table.record_missing(name, what_to_write);
             }
-            self.declared(Absent::Required(example))(table, name, text)
+            self.declared(KeyDefault::Required(example))(table, name, text)
         })
     }
 
-    /// The same, but no empty array.
-    pub(super) fn filled(mut self, what_to_write: &'k str) -> Self {
-        let read = move |value: &Value<'_>| match value.raw().as_array() {
+    /// The same, but an empty array is a mistake.
+    pub(super) fn non_empty(mut self, what_to_write: &'k str) -> Self {
+        let read = move |value: &ConfigValue<'_>| match value.raw().as_array() {
             Some(items) if items.is_empty() => {
                 value.mistake(format_args!("is empty; write {what_to_write}"))
             }
@@ -180,17 +188,17 @@ impl<'k, T: 'k> Kind<'k, T> {
         Self { form: self.form, read: Box::new(read), show: self.show }
     }
 
-    /// Reads a value, for another kind that has such ones.
-    pub(super) fn parse(mut self, value: &Value<'_>) -> Option<T> {
+    /// Reads a value, for a type that is built on this one.
+    pub(super) fn parse(mut self, value: &ConfigValue<'_>) -> Option<T> {
         (self.read)(value)
     }
 
-    fn at(
+    fn read_key(
         mut self,
-        table: &Table<'_>,
+        table: &ConfigTable<'_>,
         (name, text): (&'static str, &'static str),
-        absent: impl FnOnce(&Show<'k, T>) -> Absent,
-    ) -> (Option<T>, Show<'k, T>) {
+        absent: impl FnOnce(&ShowFn<'k, T>) -> KeyDefault,
+    ) -> (Option<T>, ShowFn<'k, T>) {
         let value = table.get(name, |value| (self.read)(value));
         table.declare(name, || (self.form, absent(&self.show), text));
         table.show(name, value.as_ref().map(&self.show));
@@ -199,8 +207,8 @@ impl<'k, T: 'k> Kind<'k, T> {
 }
 
 /// `true` or `false`.
-pub(super) fn boolean<'k>() -> Kind<'k, bool> {
-    Kind::custom(Form::Boolean, |value| match value.raw() {
+pub(super) fn boolean<'k>() -> ValueType<'k, bool> {
+    ValueType::custom(ValueForm::Boolean, |value| match value.raw() {
         DeValue::Boolean(yes) => Some(*yes),
         DeValue::String(text) if matches!(text.as_ref(), "true" | "false") => {
             value.wrong_type(format_args!("write {text}, without quotes"))
@@ -210,16 +218,16 @@ pub(super) fn boolean<'k>() -> Kind<'k, bool> {
 }
 
 /// A whole number within a range.
-pub(super) fn integer<'k, T>(range: RangeInclusive<T>) -> Kind<'k, T>
+pub(super) fn integer<'k, T>(range: RangeInclusive<T>) -> ValueType<'k, T>
 where
     T: Copy + Serialize + TryFrom<i128> + Into<i128> + 'k,
 {
     let (low, high) = ((*range.start()).into(), (*range.end()).into());
-    let form = Form::Integer(low, high);
-    Kind::custom(form.clone(), move |value| {
+    let form = ValueForm::Integer(low, high);
+    ValueType::custom(form.clone(), move |value| {
         let allowed = form.allowed();
         let DeValue::Integer(number) = value.raw() else {
-            return match value.raw().as_str().and_then(in_full) {
+            return match value.raw().as_str().and_then(with_all_digits) {
                 Some(number) => {
                     value.wrong_type(format_args!("write {number}, without quotes; {allowed}"))
                 }
@@ -234,7 +242,7 @@ where
 }
 
 /// `100` and `100k` with all digits.
-fn in_full(text: &str) -> Option<String> {
+fn with_all_digits(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let units = [("k", "000"), ("m", "000000"), ("", "")];
     let number = |(unit, zeros)| Some((text.strip_suffix(unit)?, zeros));
@@ -244,9 +252,9 @@ fn in_full(text: &str) -> Option<String> {
 }
 
 /// A number with or without a fraction, within a range.
-pub(super) fn number<'k>(range: RangeInclusive<f64>) -> Kind<'k, f64> {
-    let form = Form::Number(*range.start(), *range.end());
-    Kind::custom(form.clone(), move |value| {
+pub(super) fn number<'k>(range: RangeInclusive<f64>) -> ValueType<'k, f64> {
+    let form = ValueForm::Number(*range.start(), *range.end());
+    ValueType::custom(form.clone(), move |value| {
         let allowed = form.allowed();
         let parsed = match value.raw() {
             DeValue::Float(number) => number.as_str().parse::<f64>(),
@@ -262,19 +270,19 @@ pub(super) fn number<'k>(range: RangeInclusive<f64>) -> Kind<'k, f64> {
 }
 
 /// A duration within a range.
-pub(super) fn duration<'k>(range: RangeInclusive<Duration>) -> Kind<'k, Duration> {
+pub(super) fn duration<'k>(range: RangeInclusive<Duration>) -> ValueType<'k, Duration> {
     any_duration(range, false)
 }
 
 /// A duration within a range, or 0s, which switches something off.
-pub(super) fn duration_or_zero<'k>(range: RangeInclusive<Duration>) -> Kind<'k, Duration> {
+pub(super) fn duration_or_zero<'k>(range: RangeInclusive<Duration>) -> ValueType<'k, Duration> {
     any_duration(range, true)
 }
 
-fn any_duration<'k>(range: RangeInclusive<Duration>, or_zero: bool) -> Kind<'k, Duration> {
-    let form = Form::Duration(*range.start(), *range.end(), or_zero);
+fn any_duration<'k>(range: RangeInclusive<Duration>, or_zero: bool) -> ValueType<'k, Duration> {
+    let form = ValueForm::Duration(*range.start(), *range.end(), or_zero);
     let bounds = form.clone();
-    let read = move |value: &Value<'_>| {
+    let read = move |value: &ConfigValue<'_>| {
         let allowed = bounds.allowed();
         if let DeValue::Integer(number) = value.raw() {
             let number = number.as_str();
@@ -289,18 +297,18 @@ fn any_duration<'k>(range: RangeInclusive<Duration>, or_zero: bool) -> Kind<'k, 
         let is_good = range.contains(&duration) || or_zero && duration.is_zero();
         if is_good { Some(duration) } else { value.wrong("out of range", allowed) }
     };
-    Kind::shown(form, read, |duration| format_duration(*duration))
+    ValueType::shown(form, read, |duration| format_duration(*duration))
 }
 
 /// A size in bytes within a range.
-pub(super) fn size<'k, T>(range: RangeInclusive<T>) -> Kind<'k, T>
+pub(super) fn size<'k, T>(range: RangeInclusive<T>) -> ValueType<'k, T>
 where
     T: Copy + PartialOrd + TryFrom<u64> + TryInto<u64> + 'k,
 {
     let bytes = |size: T| size.try_into().unwrap_or(u64::MAX);
-    let form = Form::Size(bytes(*range.start()), bytes(*range.end()));
+    let form = ValueForm::Size(bytes(*range.start()), bytes(*range.end()));
     let bounds = form.clone();
-    let read = move |value: &Value<'_>| {
+    let read = move |value: &ConfigValue<'_>| {
         let allowed = bounds.allowed();
         let text = match value.raw() {
             DeValue::Integer(number) => number.to_string(),
@@ -313,22 +321,22 @@ where
         let size = T::try_from(bytes).ok().filter(|size| range.contains(size));
         size.or_else(|| value.wrong("out of range", allowed))
     };
-    Kind::shown(form, read, move |size| format_size(bytes(*size)))
+    ValueType::shown(form, read, move |size| format_size(bytes(*size)))
 }
 
 /// One of a few words.
-pub(super) fn word<'k, T: Copy + PartialEq>(words: &'k [(&'k str, T)]) -> Kind<'k, T> {
+pub(super) fn word<'k, T: Copy + PartialEq>(words: &'k [(&'k str, T)]) -> ValueType<'k, T> {
     let known = words.iter().map(|(word, _)| (*word).to_owned()).collect();
-    let read = move |value: &Value<'_>| {
+    let read = move |value: &ConfigValue<'_>| {
         let known = words.iter().map(|(word, _)| *word).collect::<Vec<_>>();
-        if let Some(meant) = unquoted(value.raw(), &known) {
-            return value.wrong_type(format_args!("write \"{meant}\", with quotes"));
+        if let Some(suggestion) = unquoted(value.raw(), &known) {
+            return value.wrong_type(format_args!("write \"{suggestion}\", with quotes"));
         }
         let text = value.text(format_args!("one of {}", known.join(", ")))?;
         let found = words.iter().find(|(word, _)| *word == text);
         found.map(|(_, meaning)| *meaning).or_else(|| unknown_word(value, &text, &known))
     };
-    Kind::shown(Form::Words(known), read, move |value| word_of(words, value))
+    ValueType::shown(ValueForm::Words(known), read, move |value| word_of(words, value))
 }
 
 /// The word for a value.
@@ -350,59 +358,63 @@ fn unquoted<'k>(raw: &DeValue<'_>, known: &[&'k str]) -> Option<&'k str> {
 }
 
 /// A string that is not empty.
-pub(super) fn text<'k>() -> Kind<'k, String> {
-    Kind::custom(TEXT, parse::text)
+pub(super) fn text<'k>() -> ValueType<'k, String> {
+    ValueType::custom(TEXT, parse::text)
 }
 
-/// A secret, or a file with one. It is only shown that there is one.
-pub(super) fn secret<'k, T: 'k>(read: impl FnMut(&Value<'_>) -> Option<T> + 'k) -> Kind<'k, T> {
-    Kind::shown(TEXT, read, |_| REDACTED)
+/// A secret, or a file with one. The API only shows that it is set.
+pub(super) fn secret<'k, T: 'k>(
+    read: impl FnMut(&ConfigValue<'_>) -> Option<T> + 'k,
+) -> ValueType<'k, T> {
+    ValueType::shown(TEXT, read, |_| REDACTED)
 }
 
 /// An address or a range of addresses.
-pub(super) fn network<'k>(allowed: &'static str) -> Kind<'k, Network> {
-    let read = move |value: &Value<'_>| {
+pub(super) fn network<'k>(allowed: &'static str) -> ValueType<'k, Network> {
+    let read = move |value: &ConfigValue<'_>| {
         let text = value.text(allowed)?;
         text.parse().ok().or_else(|| value.wrong("not a range of addresses", allowed))
     };
-    Kind::shown(NETWORK, read, Network::to_string)
+    ValueType::shown(NETWORK, read, Network::to_string)
 }
 
 /// The path of a file or folder.
-pub(super) fn path<'k>(read: impl FnMut(&Value<'_>) -> Option<PathBuf> + 'k) -> Kind<'k, PathBuf> {
-    Kind::shown(TEXT, read, |path| path.display().to_string())
+pub(super) fn path<'k>(
+    read: impl FnMut(&ConfigValue<'_>) -> Option<PathBuf> + 'k,
+) -> ValueType<'k, PathBuf> {
+    ValueType::shown(TEXT, read, |path| path.display().to_string())
 }
 
 /// The path of a file that can be read.
-pub(super) fn file<'k>() -> Kind<'k, PathBuf> {
+pub(super) fn file<'k>() -> ValueType<'k, PathBuf> {
     path(parse::readable_file)
 }
 
 /// An array. A wrong item does not hide the next.
-pub(super) fn list<'k, T: 'k>(item: Kind<'k, T>) -> Kind<'k, Vec<T>> {
-    several(item, false)
+pub(super) fn list<'k, T: 'k>(item: ValueType<'k, T>) -> ValueType<'k, Vec<T>> {
+    array_of(item, false)
 }
 
 /// A value, or an array of such.
-pub(super) fn one_or_more<'k, T: 'k>(item: Kind<'k, T>) -> Kind<'k, Vec<T>> {
-    several(item, true)
+pub(super) fn one_or_more<'k, T: 'k>(item: ValueType<'k, T>) -> ValueType<'k, Vec<T>> {
+    array_of(item, true)
 }
 
-fn several<'k, T: 'k>(item: Kind<'k, T>, or_one: bool) -> Kind<'k, Vec<T>> {
-    let Kind { form, mut read, show } = item;
-    let all = move |value: &Value<'_>| {
+fn array_of<'k, T: 'k>(item: ValueType<'k, T>, or_one: bool) -> ValueType<'k, Vec<T>> {
+    let ValueType { form, mut read, show } = item;
+    let all = move |value: &ConfigValue<'_>| {
         if or_one && !value.raw().is_array() {
             return Some(vec![read(value)?]);
         }
         let items = value.items("write an array, [...]")?;
         Some(items.iter().filter_map(&mut read).collect())
     };
-    let array = Form::List(Box::new(form.clone()));
-    let form = if or_one { Form::Either(vec![form, array]) } else { array };
-    Kind::shown(form, all, move |items: &Vec<T>| items.iter().map(&show).collect::<Json>())
+    let array = ValueForm::List(Box::new(form.clone()));
+    let form = if or_one { ValueForm::Either(vec![form, array]) } else { array };
+    ValueType::shown(form, all, move |items: &Vec<T>| items.iter().map(&show).collect::<Json>())
 }
 
-impl Form {
+impl ValueForm {
     /// The part of a JSON Schema that a value of this form fits. A variable may stand for any text.
     pub fn schema(&self) -> serde_json::Value {
         use serde_json::json;

@@ -23,38 +23,38 @@ mod variables;
 pub use difference::differences;
 pub(crate) use environment::within_limit;
 pub use environment::{Environment, System, files};
-pub use error::{ConfigError, Errors};
-pub use key::{Absent, Declaration, Form};
+pub use error::{ConfigError, ConfigErrors};
+pub use key::{Declaration, KeyDefault, ValueForm};
 pub(crate) use resolve::capacity::reserved;
 pub use settings::{
     AccessLog, BanSettings, Config, DrainSettings, GoodbyeSettings, InstanceSettings, LogFormat,
-    LogSettings, PoolConfig, Tickets, TlsSettings,
+    LogSettings, PoolConfig, TicketMode, TlsSettings,
 };
 
-use crate::encoding::{self, NotText};
-use context::{Context, Findings};
+use crate::encoding::{self, EncodingError};
+use context::{ConfigContext, Findings};
 use std::collections::BTreeSet;
 use std::path::Path;
-use table::Table;
+use table::ConfigTable;
 use toml::de::DeTable;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The parser's word for a key that is there twice. It keeps the first and goes on unharmed, so the rest of the file can
-/// be judged all the same; after any other syntax error, keys may have been lost.
+/// The parser's message for a duplicate key. It keeps the first one and recovers fully, so the rest of the file can
+/// still be validated; after any other syntax error, keys may have been lost.
 const DUPLICATE_KEY: &str = "duplicate key";
 
-/// A good configuration and what came up while it was read.
+/// A valid configuration with its warnings and notes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The settings.
     pub config: Config,
-    /// What works and is probably not meant.
+    /// What works and is probably not intended.
     pub warnings: Vec<ConfigError>,
     /// What was found in the files that it names.
     pub notes: Vec<ConfigError>,
-    /// Every key that the code asked for, as patterns: `pools.NAME.health.interval`.
+    /// Every key that the code reads, as patterns: `pools.NAME.health.interval`.
     pub known_keys: BTreeSet<String>,
-    /// Of the bytes of the file ([`digest`]).
+    /// The [`digest`] of the file.
     pub digest: u64,
 }
 
@@ -62,79 +62,82 @@ pub struct Loaded {
 ///
 /// # Errors
 /// Every mistake of the file, not only the first.
-pub fn load(path: &Path) -> Result<Config, Errors> {
+pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
     load_with(path, &System).map(|loaded| loaded.config)
 }
 
-/// Reads and checks a configuration file in a given world.
+/// Reads and checks a configuration file in a given environment.
 ///
 /// # Errors
 /// Every mistake of the file, not only the first.
-pub fn load_with(path: &Path, world: &dyn Environment) -> Result<Loaded, Errors> {
+pub fn load_with(path: &Path, env: &dyn Environment) -> Result<LoadedConfig, ConfigErrors> {
     let failed = |line, message: String| {
         let (file, key) = (path.to_owned(), String::new());
-        Errors { file: path.to_owned(), mistakes: vec![ConfigError { file, line, key, message }] }
+        ConfigErrors {
+            file: path.to_owned(),
+            mistakes: vec![ConfigError { file, line, key, message }],
+        }
     };
     let content =
-        world.read(path).map_err(|error| failed(None, format!("cannot read the file: {error}")))?;
+        env.read(path).map_err(|error| failed(None, format!("cannot read the file: {error}")))?;
     let digest = digest(&content);
     let text = encoding::text(content).map_err(|wrong| {
         let line = match wrong {
-            NotText::OneByte(line) => Some(line),
-            NotText::Utf16 | NotText::Binary => None,
+            EncodingError::OneByte(line) => Some(line),
+            EncodingError::Utf16 | EncodingError::Binary => None,
         };
         failed(line, format!("{wrong}; save it as UTF-8 text"))
     })?;
-    let loaded = parse(path, &text, world)?;
-    Ok(Loaded { digest, ..loaded })
+    let loaded = parse(path, &text, env)?;
+    Ok(LoadedConfig { digest, ..loaded })
 }
 
 /// Every key, in the order of the reference. Each is declared where it is read (`resolve`).
 pub fn declarations() -> Vec<Declaration> {
-    let context = Context::describing(&System);
-    Table::root(&context, None);
+    let context = ConfigContext::describing(&System);
+    ConfigTable::root(&context, None);
     context.into_declarations()
 }
 
-/// Tells two contents of a file apart.
+/// A hash of a file's content, to detect changes.
 pub fn digest(content: &[u8]) -> u64 {
     xxh3_64(content)
 }
 
-fn parse(path: &Path, text: &str, world: &dyn Environment) -> Result<Loaded, Errors> {
-    let context = Context::new(path, text, world);
+fn parse(path: &Path, text: &str, env: &dyn Environment) -> Result<LoadedConfig, ConfigErrors> {
+    let context = ConfigContext::new(path, text, env);
     let (entries, syntax_errors) = DeTable::parse_recoverable(text);
     let entries = entries.into_inner();
     let (duplicates, others): (Vec<_>, Vec<_>) =
         syntax_errors.iter().partition(|error| error.message() == DUPLICATE_KEY);
     if !duplicates.is_empty() {
-        let places = duplicate::Places::new(text, &entries);
+        let key_index = duplicate::KeyIndex::new(text, &entries);
         for error in duplicates {
-            duplicate_key(&context, text, &places, error);
+            duplicate_key(&context, text, &key_index, error);
         }
     }
     syntax_mistakes(&context, text, &others);
-    let whole = others.is_empty();
-    let config = whole.then(|| Table::root(&context, Some(&entries)));
+    let is_complete = others.is_empty();
+    let config = is_complete.then(|| ConfigTable::root(&context, Some(&entries)));
     let Findings { mistakes, warnings, notes, known } = context.finish();
     match config {
         Some(config) if mistakes.is_empty() => {
-            Ok(Loaded { config, warnings, notes, known_keys: known, digest: 0 })
+            Ok(LoadedConfig { config, warnings, notes, known_keys: known, digest: 0 })
         }
-        _ => Err(Errors { file: path.to_owned(), mistakes }),
+        _ => Err(ConfigErrors { file: path.to_owned(), mistakes }),
     }
 }
 
 fn duplicate_key(
-    context: &Context<'_>,
+    context: &ConfigContext<'_>,
     text: &str,
-    places: &duplicate::Places<'_>,
+    key_index: &duplicate::KeyIndex<'_>,
     error: &toml::de::Error,
 ) {
     let span = error.span().unwrap_or_default();
     let line = Some(context.line(span.start));
     let key = text.get(span.clone()).unwrap_or_default();
-    match places.before(key, span.start) {
+    match key_index.before(key, span.start) {
         Some(other) => {
             let message =
                 format_args!("duplicate key; it is on line {} as well", context.line(other.offset));
@@ -144,9 +147,9 @@ fn duplicate_key(
     }
 }
 
-/// One mistake per line, since what the parser says of the rest of a line follows from the first; and one for a file in another
+/// Reports one mistake per line, because further errors on a line follow from the first, and only one for a file in another
 /// language.
-fn syntax_mistakes(context: &Context<'_>, text: &str, errors: &[&toml::de::Error]) {
+fn syntax_mistakes(context: &ConfigContext<'_>, text: &str, errors: &[&toml::de::Error]) {
     if errors.is_empty() {
         return;
     }
@@ -154,21 +157,21 @@ fn syntax_mistakes(context: &Context<'_>, text: &str, errors: &[&toml::de::Error
         context.mistake(Some(line), "", message);
         return;
     }
-    let mut judged = BTreeSet::new();
+    let mut reported_lines = BTreeSet::new();
     for error in errors {
         let Some(span) = error.span() else {
             context.mistake(None, "", format_args!("syntax: {}", error.message()));
             continue;
         };
         let line = context.line(span.start);
-        if !judged.insert(line) {
+        if !reported_lines.insert(line) {
             continue;
         }
-        let whole = text.get(context.start_of(line)..).unwrap_or_default();
-        let whole = whole.lines().next().unwrap_or_default();
-        let explained = syntax::explain(whole, error.message());
-        context.mistake(Some(line), "", &explained.message);
-        if explained.of_file {
+        let line_text = text.get(context.start_of(line)..).unwrap_or_default();
+        let line_text = line_text.lines().next().unwrap_or_default();
+        let explanation = syntax::explain(line_text, error.message());
+        context.mistake(Some(line), "", &explanation.message);
+        if explanation.of_file {
             return;
         }
     }

@@ -6,10 +6,10 @@ const SIMILARITY_MIN: f64 = 0.8;
 
 /// The word of `known` that is most like `word`, if one is like it at all.
 pub(super) fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let word = plain(word);
+    let word = normalize(word);
     known
         .into_iter()
-        .map(|candidate| (strsim::jaro_winkler(&word, &plain(candidate)), candidate))
+        .map(|candidate| (strsim::jaro_winkler(&word, &normalize(candidate)), candidate))
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .max_by(|left, right| left.0.total_cmp(&right.0))
         .map(|(_, candidate)| candidate)
@@ -28,8 +28,11 @@ const FOREIGN: [(&str, &str); 9] = [
     ("maxconn", "max_connections"),
 ];
 
-/// The word of `known` that another program has this word for.
-pub(super) fn foreign<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+/// The key of `known` that HAProxy or NGINX calls `word`.
+pub(super) fn foreign_equivalent<'k>(
+    word: &str,
+    known: impl IntoIterator<Item = &'k str>,
+) -> Option<&'k str> {
     let (_, ours) = FOREIGN.iter().find(|(theirs, _)| *theirs == word)?;
     known.into_iter().find(|known| known == ours)
 }
@@ -39,8 +42,8 @@ pub(super) fn did_you_mean<'k>(word: &str, known: impl IntoIterator<Item = &'k s
     nearest(word, known).map_or_else(String::new, |word| format!("; did you mean \"{word}\"?"))
 }
 
-/// Case and separators are how other programs spell the same word: `maxConnections`, `max-connections`.
-fn plain(word: &str) -> String {
+/// Removes case and separators, in which other programs differ: `maxConnections`, `max-connections`.
+fn normalize(word: &str) -> String {
     word.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 

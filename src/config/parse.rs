@@ -1,7 +1,7 @@
-//! How texts are read that name something: addresses, files, secrets. Each function notes what is wrong and what is allowed.
+//! Parses names, addresses, files and secrets. Each function reports what is wrong and what is allowed.
 
 use super::environment::Environment;
-use super::value::Value;
+use super::value::ConfigValue;
 use crate::encoding;
 use crate::secret::Secret;
 use std::io;
@@ -13,11 +13,11 @@ use toml::de::DeValue;
 /// Longest name of an instance, pool or listener: it becomes a metric label and a gossip key.
 const NAME_CHARS_MAX: usize = 64;
 
-/// What a readable file is, in messages.
+/// The description of a file, in messages.
 const A_FILE: &str = "a file, relative to the folder of the configuration file";
 
 /// A string that is not empty.
-pub(super) fn text(value: &Value<'_>) -> Option<String> {
+pub(super) fn text(value: &ConfigValue<'_>) -> Option<String> {
     let text = value.text("write a string")?;
     if text.is_empty() {
         value.wrong("is empty", "write something, or leave the key out")
@@ -27,17 +27,17 @@ pub(super) fn text(value: &Value<'_>) -> Option<String> {
 }
 
 /// A string that is not empty and never shown.
-pub(super) fn secret(value: &Value<'_>) -> Option<Secret> {
+pub(super) fn secret(value: &ConfigValue<'_>) -> Option<Secret> {
     let secret = text(&value.secret()).map(Secret::new)?;
     let is_written_out = value.raw().as_str().is_some_and(|raw| !raw.contains("${"));
     if is_written_out {
-        warn_of_strangers(value, value.context().file());
+        warn_if_exposed(value, value.context().file());
     }
     Some(secret)
 }
 
 /// The name of an instance, pool or listener.
-pub(super) fn name(value: &Value<'_>) -> Option<String> {
+pub(super) fn name(value: &ConfigValue<'_>) -> Option<String> {
     let text = value.text("write a string")?;
     if is_name(&text) { Some(text) } else { value.wrong("not a name", NAME_ALLOWED) }
 }
@@ -52,7 +52,7 @@ pub(super) fn is_name(text: &str) -> bool {
 }
 
 /// An address to bind. For a port alone, which many programs accept, the message names the full address.
-pub(super) fn bind(value: &Value<'_>) -> Option<SocketAddr> {
+pub(super) fn bind(value: &ConfigValue<'_>) -> Option<SocketAddr> {
     match port_alone(value) {
         Some(port) => value.wrong(
             "has no IP address",
@@ -65,7 +65,7 @@ pub(super) fn bind(value: &Value<'_>) -> Option<SocketAddr> {
 }
 
 /// The port of `*:1883`, `:1883`, `1883` and `localhost:1883`, as the file has it: what a variable stands for may be a secret.
-fn port_alone(value: &Value<'_>) -> Option<u16> {
+fn port_alone(value: &ConfigValue<'_>) -> Option<u16> {
     let text = value.raw().as_str()?;
     let (host, port) = text.rsplit_once(':').unwrap_or(("", text));
     let port = port.parse().ok()?;
@@ -73,7 +73,7 @@ fn port_alone(value: &Value<'_>) -> Option<u16> {
 }
 
 /// An address: `127.0.0.1:1883`, `[::1]:1883`.
-pub(super) fn address(value: &Value<'_>) -> Option<SocketAddr> {
+pub(super) fn address(value: &ConfigValue<'_>) -> Option<SocketAddr> {
     let allowed = "an IP address and a port, such as \"0.0.0.0:1883\" or \"[::]:1883\"";
     if let DeValue::Integer(port) = value.raw() {
         let port = port.as_str();
@@ -83,7 +83,7 @@ pub(super) fn address(value: &Value<'_>) -> Option<SocketAddr> {
     }
     let text = value.text(allowed)?;
     match text.parse::<SocketAddr>() {
-        Ok(addr) if is_for_many(addr.ip()) => {
+        Ok(addr) if is_multicast_or_broadcast(addr.ip()) => {
             value.wrong("a multicast or broadcast address", allowed)
         }
         Ok(addr) if addr.ip() != addr.ip().to_canonical() => {
@@ -97,40 +97,40 @@ pub(super) fn address(value: &Value<'_>) -> Option<SocketAddr> {
 }
 
 /// Whether it is a multicast or broadcast address, which TCP cannot use.
-pub(super) fn is_for_many(ip: IpAddr) -> bool {
+pub(super) fn is_multicast_or_broadcast(ip: IpAddr) -> bool {
     ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST)
 }
 
 /// An existing folder.
-pub(super) fn folder(allowed: &'static str) -> impl Fn(&Value<'_>) -> Option<PathBuf> {
+pub(super) fn folder(allowed: &'static str) -> impl Fn(&ConfigValue<'_>) -> Option<PathBuf> {
     move |value| {
-        let path = value.place(allowed)?;
-        let is_here = value.world().is_folder(&path);
-        if is_here { Some(path) } else { value.wrong("no such folder", allowed) }
+        let path = value.file_path(allowed)?;
+        let exists = value.env().is_folder(&path);
+        if exists { Some(path) } else { value.wrong("no such folder", allowed) }
     }
 }
 
 /// A path, relative to the folder of the configuration file, of a file that can be read.
-pub(super) fn readable_file(value: &Value<'_>) -> Option<PathBuf> {
+pub(super) fn readable_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
     file_content(value).map(|(path, _)| path)
 }
 
 /// The same for a list, which may be long.
-pub(super) fn readable_list(value: &Value<'_>) -> Option<PathBuf> {
-    content_by(value, |world, path| world.read_long(path)).map(|(path, _)| path)
+pub(super) fn readable_list(value: &ConfigValue<'_>) -> Option<PathBuf> {
+    read_with(value, |env, path| env.read_long(path)).map(|(path, _)| path)
 }
 
-/// The same for a file that strangers should not read.
-pub(super) fn private_file(value: &Value<'_>) -> Option<PathBuf> {
+/// The same for a file that other users should not read.
+pub(super) fn private_file(value: &ConfigValue<'_>) -> Option<PathBuf> {
     let path = readable_file(value)?;
-    warn_of_strangers(value, &path);
+    warn_if_exposed(value, &path);
     Some(path)
 }
 
 /// The path and the content of a text file with secrets in it.
-pub(super) fn secret_text(value: &Value<'_>) -> Option<(PathBuf, String)> {
+pub(super) fn secret_text(value: &ConfigValue<'_>) -> Option<(PathBuf, String)> {
     let (path, content) = file_content(value)?;
-    warn_of_strangers(value, &path);
+    warn_if_exposed(value, &path);
     match encoding::text(content) {
         Ok(text) => Some((path, text)),
         Err(wrong) => value.wrong(format_args!("the file is {wrong}"), "save it as UTF-8 text"),
@@ -138,15 +138,15 @@ pub(super) fn secret_text(value: &Value<'_>) -> Option<(PathBuf, String)> {
 }
 
 /// Warns if other users can read or replace the file of a secret.
-fn warn_of_strangers(value: &Value<'_>, path: &Path) {
-    if let Some(message) = open_to_strangers(value.world(), path) {
+fn warn_if_exposed(value: &ConfigValue<'_>, path: &Path) {
+    if let Some(message) = exposure_warning(value.env(), path) {
         value.context().warning_at(value.path(), message);
     }
 }
 
 /// What is wrong with the mode of a secret's file, and how to fix it.
-pub(super) fn open_to_strangers(world: &dyn Environment, path: &Path) -> Option<String> {
-    world.exposed(path).map(|mode| {
+pub(super) fn exposure_warning(env: &dyn Environment, path: &Path) -> Option<String> {
+    env.exposed(path).map(|mode| {
         let verb = if mode & 0o002 == 0 { "read" } else { "read and replace" };
         format!(
             "a secret that every user of this host can {verb} (mode {mode:04o}); chmod {:04o} {}",
@@ -157,12 +157,12 @@ pub(super) fn open_to_strangers(world: &dyn Environment, path: &Path) -> Option<
 }
 
 /// The content of a file that holds one secret, without the white space around it.
-pub(super) fn secret_file(value: &Value<'_>) -> Option<Secret> {
+pub(super) fn secret_file(value: &ConfigValue<'_>) -> Option<Secret> {
     secret_with_path(value).map(|(_, secret)| secret)
 }
 
 /// The same for a file that is read again while the instance runs.
-pub(super) fn secret_with_path(value: &Value<'_>) -> Option<(PathBuf, Secret)> {
+pub(super) fn secret_with_path(value: &ConfigValue<'_>) -> Option<(PathBuf, Secret)> {
     let (path, text) = secret_text(value)?;
     match text.trim() {
         "" => value.wrong("the file is empty", "write the secret into it, on one line"),
@@ -173,18 +173,18 @@ pub(super) fn secret_with_path(value: &Value<'_>) -> Option<(PathBuf, Secret)> {
     }
 }
 
-fn file_content(value: &Value<'_>) -> Option<(PathBuf, Vec<u8>)> {
-    content_by(value, |world, path| world.read(path))
+fn file_content(value: &ConfigValue<'_>) -> Option<(PathBuf, Vec<u8>)> {
+    read_with(value, |env, path| env.read(path))
 }
 
 /// `read` has the same size limit as later readers of the file.
-fn content_by(
-    value: &Value<'_>,
+fn read_with(
+    value: &ConfigValue<'_>,
     read: fn(&dyn Environment, &Path) -> io::Result<Vec<u8>>,
 ) -> Option<(PathBuf, Vec<u8>)> {
     let text = value.text(A_FILE)?;
-    let path = value.place(A_FILE)?;
-    match read(value.world(), &path) {
+    let path = value.file_path(A_FILE)?;
+    match read(value.env(), &path) {
         Ok(content) => Some((path, content)),
         // The variable may hold the token itself instead of a path, and must not appear in a log.
         Err(error) if value.shown() != format!("{text:?}") => {

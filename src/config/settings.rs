@@ -20,14 +20,14 @@ pub struct Config {
     /// `[log]`
     pub log: LogSettings,
     /// `[limits]`
-    pub limits: listener::Limits,
+    pub limits: listener::LimitSettings,
     /// `[drain]`
     pub drain: DrainSettings,
     /// `[goodbye]`
     pub goodbye: GoodbyeSettings,
     /// `[dns]`
     pub dns: discovery::DnsSettings,
-    /// `[cluster]`; `None` = a lone instance.
+    /// `[cluster]`; `None`: a standalone instance.
     pub cluster: Option<cluster::Settings>,
     /// `[tls]`
     pub tls: TlsSettings,
@@ -35,7 +35,7 @@ pub struct Config {
     pub listeners: Vec<listener::Settings>,
     /// `[pools]`, sorted by name, at least one.
     pub pools: Vec<PoolConfig>,
-    /// What holds in all other tables, as the API shows it: see [`Config::redacted_json`].
+    /// The effective values of all other tables, as the API shows it: see [`Config::redacted_json`].
     pub shown: Value,
 }
 
@@ -48,7 +48,7 @@ impl Config {
         shown
     }
 
-    /// Whether clients or brokers speak TLS with this instance.
+    /// Whether clients or brokers use TLS with this instance.
     pub fn uses_tls(&self) -> bool {
         self.listeners.iter().any(|listener| listener.tls.is_some())
             || self.pools.iter().any(|pool| pool.tls.is_some())
@@ -75,14 +75,14 @@ pub struct InstanceSettings {
     pub workers: usize,
     /// `state_dir`: where operators' orders outlive a restart; default systemd's folder of the service, or the configuration's.
     pub state_dir: Option<PathBuf>,
-    /// `watch_files`: take the configuration file by itself when it has changed, default false.
+    /// `watch_files`: reload the configuration file when it has changed, default false.
     pub watch_files: bool,
     /// `sandbox`: have the kernel take away what an instance does not need, default false.
     pub sandbox: bool,
     /// `handover`: a Unix socket by which a new process takes over from the one that runs; default none, or in
     /// systemd's `RUNTIME_DIRECTORY`.
     pub handover: Option<PathBuf>,
-    /// `handover_drain`: over so long the connections that the former process still has are closed, 0s to 7d, default 15m; 0s = they end
+    /// `handover_drain`: time over which the old process closes its remaining connections, 0s to 7d, default 15m; 0s = they end
     /// by themselves.
     pub handover_drain: Duration,
 }
@@ -111,13 +111,13 @@ pub enum LogFormat {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     /// `tickets`: where a client resumes its TLS session: `shared` (default), `local` or `off`.
-    pub tickets: Tickets,
+    pub tickets: TicketMode,
 }
 
 /// `tls.tickets`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Tickets {
+pub enum TicketMode {
     /// On every instance of the tier, by keys that each derives from `cluster.keys_file`. Without a cluster the same as `local`.
     Shared,
     /// On this instance, and on the process that takes over from it.
@@ -127,12 +127,12 @@ pub enum Tickets {
 }
 
 impl TlsSettings {
-    /// What the keys of tickets are made of.
+    /// The source of the ticket keys.
     pub(super) fn ticket_keys(&self, cluster: Option<&cluster::Settings>) -> TicketKeys {
         match (self.tickets, cluster) {
-            (Tickets::Shared, Some(cluster)) => TicketKeys::Shared(cluster.keys.clone()),
-            (Tickets::Shared, None) | (Tickets::Local, _) => TicketKeys::Local,
-            (Tickets::Off, _) => TicketKeys::Off,
+            (TicketMode::Shared, Some(cluster)) => TicketKeys::Shared(cluster.keys.clone()),
+            (TicketMode::Shared, None) | (TicketMode::Local, _) => TicketKeys::Local,
+            (TicketMode::Off, _) => TicketKeys::Off,
         }
     }
 }
@@ -140,9 +140,9 @@ impl TlsSettings {
 /// `[drain]`: what SIGTERM does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DrainSettings {
-    /// `delay`: readiness says 503 for so long before listeners close, 0s to 10m, default 2s.
+    /// `delay`: readiness returns 503 for this long before listeners close, 0s to 10m, default 2s.
     pub delay: Duration,
-    /// `grace`: relays may end by themselves for so long after that, 0s to 1d, default 5s.
+    /// `grace`: relays may end by themselves for this long after that, 0s to 1d, default 5s.
     pub grace: Duration,
     /// `rate`: connections closed per second after that, 1 to 1000000, default 500.
     pub rate: u32,
@@ -178,12 +178,12 @@ pub struct PoolConfig {
     /// `health`
     pub health: health::Settings,
     /// `tls`: towards the brokers, with what its files hold.
-    pub tls: Option<tls::Outbound>,
-    /// `load`: what brokers say of their own.
+    pub tls: Option<tls::OutboundTls>,
+    /// `load`: the load that brokers report.
     pub load: Option<health::LoadSettings>,
     /// `load.tls`: for requests by https; `None` uses `tls`.
-    pub load_tls: Option<tls::Outbound>,
-    /// What holds, as the API shows it: see [`Config::redacted_json`].
+    pub load_tls: Option<tls::OutboundTls>,
+    /// The effective values, as the API shows them: see [`Config::redacted_json`].
     pub shown: Value,
 }
 
@@ -191,7 +191,7 @@ pub struct PoolConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BanSettings {
     /// What leads to a ban.
-    pub offences: Violations,
+    pub violations: Violations,
     /// `shadow`: bans are only logged.
     pub shadow: bool,
 }

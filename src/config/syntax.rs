@@ -6,13 +6,13 @@
 use toml::de::DeTable;
 
 /// What is wrong with a line.
-pub(super) struct Explained {
+pub(super) struct Explanation {
     pub(super) message: String,
-    /// The file is in another language, so that its other lines say nothing new.
+    /// The file is in another language, so its other lines are not reported.
     pub(super) of_file: bool,
 }
 
-/// The line by which a whole file is seen to be another program's, and what to write instead.
+/// The line that identifies a file as another program's configuration, and what to write instead.
 pub(super) fn foreign(text: &str) -> Option<(usize, &'static str)> {
     if text.lines().any(|line| line.trim_start().starts_with('[')) {
         return None;
@@ -21,7 +21,7 @@ pub(super) fn foreign(text: &str) -> Option<(usize, &'static str)> {
     text.lines().enumerate().find_map(by_line)
 }
 
-/// Whose configuration has a line that begins a section like this.
+/// The message for a line that begins a section of HAProxy or NGINX.
 fn program_of(line: &str) -> Option<&'static str> {
     let line = line.split('#').next().unwrap_or_default().trim_end();
     let words: Vec<_> = line.split_whitespace().collect();
@@ -43,21 +43,21 @@ fn program_of(line: &str) -> Option<&'static str> {
     )
 }
 
-/// The parser's message, or better words for what the line looks like.
-pub(super) fn explain(line: &str, parsers: &str) -> Explained {
+/// The parser's message, or a better one if the line has a known mistake.
+pub(super) fn explain(line: &str, parser_message: &str) -> Explanation {
     let line = line.trim();
-    let of_line = |message| Explained { message, of_file: false };
-    let of_file = |message| Explained { message, of_file: true };
+    let of_line = |message| Explanation { message, of_file: false };
+    let of_file = |message| Explanation { message, of_file: true };
     if line.contains(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) {
         return of_line("typographic quotes; write plain ones, \"".to_owned());
     }
-    // Copied from a page or a chat: it looks like a space, and is none.
+    // Copied from a page or a chat: it only looks like a space.
     if line.contains(|c: char| c.is_whitespace() && !c.is_ascii() || c == '\u{200b}') {
         return of_line("a non-breaking space; write a plain one".to_owned());
     }
     if let Some((key, value)) = line.split_once('=')
         && is_key(key.trim())
-        && let Some(advice) = of_value(key.trim(), value.trim())
+        && let Some(advice) = value_advice(key.trim(), value.trim())
     {
         return of_line(advice);
     }
@@ -70,7 +70,7 @@ pub(super) fn explain(line: &str, parsers: &str) -> Explained {
     {
         return of_file("YAML and not TOML; write [table] and key = value".to_owned());
     }
-    of_line(format!("syntax: {parsers}"))
+    of_line(format!("syntax: {parser_message}"))
 }
 
 fn is_key(text: &str) -> bool {
@@ -79,7 +79,7 @@ fn is_key(text: &str) -> bool {
 }
 
 /// A value that looks like text, but is not a TOML string.
-fn of_value(key: &str, value: &str) -> Option<String> {
+fn value_advice(key: &str, value: &str) -> Option<String> {
     let value = value.split(" #").next().unwrap_or_default().trim_end();
     if DeTable::parse(&format!("x = {value}")).is_ok() {
         return None;
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_another_program_is_known_as_a_whole() {
+    fn a_file_of_another_program_is_recognised() {
         let haproxy = "# mqtt\nglobal\n    maxconn 100\nfrontend mqtt\n    bind *:1883\n";
         let nginx = "user nginx;\nstream {\n  server { listen 1883; }\n}\n";
         for (text, expected) in [
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn no_value_is_shown() {
-        let said = explain("password = hunter2", "as it was").message;
-        assert!(!said.contains("hunter2"), "{said}");
+        let message = explain("password = hunter2", "as it was").message;
+        assert!(!message.contains("hunter2"), "{message}");
     }
 }

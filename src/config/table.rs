@@ -1,14 +1,14 @@
 //! Reading TOML tables so that every mistake is found, not only the first.
 //!
-//! A [`Table`] is asked for its keys one by one. It notes every key that it was asked for, so what is left over is
-//! unknown; a value that is wrong is noted with its line, and reading goes on. serde's derive is absent on purpose: it
+//! The keys of a [`ConfigTable`] are read one by one. It records every key that was read, so the rest is
+//! unknown; a wrong value is reported with its line, and reading continues. serde's derive is absent on purpose: it
 //! stops at the first error and knows no ranges.
 
-use super::context::Context;
-use super::key::{Absent, Form, Key};
+use super::context::ConfigContext;
+use super::key::{KeyDefault, KeyReader, ValueForm};
 use super::resolve::resolve;
 use super::settings::Config;
-use super::value::Value;
+use super::value::ConfigValue;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 use std::cell::RefCell;
@@ -16,37 +16,37 @@ use std::fmt;
 use toml::de::DeTable;
 
 /// One table of the file, or one that is absent and thus holds nothing but defaults.
-pub(super) struct Table<'a> {
-    context: &'a Context<'a>,
+pub(super) struct ConfigTable<'a> {
+    context: &'a ConfigContext<'a>,
     path: String,
     pattern: String,
     entries: Option<&'a DeTable<'a>>,
-    asked: RefCell<Vec<&'static str>>,
-    /// What holds, by key, as the API shows it.
+    known_keys: RefCell<Vec<&'static str>>,
+    /// The effective values by key, as the API shows them.
     shown: RefCell<Map<String, Json>>,
 }
 
-impl<'a> Table<'a> {
+impl<'a> ConfigTable<'a> {
     /// Reads the whole file.
-    pub(super) fn root(context: &'a Context<'a>, entries: Option<&'a DeTable<'a>>) -> Config {
+    pub(super) fn root(context: &'a ConfigContext<'a>, entries: Option<&'a DeTable<'a>>) -> Config {
         Self::read(context, (String::new(), String::new()), entries, resolve)
     }
 
     /// Reads a table, given its path, its pattern and its entries.
     pub(super) fn read<T>(
-        context: &'a Context<'a>,
+        context: &'a ConfigContext<'a>,
         (path, pattern): (String, String),
         entries: Option<&'a DeTable<'a>>,
         read: impl FnOnce(&Self) -> T,
     ) -> T {
-        let (asked, shown) = (RefCell::default(), RefCell::default());
-        let table = Self { context, path, pattern, entries, asked, shown };
+        let (known_keys, shown) = (RefCell::default(), RefCell::default());
+        let table = Self { context, path, pattern, entries, known_keys, shown };
         let result = read(&table);
         table.finish();
         result
     }
 
-    pub(super) fn context(&self) -> &'a Context<'a> {
+    pub(super) fn context(&self) -> &'a ConfigContext<'a> {
         self.context
     }
 
@@ -65,38 +65,43 @@ impl<'a> Table<'a> {
         self.entries.is_some_and(|entries| entries.contains_key(key))
     }
 
-    /// Reads a key. `None` when it is absent, or wrong, which `read` has noted then.
+    /// Reads a key. `None` when it is absent, or wrong, which `read` has then reported.
     pub(super) fn get<T>(
         &self,
         key: &'static str,
-        read: impl FnOnce(&Value<'a>) -> Option<T>,
+        read: impl FnOnce(&ConfigValue<'a>) -> Option<T>,
     ) -> Option<T> {
         let pattern = join(&self.pattern, key);
-        self.context.known(&pattern);
-        if !self.asked.borrow().contains(&key) {
-            self.asked.borrow_mut().push(key);
+        self.context.record_known(&pattern);
+        if !self.known_keys.borrow().contains(&key) {
+            self.known_keys.borrow_mut().push(key);
         }
         if self.context.is_describing() && !self.has(key) {
-            return read(&Value::described(self.context, self.path_of(key), pattern));
+            return read(&ConfigValue::placeholder(self.context, self.path_of(key), pattern));
         }
         let (name, value) = self.entries?.get_key_value(key)?;
         let value = (name.span().start, value.get_ref());
-        read(&Value::new(self.context, self.path_of(key), pattern, value))
+        read(&ConfigValue::new(self.context, self.path_of(key), pattern, value))
     }
 
-    /// Reads a key, declares it with this text, and shows what holds.
-    pub(super) fn key<T>(&self, name: &'static str, key: Key<'_, T>, text: &'static str) -> T {
+    /// Reads a key, declares it with this text, and shows the effective value.
+    pub(super) fn key<T>(
+        &self,
+        name: &'static str,
+        key: KeyReader<'_, T>,
+        text: &'static str,
+    ) -> T {
         key(self, name, text)
     }
 
-    /// Reads and declares a table whose keys hold their defaults without it.
-    pub(super) fn part<T>(
+    /// Reads and declares a table whose defaults apply when it is absent.
+    pub(super) fn section<T>(
         &self,
         name: &'static str,
         text: &'static str,
         read: impl FnOnce(&Self) -> T,
     ) -> T {
-        self.declare(name, || (Form::Table, Absent::Table(true), text));
+        self.declare(name, || (ValueForm::Table, KeyDefault::Table(true), text));
         self.table(name, read)
     }
 
@@ -107,19 +112,24 @@ impl<'a> Table<'a> {
         text: &'static str,
         read: impl FnOnce(&Self) -> T,
     ) -> Option<T> {
-        self.declare(name, || (Form::Table, Absent::Table(false), text));
+        self.declare(name, || (ValueForm::Table, KeyDefault::Table(false), text));
         self.show(name, Json::Null);
-        self.get(name, |value| value.table(|table| self.inner(name, table, read)))
+        self.get(name, |value| value.table(|table| self.read_nested(name, table, read)))
     }
 
     /// The same table as if nothing were written in it.
-    pub(super) fn unwritten<T>(&self, read: impl FnOnce(&Self) -> T) -> T {
+    pub(super) fn with_defaults<T>(&self, read: impl FnOnce(&Self) -> T) -> T {
         let paths = (self.path.clone(), self.pattern.clone());
         Self::read(self.context, paths, None, read)
     }
 
     /// Reads a table in this one, and shows it.
-    pub(super) fn inner<T>(&self, name: &str, table: &Self, read: impl FnOnce(&Self) -> T) -> T {
+    pub(super) fn read_nested<T>(
+        &self,
+        name: &str,
+        table: &Self,
+        read: impl FnOnce(&Self) -> T,
+    ) -> T {
         let result = read(table);
         self.show(name, table.shown());
         result
@@ -131,14 +141,14 @@ impl<'a> Table<'a> {
         self.shown.borrow_mut().insert(key.to_owned(), value);
     }
 
-    /// The same where nothing else is shown: what holds without the key.
+    /// The same for a default: it only applies if nothing is shown yet.
     pub(super) fn show_default(&self, key: &str, value: impl Serialize) {
         if self.shown.borrow().get(key).is_none_or(Json::is_null) {
             self.show(key, value);
         }
     }
 
-    /// Shows nothing of these keys. Those that are younger than the first release are hidden where they have no effect: members of
+    /// Hides these keys from the API. Keys added after the first release are hidden where they have no effect: members of
     /// several releases compare what they show.
     pub(super) fn hide(&self, keys: &[&str]) {
         self.shown.borrow_mut().retain(|key, _| !keys.contains(&key.as_str()));
@@ -153,7 +163,7 @@ impl<'a> Table<'a> {
     pub(super) fn declare(
         &self,
         name: &str,
-        declaration: impl FnOnce() -> (Form, Absent, &'static str),
+        declaration: impl FnOnce() -> (ValueForm, KeyDefault, &'static str),
     ) {
         if self.context.is_describing() {
             self.context.declare(join(&self.pattern, name), declaration());
@@ -163,25 +173,25 @@ impl<'a> Table<'a> {
     /// Puts keys into this order in the reference. They are read in another one, which messages follow.
     pub(super) fn order(&self, names: &[&str]) {
         for name in names {
-            self.declare(name, || (Form::Table, Absent::Table(false), ""));
+            self.declare(name, || (ValueForm::Table, KeyDefault::Table(false), ""));
         }
     }
 
-    /// Notes a mistake of a key, which may be missing.
+    /// Records a mistake of a key, which may be missing.
     pub(super) fn mistake(&self, key: &str, message: impl fmt::Display) {
         self.context.mistake_at(&self.path_of(key), message);
     }
 
-    /// Notes something about a key that works and is probably not meant.
+    /// Records a warning about a key that works but is probably not intended.
     pub(super) fn warning(&self, key: &str, message: impl fmt::Display) {
         self.context.warning_at(&self.path_of(key), message);
     }
 
-    /// Notes that a key has to be written.
-    pub(super) fn is_missing(&self, key: &str, what_to_write: &str) {
+    /// Records that a key has to be written.
+    pub(super) fn record_missing(&self, key: &str, what_to_write: &str) {
         let path = self.path_of(key);
         let message = format_args!("missing; write {what_to_write}");
-        self.context.missing(&path, &[&path], message);
+        self.context.record_missing(&path, &[&path], message);
     }
 
     /// Reads a table that is optional as a whole and whose keys all have defaults.
@@ -192,15 +202,15 @@ impl<'a> Table<'a> {
             Some(())
         });
         let paths = (self.path_of(key), join(&self.pattern, key));
-        Self::read(self.context, paths, entries, |table| self.inner(key, table, read))
+        Self::read(self.context, paths, entries, |table| self.read_nested(key, table, read))
     }
 
-    /// Reads the tables of a table whose keys are names that the operator chose: `[pools.NAME]`. For `parts` and
-    /// `advice` see [`Value::named`].
+    /// Reads the tables of a table whose keys are names that the operator chose: `[pools.NAME]`. For `subtables` and
+    /// `advice` see [`ConfigValue::named`].
     pub(super) fn named_tables<T>(
         &self,
         key: &'static str,
-        (parts, advice): (&[&str], &str),
+        (subtables, advice): (&[&str], &str),
         mut read: impl FnMut(&str, &Self) -> T,
     ) -> Vec<T> {
         if self.context.is_describing() {
@@ -208,20 +218,21 @@ impl<'a> Table<'a> {
             let paths = (pattern.clone(), pattern);
             return vec![Self::read(self.context, paths, None, |table| read("NAME", table))];
         }
-        let read_all = |value: &Value<'a>| {
-            let one = |(name, inner): (&str, Value<'a>)| inner.table(|table| read(name, table));
-            Some(value.named(parts, advice)?.into_iter().filter_map(one).collect())
+        let read_all = |value: &ConfigValue<'a>| {
+            let one =
+                |(name, inner): (&str, ConfigValue<'a>)| inner.table(|table| read(name, table));
+            Some(value.named(subtables, advice)?.into_iter().filter_map(one).collect())
         };
         self.get(key, read_all).unwrap_or_default()
     }
 
-    /// Notes the keys that no one has asked for.
+    /// Records the keys that were not read as unknown.
     fn finish(self) {
-        let siblings = self.asked.into_inner();
+        let siblings = self.known_keys.into_inner();
         for (key, _) in self.entries.into_iter().flatten() {
             if !siblings.contains(&key.get_ref().as_ref()) {
                 let path = join(&self.path, key.get_ref());
-                self.context.unknown(path, key.span().start, siblings.clone());
+                self.context.record_unknown(path, key.span().start, siblings.clone());
             }
         }
     }

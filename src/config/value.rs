@@ -1,9 +1,9 @@
 //! One value of the file: its path and line, its text with variables expanded, and how it is shown when it is wrong.
 
-use super::context::Context;
+use super::context::ConfigContext;
 use super::environment::Environment;
 use super::nearest::did_you_mean;
-use super::table::Table;
+use super::table::ConfigTable;
 use super::table::{join, without_indexes};
 use super::variables;
 use std::fmt;
@@ -12,15 +12,15 @@ use std::sync::LazyLock;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 
-/// What stands for a secret.
+/// The placeholder for a secret.
 pub(super) const REDACTED: &str = "[redacted]";
 
 /// Longest value that is shown in a message, in characters.
 const SHOWN_CHARS_MAX: usize = 60;
 
 /// One value of the file.
-pub(super) struct Value<'a> {
-    context: &'a Context<'a>,
+pub(super) struct ConfigValue<'a> {
+    context: &'a ConfigContext<'a>,
     path: String,
     pattern: String,
     line: usize,
@@ -28,19 +28,23 @@ pub(super) struct Value<'a> {
     secret: bool,
 }
 
-impl<'a> Value<'a> {
+impl<'a> ConfigValue<'a> {
     pub(super) fn new(
-        context: &'a Context<'a>,
+        context: &'a ConfigContext<'a>,
         path: String,
         pattern: String,
         (offset, raw): (usize, &'a DeValue<'a>),
     ) -> Self {
-        let line = context.found(&path, offset);
+        let line = context.record_line(&path, offset);
         Self { context, path, pattern, line, raw, secret: false }
     }
 
-    /// What stands for any value where the keys themselves are asked for.
-    pub(super) fn described(context: &'a Context<'a>, path: String, pattern: String) -> Self {
+    /// A placeholder for any value while declarations are collected.
+    pub(super) fn placeholder(
+        context: &'a ConfigContext<'a>,
+        path: String,
+        pattern: String,
+    ) -> Self {
         static NOTHING: LazyLock<DeValue<'static>> =
             LazyLock::new(|| DeValue::Table(DeTable::new()));
         Self { context, path, pattern, line: 0, raw: &NOTHING, secret: false }
@@ -55,12 +59,12 @@ impl<'a> Value<'a> {
         &self.path
     }
 
-    pub(super) fn context(&self) -> &'a Context<'a> {
+    pub(super) fn context(&self) -> &'a ConfigContext<'a> {
         self.context
     }
 
-    pub(super) fn world(&self) -> &'a dyn Environment {
-        self.context.world()
+    pub(super) fn env(&self) -> &'a dyn Environment {
+        self.context.env()
     }
 
     /// The same value, never shown in a message.
@@ -70,7 +74,7 @@ impl<'a> Value<'a> {
     }
 
     /// The path of a file or folder, which may be missing.
-    pub(super) fn place(&self, allowed: impl fmt::Display + Copy) -> Option<PathBuf> {
+    pub(super) fn file_path(&self, allowed: impl fmt::Display + Copy) -> Option<PathBuf> {
         let text = self.text(allowed)?;
         if text.is_empty() {
             return self.wrong("is empty", allowed);
@@ -103,7 +107,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Notes a mistake and the value: `what (value); allowed`. Always `None`, so that a reader can end with it.
+    /// Records a mistake and the value: `what (value); allowed`. Always `None`, so that a reader can end with it.
     pub(super) fn wrong<T>(
         &self,
         what: impl fmt::Display,
@@ -112,7 +116,7 @@ impl<'a> Value<'a> {
         self.mistake(format_args!("{what} ({}); {allowed}", self.shown()))
     }
 
-    /// Notes that the value is of another type.
+    /// Records that the value is of another type.
     pub(super) fn wrong_type<T>(&self, allowed: impl fmt::Display) -> Option<T> {
         let found = match self.raw {
             DeValue::String(_) => "a string",
@@ -126,7 +130,7 @@ impl<'a> Value<'a> {
         self.wrong(format_args!("is {found}"), allowed)
     }
 
-    /// Notes a mistake that says all by itself. Always `None`.
+    /// Records a mistake without the value. Always `None`.
     pub(super) fn mistake<T>(&self, message: impl fmt::Display) -> Option<T> {
         self.context.mistake(Some(self.line), &self.path, message);
         None
@@ -137,7 +141,7 @@ impl<'a> Value<'a> {
         let DeValue::String(text) = self.raw else {
             return self.wrong_type(allowed);
         };
-        match variables::expand(text, |name| self.context.world().variable(name)) {
+        match variables::expand(text, |name| self.context.env().variable(name)) {
             Ok(text) => Some(text),
             Err(error) => self.mistake(error),
         }
@@ -147,7 +151,7 @@ impl<'a> Value<'a> {
     pub(super) fn items(&self, allowed: impl fmt::Display) -> Option<Vec<Self>> {
         if self.context.is_describing() {
             let (path, pattern) = (self.path.clone(), self.pattern.clone());
-            return Some(vec![Self::described(self.context, path, pattern)]);
+            return Some(vec![Self::placeholder(self.context, path, pattern)]);
         }
         let DeValue::Array(items) = self.raw else {
             return self.wrong_type(allowed);
@@ -160,9 +164,9 @@ impl<'a> Value<'a> {
     }
 
     /// Reads the value as a table.
-    pub(super) fn table<T>(&self, read: impl FnOnce(&Table<'a>) -> T) -> Option<T> {
+    pub(super) fn table<T>(&self, read: impl FnOnce(&ConfigTable<'a>) -> T) -> Option<T> {
         let paths = (self.path.clone(), self.pattern.clone());
-        Some(Table::read(self.context, paths, Some(self.entries()?), read))
+        Some(ConfigTable::read(self.context, paths, Some(self.entries()?), read))
     }
 
     /// The keys and values of a table whose keys the operator has chosen.
@@ -177,26 +181,26 @@ impl<'a> Value<'a> {
         Some(self.entries()?.iter().map(member).collect())
     }
 
-    /// The names and values of a table whose keys are names. Where a name was forgotten, keys of the table inside stand in its
-    /// place: `advice` is said once for all of them, and `parts` are those that may be tables and pass for a name.
-    pub(super) fn named(&self, parts: &[&str], advice: &str) -> Option<Vec<(&'a str, Self)>> {
+    /// The names and values of a table whose keys are names. Where a name was forgotten, the inner table's keys appear in its
+    /// place: `advice` is reported once for all of them, and `subtables` are those that may be tables and pass for a name.
+    pub(super) fn named(&self, subtables: &[&str], advice: &str) -> Option<Vec<(&'a str, Self)>> {
         if is_list_of_tables(self.raw) {
             return self
                 .mistake(format_args!("is a list of tables; write [{}.NAME] for each", self.path));
         }
         let is_named = |(name, value): &(&str, Self)| {
-            value.raw.is_table() || is_list_of_tables(value.raw) && !parts.contains(name)
+            value.raw.is_table() || is_list_of_tables(value.raw) && !subtables.contains(name)
         };
         let (mut tables, nameless) = self.members()?.into_iter().partition::<Vec<_>, _>(is_named);
         if let Some((_, first)) = nameless.iter().min_by_key(|(_, value)| value.line) {
             first.mistake::<()>(advice);
-            tables.retain(|(name, _)| !parts.contains(name));
+            tables.retain(|(name, _)| !subtables.contains(name));
         }
         Some(tables)
     }
 
-    /// The keys and values of a table. One that was written as a list, `[[admin]]`, is read on after that was noted, so that
-    /// nothing else misses it.
+    /// The keys and values of a table. One that was written as a list, `[[admin]]`, is reported and still read, so that
+    /// its keys are not reported as missing.
     pub(super) fn entries(&self) -> Option<&'a DeTable<'a>> {
         match self.raw {
             DeValue::Table(entries) => Some(entries),
@@ -214,15 +218,15 @@ impl<'a> Value<'a> {
     }
 }
 
-/// What `[[NAME]]` makes.
+/// Whether it is an array of tables, as `[[NAME]]` creates.
 fn is_list_of_tables(raw: &DeValue<'_>) -> bool {
     let items = raw.as_array().into_iter().flatten();
     let mut items = items.map(|item| item.get_ref().is_table()).peekable();
     items.peek().is_some() && items.all(|is_table| is_table)
 }
 
-/// Notes a word that is not in a list of words.
-pub(super) fn unknown_word<T>(value: &Value<'_>, word: &str, known: &[&str]) -> Option<T> {
-    let meant = did_you_mean(word, known.iter().copied());
-    value.wrong("unknown word", format_args!("one of {}{meant}", known.join(", ")))
+/// Records a word that is not in a list of words.
+pub(super) fn unknown_word<T>(value: &ConfigValue<'_>, word: &str, known: &[&str]) -> Option<T> {
+    let suggestion = did_you_mean(word, known.iter().copied());
+    value.wrong("unknown word", format_args!("one of {}{suggestion}", known.join(", ")))
 }

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_expanded_is_an_error_and_not_an_empty_string() {
+    fn an_unset_or_malformed_variable_is_an_error() {
         check("${PORT}", Err(VariableError::Unset("PORT".into())));
         for malformed in ["${", "${HOST", "${}", "${1A}", "${HOST:-x}", "${ HOST }"] {
             check(malformed, Err(VariableError::Malformed));

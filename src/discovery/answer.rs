@@ -54,7 +54,7 @@ pub const OUTCOMES: [&str; 6] = ["ok", "nxdomain", "nodata", "servfail", "timeou
 
 /// Records and their TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found<T> {
+pub struct RecordSet<T> {
     /// The records, in the server's order.
     pub items: Vec<T>,
     /// The smallest TTL of the records and of the CNAMEs before them.
@@ -62,10 +62,10 @@ pub struct Found<T> {
 }
 
 /// The answer to one query. No items count as [`Miss::NoData`].
-pub type Answer<T> = Result<Found<T>, Miss>;
+pub type DnsAnswer<T> = Result<RecordSet<T>, Miss>;
 
 /// The answers for A and AAAA. `None`: not queried.
-pub type AddressAnswer = [Option<Answer<IpAddr>>; 2];
+pub type AddressAnswer = [Option<DnsAnswer<IpAddr>>; 2];
 
 /// One SRV record (RFC 2782).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,20 +82,20 @@ pub struct ServiceRecord {
 
 /// The result of merging an answer into a memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Merge {
+pub struct MergeOutcome {
     /// The smallest TTL of the records found; `None` without any.
     pub ttl: Option<Duration>,
     /// The worst reason why kept records are older than this answer; `None` when all are current.
     pub miss: Option<Miss>,
 }
 
-impl Merge {
-    fn found(&mut self, ttl: Duration) {
+impl MergeOutcome {
+    fn record_ttl(&mut self, ttl: Duration) {
         self.ttl = Some(self.ttl.map_or(ttl, |known| known.min(ttl)));
     }
 
     /// Records one more failure.
-    pub fn missed(&mut self, miss: Miss) {
+    pub fn record_miss(&mut self, miss: Miss) {
         self.miss = self.miss.max(Some(miss));
     }
 
@@ -103,7 +103,7 @@ impl Merge {
     #[must_use]
     pub fn and(mut self, other: Self) -> Self {
         if let Some(ttl) = other.ttl {
-            self.found(ttl);
+            self.record_ttl(ttl);
         }
         self.miss = self.miss.max(other.miss);
         self
@@ -116,22 +116,22 @@ pub struct AddressMemory([Vec<IpAddr>; 2]);
 
 impl AddressMemory {
     /// Merges an answer by the table at the top of this file.
-    pub fn merge(&mut self, answer: AddressAnswer) -> Merge {
+    pub fn merge(&mut self, answer: AddressAnswer) -> MergeOutcome {
         let families = answer.map(|answer| answer.map(|answer| answer.and_then(non_empty)));
         let any_found = families.iter().flatten().any(Result::is_ok);
-        let mut merge = Merge::default();
+        let mut merge = MergeOutcome::default();
         for (kept, answer) in self.0.iter_mut().zip(families) {
             match answer {
                 None => kept.clear(),
                 Some(Ok(found)) => {
-                    merge.found(found.ttl);
+                    merge.record_ttl(found.ttl);
                     *kept = found.items;
                 }
                 Some(Err(Miss::NoData)) if any_found => kept.clear(),
                 // A family without addresses has nothing stale. Otherwise a name server that fails on AAAA would make an IPv4 pool look
                 // broken for ever.
                 Some(Err(_)) if any_found && kept.is_empty() => {}
-                Some(Err(miss)) => merge.missed(miss),
+                Some(Err(miss)) => merge.record_miss(miss),
             }
         }
         merge
@@ -163,16 +163,16 @@ pub struct ServiceMemory {
 
 impl ServiceMemory {
     /// Merges the SRV answer. Then look up [`Self::hosts`] and pass the answers to [`Self::merge_host`].
-    pub fn merge_records(&mut self, answer: Answer<ServiceRecord>) -> Merge {
-        let mut merge = Merge::default();
-        let says_no = |found: &Found<ServiceRecord>| {
+    pub fn merge_records(&mut self, answer: DnsAnswer<ServiceRecord>) -> MergeOutcome {
+        let mut merge = MergeOutcome::default();
+        let is_unavailable = |found: &RecordSet<ServiceRecord>| {
             let mut items = found.items.iter();
             !found.items.is_empty() && items.all(|record| record.host.is_empty())
         };
         if let Ok(found) = &answer
-            && says_no(found)
+            && is_unavailable(found)
         {
-            merge.found(found.ttl);
+            merge.record_ttl(found.ttl);
             *self = Self { is_withdrawn: true, ..Self::default() };
             return merge;
         }
@@ -185,7 +185,7 @@ impl ServiceMemory {
         });
         match usable {
             Ok(found) => {
-                merge.found(found.ttl);
+                merge.record_ttl(found.ttl);
                 self.is_withdrawn = false;
                 self.records = found.items;
                 self.hosts.retain(|host, _| self.records.iter().any(|record| record.host == *host));
@@ -193,7 +193,7 @@ impl ServiceMemory {
                     self.hosts.entry(record.host.clone()).or_default();
                 }
             }
-            Err(miss) => merge.missed(miss),
+            Err(miss) => merge.record_miss(miss),
         }
         merge
     }
@@ -209,7 +209,7 @@ impl ServiceMemory {
     }
 
     /// Merges the addresses of one host. Hosts that no record names are ignored.
-    pub fn merge_host(&mut self, host: &str, answer: AddressAnswer) -> Merge {
+    pub fn merge_host(&mut self, host: &str, answer: AddressAnswer) -> MergeOutcome {
         self.hosts.get_mut(host).map(|memory| memory.merge(answer)).unwrap_or_default()
     }
 
@@ -229,7 +229,7 @@ impl ServiceMemory {
     }
 }
 
-fn non_empty<T>(found: Found<T>) -> Answer<T> {
+fn non_empty<T>(found: RecordSet<T>) -> DnsAnswer<T> {
     if found.items.is_empty() { Err(Miss::NoData) } else { Ok(found) }
 }
 
@@ -241,9 +241,9 @@ mod tests {
     const V6: &str = "fd00::1";
 
     #[expect(clippy::unnecessary_wraps, reason = "reads as the field it fills")]
-    fn found(addrs: &[&str]) -> Option<Answer<IpAddr>> {
+    fn found(addrs: &[&str]) -> Option<DnsAnswer<IpAddr>> {
         let items = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
-        Some(Ok(Found { items, ttl: Duration::from_secs(5) }))
+        Some(Ok(RecordSet { items, ttl: Duration::from_secs(5) }))
     }
 
     fn addrs(memory: &AddressMemory) -> Vec<String> {
@@ -280,10 +280,10 @@ mod tests {
     fn family_that_never_answered_is_not_stale() {
         let mut memory = AddressMemory::default();
         let merge = memory.merge([found(&[V4]), Some(Err(Miss::Timeout))]);
-        assert_eq!(merge, Merge { ttl: Some(Duration::from_secs(5)), miss: None });
+        assert_eq!(merge, MergeOutcome { ttl: Some(Duration::from_secs(5)), miss: None });
         let merge =
             AddressMemory::default().merge([Some(Err(Miss::NxDomain)), Some(Err(Miss::NoData))]);
-        assert_eq!(merge, Merge { ttl: None, miss: Some(Miss::NxDomain) });
+        assert_eq!(merge, MergeOutcome { ttl: None, miss: Some(Miss::NxDomain) });
     }
 
     fn record(host: &str, port: u16, priority: u16, weight: u16) -> ServiceRecord {
@@ -291,8 +291,8 @@ mod tests {
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "reads as the answer it is")]
-    fn records(items: Vec<ServiceRecord>) -> Answer<ServiceRecord> {
-        Ok(Found { items, ttl: Duration::from_secs(9) })
+    fn records(items: Vec<ServiceRecord>) -> DnsAnswer<ServiceRecord> {
+        Ok(RecordSet { items, ttl: Duration::from_secs(9) })
     }
 
     #[test]
@@ -323,7 +323,7 @@ mod tests {
 
         memory.merge_records(records(vec![record("b", 1884, 1, 7)]));
         assert_eq!(seen(&memory), both[1..]);
-        assert_eq!(memory.merge_host("a", [found(&["10.0.0.1"]), None]), Merge::default());
+        assert_eq!(memory.merge_host("a", [found(&["10.0.0.1"]), None]), MergeOutcome::default());
         assert_eq!(seen(&memory), both[1..]);
 
         let withdrawn = memory.merge_records(records(vec![record("", 0, 0, 0)]));

@@ -1,9 +1,9 @@
 //! The task that keeps looking up a pool's name: query, merge, send changes to the pool, wait.
 
 use crate::discovery::Status;
-use crate::discovery::answer::{AddressMemory, Merge, Miss, ServiceMemory};
+use crate::discovery::answer::{AddressMemory, MergeOutcome, Miss, ServiceMemory};
 use crate::discovery::error::LookupError;
-use crate::discovery::published::{Change, ENDPOINTS_MAX, Published};
+use crate::discovery::published::{ENDPOINTS_MAX, EndpointsChange, PublishedEndpoints};
 use crate::discovery::resolver::Resolver;
 use crate::discovery::schedule::Schedule;
 use crate::discovery::settings::{DnsSource, FixedEndpoint};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// How many hosts of an SRV answer are looked up at the same time.
 const HOSTS_AT_ONCE: usize = 16;
 
-pub(super) struct Lookups {
+pub(super) struct LookupTask {
     pool: String,
     source: DnsSource,
     dns: Resolver,
@@ -26,7 +26,7 @@ pub(super) struct Lookups {
     status: watch::Sender<Status>,
     addresses: AddressMemory,
     services: ServiceMemory,
-    published: Published,
+    published: PublishedEndpoints,
     schedule: Schedule,
     /// The absolute name that answered last, by the name from the configuration.
     via: HashMap<String, String>,
@@ -34,13 +34,13 @@ pub(super) struct Lookups {
     over_limit: bool,
 }
 
-struct Round {
-    merge: Merge,
+struct LookupRound {
+    merge: MergeOutcome,
     error: Option<LookupError>,
     targets: Vec<Target>,
 }
 
-impl Lookups {
+impl LookupTask {
     pub(super) fn new(
         pool: &str,
         source: DnsSource,
@@ -58,7 +58,7 @@ impl Lookups {
             status,
             addresses: AddressMemory::default(),
             services: ServiceMemory::default(),
-            published: Published::default(),
+            published: PublishedEndpoints::default(),
             schedule,
             via: HashMap::new(),
             over_limit: false,
@@ -69,7 +69,7 @@ impl Lookups {
     pub(super) async fn run(mut self) {
         let mut rng = fastrand::Rng::new();
         loop {
-            let Round { merge, error, targets } = self.look_up().await;
+            let LookupRound { merge, error, targets } = self.look_up().await;
             let change = if self.services.is_withdrawn() {
                 self.published.withdraw()
             } else {
@@ -92,7 +92,7 @@ impl Lookups {
         }
     }
 
-    async fn look_up(&mut self) -> Round {
+    async fn look_up(&mut self) -> LookupRound {
         match self.source.clone() {
             DnsSource::Addresses { name, port, ipv4, ipv6 } => {
                 let known = self.via.get(&name).map(String::as_str);
@@ -100,7 +100,7 @@ impl Lookups {
                 self.remember(&name, found.via);
                 let merge = self.addresses.merge(found.answer);
                 let targets = self.addresses.targets(name.trim_end_matches('.'), port);
-                Round { merge, error: found.error, targets }
+                LookupRound { merge, error: found.error, targets }
             }
             DnsSource::Srv { name } => {
                 let known = self.via.get(&name).map(String::as_str);
@@ -113,7 +113,11 @@ impl Lookups {
     }
 
     /// Looks up the addresses of all SRV hosts, [`HOSTS_AT_ONCE`], even if the SRV query failed, because they may have changed.
-    async fn look_up_hosts(&mut self, mut merge: Merge, mut error: Option<LookupError>) -> Round {
+    async fn look_up_hosts(
+        &mut self,
+        mut merge: MergeOutcome,
+        mut error: Option<LookupError>,
+    ) -> LookupRound {
         let mut hosts: Vec<String> = self.services.hosts().map(str::to_owned).collect();
         let mut running = JoinSet::new();
         loop {
@@ -137,10 +141,10 @@ impl Lookups {
                     merge = merge.and(merged);
                 }
                 // The look-up panicked: its host keeps its addresses.
-                Some(Err(_)) => merge.missed(Miss::Other),
+                Some(Err(_)) => merge.record_miss(Miss::Other),
             }
         }
-        Round { merge, error, targets: self.services.targets() }
+        LookupRound { merge, error, targets: self.services.targets() }
     }
 
     fn remember(&mut self, name: &str, via: Option<String>) {
@@ -205,10 +209,10 @@ impl Lookups {
         }
     }
 
-    fn log_change(&mut self, change: &Change) {
+    fn log_change(&mut self, change: &EndpointsChange) {
         let (pool, name, count) = (&self.pool, self.name(), change.targets.len());
         tracing::info!(pool, name, count, added = ?change.added, removed = ?change.removed,
-            changed = ?change.changed_words(), "endpoints changed");
+            changed = ?change.describe_changed(), "endpoints changed");
         let over_limit = change.dropped > 0;
         if over_limit && !self.over_limit {
             tracing::warn!(

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 /// How long a server gets queries without EDNS after it answered only those. If the server is replaced meanwhile, long answers need a TCP
 /// connection.
-const REMEMBERED: Duration = Duration::from_secs(15 * 60);
+const WITHOUT_EDNS_FOR: Duration = Duration::from_secs(15 * 60);
 
 /// The result of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub enum EdnsOutcome {
     /// An answer, with or without records.
     Answered,
     /// FORMERR or NOTIMP: the server did not understand the query.
@@ -26,31 +26,31 @@ pub enum Reply {
 /// What is known about one server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EdnsMemory {
-    speaks: bool,
+    supports_edns: bool,
     without_until: Option<Instant>,
 }
 
 impl EdnsMemory {
     /// Whether to use EDNS now.
-    pub fn asks_with(&self, now: Instant) -> bool {
+    pub fn uses_edns(&self, now: Instant) -> bool {
         self.without_until.is_none_or(|until| now >= until)
     }
 
-    /// Takes the result of a query with EDNS. `true`: repeat it without.
-    pub fn heard_with(&mut self, reply: Reply) -> bool {
-        self.speaks |= reply == Reply::Answered;
-        match reply {
-            Reply::NotUnderstood => true,
+    /// Records the result of a query with EDNS. `true`: repeat it without.
+    pub fn record_with_edns(&mut self, outcome: EdnsOutcome) -> bool {
+        self.supports_edns |= outcome == EdnsOutcome::Answered;
+        match outcome {
+            EdnsOutcome::NotUnderstood => true,
             // The server supports EDNS, so the failure is about the name.
-            Reply::Failed => !self.speaks,
-            Reply::Answered | Reply::Other => false,
+            EdnsOutcome::Failed => !self.supports_edns,
+            EdnsOutcome::Answered | EdnsOutcome::Other => false,
         }
     }
 
-    /// Takes the result of the same query without EDNS. A failure both times says nothing about EDNS.
-    pub fn heard_without(&mut self, reply: Reply, now: Instant) {
-        if reply == Reply::Answered {
-            *self = Self { speaks: false, without_until: Some(now + REMEMBERED) };
+    /// Records the result of the same query without EDNS. A failure both times says nothing about EDNS.
+    pub fn record_without_edns(&mut self, outcome: EdnsOutcome, now: Instant) {
+        if outcome == EdnsOutcome::Answered {
+            *self = Self { supports_edns: false, without_until: Some(now + WITHOUT_EDNS_FOR) };
         }
     }
 }
@@ -61,35 +61,35 @@ mod tests {
     use crate::discovery::edns::*;
 
     #[test]
-    fn what_was_not_understood_is_asked_again_and_remembered_for_a_while() {
+    fn a_rejected_query_is_repeated_and_edns_stays_off_for_a_while() {
         let now = Instant::now();
-        for refusal in [Reply::NotUnderstood, Reply::Failed] {
+        for refusal in [EdnsOutcome::NotUnderstood, EdnsOutcome::Failed] {
             let mut memory = EdnsMemory::default();
-            assert!(memory.asks_with(now));
-            assert!(memory.heard_with(refusal), "{refusal:?}");
-            memory.heard_without(Reply::Answered, now);
-            assert!(!memory.asks_with(now + REMEMBERED / 2));
-            assert!(memory.asks_with(now + REMEMBERED));
+            assert!(memory.uses_edns(now));
+            assert!(memory.record_with_edns(refusal), "{refusal:?}");
+            memory.record_without_edns(EdnsOutcome::Answered, now);
+            assert!(!memory.uses_edns(now + WITHOUT_EDNS_FOR / 2));
+            assert!(memory.uses_edns(now + WITHOUT_EDNS_FOR));
         }
     }
 
     #[test]
-    fn what_fails_both_ways_changes_nothing() {
+    fn a_failure_with_and_without_edns_changes_nothing() {
         let now = Instant::now();
         let mut memory = EdnsMemory::default();
-        assert!(memory.heard_with(Reply::Failed));
-        memory.heard_without(Reply::Failed, now);
+        assert!(memory.record_with_edns(EdnsOutcome::Failed));
+        memory.record_without_edns(EdnsOutcome::Failed, now);
         assert_eq!(memory, EdnsMemory::default());
     }
 
     #[test]
-    fn a_server_that_knows_edns_is_asked_once_for_a_name_that_fails() {
+    fn a_failed_query_is_not_repeated_if_the_server_supports_edns() {
         let mut memory = EdnsMemory::default();
-        assert!(!memory.heard_with(Reply::Answered));
-        assert!(!memory.heard_with(Reply::Failed));
-        assert!(!memory.heard_with(Reply::Other));
+        assert!(!memory.record_with_edns(EdnsOutcome::Answered));
+        assert!(!memory.record_with_edns(EdnsOutcome::Failed));
+        assert!(!memory.record_with_edns(EdnsOutcome::Other));
         assert!(
-            memory.heard_with(Reply::NotUnderstood),
+            memory.record_with_edns(EdnsOutcome::NotUnderstood),
             "another server may have taken its address"
         );
     }

@@ -21,21 +21,21 @@ pub enum LookupError {
     NoNameServer(String),
     /// NXDOMAIN.
     #[error("{} does not exist (NXDOMAIN; {} was asked)", .0.name, .0.servers)]
-    NoSuchName(Question),
+    NoSuchName(DnsQuestion),
     /// NODATA.
     #[error("{} has no {} record ({} was asked)", .0.name, .0.kind, .0.servers)]
-    NoRecords(Question),
+    NoRecords(DnsQuestion),
     /// SERVFAIL.
     #[error("{} failed to answer {} {} (SERVFAIL)", .0.servers, .0.kind, .0.name)]
-    ServFail(Question),
+    ServFail(DnsQuestion),
     /// No answer in time.
     #[error("no answer to {} {} in time from {}", .0.kind, .0.name, .0.servers)]
-    Timeout(Question),
+    Timeout(DnsQuestion),
     /// Anything else.
     #[error("{} {}: {reason} ({} was asked)", .question.kind, .question.name, .question.servers)]
     Other {
         /// The query.
-        question: Question,
+        question: DnsQuestion,
         /// The error from hickory or the server.
         reason: String,
     },
@@ -43,7 +43,7 @@ pub enum LookupError {
 
 /// A query and the servers it was sent to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct DnsQuestion {
     /// The absolute name.
     pub name: String,
     /// The record type.
@@ -52,7 +52,7 @@ pub struct Question {
     pub servers: String,
 }
 
-impl Question {
+impl DnsQuestion {
     pub(super) fn new(name: &str, kind: RecordType, servers: &str) -> Self {
         Self { name: name.to_owned(), kind, servers: servers.to_owned() }
     }
@@ -70,22 +70,22 @@ impl LookupError {
         }
     }
 
-    /// Advice when a failure in the search list prevented a query for the name as written: see `search::Walk::go_on`.
+    /// Advice when a failure in the search list prevented a query for the name as written: see `search::SearchWalk::advance`.
     pub(super) fn hint(&self, written: &str) -> Option<String> {
         let (Self::ServFail(question) | Self::Timeout(question) | Self::Other { question, .. }) =
             self
         else {
             return None;
         };
-        let asked = question.name.trim_end_matches('.');
-        (!asked.eq_ignore_ascii_case(written.trim_end_matches('.'))).then(|| {
+        let queried = question.name.trim_end_matches('.');
+        (!queried.eq_ignore_ascii_case(written.trim_end_matches('.'))).then(|| {
             format!(
                 "\"{written}.\" with a trailing dot keeps out of the search list of resolv.conf"
             )
         })
     }
 
-    pub(super) fn new(error: &NetError, question: Question) -> Self {
+    pub(super) fn new(error: &NetError, question: DnsQuestion) -> Self {
         match error {
             error if error.is_nx_domain() => Self::NoSuchName(question),
             NetError::Dns(DnsError::NoRecordsFound(none))

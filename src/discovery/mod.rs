@@ -27,12 +27,12 @@ mod zone;
 #[cfg(test)]
 mod tests;
 
-pub use error::{LookupError, Question};
+pub use error::{DnsQuestion, LookupError};
 pub use resolver::{Lookup, Resolver};
-pub use settings::{DnsSettings, DnsSource, FixedEndpoint, Named, Source};
+pub use settings::{DnsSettings, DnsSource, FixedEndpoint, NamedSource, Source};
 pub use status::{DiscoveryCollector, Status};
 
-use crate::discovery::published::{ENDPOINTS_MAX, Published};
+use crate::discovery::published::{ENDPOINTS_MAX, PublishedEndpoints};
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -56,24 +56,24 @@ pub fn spawn(
     let (pool, dns, cancel) = (pool.to_owned(), dns.clone(), cancel.clone());
     let running = async move {
         match source {
-            Source::Fixed(endpoints) => tell_once(&endpoints, events, status).await,
+            Source::Fixed(endpoints) => send_fixed(&endpoints, events, status).await,
             Source::Several { names, fixed } => {
                 several::run(&pool, (names, fixed), &dns, events, status).await;
             }
             Source::Dns(source) => {
-                dns::Lookups::new(&pool, source, &dns, events, status).run().await;
+                dns::LookupTask::new(&pool, source, &dns, events, status).run().await;
             }
         }
     };
     tracker.spawn(async move { cancel.run_until_cancelled(running).await });
 }
 
-async fn tell_once(
+async fn send_fixed(
     endpoints: &[FixedEndpoint],
     events: mpsc::Sender<PoolEvent>,
     status: watch::Sender<Status>,
 ) {
-    let Some(change) = Published::default().replace(dns::targets(endpoints)) else {
+    let Some(change) = PublishedEndpoints::default().replace(dns::targets(endpoints)) else {
         return;
     };
     if change.dropped > 0 {

@@ -4,9 +4,9 @@
 //! file needs no restart. If it names no server, the previous ones are used, or at first the one on this host, as in resolv.conf(5).
 
 use crate::discovery::resolv_conf::ResolvConf;
-use crate::discovery::search::Rules;
+use crate::discovery::search::SearchRules;
 use crate::discovery::settings::DnsSettings;
-use crate::discovery::upstream::Upstream;
+use crate::discovery::upstream::NameServerGroup;
 use crate::discovery::zone;
 use hickory_resolver::Hosts;
 use hickory_resolver::config::{ResolveHosts, ResolverOpts};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(super) enum Origin {
+pub(super) enum NameServerSource {
     /// `[dns] servers`, used without a search list or hosts file.
     Configured(Vec<SocketAddr>),
     System {
@@ -32,52 +32,54 @@ pub(super) enum Origin {
     },
 }
 
-pub(super) struct Clients {
-    /// The first queries all servers. With several servers, each of the others queries one (`question::ask`).
-    pub(super) in_turn: Vec<Upstream>,
-    pub(super) rules: Rules,
+pub(super) struct DnsClients {
+    /// The first queries all servers. With several servers, each of the others queries one (`question::query`).
+    pub(super) in_turn: Vec<NameServerGroup>,
+    pub(super) rules: SearchRules,
     pub(super) hosts: Hosts,
 }
 
-impl Clients {
+impl DnsClients {
     pub(super) fn servers(&self) -> &str {
-        self.in_turn.first().map_or("no server", Upstream::servers)
+        self.in_turn.first().map_or("no server", NameServerGroup::servers)
     }
 }
 
 pub(super) struct NameServers {
-    origin: Origin,
+    origin: NameServerSource,
     timeout: Duration,
-    current: Mutex<Current>,
+    current: Mutex<State>,
 }
 
 /// Identifies a version of a file; `None` if it does not exist.
-type Stamp = Option<[i128; 5]>;
+type FileVersion = Option<[i128; 5]>;
 
 /// The zones of link-local name servers, with their current interface index.
-type Zones = Vec<(String, Option<u32>)>;
+type ZoneIndexes = Vec<(String, Option<u32>)>;
 
 #[derive(Default)]
-struct Current {
-    stamps: Option<[Stamp; 2]>,
-    zones: Zones,
+struct State {
+    stamps: Option<[FileVersion; 2]>,
+    zones: ZoneIndexes,
     /// The servers and rules from the last resolv.conf that named a server.
-    named: Option<(Vec<SocketAddr>, Rules)>,
+    named: Option<(Vec<SocketAddr>, SearchRules)>,
     /// Shared with the look-ups under way, which keep the clients they started with.
-    clients: Option<Arc<Clients>>,
+    clients: Option<Arc<DnsClients>>,
     problem: String,
 }
 
 impl NameServers {
-    pub(super) fn new(origin: Origin, settings: &DnsSettings) -> Self {
+    pub(super) fn new(origin: NameServerSource, settings: &DnsSettings) -> Self {
         Self { origin, timeout: settings.timeout, current: Mutex::default() }
     }
 
     /// The clients for the current configuration, or the reason why hickory could not create any.
-    pub(super) fn clients(&self) -> Result<Arc<Clients>, String> {
+    pub(super) fn clients(&self) -> Result<Arc<DnsClients>, String> {
         let stamps = match &self.origin {
-            Origin::Configured(_) => [None, None],
-            Origin::System { resolv_conf, hosts, .. } => [stamp(resolv_conf), stamp(hosts)],
+            NameServerSource::Configured(_) => [None, None],
+            NameServerSource::System { resolv_conf, hosts, .. } => {
+                [stamp(resolv_conf), stamp(hosts)]
+            }
         };
         let mut current = self.current.lock();
         let has_moved = |(zone, index): &(String, Option<u32>)| zone::index_of(zone) != *index;
@@ -99,19 +101,19 @@ impl NameServers {
         current.clients.clone().ok_or_else(|| current.problem.clone())
     }
 
-    fn build(&self, current: &mut Current) -> Result<Clients, String> {
+    fn build(&self, current: &mut State) -> Result<DnsClients, String> {
         let options = options(self.timeout);
         match &self.origin {
-            Origin::Configured(servers) => Ok(Clients {
+            NameServerSource::Configured(servers) => Ok(DnsClients {
                 in_turn: in_turn(servers, &options)?,
-                rules: Rules::default(),
+                rules: SearchRules::default(),
                 hosts: Hosts::default(),
             }),
-            Origin::System { resolv_conf, hosts, port } => {
+            NameServerSource::System { resolv_conf, hosts, port } => {
                 let hosts = read_hosts(hosts);
                 let conf = read(resolv_conf);
-                let found = found(&conf, *port, &mut current.zones);
-                let rules = Rules::new(conf.search, conf.ndots);
+                let found = usable_servers(&conf, *port, &mut current.zones);
+                let rules = SearchRules::new(conf.search, conf.ndots);
                 let path = resolv_conf.display();
                 if !found.is_empty() {
                     current.named = Some((found, rules.clone()));
@@ -123,20 +125,20 @@ impl NameServers {
                 } else {
                     let local = SocketAddr::from((Ipv4Addr::LOCALHOST, *port));
                     let why = format!("{path} names no server");
-                    let upstream = Upstream::new(&[local], &options)?.explained(&why);
+                    let upstream = NameServerGroup::new(&[local], &options)?.with_reason(&why);
                     (vec![upstream], rules)
                 };
-                Ok(Clients { in_turn, rules, hosts })
+                Ok(DnsClients { in_turn, rules, hosts })
             }
         }
     }
 }
 
-fn in_turn(servers: &[SocketAddr], options: &ResolverOpts) -> Result<Vec<Upstream>, String> {
-    let mut in_turn = vec![Upstream::new(servers, options)?];
+fn in_turn(servers: &[SocketAddr], options: &ResolverOpts) -> Result<Vec<NameServerGroup>, String> {
+    let mut in_turn = vec![NameServerGroup::new(servers, options)?];
     if servers.len() > 1 {
         for server in servers {
-            in_turn.push(Upstream::new(&[*server], options)?);
+            in_turn.push(NameServerGroup::new(&[*server], options)?);
         }
     }
     Ok(in_turn)
@@ -154,7 +156,7 @@ fn read(path: &Path) -> ResolvConf {
 }
 
 /// The name servers of a resolv.conf that can be queried now.
-fn found(conf: &ResolvConf, port: u16, zones: &mut Zones) -> Vec<SocketAddr> {
+fn usable_servers(conf: &ResolvConf, port: u16, zones: &mut ZoneIndexes) -> Vec<SocketAddr> {
     zones.clear();
     let mut servers = Vec::with_capacity(conf.servers.len());
     for (address, zone) in &conf.servers {
@@ -208,7 +210,7 @@ fn options(timeout: Duration) -> ResolverOpts {
 }
 
 /// Modification and change time, length, inode and device, which detect a rename by an editor, a rewrite in place and a bind mount.
-fn stamp(path: &Path) -> Stamp {
+fn stamp(path: &Path) -> FileVersion {
     let meta = std::fs::metadata(path).ok()?;
     let nanos = |seconds: i64, nanos: i64| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     Some([
@@ -225,8 +227,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_resolv_conf_this_host_is_asked_and_the_reason_said() {
-        let origin = Origin::System {
+    fn without_a_resolv_conf_localhost_is_used_and_the_reason_is_reported() {
+        let origin = NameServerSource::System {
             resolv_conf: PathBuf::from("/nonexistent/resolv.conf"),
             hosts: PathBuf::from("/nonexistent/hosts"),
             port: 53,

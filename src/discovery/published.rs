@@ -9,7 +9,7 @@ pub const ENDPOINTS_MAX: usize = 1024;
 
 /// A change of the endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct EndpointsChange {
     /// The complete new list, sorted by endpoint, each endpoint once.
     pub targets: Vec<Target>,
     /// New endpoints.
@@ -22,9 +22,9 @@ pub struct Change {
     pub dropped: usize,
 }
 
-impl Change {
+impl EndpointsChange {
     /// [`Self::changed`] for the log: "10.0.0.1:1883 weight 1 -> 5".
-    pub fn changed_words(&self) -> Vec<String> {
+    pub fn describe_changed(&self) -> Vec<String> {
         self.changed.iter().map(|(before, now)| describe(before, now)).collect()
     }
 }
@@ -46,14 +46,14 @@ fn describe(before: &Target, now: &Target) -> String {
 
 /// The list that was last sent to the pool.
 #[derive(Clone, Debug, Default)]
-pub struct Published {
+pub struct PublishedEndpoints {
     targets: Vec<Target>,
 }
 
-impl Published {
+impl PublishedEndpoints {
     /// Sorts, removes duplicates and compares. `None`: no change, or an empty list. Only [`Self::withdraw`] removes endpoints without a
     /// replacement.
-    pub fn replace(&mut self, mut targets: Vec<Target>) -> Option<Change> {
+    pub fn replace(&mut self, mut targets: Vec<Target>) -> Option<EndpointsChange> {
         // An endpoint named twice gets its best priority and, within it, its largest weight.
         targets.sort_by(|a, b| {
             (a.id, a.priority, Reverse(a.weight), &a.name).cmp(&(
@@ -67,19 +67,19 @@ impl Published {
         let dropped = targets.len().saturating_sub(ENDPOINTS_MAX);
         targets.truncate(ENDPOINTS_MAX);
         (!targets.is_empty() && targets != self.targets)
-            .then(|| Change { dropped, ..self.set(targets) })
+            .then(|| EndpointsChange { dropped, ..self.set(targets) })
     }
 
-    fn set(&mut self, targets: Vec<Target>) -> Change {
+    fn set(&mut self, targets: Vec<Target>) -> EndpointsChange {
         let added = missing_from(&self.targets, &targets);
         let removed = missing_from(&targets, &self.targets);
         let changed = changed(&self.targets, &targets);
         self.targets.clone_from(&targets);
-        Change { targets, added, removed, changed, dropped: 0 }
+        EndpointsChange { targets, added, removed, changed, dropped: 0 }
     }
 
     /// Removes all endpoints, after an answer that the service is not available. `None`: there were none.
-    pub fn withdraw(&mut self) -> Option<Change> {
+    pub fn withdraw(&mut self) -> Option<EndpointsChange> {
         (!self.targets.is_empty()).then(|| self.set(Vec::new()))
     }
 
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn only_a_difference_is_published() {
-        let mut published = Published::default();
+        let mut published = PublishedEndpoints::default();
         assert_eq!(published.replace(Vec::new()), None);
         let change = published
             .replace(vec![target("10.0.0.2:1", 0, 1), target("10.0.0.1:1", 0, 1)])
@@ -153,11 +153,11 @@ mod tests {
         assert!(change.added.is_empty() && change.removed.is_empty(), "a weight alone is a change");
         let weights = (target("10.0.0.1:1", 0, 9), target("10.0.0.1:1", 0, 8));
         assert_eq!(change.changed, [weights], "and is told as one");
-        assert_eq!(change.changed_words(), ["10.0.0.1:1 weight 9 -> 8"]);
+        assert_eq!(change.describe_changed(), ["10.0.0.1:1 weight 9 -> 8"]);
     }
 
     #[test]
-    fn every_fact_that_changed_is_in_the_words() {
+    fn the_description_has_every_changed_field() {
         let before = target("10.0.0.1:1", 0, 1);
         let now =
             Target { max_connections: Some(5), name: "b".into(), ..target("10.0.0.1:1", 7, 2) };
@@ -174,7 +174,7 @@ mod tests {
             target("10.0.0.1:1", 1, 3),
             target("10.0.0.1:1", 1, 5),
         ];
-        let change = Published::default().replace(list).unwrap();
+        let change = PublishedEndpoints::default().replace(list).unwrap();
         assert_eq!(change.targets, [target("10.0.0.1:1", 1, 5)]);
     }
 
@@ -183,7 +183,7 @@ mod tests {
         let list = (0..ENDPOINTS_MAX + 3)
             .map(|n| target(&format!("10.0.{}.{}:1", n / 256, n % 256), 0, 1))
             .collect();
-        let change = Published::default().replace(list).unwrap();
+        let change = PublishedEndpoints::default().replace(list).unwrap();
         assert_eq!((change.targets.len(), change.dropped), (ENDPOINTS_MAX, 3));
     }
 }

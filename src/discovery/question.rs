@@ -1,8 +1,8 @@
 //! One query for an absolute name, and the A and AAAA queries for its addresses.
 
-use crate::discovery::answer::{Found, Miss, ServiceRecord};
-use crate::discovery::error::{LookupError, Question};
-use crate::discovery::name_servers::Clients;
+use crate::discovery::answer::{Miss, RecordSet, ServiceRecord};
+use crate::discovery::error::{DnsQuestion, LookupError};
+use crate::discovery::name_servers::DnsClients;
 use hickory_resolver::Hosts;
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::proto::op::Query;
@@ -15,19 +15,19 @@ use std::time::Duration;
 const OTHER_FAMILY_WAIT: Duration = Duration::from_millis(500);
 
 /// The records, or why there are none.
-pub(super) type Asked<T> = Result<Found<T>, LookupError>;
+pub(super) type DnsResult<T> = Result<RecordSet<T>, LookupError>;
 /// The results for A and AAAA; `None`: not queried.
-pub(super) type Families = [Option<Asked<IpAddr>>; 2];
+pub(super) type FamilyResults = [Option<DnsResult<IpAddr>>; 2];
 
 /// Sends both queries at once. After a conclusive first answer the second has [`OTHER_FAMILY_WAIT`].
 pub(super) async fn both_families(
-    clients: &Clients,
+    clients: &DnsClients,
     name: &str,
     ipv4: bool,
     ipv6: bool,
-) -> Families {
-    let a = ask(clients, name, RecordType::A, RData::ip_addr);
-    let aaaa = ask(clients, name, RecordType::AAAA, RData::ip_addr);
+) -> FamilyResults {
+    let a = query(clients, name, RecordType::A, RData::ip_addr);
+    let aaaa = query(clients, name, RecordType::AAAA, RData::ip_addr);
     match (ipv4, ipv6) {
         (true, true) => {
             let (mut a, mut aaaa) = (Box::pin(a), Box::pin(aaaa));
@@ -35,12 +35,12 @@ pub(super) async fn both_families(
                 first = &mut a => {
                     // NXDOMAIN for A is about the name and not the type. For AAAA some broken servers send it by mistake.
                     let decided = matches!(first, Ok(_) | Err(LookupError::NoSuchName(_)));
-                    let late = Question::new(name, RecordType::AAAA, clients.servers());
+                    let late = DnsQuestion::new(name, RecordType::AAAA, clients.servers());
                     let second = second_answer(decided, aaaa, late).await;
                     [Some(first), Some(second)]
                 }
                 first = &mut aaaa => {
-                    let late = Question::new(name, RecordType::A, clients.servers());
+                    let late = DnsQuestion::new(name, RecordType::A, clients.servers());
                     let second = second_answer(first.is_ok(), a, late).await;
                     [Some(second), Some(first)]
                 }
@@ -54,9 +54,9 @@ pub(super) async fn both_families(
 
 async fn second_answer(
     decided: bool,
-    second: impl Future<Output = Asked<IpAddr>>,
-    late: Question,
-) -> Asked<IpAddr> {
+    second: impl Future<Output = DnsResult<IpAddr>>,
+    late: DnsQuestion,
+) -> DnsResult<IpAddr> {
     if !decided {
         return second.await;
     }
@@ -64,8 +64,8 @@ async fn second_answer(
 }
 
 /// Why a name has no address of either family. NXDOMAIN for A is final, whatever the result for AAAA; for AAAA it is not (RFC 4074 §4.2).
-pub(super) fn miss(families: &Families) -> Miss {
-    let missed = |asked: &Option<Asked<IpAddr>>| Some(asked.as_ref()?.as_ref().err()?.miss());
+pub(super) fn miss(families: &FamilyResults) -> Miss {
+    let missed = |result: &Option<DnsResult<IpAddr>>| Some(result.as_ref()?.as_ref().err()?.miss());
     let [a, aaaa] = families;
     match missed(a) {
         Some(Miss::NxDomain) => Miss::NxDomain,
@@ -74,10 +74,15 @@ pub(super) fn miss(families: &Families) -> Miss {
 }
 
 /// The addresses of the name as written in the hosts file, which has precedence over DNS. `None`: it has none.
-pub(super) fn from_hosts(hosts: &Hosts, name: &str, ipv4: bool, ipv6: bool) -> Option<Families> {
+pub(super) fn from_hosts(
+    hosts: &Hosts,
+    name: &str,
+    ipv4: bool,
+    ipv6: bool,
+) -> Option<FamilyResults> {
     let name = Name::from_str_relaxed(name).ok()?;
-    let look = |asked: bool, kind| {
-        if !asked {
+    let lookup_family = |is_wanted: bool, kind| {
+        if !is_wanted {
             return None;
         }
         let found = hosts.lookup_static_host(&Query::query(name.clone(), kind));
@@ -87,14 +92,14 @@ pub(super) fn from_hosts(hosts: &Hosts, name: &str, ipv4: bool, ipv6: bool) -> O
             .filter_map(|record| record.data.ip_addr())
             .collect();
         if items.is_empty() {
-            let question = Question::new(&name.to_utf8(), kind, "the hosts file");
+            let question = DnsQuestion::new(&name.to_utf8(), kind, "the hosts file");
             return Some(Err(LookupError::NoRecords(question)));
         }
         // The file has no TTL; it is checked for changes instead.
         let ttl = Duration::MAX;
-        Some(Ok(Found { items, ttl }))
+        Some(Ok(RecordSet { items, ttl }))
     };
-    let families = [look(ipv4, RecordType::A), look(ipv6, RecordType::AAAA)];
+    let families = [lookup_family(ipv4, RecordType::A), lookup_family(ipv6, RecordType::AAAA)];
     let any = families.iter().flatten().any(Result::is_ok);
     any.then_some(families)
 }
@@ -103,12 +108,12 @@ pub(super) fn from_hosts(hosts: &Hosts, name: &str, ipv4: bool, ipv6: bool) -> O
 ///
 /// hickory returns the first response of several servers, even SERVFAIL or REFUSED, so a broken server that is fast hides a good one. After
 /// such a response each server is queried alone. After a time-out this is not needed, because all had their chance.
-pub(super) async fn ask<T>(
-    clients: &Clients,
+pub(super) async fn query<T>(
+    clients: &DnsClients,
     name: &str,
     kind: RecordType,
     pick: fn(&RData) -> Option<T>,
-) -> Asked<T> {
+) -> DnsResult<T> {
     let mut absolute = Name::from_str_relaxed(name).map_err(|error| LookupError::BadName {
         name: name.to_owned(),
         reason: error.to_string(),
@@ -116,7 +121,7 @@ pub(super) async fn ask<T>(
     absolute.set_fqdn(true);
     let mut failed = None;
     for upstream in &clients.in_turn {
-        let question = || Question::new(name, kind, upstream.servers());
+        let question = || DnsQuestion::new(name, kind, upstream.servers());
         let error = match upstream.lookup(&absolute, kind).await {
             Ok(lookup) => {
                 let records = lookup.answers().iter();
@@ -132,7 +137,7 @@ pub(super) async fn ask<T>(
                 if items.is_empty() {
                     return Err(LookupError::NoRecords(question()));
                 }
-                return Ok(Found { items, ttl });
+                return Ok(RecordSet { items, ttl });
             }
             Err(error) => LookupError::new(&error, question()),
         };

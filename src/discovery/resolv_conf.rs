@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_costs_itself_and_is_named() {
+    fn an_invalid_entry_is_skipped_with_a_warning() {
         let long = "x".repeat(64);
         for (line, names) in [
             (format!("search {long}.test good.test"), long.as_str()),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_utf_8_cost_their_own_word() {
+    fn invalid_utf_8_only_affects_its_own_word() {
         let conf = parse(b"# B\xfcro\nsearch b\xfcro.test good.test\nnameserver 10.0.0.1 ; \xff\n");
         assert_eq!(conf.search, ["good.test"]);
         assert_eq!(conf.servers.len(), 1);

@@ -1,11 +1,11 @@
 //! One look-up: returns the addresses of a name by family, or its SRV records, with the error for each failed query. `answer` decides what
 //! to keep after a failure.
 
-use crate::discovery::answer::{AddressAnswer, Answer, Found, Miss, ServiceRecord};
+use crate::discovery::answer::{AddressAnswer, DnsAnswer, Miss, RecordSet, ServiceRecord};
 use crate::discovery::error::LookupError;
-use crate::discovery::name_servers::{Clients, NameServers, Origin};
+use crate::discovery::name_servers::{DnsClients, NameServerSource, NameServers};
 use crate::discovery::question::{
-    Asked, Families, ask, both_families, from_hosts, miss, service_record,
+    DnsResult, FamilyResults, both_families, from_hosts, miss, query, service_record,
 };
 use crate::discovery::settings::DnsSettings;
 use hickory_resolver::proto::rr::RecordType;
@@ -41,18 +41,18 @@ impl Resolver {
     /// A resolver for the `[dns]` table. It reads no file and sends no query before the first look-up.
     pub fn new(settings: &DnsSettings) -> Self {
         let origin = if settings.servers.is_empty() {
-            Origin::System {
+            NameServerSource::System {
                 resolv_conf: PathBuf::from("/etc/resolv.conf"),
                 hosts: PathBuf::from("/etc/hosts"),
                 port: 53,
             }
         } else {
-            Origin::Configured(settings.servers.clone())
+            NameServerSource::Configured(settings.servers.clone())
         };
         Self::with_origin(settings, origin)
     }
 
-    pub(super) fn with_origin(settings: &DnsSettings, origin: Origin) -> Self {
+    pub(super) fn with_origin(settings: &DnsSettings, origin: NameServerSource) -> Self {
         let name_servers = NameServers::new(origin, settings);
         Self { shared: Arc::new(Shared { settings: settings.clone(), name_servers }) }
     }
@@ -77,21 +77,21 @@ impl Resolver {
         let clients = match self.clients() {
             Ok(clients) => clients,
             Err(error) => {
-                let families = [ipv4, ipv6].map(|asked| asked.then(|| Err(error.clone())));
+                let families = [ipv4, ipv6].map(|is_wanted| is_wanted.then(|| Err(error.clone())));
                 return summary(families, None);
             }
         };
         if let Some(families) = from_hosts(&clients.hosts, name, ipv4, ipv6) {
             return summary(families, None);
         }
-        let mut worst: Families = [None, None];
+        let mut worst: FamilyResults = [None, None];
         let mut walk = clients.rules.walk(name, known);
         while let Some(candidate) = walk.name() {
             let families = both_families(&clients, candidate, ipv4, ipv6).await;
             if families.iter().flatten().any(Result::is_ok) {
                 return summary(families, Some(candidate.to_owned()));
             }
-            walk.go_on(miss(&families));
+            walk.advance(miss(&families));
             for (kept, new) in worst.iter_mut().zip(families) {
                 keep_worst(kept, new);
             }
@@ -100,23 +100,27 @@ impl Resolver {
     }
 
     /// Looks up SRV records by the search rules. `known` is the previous [`Lookup::via`]. Cancel-safe.
-    pub async fn services(&self, name: &str, known: Option<&str>) -> Lookup<Answer<ServiceRecord>> {
+    pub async fn services(
+        &self,
+        name: &str,
+        known: Option<&str>,
+    ) -> Lookup<DnsAnswer<ServiceRecord>> {
         let clients = match self.clients() {
             Ok(clients) => clients,
             Err(error) => {
                 return Lookup { answer: Err(error.miss()), error: Some(error), via: None };
             }
         };
-        let mut worst: Option<Asked<ServiceRecord>> = None;
+        let mut worst: Option<DnsResult<ServiceRecord>> = None;
         let mut walk = clients.rules.walk(name, known);
         while let Some(candidate) = walk.name() {
-            match ask(&clients, candidate, RecordType::SRV, service_record).await {
+            match query(&clients, candidate, RecordType::SRV, service_record).await {
                 Ok(found) => {
                     let via = Some(candidate.to_owned());
                     return Lookup { answer: Ok(found), error: None, via };
                 }
                 Err(error) => {
-                    walk.go_on(error.miss());
+                    walk.advance(error.miss());
                     keep_worst(&mut worst, Some(Err(error)));
                 }
             }
@@ -164,7 +168,7 @@ impl Resolver {
         }
     }
 
-    fn clients(&self) -> Result<Arc<Clients>, LookupError> {
+    fn clients(&self) -> Result<Arc<DnsClients>, LookupError> {
         self.shared.name_servers.clients().map_err(LookupError::NoNameServer)
     }
 }
@@ -177,7 +181,7 @@ impl std::fmt::Debug for Resolver {
 
 /// The answer for an IP address, which never expires.
 fn literal(ip: IpAddr) -> Lookup<AddressAnswer> {
-    let found = Some(Ok(Found { items: vec![ip], ttl: Duration::MAX }));
+    let found = Some(Ok(RecordSet { items: vec![ip], ttl: Duration::MAX }));
     let answer = match ip {
         IpAddr::V4(_) => [found, None],
         IpAddr::V6(_) => [None, found],
@@ -186,8 +190,8 @@ fn literal(ip: IpAddr) -> Lookup<AddressAnswer> {
 }
 
 /// Keeps the worst failure of several names: one SERVFAIL among NXDOMAINs means "unknown".
-fn keep_worst<T>(kept: &mut Option<Asked<T>>, new: Option<Asked<T>>) {
-    let rank = |asked: &Option<Asked<T>>| match asked {
+fn keep_worst<T>(kept: &mut Option<DnsResult<T>>, new: Option<DnsResult<T>>) {
+    let rank = |result: &Option<DnsResult<T>>| match result {
         Some(Err(error)) => Some(error.miss()),
         _ => None,
     };
@@ -202,13 +206,13 @@ fn keep_worst<T>(kept: &mut Option<Asked<T>>, new: Option<Asked<T>>) {
     }
 }
 
-fn summary(families: Families, via: Option<String>) -> Lookup<AddressAnswer> {
+fn summary(families: FamilyResults, via: Option<String>) -> Lookup<AddressAnswer> {
     let error = families
         .iter()
         .flatten()
-        .filter_map(|asked| asked.as_ref().err())
+        .filter_map(|result| result.as_ref().err())
         .max_by_key(|e| e.miss())
         .cloned();
-    let answer = families.map(|asked| asked.map(|asked| asked.map_err(|error| error.miss())));
+    let answer = families.map(|result| result.map(|result| result.map_err(|error| error.miss())));
     Lookup { answer, error, via }
 }

@@ -1,6 +1,6 @@
 //! When to look up a name again: after its TTL, or after a failure with exponential backoff.
 
-use crate::discovery::answer::Merge;
+use crate::discovery::answer::MergeOutcome;
 use std::time::Duration;
 
 /// Maximum wait while a name has never had an answer, because the pool has no endpoints until then.
@@ -27,7 +27,7 @@ impl Schedule {
     }
 
     /// The wait after a look-up with this result.
-    pub fn next(&mut self, merge: Merge, rng: &mut fastrand::Rng) -> Duration {
+    pub fn next(&mut self, merge: MergeOutcome, rng: &mut fastrand::Rng) -> Duration {
         self.answered |= merge.ttl.is_some();
         let by_ttl = merge.ttl.map(|ttl| ttl.clamp(self.floor, self.ceiling));
         let by_retry = merge.miss.map(|_| {
@@ -57,14 +57,14 @@ mod tests {
         Schedule::new(floor, ceiling, retry)
     }
 
-    fn answered(ttl_s: u64) -> Merge {
-        Merge { ttl: Some(Duration::from_secs(ttl_s)), miss: None }
+    fn answered(ttl_s: u64) -> MergeOutcome {
+        MergeOutcome { ttl: Some(Duration::from_secs(ttl_s)), miss: None }
     }
 
-    const FAILED: Merge = Merge { ttl: None, miss: Some(Miss::Timeout) };
+    const FAILED: MergeOutcome = MergeOutcome { ttl: None, miss: Some(Miss::Timeout) };
 
     /// Checks the wait against the bounds of its jitter and returns it without.
-    fn next_s(schedule: &mut Schedule, merge: Merge, expected_s: u64) {
+    fn next_s(schedule: &mut Schedule, merge: MergeOutcome, expected_s: u64) {
         let mut rng = fastrand::Rng::with_seed(7);
         let wait = schedule.next(merge, &mut rng);
         let expected = Duration::from_secs(expected_s);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn name_without_a_first_answer_is_asked_often() {
+    fn name_without_a_first_answer_is_queried_often() {
         let mut schedule = schedule();
         for expected_s in [1, 2, 2, 2, 2] {
             next_s(&mut schedule, FAILED, expected_s);
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn stale_family_is_retried_before_the_ttl_of_the_other() {
         let mut schedule = schedule();
-        let half = Merge { ttl: Some(Duration::from_secs(30)), miss: Some(Miss::ServFail) };
+        let half = MergeOutcome { ttl: Some(Duration::from_secs(30)), miss: Some(Miss::ServFail) };
         next_s(&mut schedule, half, 1);
         next_s(&mut schedule, half, 2);
     }

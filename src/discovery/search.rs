@@ -22,24 +22,24 @@ const SEARCH_MAX: usize = 32;
 const NDOTS_MAX: usize = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Rules {
+pub(super) struct SearchRules {
     search: Vec<String>,
     ndots: usize,
 }
 
-impl Default for Rules {
+impl Default for SearchRules {
     fn default() -> Self {
         Self::new(Vec::new(), 1)
     }
 }
 
-impl Rules {
+impl SearchRules {
     pub(super) fn new(search: Vec<String>, ndots: usize) -> Self {
         Self { search, ndots: ndots.min(NDOTS_MAX) }
     }
 
     /// The names to try for `written`. `known` is the one that answered last time.
-    pub(super) fn walk(&self, written: &str, known: Option<&str>) -> Walk {
+    pub(super) fn walk(&self, written: &str, known: Option<&str>) -> SearchWalk {
         let mut names = VecDeque::with_capacity(self.search.len().min(SEARCH_MAX) + 1);
         if written.ends_with('.') {
             names.push_back(written.to_owned());
@@ -62,7 +62,7 @@ impl Rules {
                 names.push_back(format!("{written}."));
             }
         }
-        Walk {
+        SearchWalk {
             written: written.to_owned(),
             known: known.map(str::to_owned),
             names,
@@ -71,9 +71,9 @@ impl Rules {
     }
 }
 
-/// The names of one look-up, in order: query [`Walk::name`], and call [`Walk::go_on`] after a miss.
+/// The names of one look-up, in order: query [`Self::name`], and call [`Self::advance`] after a miss.
 #[derive(Clone, Debug)]
-pub(super) struct Walk {
+pub(super) struct SearchWalk {
     written: String,
     known: Option<String>,
     names: VecDeque<String>,
@@ -81,20 +81,20 @@ pub(super) struct Walk {
     in_doubt: bool,
 }
 
-impl Walk {
+impl SearchWalk {
     /// The absolute name to query, with its trailing dot.
     pub(super) fn name(&self) -> Option<&str> {
         self.names.front().map(String::as_str)
     }
 
-    /// Goes on after a miss. NXDOMAIN and NODATA are answers, so the next name is tried. After any other miss the name may exist, and
+    /// Advances after a miss. NXDOMAIN and NODATA are answers, so the next name is tried. After any other miss the name may exist, and
     /// another one must not replace it:
     /// - If the name that answered last time is still ahead, it is next.
     /// - Otherwise the walk ends if the missed name is the one that answered last time, or after a time-out, because the server would not
     ///   answer the next query either.
     /// - Otherwise the remaining search domains are tried, as in glibc: they are the operator's own. The name as written is only tried if
     ///   it has no dot. Any other may belong to a third party on the Internet, and clients would log in there.
-    pub(super) fn go_on(&mut self, miss: Miss) {
+    pub(super) fn advance(&mut self, miss: Miss) {
         let Some(missed) = self.names.pop_front() else {
             return;
         };
@@ -106,13 +106,13 @@ impl Walk {
         if let Some(position) = ahead {
             let skipped = if answered { 0 } else { position };
             self.names.drain(..skipped);
-        } else if ends_here || self.in_doubt && self.comes_to_a_stranger() {
+        } else if ends_here || self.in_doubt && self.next_may_be_third_party() {
             self.names.clear();
         }
     }
 
     /// Whether the next name is the one as written, and may belong to a third party.
-    fn comes_to_a_stranger(&self) -> bool {
+    fn next_may_be_third_party(&self) -> bool {
         let next_is_written =
             self.name().is_some_and(|next| next.strip_suffix('.') == Some(&self.written));
         next_is_written && dots(&self.written) > 0
@@ -129,8 +129,8 @@ mod tests {
 
     const CLUSTER: [&str; 3] = ["dev.svc.cluster.local", "svc.cluster.local", "cluster.local"];
 
-    fn rules(search: &[&str], ndots: usize) -> Rules {
-        Rules::new(search.iter().map(|&domain| domain.into()).collect(), ndots)
+    fn rules(search: &[&str], ndots: usize) -> SearchRules {
+        SearchRules::new(search.iter().map(|&domain| domain.into()).collect(), ndots)
     }
 
     fn check(written: &str, search: &[&str], ndots: usize, expected: &[&str]) {
@@ -170,14 +170,14 @@ mod tests {
         for miss in misses {
             let Some(name) = walk.name() else { break };
             names.push(name.to_owned());
-            walk.go_on(*miss);
+            walk.advance(*miss);
         }
         names.extend(walk.name().map(str::to_owned));
         names
     }
 
     #[test]
-    fn answers_go_on_to_the_next_name() {
+    fn nxdomain_and_nodata_advance_to_the_next_name() {
         let all = ["x.y.a.", "x.y.b.", "x.y."];
         for miss in [Miss::NoData, Miss::NxDomain] {
             assert_eq!(walked("x.y", 2, None, &[miss; 2]), all, "{miss:?}");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn doubt_never_leads_to_a_name_that_may_be_a_strangers() {
+    fn a_failure_never_leads_to_a_name_of_a_third_party() {
         for miss in [Miss::ServFail, Miss::Other] {
             // The operator's own search domains are tried, and nothing else.
             assert_eq!(walked("x.y", 2, None, &[miss; 3]), ["x.y.a.", "x.y.b."]);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn doubt_about_another_name_leads_to_the_one_that_answered() {
+    fn a_failure_of_another_name_leads_to_the_last_good_name() {
         for miss in [Miss::ServFail, Miss::Other, Miss::Timeout] {
             assert_eq!(walked("x.y", 2, Some("x.y.a."), &[miss]), ["x.y.a."]);
             assert_eq!(walked("x.y", 2, Some("x.y."), &[miss; 2]), ["x.y.a.", "x.y."]);

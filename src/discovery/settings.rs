@@ -15,7 +15,7 @@ pub enum Source {
     /// `discover = [...]`, or names among `endpoints`.
     Several {
         /// At least one name.
-        names: Vec<Named>,
+        names: Vec<NamedSource>,
         /// Fixed endpoints beside the names.
         fixed: Vec<FixedEndpoint>,
     },
@@ -23,7 +23,7 @@ pub enum Source {
 
 /// One of several names, with the settings of its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct NamedSource {
     /// What to look up.
     pub source: DnsSource,
     /// As [`FixedEndpoint::weight`]; SRV records have their own.
@@ -36,8 +36,8 @@ pub struct Named {
     pub is_endpoint: bool,
 }
 
-impl Named {
-    pub(super) fn of(&self, target: Target) -> Target {
+impl NamedSource {
+    pub(super) fn apply_to(&self, target: Target) -> Target {
         let (weight, priority) = match self.source {
             DnsSource::Addresses { .. } => (self.weight, priority(self.is_backup)),
             DnsSource::Srv { .. } => (target.weight, target.priority),

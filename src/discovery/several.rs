@@ -2,11 +2,11 @@
 //! fail.
 
 use super::dns;
-use super::dns::Lookups;
+use super::dns::LookupTask;
 use super::resolver::Resolver;
-use super::settings::{FixedEndpoint, Named};
+use super::settings::{FixedEndpoint, NamedSource};
 use super::status::Status;
-use crate::discovery::published::{ENDPOINTS_MAX, Published};
+use crate::discovery::published::{ENDPOINTS_MAX, PublishedEndpoints};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::endpoint::Target;
@@ -16,23 +16,23 @@ use tokio::task::JoinSet;
 
 /// How long to wait for the first answer of all names. The pool gets complete lists, and endpoints missing from one drain. A failed look-up
 /// counts as an answer here.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const ALL_ANSWERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same for a pool without brokers, whose clients are waiting.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Known {
+struct Aggregator {
     pool: String,
-    names: Vec<OneName>,
+    names: Vec<NameState>,
     fixed: Vec<Target>,
-    published: Published,
-    is_patient: bool,
+    published: PublishedEndpoints,
+    waits_for_all: bool,
     events: mpsc::Sender<PoolEvent>,
     status: watch::Sender<Status>,
 }
 
-struct OneName {
-    name: Named,
+struct NameState {
+    name: NamedSource,
     /// `None` before the first answer.
     answer: Option<Arc<Vec<Target>>>,
     status: Status,
@@ -41,7 +41,7 @@ struct OneName {
 /// Runs until the pool is gone. Cancel-safe.
 pub(super) async fn run(
     pool: &str,
-    (names, endpoints): (Vec<Named>, Vec<FixedEndpoint>),
+    (names, endpoints): (Vec<NamedSource>, Vec<FixedEndpoint>),
     dns: &Resolver,
     events: mpsc::Sender<PoolEvent>,
     status: watch::Sender<Status>,
@@ -49,34 +49,34 @@ pub(super) async fn run(
     // A name that was looked up before a reload keeps its last answer until the next, so that a failure just now does not drain its
     // brokers.
     let before = status.borrow().answers.clone();
-    let one_name = |name: &Named| OneName {
+    let one_name = |name: &NamedSource| NameState {
         name: name.clone(),
         answer: before.get(&name.source.to_string()).cloned(),
         status: Status::default(),
     };
-    let known = Arc::new(Mutex::new(Known {
+    let aggregator = Arc::new(Mutex::new(Aggregator {
         pool: pool.to_owned(),
         names: names.iter().map(one_name).collect(),
         fixed: dns::targets(&endpoints),
-        published: Published::default(),
-        is_patient: true,
+        published: PublishedEndpoints::default(),
+        waits_for_all: true,
         events,
         status,
     }));
     let mut tasks = JoinSet::new();
     for (index, name) in names.into_iter().enumerate() {
-        let (told, answers) = mpsc::channel(1);
-        let (reported, reports) = watch::channel(Status::default());
-        let lookups = Lookups::new(pool, name.source, dns, told, reported);
+        let (answers_tx, answers) = mpsc::channel(1);
+        let (reports_tx, reports) = watch::channel(Status::default());
+        let lookups = LookupTask::new(pool, name.source, dns, answers_tx, reports_tx);
         tasks.spawn(lookups.run());
-        tasks.spawn(follow(index, answers, reports, Arc::clone(&known)));
+        tasks.spawn(follow(index, answers, reports, Arc::clone(&aggregator)));
     }
-    let patience = if before.is_empty() { FIRST_PATIENCE } else { TIMEOUT };
-    tokio::time::sleep(patience).await;
+    let timeout = if before.is_empty() { STARTUP_TIMEOUT } else { ALL_ANSWERS_TIMEOUT };
+    tokio::time::sleep(timeout).await;
     {
-        let mut known = known.lock().await;
-        known.is_patient = false;
-        known.tell().await;
+        let mut aggregator = aggregator.lock().await;
+        aggregator.waits_for_all = false;
+        aggregator.publish().await;
     }
     while tasks.join_next().await.is_some() {}
 }
@@ -85,7 +85,7 @@ async fn follow(
     index: usize,
     mut answers: mpsc::Receiver<PoolEvent>,
     mut reports: watch::Receiver<Status>,
-    known: Arc<Mutex<Known>>,
+    aggregator: Arc<Mutex<Aggregator>>,
 ) {
     loop {
         let answer = tokio::select! {
@@ -94,30 +94,30 @@ async fn follow(
             Ok(()) = reports.changed() => None,
             else => return,
         };
-        let mut known = known.lock().await;
+        let mut aggregator = aggregator.lock().await;
         let status = reports.borrow_and_update().clone();
-        if let Some(one) = known.names.get_mut(index) {
+        if let Some(one) = aggregator.names.get_mut(index) {
             one.status = status;
             if let Some(PoolEvent::Resolved(targets)) = answer {
                 one.answer = Some(Arc::new(targets));
             }
         }
-        known.tell().await;
+        aggregator.publish().await;
     }
 }
 
-impl Known {
+impl Aggregator {
     /// Sends the combined list to the pool if it has changed.
-    async fn tell(&mut self) {
-        let has_spoken = |one: &OneName| one.answer.is_some() || one.status.last_error.is_some();
-        let is_whole = self.names.iter().all(has_spoken);
-        if is_whole || !self.is_patient {
+    async fn publish(&mut self) {
+        let has_result = |one: &NameState| one.answer.is_some() || one.status.last_error.is_some();
+        let is_complete = self.names.iter().all(has_result);
+        if is_complete || !self.waits_for_all {
             let mut all = self.fixed.clone();
             for one in &self.names {
                 let found = one.answer.iter().flat_map(|answer| answer.iter());
                 // A fixed endpoint keeps its own settings when a name resolves to the same address.
                 let found = found.filter(|found| self.fixed.iter().all(|own| own.id != found.id));
-                all.extend(found.map(|target| one.name.of(target.clone())));
+                all.extend(found.map(|target| one.name.apply_to(target.clone())));
             }
             // The answer of a name is empty when its service was withdrawn.
             let is_withdrawn = all.is_empty() && self.names.iter().all(|one| one.answer.is_some());

@@ -34,7 +34,7 @@ pub struct DiscoveryCollector(pub Vec<(String, watch::Receiver<Status>)>);
 
 impl Status {
     /// Resets the status for new settings, and keeps the counters and last answers.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self {
             lookups: self.lookups,
             answers: std::mem::take(&mut self.answers),

@@ -1,7 +1,7 @@
 //! One name server, or several that are queried at once, with or without EDNS (`discovery::edns`).
 
-use crate::discovery::edns::{EdnsMemory, Reply};
-use crate::discovery::zone::{self, Connections};
+use crate::discovery::edns::{EdnsMemory, EdnsOutcome};
+use crate::discovery::zone::{self, ZonedConnections};
 use hickory_resolver::Resolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::lookup::Lookup;
@@ -17,14 +17,14 @@ const NAMED_MAX: usize = 3;
 
 const DNS_PORT: u16 = 53;
 
-pub(super) struct Upstream {
-    with_edns: Resolver<Connections>,
-    without_edns: Resolver<Connections>,
+pub(super) struct NameServerGroup {
+    with_edns: Resolver<ZonedConnections>,
+    without_edns: Resolver<ZonedConnections>,
     memory: Mutex<EdnsMemory>,
     servers: String,
 }
 
-impl Upstream {
+impl NameServerGroup {
     pub(super) fn new(servers: &[SocketAddr], options: &ResolverOpts) -> Result<Self, String> {
         let client = |edns0| {
             let mut options = options.clone();
@@ -32,7 +32,7 @@ impl Upstream {
             let servers = servers.iter().copied().map(server).collect();
             Resolver::builder_with_config(
                 ResolverConfig::from_name_servers(servers),
-                Connections::default(),
+                ZonedConnections::default(),
             )
             .with_options(options)
             .build()
@@ -42,11 +42,11 @@ impl Upstream {
             with_edns: client(true)?,
             without_edns: client(false)?,
             memory: Mutex::default(),
-            servers: named(servers),
+            servers: describe(servers),
         })
     }
 
-    pub(super) fn explained(mut self, why: &str) -> Self {
+    pub(super) fn with_reason(mut self, why: &str) -> Self {
         self.servers = format!("{} [{why}]", self.servers);
         self
     }
@@ -56,34 +56,34 @@ impl Upstream {
     }
 
     pub(super) async fn lookup(&self, name: &Name, kind: RecordType) -> Result<Lookup, NetError> {
-        if !self.memory.lock().asks_with(Instant::now().into_std()) {
+        if !self.memory.lock().uses_edns(Instant::now().into_std()) {
             return self.without_edns.lookup(name.clone(), kind).await;
         }
         let first = self.with_edns.lookup(name.clone(), kind).await;
-        let again = self.memory.lock().heard_with(reply(&first));
+        let again = self.memory.lock().record_with_edns(classify(&first));
         if !again {
             return first;
         }
         let second = self.without_edns.lookup(name.clone(), kind).await;
-        self.memory.lock().heard_without(reply(&second), Instant::now().into_std());
-        match reply(&second) {
-            Reply::Answered => second,
+        self.memory.lock().record_without_edns(classify(&second), Instant::now().into_std());
+        match classify(&second) {
+            EdnsOutcome::Answered => second,
             // Both failed: the error of the query with EDNS is more useful.
             _ => first,
         }
     }
 }
 
-fn reply(outcome: &Result<Lookup, NetError>) -> Reply {
+fn classify(outcome: &Result<Lookup, NetError>) -> EdnsOutcome {
     match outcome {
-        Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_))) => Reply::Answered,
+        Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_))) => EdnsOutcome::Answered,
         Err(NetError::Dns(DnsError::ResponseCode(
             ResponseCode::FormErr | ResponseCode::NotImp,
-        ))) => Reply::NotUnderstood,
+        ))) => EdnsOutcome::NotUnderstood,
         Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::ServFail)) | NetError::Timeout) => {
-            Reply::Failed
+            EdnsOutcome::Failed
         }
-        Err(_) => Reply::Other,
+        Err(_) => EdnsOutcome::Other,
     }
 }
 
@@ -93,14 +93,14 @@ fn server(addr: SocketAddr) -> NameServerConfig {
     let mut tcp = ConnectionConfig::tcp();
     for connection in [&mut udp, &mut tcp] {
         connection.port = addr.port();
-        connection.bind_addr = zone::carried(addr);
+        connection.bind_addr = zone::bind_addr_for(addr);
     }
     NameServerConfig::new(addr.ip(), true, vec![udp, tcp])
 }
 
-fn named(servers: &[SocketAddr]) -> String {
+fn describe(servers: &[SocketAddr]) -> String {
     let one = |server: &SocketAddr| match server.port() {
-        DNS_PORT => zone::named(*server),
+        DNS_PORT => zone::describe(*server),
         _ => server.to_string(),
     };
     let mut names: Vec<_> = servers.iter().take(NAMED_MAX).map(one).collect();
@@ -118,7 +118,7 @@ mod tests {
     fn servers_are_named_shortly() {
         let check = |servers: &[&str], expected: &str| {
             let servers: Vec<_> = servers.iter().map(|text| text.parse().unwrap()).collect();
-            assert_eq!(named(&servers), expected);
+            assert_eq!(describe(&servers), expected);
         };
         check(&["10.0.0.1:53"], "10.0.0.1");
         check(&["10.0.0.1:5353", "[::1]:53"], "10.0.0.1:5353, ::1");

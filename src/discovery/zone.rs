@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::UdpSocket;
 
-type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The index of an interface, given by name or number. `None`: it does not exist now.
 pub(super) fn index_of(zone: &str) -> Option<u32> {
@@ -27,7 +27,7 @@ pub(super) fn index_of(zone: &str) -> Option<u32> {
 }
 
 /// `fe80::1%eth0`, or only the address without a zone.
-pub(super) fn named(server: SocketAddr) -> String {
+pub(super) fn describe(server: SocketAddr) -> String {
     let SocketAddr::V6(v6) = server else {
         return server.ip().to_string();
     };
@@ -42,8 +42,8 @@ pub(super) fn named(server: SocketAddr) -> String {
     format!("{}%{zone}", v6.ip())
 }
 
-/// The bind address that passes a server's zone to [`Connections`], because hickory leaves it unchanged.
-pub(super) fn carried(server: SocketAddr) -> Option<SocketAddr> {
+/// The bind address that passes a server's zone to [`ZonedConnections`], because hickory leaves it unchanged.
+pub(super) fn bind_addr_for(server: SocketAddr) -> Option<SocketAddr> {
     match server {
         SocketAddr::V6(v6) if v6.scope_id() != 0 => {
             let any = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, 0, 0, v6.scope_id());
@@ -54,12 +54,12 @@ pub(super) fn carried(server: SocketAddr) -> Option<SocketAddr> {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Connections(Within);
+pub(super) struct ZonedConnections(ZonedRuntime);
 
-impl ConnectionProvider for Connections {
-    type Conn = <Within as ConnectionProvider>::Conn;
-    type FutureConn = <Within as ConnectionProvider>::FutureConn;
-    type RuntimeProvider = Within;
+impl ConnectionProvider for ZonedConnections {
+    type Conn = <ZonedRuntime as ConnectionProvider>::Conn;
+    type FutureConn = <ZonedRuntime as ConnectionProvider>::FutureConn;
+    type RuntimeProvider = ZonedRuntime;
 
     fn new_connection(
         &self,
@@ -72,18 +72,18 @@ impl ConnectionProvider for Connections {
             Some(SocketAddr::V6(carried)) => carried.scope_id(),
             _ => 0,
         };
-        let within = Within { zone, tokio: self.0.tokio.clone() };
-        within.new_connection(ip, &config, context)
+        let runtime = ZonedRuntime { zone, tokio: self.0.tokio.clone() };
+        runtime.new_connection(ip, &config, context)
     }
 
-    fn runtime_provider(&self) -> &Within {
+    fn runtime_provider(&self) -> &ZonedRuntime {
         &self.0
     }
 }
 
 /// Tokio's sockets, with peers in one zone; 0: no zone.
 #[derive(Clone, Default)]
-pub(super) struct Within {
+pub(super) struct ZonedRuntime {
     zone: u32,
     tokio: TokioRuntimeProvider,
 }
@@ -93,14 +93,14 @@ pub(super) struct ZonedSocket {
     socket: UdpSocket,
 }
 
-fn within(zone: u32, mut server: SocketAddr) -> SocketAddr {
+fn with_zone(zone: u32, mut server: SocketAddr) -> SocketAddr {
     if let SocketAddr::V6(v6) = &mut server {
         v6.set_scope_id(zone);
     }
     server
 }
 
-impl RuntimeProvider for Within {
+impl RuntimeProvider for ZonedRuntime {
     type Handle = TokioHandle;
     type Timer = TokioTime;
     type Udp = ZonedSocket;
@@ -115,11 +115,15 @@ impl RuntimeProvider for Within {
         server: SocketAddr,
         local: Option<SocketAddr>,
         timeout: Option<Duration>,
-    ) -> Pending<io::Result<Self::Tcp>> {
-        self.tokio.connect_tcp(within(self.zone, server), local, timeout)
+    ) -> BoxFuture<io::Result<Self::Tcp>> {
+        self.tokio.connect_tcp(with_zone(self.zone, server), local, timeout)
     }
 
-    fn bind_udp(&self, local: SocketAddr, server: SocketAddr) -> Pending<io::Result<ZonedSocket>> {
+    fn bind_udp(
+        &self,
+        local: SocketAddr,
+        server: SocketAddr,
+    ) -> BoxFuture<io::Result<ZonedSocket>> {
         let (zone, binding) = (self.zone, self.tokio.bind_udp(local, server));
         Box::pin(async move {
             let socket = binding.await?;
@@ -145,6 +149,6 @@ impl DnsUdpSocket for ZonedSocket {
         bytes: &[u8],
         server: SocketAddr,
     ) -> Poll<io::Result<usize>> {
-        self.socket.poll_send_to(context, bytes, within(self.zone, server))
+        self.socket.poll_send_to(context, bytes, with_zone(self.zone, server))
     }
 }

@@ -1,9 +1,9 @@
 //! One task per endpoint: probe, send the result to the pool, wait.
 
-use super::outcome::{Kind, Outcome};
-use super::pace::Pace;
+use super::outcome::{ProbeOutcome, ProbeOutcomeKind};
+use super::pace::ProbePace;
 use super::prober::Prober;
-use super::stats::Stats;
+use super::stats::ProbeStats;
 use std::sync::Arc;
 use tidegate_tier::endpoint::Target;
 use tidegate_tier::event::PoolEvent;
@@ -15,11 +15,11 @@ pub(super) struct Checker<P> {
     pub(super) pool: String,
     pub(super) target: Target,
     pub(super) prober: Arc<P>,
-    pub(super) pace: Pace,
+    pub(super) pace: ProbePace,
     pub(super) events: mpsc::Sender<PoolEvent>,
     /// Holds one permit at most: any number of requests during a probe cause one more probe.
     pub(super) recheck: Arc<Notify>,
-    pub(super) stats: Arc<Stats>,
+    pub(super) stats: Arc<ProbeStats>,
 }
 
 impl<P: Prober> Checker<P> {
@@ -30,17 +30,17 @@ impl<P: Prober> Checker<P> {
     }
 
     async fn check_for_ever(mut self) {
-        let mut said = None;
+        let mut logged = None;
         loop {
             let started = Instant::now();
             let outcome = self.prober.probe(&self.target).await;
             let ended = Instant::now();
-            let kind = Kind::of(&outcome);
+            let kind = ProbeOutcomeKind::of(&outcome);
             self.stats.record(self.target.id, kind, ended - started);
-            if let Some((message, reason)) = news(&outcome, &mut said) {
+            if let Some((message, reason)) = new_warning(&outcome, &mut logged) {
                 tracing::warn!(pool = self.pool, endpoint = %self.target.id, reason, "{message}");
             }
-            if let Outcome::Verdict { result, .. } = outcome {
+            if let ProbeOutcome::Verdict { result, .. } = outcome {
                 tracing::debug!(pool = self.pool, endpoint = %self.target.id, ?result, "probed");
                 // When the queue is full the checker waits, so that it probes no faster than the pool processes results.
                 if self.events.send(PoolEvent::Probed(self.target.id, result)).await.is_err() {
@@ -59,15 +59,18 @@ impl<P: Prober> Checker<P> {
 }
 
 /// The problem that the operator should fix, if it is new or differs from the last one.
-fn news<'a>(outcome: &'a Outcome, said: &mut Option<String>) -> Option<(&'static str, &'a str)> {
+fn new_warning<'a>(
+    outcome: &'a ProbeOutcome,
+    logged: &mut Option<String>,
+) -> Option<(&'static str, &'a str)> {
     let (message, now) = match outcome {
-        Outcome::Verdict { advice, .. } => ("probe credentials refused", advice.as_deref()),
-        Outcome::Local(reason) => ("probe not made", Some(reason.as_str())),
+        ProbeOutcome::Verdict { advice, .. } => ("probe credentials refused", advice.as_deref()),
+        ProbeOutcome::Local(reason) => ("probe not made", Some(reason.as_str())),
     };
-    if now == said.as_deref() {
+    if now == logged.as_deref() {
         return None;
     }
-    *said = now.map(str::to_owned);
+    *logged = now.map(str::to_owned);
     now.map(|reason| (message, reason))
 }
 
@@ -78,12 +81,12 @@ mod tests {
     use tidegate_tier::event::ProbeResult;
 
     #[test]
-    fn a_warning_is_said_once_until_it_changes_or_comes_back() {
-        let outcome = |advice: Option<&str>| Outcome::Verdict {
+    fn a_warning_is_logged_once_until_it_changes_or_comes_back() {
+        let outcome = |advice: Option<&str>| ProbeOutcome::Verdict {
             result: ProbeResult::Up(Duration::ZERO),
             advice: advice.map(str::to_owned),
         };
-        let mut said = None;
+        let mut logged = None;
         for (outcome, expected) in [
             (outcome(None), None),
             (outcome(Some("0x86")), Some("0x86")),
@@ -91,10 +94,10 @@ mod tests {
             (outcome(Some("0x87")), Some("0x87")),
             (outcome(None), None),
             (outcome(Some("0x87")), Some("0x87")),
-            (Outcome::Local("no port".to_owned()), Some("no port")),
-            (Outcome::Local("no port".to_owned()), None),
+            (ProbeOutcome::Local("no port".to_owned()), Some("no port")),
+            (ProbeOutcome::Local("no port".to_owned()), None),
         ] {
-            assert_eq!(news(&outcome, &mut said).map(|(_, reason)| reason), expected);
+            assert_eq!(new_warning(&outcome, &mut logged).map(|(_, reason)| reason), expected);
         }
     }
 }

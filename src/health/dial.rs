@@ -1,7 +1,7 @@
 //! What all probes share: the deadline, the connect, the PROXY header, TLS and an orderly close.
 
-use super::outcome::{CONNECT, Failure};
-use super::{ProxyHeader, Sealing};
+use super::outcome::{CONNECT, ProbeError};
+use super::{ProbeTls, ProxyHeader};
 use crate::local;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,16 +17,16 @@ use tokio_util::either::Either;
 /// How long a probe waits after its verdict for the end of a body or the endpoint's FIN.
 const GRACE: Duration = Duration::from_millis(200);
 
-const FAREWELL_BYTES_MAX: usize = 8 * 1024;
+const DISCARD_BYTES_MAX: usize = 8 * 1024;
 
 /// The deadline of a whole probe, which bounds every wait.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deadline {
+pub(super) struct ProbeDeadline {
     started: Instant,
     timeout: Duration,
 }
 
-impl Deadline {
+impl ProbeDeadline {
     pub(super) fn start(timeout: Duration) -> Self {
         Self { started: Instant::now(), timeout }
     }
@@ -39,14 +39,14 @@ impl Deadline {
         &self,
         step: &'static str,
         future: impl Future<Output = T>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ProbeError> {
         timeout_at(self.started + self.timeout, future)
             .await
-            .map_err(|_| Failure::TimedOut { step, timeout: self.timeout })
+            .map_err(|_| ProbeError::TimedOut { step, timeout: self.timeout })
     }
 
     /// Waits for something that cannot change the verdict: [`GRACE`] at most, and never beyond the deadline.
-    pub(super) async fn courtesy(&self, future: impl Future<Output = ()>) {
+    pub(super) async fn within_grace(&self, future: impl Future<Output = ()>) {
         let at = (Instant::now() + GRACE).min(self.started + self.timeout);
         // A time-out does not change the verdict.
         timeout_at(at, future).await.unwrap_or(());
@@ -56,7 +56,7 @@ impl Deadline {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectOptions<'a> {
     pub(super) header: ProxyHeader,
-    pub(super) tls: Option<&'a Sealing>,
+    pub(super) tls: Option<&'a ProbeTls>,
     /// The broker's address for `tls`, if the connection goes to another one.
     pub(super) known_as: Option<SocketAddr>,
     /// Local addresses: the first one that has a free port is used.
@@ -73,7 +73,7 @@ impl From<ProxyHeader> for ConnectOptions<'_> {
 
 async fn connect(addr: SocketAddr, sources: &[IpAddr]) -> io::Result<TcpStream> {
     let mut last = None;
-    for source in local::towards(sources, addr) {
+    for source in local::for_broker(sources, addr) {
         let socket = match addr {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
@@ -93,40 +93,41 @@ async fn connect(addr: SocketAddr, sources: &[IpAddr]) -> io::Result<TcpStream> 
     }
 }
 
-pub(super) type Wire = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(super) type ProbeStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 pub(super) async fn open(
     addr: SocketAddr,
-    door: impl Into<ConnectOptions<'_>>,
-    deadline: &Deadline,
-) -> Result<Wire, Failure> {
-    let ConnectOptions { header, tls, known_as, sources, .. } = door.into();
+    connect_options: impl Into<ConnectOptions<'_>>,
+    deadline: &ProbeDeadline,
+) -> Result<ProbeStream, ProbeError> {
+    let ConnectOptions { header, tls, known_as, sources, .. } = connect_options.into();
     let connected = deadline.bound(CONNECT, connect(addr, sources)).await?;
-    let stream = connected.map_err(|error| Failure::io(CONNECT, &error))?;
+    let stream = connected.map_err(|error| ProbeError::io(CONNECT, &error))?;
     // Otherwise Nagle's algorithm delays a second small write until the first is acknowledged.
-    stream.set_nodelay(true).map_err(|error| Failure::io(CONNECT, &error))?;
+    stream.set_nodelay(true).map_err(|error| ProbeError::io(CONNECT, &error))?;
     let local = stream.local_addr();
-    let mut wire = Wire::Left(stream);
+    let mut probe_stream = ProbeStream::Left(stream);
     if header != ProxyHeader::None {
-        let local = local.map_err(|error| Failure::io(CONNECT, &error))?;
-        send(&mut wire, &proxy_header(header, local, addr), deadline).await?;
+        let local = local.map_err(|error| ProbeError::io(CONNECT, &error))?;
+        send(&mut probe_stream, &proxy_header(header, local, addr), deadline).await?;
     }
-    match (wire, tls) {
-        (Wire::Left(stream), Some(sealing)) => {
-            let (config, name) = sealing.towards(known_as.unwrap_or(addr));
-            let shaking = TlsConnector::from(config).connect(name, stream);
-            let shaken = deadline.bound("TLS", shaking).await?;
-            let sealed = shaken.map_err(|error| Failure::Answer(format!("TLS: {error}")))?;
-            Ok(Wire::Right(Box::new(sealed)))
+    match (probe_stream, tls) {
+        (ProbeStream::Left(stream), Some(probe_tls)) => {
+            let (config, name) = probe_tls.for_broker(known_as.unwrap_or(addr));
+            let handshake = TlsConnector::from(config).connect(name, stream);
+            let result = deadline.bound("TLS", handshake).await?;
+            let tls_stream =
+                result.map_err(|error| ProbeError::BadResponse(format!("TLS: {error}")))?;
+            Ok(ProbeStream::Right(Box::new(tls_stream)))
         }
-        (wire, _) => Ok(wire),
+        (probe_stream, _) => Ok(probe_stream),
     }
 }
 
 /// The PROXY header of a probe from `local` to `remote`, the two ends of its socket.
 fn proxy_header(header: ProxyHeader, local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
     let addresses =
-        Header { source: local, destination: remote, tls: None, passed_on: Tlvs::EMPTY };
+        Header { source: local, destination: remote, tls: None, forwarded: Tlvs::EMPTY };
     match header {
         ProxyHeader::None => Vec::new(),
         ProxyHeader::V1 => encode_v1(&addresses),
@@ -136,23 +137,23 @@ fn proxy_header(header: ProxyHeader, local: SocketAddr, remote: SocketAddr) -> V
 }
 
 pub(super) async fn send(
-    stream: &mut Wire,
+    stream: &mut ProbeStream,
     bytes: &[u8],
-    deadline: &Deadline,
-) -> Result<(), Failure> {
+    deadline: &ProbeDeadline,
+) -> Result<(), ProbeError> {
     let sent = deadline.bound("send", stream.write_all(bytes)).await?;
-    sent.map_err(|error| Failure::io("send", &error))
+    sent.map_err(|error| ProbeError::io("send", &error))
 }
 
 /// Sends a FIN and waits shortly for the endpoint's. Closing a socket with unread bytes would send a RST, which brokers log at every probe.
-pub(super) async fn close(mut stream: Wire, deadline: &Deadline) {
+pub(super) async fn close(mut stream: ProbeStream, deadline: &ProbeDeadline) {
     deadline
-        .courtesy(async {
+        .within_grace(async {
             if stream.shutdown().await.is_err() {
                 return;
             }
             let mut buffer = [0; 512];
-            let mut left = FAREWELL_BYTES_MAX;
+            let mut left = DISCARD_BYTES_MAX;
             while let Ok(count @ 1..) = stream.read(&mut buffer).await {
                 left = left.saturating_sub(count);
                 if left == 0 {

@@ -6,8 +6,8 @@
 //! Not supported on purpose: redirects, keep-alive between probes (the connect is part of the check), and TLS on other ports than the
 //! pool's own.
 
-use super::dial::{self, ConnectOptions, Deadline};
-use super::outcome::{Failure, REASON_BYTES_MAX, printable};
+use super::dial::{self, ConnectOptions, ProbeDeadline};
+use super::outcome::{ProbeError, REASON_BYTES_MAX, printable};
 use super::tcp;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
@@ -31,20 +31,20 @@ const BODY_BYTES_MAX: usize = 8 * 1024;
 
 /// The fields of [`Probe::Http`](super::Probe::Http).
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question<'a> {
+pub(super) struct HttpProbe<'a> {
     pub(super) path: &'a str,
     pub(super) port: Option<u16>,
     pub(super) expected_status: u16,
     pub(super) drain_status: Option<u16>,
     pub(super) fallback_path: Option<&'a str>,
     /// The pool's; only used for the pool's own port, because no other port of a broker expects it.
-    pub(super) door: ConnectOptions<'a>,
+    pub(super) connect_options: ConnectOptions<'a>,
 }
 
-struct Answer {
+struct ProbeResponse {
     status: u16,
     took: Duration,
-    words: String,
+    body_text: String,
 }
 
 /// Requests `path`, and the fallback path after a 404. If that succeeds on another port than the pool's own, the pool's port must accept a
@@ -53,21 +53,21 @@ struct Answer {
 /// detection of a dead broker. One deadline covers everything.
 pub(super) async fn probe(
     target: &Target,
-    question: Question<'_>,
-    deadline: &Deadline,
-) -> Result<ProbeResult, Failure> {
-    let result = ask_api(target, question, deadline).await;
+    http_probe: HttpProbe<'_>,
+    deadline: &ProbeDeadline,
+) -> Result<ProbeResult, ProbeError> {
+    let result = query_api(target, http_probe, deadline).await;
     let addr = target.id.addr();
-    let Some(port) = question.port.filter(|port| *port != addr.port()) else {
+    let Some(port) = http_probe.port.filter(|port| *port != addr.port()) else {
         return result;
     };
     match result {
         Ok(ProbeResult::Up(took)) => {
-            tcp::probe(addr, question.door, deadline).await?;
+            tcp::probe(addr, http_probe.connect_options, deadline).await?;
             Ok(ProbeResult::Up(took))
         }
-        Err(Failure::Refused) => {
-            tcp::probe(addr, question.door, deadline).await?;
+        Err(ProbeError::Refused) => {
+            tcp::probe(addr, http_probe.connect_options, deadline).await?;
             Ok(ProbeResult::PortOnly(closed_api(port, addr.port())))
         }
         result => result,
@@ -82,62 +82,63 @@ fn closed_api(port: u16, own: u16) -> String {
     )
 }
 
-async fn ask_api(
+async fn query_api(
     target: &Target,
-    question: Question<'_>,
-    deadline: &Deadline,
-) -> Result<ProbeResult, Failure> {
-    let answer = get(target, question, question.path, deadline).await?;
-    let status = answer.status;
-    if status == question.expected_status {
-        return Ok(ProbeResult::Up(answer.took));
+    http_probe: HttpProbe<'_>,
+    deadline: &ProbeDeadline,
+) -> Result<ProbeResult, ProbeError> {
+    let response = get(target, http_probe, http_probe.path, deadline).await?;
+    let status = response.status;
+    if status == http_probe.expected_status {
+        return Ok(ProbeResult::Up(response.took));
     }
-    if Some(status) == question.drain_status {
-        return Ok(ProbeResult::Draining(describe(&answer)));
+    if Some(status) == http_probe.drain_status {
+        return Ok(ProbeResult::Draining(describe(&response)));
     }
-    match question.fallback_path {
+    match http_probe.fallback_path {
         Some(path) if status == StatusCode::NOT_FOUND => {
-            let answer = get(target, question, path, deadline).await?;
-            if answer.status == StatusCode::OK {
-                Ok(ProbeResult::Up(answer.took))
+            let response = get(target, http_probe, path, deadline).await?;
+            if response.status == StatusCode::OK {
+                Ok(ProbeResult::Up(response.took))
             } else {
-                Err(Failure::Answer(format!("{path}: {}", describe(&answer))))
+                Err(ProbeError::BadResponse(format!("{path}: {}", describe(&response))))
             }
         }
-        _ => Err(Failure::Answer(describe(&answer))),
+        _ => Err(ProbeError::BadResponse(describe(&response))),
     }
 }
 
-fn describe(answer: &Answer) -> String {
-    let text = if answer.words.is_empty() {
-        format!("status {}", answer.status)
+fn describe(response: &ProbeResponse) -> String {
+    let text = if response.body_text.is_empty() {
+        format!("status {}", response.status)
     } else {
-        format!("status {}: {}", answer.status, answer.words)
+        format!("status {}: {}", response.status, response.body_text)
     };
     printable(text.as_bytes())
 }
 
 async fn get(
     target: &Target,
-    question: Question<'_>,
+    http_probe: HttpProbe<'_>,
     path: &str,
-    deadline: &Deadline,
-) -> Result<Answer, Failure> {
+    deadline: &ProbeDeadline,
+) -> Result<ProbeResponse, ProbeError> {
     let own_port = target.id.addr().port();
-    let port = question.port.unwrap_or(own_port);
-    let door = if port == own_port { question.door } else { ConnectOptions::default() };
+    let port = http_probe.port.unwrap_or(own_port);
+    let connect_options =
+        if port == own_port { http_probe.connect_options } else { ConnectOptions::default() };
     let read = async |status, took, body| {
-        let mut words = Vec::new();
-        deadline.courtesy(read_words(body, &mut words)).await;
-        Answer { status, took, words: printable(&words) }
+        let mut body_text = Vec::new();
+        deadline.within_grace(read_body_text(body, &mut body_text)).await;
+        ProbeResponse { status, took, body_text: printable(&body_text) }
     };
-    let place = Place { port, door, path, authorization: None };
-    request(target, place, deadline, read).await
+    let options = RequestOptions { port, connect_options, path, authorization: None };
+    request(target, options, deadline, read).await
 }
 
-pub(super) struct Place<'a> {
+pub(super) struct RequestOptions<'a> {
     pub(super) port: u16,
-    pub(super) door: ConnectOptions<'a>,
+    pub(super) connect_options: ConnectOptions<'a>,
     pub(super) path: &'a str,
     pub(super) authorization: Option<HeaderValue>,
 }
@@ -145,23 +146,23 @@ pub(super) struct Place<'a> {
 /// One request on its own connection. `read` gets the status, the time until it arrived, and the body.
 pub(super) async fn request<T>(
     target: &Target,
-    place: Place<'_>,
-    deadline: &Deadline,
+    options: RequestOptions<'_>,
+    deadline: &ProbeDeadline,
     read: impl AsyncFnOnce(u16, Duration, Incoming) -> T,
-) -> Result<T, Failure> {
-    let Place { port, door, path, authorization } = place;
+) -> Result<T, ProbeError> {
+    let RequestOptions { port, connect_options, path, authorization } = options;
     let addr = SocketAddr::new(target.id.addr().ip(), port);
     let mut request = Request::get(path)
         .header(HOST, host(&target.name, addr))
         .header(USER_AGENT, "tidegate")
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())
-        .map_err(|_| Failure::Local(format!("{path} is no path of a URL")))?;
+        .map_err(|_| ProbeError::Local(format!("{path} is no path of a URL")))?;
     if let Some(authorization) = authorization {
         request.headers_mut().insert(AUTHORIZATION, authorization);
     }
 
-    let stream = dial::open(addr, door, deadline).await?;
+    let stream = dial::open(addr, connect_options, deadline).await?;
     let mut builder = http1::Builder::new();
     builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
     let opened = deadline.bound("response", builder.handshake(TokioIo::new(stream))).await?;
@@ -179,20 +180,20 @@ pub(super) async fn request<T>(
         pending::<Infallible>().await
     };
     tokio::select! {
-        answer = exchange => answer,
+        result = exchange => result,
         never = driver => match never {},
     }
 }
 
 /// Reads the body to its end or limit, and keeps the part that can be displayed.
-async fn read_words(mut body: Incoming, words: &mut Vec<u8>) {
+async fn read_body_text(mut body: Incoming, body_text: &mut Vec<u8>) {
     let mut left = BODY_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let Some(data) = frame.data_ref() else {
             continue;
         };
-        let wanted = (2 * REASON_BYTES_MAX).saturating_sub(words.len()).min(data.len());
-        words.extend_from_slice(&data[..wanted]);
+        let wanted = (2 * REASON_BYTES_MAX).saturating_sub(body_text.len()).min(data.len());
+        body_text.extend_from_slice(&data[..wanted]);
         left = left.saturating_sub(data.len());
         if left == 0 {
             return;
@@ -207,27 +208,27 @@ fn host(name: &str, addr: SocketAddr) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static("endpoint"))
 }
 
-fn broken(error: &hyper::Error) -> Failure {
+fn broken(error: &hyper::Error) -> ProbeError {
     // hyper's own message is short ("connection closed before message completed"). Its cause only matters when it is an I/O error.
     match std::error::Error::source(error).and_then(|source| source.downcast_ref()) {
-        Some(cause) => Failure::io("response", cause),
-        None => Failure::Broken { step: "response", what: format!("unreadable: {error}") },
+        Some(cause) => ProbeError::io("response", cause),
+        None => ProbeError::Broken { step: "response", what: format!("unreadable: {error}") },
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::ProxyHeader;
-    use super::super::testing::{Fake, closed_port, impatient, patient};
+    use super::super::testing::{FakeEndpoint, closed_port, long_deadline, short_deadline};
     use super::*;
 
-    const QUESTION: Question<'_> = Question {
+    const HTTP_PROBE: HttpProbe<'_> = HttpProbe {
         path: "/check",
         port: None,
         expected_status: 200,
         drain_status: Some(503),
         fallback_path: Some("/status"),
-        door: ConnectOptions {
+        connect_options: ConnectOptions {
             header: ProxyHeader::None,
             tls: None,
             known_as: None,
@@ -236,7 +237,7 @@ mod tests {
         },
     };
 
-    fn asked(received: &[u8]) -> bool {
+    fn is_complete(received: &[u8]) -> bool {
         received.ends_with(b"\r\n\r\n")
     }
 
@@ -244,24 +245,27 @@ mod tests {
         Target::plain(addr.into())
     }
 
-    async fn ask(question: Question<'_>, reply: &[u8]) -> (String, Result<ProbeResult, Failure>) {
-        let fake = Fake::bind().await;
+    async fn run_probe(
+        http_probe: HttpProbe<'_>,
+        reply: &[u8],
+    ) -> (String, Result<ProbeResult, ProbeError>) {
+        let fake = FakeEndpoint::bind().await;
         let target = target(fake.addr());
-        let deadline = patient();
+        let deadline = long_deadline();
         let (received, result) =
-            tokio::join!(fake.serve(asked, reply), probe(&target, question, &deadline));
+            tokio::join!(fake.serve(is_complete, reply), probe(&target, http_probe, &deadline));
         (String::from_utf8_lossy(&received).into_owned(), result)
     }
 
     #[tokio::test]
     async fn the_expected_status_is_up() {
-        let fake = Fake::bind().await;
+        let fake = FakeEndpoint::bind().await;
         let mut target = target(fake.addr());
         target.name = "emqx.internal.".to_owned();
-        let deadline = patient();
+        let deadline = long_deadline();
         let (received, result) = tokio::join!(
-            fake.serve(asked, b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"),
-            probe(&target, QUESTION, &deadline)
+            fake.serve(is_complete, b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"),
+            probe(&target, HTTP_PROBE, &deadline)
         );
         assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}");
         let port = fake.addr().port();
@@ -274,16 +278,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn evacuation_is_drain_with_the_words_of_the_broker() {
+    async fn evacuation_is_draining_with_the_body_as_reason() {
         let reply =
             b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 15\r\n\r\nNODE_EVACUATING";
-        let (_, result) = ask(QUESTION, reply).await;
+        let (_, result) = run_probe(HTTP_PROBE, reply).await;
         assert_eq!(
             result.unwrap(),
             ProbeResult::Draining("status 503: NODE_EVACUATING".to_owned())
         );
-        let strict = Question { drain_status: None, ..QUESTION };
-        let (_, result) = ask(strict, reply).await;
+        let strict = HttpProbe { drain_status: None, ..HTTP_PROBE };
+        let (_, result) = run_probe(strict, reply).await;
         assert_eq!(result.unwrap_err().to_string(), "status 503: NODE_EVACUATING");
     }
 
@@ -294,27 +298,27 @@ mod tests {
             (b"HTTP/1.1 204 No Content\r\n\r\n", "status 204"),
             (b"HTTP/1.1 302 Found\r\nlocation: /\r\ncontent-length: 0\r\n\r\n", "status 302"),
         ] {
-            let (_, result) = ask(QUESTION, reply).await;
+            let (_, result) = run_probe(HTTP_PROBE, reply).await;
             assert_eq!(result.unwrap_err().to_string(), expected);
         }
     }
 
     #[tokio::test]
-    async fn the_fallback_is_asked_after_404() {
+    async fn the_fallback_is_requested_after_404() {
         const NOT_FOUND: &[u8] = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
         for (second, expected) in [
             (&b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"[..], None),
             (b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n", Some("/status: status 503")),
             (NOT_FOUND, Some("/status: status 404")),
         ] {
-            let fake = Fake::bind().await;
+            let fake = FakeEndpoint::bind().await;
             let target = target(fake.addr());
-            let deadline = patient();
+            let deadline = long_deadline();
             let served = async {
-                let first = fake.serve(asked, NOT_FOUND).await;
-                (first, fake.serve(asked, second).await)
+                let first = fake.serve(is_complete, NOT_FOUND).await;
+                (first, fake.serve(is_complete, second).await)
             };
-            let (received, result) = tokio::join!(served, probe(&target, QUESTION, &deadline));
+            let (received, result) = tokio::join!(served, probe(&target, HTTP_PROBE, &deadline));
             assert!(received.0.starts_with(b"GET /check "));
             assert!(received.1.starts_with(b"GET /status "));
             match expected {
@@ -322,8 +326,8 @@ mod tests {
                 Some(reason) => assert_eq!(result.unwrap_err().to_string(), reason),
             }
         }
-        let without = Question { fallback_path: None, ..QUESTION };
-        let (_, result) = ask(without, NOT_FOUND).await;
+        let without = HttpProbe { fallback_path: None, ..HTTP_PROBE };
+        let (_, result) = run_probe(without, NOT_FOUND).await;
         assert_eq!(result.unwrap_err().to_string(), "status 404");
     }
 
@@ -331,7 +335,7 @@ mod tests {
     async fn a_huge_body_is_cut_and_shown_in_part() {
         let mut reply = b"HTTP/1.1 503 Busy\r\ncontent-length: 10000000\r\n\r\n".to_vec();
         reply.extend(b"x".repeat(4_000_000));
-        let (_, result) = ask(QUESTION, &reply).await;
+        let (_, result) = run_probe(HTTP_PROBE, &reply).await;
         let Ok(ProbeResult::Draining(reason)) = result else { panic!("{result:?}") };
         assert_eq!(reason.len(), REASON_BYTES_MAX);
         assert!(reason.starts_with("status 503: xxx"));
@@ -342,7 +346,7 @@ mod tests {
         let endless = [&b"HTTP/1.1 200 OK\r\n"[..], &b"a: b\r\n".repeat(100_000)].concat();
         let long = [&b"HTTP/1.1 200 OK\r\na: "[..], &b"b".repeat(1_000_000)].concat();
         for reply in [&b"\x20\x02\x00\x00 not http at all\r\n\r\n"[..], b"", &endless, &long] {
-            let (_, result) = ask(QUESTION, reply).await;
+            let (_, result) = run_probe(HTTP_PROBE, reply).await;
             let reason = result.unwrap_err().to_string();
             assert!(reason.starts_with("response "), "{reason}");
         }
@@ -350,32 +354,35 @@ mod tests {
 
     #[tokio::test]
     async fn silence_is_down_at_the_deadline() {
-        let fake = Fake::bind().await;
+        let fake = FakeEndpoint::bind().await;
         let target = target(fake.addr());
-        let deadline = impatient();
+        let deadline = short_deadline();
         let (_, result) =
-            tokio::join!(fake.serve(|_| false, b""), probe(&target, QUESTION, &deadline));
+            tokio::join!(fake.serve(|_| false, b""), probe(&target, HTTP_PROBE, &deadline));
         assert_eq!(result.unwrap_err().to_string(), "response timed out after 50ms");
     }
 
     #[tokio::test]
-    async fn another_port_is_asked_without_a_proxy_header_and_the_own_one_is_open() {
-        let (fake, own) = (Fake::bind().await, Fake::bind().await);
-        let deadline = patient();
+    async fn another_port_gets_no_proxy_header_and_the_own_port_must_be_open() {
+        let (fake, own) = (FakeEndpoint::bind().await, FakeEndpoint::bind().await);
+        let deadline = long_deadline();
         let target = target(own.addr());
-        let question =
-            Question { port: Some(fake.addr().port()), door: ProxyHeader::V2.into(), ..QUESTION };
+        let http_probe = HttpProbe {
+            port: Some(fake.addr().port()),
+            connect_options: ProxyHeader::V2.into(),
+            ..HTTP_PROBE
+        };
         let reply = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         let (received, _, result) = tokio::join!(
-            fake.serve(asked, reply),
+            fake.serve(is_complete, reply),
             own.serve(|_| true, b""),
-            probe(&target, question, &deadline)
+            probe(&target, http_probe, &deadline)
         );
         assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}");
         assert!(received.starts_with(b"GET "));
 
-        let closed = Question { port: Some(closed_port().port()), ..question };
-        let own = Fake::bind().await;
+        let closed = HttpProbe { port: Some(closed_port().port()), ..http_probe };
+        let own = FakeEndpoint::bind().await;
         let target = self::target(own.addr());
         let (_, result) = tokio::join!(own.serve(|_| true, b""), probe(&target, closed, &deadline));
         let Ok(ProbeResult::PortOnly(why)) = result else {
@@ -387,19 +394,19 @@ mod tests {
         assert_eq!(result.unwrap_err().to_string(), "connect refused");
         assert!(closed_api(u16::MAX, u16::MAX).len() <= REASON_BYTES_MAX);
 
-        let fake = Fake::bind().await;
-        let question = Question { port: Some(fake.addr().port()), ..question };
+        let fake = FakeEndpoint::bind().await;
+        let http_probe = HttpProbe { port: Some(fake.addr().port()), ..http_probe };
         let target = self::target(closed_port());
         let (_, result) =
-            tokio::join!(fake.serve(asked, reply), probe(&target, question, &deadline));
+            tokio::join!(fake.serve(is_complete, reply), probe(&target, http_probe, &deadline));
         assert_eq!(result.unwrap_err().to_string(), "connect refused");
     }
 
     #[tokio::test]
     async fn the_pools_own_port_gets_the_proxy_header() {
-        let question = Question { door: ProxyHeader::V2.into(), ..QUESTION };
+        let http_probe = HttpProbe { connect_options: ProxyHeader::V2.into(), ..HTTP_PROBE };
         let reply = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-        let (received, result) = ask(question, reply).await;
+        let (received, result) = run_probe(http_probe, reply).await;
         assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}");
         assert!(received.starts_with("\r\n\r\n\0\r\nQUIT\n"), "{received:?}");
     }

@@ -1,111 +1,117 @@
 //! A connection that carries MQTT to a broker, directly or in a WebSocket.
 
-use super::dial::{self, ConnectOptions, Deadline, Wire};
-use super::outcome::Failure;
+use super::dial::{self, ConnectOptions, ProbeDeadline, ProbeStream};
+use super::outcome::ProbeError;
 use std::net::SocketAddr;
-use tidegate_wire::websocket::{CloseCode, Frames, UpgradeRequest, read_answer};
+use tidegate_wire::websocket::{CloseCode, Frames, UpgradeRequest, read_response};
 use tokio::io::AsyncReadExt;
 
 const UPGRADE: &str = "WebSocket";
 
-pub(super) struct Line {
-    wire: Wire,
+pub(super) struct MqttConnection {
+    stream: ProbeStream,
     frames: Option<Frames>,
 }
 
-impl Line {
+impl MqttConnection {
     /// Connects as for clients.
     pub(super) async fn open(
         addr: SocketAddr,
-        door: ConnectOptions<'_>,
-        deadline: &Deadline,
-    ) -> Result<Self, Failure> {
-        let path = door.websocket;
-        let wire = dial::open(addr, door, deadline).await?;
-        let mut line = Self { wire, frames: None };
+        connect_options: ConnectOptions<'_>,
+        deadline: &ProbeDeadline,
+    ) -> Result<Self, ProbeError> {
+        let path = connect_options.websocket;
+        let stream = dial::open(addr, connect_options, deadline).await?;
+        let mut connection = Self { stream, frames: None };
         if let Some(path) = path {
-            line.upgrade(addr, path, deadline).await?;
+            connection.upgrade(addr, path, deadline).await?;
         }
-        Ok(line)
+        Ok(connection)
     }
 
     async fn upgrade(
         &mut self,
         host: SocketAddr,
         path: &str,
-        deadline: &Deadline,
-    ) -> Result<(), Failure> {
+        deadline: &ProbeDeadline,
+    ) -> Result<(), ProbeError> {
         let key: [u8; 16] = std::array::from_fn(|_| fastrand::u8(..));
-        let wish = UpgradeRequest {
+        let upgrade_request = UpgradeRequest {
             target: path,
             path: None,
             protocol: "mqtt",
             kept: "",
             host,
             client: None,
-            is_sealed: false,
+            is_tls: false,
         };
-        dial::send(&mut self.wire, &wish.request(key), deadline).await?;
-        let mut answer = Vec::new();
+        dial::send(&mut self.stream, &upgrade_request.request(key), deadline).await?;
+        let mut response = Vec::new();
         loop {
-            match read_answer(&answer, key) {
+            match read_response(&response, key) {
                 // A server sends nothing before it has received a CONNECT, so no MQTT bytes follow the response.
                 Ok(Some(_)) => break,
                 Ok(None) => {}
-                Err(error) => return Err(Failure::Answer(error.to_string())),
+                Err(error) => return Err(ProbeError::BadResponse(error.to_string())),
             }
-            let read = self.wire.read_buf(&mut answer);
+            let read = self.stream.read_buf(&mut response);
             match deadline.bound(UPGRADE, read).await? {
-                Ok(0) => return Err(Failure::Answer("closed before the WebSocket".to_owned())),
+                Ok(0) => {
+                    return Err(ProbeError::BadResponse("closed before the WebSocket".to_owned()));
+                }
                 Ok(_) => {}
-                Err(error) => return Err(Failure::io(UPGRADE, &error)),
+                Err(error) => return Err(ProbeError::io(UPGRADE, &error)),
             }
         }
         self.frames = Some(Frames::client(fastrand::Rng::new()));
         Ok(())
     }
 
-    pub(super) async fn send(&mut self, packet: &[u8], deadline: &Deadline) -> Result<(), Failure> {
+    pub(super) async fn send(
+        &mut self,
+        packet: &[u8],
+        deadline: &ProbeDeadline,
+    ) -> Result<(), ProbeError> {
         let Some(frames) = &mut self.frames else {
-            return dial::send(&mut self.wire, packet, deadline).await;
+            return dial::send(&mut self.stream, packet, deadline).await;
         };
         let mut masked = packet.to_vec();
         let header = frames.wrap(&mut masked);
         let whole = [&header, &masked[..]].concat();
-        dial::send(&mut self.wire, &whole, deadline).await
+        dial::send(&mut self.stream, &whole, deadline).await
     }
 
-    /// Appends received bytes, at most `room` per call; `false` at the end of the stream.
+    /// Appends received bytes, at most `limit` per call; `false` at the end of the stream.
     pub(super) async fn read(
         &mut self,
         into: &mut Vec<u8>,
-        room: usize,
+        limit: usize,
         step: &'static str,
-        deadline: &Deadline,
-    ) -> Result<bool, Failure> {
-        let mut came = Vec::with_capacity(64);
-        let mut limited = (&mut self.wire).take(u64::try_from(room).unwrap_or(0));
-        let read = deadline.bound(step, limited.read_buf(&mut came)).await?;
-        let length = read.map_err(|error| Failure::io(step, &error))?;
+        deadline: &ProbeDeadline,
+    ) -> Result<bool, ProbeError> {
+        let mut received = Vec::with_capacity(64);
+        let mut limited = (&mut self.stream).take(u64::try_from(limit).unwrap_or(0));
+        let read = deadline.bound(step, limited.read_buf(&mut received)).await?;
+        let length = read.map_err(|error| ProbeError::io(step, &error))?;
         let Some(frames) = &mut self.frames else {
-            into.append(&mut came);
+            into.append(&mut received);
             return Ok(length > 0);
         };
         // A ping of the broker needs no pong, because the probe ends before the pong would be due.
-        let opened = frames.open(&mut came, &mut Vec::new());
-        into.extend_from_slice(&came[opened.plain]);
+        let opened = frames.open(&mut received, &mut Vec::new());
+        into.extend_from_slice(&received[opened.plain]);
         Ok(length > 0)
     }
 
     /// Closes in order, with a close frame in a WebSocket.
-    pub(super) async fn close(mut self, deadline: &Deadline) {
+    pub(super) async fn close(mut self, deadline: &ProbeDeadline) {
         if let Some(frames) = &mut self.frames {
-            let mut goodbye = Vec::new();
-            frames.close(Some(CloseCode::NORMAL), "", &mut goodbye);
-            if dial::send(&mut self.wire, &goodbye, deadline).await.is_err() {
+            let mut close_frame = Vec::new();
+            frames.close(Some(CloseCode::NORMAL), "", &mut close_frame);
+            if dial::send(&mut self.stream, &close_frame, deadline).await.is_err() {
                 return;
             }
         }
-        dial::close(self.wire, deadline).await;
+        dial::close(self.stream, deadline).await;
     }
 }

@@ -3,25 +3,25 @@
 //! The number is optional: a broker that does not report it counts like the others and is never down for it. EMQX has `emqx_vm_cpu_use` at
 //! `/api/v5/prometheus/stats`. By default it needs no login before 6.3, and an API key since.
 
-use super::Sealing;
-use super::dial::{ConnectOptions, Deadline};
-use super::http::{Place, request};
-use super::login::{Login, Renewal};
-use super::outcome::Failure;
+use super::ProbeTls;
+use super::dial::{ConnectOptions, ProbeDeadline};
+use super::http::{RequestOptions, request};
+use super::login::{Login, SecretRenewal};
+use super::outcome::ProbeError;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::endpoint::{EndpointId, Target};
-use tidegate_tier::health::slowness::Load;
+use tidegate_tier::health::slowness::BrokerLoad;
 use tidegate_tier::health::snapshot::PoolSnapshot;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum size of a response: the metrics of a large cluster have some hundred kilobytes.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum size of a line, or of a JSON response.
 const PIECE_BYTES_MAX: usize = 256 << 10;
@@ -40,7 +40,7 @@ pub struct LoadSettings {
     /// The credentials.
     pub login: Option<Login>,
     /// `tls`, or that of the pool, for https. Set when the pool starts.
-    pub tls: Option<Sealing>,
+    pub tls: Option<ProbeTls>,
     /// `path`: where the number is in the response.
     pub measure: Measure,
     /// `interval`: between two requests, 1s to 1h, default 5s.
@@ -57,102 +57,102 @@ pub enum Measure {
 }
 
 impl Measure {
-    fn load(&self, value: f64) -> Load {
+    fn load(&self, value: f64) -> BrokerLoad {
         match self {
-            Self::Metric(name) if name == "emqx_vm_cpu_use" => Load::percent(value),
-            _ => Load::number(value),
+            Self::Metric(name) if name == "emqx_vm_cpu_use" => BrokerLoad::percent(value),
+            _ => BrokerLoad::number(value),
         }
     }
 }
 
-/// Queries all serving endpoints of a pool whenever there are settings, until the pool is gone. `tell` gets each load. `forget` is called
+/// Queries all serving endpoints of a pool whenever there are settings, until the pool is gone. `report` gets each load. `reset` is called
 /// when the settings change, which makes earlier loads invalid.
 pub async fn watch_loads(
     mut settings: watch::Receiver<Option<LoadSettings>>,
     mut snapshot: watch::Receiver<Arc<PoolSnapshot>>,
-    tell: impl Fn(EndpointId, Load, Duration),
-    forget: impl Fn(),
+    report: impl Fn(EndpointId, BrokerLoad, Duration),
+    reset: impl Fn(),
 ) {
-    let (mut is_told, mut renewal) = (false, Renewal::default());
+    let (mut has_warned, mut renewal) = (false, SecretRenewal::default());
     loop {
-        let Some(mut now) = settings.borrow_and_update().clone() else {
+        let Some(mut current) = settings.borrow_and_update().clone() else {
             if settings.changed().await.is_err() {
                 return;
             }
             continue;
         };
-        let next = Instant::now() + now.interval;
+        let next = Instant::now() + current.interval;
         let (endpoints, pool) = {
             let snapshot = snapshot.borrow_and_update();
             let serving = snapshot.endpoints.iter().filter(|view| view.serves());
             let endpoints: Vec<_> = serving.map(|view| view.target.clone()).collect();
             (endpoints, snapshot.pool.clone())
         };
-        let is_nobody_there = endpoints.is_empty();
-        if let Some(login) = &mut now.login {
+        let has_no_endpoints = endpoints.is_empty();
+        if let Some(login) = &mut current.login {
             renewal.renew(login).await;
         }
-        let trouble = ask_all(endpoints, &now, &tell).await;
-        if let Some((message, endpoint, error)) = trouble.filter(|_| !is_told) {
-            is_told = true;
+        let warning = query_all(endpoints, &current, &report).await;
+        if let Some((message, endpoint, error)) = warning.filter(|_| !has_warned) {
+            has_warned = true;
             tracing::warn!(pool, %endpoint, %error, "{message}");
         }
         tokio::select! {
             () = sleep_until(next) => {}
             // After a start no endpoint serves yet.
-            changed = snapshot.changed(), if is_nobody_there => if changed.is_err() { return },
+            changed = snapshot.changed(), if has_no_endpoints => if changed.is_err() { return },
             changed = settings.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                (is_told, renewal) = (false, Renewal::default());
-                forget();
+                (has_warned, renewal) = (false, SecretRenewal::default());
+                reset();
             }
         }
     }
 }
 
 /// Queries all endpoints. Returns what an operator has to know: why loads are missing, and the failure of one endpoint.
-async fn ask_all(
+async fn query_all(
     endpoints: Vec<Target>,
     settings: &LoadSettings,
-    tell: &impl Fn(EndpointId, Load, Duration),
-) -> Option<(&'static str, EndpointId, Failure)> {
-    let mut asked = JoinSet::new();
+    report: &impl Fn(EndpointId, BrokerLoad, Duration),
+) -> Option<(&'static str, EndpointId, ProbeError)> {
+    let mut queries = JoinSet::new();
     for target in endpoints {
         let settings = settings.clone();
-        asked.spawn(async move { (target.id, ask(&target, &settings).await) });
+        queries.spawn(async move { (target.id, query(&target, &settings).await) });
     }
-    let (mut silent, mut refused, mut somebody_speaks) = (None, None, false);
-    while let Some(answered) = asked.join_next().await {
-        match answered {
+    let (mut other_error, mut refused, mut has_any_load) = (None, None, false);
+    while let Some(joined) = queries.join_next().await {
+        match joined {
             Ok((endpoint, Ok(load))) => {
-                somebody_speaks = true;
-                tell(endpoint, settings.measure.load(load), settings.interval);
+                has_any_load = true;
+                report(endpoint, settings.measure.load(load), settings.interval);
             }
             Ok((endpoint, Err(error))) => {
                 tracing::debug!(%endpoint, %error, "load query failed");
                 let kind = match error {
-                    Failure::Unauthorized(_) => &mut refused,
-                    _ => &mut silent,
+                    ProbeError::Unauthorized(_) => &mut refused,
+                    _ => &mut other_error,
                 };
                 *kind = Some((endpoint, error));
             }
             Err(_cancelled) => {}
         }
     }
-    let (message, failed) = if somebody_speaks {
+    let (message, failed) = if has_any_load {
         ("broker refused the load query: it is balanced without a load value", refused)
     } else {
         // A refused login needs an operator; other failures may be temporary.
-        ("no broker reports its load: the pool's `load` has no effect", refused.or(silent))
+        ("no broker reports its load: the pool's `load` has no effect", refused.or(other_error))
     };
     failed.map(|(endpoint, error)| (message, endpoint, error))
 }
 
 /// The failure for status 401 and 403, which names the key to set.
-fn unauthorized(status: u16, settings: &LoadSettings) -> Failure {
-    Failure::Unauthorized(match &settings.login {
+fn unauthorized(status: u16, settings: &LoadSettings) -> ProbeError {
+    ProbeError::Unauthorized(match &settings.login {
         None => format!(
             "status {status}: it wants a login; write load.token_file with the path of a file that has one of its API keys as KEY:SECRET"
         ),
@@ -160,13 +160,13 @@ fn unauthorized(status: u16, settings: &LoadSettings) -> Failure {
     })
 }
 
-async fn ask(target: &Target, settings: &LoadSettings) -> Result<f64, Failure> {
-    let deadline = Deadline::start(TIMEOUT);
+async fn query(target: &Target, settings: &LoadSettings) -> Result<f64, ProbeError> {
+    let deadline = ProbeDeadline::start(TIMEOUT);
     let authorization = match &settings.login {
         None => None,
         Some(login) => Some(login.authorization().ok_or_else(|| {
             let keys = login.keys();
-            Failure::Local(format!("{keys}: characters that no token has"))
+            ProbeError::Local(format!("{keys}: characters that no token has"))
         })?),
     };
     let read = async |status, _took, body| {
@@ -174,16 +174,16 @@ async fn ask(target: &Target, settings: &LoadSettings) -> Result<f64, Failure> {
             return Err(unauthorized(status, settings));
         }
         if status != 200 {
-            return Err(Failure::Answer(format!("status {status}")));
+            return Err(ProbeError::BadResponse(format!("status {status}")));
         }
         // A busy broker needs time to send its metrics.
         let reading = read_number(body, &settings.measure);
         let found = deadline.bound("response", reading).await?;
-        found.ok_or_else(|| Failure::Answer("no such number in the answer".to_owned()))
+        found.ok_or_else(|| ProbeError::BadResponse("no such number in the answer".to_owned()))
     };
-    let place = Place {
+    let options = RequestOptions {
         port: settings.port,
-        door: ConnectOptions {
+        connect_options: ConnectOptions {
             tls: settings.tls.as_ref(),
             known_as: Some(target.id.addr()),
             ..ConnectOptions::default()
@@ -191,11 +191,11 @@ async fn ask(target: &Target, settings: &LoadSettings) -> Result<f64, Failure> {
         path: &settings.url_path,
         authorization,
     };
-    request(target, place, &deadline, read).await?
+    request(target, options, &deadline, read).await?
 }
 
 async fn read_number(mut body: Incoming, measure: &Measure) -> Option<f64> {
-    let (mut piece, mut left) = (Vec::new(), ANSWER_BYTES_MAX);
+    let (mut piece, mut left) = (Vec::new(), RESPONSE_BYTES_MAX);
     let mut sum = None;
     while let Some(Ok(frame)) = body.frame().await {
         let Some(data) = frame.data_ref() else {
@@ -218,8 +218,8 @@ async fn read_number(mut body: Incoming, measure: &Measure) -> Option<f64> {
             sum
         }
         Measure::Pointer(pointer) => {
-            let answer: Value = serde_json::from_slice(&piece).ok()?;
-            answer.pointer(pointer)?.as_f64()
+            let response: Value = serde_json::from_slice(&piece).ok()?;
+            response.pointer(pointer)?.as_f64()
         }
     }
 }
@@ -244,17 +244,17 @@ fn add_samples(lines: &[u8], name: &str, sum: &mut Option<f64>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::Fake;
+    use super::super::testing::FakeEndpoint;
     use super::*;
     use crate::secret::Secret;
 
-    /// The request of a broker's load, and what comes of its answer.
+    /// Returns the load request that a broker receives, and the result for its `response`.
     async fn exchange(
-        answer: &str,
+        response: &str,
         measure: Measure,
         login: Option<Login>,
     ) -> (String, Result<f64, String>) {
-        let fake = Fake::bind().await;
+        let fake = FakeEndpoint::bind().await;
         let target = Target::plain(fake.addr().into());
         let settings = LoadSettings {
             is_https: false,
@@ -265,17 +265,17 @@ mod tests {
             measure,
             interval: Duration::from_secs(5),
         };
-        let asked = |received: &[u8]| received.ends_with(b"\r\n\r\n");
-        let serving = fake.serve(asked, answer.as_bytes());
-        let (received, said) = tokio::join!(serving, ask(&target, &settings));
-        (String::from_utf8(received).unwrap(), said.map_err(|error| error.to_string()))
+        let is_complete = |received: &[u8]| received.ends_with(b"\r\n\r\n");
+        let serving = fake.serve(is_complete, response.as_bytes());
+        let (received, result) = tokio::join!(serving, query(&target, &settings));
+        (String::from_utf8(received).unwrap(), result.map_err(|error| error.to_string()))
     }
 
-    async fn said(answer: &str, measure: Measure) -> Result<f64, String> {
-        exchange(answer, measure, None).await.1
+    async fn load_from(response: &str, measure: Measure) -> Result<f64, String> {
+        exchange(response, measure, None).await.1
     }
 
-    fn answer(body: &str) -> String {
+    fn ok_response(body: &str) -> String {
         let length = body.len();
         format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}")
     }
@@ -285,19 +285,20 @@ mod tests {
         let text =
             "# TYPE cpu gauge\ncpu_all 9\ncpu{node=\"a}b\"} 40.5\ncpu{node=\"c\"} 2 1700000000\n";
         let metric = |name: &str| Measure::Metric(name.into());
-        assert_eq!(said(&answer(text), metric("cpu")).await, Ok(42.5));
-        assert_eq!(said(&answer("cpu 7"), metric("cpu")).await, Ok(7.0));
+        assert_eq!(load_from(&ok_response(text), metric("cpu")).await, Ok(42.5));
+        assert_eq!(load_from(&ok_response("cpu 7"), metric("cpu")).await, Ok(7.0));
         let pointer = Measure::Pointer("/0/load1".into());
         let json = "[{\"load1\": 1.25}]";
-        assert_eq!(said(&answer(json), pointer.clone()).await, Ok(1.25));
-        for wrong in [answer(text), answer("[{}]"), "HTTP/1.1 401 No\r\n\r\n".to_owned()] {
-            assert!(said(&wrong, pointer.clone()).await.is_err(), "{wrong}");
+        assert_eq!(load_from(&ok_response(json), pointer.clone()).await, Ok(1.25));
+        for wrong in [ok_response(text), ok_response("[{}]"), "HTTP/1.1 401 No\r\n\r\n".to_owned()]
+        {
+            assert!(load_from(&wrong, pointer.clone()).await.is_err(), "{wrong}");
         }
-        assert!(said(&answer(text), metric("memory")).await.is_err());
+        assert!(load_from(&ok_response(text), metric("memory")).await.is_err());
     }
 
     #[tokio::test]
-    async fn a_login_is_shown_and_its_refusal_names_the_key_to_set() {
+    async fn a_login_is_sent_and_its_refusal_names_the_key_to_set() {
         let login = Login {
             user: None,
             file: "emqx.token".into(),

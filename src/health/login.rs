@@ -12,7 +12,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 /// How long requests wait for the file before they use the last secret.
-const READING: Duration = Duration::from_millis(500);
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `load.token_file`, or `load.user` and `load.password_file`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,18 +53,18 @@ impl Login {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Renewal {
+pub(super) struct SecretRenewal {
     reading: Option<JoinHandle<Option<Secret>>>,
     latest: Option<Secret>,
 }
 
-impl Renewal {
+impl SecretRenewal {
     /// Updates the secret from the file; a file without a valid one changes nothing. Only one read runs at a time, because each read blocks
     /// a thread if the file system hangs.
     pub(super) async fn renew(&mut self, login: &mut Login) {
         let file = login.file.clone();
         let reading = self.reading.get_or_insert_with(|| spawn_blocking(move || read(&file)));
-        if let Ok(read) = timeout(READING, reading).await {
+        if let Ok(read) = timeout(READ_TIMEOUT, reading).await {
             self.reading = None;
             if let Ok(Some(secret)) = read {
                 self.latest = Some(secret);
@@ -113,10 +113,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewed_file_is_taken_and_one_that_is_no_secret_is_not() {
+    async fn a_renewed_secret_is_used_and_an_invalid_file_is_ignored() {
         let file = std::env::temp_dir().join(format!("tidegate-login-{}", fastrand::u64(..)));
         let mut login = Login { file: file.clone(), ..login(None, "first") };
-        let mut renewal = Renewal::default();
+        let mut renewal = SecretRenewal::default();
         for (content, expected) in
             [("", "first"), ("second\n", "second"), ("two\nlines\n", "second"), ("third", "third")]
         {

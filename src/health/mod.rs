@@ -4,7 +4,7 @@
 //! eligibility.
 //!
 //! Reading order: `settings`, `probe_manager` (which endpoints), `checker` and `pace` (when), `prober` (how), then the probes `tcp`, `http`
-//! and `mqtt` on top of `dial` and `line`. `load` queries how loaded the brokers are, with the credentials of `login`.
+//! and `mqtt` on top of `dial` and `mqtt_connection`. `load` queries how loaded the brokers are, with the credentials of `login`.
 
 mod checker;
 mod dial;
@@ -26,5 +26,5 @@ mod testing;
 pub use load::{LoadSettings, Measure, watch_loads};
 pub use login::Login;
 pub use probe_manager::ProbeManager;
-pub use settings::{Probe, ProxyHeader, Sealing, Settings};
-pub use stats::{ProbeCollector, Stats};
+pub use settings::{Probe, ProbeTls, ProxyHeader, Settings};
+pub use stats::{ProbeCollector, ProbeStats};

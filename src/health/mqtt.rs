@@ -13,17 +13,17 @@
 //!
 //! Not supported on purpose: properties, enhanced authentication, subscriptions.
 
-use super::dial::{ConnectOptions, Deadline};
-use super::line::Line;
-use super::outcome::{Failure, Outcome};
+use super::dial::{ConnectOptions, ProbeDeadline};
+use super::line::MqttConnection;
+use super::outcome::{ProbeError, ProbeOutcome};
 use crate::secret::Secret;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ProbeResult;
 use tidegate_tier::health::probe_sharing::endpoint_key;
 use tidegate_wire::mqtt::{
-    Connect, DISCONNECT, Decoded, FirstReply, Properties, Version, code_word, decode_first_reply,
-    encode_connect,
+    Connect, DISCONNECT, Decoded, FirstReply, Properties, Version, code_description,
+    decode_first_reply, encode_connect,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -62,27 +62,32 @@ pub(super) fn client_id(configured: &str, pool: &str, endpoint: EndpointId) -> S
 pub(super) async fn probe(
     endpoint: EndpointId,
     connect: &Connect<'_>,
-    door: impl Into<ConnectOptions<'_>>,
-    deadline: &Deadline,
-) -> Result<Outcome, Failure> {
+    connect_options: impl Into<ConnectOptions<'_>>,
+    deadline: &ProbeDeadline,
+) -> Result<ProbeOutcome, ProbeError> {
     let mut packet = Vec::new();
     if encode_connect(connect, &mut packet).is_err() {
-        return Err(Failure::Local("a field of the probe's CONNECT is too long".to_owned()));
+        return Err(ProbeError::Local("a field of the probe's CONNECT is too long".to_owned()));
     }
-    let mut line = Line::open(endpoint.addr(), door.into(), deadline).await?;
-    line.send(&packet, deadline).await?;
-    let code = read_code(&mut line, connect.version, deadline).await?;
-    let outcome = judge(connect.level(), code, deadline.elapsed());
+    let mut connection =
+        MqttConnection::open(endpoint.addr(), connect_options.into(), deadline).await?;
+    connection.send(&packet, deadline).await?;
+    let code = read_code(&mut connection, connect.version, deadline).await?;
+    let outcome = classify(connect.level(), code, deadline.elapsed());
     // After a CONNACK with an error the broker closes and reads nothing more [MQTT-3.2.2-7]. After a successful one a DISCONNECT is needed:
     // brokers log a FIN without one as an error, at every probe.
-    if code == 0 && line.send(DISCONNECT, deadline).await.is_err() {
+    if code == 0 && connection.send(DISCONNECT, deadline).await.is_err() {
         return outcome;
     }
-    line.close(deadline).await;
+    connection.close(deadline).await;
     outcome
 }
 
-async fn read_code(line: &mut Line, version: Version, deadline: &Deadline) -> Result<u8, Failure> {
+async fn read_code(
+    connection: &mut MqttConnection,
+    version: Version,
+    deadline: &ProbeDeadline,
+) -> Result<u8, ProbeError> {
     let mut received = Vec::with_capacity(64);
     loop {
         match decode_first_reply(&received, version, REPLY_BYTES_MAX) {
@@ -91,31 +96,33 @@ async fn read_code(line: &mut Line, version: Version, deadline: &Deadline) -> Re
             }
             Ok(Decoded::Incomplete { .. }) if received.len() < REPLY_BYTES_MAX => {}
             Ok(Decoded::Incomplete { .. }) => {
-                return Err(Failure::Answer("CONNACK too long".to_owned()));
+                return Err(ProbeError::BadResponse("CONNACK too long".to_owned()));
             }
             // AUTH is invalid too: a probe offers no enhanced authentication.
             Ok(Decoded::Complete { .. }) | Err(_) => {
-                return Err(Failure::Answer(match received.first().copied().unwrap_or_default() {
-                    0x20 => "malformed CONNACK".to_owned(),
-                    byte => format!("no MQTT: first byte {byte:#04x}"),
-                }));
+                return Err(ProbeError::BadResponse(
+                    match received.first().copied().unwrap_or_default() {
+                        0x20 => "malformed CONNACK".to_owned(),
+                        byte => format!("no MQTT: first byte {byte:#04x}"),
+                    },
+                ));
             }
         }
-        let room = REPLY_BYTES_MAX - received.len();
-        if !line.read(&mut received, room, "CONNACK", deadline).await? {
+        let limit = REPLY_BYTES_MAX - received.len();
+        if !connection.read(&mut received, limit, "CONNACK", deadline).await? {
             // Either the broker is at its connection limit or it crashed; the probe cannot distinguish them.
-            return Err(Failure::Answer("closed before CONNACK".to_owned()));
+            return Err(ProbeError::BadResponse("closed before CONNACK".to_owned()));
         }
     }
 }
 
-fn judge(version: u8, code: u8, took: Duration) -> Result<Outcome, Failure> {
-    let reason = || format!("CONNACK {code:#04x} {}", code_word(code)).trim_end().to_owned();
+fn classify(version: u8, code: u8, took: Duration) -> Result<ProbeOutcome, ProbeError> {
+    let reason = || format!("CONNACK {code:#04x} {}", code_description(code)).trim_end().to_owned();
     match (version, code) {
         (_, 0) => Ok(ProbeResult::Up(took).into()),
         (5, 0x88 | 0x89 | 0x97 | 0x9f) | (4, 3) => Ok(ProbeResult::Full(reason()).into()),
         (5, 0x9c | 0x9d) => Ok(ProbeResult::Draining(reason()).into()),
-        (5, 0x85 | 0x86 | 0x87 | 0x8a | 0x8c) | (4, 2 | 4 | 5) => Ok(Outcome::Verdict {
+        (5, 0x85 | 0x86 | 0x87 | 0x8a | 0x8c) | (4, 2 | 4 | 5) => Ok(ProbeOutcome::Verdict {
             result: ProbeResult::Up(took),
             advice: Some(format!(
                 "the broker refuses the probe's identity: {}; {}",
@@ -123,7 +130,7 @@ fn judge(version: u8, code: u8, took: Duration) -> Result<Outcome, Failure> {
                 advice(version, code)
             )),
         }),
-        _ => Err(Failure::Answer(reason())),
+        _ => Err(ProbeError::BadResponse(reason())),
     }
 }
 
@@ -144,8 +151,8 @@ const fn advice(version: u8, code: u8) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::super::ProxyHeader;
-    use super::super::outcome::Kind;
-    use super::super::testing::{Fake, closed_port, impatient, patient};
+    use super::super::outcome::ProbeOutcomeKind;
+    use super::super::testing::{FakeEndpoint, closed_port, long_deadline, short_deadline};
     use super::*;
     use std::net::SocketAddr;
 
@@ -161,9 +168,9 @@ mod tests {
         header: ProxyHeader,
         connect_bytes: usize,
         reply: &[u8],
-    ) -> (Vec<u8>, Outcome) {
-        let fake = Fake::bind().await;
-        let deadline = patient();
+    ) -> (Vec<u8>, ProbeOutcome) {
+        let fake = FakeEndpoint::bind().await;
+        let deadline = long_deadline();
         let (received, outcome) = tokio::join!(
             fake.serve(|received| received.len() >= connect_bytes, reply),
             probe(fake.addr().into(), &connect, header, &deadline)
@@ -172,18 +179,18 @@ mod tests {
     }
 
     #[track_caller]
-    fn down_reason(outcome: Outcome) -> String {
+    fn down_reason(outcome: ProbeOutcome) -> String {
         match outcome {
-            Outcome::Verdict { result: ProbeResult::Down(reason), .. } => reason,
+            ProbeOutcome::Verdict { result: ProbeResult::Down(reason), .. } => reason,
             other => panic!("{other:?}"),
         }
     }
 
     #[tokio::test]
-    async fn a_good_connack_is_up_and_says_goodbye() {
+    async fn a_good_connack_is_up_and_followed_by_disconnect() {
         let (received, outcome) =
             exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), b"\x20\x03\x00\x00\x00").await;
-        assert_eq!(Kind::of(&outcome), Kind::Up, "{outcome:?}");
+        assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
         assert_eq!(received, [CONNECT_V5, b"\xe0\x00"].concat());
     }
 
@@ -195,7 +202,7 @@ mod tests {
             b"\x10\x1f\x00\x04MQTT\x04\xc2\x00\x0a\x00\x07probe-1\x00\x02me\x00\x06secret";
         let (received, outcome) =
             exchange(login, ProxyHeader::None, connect.len(), b"\x20\x02\x00\x00").await;
-        assert_eq!(Kind::of(&outcome), Kind::Up, "{outcome:?}");
+        assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
         assert_eq!(received, [connect, &b"\xe0\x00"[..]].concat());
     }
 
@@ -208,24 +215,24 @@ mod tests {
             let expected = length + CONNECT_V5.len();
             let (received, outcome) =
                 exchange(plain(), header, expected, b"\x20\x03\x00\x00\x00").await;
-            assert_eq!(Kind::of(&outcome), Kind::Up, "{outcome:?}");
+            assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
             assert_eq!(received[..13], [b"\r\n\r\n\0\r\nQUIT\n", &[command][..]].concat());
             assert_eq!(received[length..expected], *CONNECT_V5, "{header:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_refusal_reads_as_its_code_says() {
+    async fn a_refusal_is_classified_by_its_code() {
         for (reply, expected) in [
-            (&b"\x20\x03\x00\x97\x00"[..], Kind::Full),
-            (b"\x20\x03\x00\x9c\x00", Kind::Draining),
-            (b"\x20\x03\x00\x86\x00", Kind::Up),
-            (b"\x20\x03\x00\x80\x00", Kind::Down),
-            (b"\x20\x02\x00\x01", Kind::Down),
+            (&b"\x20\x03\x00\x97\x00"[..], ProbeOutcomeKind::Full),
+            (b"\x20\x03\x00\x9c\x00", ProbeOutcomeKind::Draining),
+            (b"\x20\x03\x00\x86\x00", ProbeOutcomeKind::Up),
+            (b"\x20\x03\x00\x80\x00", ProbeOutcomeKind::Down),
+            (b"\x20\x02\x00\x01", ProbeOutcomeKind::Down),
         ] {
             let (received, outcome) =
                 exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), reply).await;
-            assert_eq!(Kind::of(&outcome), expected, "{reply:02x?}: {outcome:?}");
+            assert_eq!(ProbeOutcomeKind::of(&outcome), expected, "{reply:02x?}: {outcome:?}");
             assert_eq!(received, CONNECT_V5, "no DISCONNECT after a refusal");
         }
     }
@@ -248,38 +255,38 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_broker_is_down_at_the_deadline() {
-        let fake = Fake::bind().await;
-        let (deadline, connect) = (impatient(), plain());
+        let fake = FakeEndpoint::bind().await;
+        let (deadline, connect) = (short_deadline(), plain());
         let (_, outcome) = tokio::join!(
             fake.serve(|_| false, b""),
             probe(fake.addr().into(), &connect, ProxyHeader::None, &deadline)
         );
         let silent = ProbeResult::Silent("CONNACK timed out after 50ms".to_owned());
-        let outcome = outcome.map_or_else(Outcome::from, Into::into);
+        let outcome = outcome.map_or_else(ProbeOutcome::from, Into::into);
         assert!(
-            matches!(&outcome, Outcome::Verdict { result, .. } if *result == silent),
+            matches!(&outcome, ProbeOutcome::Verdict { result, .. } if *result == silent),
             "{outcome:?}"
         );
     }
 
     #[tokio::test]
     async fn a_closed_port_is_refused() {
-        let deadline = patient();
+        let deadline = long_deadline();
         let outcome = probe(closed_port().into(), &plain(), ProxyHeader::None, &deadline).await;
         assert_eq!(down_reason(outcome.into()), "connect refused");
     }
 
     #[test]
-    fn a_banned_probe_is_told_of_flapping_and_not_of_its_password() {
-        let said = |version, code| match judge(version, code, Duration::ZERO).unwrap() {
-            Outcome::Verdict { advice: Some(advice), .. } => advice,
+    fn the_advice_for_a_banned_probe_names_flapping_and_not_the_password() {
+        let advice_for = |version, code| match classify(version, code, Duration::ZERO).unwrap() {
+            ProbeOutcome::Verdict { advice: Some(advice), .. } => advice,
             other => panic!("{other:?}"),
         };
-        let banned = said(5, 0x8a);
+        let banned = advice_for(5, 0x8a);
         assert!(banned.contains("interval") && !banned.contains("password"), "{banned}");
-        assert!(said(4, 5).contains("password") && said(4, 5).contains("banned"));
+        assert!(advice_for(4, 5).contains("password") && advice_for(4, 5).contains("banned"));
         for (version, code) in [(5, 0x86), (4, 4), (5, 0x85)] {
-            assert!(said(version, code).ends_with("username and password of the probe"));
+            assert!(advice_for(version, code).ends_with("username and password of the probe"));
         }
     }
 
@@ -287,28 +294,32 @@ mod tests {
     fn every_code_has_its_verdict() {
         for code in 0..=u8::MAX {
             let v5 = match code {
-                0 | 0x85 | 0x86 | 0x87 | 0x8a | 0x8c => Kind::Up,
-                0x88 | 0x89 | 0x97 | 0x9f => Kind::Full,
-                0x9c | 0x9d => Kind::Draining,
-                _ => Kind::Down,
+                0 | 0x85 | 0x86 | 0x87 | 0x8a | 0x8c => ProbeOutcomeKind::Up,
+                0x88 | 0x89 | 0x97 | 0x9f => ProbeOutcomeKind::Full,
+                0x9c | 0x9d => ProbeOutcomeKind::Draining,
+                _ => ProbeOutcomeKind::Down,
             };
             let v4 = match code {
-                0 | 2 | 4 | 5 => Kind::Up,
-                3 => Kind::Full,
-                _ => Kind::Down,
+                0 | 2 | 4 | 5 => ProbeOutcomeKind::Up,
+                3 => ProbeOutcomeKind::Full,
+                _ => ProbeOutcomeKind::Down,
             };
             for (version, expected) in [(5, v5), (4, v4)] {
-                let outcome = Outcome::from(judge(version, code, Duration::ZERO));
-                assert_eq!(Kind::of(&outcome), expected, "v{version} {code:#04x}");
-                let advice = matches!(&outcome, Outcome::Verdict { advice: Some(_), .. });
-                assert_eq!(advice, expected == Kind::Up && code != 0, "v{version} {code:#04x}");
+                let outcome = ProbeOutcome::from(classify(version, code, Duration::ZERO));
+                assert_eq!(ProbeOutcomeKind::of(&outcome), expected, "v{version} {code:#04x}");
+                let advice = matches!(&outcome, ProbeOutcome::Verdict { advice: Some(_), .. });
+                assert_eq!(
+                    advice,
+                    expected == ProbeOutcomeKind::Up && code != 0,
+                    "v{version} {code:#04x}"
+                );
             }
         }
         assert_eq!(
-            judge(5, 0x80, Duration::ZERO).unwrap_err().to_string(),
+            classify(5, 0x80, Duration::ZERO).unwrap_err().to_string(),
             "CONNACK 0x80 unspecified error"
         );
-        assert_eq!(judge(4, 0x77, Duration::ZERO).unwrap_err().to_string(), "CONNACK 0x77");
+        assert_eq!(classify(4, 0x77, Duration::ZERO).unwrap_err().to_string(), "CONNACK 0x77");
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub(super) const REASON_BYTES_MAX: usize = 200;
 pub(super) const CONNECT: &str = "connect";
 
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum ProbeOutcome {
     Verdict {
         /// What the pool receives.
         result: ProbeResult,
@@ -23,7 +23,7 @@ pub(super) enum Outcome {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum ProbeError {
     /// The deadline of the whole probe passed during this step.
     #[error("{step} timed out after {timeout:?}")]
     TimedOut { step: &'static str, timeout: Duration },
@@ -33,7 +33,7 @@ pub(super) enum Failure {
     #[error("{step} {what}")]
     Broken { step: &'static str, what: String },
     #[error("{0}")]
-    Answer(String),
+    BadResponse(String),
     /// The endpoint requires a login, or rejects the one it got. The text tells the operator what to do.
     #[error("{0}")]
     Unauthorized(String),
@@ -41,7 +41,7 @@ pub(super) enum Failure {
     Local(String),
 }
 
-impl Failure {
+impl ProbeError {
     pub(super) fn io(step: &'static str, error: &io::Error) -> Self {
         if is_local(error) {
             return Self::Local(format!("{step} failed on our side: {error}"));
@@ -72,26 +72,28 @@ fn is_local(error: &io::Error) -> bool {
     )
 }
 
-impl From<ProbeResult> for Outcome {
+impl From<ProbeResult> for ProbeOutcome {
     fn from(result: ProbeResult) -> Self {
         Self::Verdict { result, advice: None }
     }
 }
 
-impl From<Failure> for Outcome {
-    fn from(failure: Failure) -> Self {
-        let words = printable(failure.to_string().as_bytes());
+impl From<ProbeError> for ProbeOutcome {
+    fn from(failure: ProbeError) -> Self {
+        let reason = printable(failure.to_string().as_bytes());
         match failure {
-            Failure::Local(_) => Self::Local(words),
+            ProbeError::Local(_) => Self::Local(reason),
             // A time-out after the connect: the endpoint accepted the connection and did not reply.
-            Failure::TimedOut { step, .. } if step != CONNECT => ProbeResult::Silent(words).into(),
-            _ => ProbeResult::Down(words).into(),
+            ProbeError::TimedOut { step, .. } if step != CONNECT => {
+                ProbeResult::Silent(reason).into()
+            }
+            _ => ProbeResult::Down(reason).into(),
         }
     }
 }
 
-impl<T: Into<Self>> From<Result<T, Failure>> for Outcome {
-    fn from(ended: Result<T, Failure>) -> Self {
+impl<T: Into<Self>> From<Result<T, ProbeError>> for ProbeOutcome {
+    fn from(ended: Result<T, ProbeError>) -> Self {
         ended.map_or_else(Self::from, Into::into)
     }
 }
@@ -118,7 +120,7 @@ pub(super) fn printable(bytes: &[u8]) -> String {
 
 /// The kind of an outcome, for pace and metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ProbeOutcomeKind {
     Up,
     Draining,
     Full,
@@ -126,21 +128,21 @@ pub(super) enum Kind {
     Local,
 }
 
-impl Kind {
+impl ProbeOutcomeKind {
     /// All kinds, each at its own number.
     pub(super) const ALL: [Self; 5] =
         [Self::Up, Self::Draining, Self::Full, Self::Down, Self::Local];
 
-    pub(super) const fn of(outcome: &Outcome) -> Self {
+    pub(super) const fn of(outcome: &ProbeOutcome) -> Self {
         match outcome {
-            Outcome::Verdict { result: ProbeResult::Up(_), .. } => Self::Up,
-            Outcome::Verdict { result: ProbeResult::Draining(_), .. } => Self::Draining,
-            Outcome::Verdict { result: ProbeResult::Full(_), .. } => Self::Full,
-            Outcome::Verdict {
+            ProbeOutcome::Verdict { result: ProbeResult::Up(_), .. } => Self::Up,
+            ProbeOutcome::Verdict { result: ProbeResult::Draining(_), .. } => Self::Draining,
+            ProbeOutcome::Verdict { result: ProbeResult::Full(_), .. } => Self::Full,
+            ProbeOutcome::Verdict {
                 result: ProbeResult::Down(_) | ProbeResult::Silent(_) | ProbeResult::PortOnly(_),
                 ..
             } => Self::Down,
-            Outcome::Local(_) => Self::Local,
+            ProbeOutcome::Local(_) => Self::Local,
         }
     }
 
@@ -178,21 +180,21 @@ mod tests {
     fn our_own_shortages_are_not_held_against_the_endpoint() {
         use rustix::io::Errno;
         for (errno, expected) in [
-            (Errno::MFILE, Kind::Local),
-            (Errno::NFILE, Kind::Local),
-            (Errno::ADDRNOTAVAIL, Kind::Local),
-            (Errno::CONNREFUSED, Kind::Down),
-            (Errno::HOSTUNREACH, Kind::Down),
-            (Errno::TIMEDOUT, Kind::Down),
+            (Errno::MFILE, ProbeOutcomeKind::Local),
+            (Errno::NFILE, ProbeOutcomeKind::Local),
+            (Errno::ADDRNOTAVAIL, ProbeOutcomeKind::Local),
+            (Errno::CONNREFUSED, ProbeOutcomeKind::Down),
+            (Errno::HOSTUNREACH, ProbeOutcomeKind::Down),
+            (Errno::TIMEDOUT, ProbeOutcomeKind::Down),
         ] {
-            let outcome = Outcome::from(Failure::io("connect", &errno.into()));
-            assert_eq!(Kind::of(&outcome), expected, "{outcome:?}");
+            let outcome = ProbeOutcome::from(ProbeError::io("connect", &errno.into()));
+            assert_eq!(ProbeOutcomeKind::of(&outcome), expected, "{outcome:?}");
         }
     }
 
     #[test]
     fn the_number_is_the_position_in_all() {
-        for (position, kind) in Kind::ALL.into_iter().enumerate() {
+        for (position, kind) in ProbeOutcomeKind::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, position);
         }
     }

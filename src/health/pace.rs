@@ -3,7 +3,7 @@
 //! The verdict itself is the pool's. This only follows `rise` and `fall` closely enough to know when fast probes are worth their cost.
 
 use super::Settings;
-use super::outcome::Kind;
+use super::outcome::ProbeOutcomeKind;
 use std::time::Duration;
 
 /// Share by which an interval varies both ways, so that instances that started together drift apart.
@@ -13,18 +13,18 @@ const JITTER: f64 = 0.1;
 const PAUSES_PER_FAST_INTERVAL: u32 = 5;
 
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct ProbePace {
     interval: Duration,
     fast_interval: Duration,
     rise: u32,
     fall: u32,
     random: fastrand::Rng,
-    settled: Option<Kind>,
+    settled: Option<ProbeOutcomeKind>,
     /// The kind of the last results if it differs from `settled`, and how many there were in a row.
-    candidate: Option<(Kind, u32)>,
+    candidate: Option<(ProbeOutcomeKind, u32)>,
 }
 
-impl Pace {
+impl ProbePace {
     pub(super) fn new(settings: &Settings, random: fastrand::Rng) -> Self {
         Self {
             interval: settings.interval,
@@ -44,8 +44,8 @@ impl Pace {
     }
 
     /// Takes a result and returns the time from the start of that probe to the start of the next.
-    pub(super) fn after(&mut self, kind: Kind) -> Duration {
-        if kind == Kind::Local {
+    pub(super) fn after(&mut self, kind: ProbeOutcomeKind) -> Duration {
+        if kind == ProbeOutcomeKind::Local {
             return self.vary(self.interval);
         }
         let Some(settled) = self.settled else {
@@ -70,10 +70,10 @@ impl Pace {
     }
 
     /// How many equal results change the verdict. One is enough between up, draining and full, which the endpoint reports itself.
-    fn needed(&self, settled: Kind, kind: Kind) -> u32 {
+    fn needed(&self, settled: ProbeOutcomeKind, kind: ProbeOutcomeKind) -> u32 {
         match (settled, kind) {
-            (_, Kind::Down) => self.fall,
-            (Kind::Down, _) => self.rise,
+            (_, ProbeOutcomeKind::Down) => self.fall,
+            (ProbeOutcomeKind::Down, _) => self.rise,
             _ => 1,
         }
     }
@@ -97,7 +97,7 @@ mod tests {
     const FAST: Duration = Duration::from_secs(1);
     const SPREAD: Duration = Duration::from_secs(9);
 
-    fn pace(seed: u64) -> Pace {
+    fn pace(seed: u64) -> ProbePace {
         let settings = Settings {
             interval: INTERVAL,
             fast_interval: FAST,
@@ -105,11 +105,11 @@ mod tests {
             fall: 3,
             ..Settings::default()
         };
-        Pace::new(&settings, fastrand::Rng::with_seed(seed))
+        ProbePace::new(&settings, fastrand::Rng::with_seed(seed))
     }
 
     /// 's' slow, 'f' fast.
-    fn word(delay: Duration) -> char {
+    fn symbol(delay: Duration) -> char {
         if delay >= INTERVAL.mul_f64(0.9) && delay <= INTERVAL.mul_f64(1.1) {
             's'
         } else if delay >= FAST.mul_f64(0.9) && delay <= FAST.mul_f64(1.1) {
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn it_is_fast_while_the_verdict_changes() {
-        use Kind::{Down, Draining, Full, Local, Up};
+        use ProbeOutcomeKind::{Down, Draining, Full, Local, Up};
         for (results, expected) in [
             (&[Up, Up, Up][..], "ss"),
             (&[Up, Down, Down, Down, Down], "ffss"),
@@ -134,14 +134,16 @@ mod tests {
         ] {
             let mut pace = pace(7);
             pace.after(results[0]);
-            let words: String = results[1..].iter().map(|kind| word(pace.after(*kind))).collect();
-            assert_eq!(words, expected, "{results:?}");
+            let symbols: String =
+                results[1..].iter().map(|kind| symbol(pace.after(*kind))).collect();
+            assert_eq!(symbols, expected, "{results:?}");
         }
     }
 
     #[test]
     fn the_first_phase_spreads_over_the_interval() {
-        let mut delays: Vec<_> = (0..200).map(|seed| pace(seed).after(Kind::Up)).collect();
+        let mut delays: Vec<_> =
+            (0..200).map(|seed| pace(seed).after(ProbeOutcomeKind::Up)).collect();
         delays.sort_unstable();
         assert!(delays[0] >= FAST && delays[199] <= INTERVAL);
         for quarter in 0..4 {
@@ -155,8 +157,8 @@ mod tests {
     #[test]
     fn a_fast_interval_above_the_interval_is_the_interval() {
         let settings = Settings { interval: FAST, fast_interval: INTERVAL, ..Settings::default() };
-        let mut pace = Pace::new(&settings, fastrand::Rng::with_seed(1));
-        assert_eq!(pace.after(Kind::Up), FAST);
-        assert_eq!(word(pace.after(Kind::Down)), 'f');
+        let mut pace = ProbePace::new(&settings, fastrand::Rng::with_seed(1));
+        assert_eq!(pace.after(ProbeOutcomeKind::Up), FAST);
+        assert_eq!(symbol(pace.after(ProbeOutcomeKind::Down)), 'f');
     }
 }

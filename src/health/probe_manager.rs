@@ -5,9 +5,9 @@
 
 use super::Settings;
 use super::checker::Checker;
-use super::pace::Pace;
+use super::pace::ProbePace;
 use super::prober::{NetworkProber, Prober};
-use super::stats::Stats;
+use super::stats::ProbeStats;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tidegate_tier::endpoint::{EndpointId, Target};
@@ -40,7 +40,7 @@ pub struct ProbeManager {
 
 impl ProbeManager {
     /// Starts the checkers and returns their metrics. All tasks end with `cancel`.
-    pub fn spawn(self, tracker: &TaskTracker, cancel: &CancellationToken) -> Arc<Stats> {
+    pub fn spawn(self, tracker: &TaskTracker, cancel: &CancellationToken) -> Arc<ProbeStats> {
         let pool = self.pool.clone();
         let prober = move |settings: &Settings| NetworkProber {
             pool: pool.clone(),
@@ -54,38 +54,38 @@ impl ProbeManager {
         make: impl Fn(&Settings) -> P + Send + 'static,
         tracker: &TaskTracker,
         cancel: &CancellationToken,
-    ) -> Arc<Stats> {
-        let stats = Arc::new(Stats::new(self.pool.clone()));
+    ) -> Arc<ProbeStats> {
+        let stats = Arc::new(ProbeStats::new(self.pool.clone()));
         let cancel = cancel.child_token();
-        let prober = Arc::new(make(&self.settings.borrow()));
-        let crew = Probes {
-            fleet: self,
+        let initial = Arc::new(make(&self.settings.borrow()));
+        let probes = Probes {
+            manager: self,
             make,
-            prober,
+            prober: initial,
             stats: Arc::clone(&stats),
             tracker: tracker.clone(),
             cancel: cancel.clone(),
             checkers: HashMap::new(),
         };
         tracker.spawn(async move {
-            // Checkers end with `crew`, which holds their guards.
-            cancel.run_until_cancelled(crew.follow()).await.unwrap_or(());
+            // Checkers end with `probes`, which holds their guards.
+            cancel.run_until_cancelled(probes.follow()).await.unwrap_or(());
         });
         stats
     }
 }
 
 struct Probes<P, F> {
-    fleet: ProbeManager,
+    manager: ProbeManager,
     make: F,
     prober: Arc<P>,
-    stats: Arc<Stats>,
+    stats: Arc<ProbeStats>,
     tracker: TaskTracker,
     cancel: CancellationToken,
-    checkers: HashMap<EndpointId, Handle>,
+    checkers: HashMap<EndpointId, CheckerHandle>,
 }
 
-struct Handle {
+struct CheckerHandle {
     /// The name from discovery. It is part of the probe, so a new name needs a new checker.
     name: String,
     recheck: Arc<Notify>,
@@ -97,11 +97,11 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
         loop {
             self.reconcile();
             tokio::select! {
-                changed = self.fleet.snapshot.changed() => if changed.is_err() { return },
-                // Without their senders, the others are not waited for.
-                Ok(()) = self.fleet.shared.changed() => {}
-                Ok(()) = self.fleet.settings.changed() => self.begin_anew(),
-                Some(endpoint) = self.fleet.recheck.recv() => self.recheck(endpoint),
+                changed = self.manager.snapshot.changed() => if changed.is_err() { return },
+                // The other branches are disabled when their senders are dropped.
+                Ok(()) = self.manager.shared.changed() => {}
+                Ok(()) = self.manager.settings.changed() => self.restart(),
+                Some(endpoint) = self.manager.recheck.recv() => self.recheck(endpoint),
             }
         }
     }
@@ -113,14 +113,14 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
         }
     }
 
-    fn begin_anew(&mut self) {
-        self.prober = Arc::new((self.make)(&self.fleet.settings.borrow_and_update()));
+    fn restart(&mut self) {
+        self.prober = Arc::new((self.make)(&self.manager.settings.borrow_and_update()));
         self.checkers.clear();
     }
 
     fn reconcile(&mut self) {
-        let snapshot = Arc::clone(&self.fleet.snapshot.borrow_and_update());
-        let probers = self.fleet.shared.borrow_and_update().clone();
+        let snapshot = Arc::clone(&self.manager.snapshot.borrow_and_update());
+        let probers = self.manager.shared.borrow_and_update().clone();
         let wanted: HashMap<EndpointId, &Target> = snapshot
             .endpoints
             .iter()
@@ -142,21 +142,21 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
         });
     }
 
-    fn start(&self, target: &Target) -> Handle {
+    fn start(&self, target: &Target) -> CheckerHandle {
         let cancel = self.cancel.child_token();
         let recheck = Arc::new(Notify::new());
-        let seed = self.fleet.seed ^ endpoint_key(target.id);
+        let seed = self.manager.seed ^ endpoint_key(target.id);
         let checker = Checker {
-            pool: self.fleet.pool.clone(),
+            pool: self.manager.pool.clone(),
             target: target.clone(),
             prober: Arc::clone(&self.prober),
-            pace: Pace::new(&self.fleet.settings.borrow(), fastrand::Rng::with_seed(seed)),
-            events: self.fleet.events.clone(),
+            pace: ProbePace::new(&self.manager.settings.borrow(), fastrand::Rng::with_seed(seed)),
+            events: self.manager.events.clone(),
             recheck: Arc::clone(&recheck),
             stats: Arc::clone(&self.stats),
         };
         self.tracker.spawn(checker.run(cancel.clone()));
-        Handle { name: target.name.clone(), recheck, _end: cancel.drop_guard() }
+        CheckerHandle { name: target.name.clone(), recheck, _end: cancel.drop_guard() }
     }
 }
 

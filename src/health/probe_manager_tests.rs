@@ -1,6 +1,6 @@
 //! The probe manager and its checkers on paused time, with a prober that needs no socket.
 
-use crate::health::outcome::Outcome;
+use crate::health::outcome::ProbeOutcome;
 use crate::health::probe_manager::*;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep, timeout};
 /// Returns the results of a script, then repeats the last one. Records the time of each probe.
 #[derive(Clone, Default)]
 struct Scripted {
-    script: Arc<Vec<Word>>,
-    asked: Arc<Mutex<Vec<(EndpointId, Instant)>>>,
+    script: Arc<Vec<ScriptedResult>>,
+    probed: Arc<Mutex<Vec<(EndpointId, Instant)>>>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Word {
+enum ScriptedResult {
     Up,
     Down,
     Local,
@@ -26,18 +26,18 @@ enum Word {
 }
 
 impl Prober for Scripted {
-    async fn probe(&self, target: &Target) -> Outcome {
+    async fn probe(&self, target: &Target) -> ProbeOutcome {
         let position = {
-            let mut asked = self.asked.lock().unwrap();
-            asked.push((target.id, Instant::now()));
-            asked.iter().filter(|(id, _)| *id == target.id).count() - 1
+            let mut probed = self.probed.lock().unwrap();
+            probed.push((target.id, Instant::now()));
+            probed.iter().filter(|(id, _)| *id == target.id).count() - 1
         };
-        let word = self.script.get(position).or_else(|| self.script.last()).copied();
-        match word.unwrap_or(Word::Up) {
-            Word::Up => ProbeResult::Up(Duration::ZERO).into(),
-            Word::Down => ProbeResult::Down("scripted".to_owned()).into(),
-            Word::Local => Outcome::Local("scripted".to_owned()),
-            Word::Hang => std::future::pending().await,
+        let result = self.script.get(position).or_else(|| self.script.last()).copied();
+        match result.unwrap_or(ScriptedResult::Up) {
+            ScriptedResult::Up => ProbeResult::Up(Duration::ZERO).into(),
+            ScriptedResult::Down => ProbeResult::Down("scripted".to_owned()).into(),
+            ScriptedResult::Local => ProbeOutcome::Local("scripted".to_owned()),
+            ScriptedResult::Hang => std::future::pending().await,
         }
     }
 }
@@ -68,7 +68,7 @@ fn endpoint(last: u8) -> EndpointId {
     SocketAddr::from(([127, 0, 0, last], 1883)).into()
 }
 
-fn picture(endpoints: &[(u8, EndpointState)]) -> Arc<PoolSnapshot> {
+fn snapshot_of(endpoints: &[(u8, EndpointState)]) -> Arc<PoolSnapshot> {
     let now = Instant::now().into_std();
     let endpoints = endpoints
         .iter()
@@ -77,15 +77,19 @@ fn picture(endpoints: &[(u8, EndpointState)]) -> Arc<PoolSnapshot> {
 }
 
 fn up(lasts: impl IntoIterator<Item = u8>) -> Arc<PoolSnapshot> {
-    picture(&lasts.into_iter().map(|last| (last, EndpointState::Up)).collect::<Vec<_>>())
+    snapshot_of(&lasts.into_iter().map(|last| (last, EndpointState::Up)).collect::<Vec<_>>())
 }
 
 impl Bench {
-    fn start(script: &[Word], first: Arc<PoolSnapshot>) -> Self {
+    fn start(script: &[ScriptedResult], first: Arc<PoolSnapshot>) -> Self {
         Self::start_shared(script, first, None)
     }
 
-    fn start_shared(script: &[Word], first: Arc<PoolSnapshot>, set: Option<ProberSet>) -> Self {
+    fn start_shared(
+        script: &[ScriptedResult],
+        first: Arc<PoolSnapshot>,
+        set: Option<ProberSet>,
+    ) -> Self {
         let prober = Scripted { script: Arc::new(script.to_vec()), ..Scripted::default() };
         let (snapshot, snapshot_receiver) = watch::channel(first);
         let (events_sender, events) = mpsc::channel(1024);
@@ -94,7 +98,7 @@ impl Bench {
         let (settings, settings_receiver) = watch::channel(settings());
         let tracker = TaskTracker::new();
         let cancel = CancellationToken::new();
-        let fleet = ProbeManager {
+        let manager = ProbeManager {
             pool: "emqx".to_owned(),
             settings: settings_receiver,
             snapshot: snapshot_receiver,
@@ -103,23 +107,23 @@ impl Bench {
             shared: shared_receiver,
             seed: 42,
         };
-        let asked = prober.clone();
-        fleet.spawn_with(move |_| asked.clone(), &tracker, &cancel);
+        let cloned = prober.clone();
+        manager.spawn_with(move |_| cloned.clone(), &tracker, &cancel);
         let started = Instant::now();
         Self { prober, snapshot, events, recheck, settings, shared, tracker, cancel, started }
     }
 
-    fn asked(&self, last: u8) -> Vec<Duration> {
-        let asked = self.prober.asked.lock().unwrap();
-        let of_it = asked.iter().filter(|(id, _)| *id == endpoint(last));
+    fn probe_times(&self, last: u8) -> Vec<Duration> {
+        let probed = self.prober.probed.lock().unwrap();
+        let of_it = probed.iter().filter(|(id, _)| *id == endpoint(last));
         of_it.map(|(_, at)| *at - self.started).collect()
     }
 
     fn gaps(&self, last: u8) -> Vec<Duration> {
-        self.asked(last).windows(2).map(|pair| pair[1].saturating_sub(pair[0])).collect()
+        self.probe_times(last).windows(2).map(|pair| pair[1].saturating_sub(pair[0])).collect()
     }
 
-    fn told(&mut self) -> Vec<PoolEvent> {
+    fn take_events(&mut self) -> Vec<PoolEvent> {
         std::iter::from_fn(|| self.events.try_recv().ok()).collect()
     }
 }
@@ -130,13 +134,13 @@ const SECOND: Duration = Duration::from_secs(1);
 async fn a_new_endpoint_is_probed_at_once() {
     let mut bench = Bench::start(&[], up([1]));
     sleep(SECOND / 10).await;
-    assert_eq!(bench.asked(1), [Duration::ZERO]);
-    let told = bench.told();
-    assert_eq!(told, [PoolEvent::Probed(endpoint(1), ProbeResult::Up(Duration::ZERO))]);
+    assert_eq!(bench.probe_times(1), [Duration::ZERO]);
+    let events = bench.take_events();
+    assert_eq!(events, [PoolEvent::Probed(endpoint(1), ProbeResult::Up(Duration::ZERO))]);
     bench.snapshot.send_replace(up([1, 2]));
     sleep(SECOND / 10).await;
-    assert_eq!(bench.asked(1).len(), 1, "the old one is left in peace");
-    assert_eq!(bench.asked(2), [SECOND / 10]);
+    assert_eq!(bench.probe_times(1).len(), 1, "the old one is left in peace");
+    assert_eq!(bench.probe_times(2), [SECOND / 10]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,14 +149,14 @@ async fn vanished_and_missing_endpoints_are_probed_no_more() {
     sleep(SECOND / 10).await;
     bench
         .snapshot
-        .send_replace(picture(&[(1, EndpointState::Vanished), (3, EndpointState::Draining)]));
+        .send_replace(snapshot_of(&[(1, EndpointState::Vanished), (3, EndpointState::Draining)]));
     sleep(60 * SECOND).await;
-    assert_eq!(bench.asked(1).len(), 1);
-    assert_eq!(bench.asked(2).len(), 1);
-    assert!(bench.asked(3).len() >= 5, "a draining endpoint may come back");
+    assert_eq!(bench.probe_times(1).len(), 1);
+    assert_eq!(bench.probe_times(2).len(), 1);
+    assert!(bench.probe_times(3).len() >= 5, "a draining endpoint may come back");
     bench.snapshot.send_replace(up([1, 3]));
     sleep(SECOND / 10).await;
-    assert_eq!(bench.asked(1).len(), 2, "it came back");
+    assert_eq!(bench.probe_times(1).len(), 2, "it came back");
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,9 +165,9 @@ async fn intervals_vary_by_a_tenth_and_phases_differ() {
     sleep(100 * SECOND).await;
     let mut seconds = Vec::new();
     for last in 1..=20 {
-        let asked = bench.asked(last);
-        seconds.push(asked[1].as_millis());
-        assert!((SECOND..=10 * SECOND).contains(&asked[1]), "{asked:?}");
+        let probed = bench.probe_times(last);
+        seconds.push(probed[1].as_millis());
+        assert!((SECOND..=10 * SECOND).contains(&probed[1]), "{probed:?}");
         for gap in &bench.gaps(last)[1..] {
             assert!((9 * SECOND..=11 * SECOND + SECOND / 100).contains(gap), "{gap:?}");
         }
@@ -174,8 +178,8 @@ async fn intervals_vary_by_a_tenth_and_phases_differ() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_looked_at_fast_until_it_is_settled() {
-    let bench = Bench::start(&[Word::Up, Word::Down], up([1]));
+async fn a_change_is_probed_fast_until_it_is_settled() {
+    let bench = Bench::start(&[ScriptedResult::Up, ScriptedResult::Down], up([1]));
     sleep(60 * SECOND).await;
     let gaps: Vec<_> = bench.gaps(1).iter().map(Duration::as_secs_f64).collect();
     for (position, gap) in gaps.iter().enumerate().skip(1) {
@@ -191,33 +195,33 @@ async fn a_recheck_is_at_once_and_a_storm_is_a_few_probes() {
     sleep(SECOND / 2).await;
     bench.recheck.send(endpoint(1)).await.unwrap();
     sleep(SECOND / 100).await;
-    assert_eq!(bench.asked(1), [Duration::ZERO, SECOND / 2]);
+    assert_eq!(bench.probe_times(1), [Duration::ZERO, SECOND / 2]);
     for _ in 0..1000 {
         bench.recheck.send(endpoint(1)).await.unwrap();
         sleep(SECOND / 1000).await;
     }
-    let asked = bench.asked(1);
+    let probed = bench.probe_times(1);
     let pause = settings().fast_interval / 5;
-    assert!((5..=8).contains(&asked.len()), "a second of storm, a pause of {pause:?}: {asked:?}");
-    assert!(bench.gaps(1).iter().all(|gap| *gap >= pause), "{asked:?}");
-    assert_eq!(bench.asked(2).len(), 1, "the other one is left in peace");
+    assert!((5..=8).contains(&probed.len()), "a second of storm, a pause of {pause:?}: {probed:?}");
+    assert!(bench.gaps(1).iter().all(|gap| *gap >= pause), "{probed:?}");
+    assert_eq!(bench.probe_times(2).len(), 1, "the other one is left in peace");
     bench.recheck.send(endpoint(99)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn probing_goes_on_when_nobody_asks_for_rechecks_any_more() {
+async fn probing_continues_after_the_recheck_channel_closes() {
     let mut bench = Bench::start(&[], up([1]));
     bench.recheck = mpsc::channel(1).0;
     sleep(60 * SECOND).await;
-    assert!(bench.asked(1).len() >= 5);
+    assert!(bench.probe_times(1).len() >= 5);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_probe_that_could_not_be_made_is_not_told() {
-    let mut bench = Bench::start(&[Word::Local], up([1]));
+async fn a_probe_that_could_not_be_made_is_not_reported() {
+    let mut bench = Bench::start(&[ScriptedResult::Local], up([1]));
     sleep(60 * SECOND).await;
-    assert!(bench.asked(1).len() >= 5);
-    assert_eq!(bench.told(), []);
+    assert!(bench.probe_times(1).len() >= 5);
+    assert_eq!(bench.take_events(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,7 +229,7 @@ async fn a_full_queue_makes_checkers_wait_and_cancel_ends_them() {
     let bench = Bench::start(&[], up(1..=20));
     // The queue of 1024 events is not read; 20 endpoints fill it in about 520 s.
     sleep(2000 * SECOND).await;
-    let before: usize = (1..=20).map(|last| bench.asked(last).len()).sum();
+    let before: usize = (1..=20).map(|last| bench.probe_times(last).len()).sum();
     assert_eq!(before, 1024 + 20, "each checker holds one result in hand");
     bench.cancel.cancel();
     bench.tracker.close();
@@ -234,7 +238,7 @@ async fn a_full_queue_makes_checkers_wait_and_cancel_ends_them() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_ends_a_probe_that_hangs() {
-    let bench = Bench::start(&[Word::Hang], up([1]));
+    let bench = Bench::start(&[ScriptedResult::Hang], up([1]));
     sleep(SECOND).await;
     bench.cancel.cancel();
     bench.tracker.close();
@@ -251,50 +255,50 @@ async fn everything_ends_with_the_pool() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_name_is_asked_at_once() {
+async fn a_new_name_is_probed_at_once() {
     let bench = Bench::start(&[], up([1]));
     sleep(SECOND / 10).await;
     bench.snapshot.send_modify(|snapshot| {
         Arc::make_mut(snapshot).endpoints[0].target.name = "other.internal".to_owned();
     });
     sleep(SECOND / 10).await;
-    assert_eq!(bench.asked(1), [Duration::ZERO, SECOND / 10]);
+    assert_eq!(bench.probe_times(1), [Duration::ZERO, SECOND / 10]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn shared_probing_follows_the_set() {
     let all = EndpointList::new((1..=50).map(endpoint).collect());
     let peers = || (1..=5).map(|number| (format!("lb-{number}"), all.clone()));
-    let crowd = ProberSet::new("lb-1".to_owned(), peers(), 1);
+    let cluster = ProberSet::new("lb-1".to_owned(), peers(), 1);
     let alone = ProberSet::new("lb-1".to_owned(), [], 1);
-    let bench = Bench::start_shared(&[], up(1..=50), Some(crowd.clone()));
+    let bench = Bench::start_shared(&[], up(1..=50), Some(cluster.clone()));
     sleep(SECOND / 10).await;
-    let mine = |last: &u8| crowd.probes(endpoint(*last));
+    let mine = |last: &u8| cluster.probes(endpoint(*last));
     for last in 1..=50 {
-        assert_eq!(bench.asked(last).len(), usize::from(mine(&last)), "{last}");
+        assert_eq!(bench.probe_times(last).len(), usize::from(mine(&last)), "{last}");
     }
     bench.shared.send_replace(Some(alone));
     sleep(SECOND / 10).await;
-    assert!((1..=50).all(|last| bench.asked(last).len() == 1), "the others are gone");
-    bench.shared.send_replace(Some(crowd.clone()));
+    assert!((1..=50).all(|last| bench.probe_times(last).len() == 1), "the others are gone");
+    bench.shared.send_replace(Some(cluster.clone()));
     sleep(60 * SECOND).await;
     for last in 1..=50 {
-        assert_eq!(bench.asked(last).len() > 1, mine(&last), "{last}");
+        assert_eq!(bench.probe_times(last).len() > 1, mine(&last), "{last}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_settings_hold_from_the_next_probe_on_which_is_made_at_once() {
+async fn new_settings_apply_at_once_with_an_immediate_probe() {
     let bench = Bench::start(&[], up([1]));
     sleep(Duration::from_secs(5)).await;
-    let before = bench.asked(1).len();
+    let before = bench.probe_times(1).len();
     bench.settings.send_modify(|settings| settings.interval = Duration::from_secs(100));
     sleep(Duration::from_millis(1)).await;
-    assert_eq!(bench.asked(1).len(), before + 1);
+    assert_eq!(bench.probe_times(1).len(), before + 1);
     // The second probe comes early, so that the endpoints do not stay in step.
     sleep(Duration::from_secs(200)).await;
-    let settled = bench.asked(1).len();
+    let settled = bench.probe_times(1).len();
     sleep(Duration::from_secs(1000)).await;
-    let more = bench.asked(1).len() - settled;
+    let more = bench.probe_times(1).len() - settled;
     assert!((9..=11).contains(&more), "{more} in ten intervals");
 }

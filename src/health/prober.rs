@@ -1,14 +1,14 @@
 //! The interface between checkers and probes: tests replace the [`Prober`] by one without sockets.
 
-use super::dial::{ConnectOptions, Deadline};
-use super::http::Question;
-use super::outcome::Outcome;
+use super::dial::{ConnectOptions, ProbeDeadline};
+use super::http::HttpProbe;
+use super::outcome::ProbeOutcome;
 use super::{Probe, Settings, http, mqtt, tcp};
 use tidegate_tier::endpoint::Target;
 
 /// Probes an endpoint once. Ends by itself; dropping the future abandons the probe.
 pub(super) trait Prober: Send + Sync + 'static {
-    fn probe(&self, target: &Target) -> impl Future<Output = Outcome> + Send;
+    fn probe(&self, target: &Target) -> impl Future<Output = ProbeOutcome> + Send;
 }
 
 #[derive(Debug)]
@@ -18,9 +18,9 @@ pub(super) struct NetworkProber {
 }
 
 impl Prober for NetworkProber {
-    async fn probe(&self, target: &Target) -> Outcome {
-        let deadline = Deadline::start(self.settings.timeout);
-        let door = ConnectOptions {
+    async fn probe(&self, target: &Target) -> ProbeOutcome {
+        let deadline = ProbeDeadline::start(self.settings.timeout);
+        let connect_options = ConnectOptions {
             header: self.settings.proxy_header,
             tls: self.settings.tls.as_ref(),
             known_as: None,
@@ -28,24 +28,24 @@ impl Prober for NetworkProber {
             websocket: self.settings.websocket.as_deref(),
         };
         match &self.settings.probe {
-            Probe::Tcp => tcp::probe(target.id.addr(), door, &deadline).await.into(),
+            Probe::Tcp => tcp::probe(target.id.addr(), connect_options, &deadline).await.into(),
             Probe::Http { path, port, expected_status, drain_status, fallback_path } => {
-                let question = Question {
+                let http_probe = HttpProbe {
                     path,
                     port: *port,
                     expected_status: *expected_status,
                     drain_status: *drain_status,
                     fallback_path: fallback_path.as_deref(),
-                    door,
+                    connect_options,
                 };
                 // hyper's state is ten times the size of the rest. Boxed, it takes no memory between probes.
-                Box::pin(http::probe(target, question, &deadline)).await.into()
+                Box::pin(http::probe(target, http_probe, &deadline)).await.into()
             }
             Probe::Mqtt { version, client_id, username, password } => {
                 let client_id = mqtt::client_id(client_id, &self.pool, target.id);
                 let (username, password) = (username.as_deref(), password.as_ref());
                 let connect = mqtt::connect(*version, &client_id, username, password);
-                mqtt::probe(target.id, &connect, door, &deadline).await.into()
+                mqtt::probe(target.id, &connect, connect_options, &deadline).await.into()
             }
         }
     }
@@ -53,8 +53,8 @@ impl Prober for NetworkProber {
 
 #[cfg(test)]
 mod tests {
-    use super::super::outcome::Kind;
-    use super::super::testing::Fake;
+    use super::super::outcome::ProbeOutcomeKind;
+    use super::super::testing::FakeEndpoint;
     use super::*;
     use std::time::Duration;
 
@@ -73,13 +73,13 @@ mod tests {
             username: None,
             password: None,
         };
-        let answered = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+        let http_ok = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         for (probe, first, reply) in [
             (Probe::Tcp, None, &b""[..]),
-            (http, Some(b'G'), answered),
+            (http, Some(b'G'), http_ok),
             (mqtt, Some(0x10), b"\x20\x03\x00\x00\x00"),
         ] {
-            let fake = Fake::bind().await;
+            let fake = FakeEndpoint::bind().await;
             let settings =
                 Settings { probe, timeout: Duration::from_secs(30), ..Settings::default() };
             let prober = NetworkProber { pool: "emqx".to_owned(), settings };
@@ -89,7 +89,7 @@ mod tests {
                 fake.serve(|received| received.len() >= wait_for, reply),
                 prober.probe(&target)
             );
-            assert_eq!(Kind::of(&outcome), Kind::Up, "{outcome:?}");
+            assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
             assert_eq!(received.first().copied(), first);
         }
     }

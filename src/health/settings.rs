@@ -34,7 +34,7 @@ pub struct Settings {
     /// From the pool's `transport`: the path of the WebSocket upgrade request; `None` for MQTT over TCP.
     pub websocket: Option<String>,
     /// From the pool's `tls`.
-    pub tls: Option<Sealing>,
+    pub tls: Option<ProbeTls>,
 }
 
 impl Default for Settings {
@@ -57,38 +57,44 @@ impl Default for Settings {
 }
 
 /// Returns the TLS configuration and the server name for a broker.
-type Begin = dyn Fn(SocketAddr) -> (Arc<ClientConfig>, ServerName<'static>) + Send + Sync;
+type TlsConfigFn = dyn Fn(SocketAddr) -> (Arc<ClientConfig>, ServerName<'static>) + Send + Sync;
 
 /// TLS to the brokers of a pool, as for the connections of clients.
 #[derive(Clone)]
-pub struct Sealing(Arc<Begin>);
+pub struct ProbeTls(Arc<TlsConfigFn>);
 
-impl Sealing {
-    /// `begin` is called before each handshake.
+impl ProbeTls {
+    /// `config_for` is called before each handshake.
     pub fn new(
-        begin: impl Fn(SocketAddr) -> (Arc<ClientConfig>, ServerName<'static>) + Send + Sync + 'static,
+        config_for: impl Fn(SocketAddr) -> (Arc<ClientConfig>, ServerName<'static>)
+        + Send
+        + Sync
+        + 'static,
     ) -> Self {
-        Self(Arc::new(begin))
+        Self(Arc::new(config_for))
     }
 
-    pub(super) fn towards(&self, broker: SocketAddr) -> (Arc<ClientConfig>, ServerName<'static>) {
+    pub(super) fn for_broker(
+        &self,
+        broker: SocketAddr,
+    ) -> (Arc<ClientConfig>, ServerName<'static>) {
         (self.0)(broker)
     }
 }
 
-impl fmt::Debug for Sealing {
+impl fmt::Debug for ProbeTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Sealing")
     }
 }
 
-impl PartialEq for Sealing {
+impl PartialEq for ProbeTls {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Sealing {}
+impl Eq for ProbeTls {}
 
 /// The PROXY protocol header that a probe sends first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

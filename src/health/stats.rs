@@ -2,7 +2,7 @@
 //!
 //! The number of labels is bounded: the counts of an endpoint are removed when it leaves the pool's snapshot.
 
-use super::outcome::Kind;
+use super::outcome::ProbeOutcomeKind;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -20,22 +20,22 @@ use tidegate_tier::endpoint::EndpointId;
 const BUCKETS_S: [f64; 11] =
     [0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 60.0];
 
-type Counts = [AtomicU64; Kind::ALL.len()];
+type Counts = [AtomicU64; ProbeOutcomeKind::ALL.len()];
 
 /// The metrics of one pool's probes.
 #[derive(Debug)]
-pub struct Stats {
+pub struct ProbeStats {
     pool: String,
     endpoints: Mutex<BTreeMap<EndpointId, Arc<Counts>>>,
     duration: Histogram,
 }
 
-impl Stats {
+impl ProbeStats {
     pub(super) fn new(pool: String) -> Self {
         Self { pool, endpoints: Mutex::default(), duration: Histogram::new(BUCKETS_S) }
     }
 
-    pub(super) fn record(&self, endpoint: EndpointId, kind: Kind, took: Duration) {
+    pub(super) fn record(&self, endpoint: EndpointId, kind: ProbeOutcomeKind, took: Duration) {
         let counts = Arc::clone(self.endpoints.lock().entry(endpoint).or_default());
         counts[kind as usize].fetch_add(1, Relaxed);
         self.duration.observe(took.as_secs_f64());
@@ -57,7 +57,7 @@ impl Stats {
 
 /// The metrics of all pools in one collector, because each metric may be described only once.
 #[derive(Debug)]
-pub struct ProbeCollector(pub Vec<Arc<Stats>>);
+pub struct ProbeCollector(pub Vec<Arc<ProbeStats>>);
 
 impl Collector for ProbeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
@@ -67,7 +67,7 @@ impl Collector for ProbeCollector {
             encoder.encode_descriptor("tidegate_probes", help, None, MetricType::Counter)?;
         for stats in &self.0 {
             for (endpoint, counts) in stats.copy() {
-                for kind in Kind::ALL {
+                for kind in ProbeOutcomeKind::ALL {
                     let labels = [
                         ("pool", stats.pool.clone()),
                         ("endpoint", endpoint.to_string()),
@@ -104,7 +104,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port)).into()
     }
 
-    fn page(pools: Vec<Arc<Stats>>) -> String {
+    fn page(pools: Vec<Arc<ProbeStats>>) -> String {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(ProbeCollector(pools)));
         let mut text = String::new();
@@ -114,11 +114,11 @@ mod tests {
 
     #[test]
     fn the_page_names_pool_endpoint_and_result() {
-        let (one, other) = (Stats::new("one".into()), Stats::new("other".into()));
-        one.record(endpoint(1), Kind::Up, Duration::from_millis(2));
-        one.record(endpoint(1), Kind::Up, Duration::from_millis(2));
-        one.record(endpoint(1), Kind::Down, Duration::from_secs(1));
-        other.record(endpoint(2), Kind::Draining, Duration::from_millis(2));
+        let (one, other) = (ProbeStats::new("one".into()), ProbeStats::new("other".into()));
+        one.record(endpoint(1), ProbeOutcomeKind::Up, Duration::from_millis(2));
+        one.record(endpoint(1), ProbeOutcomeKind::Up, Duration::from_millis(2));
+        one.record(endpoint(1), ProbeOutcomeKind::Down, Duration::from_secs(1));
+        other.record(endpoint(2), ProbeOutcomeKind::Draining, Duration::from_millis(2));
         let text = page(vec![Arc::new(one), Arc::new(other)]);
         for line in [
             r#"tidegate_probes_total{pool="one",endpoint="127.0.0.1:1",result="up"} 2"#,
@@ -135,9 +135,9 @@ mod tests {
 
     #[test]
     fn an_endpoint_that_left_is_forgotten() {
-        let stats = Stats::new("one".into());
-        stats.record(endpoint(1), Kind::Up, Duration::ZERO);
-        stats.record(endpoint(2), Kind::Up, Duration::ZERO);
+        let stats = ProbeStats::new("one".into());
+        stats.record(endpoint(1), ProbeOutcomeKind::Up, Duration::ZERO);
+        stats.record(endpoint(2), ProbeOutcomeKind::Up, Duration::ZERO);
         stats.retain(|id| id == endpoint(2));
         let text = page(vec![Arc::new(stats)]);
         assert!(!text.contains("127.0.0.1:1"), "{text}");

@@ -2,17 +2,17 @@
 //!
 //! It does not detect a broker at its connection limit that accepts and closes. The mqtt probe and outlier detection do.
 
-use super::dial::{self, ConnectOptions, Deadline};
-use super::outcome::Failure;
+use super::dial::{self, ConnectOptions, ProbeDeadline};
+use super::outcome::ProbeError;
 use std::net::SocketAddr;
 use tidegate_tier::event::ProbeResult;
 
 pub(super) async fn probe(
     addr: SocketAddr,
-    door: impl Into<ConnectOptions<'_>>,
-    deadline: &Deadline,
-) -> Result<ProbeResult, Failure> {
-    let stream = dial::open(addr, door, deadline).await?;
+    connect_options: impl Into<ConnectOptions<'_>>,
+    deadline: &ProbeDeadline,
+) -> Result<ProbeResult, ProbeError> {
+    let stream = dial::open(addr, connect_options, deadline).await?;
     let result = ProbeResult::Up(deadline.elapsed());
     dial::close(stream, deadline).await;
     Ok(result)
@@ -21,13 +21,13 @@ pub(super) async fn probe(
 #[cfg(test)]
 mod tests {
     use super::super::ProxyHeader;
-    use super::super::testing::{Fake, closed_port, patient};
+    use super::super::testing::{FakeEndpoint, closed_port, long_deadline};
     use super::*;
 
     /// What an endpoint receives from a successful probe, and its port.
     async fn received(header: ProxyHeader) -> (Vec<u8>, u16) {
-        let fake = Fake::bind().await;
-        let deadline = patient();
+        let fake = FakeEndpoint::bind().await;
+        let deadline = long_deadline();
         let (received, result) =
             tokio::join!(fake.read_to_end(), probe(fake.addr(), header, &deadline));
         assert!(matches!(result, Ok(ProbeResult::Up(_))), "{result:?}");
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_local_header_is_for_who_asks_for_it() {
+    async fn a_local_header_is_sent_if_configured() {
         assert_eq!(
             received(ProxyHeader::V2Local).await.0,
             b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x03\x04\x00\x00",
@@ -74,7 +74,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_port_is_refused() {
-        let result = probe(closed_port(), ProxyHeader::None, &patient()).await;
+        let result = probe(closed_port(), ProxyHeader::None, &long_deadline()).await;
         assert_eq!(result.unwrap_err().to_string(), "connect refused");
     }
 }

@@ -1,18 +1,18 @@
 //! A minimal fake broker on an ephemeral loopback port, for the tests of the probes.
 
-use super::dial::Deadline;
+use super::dial::ProbeDeadline;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-pub(super) fn patient() -> Deadline {
-    Deadline::start(Duration::from_secs(30))
+pub(super) fn long_deadline() -> ProbeDeadline {
+    ProbeDeadline::start(Duration::from_secs(30))
 }
 
-pub(super) fn impatient() -> Deadline {
-    Deadline::start(Duration::from_millis(50))
+pub(super) fn short_deadline() -> ProbeDeadline {
+    ProbeDeadline::start(Duration::from_millis(50))
 }
 
 pub(super) fn closed_port() -> SocketAddr {
@@ -20,9 +20,9 @@ pub(super) fn closed_port() -> SocketAddr {
     listener.local_addr().unwrap()
 }
 
-pub(super) struct Fake(TcpListener);
+pub(super) struct FakeEndpoint(TcpListener);
 
-impl Fake {
+impl FakeEndpoint {
     pub(super) async fn bind() -> Self {
         Self(TcpListener::bind(("127.0.0.1", 0)).await.unwrap())
     }

@@ -5,7 +5,7 @@ use super::dispatch::Dispatcher;
 use super::kernel_filter::socket::SilentDrop;
 use super::limits::ListenerLimits;
 use crate::close_reason::CloseReason;
-use crate::faults::{self, Call};
+use crate::faults::{self, SystemCall};
 use crate::relay::Background;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(super) struct AcceptLoop {
-    queue: Queue,
+    queue: AcceptQueue,
     limits: Arc<ListenerLimits>,
     dispatcher: Dispatcher,
     silent_drop: SilentDrop,
@@ -39,7 +39,7 @@ impl AcceptLoop {
     ) -> io::Result<Self> {
         let silent_drop = SilentDrop::new(Arc::clone(&socket), Arc::clone(&limits));
         Ok(Self {
-            queue: Queue::new(socket, background)?,
+            queue: AcceptQueue::new(socket, background)?,
             limits,
             dispatcher,
             silent_drop,
@@ -49,12 +49,12 @@ impl AcceptLoop {
 
     /// Accepts until `stop`, then serves the kernel's queue, because closing the socket resets the connections in it.
     pub(super) async fn run(mut self, stop: CancellationToken) {
-        /// Connections accepted before others are served: a full queue holds thousands.
+        /// Connections accepted before the loop yields: a full queue holds thousands.
         const BATCH: u32 = 32;
-        let mut accepted_in_all = 0_u32;
+        let mut accepted_total = 0_u32;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
         let mut random = fastrand::Rng::new();
-        let mut shortage = Shortage::default();
+        let mut shortage = ResourceShortage::default();
         let mut stopped = pin!(stop.cancelled());
         let background = Arc::clone(&self.queue.background);
         loop {
@@ -69,21 +69,21 @@ impl AcceptLoop {
                 accepted = self.accept() => accepted,
             };
             match accepted {
-                Ok((socket, client, place)) => {
+                Ok((socket, client, permit)) => {
                     backoff.reset();
                     shortage.end(&self.dispatcher);
-                    self.take(socket, client, place);
-                    accepted_in_all = accepted_in_all.wrapping_add(1);
-                    if accepted_in_all.is_multiple_of(BATCH) {
-                        self.queue.background.give_way().await;
+                    self.handle_accepted(socket, client, permit);
+                    accepted_total = accepted_total.wrapping_add(1);
+                    if accepted_total.is_multiple_of(BATCH) {
+                        self.queue.background.yield_now().await;
                     }
                 }
                 Err(error) => {
                     let contexts = self.dispatcher.contexts.load();
                     contexts[self.dispatcher.worker].tallies.accept_errors.add(1);
                     drop(contexts);
-                    if let Some(wait) = pause(&error, &mut backoff, &mut random) {
-                        shortage.go_on(&self.dispatcher, &error);
+                    if let Some(wait) = retry_delay(&error, &mut backoff, &mut random) {
+                        shortage.record_failure(&self.dispatcher, &error);
                         tokio::select! {
                             () = &mut stopped => break,
                             () = self.queue.background.sleep(wait) => {}
@@ -101,26 +101,26 @@ impl AcceptLoop {
             // Check the limit before accept(2), so that clients wait in the kernel's queue. Take the permit after it, because an idle loop
             // would keep a permit from the busy ones. At worst one accepted client per loop waits here.
             if self.limits.instance.is_full() {
-                drop(self.limits.instance.place().await);
+                drop(self.limits.instance.acquire().await);
             }
             self.waiting = Some(poll_fn(|_| self.queue.poll_accept()).await?);
         }
-        let place = self.limits.instance.place().await;
+        let permit = self.limits.instance.acquire().await;
         let (socket, client) = self.waiting.take().expect("filled above");
-        Ok((socket, client, place))
+        Ok((socket, client, permit))
     }
 
-    fn take(&mut self, socket: TcpStream, client: SocketAddr, place: ConnectionPermit) {
+    fn handle_accepted(&mut self, socket: TcpStream, client: SocketAddr, permit: ConnectionPermit) {
         let contexts = self.dispatcher.contexts.load();
         let context = &contexts[self.dispatcher.worker];
         context.tallies.accepted.add(1);
-        self.silent_drop.release(&socket);
-        match self.limits.admit(client.ip(), place) {
+        self.silent_drop.detach_inherited(&socket);
+        match self.limits.admit(client.ip(), permit) {
             Ok(admitted) => self.dispatcher.serve(&contexts, socket, client, admitted),
             Err(reason) => {
                 self.dispatcher.refuse(context, client, reason);
                 let listener = &context.origin.listener;
-                if self.silent_drop.note(client.ip(), reason, listener) {
+                if self.silent_drop.record_refusal(client.ip(), reason, listener) {
                     context.tallies.silent_drops.add(1);
                 }
             }
@@ -131,7 +131,7 @@ impl AcceptLoop {
         /// The longest possible queue. The kernel stops filling it when the socket closes.
         const QUEUE_MAX: u32 = 65535;
         // The known readiness is from the last poll, and connections that arrived since then are accepted, too.
-        self.queue.background.readiness().may_read();
+        self.queue.background.readiness().set_readable();
         self.queue.is_long = true;
         for _ in 0..QUEUE_MAX {
             // Polled once: what is not ready now is not waited for.
@@ -139,10 +139,10 @@ impl AcceptLoop {
                 let mut accept = pin!(self.accept());
                 poll_fn(|task| Poll::Ready(accept.as_mut().poll(task))).await
             };
-            let Poll::Ready(Ok((socket, client, place))) = next else {
+            let Poll::Ready(Ok((socket, client, permit))) = next else {
                 break;
             };
-            self.take(socket, client, place);
+            self.handle_accepted(socket, client, permit);
         }
         // The instance is at its connection limit, and this loop no longer waits for a permit.
         if let Some((_, client)) = self.waiting.take() {
@@ -155,14 +155,14 @@ impl AcceptLoop {
 }
 
 /// The kernel's accept queue of a listening socket.
-struct Queue {
+struct AcceptQueue {
     socket: Arc<TcpListener>,
     background: Arc<Background>,
     /// More than one connection was waiting at the last check.
     is_long: bool,
 }
 
-impl Queue {
+impl AcceptQueue {
     fn new(socket: Arc<TcpListener>, background: Arc<Background>) -> io::Result<Self> {
         background.watch(&socket)?;
         Ok(Self { socket, background, is_long: false })
@@ -183,7 +183,7 @@ impl Queue {
         };
         self.is_long = more;
         if !more {
-            self.background.readiness().nothing_to_read();
+            self.background.readiness().clear_readable();
         }
         match accepted {
             Err(Errno::AGAIN) => Poll::Pending,
@@ -193,14 +193,14 @@ impl Queue {
 }
 
 /// The socket may still be in use: by a new process, or by another loop of this worker.
-impl Drop for Queue {
+impl Drop for AcceptQueue {
     fn drop(&mut self) {
-        self.background.forget(&*self.socket);
+        self.background.unwatch(&*self.socket);
     }
 }
 
 fn accept(socket: &TcpListener) -> rustix::io::Result<(TcpStream, SocketAddr)> {
-    if let Some(errno) = faults::error(Call::Accept) {
+    if let Some(errno) = faults::error(SystemCall::Accept) {
         return Err(errno);
     }
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -217,13 +217,13 @@ fn is_readable(socket: &TcpListener) -> bool {
 
 /// A period without free descriptors or memory. It is logged when it begins and when it ends, not for each attempt.
 #[derive(Default)]
-struct Shortage {
+struct ResourceShortage {
     since: Option<Instant>,
     tries: u32,
 }
 
-impl Shortage {
-    fn go_on(&mut self, dispatcher: &Dispatcher, error: &io::Error) {
+impl ResourceShortage {
+    fn record_failure(&mut self, dispatcher: &Dispatcher, error: &io::Error) {
         self.tries += 1;
         if self.since.is_none() {
             self.since = Some(Instant::now());
@@ -244,7 +244,11 @@ impl Shortage {
 
 /// How long to wait after an error of accept(2). Errors of a single connection (ECONNABORTED, and the network errors that Linux passes on)
 /// need no wait. Without free descriptors or memory the loop would spin.
-fn pause(error: &io::Error, backoff: &mut Backoff, random: &mut fastrand::Rng) -> Option<Duration> {
+fn retry_delay(
+    error: &io::Error,
+    backoff: &mut Backoff,
+    random: &mut fastrand::Rng,
+) -> Option<Duration> {
     match error.raw_os_error().map(Errno::from_raw_os_error) {
         Some(
             Errno::CONNABORTED
@@ -278,7 +282,11 @@ mod tests {
             (Errno::NETUNREACH, false),
         ] {
             let error = io::Error::from_raw_os_error(errno.raw_os_error());
-            assert_eq!(pause(&error, &mut backoff, &mut random).is_some(), waits, "{errno:?}");
+            assert_eq!(
+                retry_delay(&error, &mut backoff, &mut random).is_some(),
+                waits,
+                "{errno:?}"
+            );
         }
     }
 }

@@ -16,9 +16,9 @@ pub struct ConnectionLimit {
     waiting: AtomicUsize,
     freed: Notify,
     /// Memory is short.
-    short: AtomicBool,
-    /// The log has told that the limit is reached. It does so again after half of the connections have ended.
-    is_told: AtomicBool,
+    is_memory_short: AtomicBool,
+    /// Reaching the limit has been logged. Reset when half of the connections have ended.
+    is_logged: AtomicBool,
 }
 
 /// The permit for one connection. Dropping it frees it.
@@ -33,8 +33,8 @@ impl ConnectionLimit {
             taken: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
             freed: Notify::new(),
-            short: AtomicBool::new(false),
-            is_told: AtomicBool::new(false),
+            is_memory_short: AtomicBool::new(false),
+            is_logged: AtomicBool::new(false),
         })
     }
 
@@ -50,13 +50,13 @@ impl ConnectionLimit {
     }
 
     /// Whether memory is too short for new clients.
-    pub fn is_short(&self) -> bool {
-        self.short.load(Relaxed)
+    pub fn is_memory_short(&self) -> bool {
+        self.is_memory_short.load(Relaxed)
     }
 
     /// Sets whether memory is short, and returns the previous value.
-    pub fn set_short(&self, is_short: bool) -> bool {
-        self.short.swap(is_short, Relaxed)
+    pub fn set_memory_short(&self, is_short: bool) -> bool {
+        self.is_memory_short.swap(is_short, Relaxed)
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -64,48 +64,48 @@ impl ConnectionLimit {
     }
 
     /// `None`: the limit is reached.
-    pub fn try_place(self: &Arc<Self>) -> Option<ConnectionPermit> {
+    pub fn try_acquire(self: &Arc<Self>) -> Option<ConnectionPermit> {
         if self.taken.fetch_add(1, SeqCst) < self.max() {
             return Some(ConnectionPermit(Arc::clone(self)));
         }
         // Another task may have counted this attempt as a connection, and now waits for a permit.
-        self.give_back();
+        self.release();
         None
     }
 
     /// A permit even beyond the limit.
-    pub(super) fn place_anyway(self: &Arc<Self>) -> ConnectionPermit {
+    pub(super) fn force_acquire(self: &Arc<Self>) -> ConnectionPermit {
         self.taken.fetch_add(1, SeqCst);
         ConnectionPermit(Arc::clone(self))
     }
 
     /// Waits for a permit. Cancel-safe.
-    pub(super) async fn place(self: &Arc<Self>) -> ConnectionPermit {
-        if let Some(place) = self.try_place() {
-            return place;
+    pub(super) async fn acquire(self: &Arc<Self>) -> ConnectionPermit {
+        if let Some(permit) = self.try_acquire() {
+            return permit;
         }
-        if !self.is_told.swap(true, Relaxed) {
+        if !self.is_logged.swap(true, Relaxed) {
             let limit = self.max();
             tracing::warn!(limit, "the connection limit is reached; new clients wait for a place");
         }
-        let _waiting = Waiting::enter(&self.waiting);
+        let _waiting = WaiterGuard::enter(&self.waiting);
         loop {
             let mut freed = pin!(self.freed.notified());
             // Register before checking the limit, so that no notification is missed.
             freed.as_mut().enable();
             if !self.is_full()
-                && let Some(place) = self.try_place()
+                && let Some(permit) = self.try_acquire()
             {
-                return place;
+                return permit;
             }
             freed.await;
         }
     }
 
-    fn give_back(&self) {
+    fn release(&self) {
         let before = self.taken.fetch_sub(1, SeqCst);
-        if self.is_told.load(Relaxed) && before <= self.max() / 2 {
-            self.is_told.store(false, Relaxed);
+        if self.is_logged.load(Relaxed) && before <= self.max() / 2 {
+            self.is_logged.store(false, Relaxed);
         }
         // A waiting task counts itself before it checks the limit, so either it finds this permit or it is counted here.
         if self.waiting.load(SeqCst) > 0 && !self.is_full() {
@@ -116,21 +116,21 @@ impl ConnectionLimit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.0.give_back();
+        self.0.release();
     }
 }
 
 /// Counts a waiting task, until it has a permit or is cancelled.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn enter(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, SeqCst);
         Self(count)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, SeqCst);
     }
@@ -143,43 +143,43 @@ mod tests {
     use tokio::task::JoinSet;
 
     #[tokio::test]
-    async fn fewer_places_than_are_taken_make_newcomers_wait_and_more_let_them_in() {
-        let room = ConnectionLimit::new(3);
-        let mut taken: Vec<_> = (0..3).map(|_| room.try_place().unwrap()).collect();
-        assert!(room.try_place().is_none());
-        room.set_max(2);
+    async fn lowering_the_limit_makes_new_clients_wait_and_raising_it_admits_them() {
+        let limit = ConnectionLimit::new(3);
+        let mut taken: Vec<_> = (0..3).map(|_| limit.try_acquire().unwrap()).collect();
+        assert!(limit.try_acquire().is_none());
+        limit.set_max(2);
         taken.pop();
-        assert!(room.is_full(), "two are taken of two");
+        assert!(limit.is_full(), "two are taken of two");
         let mut waiting = JoinSet::new();
         for _ in 0..2 {
-            let room = Arc::clone(&room);
-            waiting.spawn(async move { room.place().await });
+            let limit = Arc::clone(&limit);
+            waiting.spawn(async move { limit.acquire().await });
         }
         tokio::task::yield_now().await;
         assert!(waiting.try_join_next().is_none());
-        room.set_max(4);
+        limit.set_max(4);
         let both = tokio::time::timeout(Duration::from_secs(5), waiting.join_all());
         assert_eq!(both.await.unwrap().len(), 2);
-        assert!(room.taken.load(SeqCst) == 2, "their permits are released");
+        assert!(limit.taken.load(SeqCst) == 2, "their permits are released");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-    async fn everybody_gets_a_place_at_last_and_there_are_never_more_than_there_are() {
-        const PLACES: usize = 3;
-        let room = ConnectionLimit::new(PLACES);
-        let mut crowd = JoinSet::new();
+    async fn every_waiting_task_gets_a_permit_and_all_are_released() {
+        const PERMITS: usize = 3;
+        let limit = ConnectionLimit::new(PERMITS);
+        let mut tasks = JoinSet::new();
         for _ in 0..8 {
-            let room = Arc::clone(&room);
-            crowd.spawn(async move {
+            let limit = Arc::clone(&limit);
+            tasks.spawn(async move {
                 for _ in 0..2000 {
-                    let place = room.place().await;
+                    let permit = limit.acquire().await;
                     tokio::task::yield_now().await;
-                    drop(place);
+                    drop(permit);
                 }
             });
         }
-        let all = tokio::time::timeout(Duration::from_secs(60), crowd.join_all());
+        let all = tokio::time::timeout(Duration::from_secs(60), tasks.join_all());
         all.await.expect("every waiting task gets a permit");
-        assert_eq!(room.taken.load(SeqCst), 0);
+        assert_eq!(limit.taken.load(SeqCst), 0);
     }
 }

@@ -3,24 +3,24 @@
 //! `SO_REUSEPORT` hashes addresses. It spreads storms well and a few long-lived connections badly, and it ignores connections that ended. A
 //! hand-over wakes another thread, so it requires a real imbalance.
 
-use super::limits::Admitted;
-use super::refusals::Refusals;
+use super::limits::AdmittedConnection;
+use super::refusals::RefusalLog;
 use crate::close_reason::CloseReason;
-use crate::relay::{Accepted, Context, Inbox, Registry};
+use crate::relay::{AcceptedConnection, ConnectionRegistry, ListenerContext, WorkerInbox};
 use arc_swap::ArcSwap;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
 /// What the connections of a listener share, per worker. Replaced when the settings change; existing connections keep the old ones.
-pub type Contexts = Arc<ArcSwap<Vec<Arc<Context>>>>;
+pub type Contexts = Arc<ArcSwap<Vec<Arc<ListenerContext>>>>;
 
 #[derive(Debug)]
 pub(super) struct Inboxes {
-    inboxes: Vec<Arc<Inbox<Admitted>>>,
-    pub(super) refusals: Refusals,
+    inboxes: Vec<Arc<WorkerInbox<AdmittedConnection>>>,
+    pub(super) refusals: RefusalLog,
 }
 
-/// A worker may have this many connections more than the least loaded one...
+/// A worker may have this many more connections than the least loaded one...
 const SLACK: usize = 16;
 /// ... or the least loaded one's connections divided by this, whichever is more.
 const SLACK_DIVISOR: usize = 8;
@@ -29,12 +29,14 @@ const SLACK_DIVISOR: usize = 8;
 const HANDED_OVER_MAX: usize = 256;
 
 impl Inboxes {
-    pub(super) fn new<'a>(registries: impl Iterator<Item = &'a Arc<Registry>>) -> Arc<Self> {
-        let inboxes = registries.map(|registry| Arc::new(Inbox::new(Arc::clone(registry))));
-        Arc::new(Self { inboxes: inboxes.collect(), refusals: Refusals::default() })
+    pub(super) fn new<'a>(
+        registries: impl Iterator<Item = &'a Arc<ConnectionRegistry>>,
+    ) -> Arc<Self> {
+        let inboxes = registries.map(|registry| Arc::new(WorkerInbox::new(Arc::clone(registry))));
+        Arc::new(Self { inboxes: inboxes.collect(), refusals: RefusalLog::default() })
     }
 
-    pub(super) fn of(&self, worker: usize) -> &Arc<Inbox<Admitted>> {
+    pub(super) fn of(&self, worker: usize) -> &Arc<WorkerInbox<AdmittedConnection>> {
         &self.inboxes[worker]
     }
 
@@ -63,10 +65,10 @@ impl Dispatcher {
     /// Passes an accepted connection to this worker or another one.
     pub(super) fn serve(
         &self,
-        contexts: &[Arc<Context>],
+        contexts: &[Arc<ListenerContext>],
         socket: TcpStream,
         client: SocketAddr,
-        admitted: Admitted,
+        admitted: AdmittedConnection,
     ) {
         let mut worker = worker_for(self.worker, self.inboxes.loads());
         if worker != self.worker {
@@ -76,7 +78,7 @@ impl Dispatcher {
                 worker = self.worker;
             }
         }
-        self.inboxes.of(worker).serve(Accepted {
+        self.inboxes.of(worker).serve(AcceptedConnection {
             context: Arc::clone(&contexts[worker]),
             socket,
             client,
@@ -84,8 +86,13 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn refuse(&self, context: &Context, client: SocketAddr, reason: CloseReason) {
-        self.inboxes.refusals.note(context, client, reason);
+    pub(super) fn refuse(
+        &self,
+        context: &ListenerContext,
+        client: SocketAddr,
+        reason: CloseReason,
+    ) {
+        self.inboxes.refusals.record(context, client, reason);
     }
 
     pub(super) fn listener(&self) -> String {
@@ -97,8 +104,8 @@ impl Dispatcher {
 /// Refuses the connections that are left in the inbox of a stopped worker.
 pub(super) fn refuse_waiting(inboxes: &Inboxes, worker: usize) {
     let inbox = inboxes.of(worker);
-    while let Some(Accepted { context, client, .. }) = inbox.abandon() {
-        inboxes.refusals.note(&context, client, CloseReason::Shutdown);
+    while let Some(AcceptedConnection { context, client, .. }) = inbox.abandon() {
+        inboxes.refusals.record(&context, client, CloseReason::Shutdown);
     }
 }
 

@@ -1,13 +1,13 @@
 //! Limits at accept. At the instance's limit, clients wait in the kernel's queue; at a listener's limits, they are accepted and closed.
 
-use super::access::access_list::{Access, AccessList, Banned};
+use super::access::access_list::{AccessList, AddressAccess, BannedAddresses};
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::settings::Settings;
-use super::source::{Claim, Held, Sources};
+use super::source::{NameClaim, SourcePermit, SourcePolicy};
 use crate::close_reason::CloseReason;
 use crate::pool::SourceLimiter;
-use crate::pool::held_wills::Place;
-use crate::relay::{self, Admission, CountsFor, Excess};
+use crate::pool::held_wills::BoxedPermit;
+use crate::relay::{self, Admission, CountedSource, NameLimitExceeded};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -21,50 +21,50 @@ use tidegate_wire::network::Network;
 #[derive(Debug)]
 pub struct ListenerLimits {
     pub(super) instance: Arc<ConnectionLimit>,
-    gate: Arc<AccessList>,
+    access_list: Arc<AccessList>,
     connections: AtomicU32,
     connections_max: AtomicU32,
     addresses: Mutex<HashMap<IpAddr, u32>>,
     per_address_max: AtomicU32,
-    sources: ArcSwapOption<Sources>,
-    /// Whether `settings` name balancers that a client can be.
+    sources: ArcSwapOption<SourcePolicy>,
+    /// Whether `settings` list balancers, so that a peer may be one.
     has_balancers: AtomicBool,
     settings: ArcSwap<relay::Settings>,
 }
 
 /// No limit.
-const NONE: u32 = u32::MAX;
+const UNLIMITED: u32 = u32::MAX;
 
 impl ListenerLimits {
-    /// `instance` and `banned` are shared by all listeners, `crowd` by those of the same pool.
+    /// `instance` and `banned` are shared by all listeners, `source_limiter` by those of the same pool.
     pub fn new(
         settings: &Settings,
         instance: Arc<ConnectionLimit>,
-        banned: Arc<Banned>,
-        crowd: &Arc<SourceLimiter>,
+        banned: Arc<BannedAddresses>,
+        source_limiter: &Arc<SourceLimiter>,
     ) -> Arc<Self> {
         let limits = Self {
             instance,
-            gate: Arc::new(AccessList::new(banned)),
+            access_list: Arc::new(AccessList::new(banned)),
             connections: AtomicU32::new(0),
-            connections_max: AtomicU32::new(NONE),
+            connections_max: AtomicU32::new(UNLIMITED),
             addresses: Mutex::default(),
-            per_address_max: AtomicU32::new(NONE),
+            per_address_max: AtomicU32::new(UNLIMITED),
             sources: ArcSwapOption::empty(),
             has_balancers: AtomicBool::new(false),
             settings: ArcSwap::default(),
         };
-        limits.configure(settings, crowd);
+        limits.configure(settings, source_limiter);
         Arc::new(limits)
     }
 
     /// Applies other settings. Existing connections stay; if there was no limit per address before, they do not count for the new one.
-    pub fn configure(&self, settings: &Settings, crowd: &Arc<SourceLimiter>) {
-        let max = settings.max_connections.unwrap_or(NONE);
+    pub fn configure(&self, settings: &Settings, source_limiter: &Arc<SourceLimiter>) {
+        let max = settings.max_connections.unwrap_or(UNLIMITED);
         self.connections_max.store(max, Relaxed);
-        let max = settings.max_connections_per_address.unwrap_or(NONE);
+        let max = settings.max_connections_per_address.unwrap_or(UNLIMITED);
         self.per_address_max.store(max, Relaxed);
-        let sources = Sources::new(settings, crowd);
+        let sources = SourcePolicy::new(settings, source_limiter);
         self.sources.store(sources.map(Arc::new));
         self.settings.store(Arc::new(settings.relay.clone()));
         let ws = settings.relay.ws.as_ref();
@@ -74,35 +74,39 @@ impl ListenerLimits {
     }
 
     /// The lists and bans by address.
-    pub const fn gate(&self) -> &Arc<AccessList> {
-        &self.gate
+    pub const fn access_list(&self) -> &Arc<AccessList> {
+        &self.access_list
     }
 
     /// Whether all clients of this network are refused, and no balancer is in it.
     pub(super) fn refuses_all_of(&self, network: Network) -> bool {
         let has_balancer =
-            self.has_balancers.load(Relaxed) && self.settings.load().is_in_front_within(network);
-        !has_balancer && self.gate.refuses_all_of(network)
+            self.has_balancers.load(Relaxed) && self.settings.load().has_trusted_proxy_in(network);
+        !has_balancer && self.access_list.refuses_all_of(network)
     }
 
     /// Counts a connection that was admitted before, whatever the limits are now. `counts_for`: its sources at that time.
-    pub(super) fn readmit(self: &Arc<Self>, client: IpAddr, counts_for: &[CountsFor]) -> Admitted {
+    pub(super) fn readmit(
+        self: &Arc<Self>,
+        client: IpAddr,
+        counts_for: &[CountedSource],
+    ) -> AdmittedConnection {
         let client = client.to_canonical();
         self.connections.fetch_add(1, Relaxed);
-        let mut admitted = Admitted {
+        let mut admitted = AdmittedConnection {
             limits: Arc::clone(self),
-            counted: None,
+            usage: None,
             balancer: None,
-            _place: self.instance.place_anyway(),
+            _permit: self.instance.force_acquire(),
         };
-        let is_welcome = self.gate.judge(client) == Ok(Access::Exempt);
-        if !is_welcome && self.per_address_max.load(Relaxed) != NONE {
+        let is_exempt = self.access_list.classify(client) == Ok(AddressAccess::Exempt);
+        if !is_exempt && self.per_address_max.load(Relaxed) != UNLIMITED {
             *self.addresses.lock().entry(client).or_insert(0) += 1;
-            admitted.counted().address = Some(client);
+            admitted.usage().address = Some(client);
         }
         if let Some(sources) = &*self.sources.load() {
-            let client = Some(client).filter(|_| !is_welcome);
-            for held in sources.return_of(client, counts_for) {
+            let client = Some(client).filter(|_| !is_exempt);
+            for held in sources.readmit(client, counts_for) {
                 admitted.hold(Some(held));
             }
         }
@@ -113,61 +117,62 @@ impl ListenerLimits {
     pub fn admit(
         self: &Arc<Self>,
         client: IpAddr,
-        place: ConnectionPermit,
-    ) -> Result<Admitted, CloseReason> {
-        if self.instance.is_short() {
+        permit: ConnectionPermit,
+    ) -> Result<AdmittedConnection, CloseReason> {
+        if self.instance.is_memory_short() {
             return Err(CloseReason::MemoryLimit);
         }
         // Clients behind a balancer are checked when it has sent their addresses.
         let is_balancer =
-            self.has_balancers.load(Relaxed) && self.settings.load().is_in_front(client);
-        let guest = if is_balancer { Access::Exempt } else { self.gate.judge(client)? };
+            self.has_balancers.load(Relaxed) && self.settings.load().is_trusted_proxy(client);
+        let access =
+            if is_balancer { AddressAccess::Exempt } else { self.access_list.classify(client)? };
         if self.connections.fetch_add(1, Relaxed) >= self.connections_max.load(Relaxed) {
             self.connections.fetch_sub(1, Relaxed);
             return Err(CloseReason::ConnectionLimit);
         }
-        let mut admitted = Admitted {
+        let mut admitted = AdmittedConnection {
             limits: Arc::clone(self),
-            counted: None,
+            usage: None,
             balancer: is_balancer.then(|| Box::new(client)),
-            _place: place,
+            _permit: permit,
         };
-        if guest == Access::Limited {
+        if access == AddressAccess::Limited {
             admitted.count(client)?;
         }
         Ok(admitted)
     }
 }
 
-/// An admitted connection. Dropping it frees what it counted for.
+/// An admitted connection. Dropping it releases its counts in all limits.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct AdmittedConnection {
     limits: Arc<ListenerLimits>,
-    /// What it counts for. `None`: nothing is limited.
-    counted: Option<Box<Counted>>,
+    /// The limits that it counts towards. `None`: nothing is limited.
+    usage: Option<Box<Usage>>,
     /// The peer is this balancer, which has not sent the client's address yet.
     balancer: Option<Box<IpAddr>>,
-    _place: ConnectionPermit,
+    _permit: ConnectionPermit,
 }
 
 #[derive(Debug, Default)]
-struct Counted {
+struct Usage {
     address: Option<IpAddr>,
-    sources: Vec<Held>,
+    sources: Vec<SourcePermit>,
     /// Its client id and user name, until a broker has accepted it.
-    claims: Vec<Claim>,
+    claims: Vec<NameClaim>,
 }
 
-impl Admission for Admitted {
+impl Admission for AdmittedConnection {
     fn count_for(&mut self, client: IpAddr) -> Result<(), CloseReason> {
         let balancer = self.balancer.take();
-        match self.limits.gate.judge(client) {
-            Ok(Access::Exempt) => Ok(()),
-            Ok(Access::Limited) => self.count(client),
+        match self.limits.access_list.classify(client) {
+            Ok(AddressAccess::Exempt) => Ok(()),
+            Ok(AddressAccess::Limited) => self.count(client),
             // The balancer's own health check: if it failed, no clients would come. Bans by operators still apply.
             Err(CloseReason::Banned)
                 if balancer.is_some_and(|own| *own == client)
-                    && !self.limits.gate.is_banned_by_operators(client) =>
+                    && !self.limits.access_list.is_banned_by_operators(client) =>
             {
                 Ok(())
             }
@@ -175,30 +180,34 @@ impl Admission for Admitted {
         }
     }
 
-    fn identify(&mut self, client_id: &[u8], username: Option<&[u8]>) -> Result<(), Excess> {
+    fn identify(
+        &mut self,
+        client_id: &[u8],
+        username: Option<&[u8]>,
+    ) -> Result<(), NameLimitExceeded> {
         let Some(sources) = self.limits.sources.load_full() else {
             return Ok(());
         };
         let claims = sources.identify(client_id, username)?;
         if !claims.is_empty() {
-            self.counted().claims = claims;
+            self.usage().claims = claims;
         }
         Ok(())
     }
 
-    fn keep_place(&self) -> Option<Place> {
-        let place = self.limits.instance.try_place()?;
-        Some(Box::new(place))
+    fn try_acquire_permit(&self) -> Option<BoxedPermit> {
+        let permit = self.limits.instance.try_acquire()?;
+        Some(Box::new(permit))
     }
 
-    fn counts_for(&self) -> Vec<CountsFor> {
-        let counted = self.counted.as_ref();
-        let held = counted.map_or(&[][..], |counted| &counted.sources);
+    fn counts_for(&self) -> Vec<CountedSource> {
+        let usage = self.usage.as_ref();
+        let held = usage.map_or(&[][..], |usage| &usage.sources);
         held.iter().map(|held| held.counts_for).collect()
     }
 
-    fn welcome(&mut self) -> Result<(), Excess> {
-        let claims = self.counted.as_mut().map(|all| std::mem::take(&mut all.claims));
+    fn confirm_identity(&mut self) -> Result<(), NameLimitExceeded> {
+        let claims = self.usage.as_mut().map(|all| std::mem::take(&mut all.claims));
         let Some(claims) = claims.filter(|claims| !claims.is_empty()) else {
             return Ok(());
         };
@@ -212,15 +221,15 @@ impl Admission for Admitted {
     }
 }
 
-impl Admitted {
+impl AdmittedConnection {
     fn count(&mut self, client: IpAddr) -> Result<(), CloseReason> {
-        let is_counted = self.counted.is_some();
+        let is_counted = self.usage.is_some();
         if is_counted {
             return Ok(());
         }
         let client = client.to_canonical();
         let max = self.limits.per_address_max.load(Relaxed);
-        if max != NONE {
+        if max != UNLIMITED {
             let mut addresses = self.limits.addresses.lock();
             let count = addresses.entry(client).or_insert(0);
             if *count >= max {
@@ -228,29 +237,29 @@ impl Admitted {
             }
             *count += 1;
             drop(addresses);
-            self.counted().address = Some(client);
+            self.usage().address = Some(client);
         }
         let sources = self.limits.sources.load_full();
-        let arrived = sources.map(|all| all.arrive(client));
+        let arrived = sources.map(|all| all.admit_address(client));
         self.hold(arrived.transpose()?.flatten());
         Ok(())
     }
 
-    fn hold(&mut self, held: Option<Held>) {
+    fn hold(&mut self, held: Option<SourcePermit>) {
         if let Some(held) = held {
-            self.counted().sources.push(held);
+            self.usage().sources.push(held);
         }
     }
 
-    fn counted(&mut self) -> &mut Counted {
-        self.counted.get_or_insert_default()
+    fn usage(&mut self) -> &mut Usage {
+        self.usage.get_or_insert_default()
     }
 }
 
-impl Drop for Admitted {
+impl Drop for AdmittedConnection {
     fn drop(&mut self) {
         self.limits.connections.fetch_sub(1, Relaxed);
-        let address = self.counted.as_ref().and_then(|counted| counted.address);
+        let address = self.usage.as_ref().and_then(|usage| usage.address);
         if let Some(client) = address
             && let Entry::Occupied(mut entry) = self.limits.addresses.lock().entry(client)
         {
@@ -281,13 +290,16 @@ mod tests {
         }
     }
 
-    fn admit(limits: &Arc<ListenerLimits>, client: &str) -> Result<Admitted, CloseReason> {
-        let place = limits.instance.try_place().unwrap();
-        limits.admit(client.parse().unwrap(), place)
+    fn admit(
+        limits: &Arc<ListenerLimits>,
+        client: &str,
+    ) -> Result<AdmittedConnection, CloseReason> {
+        let permit = limits.instance.try_acquire().unwrap();
+        limits.admit(client.parse().unwrap(), permit)
     }
 
     #[test]
-    fn limits_are_per_listener_and_per_address_and_a_close_makes_room() {
+    fn limits_are_per_listener_and_per_address_and_a_close_frees_capacity() {
         let limits = limits(Some(3), Some(2));
         let first = admit(&limits, "127.0.0.1").unwrap();
         let _second = admit(&limits, "127.0.0.1").unwrap();
@@ -307,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_let_in_before_comes_in_and_counts() {
+    fn a_readmitted_connection_may_exceed_the_limits_and_is_counted() {
         let limits = limits(Some(1), Some(1));
         let _first = admit(&limits, "127.0.0.1").unwrap();
         let again = limits.readmit("127.0.0.1".parse().unwrap(), &[]);
@@ -319,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_network_with_a_balancer_in_it_is_never_refused_as_a_whole() {
-        let (banned, text) = (Arc::new(Banned::default()), "10.0.0.0/16");
+        let (banned, text) = (Arc::new(BannedAddresses::default()), "10.0.0.0/16");
         banned.set([text.parse().unwrap()].into_iter().collect(), AddressSet::default());
         let mut settings = settings(None, None);
         settings.relay.accept_proxy = vec!["10.0.7.0/24".parse().unwrap()];
@@ -332,15 +344,14 @@ mod tests {
             ("10.0.6.0/24", true),
             ("10.1.0.0/24", false),
         ] {
-            let judged = limits.refuses_all_of(network.parse().unwrap());
-            assert_eq!(judged, is_refused, "{network}");
+            let result = limits.refuses_all_of(network.parse().unwrap());
+            assert_eq!(result, is_refused, "{network}");
         }
     }
 
     #[test]
-    fn a_balancer_comes_in_for_its_own_checks_though_its_network_is_banned_and_its_clients_do_not()
-    {
-        let banned = Arc::new(Banned::default());
+    fn an_automatic_ban_refuses_the_clients_of_a_balancer_but_not_its_health_checks() {
+        let banned = Arc::new(BannedAddresses::default());
         let by_operators = ["10.0.3.0/24".parse().unwrap()].into_iter().collect();
         banned.set(["10.0.0.0/16".parse().unwrap()].into_iter().collect(), by_operators);
         let mut settings = settings(None, None);
@@ -352,9 +363,9 @@ mod tests {
         let mut ordered = admit(&limits, "10.0.3.1").unwrap();
         let by_an_operator = ordered.count_for("10.0.3.1".parse().unwrap());
         assert_eq!(by_an_operator, Err(CloseReason::Banned));
-        let mut told = admit(&limits, "10.0.0.1").unwrap();
+        let mut proxied = admit(&limits, "10.0.0.1").unwrap();
         let client = "10.0.0.2".parse().unwrap();
-        assert_eq!(told.count_for(client), Err(CloseReason::Banned));
+        assert_eq!(proxied.count_for(client), Err(CloseReason::Banned));
     }
 
     #[test]

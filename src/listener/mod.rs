@@ -17,13 +17,14 @@ mod source;
 mod worker;
 
 pub use access::access_list::{
-    AccessList, Banned, ListCollector, ListError, ListFiles, Lists, Which, read_list,
+    AccessList, AddressLists, BannedAddresses, ListCollector, ListError, ListFiles, ListKind,
+    read_list,
 };
-pub use access::address_list::Mistakes;
+pub use access::address_list::InvalidLines;
 pub use access::address_set::AddressSet;
 pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use dispatch::Contexts;
-pub use limits::{Admitted, ListenerLimits};
-pub use settings::{Allowance, Limits, MemoryMax, Protocol, Settings, SourceLimits};
+pub use limits::{AdmittedConnection, ListenerLimits};
+pub use settings::{Allowance, LimitSettings, ListenerProtocol, MemoryMax, Settings, SourceLimits};
 pub use socket::{BindError, adjust, bind_all};
 pub use worker::{WorkerSlot, Workers};

@@ -1,63 +1,70 @@
 //! Counts refused connections, and logs some of them.
 
 use crate::close_reason::CloseReason;
-use crate::log_limit::{Line, LogLimiter, SPAN};
-use crate::relay::{AccessLog, Background, Context, Origin};
+use crate::log_limit::{LimitedEvent, LogLimiter, SPAN};
+use crate::relay::{AccessLog, Background, ConnectionOrigin, ListenerContext};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tidegate_tier::admission::violations::Wanted;
+use tidegate_tier::admission::violations::TargetPool;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
-    lines: Mutex<LogLimiter<Refused>>,
+pub(super) struct RefusalLog {
+    log_limiter: Mutex<LogLimiter<RefusedClient>>,
     /// A refusal is held back.
-    kept: Notify,
+    held_back: Notify,
 }
 
 #[derive(Debug)]
-struct Refused {
-    origin: Arc<Origin>,
+struct RefusedClient {
+    origin: Arc<ConnectionOrigin>,
     client: SocketAddr,
     reason: CloseReason,
 }
 
-impl Refusals {
-    pub(super) fn note(&self, context: &Context, client: SocketAddr, reason: CloseReason) {
+impl RefusalLog {
+    pub(super) fn record(
+        &self,
+        context: &ListenerContext,
+        client: SocketAddr,
+        reason: CloseReason,
+    ) {
         context.tallies.closed[reason].add(1);
         let listener = &context.origin.listener;
-        context.registry.note_refused_at_accept(client.ip(), reason, listener);
-        let wanted =
-            Wanted { pool: context.pool.name(), has_clients: context.pool.crowd().has_clients() };
-        context.offenders.note_end(client.ip(), reason, None, None, wanted);
+        context.registry.record_refusal_at_accept(client.ip(), reason, listener);
+        let target = TargetPool {
+            pool: context.pool.name(),
+            has_clients: context.pool.source_limiter().has_clients(),
+        };
+        context.abuse_tracker.record_end(client.ip(), reason, None, None, target);
         if context.access == AccessLog::Off {
             return;
         }
-        let refused = Refused { origin: Arc::clone(&context.origin), client, reason };
-        let line = self.lines.lock().note(refused, Instant::now().into_std());
+        let refused = RefusedClient { origin: Arc::clone(&context.origin), client, reason };
+        let line = self.log_limiter.lock().record(refused, Instant::now().into_std());
         match line {
-            Some(line) => say(&line),
-            None => self.kept.notify_one(),
+            Some(line) => log(&line),
+            None => self.held_back.notify_one(),
         }
     }
 
     /// Logs refusals that were held back, unless a later line has included them. Never returns.
-    pub(super) async fn say_rest(&self, background: &Background) {
+    pub(super) async fn log_held_back(&self, background: &Background) {
         loop {
-            self.kept.notified().await;
+            self.held_back.notified().await;
             background.sleep(SPAN).await;
-            let rest = self.lines.lock().rest(Instant::now().into_std());
+            let rest = self.log_limiter.lock().flush(Instant::now().into_std());
             if let Some(line) = rest {
-                say(&line);
+                log(&line);
             }
         }
     }
 }
 
-fn say(line: &Line<Refused>) {
-    let Refused { origin, client, reason } = &line.what;
+fn log(line: &LimitedEvent<RefusedClient>) {
+    let RefusedClient { origin, client, reason } = &line.event;
     tracing::info!(
         target: "tidegate::access",
         listener = %origin.listener,

@@ -15,7 +15,7 @@ pub struct Settings {
     /// `bind`: IPv4 or IPv6 address and port. `[::]` accepts IPv6 only, so it can be used beside `0.0.0.0`.
     pub bind: SocketAddr,
     /// `protocol`
-    pub protocol: Protocol,
+    pub protocol: ListenerProtocol,
     /// `pool`: a key of `[pools]`.
     pub pool: String,
     /// `tls`
@@ -54,7 +54,7 @@ impl Settings {
         Self {
             name: "mqtt".into(),
             bind,
-            protocol: Protocol::Mqtt,
+            protocol: ListenerProtocol::Mqtt,
             pool: "emqx".into(),
             tls: None,
             routes: None,
@@ -123,7 +123,7 @@ impl Allowance {
 /// `listeners.protocol`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Protocol {
+pub enum ListenerProtocol {
     /// MQTT. The CONNECT is read before a broker is picked.
     Mqtt,
     /// MQTT in WebSocket frames.
@@ -134,10 +134,10 @@ pub enum Protocol {
 
 /// `[limits]`, for the whole instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct LimitSettings {
     /// `max_connections`: 0 (default) is what the file descriptor limit allows: (nofile - 256) / 2.
     pub max_connections: u32,
-    /// `handshakes_max`: most TLS handshakes in a row before messages are forwarded, 1 to 100000, default 1. See [`Limits::handshakes`].
+    /// `handshakes_max`: most TLS handshakes in a row before messages are forwarded, 1 to 100000, default 1. See [`Self::handshakes`].
     pub handshakes_max: u32,
     /// `buffers_max`: bytes buffered for peers that do not read them, over all connections, 64 KiB to 64 GiB, default 256MiB.
     pub buffers_max: usize,
@@ -156,7 +156,7 @@ pub enum MemoryMax {
     Bytes(u64),
 }
 
-impl Limits {
+impl LimitSettings {
     /// The largest `handshakes_max` that is used. The setting once limited all concurrent handshakes, and old files have 256. So many in a
     /// row would delay every message by a second, without more handshakes per second.
     pub const HANDSHAKES_MAX: u32 = 16;
@@ -168,7 +168,7 @@ impl Limits {
     }
 }
 
-impl Default for Limits {
+impl Default for LimitSettings {
     fn default() -> Self {
         Self {
             max_connections: 0,
@@ -184,9 +184,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_of_handshakes_that_only_its_former_meaning_explains_is_the_default() {
+    fn a_handshakes_max_above_the_limit_falls_back_to_the_default() {
         for (written, works) in [(1, 1), (16, 16), (17, 1), (256, 1)] {
-            let limits = Limits { handshakes_max: written, ..Limits::default() };
+            let limits = LimitSettings { handshakes_max: written, ..LimitSettings::default() };
             assert_eq!(limits.handshakes(), works, "{written}");
         }
     }

@@ -20,18 +20,18 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// Binds `count` sockets to one port. `beside_ours`: another listener of this instance has the port on another address.
+/// Binds `count` sockets to one port. `is_port_ours`: another listener of this instance has the port on another address.
 pub fn bind_all(
     settings: &Settings,
     count: usize,
-    beside_ours: bool,
+    is_port_ours: bool,
 ) -> Result<Vec<TcpListener>, BindError> {
     let failed =
         |source| BindError { listener: settings.name.clone(), addr: settings.bind, source };
     let mut addr = settings.bind;
     // Two processes that both set SO_REUSEPORT share a port silently, and half of the clients reach the wrong one. One bind without it
     // makes a second instance on the same address fail at start.
-    if addr.port() != 0 && !beside_ours {
+    if addr.port() != 0 && !is_port_ours {
         drop(bind(settings, addr, false).map_err(failed)?);
     }
     let mut sockets = Vec::with_capacity(count);
@@ -71,7 +71,7 @@ fn inherited_options(socket: &impl AsFd, settings: &Settings) -> io::Result<()> 
     socket.set_tcp_nodelay(true)?;
     let idle = settings.relay.tcp_keepalive;
     if idle.is_zero() {
-        relay::no_keep_alive(&*socket)?;
+        relay::disable_keep_alive(&*socket)?;
     } else {
         relay::keep_alive(&*socket, idle)?;
     }

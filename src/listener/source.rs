@@ -7,7 +7,7 @@ use super::settings::{Allowance, Settings, SourceLimits};
 use crate::close_reason::CloseReason;
 use crate::log_limit::LogLimiter;
 use crate::pool::SourceLimiter;
-use crate::relay::{CountsFor, Excess};
+use crate::relay::{CountedSource, NameLimitExceeded};
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,72 +15,79 @@ use tidegate_tier::admission::SourceKey;
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub(super) struct Sources {
+pub(super) struct SourcePolicy {
     listener: String,
     limits: SourceLimits,
     key: SourceKey,
-    crowd: Arc<SourceLimiter>,
+    source_limiter: Arc<SourceLimiter>,
     /// In shadow mode: clients that would have been refused.
-    excused: Mutex<LogLimiter<(String, CloseReason)>>,
+    shadow_log: Mutex<LogLimiter<(String, CloseReason)>>,
 }
 
 /// Counts a connection for its source until it is dropped.
 #[derive(Debug)]
-pub(super) struct Held {
-    crowd: Arc<SourceLimiter>,
-    pub(super) counts_for: CountsFor,
+pub(super) struct SourcePermit {
+    source_limiter: Arc<SourceLimiter>,
+    pub(super) counts_for: CountedSource,
 }
 
 /// A client id or user name that a client has sent, with its limits.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct NameClaim {
     source: u64,
     allowance: Allowance,
-    what: &'static str,
+    label: &'static str,
     /// For the log in shadow mode.
     name: Option<Box<str>>,
 }
 
-impl Drop for Held {
+impl Drop for SourcePermit {
     fn drop(&mut self) {
-        self.crowd.close(self.counts_for.source);
+        self.source_limiter.close(self.counts_for.source);
     }
 }
 
-impl Sources {
+impl SourcePolicy {
     /// `None`: nothing is limited.
-    pub(super) fn new(settings: &Settings, crowd: &Arc<SourceLimiter>) -> Option<Self> {
+    pub(super) fn new(settings: &Settings, source_limiter: &Arc<SourceLimiter>) -> Option<Self> {
         let limits = settings.source;
         limits.is_limited().then(|| Self {
             listener: settings.name.clone(),
             limits,
             // The same listener has the same port on every instance, but often another address, which may be its name.
             key: SourceKey(settings.bind.port().into()),
-            crowd: Arc::clone(crowd),
-            excused: Mutex::default(),
+            source_limiter: Arc::clone(source_limiter),
+            shadow_log: Mutex::default(),
         })
     }
 
     /// Counts a client for its address.
-    pub(super) fn arrive(&self, client: IpAddr) -> Result<Option<Held>, CloseReason> {
+    pub(super) fn admit_address(
+        &self,
+        client: IpAddr,
+    ) -> Result<Option<SourcePermit>, CloseReason> {
         let allowance = self.limits.address;
         if !allowance.is_limited() {
             return Ok(None);
         }
         let source = self.key.address(client, self.limits.prefixes);
-        self.judge(source, allowance, || client.to_string())
+        self.admit(source, allowance, || client.to_string())
     }
 
-    /// Counts a client that was admitted before. `client` counts by the current limits, whatever it counted for; `None`: its address is not
-    /// limited. Other sources count as in `counted_for`.
-    pub(super) fn return_of(&self, client: Option<IpAddr>, counted_for: &[CountsFor]) -> Vec<Held> {
+    /// Counts a client that was admitted before. The address `client` counts under the current limits; `None`: its address is not limited.
+    /// Other sources count as in `counted_for`.
+    pub(super) fn readmit(
+        &self,
+        client: Option<IpAddr>,
+        counted_for: &[CountedSource],
+    ) -> Vec<SourcePermit> {
         let source = client.map(|client| self.key.address(client, self.limits.prefixes));
         let others = counted_for.iter().filter(|other| Some(other.source) != source);
         let by_address = source
             .zip(self.limits.address.concurrent)
-            .map(|(source, max)| CountsFor { source, max });
+            .map(|(source, max)| CountedSource { source, max });
         let all = by_address.into_iter().chain(others.copied());
-        all.map(|counts_for| self.hold_anyway(counts_for)).collect()
+        all.map(|counts_for| self.force_acquire(counts_for)).collect()
     }
 
     /// Checks a client id and user name. They count after a broker has accepted them, so an attacker cannot lock their owner out.
@@ -88,7 +95,7 @@ impl Sources {
         &self,
         client_id: &[u8],
         username: Option<&[u8]>,
-    ) -> Result<Vec<Claim>, Excess> {
+    ) -> Result<Vec<NameClaim>, NameLimitExceeded> {
         let (mut claims, limits) = (Vec::new(), &self.limits);
         // Brokers generate an id for a client that sends an empty one.
         if limits.client_id.is_limited() && !client_id.is_empty() {
@@ -107,60 +114,65 @@ impl Sources {
         source: u64,
         allowance: Allowance,
         name: &[u8],
-        what: &'static str,
-    ) -> Result<Claim, Excess> {
-        let excess = |reason| Excess { reason, what };
+        label: &'static str,
+    ) -> Result<NameClaim, NameLimitExceeded> {
+        let excess = |reason| NameLimitExceeded { reason, label };
         let Allowance { connects_per_second, concurrent } = allowance;
         let name = if self.limits.shadow {
             // A refusal in shadow mode is logged after the broker has accepted the client.
             Some(String::from_utf8_lossy(name).into())
         } else {
-            if connects_per_second.is_some_and(|per_second| !self.crowd.ask(source, per_second)) {
+            if connects_per_second
+                .is_some_and(|per_second| !self.source_limiter.check(source, per_second))
+            {
                 return Err(excess(CloseReason::SourceRate));
             }
-            if concurrent.is_some_and(|max| !self.crowd.has_room(source, max)) {
+            if concurrent.is_some_and(|max| !self.source_limiter.has_capacity(source, max)) {
                 return Err(excess(CloseReason::SourceLimit));
             }
             None
         };
-        Ok(Claim { source, allowance, what, name })
+        Ok(NameClaim { source, allowance, label, name })
     }
 
     /// Counts a client for its id or user name after a broker has accepted it.
-    pub(super) fn confirm(&self, claim: &Claim) -> Result<Option<Held>, Excess> {
+    pub(super) fn confirm(
+        &self,
+        claim: &NameClaim,
+    ) -> Result<Option<SourcePermit>, NameLimitExceeded> {
         let name = || claim.name.as_deref().unwrap_or_default().to_owned();
-        let judged = self.judge(claim.source, claim.allowance, name);
-        judged.map_err(|reason| Excess { reason, what: claim.what })
+        let result = self.admit(claim.source, claim.allowance, name);
+        result.map_err(|reason| NameLimitExceeded { reason, label: claim.label })
     }
 
-    fn judge(
+    fn admit(
         &self,
         source: u64,
         allowance: Allowance,
         name: impl Fn() -> String,
-    ) -> Result<Option<Held>, CloseReason> {
+    ) -> Result<Option<SourcePermit>, CloseReason> {
         let per_second = allowance.connects_per_second;
-        if per_second.is_some_and(|per_second| !self.crowd.arrive(source, per_second)) {
+        if per_second.is_some_and(|per_second| !self.source_limiter.arrive(source, per_second)) {
             self.refuse(CloseReason::SourceRate, &name)?;
         }
         let Some(max) = allowance.concurrent else {
             return Ok(None);
         };
-        if self.crowd.open(source, max) {
-            return Ok(Some(self.held(CountsFor { source, max })));
+        if self.source_limiter.open(source, max) {
+            return Ok(Some(self.permit(CountedSource { source, max })));
         }
         self.refuse(CloseReason::SourceLimit, &name)?;
-        Ok(Some(self.hold_anyway(CountsFor { source, max })))
+        Ok(Some(self.force_acquire(CountedSource { source, max })))
     }
 
-    fn hold_anyway(&self, counts_for: CountsFor) -> Held {
-        self.crowd.open_anyway(counts_for.source, counts_for.max);
-        self.held(counts_for)
+    fn force_acquire(&self, counts_for: CountedSource) -> SourcePermit {
+        self.source_limiter.open_anyway(counts_for.source, counts_for.max);
+        self.permit(counts_for)
     }
 
-    fn held(&self, counts_for: CountsFor) -> Held {
-        let crowd = Arc::clone(&self.crowd);
-        Held { crowd, counts_for }
+    fn permit(&self, counts_for: CountedSource) -> SourcePermit {
+        let source_limiter = Arc::clone(&self.source_limiter);
+        SourcePermit { source_limiter, counts_for }
     }
 
     /// In shadow mode, refusals are only counted and logged.
@@ -168,12 +180,12 @@ impl Sources {
         if !self.limits.shadow {
             return Err(reason);
         }
-        self.crowd.excuse();
-        let mut excused = self.excused.lock();
-        let line = excused.note((name(), reason), Instant::now().into_std());
-        drop(excused);
+        self.source_limiter.record_exempted();
+        let mut shadow_log = self.shadow_log.lock();
+        let line = shadow_log.record((name(), reason), Instant::now().into_std());
+        drop(shadow_log);
         if let Some(line) = line {
-            let (source, reason) = line.what;
+            let (source, reason) = line.event;
             tracing::info!(
                 target: "tidegate::access",
                 listener = self.listener,
@@ -191,9 +203,9 @@ impl Sources {
 mod tests {
     use super::*;
 
-    fn sources(source: SourceLimits) -> Option<Sources> {
+    fn sources(source: SourceLimits) -> Option<SourcePolicy> {
         let settings = Settings { source, ..Settings::on("127.0.0.1:1883".parse().unwrap()) };
-        Sources::new(&settings, &Arc::default())
+        SourcePolicy::new(&settings, &Arc::default())
     }
 
     fn allowance(connects_per_second: Option<f64>, concurrent: Option<u32>) -> Allowance {
@@ -214,13 +226,13 @@ mod tests {
             ..SourceLimits::default()
         })
         .unwrap();
-        let arrive = |client: &str| sources.arrive(client.parse().unwrap());
-        let [first, second] = [0, 1].map(|_| arrive("10.0.0.1").unwrap().unwrap());
-        assert_eq!(arrive("10.0.0.1").unwrap_err(), CloseReason::SourceLimit);
+        let admit_address = |client: &str| sources.admit_address(client.parse().unwrap());
+        let [first, second] = [0, 1].map(|_| admit_address("10.0.0.1").unwrap().unwrap());
+        assert_eq!(admit_address("10.0.0.1").unwrap_err(), CloseReason::SourceLimit);
         drop((first, second));
-        drop(arrive("10.0.0.1").unwrap());
-        assert_eq!(arrive("10.0.0.1").unwrap_err(), CloseReason::SourceRate);
-        assert!(arrive("10.0.0.2").is_ok());
+        drop(admit_address("10.0.0.1").unwrap());
+        assert_eq!(admit_address("10.0.0.1").unwrap_err(), CloseReason::SourceRate);
+        assert!(admit_address("10.0.0.2").is_ok());
 
         let connect = |client_id: &[u8], username: Option<&[u8]>| {
             let claims = sources.identify(client_id, username)?;
@@ -232,13 +244,14 @@ mod tests {
             assert!(sources.identify(b"a", Some(b"ann")).is_ok());
         }
         let ann = connect(b"a", Some(b"ann")).unwrap();
-        let reason = |judged: Result<_, Excess>| judged.map(drop).map_err(|excess| excess.reason);
+        let reason =
+            |result: Result<_, NameLimitExceeded>| result.map(drop).map_err(|excess| excess.reason);
         assert_eq!(reason(connect(b"a", None)), Err(CloseReason::SourceRate));
         let other = connect(b"b", Some(b"ann"));
         assert_eq!(reason(other), Err(CloseReason::SourceLimit));
         drop(ann);
         assert!(connect(b"c", Some(b"ann")).is_ok());
-        // There was room for one when both were checked, and both were accepted.
+        // The limit allowed one more when both were checked, and a broker accepted both.
         let both = [b"d", b"e"].map(|id| sources.identify(id, Some(b"bob")).unwrap());
         let [first, second] = both.map(|claims| sources.confirm(&claims[1]));
         assert!(matches!(first, Ok(Some(_))));
@@ -249,7 +262,7 @@ mod tests {
         let eve = connect(b"f", Some(b"eve")).unwrap();
         let counted_for: Vec<_> = eve.iter().flatten().map(|held| held.counts_for).collect();
         drop(eve);
-        let returned = sources.return_of(Some(client), &counted_for);
+        let returned = sources.readmit(Some(client), &counted_for);
         assert_eq!(returned.len(), 2, "for its address, too");
         let other = connect(b"g", Some(b"eve"));
         assert_eq!(reason(other), Err(CloseReason::SourceLimit));
@@ -258,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn in_shadow_mode_everybody_comes_in_and_is_counted() {
+    async fn shadow_mode_admits_and_counts_every_client() {
         let sources = sources(SourceLimits {
             address: allowance(Some(1.0), Some(1)),
             shadow: true,
@@ -266,8 +279,8 @@ mod tests {
         })
         .unwrap();
         let client = "10.0.0.1".parse().unwrap();
-        let held: Vec<_> = (0..3).map(|_| sources.arrive(client).unwrap()).collect();
+        let held: Vec<_> = (0..3).map(|_| sources.admit_address(client).unwrap()).collect();
         assert!(held.iter().all(Option::is_some));
-        assert_eq!(sources.crowd.excused(), 4, "two for each of two limits");
+        assert_eq!(sources.source_limiter.exempted(), 4, "two for each of two limits");
     }
 }

@@ -3,20 +3,22 @@
 use super::accept::AcceptLoop;
 use super::dispatch::{self, Contexts, Dispatcher, Inboxes};
 use super::limits::ListenerLimits;
-use crate::relay::{Adopted, Clock, EventLoop, MigratedConnection, Registry};
+use crate::relay::{
+    AdoptedConnection, ConnectionRegistry, EventLoop, MigratedConnection, WorkerClock,
+};
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// What one worker consists of.
+/// The shared state of one worker.
 #[derive(Clone, Debug)]
 pub struct WorkerSlot {
     /// Its connections.
-    pub registry: Arc<Registry>,
+    pub registry: Arc<ConnectionRegistry>,
     /// Its clock.
-    pub clock: Clock,
+    pub clock: WorkerClock,
 }
 
 /// A handle to all workers.
@@ -28,21 +30,21 @@ pub struct Workers {
 impl Workers {
     /// Starts one thread per slot. `stop` ends the threads and their remaining connections.
     pub fn start(
-        seats: &[WorkerSlot],
+        slots: &[WorkerSlot],
         stop: &CancellationToken,
     ) -> io::Result<(Self, Vec<JoinHandle<()>>)> {
-        let inboxes = Inboxes::new(seats.iter().map(|seat| &seat.registry));
+        let inboxes = Inboxes::new(slots.iter().map(|slot| &slot.registry));
         let all = Arc::clone(&inboxes);
         // One worker logs for all.
         inboxes.of(0).run(Box::new(|background| {
-            Box::pin(async move { all.refusals.say_rest(&background).await })
+            Box::pin(async move { all.refusals.log_held_back(&background).await })
         }));
-        let start_one = |(index, seat): (usize, &WorkerSlot)| {
-            let (inboxes, clock, stop) = (Arc::clone(&inboxes), seat.clock.clone(), stop.clone());
+        let start_one = |(index, slot): (usize, &WorkerSlot)| {
+            let (inboxes, clock, stop) = (Arc::clone(&inboxes), slot.clock.clone(), stop.clone());
             let thread = std::thread::Builder::new().name(format!("tidegate-{index}"));
             thread.spawn(move || run(index, &inboxes, clock, &stop))
         };
-        let threads = seats.iter().enumerate().map(start_one);
+        let threads = slots.iter().enumerate().map(start_one);
         let threads = threads.collect::<io::Result<_>>()?;
         Ok((Self { inboxes }, threads))
     }
@@ -80,7 +82,7 @@ impl Workers {
         migrated: MigratedConnection,
     ) {
         let worker = self.inboxes.least_loaded();
-        self.inboxes.of(worker).adopt(Adopted {
+        self.inboxes.of(worker).adopt(AdoptedConnection {
             context: Arc::clone(&contexts.load()[worker]),
             admitted: limits.readmit(migrated.state.client.ip(), &migrated.state.counts_for),
             migrated,
@@ -89,9 +91,9 @@ impl Workers {
 }
 
 /// One thread. The remaining connections end with the event loop, and their guards count them.
-fn run(index: usize, inboxes: &Inboxes, clock: Clock, stop: &CancellationToken) {
+fn run(index: usize, inboxes: &Inboxes, clock: WorkerClock, stop: &CancellationToken) {
     // If one worker ends, the instance has to end: that worker's port would still get a share of the clients.
-    let _with_us = stop.clone().drop_guard();
+    let _stop_on_exit = stop.clone().drop_guard();
     let mut event_loop = EventLoop::new(Arc::clone(inboxes.of(index)), clock);
     if let Err(error) = event_loop.run(stop) {
         tracing::error!(%error, worker = index, "event loop failed");

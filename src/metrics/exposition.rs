@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fmt::Write as _;
 
-/// Content type of [`super::Registry::encode`] (`OpenMetrics` 1.0).
+/// Content type of [`super::MetricsRegistry::encode`] (`OpenMetrics` 1.0).
 pub const OPEN_METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Content type of [`plain_text`] (Prometheus text format 0.0.4).
@@ -23,17 +23,17 @@ struct Family<'t> {
 /// Splits a scrape into families, in the order of their first header. Samples follow their header, as the encoder writes them.
 fn families(text: &str) -> Vec<Family<'_>> {
     let mut families: Vec<Family<'_>> = Vec::new();
-    let mut places = HashMap::new();
-    let mut place = None;
+    let mut indices = HashMap::new();
+    let mut current = None;
     for line in text.lines() {
         if let Some((name, help)) = header(line, "# HELP ") {
-            let index = *places.entry(name).or_insert_with(|| {
+            let index = *indices.entry(name).or_insert_with(|| {
                 families.push(Family { name, help, kind: "", samples: Vec::new() });
                 families.len() - 1
             });
-            place = Some(index);
+            current = Some(index);
         } else if let Some((_, kind)) = header(line, "# TYPE ") {
-            let Some(family) = place.and_then(|index| families.get_mut(index)) else {
+            let Some(family) = current.and_then(|index| families.get_mut(index)) else {
                 continue;
             };
             if family.kind.is_empty() {
@@ -41,10 +41,10 @@ fn families(text: &str) -> Vec<Family<'_>> {
             } else if family.kind != kind {
                 // Two collectors disagree on the type. The later one is dropped, so that the rest of the scrape stays valid.
                 tracing::error!(family = family.name, kind, "metric family registered twice");
-                place = None;
+                current = None;
             }
         } else if !line.starts_with('#')
-            && let Some(family) = place.and_then(|index| families.get_mut(index))
+            && let Some(family) = current.and_then(|index| families.get_mut(index))
         {
             family.samples.push(line);
         }
@@ -57,13 +57,13 @@ fn header<'t>(line: &'t str, keyword: &str) -> Option<(&'t str, &'t str)> {
     Some(rest.split_once(' ').unwrap_or((rest, "")))
 }
 
-/// The counters of the previous process by series, so that they continue after a takeover.
+/// The counters of the old process by series, so that they continue after a takeover.
 #[derive(Debug, Default)]
-pub(super) struct Earlier(HashMap<String, f64>);
+pub(super) struct InheritedCounters(HashMap<String, f64>);
 
-impl Earlier {
+impl InheritedCounters {
     pub(super) fn read(scrape: &str) -> Self {
-        let families = families(scrape).into_iter().filter(goes_on);
+        let families = families(scrape).into_iter().filter(survives_takeover);
         let samples = families.flat_map(|family| family.samples);
         let series = samples.filter_map(|sample| {
             let (series, value) = sample.rsplit_once(' ')?;
@@ -74,25 +74,25 @@ impl Earlier {
 
     fn add_to(&self, sample: &str) -> Option<String> {
         let (series, value) = sample.rsplit_once(' ')?;
-        let earlier = self.0.get(series).filter(|earlier| **earlier > 0.0)?;
+        let inherited = self.0.get(series).filter(|inherited| **inherited > 0.0)?;
         let value: f64 = value.parse().ok()?;
-        Some(format!("{series} {}", value + earlier))
+        Some(format!("{series} {}", value + inherited))
     }
 }
 
-/// Whether the family continues: tidegate's own counters and histograms do, those of the process do not.
-fn goes_on(family: &Family<'_>) -> bool {
+/// Whether the family continues after a takeover: tidegate's own counters and histograms do, those of the process do not.
+fn survives_takeover(family: &Family<'_>) -> bool {
     ["counter", "histogram"].contains(&family.kind) && family.name.starts_with("tidegate_")
 }
 
 /// Writes each family once, with all its samples, and the end mark.
-pub(super) fn merged(text: &str, earlier: &Earlier) -> String {
+pub(super) fn merged(text: &str, inherited: &InheritedCounters) -> String {
     let mut out = String::with_capacity(text.len() + 8);
     for mut family in families(text) {
         let sums: Vec<String>;
-        if goes_on(&family) && !earlier.0.is_empty() {
+        if survives_takeover(&family) && !inherited.0.is_empty() {
             let sum = |sample: &&str| {
-                let sum = earlier.add_to(sample);
+                let sum = inherited.add_to(sample);
                 sum.unwrap_or_else(|| (*sample).to_owned())
             };
             sums = family.samples.iter().map(sum).collect();
@@ -140,14 +140,14 @@ mod tests {
     #[test]
     fn families_of_two_collectors_become_one() {
         assert_eq!(
-            merged(TWICE, &Earlier::default()),
+            merged(TWICE, &InheritedCounters::default()),
             "# HELP a A.\n# TYPE a counter\na_total{p=\"1\"} 1\na_total{p=\"2\"} 3\n\
              # HELP b B.\n# TYPE b gauge\nb 2\n# EOF\n"
         );
     }
 
     #[test]
-    fn counters_go_on_where_those_of_the_process_before_have_ended() {
+    fn counters_continue_from_those_of_the_old_process() {
         let scrape = |accepted, open, sum| {
             format!(
                 "# HELP tidegate_a A.\n# TYPE tidegate_a counter\ntidegate_a_total{{l=\"x y\"}} {accepted}\n\
@@ -156,15 +156,15 @@ mod tests {
                  # HELP process_c C.\n# TYPE process_c counter\nprocess_c_total 1\n# EOF\n"
             )
         };
-        let earlier = Earlier::read(&scrape(9_007_199_254_740_000_u64, 5, 0.25));
-        assert_eq!(merged(&scrape(7, 6, 1.5), &earlier), scrape(9_007_199_254_740_007, 6, 1.75));
+        let inherited = InheritedCounters::read(&scrape(9_007_199_254_740_000_u64, 5, 0.25));
+        assert_eq!(merged(&scrape(7, 6, 1.5), &inherited), scrape(9_007_199_254_740_007, 6, 1.75));
     }
 
     #[test]
     fn family_of_two_kinds_keeps_the_first() {
         let text = "# HELP a A.\n# TYPE a counter\na_total 1\n# HELP a A.\n# TYPE a gauge\na 2\n";
         assert_eq!(
-            merged(text, &Earlier::default()),
+            merged(text, &InheritedCounters::default()),
             "# HELP a A.\n# TYPE a counter\na_total 1\n# EOF\n"
         );
     }

@@ -2,7 +2,7 @@
 
 use super::families::Families;
 use super::tally::{
-    Counts, JOIN_BUCKETS_S, ListenerTallies, TLS_GROUPS, TLS_VERSIONS, Tally, VERSIONS,
+    JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, TLS_GROUPS, TLS_VERSIONS, Tally, VERSIONS,
 };
 use crate::client_class::ClientClass;
 use crate::close_reason::{ByReason, CloseReason};
@@ -26,23 +26,23 @@ pub struct ListenerTotals {
     pub pool: String,
     /// The sums.
     #[serde(flatten)]
-    pub counts: Counts<u64>,
+    pub counts: ListenerCounts<u64>,
 }
 
 impl Deref for ListenerTotals {
-    type Target = Counts<u64>;
+    type Target = ListenerCounts<u64>;
 
-    fn deref(&self) -> &Counts<u64> {
+    fn deref(&self) -> &ListenerCounts<u64> {
         &self.counts
     }
 }
 
 /// The tallies of all listeners.
 #[derive(Debug, Default)]
-pub struct Listeners {
+pub struct ListenerMetrics {
     listeners: Mutex<Vec<Listener>>,
-    /// The bytes of listeners that are gone.
-    gone: Mutex<ZoneBytes>,
+    /// The byte counts of removed listeners.
+    removed_bytes: Mutex<ZoneBytes>,
 }
 
 #[derive(Debug)]
@@ -57,18 +57,19 @@ struct Listener {
 /// Bytes to and from the brokers of a pool that are in this instance's zone (`true`), and of the others.
 type ZoneBytes = BTreeMap<(String, bool), [u64; 2]>;
 
-impl Listeners {
-    /// The tallies of one worker for a listener, to which only the worker's thread may write. A listener that existed before gets the same ones, because a counter must not decrease.
-    pub fn of(&self, name: &str, pool: &str, worker: usize) -> Arc<ListenerTallies> {
+impl ListenerMetrics {
+    /// The tallies of one worker for a listener, to which only the worker's thread may write. A listener that existed before keeps its
+    /// tallies, because a counter must not decrease.
+    pub fn for_worker(&self, name: &str, pool: &str, worker: usize) -> Arc<ListenerTallies> {
         self.with(name, |listener| {
             // A reload may have changed the listener's pool.
             pool.clone_into(&mut listener.pool);
-            of_worker(&mut listener.tallies, worker)
+            worker_tallies(&mut listener.tallies, worker)
         })
     }
 
     /// The same for connections to brokers of `pool` that are in this instance's zone, or in another one.
-    pub fn of_zone(
+    pub fn for_zone(
         &self,
         name: &str,
         pool: &str,
@@ -77,11 +78,11 @@ impl Listeners {
     ) -> Arc<ListenerTallies> {
         self.with(name, |listener| {
             let tallies = listener.by_zone.entry((pool.to_owned(), is_near)).or_default();
-            of_worker(tallies, worker)
+            worker_tallies(tallies, worker)
         })
     }
 
-    fn with<T>(&self, name: &str, of: impl FnOnce(&mut Listener) -> T) -> T {
+    fn with<T>(&self, name: &str, update: impl FnOnce(&mut Listener) -> T) -> T {
         let mut listeners = self.listeners.lock();
         let known = listeners.iter().position(|listener| listener.name == name);
         let index = known.unwrap_or_else(|| {
@@ -93,19 +94,19 @@ impl Listeners {
             });
             listeners.len() - 1
         });
-        of(&mut listeners[index])
+        update(&mut listeners[index])
     }
 
     /// Removes listeners that are neither in `names` nor have open connections.
-    pub fn keep(&self, names: &[&str]) {
+    pub fn retain(&self, names: &[&str]) {
         let mut listeners = self.listeners.lock();
-        let mut gone = self.gone.lock();
+        let mut removed_bytes = self.removed_bytes.lock();
         listeners.retain(|listener| {
             let stays =
                 names.contains(&listener.name.as_str()) || listener.sum(|one| &one.open) > 0;
             if !stays {
                 // Other listeners use the same pools, whose counters must not decrease.
-                listener.add_zone_bytes(&mut gone);
+                listener.add_zone_bytes(&mut removed_bytes);
             }
             stays
         });
@@ -113,7 +114,7 @@ impl Listeners {
 
     fn zone_bytes(&self) -> ZoneBytes {
         let listeners = self.listeners.lock();
-        let mut bytes = self.gone.lock().clone();
+        let mut bytes = self.removed_bytes.lock().clone();
         listeners.iter().for_each(|listener| listener.add_zone_bytes(&mut bytes));
         bytes
     }
@@ -127,7 +128,7 @@ impl Listeners {
     }
 }
 
-fn of_worker(tallies: &mut Vec<Arc<ListenerTallies>>, worker: usize) -> Arc<ListenerTallies> {
+fn worker_tallies(tallies: &mut Vec<Arc<ListenerTallies>>, worker: usize) -> Arc<ListenerTallies> {
     let count = tallies.len().max(worker + 1);
     tallies.resize_with(count, Arc::default);
     Arc::clone(&tallies[worker])
@@ -155,7 +156,7 @@ impl Listener {
 
     fn total(&self) -> ListenerTotals {
         let sum = |field| self.sum(field);
-        let counts = Counts {
+        let counts = ListenerCounts {
             accepted: sum(|one| &one.accepted),
             open: sum(|one| &one.open),
             joined: sum(|one| &one.joined),
@@ -234,7 +235,7 @@ const COUNTERS: [CounterFamily; 9] = [
     ),
 ];
 
-impl Collector for Listeners {
+impl Collector for ListenerMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let totals = self.totals();
         let mut families = Families::new(encoder);
@@ -255,14 +256,14 @@ impl Collector for Listeners {
         families.counter(
             "tidegate_connections_closed",
             "Client connections that ended, by reason",
-            by(&totals, "reason", |total| {
+            by_label(&totals, "reason", |total| {
                 CloseReason::ALL.map(|reason| (reason.label(), total.closed[reason]))
             }),
         )?;
         families.counter(
             "tidegate_connects",
             "CONNECT packets read, by MQTT version",
-            by(&totals, "version", |total| VERSIONS.into_iter().zip(total.connects)),
+            by_label(&totals, "version", |total| VERSIONS.into_iter().zip(total.connects)),
         )?;
         families.gauge(
             "tidegate_clients",
@@ -277,9 +278,9 @@ impl Collector for Listeners {
                 (labels, counts.fold(0, u64::wrapping_add))
             }),
         )?;
-        of_zones(&self.zone_bytes(), &mut families)?;
-        of_tls(&totals, &mut families)?;
-        of_websocket(&totals, &mut families)?;
+        encode_zones(&self.zone_bytes(), &mut families)?;
+        encode_tls(&totals, &mut families)?;
+        encode_websocket(&totals, &mut families)?;
         families.histogram(
             "tidegate_join_duration_seconds",
             "Time from the complete CONNECT to the forwarded CONNACK",
@@ -293,7 +294,7 @@ impl Collector for Listeners {
 }
 
 /// The counts of each listener by the values of another label.
-fn by<'t, R: IntoIterator<Item = (&'static str, u64)>>(
+fn by_label<'t, R: IntoIterator<Item = (&'static str, u64)>>(
     totals: impl IntoIterator<Item = &'t ListenerTotals>,
     label: &'static str,
     counts: impl Fn(&ListenerTotals) -> R,
@@ -305,7 +306,7 @@ fn by<'t, R: IntoIterator<Item = (&'static str, u64)>>(
 }
 
 /// Only for pools with zones, on instances that have one.
-fn of_zones(bytes: &ZoneBytes, families: &mut Families<'_>) -> fmt::Result {
+fn encode_zones(bytes: &ZoneBytes, families: &mut Families<'_>) -> fmt::Result {
     families.counter(
         "tidegate_zone_bytes",
         "Application bytes forwarded to and from brokers in the zone of this instance (own) and in others (other)",
@@ -318,11 +319,13 @@ fn of_zones(bytes: &ZoneBytes, families: &mut Families<'_>) -> fmt::Result {
     )
 }
 
-fn of_tls(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Result {
+fn encode_tls(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Result {
     families.counter(
         "tidegate_tls_handshakes",
         "TLS handshakes completed with clients, in full or by resumption",
-        by(totals, "kind", |total| [("full", total.tls_full), ("resumed", total.tls_resumed)]),
+        by_label(totals, "kind", |total| {
+            [("full", total.tls_full), ("resumed", total.tls_resumed)]
+        }),
     )?;
     families.counter(
         "tidegate_tls_negotiated",
@@ -343,12 +346,12 @@ fn of_tls(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Result
 }
 
 /// Only for listeners with such requests or frames.
-fn of_websocket(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Result {
+fn encode_websocket(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Result {
     families.counter(
         "tidegate_websocket_upgrades_refused",
         "Refused WebSocket upgrade requests, by reason",
-        by(totals, "reason", |total| {
-            let reasons = websocket::Refusal::ALL.map(websocket::Refusal::label);
+        by_label(totals, "reason", |total| {
+            let reasons = websocket::UpgradeRefusal::ALL.map(websocket::UpgradeRefusal::label);
             reasons.into_iter().zip(total.ws_refused).filter(|(_, count)| *count > 0)
         }),
     )?;
@@ -361,7 +364,7 @@ fn of_websocket(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::
     families.counter(
         "tidegate_websocket_pings",
         "WebSocket pings, by sender",
-        by(with_frames(), "from", |total| {
+        by_label(with_frames(), "from", |total| {
             [("client", total.ws_pings_received), ("tidegate", total.ws_pings_sent)]
         }),
     )
@@ -373,9 +376,10 @@ mod tests {
 
     #[test]
     fn workers_of_one_listener_are_summed_and_listeners_are_kept_apart() {
-        let listeners = Listeners::default();
-        let (one, two) = (listeners.of("mqtt", "emqx", 0), listeners.of("mqtt", "emqx", 1));
-        let other = listeners.of("mqtts", "emqx", 0);
+        let listeners = ListenerMetrics::default();
+        let (one, two) =
+            (listeners.for_worker("mqtt", "emqx", 0), listeners.for_worker("mqtt", "emqx", 1));
+        let other = listeners.for_worker("mqtts", "emqx", 0);
         one.accepted.add(2);
         two.accepted.add(3);
         other.accepted.add(7);
@@ -396,19 +400,19 @@ mod tests {
 
     #[test]
     fn counters_survive_a_worker_that_is_gone_and_a_new_pool() {
-        let listeners = Listeners::default();
-        listeners.of("mqtt", "emqx", 0).accepted.add(4);
-        listeners.of("mqtt", "other", 0).accepted.add(1);
+        let listeners = ListenerMetrics::default();
+        listeners.for_worker("mqtt", "emqx", 0).accepted.add(4);
+        listeners.for_worker("mqtt", "other", 0).accepted.add(1);
         let totals = listeners.totals();
         assert_eq!((totals[0].accepted, totals[0].pool.as_str()), (5, "other"));
     }
 
     #[test]
     fn a_connection_that_has_a_broker_is_counted_by_zone_and_still_once() {
-        let listeners = Listeners::default();
-        let plain = listeners.of("mqtt", "emqx", 0);
-        let near = listeners.of_zone("mqtt", "emqx", true, 0);
-        let far = listeners.of_zone("mqtts", "emqx", false, 1);
+        let listeners = ListenerMetrics::default();
+        let plain = listeners.for_worker("mqtt", "emqx", 0);
+        let near = listeners.for_zone("mqtt", "emqx", true, 0);
+        let far = listeners.for_zone("mqtts", "emqx", false, 1);
         plain.open.add(1);
         near.open.add(1);
         near.bytes_from_clients.add(10);
@@ -418,18 +422,18 @@ mod tests {
         let bytes = |is_near| listeners.zone_bytes()[&("emqx".to_owned(), is_near)];
         assert_eq!((bytes(true), bytes(false)), ([10, 0], [0, 7]));
         plain.open.sub(1);
-        listeners.keep(&[]);
+        listeners.retain(&[]);
         assert_eq!(listeners.totals().len(), 1, "a connection is open");
         near.open.sub(1);
-        listeners.keep(&[]);
+        listeners.retain(&[]);
         assert!(listeners.totals().is_empty());
         assert_eq!((bytes(true), bytes(false)), ([10, 0], [0, 7]), "a counter does not decrease");
     }
 
     #[test]
-    fn json_has_words_for_reasons_and_versions() {
-        let listeners = Listeners::default();
-        listeners.of("mqtt", "emqx", 0).closed[CloseReason::Drained].add(9);
+    fn json_uses_labels_for_reasons_and_versions() {
+        let listeners = ListenerMetrics::default();
+        listeners.for_worker("mqtt", "emqx", 0).closed[CloseReason::Drained].add(9);
         let json = serde_json::to_value(&listeners.totals()[0]).unwrap();
         assert_eq!(json["closed"]["drained"], 9);
         assert_eq!(json["closed"].as_object().unwrap().len(), CloseReason::COUNT);

@@ -1,8 +1,8 @@
 //! The registry and the counters. The modules that count register here; the admin API returns the text.
 //!
 //! Reading order: `tally` (written by the data path), `listeners` and `rules` (its sums), `registry` and `exposition` (the scrape),
-//! `families` and `live` (for collectors), `process`. Names are `tidegate_<noun>_<unit>[_total]`, the number of label sets is bounded, and
-//! a client id is never a label.
+//! `families` (for collectors), `process`. Names are `tidegate_<noun>_<unit>[_total]`, the number of label sets is bounded, and a client id
+//! is never a label.
 
 mod exposition;
 mod families;
@@ -14,11 +14,11 @@ mod tally;
 
 pub use exposition::{OPEN_METRICS_TYPE, PLAIN_TEXT_TYPE, plain_text};
 pub use families::Families;
-pub use listeners::{ListenerTotals, Listeners};
+pub use listeners::{ListenerMetrics, ListenerTotals};
 pub use process::ProcessUsage;
-/// Implemented by modules that have metrics; see [`Registry::collector`].
+/// Implemented by modules that have metrics; see [`MetricsRegistry::collector`].
 pub use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
-pub use registry::Registry;
-pub use rules::{RuleTallies, Rules};
-pub use tally::Live;
-pub use tally::{Counts, JOIN_BUCKETS_S, ListenerTallies, Tally, tls_kind};
+pub use registry::MetricsRegistry;
+pub use rules::{RuleMetrics, RuleTallies};
+pub use tally::LiveCollector;
+pub use tally::{JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, Tally, tls_index};

@@ -32,9 +32,9 @@ impl ProcessUsage {
 }
 
 #[derive(Debug)]
-pub(super) struct Process;
+pub(super) struct ProcessCollector;
 
-impl Collector for Process {
+impl Collector for ProcessCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families::new(encoder);
         if let Some(times) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(times) {

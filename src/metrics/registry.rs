@@ -1,9 +1,9 @@
 //! The registry of all metrics, which creates the text of a scrape.
 
-use super::exposition::{self, Earlier};
-use super::listeners::Listeners;
-use super::process::Process;
-use super::rules::Rules;
+use super::exposition::{self, InheritedCounters};
+use super::listeners::ListenerMetrics;
+use super::process::ProcessCollector;
+use super::rules::RuleMetrics;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text;
@@ -13,17 +13,17 @@ use std::sync::Arc;
 
 /// The metrics of the process. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Registry {
+pub struct MetricsRegistry {
     /// The counters of the listeners.
-    pub listeners: Arc<Listeners>,
+    pub listeners: Arc<ListenerMetrics>,
     /// The counters of the listeners' rules.
-    pub rules: Arc<Rules>,
+    pub rules: Arc<RuleMetrics>,
     /// One encoder per collector, so that a failing collector only removes its own families from the scrape.
     encoders: Arc<Mutex<Vec<Encoder>>>,
-    earlier: Arc<Mutex<Earlier>>,
+    inherited: Arc<Mutex<InheritedCounters>>,
 }
 
-impl Registry {
+impl MetricsRegistry {
     /// A registry with `tidegate_build_info`, the process metrics and the listeners' families. `instance` becomes the label `name`, as in
     /// the configuration, because Prometheus sets a label `instance` itself.
     pub fn new((version, commit): (&str, &str), instance: &str) -> Self {
@@ -41,9 +41,9 @@ impl Registry {
             listeners: Arc::default(),
             rules: Arc::default(),
             encoders: Arc::new(Mutex::new(vec![build])),
-            earlier: Arc::default(),
+            inherited: Arc::default(),
         };
-        registry.collector(Box::new(Process));
+        registry.collector(Box::new(ProcessCollector));
         registry.collector(Box::new(Arc::clone(&registry.listeners)));
         registry.collector(Box::new(Arc::clone(&registry.rules)));
         registry
@@ -66,12 +66,12 @@ impl Registry {
                 tracing::error!("metrics collector failed: its families are omitted");
             }
         }
-        exposition::merged(&all, &self.earlier.lock())
+        exposition::merged(&all, &self.inherited.lock())
     }
 
-    /// Continues the counters from a scrape of the previous process.
-    pub fn go_on(&self, scrape: &str) {
-        *self.earlier.lock() = Earlier::read(scrape);
+    /// Continues the counters from a scrape of the old process.
+    pub fn inherit(&self, scrape: &str) {
+        *self.inherited.lock() = InheritedCounters::read(scrape);
     }
 }
 
@@ -124,10 +124,10 @@ mod tests {
 
     #[test]
     fn scrape_is_well_formed_in_both_formats() {
-        let registry = Registry::new(("1.2.3", "0123456789ab"), "lb-1");
-        let tallies = registry.listeners.of("mqtt", "emqx", 0);
-        registry.listeners.of("mqtt", "emqx", 1).accepted.add(1);
-        registry.listeners.of("a \"quoted\\\nname", "emqx", 0);
+        let registry = MetricsRegistry::new(("1.2.3", "0123456789ab"), "lb-1");
+        let tallies = registry.listeners.for_worker("mqtt", "emqx", 0);
+        registry.listeners.for_worker("mqtt", "emqx", 1).accepted.add(1);
+        registry.listeners.for_worker("a \"quoted\\\nname", "emqx", 0);
         tallies.accepted.add(2);
         tallies.observe_join(std::time::Duration::from_millis(2));
         tallies.observe_join(std::time::Duration::from_secs(30));
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn collectors_share_a_family_and_a_failing_one_is_left_out() {
-        let registry = Registry::new(("1", ""), "lb-1");
+        let registry = MetricsRegistry::new(("1", ""), "lb-1");
         registry.collector(Box::new(PerPool("one", false)));
         registry.collector(Box::new(PerPool("broken", true)));
         registry.clone().collector(Box::new(PerPool("two", false)));

@@ -1,4 +1,4 @@
-//! Clients by the rule of a listener that chose their pool.
+//! Counts clients by the listener rule that chose their pool.
 
 use super::families::Families;
 use super::tally::Tally;
@@ -20,11 +20,11 @@ pub struct RuleTallies {
 
 /// The tallies of all rules.
 #[derive(Debug, Default)]
-pub struct Rules(Mutex<BTreeMap<[String; 3], Vec<Arc<RuleTallies>>>>);
+pub struct RuleMetrics(Mutex<BTreeMap<[String; 3], Vec<Arc<RuleTallies>>>>);
 
-impl Rules {
+impl RuleMetrics {
     /// The tallies of one worker, by listener, rule and pool. A rule that existed before gets the same ones.
-    pub fn of(&self, labels: [String; 3], worker: usize) -> Arc<RuleTallies> {
+    pub fn for_worker(&self, labels: [String; 3], worker: usize) -> Arc<RuleTallies> {
         let mut rules = self.0.lock();
         let tallies = rules.entry(labels).or_default();
         let count = tallies.len().max(worker + 1);
@@ -32,14 +32,14 @@ impl Rules {
         Arc::clone(&tallies[worker])
     }
 
-    /// Removes rules that no listener has and that no client came by.
-    pub fn keep(&self, is_configured: impl Fn(&[String; 3]) -> bool) {
+    /// Removes rules that are no longer configured and have no joined clients.
+    pub fn retain(&self, is_configured: impl Fn(&[String; 3]) -> bool) {
         let is_used = |tallies: &[Arc<RuleTallies>]| tallies.iter().any(|one| one.joined.get() > 0);
         self.0.lock().retain(|labels, tallies| is_configured(labels) || is_used(tallies));
     }
 }
 
-impl Collector for Rules {
+impl Collector for RuleMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let rules = self.0.lock();
         let sums = |field: fn(&RuleTallies) -> &Tally| {

@@ -36,7 +36,7 @@ impl Tally {
 pub const JOIN_BUCKETS_S: [f64; 10] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 20.0];
 
-/// Values of the label `version`, in the order of [`Counts::connects`].
+/// Values of the label `version`, in the order of [`ListenerCounts::connects`].
 pub(super) const VERSIONS: [&str; 3] = ["3.1", "3.1.1", "5.0"];
 
 /// TLS versions, as the PROXY protocol writes them.
@@ -46,20 +46,20 @@ pub(super) const TLS_VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
 pub(super) const TLS_GROUPS: [&str; 7] =
     ["", "X25519", "P-256", "P-384", "P-521", "X25519MLKEM768", "other"];
 
-/// Position in [`ListenerTallies::tls_negotiated`].
-pub fn tls_kind(version: &str, group: &str) -> usize {
-    let place = |all: &[&str], one| all.iter().position(|known| *known == one);
-    let version = place(&TLS_VERSIONS, version).unwrap_or(0);
-    let group = place(&TLS_GROUPS, group).unwrap_or(TLS_GROUPS.len() - 1);
+/// Index in [`ListenerTallies::tls_negotiated`].
+pub fn tls_index(version: &str, group: &str) -> usize {
+    let index_of = |all: &[&str], one| all.iter().position(|known| *known == one);
+    let version = index_of(&TLS_VERSIONS, version).unwrap_or(0);
+    let group = index_of(&TLS_GROUPS, group).unwrap_or(TLS_GROUPS.len() - 1);
     version * TLS_GROUPS.len() + group
 }
 
 /// The counters of one worker for one listener.
-pub type ListenerTallies = Counts<Tally>;
+pub type ListenerTallies = ListenerCounts<Tally>;
 
 /// The counters of a listener since the process started: tallies, or their sums.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Counts<T> {
+pub struct ListenerCounts<T> {
     /// Connections accepted.
     pub accepted: T,
     /// Connections open now (accepted and not closed), a gauge.
@@ -91,16 +91,16 @@ pub struct Counts<T> {
     pub tls_full: T,
     /// TLS handshakes completed by resumption.
     pub tls_resumed: T,
-    /// TLS handshakes by version and group, see [`tls_kind`]; too long for JSON.
+    /// TLS handshakes by version and group, see [`tls_index`]; too long for JSON.
     #[serde(skip)]
     pub tls_negotiated: [T; TLS_VERSIONS.len() * TLS_GROUPS.len()],
     /// How often reading from a client was paused because it exceeded `mqtt.limits`.
     pub packets_delayed: T,
     /// The same for limits in shadow mode, and packets that would have closed the connection.
     pub packets_excused: T,
-    /// Requests that did not become a WebSocket, by [`websocket::Refusal::index`]; in JSON a map of labels.
+    /// Requests that did not become a WebSocket, by [`websocket::UpgradeRefusal::index`]; in JSON a map of labels.
     #[serde(serialize_with = "refused_by_label")]
-    pub ws_refused: [T; websocket::Refusal::ALL.len()],
+    pub ws_refused: [T; websocket::UpgradeRefusal::ALL.len()],
     /// WebSocket frames from clients.
     pub ws_frames: T,
     /// WebSocket pings from clients, all answered.
@@ -122,10 +122,10 @@ fn closed_by_label<T: Serialize, S: Serializer>(
 }
 
 fn refused_by_label<T: Serialize, S: Serializer>(
-    refused: &[T; websocket::Refusal::ALL.len()],
+    refused: &[T; websocket::UpgradeRefusal::ALL.len()],
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let labels = websocket::Refusal::ALL.map(websocket::Refusal::label);
+    let labels = websocket::UpgradeRefusal::ALL.map(websocket::UpgradeRefusal::label);
     serializer.collect_map(labels.iter().zip(refused))
 }
 
@@ -137,7 +137,7 @@ fn connects_by_version<T: Serialize, S: Serializer>(
 }
 
 impl ListenerTallies {
-    /// Records one such time.
+    /// Records the time from a complete CONNECT to its forwarded CONNACK.
     pub fn observe_join(&self, took: std::time::Duration) {
         let seconds = took.as_secs_f64();
         let bucket = JOIN_BUCKETS_S
@@ -150,9 +150,9 @@ impl ListenerTallies {
 }
 
 /// Creates its collector anew at each scrape.
-pub struct Live<F>(pub F);
+pub struct LiveCollector<F>(pub F);
 
-impl<F, C> Collector for Live<F>
+impl<F, C> Collector for LiveCollector<F>
 where
     F: Fn() -> C + Send + Sync + 'static,
     C: Collector,
@@ -162,7 +162,7 @@ where
     }
 }
 
-impl<F> fmt::Debug for Live<F> {
+impl<F> fmt::Debug for LiveCollector<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Live").finish_non_exhaustive()
     }

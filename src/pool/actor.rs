@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// How many events are applied before timers and cancellation are checked again.
-const AT_ONCE: usize = 128;
+const BATCH_MAX: usize = 128;
 
 pub(super) struct Actor {
     pool: Arc<Pool>,
@@ -22,7 +22,7 @@ pub(super) struct Actor {
     publish: watch::Sender<Arc<PoolSnapshot>>,
     recheck: mpsc::Sender<EndpointId>,
     traffic: Vec<EndpointTraffic>,
-    judging: watch::Receiver<PoolStateSettings>,
+    settings_rx: watch::Receiver<PoolStateSettings>,
 }
 
 impl Actor {
@@ -33,8 +33,8 @@ impl Actor {
         recheck: mpsc::Sender<EndpointId>,
     ) -> Self {
         // Subscribed here and not in the task, so that a change before its first step is not missed.
-        let judging = pool.judging.subscribe();
-        Self { pool, state, publish, recheck, traffic: Vec::new(), judging }
+        let settings_rx = pool.settings_tx.subscribe();
+        Self { pool, state, publish, recheck, traffic: Vec::new(), settings_rx }
     }
 
     pub(super) async fn run(
@@ -51,10 +51,10 @@ impl Actor {
                 () = at(timer) => self.tick(),
                 () = self.pool.emptied.notified() => self.tick(),
                 // The handle holds the senders, so both channels outlive the task.
-                Ok(()) = self.judging.changed() => {
-                    let settings = self.judging.borrow_and_update().clone();
+                Ok(()) = self.settings_rx.changed() => {
+                    let settings = self.settings_rx.borrow_and_update().clone();
                     self.state.configure(settings);
-                    self.tell_picker();
+                    self.update_picker();
                     self.tick();
                 }
                 Some(event) = inbox.recv() => self.apply(event, &mut inbox),
@@ -65,45 +65,45 @@ impl Actor {
     /// Applies an event and those queued behind it, then evaluates the pool once. When a thousand endpoints come or go at once, every probe
     /// changes something.
     fn apply(&mut self, first: PoolEvent, inbox: &mut mpsc::Receiver<PoolEvent>) {
-        let mut has_news = false;
+        let mut has_changed = false;
         let waiting = std::iter::from_fn(|| inbox.try_recv().ok());
-        for event in std::iter::once(first).chain(waiting).take(AT_ONCE) {
+        for event in std::iter::once(first).chain(waiting).take(BATCH_MAX) {
             match event {
-                PoolEvent::Probed(id, result) => has_news |= self.state.probed(id, result),
+                PoolEvent::Probed(id, result) => has_changed |= self.state.probed(id, result),
                 PoolEvent::ProbedByPeers(id, result) => {
-                    has_news |= self.state.probed_by_peers(id, result);
+                    has_changed |= self.state.probed_by_peers(id, result);
                 }
                 event => {
                     // This evaluates the whole pool.
-                    self.judge(event);
-                    has_news = false;
+                    self.evaluate(event);
+                    has_changed = false;
                 }
             }
         }
-        if has_news {
+        if has_changed {
             self.tick();
         }
     }
 
-    fn judge(&mut self, event: PoolEvent) {
-        let now = self.look();
+    fn evaluate(&mut self, event: PoolEvent) {
+        let now = self.read_traffic();
         let effects = self.state.apply(event, &self.traffic, now);
-        self.act(effects);
+        self.apply_effects(effects);
     }
 
     fn tick(&mut self) {
-        let now = self.look();
+        let now = self.read_traffic();
         let effects = self.state.tick(&self.traffic, now);
-        self.act(effects);
+        self.apply_effects(effects);
     }
 
-    fn look(&mut self) -> Instant {
+    fn read_traffic(&mut self) -> Instant {
         self.traffic.clear();
         self.pool.picker.lock().traffic(&mut self.traffic);
         tokio::time::Instant::now().into_std()
     }
 
-    fn act(&mut self, effects: Effects) {
+    fn apply_effects(&mut self, effects: Effects) {
         if let Some(endpoint) = effects.drain_refused {
             tracing::warn!(pool = self.pool.name(), %endpoint, "drain not stored: too many drains");
         }
@@ -112,16 +112,16 @@ impl Actor {
         }
         if effects.changed {
             // The picker first, so that it already follows the snapshot that others read.
-            self.tell_picker();
+            self.update_picker();
             self.publish.send_replace(Arc::new(self.state.snapshot()));
             self.pool.changed().notify_one();
             self.pool.wake_all_waiting();
         }
         for transition in &effects.transitions {
-            self.log(transition);
+            self.log_transition(transition);
         }
         for notice in effects.notices {
-            self.say(notice);
+            self.handle_notice(notice);
         }
         for endpoint in effects.recheck {
             if self.recheck.try_send(endpoint).is_err() {
@@ -130,12 +130,12 @@ impl Actor {
         }
     }
 
-    fn tell_picker(&self) {
+    fn update_picker(&self) {
         let listings = self.state.listings();
         self.pool.picker.lock().set_endpoints(&listings);
     }
 
-    fn log(&self, transition: &Transition) {
+    fn log_transition(&self, transition: &Transition) {
         let label = |state: Option<EndpointState>| state.map_or("none", EndpointState::label);
         tracing::info!(
             pool = self.pool.name(),
@@ -147,14 +147,14 @@ impl Actor {
         );
     }
 
-    fn say(&self, notice: Notice) {
+    fn handle_notice(&self, notice: Notice) {
         let pool = self.pool.name();
         match notice {
-            Notice::NobodyGetsThrough { endpoint: None, last, .. } => {
+            Notice::NoClientConnects { endpoint: None, last, .. } => {
                 let now = tokio::time::Instant::now().into_std();
                 *self.pool.blocked.lock() = Some((now, last));
             }
-            Notice::GetThroughAgain { endpoint: None } => *self.pool.blocked.lock() = None,
+            Notice::ClientsConnectAgain { endpoint: None } => *self.pool.blocked.lock() = None,
             _ => {}
         }
         let of = |endpoint: Option<EndpointId>| endpoint.map(tracing::field::display);
@@ -172,7 +172,7 @@ impl Actor {
             Notice::EligibleAgain => {
                 tracing::info!(pool, "an endpoint takes new connections again");
             }
-            Notice::NobodyGetsThrough { endpoint, attempts, last } => tracing::warn!(
+            Notice::NoClientConnects { endpoint, attempts, last } => tracing::warn!(
                 pool,
                 endpoint = of(endpoint),
                 attempts,
@@ -180,7 +180,7 @@ impl Actor {
                 hint = last.hint(),
                 "no client gets through: all attempts since the last success failed"
             ),
-            Notice::GetThroughAgain { endpoint } => {
+            Notice::ClientsConnectAgain { endpoint } => {
                 tracing::info!(pool, endpoint = of(endpoint), "clients can connect again");
             }
         }

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// An id is a suspect each time its broker has closed this many connections, until a conflict is confirmed.
-const TIMES: u32 = 3;
+const CLOSES_PER_SUSPECT: u32 = 3;
 
 /// The period for this count. A conflict is reported once in it.
-pub const WITHIN: Duration = Duration::from_secs(60);
+pub const WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum number of ids. All are dropped when there are more, because a conflict shows again within seconds.
 const IDS_MAX: usize = 1024;
@@ -25,7 +25,7 @@ const SUSPECTS_MAX: usize = 64;
 
 /// A connection closed by its broker.
 #[derive(Clone, Copy, Debug)]
-pub struct Closed {
+pub struct ClosedConnection {
     /// The client's address.
     pub client: SocketAddr,
     /// When it was accepted.
@@ -45,72 +45,76 @@ pub struct OtherClient {
 
 /// An id that two clients may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Suspect {
+pub struct SuspectedConflict {
     /// The id.
     pub client_id: Box<str>,
     /// The address of the client that was closed last.
     pub client: SocketAddr,
     /// The address of the other client, if it was connected to this instance.
-    pub rival: Option<SocketAddr>,
+    pub other_client: Option<SocketAddr>,
 }
 
 #[derive(Clone, Debug)]
-struct Seen {
+struct CloseHistory {
     since: Instant,
     /// Connections closed since then.
     times: u32,
-    last: Closed,
+    last: ClosedConnection,
     /// The other client in the last takeover since then.
-    rival: Option<SocketAddr>,
+    other_client: Option<SocketAddr>,
     /// The conflict was reported since then.
-    is_named: bool,
+    is_reported: bool,
     /// The other client, as last reported.
-    named: Option<OtherClient>,
+    reported: Option<OtherClient>,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct ClientIdConflicts {
-    contests: Mutex<Contests>,
+    state: Mutex<State>,
     suspected: Notify,
     /// Conflicts confirmed so far.
-    pub(super) named: AtomicU64,
+    pub(super) confirmed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Contests {
-    ids: BTreeMap<Box<str>, Seen>,
-    suspects: VecDeque<Suspect>,
+struct State {
+    ids: BTreeMap<Box<str>, CloseHistory>,
+    suspects: VecDeque<SuspectedConflict>,
 }
 
 impl ClientIdConflicts {
     /// Records a connection that its broker closed before the client did.
-    pub fn closed(&self, client_id: &str, closed: Closed) {
+    pub fn closed(&self, client_id: &str, closed: ClosedConnection) {
         // The broker assigns an id to each client without one.
         if client_id.is_empty() {
             return;
         }
-        let mut contests = self.contests.lock();
-        let Contests { ids, suspects } = &mut *contests;
-        let Some(seen) = ids.get_mut(client_id) else {
+        let mut state = self.state.lock();
+        let State { ids, suspects } = &mut *state;
+        let Some(history) = ids.get_mut(client_id) else {
             if ids.len() >= IDS_MAX {
                 ids.clear();
             }
-            ids.insert(client_id.into(), Seen::new(closed));
+            ids.insert(client_id.into(), CloseHistory::new(closed));
             return;
         };
-        seen.note(closed);
-        let is_suspect = !seen.is_named && seen.times.is_multiple_of(TIMES);
+        history.record(closed);
+        let is_suspect = !history.is_reported && history.times.is_multiple_of(CLOSES_PER_SUSPECT);
         if is_suspect && suspects.len() < SUSPECTS_MAX {
-            let (client, rival) = (closed.client, seen.rival);
-            suspects.push_back(Suspect { client_id: client_id.into(), client, rival });
-            drop(contests);
+            let (client, other_client) = (closed.client, history.other_client);
+            suspects.push_back(SuspectedConflict {
+                client_id: client_id.into(),
+                client,
+                other_client,
+            });
+            drop(state);
             self.suspected.notify_one();
         }
     }
 
     /// Waits for an id that two clients may use. Cancel-safe.
-    pub async fn suspect(&self) -> Suspect {
+    pub async fn suspect(&self) -> SuspectedConflict {
         loop {
             if let Some(suspect) = self.next_suspect() {
                 return suspect;
@@ -119,45 +123,52 @@ impl ClientIdConflicts {
         }
     }
 
-    fn next_suspect(&self) -> Option<Suspect> {
-        self.contests.lock().suspects.pop_front()
+    fn next_suspect(&self) -> Option<SuspectedConflict> {
+        self.state.lock().suspects.pop_front()
     }
 
     /// Marks the conflict as confirmed and reported.
-    pub fn name(&self, client_id: &str, rival: OtherClient) {
-        self.named.fetch_add(1, Relaxed);
-        if let Some(seen) = self.contests.lock().ids.get_mut(client_id) {
-            seen.is_named = true;
-            seen.named = Some(rival);
+    pub fn confirm(&self, client_id: &str, other_client: OtherClient) {
+        self.confirmed.fetch_add(1, Relaxed);
+        if let Some(history) = self.state.lock().ids.get_mut(client_id) {
+            history.is_reported = true;
+            history.reported = Some(other_client);
         }
     }
 
     /// The other client with this id, if the conflict was reported and continues.
-    pub fn rival(&self, client_id: &str, now: Instant) -> Option<OtherClient> {
-        let contests = self.contests.lock();
-        let seen = contests.ids.get(client_id)?;
-        let is_over = now.saturating_duration_since(seen.last.at) >= WITHIN;
-        seen.named.clone().filter(|_| !is_over)
+    pub fn other_client(&self, client_id: &str, now: Instant) -> Option<OtherClient> {
+        let state = self.state.lock();
+        let history = state.ids.get(client_id)?;
+        let is_over = now.saturating_duration_since(history.last.at) >= WINDOW;
+        history.reported.clone().filter(|_| !is_over)
     }
 }
 
-impl Seen {
-    const fn new(closed: Closed) -> Self {
-        Self { since: closed.at, times: 1, last: closed, rival: None, is_named: false, named: None }
+impl CloseHistory {
+    const fn new(closed: ClosedConnection) -> Self {
+        Self {
+            since: closed.at,
+            times: 1,
+            last: closed,
+            other_client: None,
+            is_reported: false,
+            reported: None,
+        }
     }
 
-    fn note(&mut self, closed: Closed) {
+    fn record(&mut self, closed: ClosedConnection) {
         let before = self.last;
-        if closed.at.saturating_duration_since(self.since) >= WITHIN {
-            let named = self.named.take();
-            *self = Self { named, ..Self::new(closed) };
+        if closed.at.saturating_duration_since(self.since) >= WINDOW {
+            let reported = self.reported.take();
+            *self = Self { reported, ..Self::new(closed) };
         } else {
             self.times = self.times.saturating_add(1);
             self.last = closed;
         }
         // It had been accepted before the previous connection was closed.
         if closed.accepted < before.at {
-            self.rival = Some(before.client);
+            self.other_client = Some(before.client);
         }
     }
 }
@@ -172,8 +183,8 @@ mod tests {
     }
 
     /// A connection from `accepted` to `at`, in milliseconds.
-    fn closed(start: Instant, last: u8, accepted: u64, at: u64) -> Closed {
-        Closed {
+    fn closed(start: Instant, last: u8, accepted: u64, at: u64) -> ClosedConnection {
+        ClosedConnection {
             client: client(last),
             accepted: start + Duration::from_millis(accepted),
             at: start + Duration::from_millis(at),
@@ -181,15 +192,20 @@ mod tests {
     }
 
     /// Two clients that reconnect a second after they were closed.
-    fn fight(contests: &ClientIdConflicts, start: Instant, from: u64, until: u64) -> Vec<Suspect> {
+    fn fight(
+        conflicts: &ClientIdConflicts,
+        start: Instant,
+        from: u64,
+        until: u64,
+    ) -> Vec<SuspectedConflict> {
         let mut suspects = Vec::new();
         for (turn, at) in (from..until).step_by(1000).enumerate() {
             let last = u8::try_from(turn % 2).unwrap() + 1;
-            contests.closed("twin", closed(start, last, at.saturating_sub(1001), at));
-            while let Some(suspect) = contests.next_suspect() {
+            conflicts.closed("twin", closed(start, last, at.saturating_sub(1001), at));
+            while let Some(suspect) = conflicts.next_suspect() {
                 let member = None;
-                let client = suspect.rival.expect("it is sure");
-                contests.name(&suspect.client_id, OtherClient { client, member });
+                let client = suspect.other_client.expect("it is sure");
+                conflicts.confirm(&suspect.client_id, OtherClient { client, member });
                 suspects.push(suspect);
             }
         }
@@ -197,32 +213,32 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_two_clients_fight_for_is_named_once_a_minute_with_both() {
+    fn a_conflict_is_reported_once_a_minute_with_both_clients() {
         let start = Instant::now();
-        let contests = ClientIdConflicts::default();
-        let suspects = fight(&contests, start, 2000, 200_000);
+        let conflicts = ClientIdConflicts::default();
+        let suspects = fight(&conflicts, start, 2000, 200_000);
         assert_eq!(suspects.len(), 4, "{suspects:?}");
-        for Suspect { client, rival, .. } in suspects {
-            assert_ne!(Some(client), rival);
+        for SuspectedConflict { client, other_client, .. } in suspects {
+            assert_ne!(Some(client), other_client);
         }
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert!(contests.rival("twin", at(201)).is_some());
-        assert_eq!(contests.rival("twin", at(260)), None, "it is over");
-        assert_eq!(contests.rival("other", at(201)), None);
+        assert!(conflicts.other_client("twin", at(201)).is_some());
+        assert_eq!(conflicts.other_client("twin", at(260)), None, "it is over");
+        assert_eq!(conflicts.other_client("other", at(201)), None);
     }
 
     #[test]
-    fn a_client_that_is_thrown_out_is_a_suspect_and_has_no_rival() {
+    fn a_client_that_its_broker_disconnects_is_a_suspect_without_another_client() {
         let start = Instant::now();
-        let contests = ClientIdConflicts::default();
+        let conflicts = ClientIdConflicts::default();
         let mut suspects = 0;
         for turn in 0..12 {
             // It reconnects a moment after it was closed.
             let from = turn * 1000 + 1;
             let closed = closed(start, 1, from, from + 999);
-            contests.closed("meter", closed);
-            if let Some(suspect) = contests.next_suspect() {
-                assert_eq!(suspect.rival, None);
+            conflicts.closed("meter", closed);
+            if let Some(suspect) = conflicts.next_suspect() {
+                assert_eq!(suspect.other_client, None);
                 suspects += 1;
             }
         }
@@ -232,33 +248,33 @@ mod tests {
     #[test]
     fn a_client_that_roams_once_and_one_without_an_id_are_no_suspects() {
         let start = Instant::now();
-        let contests = ClientIdConflicts::default();
-        contests.closed("phone", closed(start, 1, 0, 5000));
-        contests.closed("phone", closed(start, 2, 4999, 9000));
-        contests.closed("phone", closed(start, 1, 8999, 80_000));
+        let conflicts = ClientIdConflicts::default();
+        conflicts.closed("phone", closed(start, 1, 0, 5000));
+        conflicts.closed("phone", closed(start, 2, 4999, 9000));
+        conflicts.closed("phone", closed(start, 1, 8999, 80_000));
         for turn in 0..10 {
-            contests.closed("", closed(start, 1, turn, turn + 1));
+            conflicts.closed("", closed(start, 1, turn, turn + 1));
         }
-        assert_eq!(contests.next_suspect(), None);
+        assert_eq!(conflicts.next_suspect(), None);
     }
 
     #[test]
-    fn a_broker_that_closes_everybody_fills_no_memory() {
+    fn memory_is_bounded_when_a_broker_closes_all_clients() {
         let start = Instant::now();
-        let contests = ClientIdConflicts::default();
+        let conflicts = ClientIdConflicts::default();
         for round in 0..3 {
             for id in 0..10_000 {
-                contests.closed(&format!("client-{id}"), closed(start, 1, round, round + 1));
-                assert!(contests.contests.lock().ids.len() <= IDS_MAX);
+                conflicts.closed(&format!("client-{id}"), closed(start, 1, round, round + 1));
+                assert!(conflicts.state.lock().ids.len() <= IDS_MAX);
             }
         }
         for id in 0..SUSPECTS_MAX * 2 {
             for turn in 0..3 {
-                contests.closed(&format!("loop-{id}"), closed(start, 1, turn, turn));
+                conflicts.closed(&format!("loop-{id}"), closed(start, 1, turn, turn));
             }
         }
-        let suspects = std::iter::from_fn(|| contests.next_suspect());
+        let suspects = std::iter::from_fn(|| conflicts.next_suspect());
         assert_eq!(suspects.count(), SUSPECTS_MAX);
-        assert!(!fight(&contests, start, 2000, 9000).is_empty());
+        assert!(!fight(&conflicts, start, 2000, 9000).is_empty());
     }
 }

@@ -49,7 +49,7 @@ impl<'a> Scrape<'a> {
     fn free_ports(&self, ports: u32) -> impl Iterator<Item = (Labels<'_, 2>, u32)> {
         let settings = self.pool.settings();
         self.endpoints().map(move |(labels, report)| {
-            let towards = local::towards(&settings.source_addresses, report.view.id().addr());
+            let towards = local::for_broker(&settings.source_addresses, report.view.id().addr());
             let addresses = u32::try_from(towards.count().max(1)).unwrap_or(u32::MAX);
             let all = ports.saturating_mul(addresses);
             (labels, all.saturating_sub(report.traffic.own))
@@ -153,7 +153,7 @@ fn clients(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result {
     families.counter(
         "tidegate_pool_source_excused",
         "Clients that a limit per source would have refused without shadow mode",
-        each_pool(scrapes, |pool| Some(pool.crowd().excused())),
+        each_pool(scrapes, |pool| Some(pool.source_limiter().exempted())),
     )?;
     let wills: Vec<_> = each_pool(scrapes, |pool| Some(pool.wills().counts())).collect();
     families.gauge(
@@ -208,6 +208,6 @@ fn counters(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result 
     families.counter(
         "tidegate_pool_contested_client_ids",
         "Client ids used by two clients at once; each is counted at most once a minute",
-        each_pool(scrapes, |pool| Some(pool.rivalry().named.load(Relaxed))),
+        each_pool(scrapes, |pool| Some(pool.conflicts().confirmed.load(Relaxed))),
     )
 }

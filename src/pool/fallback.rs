@@ -1,4 +1,4 @@
-//! Sends the clients of a pool to its fallback pool while nobody here takes them. Every instance decides by what it sees itself: one that is
+//! Sends the clients of a pool to its fallback pool while none of its brokers takes them. Every instance decides on its own: one that is
 //! cut off from a cluster still serves clients.
 
 use super::Pool;
@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tidegate_tier::event::ClientKey;
-use tidegate_tier::health::fallback::{Fallback as Judge, FallbackTimes, Observed, Phase};
+use tidegate_tier::health::fallback::{
+    FallbackObservation, FallbackPhase, FallbackState, FallbackTimes,
+};
 use tidegate_tier::health::snapshot::EndpointView;
 use tokio::sync::Notify;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// `fallback` of a pool, and the keys that belong to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,81 +32,83 @@ pub struct FallbackSettings {
 #[derive(Debug, Default)]
 pub struct Fallback {
     settings: ArcSwapOption<FallbackSettings>,
-    /// A [`Phase`], for clients that arrive.
+    /// A [`FallbackPhase`], for clients that arrive.
     phase: AtomicU8,
-    /// The client of a trial has come.
+    /// The trial client has arrived.
     is_tried: AtomicBool,
     /// The other pool has brokers.
     is_ready: AtomicBool,
-    demand: Mutex<Demand>,
+    demand: Mutex<ClientDemand>,
     /// When the phase last changed between own brokers and fallback.
     changed_at: Mutex<Option<Instant>>,
     /// Wakes the task, and clients that wait for a broker.
-    news: Notify,
+    changed: Notify,
 }
 
-/// Clients that have asked for a broker.
+/// Clients that have requested a broker.
 #[derive(Debug, Default)]
-struct Demand {
+struct ClientDemand {
     waiting: u32,
-    in_vain_since: Option<Instant>,
+    unserved_since: Option<Instant>,
     /// A client that was not served, possibly by its own fault.
     suspect: Option<ClientKey>,
     has_served: bool,
     has_failed: bool,
 }
 
-/// What became of a client that asked for a broker.
+/// The outcome of a client's request for a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum BrokerOutcome {
     /// A broker has answered.
     Served,
-    /// None has. With a key: this client may be the reason.
+    /// No broker has answered. With a key: this client may be the cause.
     Failed(Option<ClientKey>),
     /// The client did not wait.
     Left,
 }
 
-/// A client that asks for a broker. Dropped without an outcome, it has left.
+/// A client's request for a broker. If it is dropped without an outcome, the client has left.
 #[derive(Debug)]
-pub struct Asking<'a> {
+pub struct BrokerRequest<'a> {
     fallback: &'a Fallback,
-    outcome: Outcome,
+    outcome: BrokerOutcome,
 }
 
-impl Asking<'_> {
-    /// Notes the outcome.
-    pub fn end(mut self, outcome: Outcome) {
+impl BrokerRequest<'_> {
+    /// Records the outcome.
+    pub fn end(mut self, outcome: BrokerOutcome) {
         self.outcome = outcome;
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for BrokerRequest<'_> {
     fn drop(&mut self) {
         let mut demand = self.fallback.demand.lock();
         demand.waiting = demand.waiting.saturating_sub(1);
         let is_waiting = demand.waiting > 0;
-        let says_nothing = match self.outcome {
-            Outcome::Served => {
-                demand.in_vain_since = is_waiting.then(now);
+        let is_inconclusive = match self.outcome {
+            BrokerOutcome::Served => {
+                demand.unserved_since = is_waiting.then(now);
                 demand.suspect = None;
                 (demand.has_served, demand.has_failed) = (true, false);
                 false
             }
-            // Two of them are no coincidence.
-            Outcome::Failed(Some(client)) if demand.suspect.is_none_or(|known| known == client) => {
+            // One failing client may be at fault itself. A second one counts against the brokers.
+            BrokerOutcome::Failed(Some(client))
+                if demand.suspect.is_none_or(|known| known == client) =>
+            {
                 demand.suspect = Some(client);
                 true
             }
-            Outcome::Failed(_) => {
+            BrokerOutcome::Failed(_) => {
                 demand.has_failed = true;
                 false
             }
-            Outcome::Left => true,
+            BrokerOutcome::Left => true,
         };
-        if says_nothing {
+        if is_inconclusive {
             if !is_waiting && !demand.has_failed {
-                demand.in_vain_since = None;
+                demand.unserved_since = None;
             }
             self.fallback.is_tried.store(false, Relaxed);
         }
@@ -116,28 +120,28 @@ impl Fallback {
     pub(super) fn configure(&self, settings: Option<&FallbackSettings>) {
         let before = self.settings.swap(settings.cloned().map(Arc::new));
         if before.is_none() && settings.is_some() {
-            // A former process may have left clients with the fallback, which have to come back as after an outage.
+            // The old process may have left clients with the fallback, which have to come back as after an outage.
             *self.changed_at.lock() = Some(now());
         }
         if settings.is_none() {
-            self.set(Phase::Own);
+            self.set(FallbackPhase::Own);
             self.set_ready(false);
         }
-        self.news.notify_waiters();
-        self.news.notify_one();
+        self.changed.notify_waiters();
+        self.changed.notify_one();
     }
 
-    /// Whether the brokers seem to be well, and no client has come yet that could try them.
-    pub fn wants_client(&self) -> bool {
-        self.phase.load(Relaxed) == Phase::Trial as u8 && !self.is_tried.load(Relaxed)
+    /// Whether the brokers seem healthy, and no trial client has arrived yet.
+    pub fn needs_trial_client(&self) -> bool {
+        self.phase.load(Relaxed) == FallbackPhase::Trial as u8 && !self.is_tried.load(Relaxed)
     }
 
-    /// There is no client that could try them, and none that would suffer.
-    pub fn trust(&self) {
+    /// Passes the trial without a client: none is available for it, so none would be affected by a failure.
+    pub fn skip_trial(&self) {
         self.demand.lock().has_served = true;
     }
 
-    /// Notes whether the other pool could serve clients.
+    /// Records whether the other pool could serve clients.
     pub fn set_ready(&self, is_ready: bool) {
         self.is_ready.store(is_ready, Relaxed);
     }
@@ -149,40 +153,40 @@ impl Fallback {
 
     /// Whether clients that no broker here takes go to the fallback now.
     pub fn is_on(&self) -> bool {
-        self.phase.load(Relaxed) != Phase::Own as u8
+        self.phase.load(Relaxed) != FallbackPhase::Own as u8
     }
 
     /// Whether a client that arrives now may stay.
-    pub fn takes(&self) -> bool {
+    pub fn accepts_client(&self) -> bool {
         match self.phase.load(Relaxed) {
-            own if own == Phase::Own as u8 => true,
-            trial if trial == Phase::Trial as u8 => !self.is_tried.swap(true, Relaxed),
+            own if own == FallbackPhase::Own as u8 => true,
+            trial if trial == FallbackPhase::Trial as u8 => !self.is_tried.swap(true, Relaxed),
             _ => false,
         }
     }
 
-    /// Counts a client that asks for a broker.
-    pub fn ask(&self) -> Asking<'_> {
+    /// Counts a client that requests a broker.
+    pub fn begin_request(&self) -> BrokerRequest<'_> {
         let mut demand = self.demand.lock();
         demand.waiting += 1;
-        demand.in_vain_since.get_or_insert_with(now);
-        Asking { fallback: self, outcome: Outcome::Left }
+        demand.unserved_since.get_or_insert_with(now);
+        BrokerRequest { fallback: self, outcome: BrokerOutcome::Left }
     }
 
     /// Returns when a client that waits for a broker should go to the fallback. `sleep` is the caller's timer.
-    pub async fn begins<S: Future<Output = ()>>(&self, sleep: impl FnOnce(Duration) -> S) {
+    pub async fn wait_until_on<S: Future<Output = ()>>(&self, sleep: impl FnOnce(Duration) -> S) {
         if self.is_on() {
-            // It is the one of the trial.
+            // This is the trial client.
             let after = self.settings.load().as_ref().map(|settings| settings.times.after);
             return sleep(after.unwrap_or_default()).await;
         }
         loop {
-            let mut news = std::pin::pin!(self.news.notified());
-            news.as_mut().enable();
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
             if self.is_on() {
                 return;
             }
-            news.await;
+            changed.await;
         }
     }
 
@@ -197,17 +201,17 @@ impl Fallback {
         self.changed_at.lock().filter(|_| !self.is_on())
     }
 
-    /// Decides, for ever.
+    /// Updates the phase periodically. Never returns.
     pub(super) async fn run(&self, pool: &Pool) {
-        let mut judge = Judge::default();
+        let mut machine = FallbackState::default();
         loop {
             let Some(settings) = self.settings.load_full() else {
-                judge = Judge::default();
-                self.news.notified().await;
+                machine = FallbackState::default();
+                self.changed.notified().await;
                 continue;
             };
             let is_up = pool.snapshot().borrow().endpoints.iter().any(EndpointView::serves);
-            let phase = judge.look(now(), self.observe(is_up), settings.times);
+            let phase = machine.evaluate(now(), self.observe(is_up), settings.times);
             let was_on = self.is_on();
             let lasted_ms =
                 self.changed_at.lock().map(|at| now().saturating_duration_since(at).as_millis());
@@ -227,35 +231,36 @@ impl Fallback {
                 ),
                 _ => {}
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn observe(&self, is_up: bool) -> Observed {
+    fn observe(&self, is_up: bool) -> FallbackObservation {
         let mut demand = self.demand.lock();
-        let in_vain_for = demand.in_vain_since.map(|since| now().saturating_duration_since(since));
-        Observed {
+        let unserved_for =
+            demand.unserved_since.map(|since| now().saturating_duration_since(since));
+        FallbackObservation {
             is_up,
-            in_vain_for: in_vain_for.unwrap_or_default(),
+            unserved_for: unserved_for.unwrap_or_default(),
             has_served: std::mem::take(&mut demand.has_served),
             has_failed: demand.has_failed,
         }
     }
 
-    fn set(&self, phase: Phase) {
+    fn set(&self, phase: FallbackPhase) {
         let before = self.phase.swap(phase as u8, Relaxed);
         if before == phase as u8 {
             return;
         }
-        // What was before says nothing about the phase that begins.
+        // Earlier outcomes do not apply to the new phase.
         let mut demand = self.demand.lock();
         (demand.has_served, demand.has_failed) = (false, false);
-        demand.in_vain_since = None;
+        demand.unserved_since = None;
         drop(demand);
         self.is_tried.store(false, Relaxed);
-        if (before == Phase::Own as u8) != (phase == Phase::Own) {
+        if (before == FallbackPhase::Own as u8) != (phase == FallbackPhase::Own) {
             *self.changed_at.lock() = Some(now());
         }
-        self.news.notify_waiters();
+        self.changed.notify_waiters();
     }
 }

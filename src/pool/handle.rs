@@ -5,8 +5,8 @@ use super::comparison::Comparison;
 use super::intake::{Intake, Overloaded};
 use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
-use super::sources::{Lease, Sources};
-use super::turns::{Chosen, Turns};
+use super::sources::{Lease, SourceAddresses};
+use super::turns::{PickOutcome, Turns};
 use super::{
     ClientIdConflicts, Fallback, HeldWills, PickContext, PickReason, PickRequest, Settings, Slot,
     Zones,
@@ -18,9 +18,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tidegate_tier::balance::{Picker, PickerSettings, Refusal, Turn};
+use tidegate_tier::balance::{PickRefusal, Picker, PickerSettings, Turn};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::event::{ConnectFailure, PoolEvent, is_farewell};
+use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_tier::health::snapshot::PoolSnapshot;
@@ -30,20 +30,20 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Events in the actor's queue. Probes and look-ups wait for room; relays drop events and count them.
+/// Events in the actor's queue. Probes and look-ups wait for capacity; relays drop events and count them.
 const EVENTS_MAX: usize = 1024;
 
 /// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How often a client without an endpoint retries at least: the client that was woken may not have been able to use the free place.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// How often a client without an endpoint retries at least: the client that was woken may not have been able to use the free capacity.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A pool, shared by all threads.
 pub struct Pool {
     name: String,
     settings: ArcSwap<Settings>,
-    pub(super) judging: watch::Sender<PoolStateSettings>,
+    pub(super) settings_tx: watch::Sender<PoolStateSettings>,
     /// Locked for one pick or one update, never over an `.await`. After a panic under the lock only counts may be wrong, so the pool stays
     /// in use.
     pub(super) picker: Mutex<Picker>,
@@ -51,21 +51,21 @@ pub struct Pool {
     events_dropped: AtomicU64,
     snapshot: watch::Receiver<Arc<PoolSnapshot>>,
     changed: Notify,
-    /// Clients that wait for room at the endpoint chosen for them.
+    /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
     /// Notified when there may be an eligible endpoint, for clients without one.
-    room: Notify,
+    capacity_freed: Notify,
     waiting: AtomicUsize,
     pub(super) emptied: Notify,
-    rivalry: ClientIdConflicts,
+    conflicts: ClientIdConflicts,
     wills: HeldWills,
     fallback: Fallback,
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
-    pub(super) sources: Arc<Sources>,
+    pub(super) sources: Arc<SourceAddresses>,
     intake: Intake,
     handshakes: Intake,
-    crowd: Arc<SourceLimiter>,
+    source_limiter: Arc<SourceLimiter>,
     pub(crate) comparison: Comparison,
 }
 
@@ -78,16 +78,16 @@ pub enum PickError {
     /// All eligible endpoints are at their limit of pending or of all connections.
     #[error("every endpoint is at its connection limit")]
     Saturated,
-    /// No endpoint had room in time.
+    /// No endpoint had capacity in time.
     #[error("no endpoint became free before the deadline")]
     Deadline,
 }
 
-impl From<Refusal> for PickError {
-    fn from(refusal: Refusal) -> Self {
+impl From<PickRefusal> for PickError {
+    fn from(refusal: PickRefusal) -> Self {
         match refusal {
-            Refusal::NoEndpoint | Refusal::Excluded => Self::NoEndpoint,
-            Refusal::Full | Refusal::Pending => Self::Saturated,
+            PickRefusal::NoEndpoint | PickRefusal::Excluded => Self::NoEndpoint,
+            PickRefusal::Full | PickRefusal::Pending => Self::Saturated,
         }
     }
 }
@@ -110,8 +110,8 @@ impl Pool {
         cancel: &CancellationToken,
     ) -> Arc<Self> {
         let now = tokio::time::Instant::now().into_std();
-        let (judging, _) = watch::channel(state_settings(&settings, thresholds));
-        let state = PoolState::new(judging.borrow().clone(), seed);
+        let (settings_tx, _) = watch::channel(state_settings(&settings, thresholds));
+        let state = PoolState::new(settings_tx.borrow().clone(), seed);
         let degrades = settings.outlier.degrade;
         let (events, inbox) = mpsc::channel(EVENTS_MAX);
         let (publish, snapshot) = watch::channel(Arc::new(state.snapshot()));
@@ -121,24 +121,24 @@ impl Pool {
             intake: Intake::new(settings.admission.map(|all| all.connects()), seed, now),
             handshakes: Intake::new(settings.admission.and_then(|all| all.handshakes()), seed, now),
             settings: ArcSwap::from_pointee(settings),
-            judging,
+            settings_tx,
             events,
             events_dropped: AtomicU64::new(0),
             snapshot,
             changed: Notify::new(),
             turns: Turns::default(),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
             emptied: Notify::new(),
-            rivalry: ClientIdConflicts::default(),
+            conflicts: ClientIdConflicts::default(),
             wills: HeldWills::default(),
             fallback: Fallback::default(),
             blocked: Mutex::default(),
             sources: Arc::default(),
-            crowd: Arc::default(),
+            source_limiter: Arc::default(),
             comparison: Comparison::default(),
         });
-        pool.comparison.switch(degrades);
+        pool.comparison.set_enabled(degrades);
         pool.fallback.configure(pool.settings.load().fallback.as_ref());
         let actor = Actor::new(Arc::clone(&pool), state, publish, recheck);
         tracker.spawn(actor.run(inbox, cancel.clone()));
@@ -146,14 +146,15 @@ impl Pool {
         tracker.spawn(async move {
             let (name, changed) = (&serving.name, &serving.changed);
             let serve = serving.intake.run(name, "connections", changed);
-            let shake_hands = serving.handshakes.run(name, "handshakes", changed);
-            let tell = serving.crowd.run(changed);
+            let serve_handshakes = serving.handshakes.run(name, "handshakes", changed);
+            let report_usage = serving.source_limiter.run(changed);
             let compare = serving.comparison.run(serving.events());
-            let call = serving.run_turns();
+            let wake = serving.run_turns();
             let hold = serving.wills.run(name, changed);
             let fall_back = serving.fallback.run(&serving);
-            let all =
-                async { tokio::join!(serve, shake_hands, tell, compare, call, hold, fall_back) };
+            let all = async {
+                tokio::join!(serve, serve_handshakes, report_usage, compare, wake, hold, fall_back)
+            };
             cancel.run_until_cancelled(all).await;
         });
         pool
@@ -181,20 +182,20 @@ impl Pool {
     /// Applies the settings of a reload. Existing connections stay, even above the new limits. The name does not change.
     pub fn reconfigure(&self, settings: Settings, thresholds: Thresholds) {
         self.picker.lock().configure(picker_settings(&settings));
-        self.judging.send_replace(state_settings(&settings, thresholds));
+        self.settings_tx.send_replace(state_settings(&settings, thresholds));
         let now = tokio::time::Instant::now().into_std();
         let admission = settings.admission;
         self.intake.configure(admission.map(|all| all.connects()), now);
         self.handshakes.configure(admission.and_then(|all| all.handshakes()), now);
-        self.comparison.switch(settings.outlier.degrade);
+        self.comparison.set_enabled(settings.outlier.degrade);
         self.fallback.configure(settings.fallback.as_ref());
         self.settings.store(Arc::new(settings));
         self.wake_all_waiting();
     }
 
-    /// Waits until `admission` lets the client in; returns at once without a budget. Fails if that would take longer than `max_wait`.
+    /// Waits until `admission` admits the client; returns at once without a budget. Fails if that would take longer than `max_wait`.
     /// Cancel-safe. `sleep` is the caller's timer.
-    pub async fn let_in<S: Future<Output = ()>>(
+    pub async fn admit<S: Future<Output = ()>>(
         &self,
         client: IpAddr,
         client_id: impl FnOnce() -> Option<Box<str>>,
@@ -204,7 +205,7 @@ impl Pool {
     }
 
     /// The same for the budget of TLS handshakes.
-    pub async fn let_shake_hands<S: Future<Output = ()>>(
+    pub async fn admit_handshake<S: Future<Output = ()>>(
         &self,
         client: IpAddr,
         sleep: impl FnOnce(Duration) -> S,
@@ -217,27 +218,27 @@ impl Pool {
         self.handshakes.counts().is_some()
     }
 
-    /// Returns part of the cost of a handshake: resuming a session costs a fifth of a full one.
-    pub fn resumed(&self) {
+    /// Refunds part of the cost of a handshake: resuming a session costs a fifth of a full one.
+    pub fn record_resumption(&self) {
         const CHEAPER: f64 = 0.8;
-        self.handshakes.give_back(CHEAPER);
+        self.handshakes.refund(CHEAPER);
     }
 
     /// Records how long an endpoint took to accept a client. In a storm (`is_calm` is false) the time is not compared with other endpoints.
-    pub(super) fn answered(&self, endpoint: EndpointId, latency: Duration, is_calm: bool) {
-        self.intake.answered(Some(latency));
+    pub(super) fn record_answer(&self, endpoint: EndpointId, latency: Duration, is_calm: bool) {
+        self.intake.record_answer(Some(latency));
         if is_calm {
-            self.comparison.answered(endpoint, latency, false);
+            self.comparison.record_answer(endpoint, latency, false);
         }
     }
 
     /// Records a failure that shows how much an endpoint can take.
-    pub fn strained(&self, endpoint: EndpointId, failure: ConnectFailure) {
+    pub fn record_overload(&self, endpoint: EndpointId, failure: ConnectFailure) {
         if failure.is_busy() || failure.is_slowness() {
-            self.intake.answered(None);
+            self.intake.record_answer(None);
         }
-        if matches!(failure, ConnectFailure::ConnackUnavailable(code) if !is_farewell(code)) {
-            self.comparison.answered(endpoint, Duration::ZERO, true);
+        if matches!(failure, ConnectFailure::ConnackUnavailable(code) if !is_evacuation(code)) {
+            self.comparison.record_answer(endpoint, Duration::ZERO, true);
         }
     }
 
@@ -250,11 +251,11 @@ impl Pool {
     /// Number of clients that wait for a budget, and of those refused since the start. `None`: there is no budget.
     pub fn intake_counts(&self) -> Option<(u32, u64)> {
         let (waiting, refused) = self.intake.counts()?;
-        let (shaking, turned_away) = self.handshakes.counts().unwrap_or_default();
-        Some((waiting + shaking, refused + turned_away))
+        let (handshakes_waiting, handshakes_refused) = self.handshakes.counts().unwrap_or_default();
+        Some((waiting + handshakes_waiting, refused + handshakes_refused))
     }
 
-    /// The queue for events of discovery, health, cluster and operators. It holds 1024: wait for room.
+    /// The queue for events of discovery, health, cluster and operators. It holds 1024; senders wait when it is full.
     pub fn events(&self) -> mpsc::Sender<PoolEvent> {
         self.events.clone()
     }
@@ -264,16 +265,16 @@ impl Pool {
         self.snapshot.clone()
     }
 
-    /// Chooses an endpoint that has room now; fails with [`PickError::Saturated`] if the client would have to wait. `now` is the caller's
-    /// clock reading.
+    /// Chooses an endpoint that has capacity now; fails with [`PickError::Saturated`] if the client would have to wait. `now` is the
+    /// caller's clock reading.
     pub fn pick(
         self: &Arc<Self>,
         now: Instant,
         request: &PickRequest<'_>,
     ) -> Result<(Slot, EndpointId), PickError> {
         match self.try_pick(now, request)? {
-            Chosen::Now(slot, endpoint) => Ok((slot, endpoint)),
-            Chosen::Waits(_) => Err(PickError::Saturated),
+            PickOutcome::Now(slot, endpoint) => Ok((slot, endpoint)),
+            PickOutcome::Queued(_) => Err(PickError::Saturated),
         }
     }
 
@@ -281,17 +282,17 @@ impl Pool {
         self: &Arc<Self>,
         now: Instant,
         request: &PickRequest<'_>,
-    ) -> Result<Chosen, Refusal> {
+    ) -> Result<PickOutcome, PickRefusal> {
         let mut picker = self.picker.lock();
-        let chosen = Chosen::new(self, picker.pick(now, request)?);
+        let chosen = PickOutcome::new(self, picker.pick(now, request)?);
         drop(picker);
         self.changed.notify_one();
         Ok(chosen)
     }
 
-    /// Chooses an endpoint, and waits if necessary: until `deadline` for room at the chosen one, and at most a second for any endpoint to
-    /// become eligible or to fall below its `max_connections`. After that second it takes a last resort, if there is one. It does not wait
-    /// when all eligible endpoints are excluded.
+    /// Chooses an endpoint, and waits if necessary: until `deadline` for capacity at the chosen one, and at most a second for any endpoint
+    /// to become eligible or to fall below its `max_connections`. After that second it takes a last resort, if there is one. It does not
+    /// wait when all eligible endpoints are excluded.
     ///
     /// Cancel-safe: the counts are corrected. `sleep_until` is the caller's timer, because relays have no runtime.
     pub async fn pick_until<S>(
@@ -305,16 +306,16 @@ impl Pool {
     {
         loop {
             match self.choose_until(request, deadline, &sleep_until).await? {
-                Chosen::Now(slot, endpoint) => return Ok((slot, endpoint)),
-                Chosen::Waits(waits) => {
+                PickOutcome::Now(slot, endpoint) => return Ok((slot, endpoint)),
+                PickOutcome::Queued(queued) => {
                     // The turn first, because the connection already counts at the endpoint.
                     let turn = tokio::select! {
                         biased;
-                        turn = waits.turn() => turn,
+                        turn = queued.turn() => turn,
                         () = sleep_until(deadline) => return Err(PickError::Deadline),
                     };
                     if turn == Turn::Connect {
-                        return Ok(waits.into_slot());
+                        return Ok(queued.into_slot());
                     }
                 }
             }
@@ -326,28 +327,28 @@ impl Pool {
         request: &PickRequest<'_>,
         deadline: tokio::time::Instant,
         sleep_until: &impl Fn(tokio::time::Instant) -> S,
-    ) -> Result<Chosen, PickError>
+    ) -> Result<PickOutcome, PickError>
     where
         S: Future<Output = ()>,
     {
         let start = tokio::time::Instant::now();
         match self.try_pick(start.into_std(), request) {
             Ok(chosen) => return Ok(chosen),
-            Err(Refusal::Excluded) => return Err(PickError::NoEndpoint),
-            Err(Refusal::NoEndpoint | Refusal::Full | Refusal::Pending) => {}
+            Err(PickRefusal::Excluded) => return Err(PickError::NoEndpoint),
+            Err(PickRefusal::NoEndpoint | PickRefusal::Full | PickRefusal::Pending) => {}
         }
-        let _waiting = Waiting::enter(&self.waiting);
-        // A request that takes any endpoint has waited before.
-        let grace = if request.takes_anybody { start } else { deadline.min(start + GRACE) };
+        let _waiting = WaitGuard::enter(&self.waiting);
+        // A request that allows a last resort has waited before.
+        let grace = if request.allows_last_resort { start } else { deadline.min(start + GRACE) };
         loop {
-            let mut room = std::pin::pin!(self.room.notified());
-            room.as_mut().enable();
+            let mut capacity_freed = std::pin::pin!(self.capacity_freed.notified());
+            capacity_freed.as_mut().enable();
             let now = tokio::time::Instant::now();
-            let request = PickRequest { takes_anybody: now >= grace, ..*request };
+            let request = PickRequest { allows_last_resort: now >= grace, ..*request };
             let (until, error) = match self.try_pick(now.into_std(), &request) {
                 Ok(chosen) => return Ok(chosen),
-                Err(Refusal::Pending) => (deadline, PickError::Deadline),
-                Err(refusal @ Refusal::Excluded) => (now, refusal.into()),
+                Err(PickRefusal::Pending) => (deadline, PickError::Deadline),
+                Err(refusal @ PickRefusal::Excluded) => (now, refusal.into()),
                 Err(refusal) => (grace, refusal.into()),
             };
             if now >= until {
@@ -355,8 +356,8 @@ impl Pool {
             }
             // Both branches repeat the loop, which ends when the time is over.
             tokio::select! {
-                () = room => {}
-                () = sleep_until(until.min(now + LOOK_AGAIN)) => {}
+                () = capacity_freed => {}
+                () = sleep_until(until.min(now + RETRY_INTERVAL)) => {}
             }
         }
     }
@@ -366,29 +367,29 @@ impl Pool {
         self: &Arc<Self>,
         endpoint: EndpointId,
         why: PickReason,
-        scene: PickContext,
+        pick_context: PickContext,
     ) -> Option<Slot> {
         let key = self.picker.lock().adopt(endpoint)?;
         self.changed.notify_one();
-        Some(Slot::adopted(Arc::clone(self), key, why, scene))
+        Some(Slot::adopted(Arc::clone(self), key, why, pick_context))
     }
 
-    /// Takes what the other members report.
-    pub fn hear(&self, view: &ClusterView) {
+    /// Applies the other members' reports.
+    pub fn apply_cluster_view(&self, view: &ClusterView) {
         let pool = self.name();
         // Collected first: every pick needs the lock.
         let peers = view.peer_counts(pool);
         self.picker.lock().set_peers(&view.own_id, peers);
         self.wake_all_waiting();
-        self.intake.hear(&view.demands(pool, |facts| facts.demand));
-        self.handshakes.hear(&view.demands(pool, |facts| facts.handshakes));
-        self.crowd.hear(view.members(), &view.crowds(pool));
-        self.wills.hear(view.wills(pool));
+        self.intake.apply_reports(&view.demands(pool, |facts| facts.demand));
+        self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
+        self.source_limiter.apply_reports(view.members(), &view.source_usages(pool));
+        self.wills.apply_filters(view.wills(pool));
     }
 
     /// The limits per source of clients.
-    pub const fn crowd(&self) -> &Arc<SourceLimiter> {
-        &self.crowd
+    pub const fn source_limiter(&self) -> &Arc<SourceLimiter> {
+        &self.source_limiter
     }
 
     /// What the other members need to know about this pool.
@@ -406,9 +407,9 @@ impl Pool {
             reported_health: reported_health
                 .filter(|(_, reported_health)| *reported_health != ReportedHealth::Up)
                 .collect(),
-            demand: self.intake.told(),
-            handshakes: self.handshakes.told(),
-            crowd: self.crowd.tell(),
+            demand: self.intake.report(),
+            handshakes: self.handshakes.report(),
+            source_usage: self.source_limiter.report(),
         }
     }
 
@@ -435,8 +436,8 @@ impl Pool {
     }
 
     /// Conflicts between clients with the same id.
-    pub const fn rivalry(&self) -> &ClientIdConflicts {
-        &self.rivalry
+    pub const fn conflicts(&self) -> &ClientIdConflicts {
+        &self.conflicts
     }
 
     /// The wills of clients that were disconnected on purpose.
@@ -444,35 +445,35 @@ impl Pool {
         &self.wills
     }
 
-    /// Whether clients go to another pool, because nobody here takes them.
+    /// Whether clients go to another pool, because no broker of this one takes them.
     pub const fn fallback(&self) -> &Fallback {
         &self.fallback
     }
 
     /// Sends an event to the actor. Never waits, because the data path must not.
-    pub(super) fn tell(&self, event: PoolEvent) {
+    pub(super) fn send_event(&self, event: PoolEvent) {
         if self.events.try_send(event).is_err() {
             self.events_dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Wakes waiting clients after a change that may make room. `emptied`: a vanished endpoint has lost its last connection.
+    /// Wakes waiting clients after a change that may free capacity. `emptied`: a vanished endpoint has lost its last connection.
     pub(super) fn freed(&self, emptied: bool) {
         self.changed.notify_one();
         if emptied {
             self.emptied.notify_one();
         }
-        self.call_next();
+        self.wake_next();
         // A waiter increments `waiting` before it tries under the mutex of this change, so either it sees the change or it is woken.
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.room.notify_one();
+            self.capacity_freed.notify_one();
         }
     }
 
     pub(super) fn wake_all_waiting(&self) {
-        self.call_next();
+        self.wake_next();
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.room.notify_waiters();
+            self.capacity_freed.notify_waiters();
         }
     }
 }
@@ -484,16 +485,16 @@ impl fmt::Debug for Pool {
 }
 
 /// Counts a waiting client until it is dropped.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaitGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitGuard<'a> {
     fn enter(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::SeqCst);
         Self(count)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }

@@ -2,10 +2,10 @@
 //!
 //! A broker publishes a client's will when its connection ends without a DISCONNECT, and also when another connection takes over the
 //! session. So after a planned close, the connection to the broker stays open for `goodbye.hold`. When the client is back, on any instance,
-//! that connection first ends with a DISCONNECT, and only then the new CONNECT goes on. If the client stays away, the connection just ends,
-//! and the broker publishes the will.
+//! that connection first ends with a DISCONNECT, and only then the new CONNECT proceeds. If the client stays away, the connection just
+//! ends, and the broker publishes the will.
 //!
-//! Workers add and release; the task of the pool keeps the connections alive and ends them. `app::held_wills` asks the other members.
+//! Workers add and release; the task of the pool keeps the connections alive and ends them. `app::held_wills` queries the other members.
 
 use super::Slot;
 use crate::clock::now;
@@ -33,13 +33,13 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// The longest that a CONNECT waits for the release of the client's former connection.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// For the broker to read the DISCONNECT and close. Leaves the rest of [`RELEASE_TIMEOUT`] for the way between members.
-const BROKER_CLOSES: Duration = Duration::from_millis(150);
+/// For the broker to read the DISCONNECT and close. Leaves the rest of [`RELEASE_TIMEOUT`] for the round trip between members.
+const BROKER_CLOSE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// A client has a second to leave after it was told, and its broker some more to take what the client sent.
+/// A client has a second to leave after the goodbye, and its broker some more to read what the client sent.
 const EXPECTED_FOR: Duration = Duration::from_secs(10);
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Connections per call that checks whether brokers have closed them.
 const CHECKED_AT_ONCE: usize = 512;
@@ -47,11 +47,11 @@ const CHECKED_AT_ONCE: usize = 512;
 /// Clients that wait for a release.
 const WAITING_MAX: usize = 4096;
 
-/// Most clients per question to other members.
-const ASKED_AT_ONCE: usize = 128;
+/// Most clients per request to other members.
+const RELEASE_BATCH_MAX: usize = 128;
 
 /// A hash of what a client has to have in common with the one whose will is held: client id, user name, password and the common name of its
-/// certificate. With the password, nobody can silence a will by a CONNECT that the broker then refuses.
+/// certificate. With the password, an attacker cannot suppress a will with a CONNECT that the broker then refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WillKey(pub NonZeroU64);
 
@@ -90,18 +90,18 @@ pub struct HeldWill {
     /// The broker counts the connection as one, and so does the tier: a broker is not empty as long as it may publish a will.
     pub slot: Option<Slot>,
     /// The socket also counts towards the limit of connections of this instance, which follows from that of open files.
-    pub place: Option<Place>,
+    pub permit: Option<BoxedPermit>,
 }
 
-/// Dropping it frees the place.
-pub type Place = Box<dyn fmt::Debug + Send + Sync>;
+/// A permit of the connection limit, released on drop.
+pub type BoxedPermit = Box<dyn fmt::Debug + Send + Sync>;
 
 #[derive(Debug)]
 enum Entry {
-    /// The client was told to leave, and may be back before it has closed its former connection.
+    /// The client was sent a goodbye, and may be back before it has closed its former connection.
     Expected {
         until: Instant,
-        waiting: Vec<Done>,
+        waiting: Vec<DoneSender>,
     },
     Held {
         will: HeldWill,
@@ -109,20 +109,20 @@ enum Entry {
     },
 }
 
-/// Dropped when the client's CONNECT may go on.
-type Done = oneshot::Sender<()>;
+/// Dropped when the client's CONNECT may proceed.
+type DoneSender = oneshot::Sender<()>;
 
 #[derive(Debug, Default)]
-struct Table {
+struct WillTable {
     entries: HashMap<WillKey, Entry>,
     filter: CountedFilter,
 }
 
-impl Table {
+impl WillTable {
     fn insert(&mut self, key: WillKey, entry: Entry) -> (Option<Entry>, bool) {
         let before = self.entries.insert(key, entry);
-        let is_news = before.is_none() && self.filter.add(key.0.get());
-        (before, is_news)
+        let filter_changed = before.is_none() && self.filter.add(key.0.get());
+        (before, filter_changed)
     }
 
     fn remove(&mut self, key: WillKey) -> Option<Entry> {
@@ -132,7 +132,7 @@ impl Table {
     }
 }
 
-/// What became of the held wills since the start.
+/// The outcomes of held wills since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WillCounts {
     /// Held now.
@@ -145,24 +145,24 @@ pub struct WillCounts {
     pub lost: u64,
 }
 
-/// Other members to ask for a client's will.
+/// A request to other members to release a client's will.
 #[derive(Debug)]
-pub struct Question {
+pub struct ReleaseRequest {
     /// The client.
     pub key: WillKey,
-    _done: Done,
+    _done: DoneSender,
 }
 
 /// The held wills of one pool, see the module.
 #[derive(Debug)]
 pub struct HeldWills {
-    table: Mutex<Table>,
+    table: Mutex<WillTable>,
     /// Members that hold wills.
     elsewhere: ArcSwap<Vec<(SocketAddr, WillFilter)>>,
-    /// Whether this instance or another one holds any: all that a CONNECT looks at otherwise.
+    /// Whether this instance or another one holds any: if not, a CONNECT checks nothing else.
     is_any: AtomicBool,
-    to_release: Queue<(HeldWill, Done)>,
-    to_ask: Queue<Question>,
+    to_release: WorkQueue<(HeldWill, DoneSender)>,
+    to_request: WorkQueue<ReleaseRequest>,
     begun: Notify,
     released: AtomicU64,
     published: AtomicU64,
@@ -170,13 +170,13 @@ pub struct HeldWills {
 }
 
 #[derive(Debug)]
-struct Queue<T> {
+struct WorkQueue<T> {
     to: mpsc::Sender<T>,
-    /// Taken by the task that works it off.
+    /// Taken by the task that processes the queue.
     from: Mutex<Option<mpsc::Receiver<T>>>,
 }
 
-impl<T> Default for Queue<T> {
+impl<T> Default for WorkQueue<T> {
     fn default() -> Self {
         let (to, from) = mpsc::channel(WAITING_MAX);
         Self { to, from: Mutex::new(Some(from)) }
@@ -189,8 +189,8 @@ impl Default for HeldWills {
             table: Mutex::default(),
             elsewhere: ArcSwap::default(),
             is_any: AtomicBool::new(false),
-            to_release: Queue::default(),
-            to_ask: Queue::default(),
+            to_release: WorkQueue::default(),
+            to_request: WorkQueue::default(),
             begun: Notify::new(),
             released: AtomicU64::new(0),
             published: AtomicU64::new(0),
@@ -200,21 +200,22 @@ impl Default for HeldWills {
 }
 
 impl HeldWills {
-    /// The client is being told to leave: from now on, its next CONNECT waits until [`Self::hold`] or [`Self::forget`]. `true`: the other
+    /// The client is being sent a goodbye: from now on, its next CONNECT waits until [`Self::hold`] or [`Self::forget`]. `true`: the other
     /// members have to learn of it.
     pub fn expect(&self, key: WillKey) -> bool {
         let until = now() + EXPECTED_FOR;
         let mut table = self.table.lock();
-        let (before, is_news) = table.insert(key, Entry::Expected { until, waiting: Vec::new() });
+        let (before, filter_changed) =
+            table.insert(key, Entry::Expected { until, waiting: Vec::new() });
         self.is_any.store(true, Relaxed);
         drop(table);
         // Of two connections with one client id, the broker has closed the former.
         drop(before);
         self.begun.notify_one();
-        is_news
+        filter_changed
     }
 
-    /// The broker needs no word from us: the client has said goodbye, or the connection has ended.
+    /// Nothing has to be held: the client has sent a DISCONNECT, or the connection has ended.
     pub fn forget(&self, key: WillKey) {
         let mut table = self.table.lock();
         if let Some(Entry::Expected { .. }) = table.entries.get(&key) {
@@ -241,7 +242,7 @@ impl HeldWills {
         self.begun.notify_one();
     }
 
-    fn end(&self, will: HeldWill, done: Done) {
+    fn end(&self, will: HeldWill, done: DoneSender) {
         self.released.fetch_add(1, Relaxed);
         if let Err(error) = self.to_release.to.try_send((will, done)) {
             let (will, _done) = error.into_inner();
@@ -265,7 +266,7 @@ impl HeldWills {
         let elsewhere = is_elsewhere.then(|| {
             let (done, ended) = oneshot::channel();
             // If the queue is full, the client does not wait.
-            self.to_ask.to.try_send(Question { key, _done: done }).ok();
+            self.to_request.to.try_send(ReleaseRequest { key, _done: done }).ok();
             ended
         });
         for ended in [here, elsewhere].into_iter().flatten() {
@@ -287,8 +288,8 @@ impl HeldWills {
         Some(ended)
     }
 
-    /// Takes the filters of the members that hold wills.
-    pub fn hear(&self, elsewhere: Vec<(SocketAddr, WillFilter)>) {
+    /// Applies the filters of the members that hold wills.
+    pub fn apply_filters(&self, elsewhere: Vec<(SocketAddr, WillFilter)>) {
         if elsewhere.is_empty() && self.elsewhere.load().is_empty() {
             return;
         }
@@ -297,7 +298,7 @@ impl HeldWills {
         self.elsewhere.store(Arc::new(elsewhere));
     }
 
-    /// What the other members need to know.
+    /// The filter to report to the other members.
     pub fn filter(&self) -> WillFilter {
         if self.is_any.load(Relaxed) {
             self.table.lock().filter.filter()
@@ -340,22 +341,25 @@ impl HeldWills {
         }
     }
 
-    /// The questions for other members, with their addresses. Only one task may call this. Cancel-safe.
-    pub async fn questions(&self, asked: &mut Asked) -> (Vec<SocketAddr>, Vec<Question>) {
-        let queue = asked.0.get_or_insert_with(|| {
-            let taken = self.to_ask.from.lock().take();
+    /// The release requests for other members, with their addresses. Only one task may call this. Cancel-safe.
+    pub async fn release_requests(
+        &self,
+        receiver: &mut ReleaseReceiver,
+    ) -> (Vec<SocketAddr>, Vec<ReleaseRequest>) {
+        let queue = receiver.0.get_or_insert_with(|| {
+            let taken = self.to_request.from.lock().take();
             taken.unwrap_or_else(|| mpsc::channel(1).1)
         });
-        let mut questions = Vec::new();
-        if queue.recv_many(&mut questions, ASKED_AT_ONCE).await == 0 {
+        let mut requests = Vec::new();
+        if queue.recv_many(&mut requests, RELEASE_BATCH_MAX).await == 0 {
             std::future::pending::<()>().await;
         }
         let holders = self.elsewhere.load();
         let may_hold = |wills: &WillFilter| {
-            questions.iter().any(|question: &Question| wills.may_hold(question.key.0.get()))
+            requests.iter().any(|request: &ReleaseRequest| wills.may_hold(request.key.0.get()))
         };
         let to = holders.iter().filter(|(_, wills)| may_hold(wills)).map(|(addr, _)| *addr);
-        (to.collect(), questions)
+        (to.collect(), requests)
     }
 
     /// Keeps the held connections alive, and ends them in time. Runs until it is cancelled.
@@ -365,20 +369,20 @@ impl HeldWills {
         };
         let _at_the_end = EndAll(self);
         let mut goodbyes = JoinSet::new();
-        let mut look_at = tokio::time::Instant::now();
+        let mut check_at = tokio::time::Instant::now();
         loop {
             let is_idle = !self.update_is_any();
             tokio::select! {
                 Some((will, done)) = to_release.recv() => {
-                    goodbyes.spawn(say_goodbye(will, done));
+                    goodbyes.spawn(send_disconnect(will, done));
                 }
                 Some(_) = goodbyes.join_next() => {}
                 () = self.begun.notified(), if is_idle => {}
-                () = tokio::time::sleep_until(look_at), if !is_idle => {
-                    look_at = tokio::time::Instant::now() + LOOK_EVERY;
+                () = tokio::time::sleep_until(check_at), if !is_idle => {
+                    check_at = tokio::time::Instant::now() + POLL_INTERVAL;
                     let before = self.filter();
                     let published = self.published.load(Relaxed);
-                    self.look(now());
+                    self.check(now());
                     let wills = self.published.load(Relaxed) - published;
                     if wills > 0 {
                         tracing::info!(pool, wills, "clients did not come back, so the brokers publish their wills");
@@ -399,7 +403,7 @@ impl HeldWills {
         is_any
     }
 
-    fn look(&self, now: Instant) {
+    fn check(&self, now: Instant) {
         let mut table = self.table.lock();
         let mut over = Vec::new();
         for (key, entry) in &mut table.entries {
@@ -455,9 +459,9 @@ impl Drop for EndAll<'_> {
     }
 }
 
-/// The caller's end of the queue for [`HeldWills::questions`].
+/// The caller's end of the queue for [`HeldWills::release_requests`].
 #[derive(Debug, Default)]
-pub struct Asked(Option<mpsc::Receiver<Question>>);
+pub struct ReleaseReceiver(Option<mpsc::Receiver<ReleaseRequest>>);
 
 impl HeldWill {
     /// Sends a PINGREQ. Returns how many bytes the socket took: a part of one is completed later.
@@ -471,7 +475,7 @@ impl HeldWill {
     fn send(&self, to: usize) -> usize {
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         let part = self.messages.get(self.sent..to).unwrap_or_default();
-        // After an error, the broker has ended the connection, which the next look notices.
+        // After an error, the broker has ended the connection, which the next check detects.
         rustix::net::send(&self.socket, part, flags).unwrap_or(0)
     }
 }
@@ -489,7 +493,7 @@ fn closed_by_brokers(held: &[(WillKey, &HeldWill)]) -> Vec<WillKey> {
 }
 
 /// Sends what is left of the messages, and waits until the broker closes: then it has read the DISCONNECT.
-async fn say_goodbye(will: HeldWill, done: Done) {
+async fn send_disconnect(will: HeldWill, done: DoneSender) {
     let HeldWill { socket, messages, sent, slot, .. } = will;
     let Ok(mut stream) = TcpStream::from_std(std::net::TcpStream::from(socket)) else {
         return;
@@ -503,7 +507,7 @@ async fn say_goodbye(will: HeldWill, done: Done) {
         std::io::Result::Ok(())
     };
     // After an error or a timeout, the broker ends the session in its own way.
-    drop(timeout(BROKER_CLOSES, ending).await);
+    drop(timeout(BROKER_CLOSE_TIMEOUT, ending).await);
     // Before the client gets a broker.
     drop(slot);
     drop(done);

@@ -8,12 +8,14 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tidegate_tier::admission::{AdmissionQueue, Asked, Budget, DemandReport, StormNews};
+use tidegate_tier::admission::{
+    AdmissionDecision, AdmissionQueue, Budget, DemandReport, StormEvent,
+};
 use tidegate_tier::members::record::MemberTag;
 use tokio::sync::{Notify, oneshot};
 
 /// Minimum time between two rounds, so that each admits several clients.
-const TURN: Duration = Duration::from_millis(5);
+const ROUND_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The client would have to wait for too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,29 +24,29 @@ pub struct Overloaded;
 
 pub(super) struct Intake {
     is_on: AtomicBool,
-    room: Mutex<Option<WaitingRoom>>,
+    state: Mutex<Option<State>>,
     /// Notified when a client arrives or the budget changes.
     work: Notify,
     waiting: AtomicU32,
     refused: AtomicU64,
 }
 
-struct WaitingRoom {
+struct State {
     admission_queue: AdmissionQueue,
     /// Notifies a client that it is admitted. If the sender is dropped, the client is refused.
     turns: HashMap<u64, oneshot::Sender<()>>,
 }
 
-struct Place<'a> {
+struct QueueGuard<'a> {
     intake: &'a Intake,
     id: u64,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
-        self.intake.with_room(|room, now| {
-            room.turns.remove(&self.id);
-            room.admission_queue.leave(self.id, now);
+        self.intake.with_state(|state, now| {
+            state.turns.remove(&self.id);
+            state.admission_queue.leave(self.id, now);
         });
     }
 }
@@ -52,10 +54,10 @@ impl Drop for Place<'_> {
 impl Intake {
     /// `seed` makes the hashes unpredictable for clients.
     pub(super) fn new(settings: Option<Budget>, seed: u64, now: Instant) -> Self {
-        let room = settings.map(|settings| WaitingRoom::new(settings, seed, now));
+        let state = settings.map(|settings| State::new(settings, seed, now));
         Self {
-            is_on: AtomicBool::new(room.is_some()),
-            room: Mutex::new(room),
+            is_on: AtomicBool::new(state.is_some()),
+            state: Mutex::new(state),
             work: Notify::new(),
             waiting: AtomicU32::new(0),
             refused: AtomicU64::new(0),
@@ -64,38 +66,38 @@ impl Intake {
 
     /// Applies another budget. Without one, all waiting clients are admitted.
     pub(super) fn configure(&self, settings: Option<Budget>, now: Instant) {
-        let mut room = self.room.lock();
-        match (&mut *room, settings) {
-            (Some(room), Some(settings)) => room.admission_queue.configure(settings, now),
+        let mut state = self.state.lock();
+        match (&mut *state, settings) {
+            (Some(state), Some(settings)) => state.admission_queue.configure(settings, now),
             (None, Some(settings)) => {
-                *room = Some(WaitingRoom::new(settings, fastrand::u64(..), now));
+                *state = Some(State::new(settings, fastrand::u64(..), now));
             }
             (_, None) => {
-                let all = room.take().map(|room| room.turns);
+                let all = state.take().map(|state| state.turns);
                 for turn in all.into_iter().flat_map(HashMap::into_values) {
                     // The client may have left.
                     turn.send(()).ok();
                 }
             }
         }
-        drop(room);
+        drop(state);
         self.is_on.store(settings.is_some(), Relaxed);
         self.work.notify_one();
     }
 
-    fn with_room<T>(&self, work: impl FnOnce(&mut WaitingRoom, Instant) -> T) -> Option<T> {
+    fn with_state<T>(&self, work: impl FnOnce(&mut State, Instant) -> T) -> Option<T> {
         if !self.is_on.load(Relaxed) {
             return None;
         }
-        let mut room = self.room.lock();
-        let room = room.as_mut()?;
-        let done = work(room, crate::clock::now());
-        self.waiting.store(room.admission_queue.waiting(), Relaxed);
+        let mut state = self.state.lock();
+        let state = state.as_mut()?;
+        let done = work(state, crate::clock::now());
+        self.waiting.store(state.admission_queue.waiting(), Relaxed);
         Some(done)
     }
 
-    fn with_desk<T>(&self, work: impl FnOnce(&mut AdmissionQueue, Instant) -> T) -> Option<T> {
-        self.with_room(|room, now| work(&mut room.admission_queue, now))
+    fn with_queue<T>(&self, work: impl FnOnce(&mut AdmissionQueue, Instant) -> T) -> Option<T> {
+        self.with_state(|state, now| work(&mut state.admission_queue, now))
     }
 
     /// Waits until the client is admitted. Cancel-safe: the client leaves the queue. `sleep` is the caller's timer.
@@ -109,23 +111,24 @@ impl Intake {
             return Ok(());
         }
         let client_id = client_id();
-        let asked = self.with_room(|room, now| room.ask(client, client_id.as_deref(), now));
-        let Some((asked, turn)) = asked else {
+        let decision =
+            self.with_state(|state, now| state.request(client, client_id.as_deref(), now));
+        let Some((decision, turn)) = decision else {
             return Ok(());
         };
         self.work.notify_one();
-        let is_in = match (asked, turn) {
-            (Asked::Waits { id, max_wait, .. }, Some(turn)) => {
-                let _place = Place { intake: self, id };
+        let is_admitted = match (decision, turn) {
+            (AdmissionDecision::Queued { id, max_wait, .. }, Some(turn)) => {
+                let _guard = QueueGuard { intake: self, id };
                 tokio::select! {
                     // The sender is dropped when another client displaces this one.
                     turn = turn => turn.is_ok(),
                     () = sleep(max_wait) => false,
                 }
             }
-            (asked, _) => asked == Asked::Welcome,
+            (decision, _) => decision == AdmissionDecision::Admitted,
         };
-        if is_in {
+        if is_admitted {
             return Ok(());
         }
         self.refused.fetch_add(1, Relaxed);
@@ -134,26 +137,26 @@ impl Intake {
 
     /// Remembers a client that a broker had accepted, for priority when it reconnects.
     pub(super) fn remember(&self, client: IpAddr, client_id: Option<&str>) {
-        self.with_desk(|admission_queue, now| admission_queue.remember(client, client_id, now));
+        self.with_queue(|admission_queue, now| admission_queue.remember(client, client_id, now));
     }
 
-    /// Returns part of an admitted client's cost, so that another one may be admitted.
-    pub(super) fn give_back(&self, part: f64) {
-        self.with_desk(|admission_queue, now| admission_queue.give_back(part, now));
+    /// Refunds part of an admitted client's cost, so that another one may be admitted.
+    pub(super) fn refund(&self, part: f64) {
+        self.with_queue(|admission_queue, now| admission_queue.refund(part, now));
         self.work.notify_one();
     }
 
     /// Records how long a broker took to reply to a client; `None`: it was busy, or took too long.
-    pub(super) fn answered(&self, latency: Option<Duration>) {
-        self.with_desk(|admission_queue, _| admission_queue.answered(latency));
+    pub(super) fn record_answer(&self, latency: Option<Duration>) {
+        self.with_queue(|admission_queue, _| admission_queue.record_answer(latency));
     }
 
-    pub(super) fn told(&self) -> Option<DemandReport> {
-        self.with_desk(AdmissionQueue::tell)
+    pub(super) fn report(&self) -> Option<DemandReport> {
+        self.with_queue(AdmissionQueue::report)
     }
 
-    pub(super) fn hear(&self, told: &[(MemberTag, DemandReport, Instant)]) {
-        self.with_desk(|admission_queue, now| admission_queue.hear(told, now));
+    pub(super) fn apply_reports(&self, reports: &[(MemberTag, DemandReport, Instant)]) {
+        self.with_queue(|admission_queue, now| admission_queue.apply_reports(reports, now));
     }
 
     /// Number of waiting clients, and of those refused since the start. `None`: there is no budget.
@@ -165,73 +168,73 @@ impl Intake {
     /// Admits waiting clients, for ever. `of`: what the budget is for. `changed` is notified when the other members need a new report.
     pub(super) async fn run(&self, pool: &str, of: &str, changed: &Notify) {
         loop {
-            let (again, news) = self.with_room(WaitingRoom::serve).unwrap_or_default();
-            if let Some(news) = news {
-                say(pool, of, news);
+            let (next_in, event) = self.with_state(State::serve).unwrap_or_default();
+            if let Some(event) = event {
+                log_storm(pool, of, event);
             }
-            match again {
+            match next_in {
                 None => self.work.notified().await,
                 Some(pause) => {
                     changed.notify_one();
-                    tokio::time::sleep(pause.max(TURN)).await;
+                    tokio::time::sleep(pause.max(ROUND_INTERVAL)).await;
                 }
             }
         }
     }
 }
 
-impl WaitingRoom {
+impl State {
     fn new(budget: Budget, seed: u64, now: Instant) -> Self {
         Self { admission_queue: AdmissionQueue::new(budget, seed, now), turns: HashMap::new() }
     }
 
     /// Requests admission. If the client has to wait, this also returns the receiver for its turn.
-    fn ask(
+    fn request(
         &mut self,
         client: IpAddr,
         client_id: Option<&str>,
         now: Instant,
-    ) -> (Asked, Option<oneshot::Receiver<()>>) {
-        let asked = self.admission_queue.ask(client, client_id, now);
-        let Asked::Waits { id, displaced, .. } = asked else {
-            return (asked, None);
+    ) -> (AdmissionDecision, Option<oneshot::Receiver<()>>) {
+        let decision = self.admission_queue.request(client, client_id, now);
+        let AdmissionDecision::Queued { id, displaced, .. } = decision else {
+            return (decision, None);
         };
         if let Some(displaced) = displaced {
             self.turns.remove(&displaced);
         }
         let (ticket, turn) = oneshot::channel();
         self.turns.insert(id, ticket);
-        (asked, Some(turn))
+        (decision, Some(turn))
     }
 
-    /// Admits clients. Returns when to call it again, and news for the log.
-    fn serve(&mut self, now: Instant) -> (Option<Duration>, Option<StormNews>) {
+    /// Admits clients. Returns when to call it again, and an event to log.
+    fn serve(&mut self, now: Instant) -> (Option<Duration>, Option<StormEvent>) {
         let served = self.admission_queue.serve(now);
         for id in served.late {
             self.turns.remove(&id);
         }
-        for id in served.called {
+        for id in served.admitted {
             let turn = self.turns.remove(&id);
             if turn.is_none_or(|turn| turn.send(()).is_err()) {
-                // The client has just left, so its place goes to the next one.
-                self.admission_queue.give_back(1.0, now);
+                // The client has just left, so its token goes to the next one.
+                self.admission_queue.refund(1.0, now);
             }
         }
-        (served.again, served.news)
+        (served.next_in, served.storm_event)
     }
 }
 
 /// Logs when clients begin to wait for long, and when that is over.
-fn say(pool: &str, of: &str, news: StormNews) {
-    match news {
-        StormNews::Begins { waiting, per_second } => tracing::warn!(
+fn log_storm(pool: &str, of: &str, event: StormEvent) {
+    match event {
+        StormEvent::Begins { waiting, per_second } => tracing::warn!(
             pool,
             waiting,
             per_second,
             of,
             "admission limit exceeded: clients have to wait"
         ),
-        StormNews::Ends { lasted, let_in } => {
+        StormEvent::Ends { lasted, admitted: let_in } => {
             let lasted_ms = lasted.as_millis();
             tracing::info!(pool, lasted_ms, let_in, of, "no more clients waiting for admission");
         }
@@ -254,7 +257,7 @@ mod tests {
 
     /// 250 clients connect at once from one network, and 250 from a network each.
     #[tokio::test(start_paused = true)]
-    async fn a_storm_comes_in_by_the_budget_and_who_cannot_be_served_in_time_hears_it_at_once() {
+    async fn a_storm_is_admitted_at_the_budget_and_late_clients_are_refused_at_once() {
         let intake = Arc::new(Intake::new(Some(SETTINGS), 7, now()));
         let start = tokio::time::Instant::now();
         let mut clients = JoinSet::new();
@@ -274,17 +277,21 @@ mod tests {
             served = clients.join_all() => served,
             () = serving.run("emqx", "connections", &changed) => unreachable!("it never ends"),
         };
-        let let_in = |span: u64| {
-            let in_time = |(_, is_in, at): &&(bool, bool, Duration)| *is_in && at.as_secs() == span;
+        let admitted = |span: u64| {
+            let in_time = |(_, is_admitted, at): &&(bool, bool, Duration)| {
+                *is_admitted && at.as_secs() == span
+            };
             served.iter().filter(in_time).count()
         };
-        assert!((90..=110).contains(&let_in(0)), "{}", let_in(0));
+        assert!((90..=110).contains(&admitted(0)), "{}", admitted(0));
         assert!(served.iter().all(|(_, _, at)| *at <= SETTINGS.max_wait));
-        let refused_at_once = served.iter().filter(|(_, is_in, at)| !is_in && at.is_zero());
+        let refused_at_once =
+            served.iter().filter(|(_, is_admitted, at)| !is_admitted && at.is_zero());
         assert!(refused_at_once.count() >= 300);
         let came = |of_many| {
-            let of_it =
-                move |(is_it, is_in, _): &&(bool, bool, Duration)| *is_it == of_many && *is_in;
+            let of_it = move |(is_it, is_admitted, _): &&(bool, bool, Duration)| {
+                *is_it == of_many && *is_admitted
+            };
             served.iter().filter(of_it).map(|(_, _, at)| *at)
         };
         let others_are_in = came(false).max().unwrap();
@@ -294,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_is_let_in_when_the_budget_is_taken_away() {
+    async fn waiting_clients_are_admitted_when_the_budget_is_removed() {
         let few = Budget { per_second: 1, ..SETTINGS };
         let intake = Intake::new(Some(few), 7, now());
         let enter = || intake.enter([10, 0, 0, 1].into(), || None, tokio::time::sleep);

@@ -34,7 +34,7 @@ pub use intake::Overloaded;
 pub use report::{EndpointReport, comparable};
 pub use settings::{
     AdmissionSettings, Affinity, LevelSettings, OnDown, OutlierSettings, Policy, ProxyProtocol,
-    Settings, Transport, Upstream,
+    Settings, Transport, WsUpstream,
 };
 pub use slot::{Slot, Suspicion};
 pub use source_limiter::SourceLimiter;

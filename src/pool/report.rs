@@ -9,7 +9,7 @@ use tidegate_tier::balance::{AnswerTimes, EndpointTraffic};
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::{EndpointState, EndpointView, PoolSnapshot};
-use tidegate_tier::members::counts::Counts;
+use tidegate_tier::members::counts::ConnectionCounts;
 
 /// An endpoint with its counts.
 #[derive(Clone, Debug)]
@@ -76,7 +76,7 @@ pub fn comparable<'r>(
 pub(super) fn join(
     snapshot: &PoolSnapshot,
     traffic: &[EndpointTraffic],
-    peers: &[Counts],
+    peers: &[ConnectionCounts],
 ) -> Vec<EndpointReport> {
     let (listed, vanished) = traffic.split_at(traffic.partition_point(|counted| counted.listed));
     let mut unlisted = unlisted(listed, peers);
@@ -107,7 +107,7 @@ pub(super) fn join(
 }
 
 /// The peers' connections on endpoints that are not `listed`.
-fn unlisted(listed: &[EndpointTraffic], peers: &[Counts]) -> BTreeMap<EndpointId, u64> {
+fn unlisted(listed: &[EndpointTraffic], peers: &[ConnectionCounts]) -> BTreeMap<EndpointId, u64> {
     let mut sums = BTreeMap::new();
     for counts in peers {
         // Both are sorted, and mostly contain the same endpoints.
@@ -169,7 +169,7 @@ mod tests {
             ..PoolSnapshot::default()
         };
         let traffic = [counted(3, true, 1, 9), counted(4, false, 2, 0)];
-        let peer = |numbers: &[(u8, u32)]| -> Counts {
+        let peer = |numbers: &[(u8, u32)]| -> ConnectionCounts {
             let numbers = numbers.iter().map(|(last, number)| (id(*last), *number));
             numbers.collect()
         };

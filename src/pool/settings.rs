@@ -150,12 +150,12 @@ pub enum Transport {
     /// MQTT over TCP or TLS.
     Tcp,
     /// WebSocket.
-    Ws(Upstream),
+    Ws(WsUpstream),
 }
 
 /// `pools.NAME.ws`
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Upstream {
+pub struct WsUpstream {
     /// `path`: of the upgrade request; default: the path of the client's own, or `/mqtt` if it has none.
     pub path: Option<String>,
     /// `headers`: names of headers that are copied from the client's request, default none.

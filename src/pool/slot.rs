@@ -1,4 +1,4 @@
-//! A connection's place on an endpoint, which counts until it is dropped.
+//! A connection's slot on an endpoint, which counts until it is dropped.
 
 use super::sources::{self, Lease};
 use super::{PickReason, Pool};
@@ -6,7 +6,7 @@ use crate::clock::now;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::balance::{PickContext, Picked, Picker, SlotKey};
+use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
 
@@ -18,7 +18,7 @@ pub struct Slot {
     key: SlotKey,
     why: PickReason,
     stage: Stage,
-    scene: PickContext,
+    pick_context: PickContext,
     source: Option<sources::Index>,
 }
 
@@ -32,13 +32,13 @@ enum Stage {
 }
 
 impl Slot {
-    pub(super) fn new(pool: Arc<Pool>, picked: &Picked) -> Self {
+    pub(super) fn new(pool: Arc<Pool>, picked: &Pick) -> Self {
         Self {
             pool,
             key: picked.key,
             why: picked.why,
             stage: Stage::Pending,
-            scene: picked.scene,
+            pick_context: picked.context,
             source: None,
         }
     }
@@ -48,9 +48,9 @@ impl Slot {
         pool: Arc<Pool>,
         key: SlotKey,
         why: PickReason,
-        scene: PickContext,
+        pick_context: PickContext,
     ) -> Self {
-        Self { pool, key, why, stage: Stage::Established, scene, source: None }
+        Self { pool, key, why, stage: Stage::Established, pick_context, source: None }
     }
 
     /// Its endpoint, which the pick has returned, too. This locks the picker's mutex.
@@ -63,36 +63,36 @@ impl Slot {
         self.why
     }
 
-    /// The state of the pool at that time.
-    pub const fn scene(&self) -> PickContext {
-        self.scene
+    /// The load on the endpoints at that time.
+    pub const fn pick_context(&self) -> PickContext {
+        self.pick_context
     }
 
     /// The broker accepted the client after this time. A second call changes nothing.
     pub fn answered(&mut self, latency: Duration) {
-        let is_new = self.is_no_longer_pending();
+        let is_new = self.mark_established();
         let now = now();
         let mut picker = self.pool.picker.lock();
-        picker.measured(self.key, latency);
+        picker.record_latency(self.key, latency);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
         if is_new {
             self.count(picker, now);
         } else {
             drop(picker);
         }
-        self.pool.answered(endpoint, latency, is_calm);
+        self.pool.record_answer(endpoint, latency, is_calm);
     }
 
     /// The same, without a measured time.
     pub fn established(&mut self) {
-        if self.is_no_longer_pending() {
+        if self.mark_established() {
             let now = now();
             self.count(self.pool.picker.lock(), now);
         }
     }
 
-    /// Whether it was pending until now.
-    fn is_no_longer_pending(&mut self) -> bool {
+    /// Marks a pending slot as established. Returns whether it was pending.
+    fn mark_established(&mut self) -> bool {
         let was_pending = self.stage == Stage::Pending;
         if was_pending {
             self.stage = Stage::Established;
@@ -107,7 +107,7 @@ impl Slot {
             .then(|| picker.endpoint(self.key));
         drop(picker);
         if let Some(endpoint) = passed {
-            self.pool.tell(PoolEvent::TrialPassed(endpoint));
+            self.pool.send_event(PoolEvent::TrialPassed(endpoint));
         }
         self.pool.freed(false);
     }
@@ -115,10 +115,10 @@ impl Slot {
     /// How long a client waits for a reply before it may be sent to another endpoint.
     pub const BUSY_TIMEOUT: Duration = Picker::BUSY_TIMEOUT;
 
-    /// Time between two checks whether it should be.
-    pub const LOOK_AGAIN: Duration = Duration::from_millis(250);
+    /// Interval between calls of [`Slot::leave_if_stranded`].
+    pub const STRANDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-    /// Whether to send the client to another endpoint, because this one answers no client while others do. If so, the place is released.
+    /// Whether to send the client to another endpoint, because this one answers no client while others do. If so, the slot is released.
     pub fn leave_if_stranded(&mut self) -> bool {
         let now = now();
         let mut picker = self.pool.picker.lock();
@@ -150,8 +150,8 @@ impl Slot {
         }
     }
 
-    /// The attempt failed, possibly because of the client. The place is released at once, but only [`Suspicion::confirm`] counts the
-    /// failure against the endpoint.
+    /// The attempt failed, possibly because of the client. The slot is released at once, but only [`Suspicion::confirm`] counts the failure
+    /// against the endpoint.
     pub fn suspected(mut self, failure: ConnectFailure) -> Option<Suspicion> {
         if self.stage != Stage::Pending {
             return None;
@@ -176,8 +176,8 @@ impl Slot {
     }
 }
 
-/// A failed attempt that does not count against its endpoint yet. Dropped without a confirmation it never does, but it counts in the row of
-/// failures that is reported to operators.
+/// A failed attempt that does not count against its endpoint yet. Dropped without a confirmation it never does, but it counts in the streak
+/// of failures that is reported to operators.
 pub struct Suspicion {
     pool: Arc<Pool>,
     endpoint: EndpointId,
@@ -210,7 +210,7 @@ impl Drop for Suspicion {
         if failure == ConnectFailure::Local {
             return;
         }
-        self.pool.tell(match (self.confirmed, self.outdated) {
+        self.pool.send_event(match (self.confirmed, self.outdated) {
             (true, false) => PoolEvent::ConnectFailed(endpoint, failure, self.client),
             (true, true) => PoolEvent::ConnectFailedLate(endpoint, failure, self.client),
             (false, false) => PoolEvent::ConnectSuspected(endpoint, failure),
@@ -222,7 +222,7 @@ impl Drop for Suspicion {
 impl Drop for Slot {
     fn drop(&mut self) {
         if let Some(source) = self.source {
-            self.pool.sources.give_back(self.endpoint(), source);
+            self.pool.sources.release(self.endpoint(), source);
         }
         if self.stage != Stage::Over {
             let emptied = self.pool.picker.lock().release(self.key, self.stage == Stage::Pending);

@@ -8,26 +8,28 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tidegate_tier::admission::rates::SLOTS;
-use tidegate_tier::admission::{Limit, Open, OpenLimit, Rates, TopSource};
+use tidegate_tier::admission::{
+    OpenConnections, OpenLimit, SourceRateLimit, SourceRates, TopSource,
+};
 use tidegate_tier::members::peer::SourceUsage;
 use tokio::sync::Notify;
 
 /// How often usage is sent to the other members, while there is any to report.
-const TELL: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// See the module.
 #[derive(Debug)]
 pub struct SourceLimiter {
-    rates: OnceLock<Rates>,
-    open: Open,
+    rates: OnceLock<SourceRates>,
+    open: OpenConnections,
     is_used: AtomicBool,
     members: AtomicU32,
     /// Whether there was usage to send, or any received, at the last check.
-    tells: AtomicBool,
-    hears: AtomicBool,
+    is_sending: AtomicBool,
+    is_receiving: AtomicBool,
     /// Notified when there may be usage to send.
     work: Notify,
-    excused: AtomicU64,
+    exempted: AtomicU64,
     /// Clients connected here that a broker has accepted.
     clients: AtomicU32,
     clients_elsewhere: AtomicBool,
@@ -37,13 +39,13 @@ impl Default for SourceLimiter {
     fn default() -> Self {
         Self {
             rates: OnceLock::new(),
-            open: Open::default(),
+            open: OpenConnections::default(),
             is_used: AtomicBool::new(false),
             members: AtomicU32::new(1),
-            tells: AtomicBool::new(false),
-            hears: AtomicBool::new(false),
+            is_sending: AtomicBool::new(false),
+            is_receiving: AtomicBool::new(false),
             work: Notify::new(),
-            excused: AtomicU64::new(0),
+            exempted: AtomicU64::new(0),
             clients: AtomicU32::new(0),
             clients_elsewhere: AtomicBool::new(false),
         }
@@ -56,44 +58,48 @@ impl SourceLimiter {
     pub fn arrive(&self, source: u64, per_second: f64) -> bool {
         let now = now();
         let (rates, limit) = (self.rates(now), self.rate(per_second));
-        let comes = rates.take(source, &limit, now).is_ok();
-        self.call();
-        comes
+        let is_allowed = rates.take(source, &limit, now).is_ok();
+        self.wake();
+        is_allowed
     }
 
     /// Checks the rate for a client whose source is not verified yet. Call [`Self::arrive`] when it is.
-    pub fn ask(&self, source: u64, per_second: f64) -> bool {
+    pub fn check(&self, source: u64, per_second: f64) -> bool {
         let now = now();
-        let comes = self.rates(now).ask(source, &self.rate(per_second), now);
-        self.call();
-        comes
+        let is_allowed = self.rates(now).check(source, &self.rate(per_second), now);
+        self.wake();
+        is_allowed
     }
 
     /// Whether this source may have one more connection.
-    pub fn has_room(&self, source: u64, max: u32) -> bool {
-        self.open.has_room(source, max)
+    pub fn has_capacity(&self, source: u64, max: u32) -> bool {
+        self.open.has_capacity(source, max)
     }
 
-    fn rates(&self, now: Instant) -> &Rates {
-        self.rates.get_or_init(|| Rates::new(SLOTS, now))
+    fn rates(&self, now: Instant) -> &SourceRates {
+        self.rates.get_or_init(|| SourceRates::new(SLOTS, now))
     }
 
-    fn rate(&self, per_second: f64) -> Limit {
+    fn rate(&self, per_second: f64) -> SourceRateLimit {
         let members = self.members.load(Relaxed);
-        Limit { per_second, burst: Limit::burst_of(per_second, members), members }
+        SourceRateLimit {
+            per_second,
+            burst: SourceRateLimit::burst_of(per_second, members),
+            members,
+        }
     }
 
     /// Counts an open connection of this source. `false`: it has `max` already.
     pub fn open(&self, source: u64, max: u32) -> bool {
         let opened = self.open.open(source, self.limit(max));
-        self.call();
+        self.wake();
         opened
     }
 
     /// Counts an open connection regardless of the limit.
     pub fn open_anyway(&self, source: u64, max: u32) {
         self.open.open_anyway(source, self.limit(max));
-        self.call();
+        self.wake();
     }
 
     /// Counts a closed connection.
@@ -117,13 +123,13 @@ impl SourceLimiter {
     }
 
     /// Counts a client that a limit in shadow mode would have refused.
-    pub fn excuse(&self) {
-        self.excused.fetch_add(1, Relaxed);
+    pub fn record_exempted(&self) {
+        self.exempted.fetch_add(1, Relaxed);
     }
 
     /// Number of such clients.
-    pub fn excused(&self) -> u64 {
-        self.excused.load(Relaxed)
+    pub fn exempted(&self) -> u64 {
+        self.exempted.load(Relaxed)
     }
 
     fn limit(&self, max: u32) -> OpenLimit {
@@ -132,64 +138,64 @@ impl SourceLimiter {
     }
 
     /// Wakes the task that informs the other members, if there are any.
-    fn call(&self) {
+    fn wake(&self) {
         self.is_used.store(true, Relaxed);
-        if self.members.load(Relaxed) > 1 && !self.tells.load(Relaxed) {
+        if self.members.load(Relaxed) > 1 && !self.is_sending.load(Relaxed) {
             self.work.notify_one();
         }
     }
 
-    pub(super) fn tell(&self) -> SourceUsage {
+    pub(super) fn report(&self) -> SourceUsage {
         let members = self.members.load(Relaxed);
-        let told =
+        let usage =
             SourceUsage { has_clients: self.clients.load(Relaxed) > 0, ..SourceUsage::default() };
         if members < 2 || !self.is_used.load(Relaxed) {
-            return told;
+            return usage;
         }
         let rates = self.rates.get();
         SourceUsage {
-            comes: rates.map_or_else(Vec::new, |rates| rates.tell(now())),
-            holds: self.open.tell(members),
-            ..told
+            connect_rate: rates.map_or_else(Vec::new, |rates| rates.report(now())),
+            connections: self.open.report(members),
+            ..usage
         }
     }
 
-    /// Takes the last reports of the other members. `members` includes this one.
-    pub(super) fn hear(&self, members: u32, told: &[&SourceUsage]) {
+    /// Applies the last reports of the other members. `members` includes this one.
+    pub(super) fn apply_reports(&self, members: u32, reports: &[&SourceUsage]) {
         self.members.store(members.max(1), Relaxed);
-        let has_clients = told.iter().any(|told| told.has_clients);
+        let has_clients = reports.iter().any(|report| report.has_clients);
         self.clients_elsewhere.store(has_clients, Relaxed);
-        let is_said = told.iter().any(|told| !told.is_below_limits());
+        let has_usage = reports.iter().any(|report| !report.is_below_limits());
         // Most tiers have nothing to report, and this is called hundreds of times a second.
-        if !self.hears.swap(is_said, Relaxed) && !is_said {
+        if !self.is_receiving.swap(has_usage, Relaxed) && !has_usage {
             return;
         }
         let all = |of: fn(&SourceUsage) -> &Vec<TopSource>| {
-            let told = told.iter();
-            told.flat_map(move |told| of(told)).copied()
+            let reports = reports.iter();
+            reports.flat_map(move |report| of(report)).copied()
         };
-        if is_said || self.rates.get().is_some() {
-            self.rates(now()).hear(all(|told| &told.comes));
+        if has_usage || self.rates.get().is_some() {
+            self.rates(now()).apply_reports(all(|report| &report.connect_rate));
         }
-        self.open.hear(all(|told| &told.holds));
+        self.open.apply_reports(all(|report| &report.connections));
     }
 
     /// Notifies `changed` whenever there is new usage to send, for ever.
     pub(super) async fn run(&self, changed: &Notify) {
         loop {
             self.work.notified().await;
-            let mut told = SourceUsage::default();
+            let mut reported = SourceUsage::default();
             loop {
-                let now = self.tell();
-                let tells = !now.is_below_limits();
-                self.tells.store(tells, Relaxed);
-                if now != told {
+                let usage = self.report();
+                let is_sending = !usage.is_below_limits();
+                self.is_sending.store(is_sending, Relaxed);
+                if usage != reported {
                     changed.notify_one();
-                    told = now;
+                    reported = usage;
                 }
                 // New connections do not notify `work` during this time.
-                tokio::time::sleep(TELL).await;
-                if !tells {
+                tokio::time::sleep(REPORT_INTERVAL).await;
+                if !is_sending {
                     break;
                 }
             }

@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tidegate_tier::endpoint::EndpointId;
 
-/// Position of an address in [`Counts::addresses`].
+/// Position of an address in [`PortCounts::addresses`].
 pub(super) type Index = u8;
 
 #[derive(Debug, Default)]
-pub(super) struct Sources(Mutex<Counts>);
+pub(super) struct SourceAddresses(Mutex<PortCounts>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct PortCounts {
     /// All addresses that were ever configured, so that positions stay valid.
     addresses: Vec<IpAddr>,
     connections: HashMap<(EndpointId, Index), u32>,
@@ -23,7 +23,7 @@ struct Counts {
 /// A leased port. It is released with this, or with the [`Slot`](super::Slot) that keeps it.
 #[derive(Debug)]
 pub struct Lease {
-    sources: Arc<Sources>,
+    sources: Arc<SourceAddresses>,
     endpoint: EndpointId,
     index: Option<Index>,
     address: IpAddr,
@@ -43,13 +43,13 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some(index) = self.index {
-            self.sources.give_back(self.endpoint, index);
+            self.sources.release(self.endpoint, index);
         }
     }
 }
 
-impl Sources {
-    pub(super) fn give_back(&self, endpoint: EndpointId, index: Index) {
+impl SourceAddresses {
+    pub(super) fn release(&self, endpoint: EndpointId, index: Index) {
         let mut counts = self.0.lock();
         if let Some(count) = counts.connections.get_mut(&(endpoint, index)) {
             *count = count.saturating_sub(1);
@@ -84,7 +84,7 @@ impl Sources {
     }
 }
 
-impl Counts {
+impl PortCounts {
     /// `None`: more than 256 addresses were configured so far.
     fn index(&mut self, address: IpAddr) -> Option<Index> {
         let known = self.addresses.iter().position(|known| *known == address);

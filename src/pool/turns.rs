@@ -1,5 +1,5 @@
-//! Clients that wait for room at the endpoint chosen for them, because it has too many unanswered CONNECTs. The queues and their rules are
-//! in `tidegate_tier::balance`; this notifies the clients.
+//! Clients that wait for capacity at the endpoint chosen for them, because it has too many unanswered CONNECTs. The queues and their rules
+//! are in `tidegate_tier::balance`; this notifies the clients.
 
 use super::{Pool, Slot};
 use parking_lot::Mutex;
@@ -7,67 +7,67 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tidegate_tier::balance::{Picked, Ticket, Turn};
+use tidegate_tier::balance::{Pick, Ticket, Turn};
 use tidegate_tier::endpoint::EndpointId;
 use tokio::sync::Notify;
 
 /// How often the queues are checked for changes by time alone: tokens of `join_rate`, and endpoints that stop answering.
 const TICK: Duration = Duration::from_millis(5);
 
-pub(super) enum Chosen {
+pub(super) enum PickOutcome {
     Now(Slot, EndpointId),
-    Waits(Waits),
+    Queued(QueuedPick),
 }
 
 #[derive(Default)]
 pub(super) struct Turns {
     /// Locked while the picker is locked, never the other way round.
-    waiting: Mutex<HashMap<Ticket, Arc<Call>>>,
+    waiting: Mutex<HashMap<Ticket, Arc<TurnSignal>>>,
     count: AtomicU32,
     work: Notify,
 }
 
 /// Notifies a client of its turn. `turn` is set while the picker is locked, so that a client that leaves knows how it is counted.
 #[derive(Default)]
-struct Call {
+struct TurnSignal {
     turn: OnceLock<Turn>,
-    called: Notify,
+    notify: Notify,
 }
 
-/// A client's place in the queue, which it leaves when this is dropped.
-pub(super) struct Waits {
+/// A client's position in the queue, which it leaves when this is dropped.
+pub(super) struct QueuedPick {
     pool: Arc<Pool>,
-    picked: Picked,
+    picked: Pick,
     ticket: Ticket,
-    call: Arc<Call>,
+    signal: Arc<TurnSignal>,
     /// Its [`Slot`] counts from now on.
     is_over: bool,
 }
 
-impl Chosen {
+impl PickOutcome {
     /// Must be called while the picker that picked is locked.
-    pub(super) fn new(pool: &Arc<Pool>, picked: Picked) -> Self {
+    pub(super) fn new(pool: &Arc<Pool>, picked: Pick) -> Self {
         let pool = Arc::clone(pool);
         let Some(ticket) = picked.ticket else {
             return Self::Now(Slot::new(pool, &picked), picked.endpoint);
         };
-        let call = Arc::<Call>::default();
+        let signal = Arc::<TurnSignal>::default();
         let turns = &pool.turns;
-        turns.waiting.lock().insert(ticket, Arc::clone(&call));
+        turns.waiting.lock().insert(ticket, Arc::clone(&signal));
         turns.count.fetch_add(1, Relaxed);
         turns.work.notify_one();
-        Self::Waits(Waits { pool, picked, ticket, call, is_over: false })
+        Self::Queued(QueuedPick { pool, picked, ticket, signal, is_over: false })
     }
 }
 
-impl Waits {
+impl QueuedPick {
     /// Waits for the client's turn. Cancel-safe.
     pub(super) async fn turn(&self) -> Turn {
         loop {
-            if let Some(turn) = self.call.turn.get() {
+            if let Some(turn) = self.signal.turn.get() {
                 return *turn;
             }
-            self.call.called.notified().await;
+            self.signal.notify.notified().await;
         }
     }
 
@@ -77,13 +77,13 @@ impl Waits {
     }
 }
 
-impl Drop for Waits {
+impl Drop for QueuedPick {
     fn drop(&mut self) {
         if self.is_over {
             return;
         }
         let mut picker = self.pool.picker.lock();
-        let emptied = if self.call.turn.get() == Some(&Turn::Connect) {
+        let emptied = if self.signal.turn.get() == Some(&Turn::Connect) {
             picker.release(self.picked.key, true)
         } else {
             let turns = &self.pool.turns;
@@ -98,28 +98,28 @@ impl Drop for Waits {
 }
 
 impl Pool {
-    /// Notifies the clients whose turn it is. Must be called after every change that may make room.
-    pub(super) fn call_next(&self) {
+    /// Notifies the clients whose turn it is. Must be called after every change that may free capacity.
+    pub(super) fn wake_next(&self) {
         let turns = &self.turns;
         if turns.count.load(Relaxed) == 0 {
             return;
         }
         let now = tokio::time::Instant::now().into_std();
-        let mut called = Vec::new();
+        let mut ready = Vec::new();
         let mut picker = self.picker.lock();
-        picker.serve(now, &mut called);
+        picker.serve(now, &mut ready);
         let mut waiting = turns.waiting.lock();
-        let calls = called.into_iter().filter_map(|(ticket, turn)| {
-            let call = waiting.remove(&ticket)?;
+        let signals = ready.into_iter().filter_map(|(ticket, turn)| {
+            let signal = waiting.remove(&ticket)?;
             turns.count.fetch_sub(1, Relaxed);
             // No other thread sets it, because the ticket was in the map.
-            call.turn.set(turn).ok()?;
-            Some(call)
+            signal.turn.set(turn).ok()?;
+            Some(signal)
         });
-        let calls: Vec<Arc<Call>> = calls.collect();
+        let signals: Vec<Arc<TurnSignal>> = signals.collect();
         drop((waiting, picker));
-        for call in calls {
-            call.called.notify_one();
+        for signal in signals {
+            signal.notify.notify_one();
         }
     }
 
@@ -130,7 +130,7 @@ impl Pool {
             turns.work.notified().await;
             while turns.count.load(Relaxed) > 0 {
                 tokio::time::sleep(TICK).await;
-                self.call_next();
+                self.wake_next();
             }
         }
     }

@@ -6,32 +6,34 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tidegate_tier::admission::reported_violations::ReportedViolations;
-use tidegate_tier::admission::violations::{Offence, Settings, Verdict, Violations, Wanted};
+use tidegate_tier::admission::violations::{
+    BanVerdict, Settings, TargetPool, ViolationKind, Violations,
+};
 use tidegate_wire::network::Network;
 use tokio::sync::Notify;
 
-/// Limit of verdicts that have not been fetched yet. The tier has room for fewer bans.
+/// Limit of verdicts that have not been fetched yet. The tier holds fewer bans than this.
 const VERDICTS_MAX: usize = 256;
 
 /// A client that was served for less than this counts as flapping.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const SERVED_MIN: Duration = Duration::from_secs(1);
 
 /// Violations of all clients of the instance. Without limits it costs one atomic load per connection.
 #[derive(Debug, Default)]
 pub struct AbuseTracker {
     is_on: AtomicBool,
     table: Mutex<Option<Table>>,
-    judged: Notify,
+    verdict_ready: Notify,
     /// There are new violations to report to the other members.
-    news: Notify,
+    reports_changed: Notify,
     /// The last reports from the other members were not empty.
-    hears: AtomicBool,
+    has_peer_reports: AtomicBool,
 }
 
 struct Table {
     settings: Settings,
-    offences: Violations,
-    verdicts: Vec<Verdict>,
+    violations: Violations,
+    verdicts: Vec<BanVerdict>,
 }
 
 impl std::fmt::Debug for Table {
@@ -50,7 +52,7 @@ impl AbuseTracker {
                 let now = tokio::time::Instant::now().into_std();
                 *table = Some(Table {
                     settings,
-                    offences: Violations::new(fastrand::u64(..), now),
+                    violations: Violations::new(fastrand::u64(..), now),
                     verdicts: Vec::new(),
                 });
             }
@@ -65,110 +67,116 @@ impl AbuseTracker {
     }
 
     /// Waits for sources to ban and returns all of them. Cancel-safe.
-    pub async fn next(&self) -> Vec<Verdict> {
+    pub async fn next(&self) -> Vec<BanVerdict> {
         loop {
             let next = self.table.lock().as_mut().map(|table| table.verdicts.split_off(0));
             match next.filter(|verdicts| !verdicts.is_empty()) {
                 Some(verdicts) => return verdicts,
-                None => self.judged.notified().await,
+                None => self.verdict_ready.notified().await,
             }
         }
     }
 
     /// Call this for a verdict that did not lead to a ban.
-    pub fn spare(&self, verdict: &Verdict) {
+    pub fn exempt(&self, verdict: &BanVerdict) {
         if let Some(table) = &mut *self.table.lock() {
-            table.offences.spare(verdict);
+            table.violations.exempt(verdict);
         }
     }
 
     /// Call this when a ban is lifted early.
-    pub fn forgive(&self, network: Network) {
-        self.with_table(|table, _| table.offences.forgive(&table.settings, network));
+    pub fn reset(&self, network: Network) {
+        self.with_table(|table, _| table.violations.reset(&table.settings, network));
     }
 
     /// Another member has banned a network. `lasts`: the remaining time and the whole duration.
-    pub fn note_ban(&self, network: Network, lasts: (Duration, Duration)) {
-        self.with_table(|table, now| table.offences.note_ban(&table.settings, network, lasts, now));
+    pub fn record_ban(&self, network: Network, lasts: (Duration, Duration)) {
+        self.with_table(|table, now| {
+            table.violations.record_ban(&table.settings, network, lasts, now);
+        });
     }
 
     /// The violations to report to the other members.
-    pub fn tell(&self) -> Vec<ReportedViolations> {
+    pub fn reports(&self) -> Vec<ReportedViolations> {
         let mut all = Vec::new();
-        self.with_table(|table, now| (all, _) = table.offences.tell(&table.settings, now));
+        self.with_table(|table, now| (all, _) = table.violations.report(&table.settings, now));
         all
     }
 
-    /// Returns when the result of [`Self::tell`] has changed. Cancel-safe.
-    pub async fn news(&self) {
+    /// Returns when the result of [`Self::reports`] has changed. Cancel-safe.
+    pub async fn reports_changed(&self) {
         let mut until = None;
-        self.with_table(|table, now| (_, until) = table.offences.tell(&table.settings, now));
-        let news = self.news.notified();
+        self.with_table(|table, now| (_, until) = table.violations.report(&table.settings, now));
+        let reports_changed = self.reports_changed.notified();
         match until {
             // Some of the reported violations expire then.
             Some(until) => {
-                tokio::time::timeout(until, news).await.ok();
+                tokio::time::timeout(until, reports_changed).await.ok();
             }
-            None => news.await,
+            None => reports_changed.await,
         }
     }
 
-    /// Takes the current reports of all other members.
-    pub fn hear<'a>(&self, told: impl Iterator<Item = &'a ReportedViolations>) {
-        let mut told = told.peekable();
-        let is_said = told.peek().is_some();
+    /// Stores the current reports of all other members.
+    pub fn receive_reports<'a>(&self, reports: impl Iterator<Item = &'a ReportedViolations>) {
+        let mut reports = reports.peekable();
+        let has_reports = reports.peek().is_some();
         // Usually there are no reports, and this is called hundreds of times a second.
-        if self.hears.swap(is_said, Relaxed) || is_said {
-            self.with_table(|table, _| table.offences.hear(told.copied()));
+        if self.has_peer_reports.swap(has_reports, Relaxed) || has_reports {
+            self.with_table(|table, _| table.violations.apply_reports(reports.copied()));
         }
     }
 
-    pub(super) fn note_good(&self, client: IpAddr, pool: &str) {
-        self.with_table(|table, now| table.offences.note_good(&table.settings, client, pool, now));
+    pub(super) fn record_success(&self, client: IpAddr, pool: &str) {
+        self.with_table(|table, now| {
+            table.violations.record_accepted(&table.settings, client, pool, now);
+        });
     }
 
     /// A connection has ended, or was refused at accept. `connack`: the code of the broker's refusal; `served`: how long a broker served
     /// it.
-    pub fn note_end(
+    pub fn record_end(
         &self,
         client: IpAddr,
         reason: CloseReason,
         connack: Option<u8>,
         served: Option<Duration>,
-        wanted: Wanted<'_>,
+        target: TargetPool<'_>,
     ) {
-        if served.is_some_and(|served| served >= AT_ONCE) {
-            self.with_table(|table, now| table.offences.note_served(&table.settings, client, now));
+        if served.is_some_and(|served| served >= SERVED_MIN) {
+            self.with_table(|table, now| {
+                table.violations.record_served(&table.settings, client, now);
+            });
         }
-        if let Some(offence) = offence(reason, connack, served) {
-            self.note(client, offence, wanted);
+        if let Some(violation) = violation_of(reason, connack, served) {
+            self.record(client, violation, target);
         }
     }
 
-    pub(super) fn note_silence(&self, client: IpAddr, wanted: Wanted<'_>) {
-        self.note(client, Offence::Silence, wanted);
+    pub(super) fn record_silence(&self, client: IpAddr, target: TargetPool<'_>) {
+        self.record(client, ViolationKind::Silence, target);
     }
 
     /// Whether clients of a network that another member has banned were served here before, and brokers now refuse all clients.
     pub fn vouches(&self, network: Network) -> bool {
         let mut vouches = false;
         self.with_table(|table, now| {
-            vouches = table.offences.vouches(&table.settings, network, now);
+            vouches = table.violations.objects_to_ban(&table.settings, network, now);
         });
         vouches
     }
 
-    fn note(&self, client: IpAddr, offence: Offence, wanted: Wanted<'_>) {
+    fn record(&self, client: IpAddr, violation: ViolationKind, target: TargetPool<'_>) {
         self.with_table(|table, now| {
-            let verdict = table.offences.note(&table.settings, client, offence, wanted, now);
+            let verdict = table.violations.record(&table.settings, client, violation, target, now);
             let Some(verdict) = verdict else {
                 return;
             };
             if table.verdicts.len() < VERDICTS_MAX {
                 table.verdicts.push(verdict);
-                self.judged.notify_one();
+                self.verdict_ready.notify_one();
             } else {
-                table.offences.spare(&verdict);
+                table.violations.exempt(&verdict);
             }
         });
     }
@@ -179,14 +187,18 @@ impl AbuseTracker {
         }
         if let Some(table) = &mut *self.table.lock() {
             work(table, tokio::time::Instant::now().into_std());
-            if table.offences.take_news() {
-                self.news.notify_one();
+            if table.violations.take_changed() {
+                self.reports_changed.notify_one();
             }
         }
     }
 }
 
-fn offence(reason: CloseReason, connack: Option<u8>, served: Option<Duration>) -> Option<Offence> {
+fn violation_of(
+    reason: CloseReason,
+    connack: Option<u8>,
+    served: Option<Duration>,
+) -> Option<ViolationKind> {
     /// Return codes of 3.x and reason codes of 5.0: bad user name or password, not authorized.
     const LOGIN: [u8; 4] = [4, 5, 0x86, 0x87];
     match reason {
@@ -195,17 +207,17 @@ fn offence(reason: CloseReason, connack: Option<u8>, served: Option<Duration>) -
         | CloseReason::UpgradeRefused
         | CloseReason::MalformedConnect
         | CloseReason::PrefaceTooLarge
-        | CloseReason::PrefaceTimeout => Some(Offence::BadConnect),
+        | CloseReason::PrefaceTimeout => Some(ViolationKind::BadConnect),
         CloseReason::ConnectRefused if connack.is_some_and(|code| LOGIN.contains(&code)) => {
-            Some(Offence::LoginRefused)
+            Some(ViolationKind::LoginRefused)
         }
-        CloseReason::TlsFailed => Some(Offence::TlsFailed),
+        CloseReason::TlsFailed => Some(ViolationKind::TlsFailed),
         CloseReason::SourceRate | CloseReason::SourceLimit | CloseReason::AddressLimit => {
-            Some(Offence::LimitBroken)
+            Some(ViolationKind::LimitBroken)
         }
         CloseReason::ClientClosed | CloseReason::ClientError | CloseReason::EndpointClosed => {
-            let is_short = served.is_some_and(|served| served < AT_ONCE);
-            is_short.then_some(Offence::Flapping)
+            let is_short = served.is_some_and(|served| served < SERVED_MIN);
+            is_short.then_some(ViolationKind::Flapping)
         }
         _ => None,
     }
@@ -217,15 +229,15 @@ mod tests {
     use tidegate_tier::admission::Prefixes;
 
     #[tokio::test(start_paused = true)]
-    async fn who_guesses_passwords_is_named_once_and_who_gets_in_is_not() {
-        let offenders = AbuseTracker::default();
+    async fn a_password_guesser_gets_one_verdict_and_a_client_that_logs_in_gets_none() {
+        let abuse_tracker = AbuseTracker::default();
         let (guesser, good) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
-        let wanted = Wanted { pool: "emqx", has_clients: false };
+        let target = TargetPool { pool: "emqx", has_clients: false };
         let guess = |client| {
-            offenders.note_end(client, CloseReason::ConnectRefused, Some(0x86), None, wanted);
+            abuse_tracker.record_end(client, CloseReason::ConnectRefused, Some(0x86), None, target);
         };
         guess(guesser);
-        offenders.configure(Some(Settings {
+        abuse_tracker.configure(Some(Settings {
             bad_connects: None,
             refused_logins: Some(3),
             tls_failures: None,
@@ -238,35 +250,35 @@ mod tests {
             neighbours: None,
         }));
         for _ in 0..6 {
-            offenders.note_good(good, "emqx");
+            abuse_tracker.record_success(good, "emqx");
             guess(good);
             guess(guesser);
-            offenders.note_end(good, CloseReason::NotMqtt, None, None, wanted);
+            abuse_tracker.record_end(good, CloseReason::NotMqtt, None, None, target);
         }
-        let verdicts = offenders.next().await;
+        let verdicts = abuse_tracker.next().await;
         let [verdict] = &*verdicts else {
             panic!("{verdicts:?}");
         };
         assert_eq!(verdict.network.to_string(), "10.0.0.1");
         assert_eq!(verdict.to_string(), "3 refused logins");
-        let next_ban = tokio::time::timeout(Duration::from_secs(1), offenders.next());
+        let next_ban = tokio::time::timeout(Duration::from_secs(1), abuse_tracker.next());
         assert!(next_ban.await.is_err());
     }
 
     #[test]
-    fn an_end_says_of_a_client_what_it_did_and_not_what_its_broker_did() {
+    fn only_ends_that_the_client_caused_are_violations() {
         let short = Some(Duration::from_millis(300));
         for (reason, connack, served, expected) in [
-            (CloseReason::ConnectRefused, Some(5), None, Some(Offence::LoginRefused)),
+            (CloseReason::ConnectRefused, Some(5), None, Some(ViolationKind::LoginRefused)),
             (CloseReason::ConnectRefused, Some(2), None, None),
-            (CloseReason::ClientClosed, None, short, Some(Offence::Flapping)),
-            (CloseReason::ClientClosed, None, Some(AT_ONCE), None),
+            (CloseReason::ClientClosed, None, short, Some(ViolationKind::Flapping)),
+            (CloseReason::ClientClosed, None, Some(SERVED_MIN), None),
             (CloseReason::EndpointError, None, short, None),
             (CloseReason::ConnectFailed, None, None, None),
             // The client was accepted by a broker, and may not know the limits.
-            (CloseReason::PacketRefused, None, Some(AT_ONCE), None),
+            (CloseReason::PacketRefused, None, Some(SERVED_MIN), None),
         ] {
-            assert_eq!(offence(reason, connack, served), expected, "{reason:?}");
+            assert_eq!(violation_of(reason, connack, served), expected, "{reason:?}");
         }
     }
 }

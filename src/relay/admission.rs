@@ -1,7 +1,7 @@
 //! The limits that a connection counts towards, as far as they depend on what the client sends.
 
 use crate::close_reason::CloseReason;
-use crate::pool::held_wills::Place;
+use crate::pool::held_wills::BoxedPermit;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use tidegate_wire::mqtt;
@@ -12,22 +12,26 @@ pub trait Admission {
     fn count_for(&mut self, client: IpAddr) -> Result<(), CloseReason>;
 
     /// An MQTT client has sent its names. Fails with the limit that is exceeded.
-    fn identify(&mut self, client_id: &[u8], username: Option<&[u8]>) -> Result<(), Excess>;
+    fn identify(
+        &mut self,
+        client_id: &[u8],
+        username: Option<&[u8]>,
+    ) -> Result<(), NameLimitExceeded>;
 
     /// A broker has accepted the client, which confirms its names. This can still exceed a limit if other clients with the same name were
     /// joining at the same time.
-    fn welcome(&mut self) -> Result<(), Excess>;
+    fn confirm_identity(&mut self) -> Result<(), NameLimitExceeded>;
 
-    /// Takes a place of the instance for the broker's connection, when that outlives the client's. `None`: the instance is full.
-    fn keep_place(&self) -> Option<Place>;
+    /// Acquires a permit of the instance for a broker connection that outlives its client. `None`: the instance is full.
+    fn try_acquire_permit(&self) -> Option<BoxedPermit>;
 
-    /// What the connection counts for, in case it moves to another process.
-    fn counts_for(&self) -> Vec<CountsFor>;
+    /// The sources that the connection counts for, in case it moves to another process.
+    fn counts_for(&self) -> Vec<CountedSource>;
 }
 
 /// A source with a limit that a connection counts for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CountsFor {
+pub struct CountedSource {
     /// A hash that is the same in all processes.
     pub source: u64,
     /// Its limit of connections.
@@ -36,18 +40,18 @@ pub struct CountsFor {
 
 /// A limit that a client exceeds by its client id or user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Excess {
+pub struct NameLimitExceeded {
     /// Which kind of limit.
     pub reason: CloseReason,
     /// What the limit applies to.
-    pub what: &'static str,
+    pub label: &'static str,
 }
 
-impl Excess {
-    pub(super) const fn refusal(&self) -> mqtt::Refusal {
+impl NameLimitExceeded {
+    pub(super) const fn refusal(&self) -> mqtt::ConnackRefusal {
         match self.reason {
-            CloseReason::SourceRate => mqtt::Refusal::ConnectionRate,
-            _ => mqtt::Refusal::Quota,
+            CloseReason::SourceRate => mqtt::ConnackRefusal::ConnectionRate,
+            _ => mqtt::ConnackRefusal::Quota,
         }
     }
 }

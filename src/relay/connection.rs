@@ -1,9 +1,9 @@
 //! The part of a connection that other threads can see, and how they send it requests.
 
-use super::identity::{Identity, Name};
+use super::identity::{ClientNames, NameField};
 use super::reactor::Side;
-use super::reactor::event_loop::Clock;
-use super::reactor::readiness::Readiness;
+use super::reactor::event_loop::WorkerClock;
+use super::reactor::readiness::SocketReadiness;
 use super::reactor::waker::Waker;
 use crate::client_class::ClientClass;
 use crate::client_query::ID_BYTES;
@@ -27,25 +27,25 @@ use tidegate_wire::websocket::CloseCode;
 
 /// Check for what no read reports: a failed side that is not being read, or a slow peer.
 const CHECK: u8 = 1;
-/// There is an order in the details.
+/// An order to close is stored in the details.
 const ORDER: u8 = 2;
 /// The event loop has been woken for this connection and has not polled it yet.
-const CALLED: u8 = 4;
+const SCHEDULED: u8 = 4;
 /// Move to another process as soon as possible.
-const PASS: u8 = 8;
+const MIGRATE: u8 = 8;
 /// Send the client a ping.
 const PING: u8 = 16;
 
-/// The listener and the pool of a connection, and what led to that pool.
+/// The listener and the pool of a connection, and how that pool was selected.
 #[derive(Debug, Default)]
-pub struct Origin {
+pub struct ConnectionOrigin {
     /// The listener's name.
     pub listener: String,
     /// The pool's name.
     pub pool: String,
     /// The rule of the listener that selected the pool.
     pub rule: Option<String>,
-    /// The pool whose fallback this one is for the client.
+    /// The client's original pool, if this one serves it as a fallback.
     pub instead_of: Option<String>,
 }
 
@@ -54,20 +54,20 @@ pub struct Origin {
 pub(super) struct Connection {
     /// Its key is the connection's index in the registry.
     pub(super) waker: Waker,
-    accepted_as: Arc<Origin>,
+    accepted_as: Arc<ConnectionOrigin>,
     /// Set when another pool than the listener's serves the client, or has refused it.
-    routed: OnceLock<Arc<Origin>>,
+    routed: OnceLock<Arc<ConnectionOrigin>>,
     /// The other end of the client's socket; see [`Details::client`].
     pub(super) peer: SocketAddr,
     pub(super) accepted: Instant,
-    client_readiness: Readiness,
-    broker_readiness: Readiness,
-    /// Pending requests, as bits: [`CHECK`], [`ORDER`], [`CALLED`], [`PASS`], [`PING`]. The session reads them without a lock.
-    calls: AtomicU8,
+    client_readiness: SocketReadiness,
+    broker_readiness: SocketReadiness,
+    /// Pending requests, as bits: [`CHECK`], [`ORDER`], [`SCHEDULED`], [`MIGRATE`], [`PING`]. The session reads them without a lock.
+    requests: AtomicU8,
     /// The first [`CHECK`], which enables TCP keepalive, has been requested.
-    looked: AtomicBool,
+    was_checked: AtomicBool,
     /// This process will close the connection, so it does not move to another one.
-    stays: AtomicBool,
+    is_pinned: AtomicBool,
     /// The worker's tick at which bytes were last forwarded.
     active_at: AtomicU32,
     pub(super) from_client: Tally,
@@ -93,13 +93,13 @@ pub(super) struct Details {
     pub(super) will_key: Option<WillKey>,
     #[serde(skip)]
     pub(super) tls: Option<TlsVersion>,
-    pub(super) identity: Identity,
+    pub(super) identity: ClientNames,
     pub(super) endpoint: Option<EndpointId>,
     pub(super) why: Option<PickReason>,
     /// The load of the endpoints at that time.
     pub(super) scene: PickContext,
     /// Endpoints that failed the client before. Only the last ones if there were many.
-    pub(super) tried: Option<Box<[Tried]>>,
+    pub(super) tried: Option<Box<[FailedAttempt]>>,
     /// From the CONNECT to the CONNACK, in milliseconds.
     pub(super) join_ms: u32,
     pub(super) keep_alive_s: u16,
@@ -114,7 +114,7 @@ pub(super) struct Details {
     order: Option<CloseReason>,
 }
 
-/// In one byte, because every connection has room for it.
+/// One byte, because every connection stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TlsVersion {
     V12,
@@ -135,7 +135,7 @@ impl TlsVersion {
     }
 }
 
-/// What a client leaves with its broker: a session, a will. In one number, because every connection has room for it.
+/// Whether a client has a persistent session and a will. Packed into one number, because every connection stores it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct SessionAndWill(u32);
@@ -162,7 +162,7 @@ impl SessionAndWill {
 
 /// An endpoint that failed a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tried {
+pub struct FailedAttempt {
     /// The endpoint.
     pub endpoint: EndpointId,
     /// The kind of failure.
@@ -175,13 +175,13 @@ impl Details {
         self.told_client.as_deref().copied().unwrap_or(peer)
     }
 
-    /// What the rules of a listener ask for; `peer` is the other end of its socket.
+    /// The facts that the rules of a listener match on; `peer` is the other end of its socket.
     pub(super) fn facts(&self, peer: SocketAddr) -> ClientFacts<'_> {
         ClientFacts {
             client_id: self.client_id.as_deref().filter(|_| !self.is_name_assigned),
-            username: self.identity.get(Name::User),
-            cn: self.identity.get(Name::Certificate),
-            sni: self.identity.get(Name::Server),
+            username: self.identity.get(NameField::User),
+            cn: self.identity.get(NameField::Certificate),
+            sni: self.identity.get(NameField::Server),
             address: self.client(peer),
             is_mqtt: self.level.is_some(),
         }
@@ -196,18 +196,18 @@ impl Details {
         ))
     }
 
-    pub(super) fn name(&mut self, client_id: &[u8]) {
-        self.client_id = Some(cut(client_id));
+    pub(super) fn set_client_id(&mut self, client_id: &[u8]) {
+        self.client_id = Some(displayed_id(client_id));
     }
 }
 
 impl Connection {
     pub(super) fn new(
         waker: Waker,
-        origin: Arc<Origin>,
+        origin: Arc<ConnectionOrigin>,
         peer: SocketAddr,
         accepted: Instant,
-        clock: &Clock,
+        clock: &WorkerClock,
     ) -> Self {
         Self {
             waker,
@@ -215,11 +215,11 @@ impl Connection {
             routed: OnceLock::new(),
             peer,
             accepted,
-            client_readiness: Readiness::default(),
-            broker_readiness: Readiness::default(),
-            calls: AtomicU8::new(0),
-            looked: AtomicBool::new(false),
-            stays: AtomicBool::new(false),
+            client_readiness: SocketReadiness::default(),
+            broker_readiness: SocketReadiness::default(),
+            requests: AtomicU8::new(0),
+            was_checked: AtomicBool::new(false),
+            is_pinned: AtomicBool::new(false),
             active_at: AtomicU32::new(clock.now()),
             from_client: Tally::default(),
             to_client: Tally::default(),
@@ -227,109 +227,110 @@ impl Connection {
         }
     }
 
-    pub(super) fn origin(&self) -> &Arc<Origin> {
+    pub(super) fn origin(&self) -> &Arc<ConnectionOrigin> {
         self.routed.get().unwrap_or(&self.accepted_as)
     }
 
-    /// Settles which pool the connection belongs to. Only the first call counts.
-    pub(super) fn settle(&self, origin: &Arc<Origin>) {
+    /// Sets which pool the connection belongs to. Only the first call counts.
+    pub(super) fn set_origin(&self, origin: &Arc<ConnectionOrigin>) {
         if !Arc::ptr_eq(origin, &self.accepted_as) {
             self.routed.get_or_init(|| Arc::clone(origin));
         }
     }
 
-    pub(super) const fn readiness(&self, side: Side) -> &Readiness {
+    pub(super) const fn readiness(&self, side: Side) -> &SocketReadiness {
         match side {
             Side::Client => &self.client_readiness,
             Side::Broker => &self.broker_readiness,
         }
     }
 
-    /// Has the event loop poll this connection.
-    pub(super) fn call(&self) {
-        self.call_for(CALLED);
+    /// Schedules a poll of this connection by the event loop.
+    pub(super) fn schedule(&self) {
+        self.request(SCHEDULED);
     }
 
-    fn call_for(&self, why: u8) {
-        if self.calls.fetch_or(why | CALLED, Release) & CALLED == 0 {
-            self.waker.call();
+    fn request(&self, flag: u8) {
+        if self.requests.fetch_or(flag | SCHEDULED, Release) & SCHEDULED == 0 {
+            self.waker.wake();
         }
     }
 
     /// Called by the event loop when it postpones a poll: until then, it needs no further wake-up.
-    pub(super) fn expect(&self) {
-        self.calls.fetch_or(CALLED, Relaxed);
+    pub(super) fn mark_scheduled(&self) {
+        self.requests.fetch_or(SCHEDULED, Relaxed);
     }
 
     /// Whether the event loop has been woken for this connection and has not polled it yet.
-    pub(super) fn is_expected(&self) -> bool {
-        self.calls.load(Relaxed) & CALLED != 0
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.requests.load(Relaxed) & SCHEDULED != 0
     }
 
     /// Called by the event loop before it polls a connection that woke it.
-    pub(super) fn answer(&self) {
-        self.calls.fetch_and(!CALLED, Acquire);
+    pub(super) fn clear_scheduled(&self) {
+        self.requests.fetch_and(!SCHEDULED, Acquire);
     }
 
     /// Whether any request is pending: an order, a check, a ping or a migration.
-    pub(super) fn is_called(&self) -> bool {
-        self.calls.load(Relaxed) & (CHECK | ORDER | PASS | PING) != 0
+    pub(super) fn has_requests(&self) -> bool {
+        self.requests.load(Relaxed) & (CHECK | ORDER | MIGRATE | PING) != 0
     }
 
     /// The reason for which it is to be closed, if that was ordered. It is final: a connection gets no second order.
     pub(super) fn order(&self) -> Option<CloseReason> {
-        if self.calls.load(Acquire) & ORDER == 0 {
+        if self.requests.load(Acquire) & ORDER == 0 {
             return None;
         }
         self.details().order
     }
 
-    pub(super) fn is_told(&self) -> bool {
-        self.calls.load(Relaxed) & ORDER != 0
+    pub(super) fn has_close_order(&self) -> bool {
+        self.requests.load(Relaxed) & ORDER != 0
     }
 
     /// Whether a check was requested. Clears the request.
-    pub(super) fn take_look(&self) -> bool {
-        self.calls.fetch_and(!CHECK, Relaxed) & CHECK != 0
+    pub(super) fn take_check(&self) -> bool {
+        self.requests.fetch_and(!CHECK, Relaxed) & CHECK != 0
     }
 
     /// Requests a move to another process as soon as possible. `false`: it has to stay.
-    pub(super) fn have_it_pass(&self) -> bool {
-        let passes = !self.stays.load(Relaxed);
-        if passes {
-            self.call_for(PASS);
+    pub(super) fn request_migration(&self) -> bool {
+        let may_migrate = !self.is_pinned.load(Relaxed);
+        if may_migrate {
+            self.request(MIGRATE);
         }
-        passes
+        may_migrate
     }
 
     /// Keeps the connection in this process, which will close it soon.
-    pub(super) fn keep(&self) {
-        self.stays.store(true, Relaxed);
+    pub(super) fn pin(&self) {
+        self.is_pinned.store(true, Relaxed);
     }
 
-    pub(super) fn have_it_ping(&self) {
-        self.call_for(PING);
+    pub(super) fn request_ping(&self) {
+        self.request(PING);
     }
 
     /// Whether a ping was requested. Clears the request.
     pub(super) fn take_ping(&self) -> bool {
-        self.calls.fetch_and(!PING, Relaxed) & PING != 0
+        self.requests.fetch_and(!PING, Relaxed) & PING != 0
     }
 
     /// Whether the connection is to move to another process. One that is being drained may still move until the last moment; with any other
     /// order to close it stays.
-    pub(super) fn is_to_pass(&self) -> bool {
-        let is_asked = self.calls.load(Relaxed) & PASS != 0 && !self.stays.load(Relaxed);
-        is_asked && self.order().is_none_or(|reason| reason == CloseReason::Drained)
+    pub(super) fn should_migrate(&self) -> bool {
+        let is_requested =
+            self.requests.load(Relaxed) & MIGRATE != 0 && !self.is_pinned.load(Relaxed);
+        is_requested && self.order().is_none_or(|reason| reason == CloseReason::Drained)
     }
 
     /// Withdraws the request to move: the connection cannot, or the other process takes no more.
-    pub(super) fn stay(&self) {
-        self.calls.fetch_and(!PASS, Relaxed);
+    pub(super) fn cancel_migration(&self) {
+        self.requests.fetch_and(!MIGRATE, Relaxed);
     }
 
     /// Records that bytes were forwarded.
-    pub(super) fn stamp(&self, clock: &Clock) {
+    pub(super) fn mark_active(&self, clock: &WorkerClock) {
         self.active_at.store(clock.now(), Relaxed);
     }
 
@@ -342,41 +343,41 @@ impl Connection {
         self.details.lock()
     }
 
-    /// Orders to close it. `false`: there was an order already.
-    pub(super) fn tell(&self, reason: CloseReason) -> bool {
+    /// Orders the connection to close. `false`: there was an order already.
+    pub(super) fn order_close(&self, reason: CloseReason) -> bool {
         let mut details = self.details();
         if details.order.is_some() {
             return false;
         }
         details.order = Some(reason);
         drop(details);
-        self.call_for(ORDER);
+        self.request(ORDER);
         true
     }
 
-    pub(super) fn have_it_look(&self) {
-        self.looked.store(true, Relaxed);
-        self.call_for(CHECK);
+    pub(super) fn request_check(&self) {
+        self.was_checked.store(true, Relaxed);
+        self.request(CHECK);
     }
 
-    pub(super) fn has_looked(&self) -> bool {
-        self.looked.load(Relaxed)
+    pub(super) fn was_checked(&self) -> bool {
+        self.was_checked.load(Relaxed)
     }
 }
 
 /// Wakes the connection for everything but its sockets: timers, permits, endpoints.
 impl Wake for Connection {
     fn wake(self: Arc<Self>) {
-        self.call();
+        self.schedule();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.call();
+        self.schedule();
     }
 }
 
 /// A client id for display: at most [`ID_BYTES`], with invalid UTF-8 replaced.
-fn cut(client_id: &[u8]) -> Box<str> {
+fn displayed_id(client_id: &[u8]) -> Box<str> {
     let Some(kept) = client_id.get(..ID_BYTES) else {
         return String::from_utf8_lossy(client_id).into();
     };
@@ -390,10 +391,10 @@ fn cut(client_id: &[u8]) -> Box<str> {
 
 #[cfg(test)]
 mod tests {
-    use super::cut;
+    use super::displayed_id;
 
     #[test]
-    fn a_client_id_for_people_is_text_and_short() {
+    fn a_displayed_client_id_is_valid_utf8_and_truncated() {
         let umlauts = "\u{fc}".repeat(200);
         let odd = [b"x", umlauts.as_bytes()].concat();
         for (client_id, expected) in [
@@ -405,7 +406,7 @@ mod tests {
             (&odd, format!("x{}", "\u{fc}".repeat(127))),
             (&[b'y'; 300], "y".repeat(256)),
         ] {
-            assert_eq!(&*cut(client_id), expected, "{client_id:02x?}");
+            assert_eq!(&*displayed_id(client_id), expected, "{client_id:02x?}");
         }
     }
 }

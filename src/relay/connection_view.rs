@@ -1,7 +1,7 @@
 //! A connection as operators see it: open, or one of the last that ended.
 
-use super::connection::{Connection, Details, Origin, TlsVersion, Tried};
-use super::reactor::event_loop::Clock;
+use super::connection::{Connection, ConnectionOrigin, Details, FailedAttempt, TlsVersion};
+use super::reactor::event_loop::WorkerClock;
 use crate::client_class::ClientClass;
 use crate::close_reason::CloseReason;
 use crate::pool::{HeldWills, PickContext, PickReason};
@@ -13,7 +13,7 @@ use tidegate_tier::rules::ClientFacts;
 
 /// How a connection ended.
 #[derive(Clone, Debug)]
-pub struct Ending {
+pub struct CloseRecord {
     /// The reason.
     pub reason: CloseReason,
     /// The error behind it.
@@ -31,18 +31,18 @@ pub struct ChosenConnection(pub(super) Arc<Connection>);
 pub struct ConnectionView<'a> {
     pub(super) connection: &'a Arc<Connection>,
     pub(super) details: &'a Details,
-    pub(super) ending: Option<&'a Ending>,
+    pub(super) ending: Option<&'a CloseRecord>,
     pub(super) now: Instant,
     pub(super) tick: u32,
 }
 
 impl ConnectionView<'_> {
     /// Keeps the connection in this process, which is about to close it.
-    pub fn keep(&self) {
-        self.connection.keep();
+    pub fn pin(&self) {
+        self.connection.pin();
     }
 
-    /// Remembers the connection for [`super::Registry::close_chosen`].
+    /// Remembers the connection for [`super::ConnectionRegistry::close_chosen`].
     pub fn choose(&self) -> ChosenConnection {
         ChosenConnection(Arc::clone(self.connection))
     }
@@ -57,13 +57,13 @@ impl ConnectionView<'_> {
         self.details.client_id.as_deref()
     }
 
-    /// What the rules of a listener ask for, such as its user name.
+    /// The facts that the rules of a listener match on, such as its user name.
     pub fn facts(&self) -> ClientFacts<'_> {
         self.details.facts(self.connection.peer)
     }
 
     /// Its listener and pool.
-    pub fn origin(&self) -> &Origin {
+    pub fn origin(&self) -> &ConnectionOrigin {
         self.connection.origin()
     }
 
@@ -95,15 +95,15 @@ impl ConnectionView<'_> {
     /// Whether this is an MQTT client that a broker has accepted and that has stayed connected. Others may not be legitimate.
     pub fn is_settled(&self) -> bool {
         /// Brokers also accept some connections of a flood, but those are soon replaced by new ones.
-        const STAYS: Duration = Duration::from_secs(3);
+        const AGE_MIN: Duration = Duration::from_secs(3);
         self.details.level.is_some()
             && self.details.endpoint.is_some()
             && self.details.connack.is_none()
-            && self.now.saturating_duration_since(self.connection.accepted) >= STAYS
+            && self.now.saturating_duration_since(self.connection.accepted) >= AGE_MIN
     }
 
     /// Why that broker was chosen, and the load at that time.
-    pub const fn why(&self) -> Option<(PickReason, PickContext)> {
+    pub const fn pick_reason(&self) -> Option<(PickReason, PickContext)> {
         match self.details.why {
             Some(why) => Some((why, self.details.scene)),
             None => None,
@@ -111,7 +111,7 @@ impl ConnectionView<'_> {
     }
 
     /// Brokers that failed the client before.
-    pub fn tried(&self) -> &[Tried] {
+    pub fn tried(&self) -> &[FailedAttempt] {
         self.details.tried.as_deref().unwrap_or_default()
     }
 
@@ -143,13 +143,13 @@ impl ConnectionView<'_> {
     }
 
     /// Time since bytes were last forwarded, with a resolution of 250 ms.
-    pub fn quiet(&self) -> Duration {
+    pub fn idle_time(&self) -> Duration {
         let ticks = self.tick.saturating_sub(self.connection.active_at());
-        Clock::TICK * ticks
+        WorkerClock::TICK * ticks
     }
 
     /// How it ended; `None` while it is open.
-    pub const fn ending(&self) -> Option<&Ending> {
+    pub const fn ending(&self) -> Option<&CloseRecord> {
         self.ending
     }
 }

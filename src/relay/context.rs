@@ -1,10 +1,10 @@
 //! What the connections of a listener share.
 
 use super::abuse_tracker::AbuseTracker;
-use super::connection::Origin;
+use super::connection::ConnectionOrigin;
 use super::migration::ConnectionState;
-use super::reactor::event_loop::Clock;
-use super::registry::Registry;
+use super::reactor::event_loop::WorkerClock;
+use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};
 use crate::metrics::{ListenerTallies, RuleTallies};
 use crate::pool::{Pool, Zones};
@@ -16,31 +16,31 @@ use tidegate_wire::server_names::ServerNames;
 use tokio::sync::Semaphore;
 
 /// The contexts of other pools by TLS server name; `None` only while they are built.
-pub type Routes = ServerNames<Option<Arc<Context>>>;
+pub type SniRoutes = ServerNames<Option<Arc<ListenerContext>>>;
 
 /// The same context twice, with other tallies. So the bytes of a connection are counted by zone, and a message costs no more.
 #[derive(Debug)]
-pub struct ByZone {
-    /// Tells the two apart.
+pub struct ZoneContexts {
+    /// Decides which of the two applies.
     pub zones: Zones,
     /// For brokers in the zone of this instance.
-    pub near: Arc<Context>,
+    pub near: Arc<ListenerContext>,
     /// For all others.
-    pub far: Arc<Context>,
+    pub far: Arc<ListenerContext>,
 }
 
-impl ByZone {
+impl ZoneContexts {
     /// The context for connections to a broker.
-    pub fn of(&self, endpoint: EndpointId) -> &Arc<Context> {
+    pub fn of(&self, endpoint: EndpointId) -> &Arc<ListenerContext> {
         if self.zones.is_near(endpoint.addr().ip()) { &self.near } else { &self.far }
     }
 }
 
 /// What all connections of one listener on one worker share.
 #[derive(Debug)]
-pub struct Context {
+pub struct ListenerContext {
     /// The names of listener and pool.
-    pub origin: Arc<Origin>,
+    pub origin: Arc<ConnectionOrigin>,
     /// Read the CONNECT before choosing a broker; `false` forwards bytes unchanged.
     pub parse_mqtt: bool,
     /// Timeouts and limits.
@@ -50,34 +50,34 @@ pub struct Context {
     /// Terminate TLS with this identity.
     pub tls: Option<Arc<tls::Store>>,
     /// Pass TLS through: the client's server name selects one of these contexts. Without a match this one is used.
-    pub routes: Option<Routes>,
+    pub routes: Option<SniRoutes>,
     /// The listener's rules, with the contexts of their pools. Empty in those contexts.
     pub rules: Vec<(Rule, Arc<Self>)>,
-    /// The same listener with the pool that clients go to while this one takes nobody.
+    /// The same listener with the pool that clients go to while this one accepts none.
     pub fallback: Option<Arc<Self>>,
     /// All pools: each may hold the will of a client that now belongs to this one.
     pub all_pools: Arc<[Arc<Pool>]>,
     /// Use TLS towards the brokers.
-    pub outbound: Option<tls::Outbound>,
+    pub outbound: Option<tls::OutboundTls>,
     /// The worker's counters for the listener.
     pub tallies: Arc<ListenerTallies>,
     /// The worker's counters for the rule that leads here.
     pub by_rule: Option<Arc<RuleTallies>>,
     /// What replaces this context once the broker is known, if the pool has zones.
-    pub by_zone: Option<ByZone>,
+    pub by_zone: Option<ZoneContexts>,
     /// The worker's connections.
-    pub registry: Arc<Registry>,
+    pub registry: Arc<ConnectionRegistry>,
     /// The worker's clock.
-    pub clock: Clock,
+    pub clock: WorkerClock,
     /// Limits how many TLS handshakes the worker computes at a time.
     pub handshakes: Arc<Semaphore>,
     /// Counts violations of clients.
-    pub offenders: Arc<AbuseTracker>,
+    pub abuse_tracker: Arc<AbuseTracker>,
     /// Which connections are logged.
     pub access: AccessLog,
 }
 
-impl Context {
+impl ListenerContext {
     /// The context that the first matching rule selects.
     pub(super) fn by_rules(&self, client: &ClientFacts<'_>) -> Option<&Arc<Self>> {
         let mut rules = self.rules.iter();
@@ -85,7 +85,7 @@ impl Context {
     }
 
     /// The context for a client that another process has joined to a broker.
-    pub(super) fn adopting(self: &Arc<Self>, state: &ConnectionState) -> Arc<Self> {
+    pub(super) fn for_adopted(self: &Arc<Self>, state: &ConnectionState) -> Arc<Self> {
         let client = &state.details.facts(state.client);
         let by_name = self.routes.as_ref().and_then(|routes| routes.find(client.sni?)?.as_ref());
         let by_rule = self.by_rules(client);

@@ -1,27 +1,27 @@
 //! What a connection owns from accept to close: its entry in the registry and its counts. Every end is counted and logged here.
 
 use super::access_log;
-use super::busiest::{Visit, WINDOW};
-use super::connection::{Connection, Origin};
-use super::connection_view::Ending;
-use super::context::Context;
-use super::forward::buffered::{Charge, Load};
+use super::busiest::{EndedConnection, WINDOW};
+use super::connection::{Connection, ConnectionOrigin};
+use super::connection_view::CloseRecord;
+use super::context::ListenerContext;
+use super::forward::buffered::{BufferCharge, BufferedBytes};
 use super::forward::direction::DisconnectHint;
-use super::forward::idle::{FOR_EVER, Idle, NO_QUIET};
-use super::forward::position::Position;
-use super::identity::Name;
-use super::migration::{ConnectionState, Framed, MigratedConnection};
+use super::forward::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
+use super::forward::position::RelayPosition;
+use super::identity::NameField;
+use super::migration::{ConnectionState, FramedSides, MigratedConnection};
 use super::reactor::Side;
-use super::reactor::event_loop::Clock;
+use super::reactor::event_loop::WorkerClock;
 use super::settings::AccessLog;
 use crate::close_reason::CloseReason;
 use crate::error_chain::Chain;
 use crate::pool::Slot;
-use crate::pool::client_id_conflicts::Closed;
+use crate::pool::client_id_conflicts::ClosedConnection;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
-use tidegate_tier::admission::violations::Wanted;
+use tidegate_tier::admission::violations::TargetPool;
 use tidegate_tier::endpoint::EndpointId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
@@ -29,20 +29,24 @@ use tokio::time::Instant;
 /// A connection's entry in the registry. Dropping it ends the connection, by default with `Shutdown`, because then the event loop has
 /// stopped.
 #[derive(Debug)]
-pub(super) struct Guard {
-    pub(super) context: Arc<Context>,
+pub(super) struct ConnectionGuard {
+    pub(super) context: Arc<ListenerContext>,
     pub(super) connection: Arc<Connection>,
-    charge: Charge,
-    end: Option<End>,
+    charge: BufferCharge,
+    end: Option<ConnectionEnd>,
     joined: bool,
     /// The client has sent something besides the TLS handshake.
-    spoke: bool,
+    has_sent: bool,
     /// The connection has moved to another process, so this is no end.
-    passed: bool,
+    has_migrated: bool,
 }
 
-impl Guard {
-    pub(super) fn open(context: Arc<Context>, client: SocketAddr, accepted: StdInstant) -> Self {
+impl ConnectionGuard {
+    pub(super) fn open(
+        context: Arc<ListenerContext>,
+        client: SocketAddr,
+        accepted: StdInstant,
+    ) -> Self {
         let connection = context.registry.enter(|waker| {
             let origin = Arc::clone(&context.origin);
             Connection::new(waker, origin, client, accepted, &context.clock)
@@ -51,23 +55,23 @@ impl Guard {
         Self {
             context,
             connection,
-            charge: Charge::default(),
+            charge: BufferCharge::default(),
             end: None,
             joined: false,
-            spoke: false,
-            passed: false,
+            has_sent: false,
+            has_migrated: false,
         }
     }
 
     /// Takes over a connection that another process has joined to a broker.
-    pub(super) fn adopt(context: &Arc<Context>, state: &ConnectionState) -> Self {
+    pub(super) fn adopt(context: &Arc<ListenerContext>, state: &ConnectionState) -> Self {
         let now = Instant::now().into_std();
         let accepted = now.checked_sub(state.age).unwrap_or(now);
-        let context = context.adopting(state);
+        let context = context.for_adopted(state);
         let mut guard = Self::open(context, state.client, accepted);
         let connection = &guard.connection;
         if connection.origin().pool != state.pool {
-            connection.settle(&Arc::new(Origin {
+            connection.set_origin(&Arc::new(ConnectionOrigin {
                 listener: state.listener.clone(),
                 pool: state.pool.clone(),
                 rule: None,
@@ -89,16 +93,16 @@ impl Guard {
         if let Some(class) = class {
             guard.context.tallies.clients[class.index()].add(1);
         }
-        guard.context.pool.crowd().enter();
-        (guard.joined, guard.spoke) = (true, true);
+        guard.context.pool.source_limiter().enter();
+        (guard.joined, guard.has_sent) = (true, true);
         guard
     }
 
     pub(super) fn state(
         &self,
-        position: Position,
-        tail: DisconnectHint,
-        is_owed: bool,
+        position: RelayPosition,
+        disconnect_hint: DisconnectHint,
+        awaits_reply: bool,
         keep_alive_s: Option<u16>,
     ) -> ConnectionState {
         let connection = &self.connection;
@@ -113,38 +117,38 @@ impl Guard {
             age: now.saturating_duration_since(connection.accepted),
             bytes: (connection.from_client.get(), connection.to_client.get()),
             details,
-            idle: Idle {
-                patience: self.context.registry.patience(connection.waker.key),
+            idle: IdleTimeouts {
+                patience: self.context.registry.idle_timeout(connection.waker.key),
                 ask_after: keep_alive_s.map(|seconds| Duration::from_secs(seconds.into())),
             },
-            tail,
-            is_owed,
+            tail: disconnect_hint,
+            is_owed: awaits_reply,
             is_between_packets: position.packets.is_some() && position.is_between(),
-            framed: Framed::from(&position),
+            framed: FramedSides::from(&position),
             position,
         }
     }
 
     /// Sends the connection to another process. Returns it if the queue is full or closed.
-    pub(super) fn pass(&mut self, migrated: MigratedConnection) -> Option<MigratedConnection> {
-        let back = match self.context.registry.pass(migrated) {
+    pub(super) fn migrate(&mut self, migrated: MigratedConnection) -> Option<MigratedConnection> {
+        let back = match self.context.registry.migrate(migrated) {
             None => None,
             Some(TrySendError::Full(migrated)) => Some(migrated),
             Some(TrySendError::Closed(migrated)) => {
-                self.connection.stay();
+                self.connection.cancel_migration();
                 Some(migrated)
             }
         };
-        self.passed = back.is_none();
+        self.has_migrated = back.is_none();
         back
     }
 
-    pub(super) fn answered(&mut self, slot: &Slot, endpoint: EndpointId, took: Duration) {
-        self.connection.settle(&self.context.origin);
+    pub(super) fn record_answer(&mut self, slot: &Slot, endpoint: EndpointId, took: Duration) {
+        self.connection.set_origin(&self.context.origin);
         let mut details = self.connection.details();
         details.endpoint = Some(endpoint);
         details.why = Some(slot.why());
-        details.scene = slot.scene();
+        details.scene = slot.pick_context();
         details.join_ms = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
     }
 
@@ -159,15 +163,15 @@ impl Guard {
         }
     }
 
-    pub(super) fn joined(&mut self) {
+    pub(super) fn record_join(&mut self) {
         self.joined = true;
         self.count_by_zone();
         let pool = &self.context.pool;
-        pool.crowd().enter();
-        if self.context.offenders.is_on() {
+        pool.source_limiter().enter();
+        if self.context.abuse_tracker.is_on() {
             let client = self.connection.details().client(self.connection.peer);
-            let offenders = &self.context.offenders;
-            offenders.note_good(client.ip(), pool.name());
+            let abuse_tracker = &self.context.abuse_tracker;
+            abuse_tracker.record_success(client.ip(), pool.name());
         }
         self.context.tallies.joined.add(1);
         if let Some(by_rule) = &self.context.by_rule {
@@ -192,102 +196,104 @@ impl Guard {
         self.context.tallies.bytes_to_clients.add(bytes as u64);
     }
 
-    pub(super) fn watch(&self, idle: &Idle) {
-        if let Some(first_look) = idle.first_look() {
-            self.watch_for(idle.patience.map_or(FOR_EVER, Clock::ticks), first_look);
+    pub(super) fn watch(&self, idle: &IdleTimeouts) {
+        if let Some(first_check) = idle.first_check() {
+            self.watch_for(idle.patience.map_or(NO_TIMEOUT, WorkerClock::ticks), first_check);
         }
     }
 
-    /// From now on, closes the connection when it has been idle for `patience`.
-    pub(super) fn watch_quiet(&self, patience: Duration) {
-        self.watch_for(Clock::ticks(patience), patience);
+    /// From now on, closes the connection when it has been idle for `timeout`.
+    pub(super) fn close_when_idle(&self, timeout: Duration) {
+        self.watch_for(WorkerClock::ticks(timeout), timeout);
     }
 
     /// Closes the connection after `span`, idle or not.
-    pub(super) fn watch_until(&self, span: Duration) {
-        self.watch_for(NO_QUIET, span);
+    pub(super) fn close_after(&self, span: Duration) {
+        self.watch_for(ZERO_TIMEOUT, span);
     }
 
     /// From now on, sends the client a ping whenever nothing was forwarded for `interval`.
     pub(super) fn watch_ping(&self, interval: Duration) {
-        let Context { clock, registry, .. } = &*self.context;
+        let ListenerContext { clock, registry, .. } = &*self.context;
         let key = self.connection.waker.key;
-        registry.watch_ping(key, Clock::ticks(interval), clock.now());
+        registry.watch_ping(key, WorkerClock::ticks(interval), clock.now());
     }
 
     /// The client is not read for `span`, so its idle time counts from the end of that.
-    pub(super) fn excuse_quiet(&self, span: Duration) {
-        let Context { clock, registry, .. } = &*self.context;
-        let until = clock.now().saturating_add(Clock::ticks(span));
-        registry.excuse_quiet(self.connection.waker.key, until);
+    pub(super) fn postpone_idle(&self, span: Duration) {
+        let ListenerContext { clock, registry, .. } = &*self.context;
+        let until = clock.now().saturating_add(WorkerClock::ticks(span));
+        registry.postpone_idle(self.connection.waker.key, until);
     }
 
-    fn watch_for(&self, patience: u32, first_look: Duration) {
-        let Context { clock, registry, .. } = &*self.context;
-        self.connection.stamp(clock);
-        let at = clock.now().saturating_add(Clock::ticks(first_look));
-        registry.watch_idle(self.connection.waker.key, patience, at);
+    fn watch_for(&self, timeout: u32, first_check: Duration) {
+        let ListenerContext { clock, registry, .. } = &*self.context;
+        self.connection.mark_active(clock);
+        let at = clock.now().saturating_add(WorkerClock::ticks(first_check));
+        registry.watch_idle(self.connection.waker.key, timeout, at);
     }
 
     /// Updates what is buffered for a slow peer. Called on every poll; does nothing if that has not changed.
-    pub(super) fn charge(&mut self, load: Load) {
-        if load == self.charge.load() {
+    pub(super) fn charge(&mut self, buffered: BufferedBytes) {
+        if buffered == self.charge.buffered() {
             return;
         }
-        if load.mark < self.charge.load().mark {
+        if buffered.pending < self.charge.buffered().pending {
             // The slow peer has read something, which counts as activity.
-            self.connection.stamp(&self.context.clock);
+            self.connection.mark_active(&self.context.clock);
         }
-        let Context { clock, registry, .. } = &*self.context;
-        registry.charge(self.connection.waker.key, &mut self.charge, load, clock.now());
+        let ListenerContext { clock, registry, .. } = &*self.context;
+        registry.charge(self.connection.waker.key, &mut self.charge, buffered, clock.now());
     }
 
     /// The same before the join. Small buffers, the usual case, are not counted.
-    pub(super) fn charge_arrival(&mut self, bytes: usize) {
+    pub(super) fn charge_setup(&mut self, bytes: usize) {
         /// A CONNECT without a will or a token, a `ClientHello`.
         const USUAL_BYTES: usize = 2048;
-        self.spoke |= bytes > 0;
+        self.has_sent |= bytes > 0;
         if bytes > USUAL_BYTES {
-            self.charge(Load::new(bytes, bytes));
+            self.charge(BufferedBytes::new(bytes, bytes));
         }
     }
 
     /// All that the client has sent so far belonged to the TLS handshake.
-    pub(super) const fn shook_hands(&mut self) {
-        self.spoke = false;
+    pub(super) const fn record_handshake(&mut self) {
+        self.has_sent = false;
     }
 
     /// Whether a peer has not read any buffered data for `span`.
     pub(super) fn is_slow_for(&self, span: Duration) -> bool {
         let now = self.context.clock.now();
-        self.charge.slow_since().is_some_and(|since| now.wrapping_sub(since) >= Clock::ticks(span))
+        self.charge
+            .slow_since()
+            .is_some_and(|since| now.wrapping_sub(since) >= WorkerClock::ticks(span))
     }
 
     pub(super) fn moved_from_client(&self, bytes: usize) {
-        self.connection.stamp(&self.context.clock);
+        self.connection.mark_active(&self.context.clock);
         self.count_from_client(bytes);
     }
 
     pub(super) fn moved_to_client(&self, bytes: usize) {
-        self.connection.stamp(&self.context.clock);
+        self.connection.mark_active(&self.context.clock);
         self.count_to_client(bytes);
     }
 
     /// The broker closed first: perhaps another client has connected with the same client id.
     pub(super) fn closed_by_broker(&self) {
         let details = self.connection.details();
-        let closed = Closed {
+        let closed = ClosedConnection {
             client: details.client(self.connection.peer),
             accepted: self.connection.accepted,
             at: Instant::now().into_std(),
         };
         if let Some(client_id) = details.client_id.as_deref() {
-            self.context.pool.rivalry().closed(client_id, closed);
+            self.context.pool.conflicts().closed(client_id, closed);
         }
     }
 
     /// Sets the end that is counted and logged on drop.
-    pub(super) fn end_with(&mut self, end: End) {
+    pub(super) fn end_with(&mut self, end: ConnectionEnd) {
         self.end = Some(end);
     }
 
@@ -295,21 +301,21 @@ impl Guard {
         self.end.is_some()
     }
 
-    pub(super) const fn take_end(&mut self) -> Option<End> {
+    pub(super) const fn take_end(&mut self) -> Option<ConnectionEnd> {
         self.end.take()
     }
 
-    fn hold_against_client(&self, end: &End) {
-        // Limits by name say nothing about the address: any client can send any name.
+    fn record_violation(&self, end: &ConnectionEnd) {
+        // Limits by name are no evidence against the address: any client can send any name.
         let is_by_name = matches!(end.reason, CloseReason::SourceRate | CloseReason::SourceLimit);
-        if is_by_name || !self.context.offenders.is_on() {
+        if is_by_name || !self.context.abuse_tracker.is_on() {
             return;
         }
         let details = self.connection.details();
         let client = details.client(self.connection.peer).ip();
         // A balancer's own connections are health checks. They send nothing, or end before a client would send its CONNECT.
         let settings = &self.context.settings;
-        let is_balancers_own = details.told_client.is_none() && settings.is_in_front(client);
+        let is_balancers_own = details.told_client.is_none() && settings.is_trusted_proxy(client);
         if is_balancers_own || settings.is_forwarder(client) {
             return;
         }
@@ -317,49 +323,50 @@ impl Guard {
             let now = Instant::now().into_std();
             now.saturating_duration_since(self.connection.accepted)
         });
-        let Context { offenders, pool, .. } = &*self.context;
-        let wanted = Wanted { pool: pool.name(), has_clients: pool.crowd().has_clients() };
+        let ListenerContext { abuse_tracker, pool, .. } = &*self.context;
+        let target =
+            TargetPool { pool: pool.name(), has_clients: pool.source_limiter().has_clients() };
         if end.reason == CloseReason::PrefaceTimeout && self.was_silent(end) {
-            offenders.note_silence(client, wanted);
+            abuse_tracker.record_silence(client, target);
         } else {
-            offenders.note_end(client, end.reason, details.connack, served, wanted);
+            abuse_tracker.record_end(client, end.reason, details.connack, served, target);
         }
     }
 
     /// The client sent no byte. Balancers and kubelets probe ports like this every few seconds, and some wait until they are closed.
-    fn was_silent(&self, end: &End) -> bool {
+    fn was_silent(&self, end: &ConnectionEnd) -> bool {
         match end.reason {
-            CloseReason::ClientGone => !self.spoke,
-            CloseReason::PrefaceTimeout => !self.spoke && !self.is_inside_header(end),
+            CloseReason::ClientGone => !self.has_sent,
+            CloseReason::PrefaceTimeout => !self.has_sent && !self.is_inside_header(end),
             _ => false,
         }
     }
 
     /// A PROXY header has begun and is incomplete. Its bytes are the balancer's, not the client's.
-    fn is_inside_header(&self, end: &End) -> bool {
+    fn is_inside_header(&self, end: &ConnectionEnd) -> bool {
         let cause = end.cause.as_ref();
         let is_of_header = cause.is_some_and(|cause| cause.to_string().contains("PROXY header"));
-        is_of_header && self.connection.readiness(Side::Client).has_heard()
+        is_of_header && self.connection.readiness(Side::Client).has_received()
     }
 
-    /// A connection that lasted for days says nothing about who connects often.
-    fn note_visit(&self, reason: CloseReason) {
+    /// Counts the connection for the busiest clients, unless it lasted longer than the window: such a client does not connect often.
+    fn record_ended(&self, reason: CloseReason) {
         let connection = &*self.connection;
         let now = Instant::now().into_std();
         if now.saturating_duration_since(connection.accepted) > WINDOW {
             return;
         }
         let details = connection.details();
-        self.context.registry.note_visit(Visit {
+        self.context.registry.record_ended(EndedConnection {
             client_id: details.client_id.as_deref(),
-            user: details.identity.get(Name::User),
+            user: details.identity.get(NameField::User),
             address: details.client(connection.peer).ip(),
             reason,
             bytes: connection.from_client.get() + connection.to_client.get(),
         });
     }
 
-    fn log(&self, end: &End) {
+    fn log(&self, end: &ConnectionEnd) {
         let in_order = match end.reason {
             CloseReason::ClientClosed | CloseReason::EndpointClosed | CloseReason::HealthCheck => {
                 true
@@ -375,17 +382,17 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let context = Arc::clone(&self.context);
-        self.connection.settle(&context.origin);
+        self.connection.set_origin(&context.origin);
         context.tallies.open.sub(1);
         if self.joined {
             context.tallies.joined.sub(1);
             if let Some(by_rule) = &context.by_rule {
                 by_rule.joined.sub(1);
             }
-            context.pool.crowd().leave();
+            context.pool.source_limiter().leave();
             let details = self.connection.details();
             if let Some(class) = details.class() {
                 context.tallies.clients[class.index()].sub(1);
@@ -394,7 +401,7 @@ impl Drop for Guard {
             context.pool.remember(client, details.client_id.as_deref());
         }
         let key = self.connection.waker.key;
-        if self.passed {
+        if self.has_migrated {
             context.registry.leave(key, &mut self.charge, None);
             return;
         }
@@ -404,15 +411,15 @@ impl Drop for Guard {
             None => CloseReason::Shutdown.into(),
         });
         // Probes of balancers would push all others out of the list of ended connections.
-        let is_worth_it = end.reason != CloseReason::HealthCheck && !self.was_silent(&end);
-        self.hold_against_client(&end);
+        let should_record = end.reason != CloseReason::HealthCheck && !self.was_silent(&end);
+        self.record_violation(&end);
         let listener = &self.connection.origin().listener;
         let client = self.connection.details().client(self.connection.peer).ip();
-        context.registry.note_refused(client, end.reason, listener);
-        if is_worth_it {
-            self.note_visit(end.reason);
+        context.registry.record_refusal(client, end.reason, listener);
+        if should_record {
+            self.record_ended(end.reason);
         }
-        let ending = is_worth_it.then(|| Ending {
+        let ending = should_record.then(|| CloseRecord {
             reason: end.reason,
             cause: end.cause.as_ref().map(|cause| Chain(cause.as_ref()).to_string().into()),
             at: Instant::now().into_std(),
@@ -424,12 +431,12 @@ impl Drop for Guard {
 }
 
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct ConnectionEnd {
     pub(super) reason: CloseReason,
     pub(super) cause: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
-impl End {
+impl ConnectionEnd {
     pub(super) fn with(
         reason: CloseReason,
         cause: impl Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -438,13 +445,13 @@ impl End {
     }
 }
 
-impl From<CloseReason> for End {
+impl From<CloseReason> for ConnectionEnd {
     fn from(reason: CloseReason) -> Self {
         Self { reason, cause: None }
     }
 }
 
 /// An internal error. The panic itself has been logged.
-pub(super) fn panicked() -> End {
-    End::with(CloseReason::Internal, "its code panicked")
+pub(super) fn panicked() -> ConnectionEnd {
+    ConnectionEnd::with(CloseReason::Internal, "its code panicked")
 }

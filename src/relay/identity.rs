@@ -4,10 +4,10 @@ use crate::client_query::{NAME_BYTES, beginning};
 
 /// User name, and names from TLS and the WebSocket upgrade. Most clients have one or none, so all share one allocation.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct Identity(Option<Box<str>>);
+pub(super) struct ClientNames(Option<Box<str>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub(super) enum NameField {
     /// From the CONNECT.
     User,
     /// The common name of the client's certificate.
@@ -23,33 +23,33 @@ pub(super) enum Name {
 }
 
 /// Separates the names. Neither MQTT strings (3.1.1 §1.5.3) nor host names contain it.
-const BETWEEN: char = '\0';
+const SEPARATOR: char = '\0';
 
-/// What browsers send after that is of little use.
+/// Longest user agent that is kept. The rest of what browsers send is of little use.
 const AGENT_BYTES: usize = 64;
 
 const NAMES: usize = 6;
 
-impl Identity {
-    pub(super) fn set(&mut self, name: Name, text: &str) {
-        let bytes_max = if name == Name::Agent { AGENT_BYTES } else { NAME_BYTES };
-        let text = beginning(text, bytes_max).replace(BETWEEN, " ");
+impl ClientNames {
+    pub(super) fn set(&mut self, name: NameField, text: &str) {
+        let bytes_max = if name == NameField::Agent { AGENT_BYTES } else { NAME_BYTES };
+        let text = beginning(text, bytes_max).replace(SEPARATOR, " ");
         if text.is_empty() {
             return;
         }
         let mut names: [&str; NAMES] = Default::default();
         let held = self.0.as_deref().unwrap_or_default();
-        for (place, name) in names.iter_mut().zip(held.split(BETWEEN)) {
-            *place = name;
+        for (slot, name) in names.iter_mut().zip(held.split(SEPARATOR)) {
+            *slot = name;
         }
         names[name as usize] = &text;
-        let joined = names.join(BETWEEN.encode_utf8(&mut [0; 4]));
-        self.0 = Some(joined.trim_end_matches(BETWEEN).into());
+        let joined = names.join(SEPARATOR.encode_utf8(&mut [0; 4]));
+        self.0 = Some(joined.trim_end_matches(SEPARATOR).into());
     }
 
-    pub(super) fn get(&self, name: Name) -> Option<&str> {
+    pub(super) fn get(&self, name: NameField) -> Option<&str> {
         let names = self.0.as_deref()?;
-        let text = names.split(BETWEEN).nth(name as usize)?;
+        let text = names.split(SEPARATOR).nth(name as usize)?;
         (!text.is_empty()).then_some(text)
     }
 }
@@ -60,15 +60,15 @@ mod tests {
 
     #[test]
     fn names_are_kept_apart_whatever_is_in_them() {
-        let mut identity = Identity::default();
-        assert_eq!(identity.get(Name::User), None);
-        identity.set(Name::Server, "mqtt.example");
-        identity.set(Name::Certificate, "meter\x007");
-        identity.set(Name::User, "");
-        assert_eq!(identity.get(Name::User), None);
-        identity.set(Name::User, &"\u{fc}".repeat(100));
-        assert_eq!(identity.get(Name::User), Some(&*"\u{fc}".repeat(64)));
-        assert_eq!(identity.get(Name::Certificate), Some("meter 7"));
-        assert_eq!(identity.get(Name::Server), Some("mqtt.example"));
+        let mut identity = ClientNames::default();
+        assert_eq!(identity.get(NameField::User), None);
+        identity.set(NameField::Server, "mqtt.example");
+        identity.set(NameField::Certificate, "meter\x007");
+        identity.set(NameField::User, "");
+        assert_eq!(identity.get(NameField::User), None);
+        identity.set(NameField::User, &"\u{fc}".repeat(100));
+        assert_eq!(identity.get(NameField::User), Some(&*"\u{fc}".repeat(64)));
+        assert_eq!(identity.get(NameField::Certificate), Some("meter 7"));
+        assert_eq!(identity.get(NameField::Server), Some("mqtt.example"));
     }
 }

@@ -1,9 +1,9 @@
 //! New work for an event loop, from its own thread or another: accepted connections, migrated ones and tasks.
 
-use super::context::Context;
+use super::context::ListenerContext;
 use super::migration::MigratedConnection;
 use super::reactor::background::Background;
-use super::registry::Registry;
+use super::registry::ConnectionRegistry;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// An accepted connection.
 #[derive(Debug)]
-pub struct Accepted<P> {
+pub struct AcceptedConnection<P> {
     /// The shared context of its listener, on the worker that will serve it.
-    pub context: Arc<Context>,
+    pub context: Arc<ListenerContext>,
     /// Non-blocking.
     pub socket: TcpStream,
     /// The other end of the socket.
@@ -27,9 +27,9 @@ pub struct Accepted<P> {
 
 /// A connection that another process has joined to a broker.
 #[derive(Debug)]
-pub struct Adopted<P> {
-    /// As in [`Accepted`].
-    pub context: Arc<Context>,
+pub struct AdoptedConnection<P> {
+    /// As in [`AcceptedConnection`].
+    pub context: Arc<ListenerContext>,
     /// The connection with its state.
     pub migrated: MigratedConnection,
     /// Dropped when the connection ends.
@@ -37,33 +37,33 @@ pub struct Adopted<P> {
 }
 
 /// A task that runs beside the connections on the worker's thread.
-pub type Task = Pin<Box<dyn Future<Output = ()>>>;
+pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Creates a task on the thread where it will run.
-pub type MakeTask = Box<dyn FnOnce(Arc<Background>) -> Task + Send>;
+pub type MakeTask = Box<dyn FnOnce(Arc<Background>) -> LocalTask + Send>;
 
 pub(super) enum Work<P> {
-    Serve(Accepted<P>),
-    Adopt(Box<Adopted<P>>),
+    Serve(AcceptedConnection<P>),
+    Adopt(Box<AdoptedConnection<P>>),
     Run(MakeTask),
 }
 
 /// The queue of new work for one worker.
-pub struct Inbox<P> {
+pub struct WorkerInbox<P> {
     waiting: Mutex<VecDeque<Work<P>>>,
     /// Length of the queue, readable without the lock.
     count: AtomicUsize,
-    registry: Arc<Registry>,
+    registry: Arc<ConnectionRegistry>,
 }
 
-impl<P> Inbox<P> {
+impl<P> WorkerInbox<P> {
     /// Creates the queue for the worker with this registry.
-    pub const fn new(registry: Arc<Registry>) -> Self {
+    pub const fn new(registry: Arc<ConnectionRegistry>) -> Self {
         Self { waiting: Mutex::new(VecDeque::new()), count: AtomicUsize::new(0), registry }
     }
 
     /// The worker's connections, without those in the queue.
-    pub const fn registry(&self) -> &Arc<Registry> {
+    pub const fn registry(&self) -> &Arc<ConnectionRegistry> {
         &self.registry
     }
 
@@ -78,12 +78,12 @@ impl<P> Inbox<P> {
     }
 
     /// Adds a connection and wakes the worker.
-    pub fn serve(&self, accepted: Accepted<P>) {
+    pub fn serve(&self, accepted: AcceptedConnection<P>) {
         self.push(Work::Serve(accepted));
     }
 
     /// Adds a connection from another process and wakes the worker.
-    pub fn adopt(&self, adopted: Adopted<P>) {
+    pub fn adopt(&self, adopted: AdoptedConnection<P>) {
         self.push(Work::Adopt(Box::new(adopted)));
     }
 
@@ -93,7 +93,7 @@ impl<P> Inbox<P> {
     }
 
     /// Takes the oldest accepted connection after the event loop has ended. Drops tasks and connections from other processes.
-    pub fn abandon(&self) -> Option<Accepted<P>> {
+    pub fn abandon(&self) -> Option<AcceptedConnection<P>> {
         loop {
             if let Work::Serve(accepted) = self.pop()? {
                 return Some(accepted);
@@ -106,7 +106,7 @@ impl<P> Inbox<P> {
         waiting.push_back(work);
         self.count.store(waiting.len(), Relaxed);
         drop(waiting);
-        self.registry.reactor().rouse();
+        self.registry.reactor().notify();
     }
 
     pub(super) fn pop(&self) -> Option<Work<P>> {
@@ -120,7 +120,7 @@ impl<P> Inbox<P> {
     }
 }
 
-impl<P> fmt::Debug for Inbox<P> {
+impl<P> fmt::Debug for WorkerInbox<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inbox").field("waiting", &self.len()).finish_non_exhaustive()
     }

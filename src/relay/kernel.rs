@@ -11,32 +11,32 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 /// Unanswered keepalive probes after which a peer counts as dead.
-const QUESTIONS: u32 = 3;
+const PROBES: u32 = 3;
 
 /// Size of the receive buffer in sixteenths of `socket_buffer`; the kernel adds as much again for its own bookkeeping. Brokers are near:
 /// with a round trip of 1 ms, 208 KiB allow 200 MB/s per connection.
 const RECEIVED_PARTS: usize = 13;
 
-/// Sends the first keepalive probe after `quiet`, and the next ones at intervals of a sixth of that (1 s to 60 s). Unacknowledged data has
-/// the same time limit, so a dead peer is found after `quiet` and three intervals, whatever was sent.
+/// Sends the first keepalive probe after `idle`, and the next ones at intervals of a sixth of that (1 s to 60 s). Unacknowledged data has
+/// the same time limit, so a dead peer is found after `idle` and three intervals, whatever was sent.
 ///
 /// On Linux the user timeout (RFC 5482) overrides the number of probes (`tcp_keepalive_timer`), so it ends when the last probe has gone
 /// unanswered. If it were shorter, one lost packet could close a connection.
-pub fn keep_alive(socket: impl AsFd, quiet: Duration) -> io::Result<()> {
-    let between = (quiet / 6).clamp(Duration::from_secs(1), Duration::from_secs(60));
+pub fn keep_alive(socket: impl AsFd, idle: Duration) -> io::Result<()> {
+    let interval = (idle / 6).clamp(Duration::from_secs(1), Duration::from_secs(60));
     set_socket_keepalive(&socket, true)?;
-    set_tcp_keepidle(&socket, quiet)?;
-    set_tcp_keepintvl(&socket, between)?;
-    set_tcp_keepcnt(&socket, QUESTIONS)?;
-    let dead_after = quiet + between * QUESTIONS;
+    set_tcp_keepidle(&socket, idle)?;
+    set_tcp_keepintvl(&socket, interval)?;
+    set_tcp_keepcnt(&socket, PROBES)?;
+    let dead_after = idle + interval * PROBES;
     set_tcp_user_timeout(&socket, u32::try_from(dead_after.as_millis()).unwrap_or(u32::MAX))?;
     Ok(())
 }
 
 /// Reverts [`keep_alive`].
-pub fn no_keep_alive(socket: impl AsFd) -> io::Result<()> {
+pub fn disable_keep_alive(socket: impl AsFd) -> io::Result<()> {
     set_socket_keepalive(&socket, false)?;
-    forget_user_timeout(socket)
+    clear_user_timeout(socket)
 }
 
 /// For connections with bulk transfers.
@@ -64,7 +64,7 @@ pub(super) struct PeerClose {
     /// How long ago the last bytes were sent from here. If there were none, since the connection was opened.
     pub(super) since_sent: Duration,
     /// How long ago its last segment came: its FIN.
-    pub(super) since_heard: Duration,
+    pub(super) since_received: Duration,
 }
 
 impl PeerClose {
@@ -78,7 +78,7 @@ impl PeerClose {
         Ok(matches!(state, CLOSE | CLOSE_WAIT).then(|| Self {
             is_reset: state == CLOSE,
             since_sent: Duration::from_millis(last_sent_ms.into()),
-            since_heard: Duration::from_millis(last_ack_received_ms.into()),
+            since_received: Duration::from_millis(last_ack_received_ms.into()),
         }))
     }
 }
@@ -90,7 +90,7 @@ pub(super) fn acknowledge(socket: impl AsFd) -> io::Result<()> {
 
 /// Disables the user timeout, so that tidegate detects dead peers itself. The kernel also counts the time in which a small window fills up
 /// again and again (`tcp_ack_probe` resets the timer only if there is room for the whole next segment), so it would close slow readers.
-pub(super) fn forget_user_timeout(socket: impl AsFd) -> io::Result<()> {
+pub(super) fn clear_user_timeout(socket: impl AsFd) -> io::Result<()> {
     Ok(set_tcp_user_timeout(socket, 0)?)
 }
 

@@ -1,14 +1,14 @@
 //! A joined connection on its way to another process: its two sockets and its state.
 //!
 //! It moves between two reads, when everything that was read has been forwarded. Unread data stays in the kernel, so neither client nor
-//! broker notices. Its [`Position`] lets the other process continue inside a packet or frame. TLS state cannot be moved, so connections
-//! with TLS stay.
+//! broker notices. Its [`RelayPosition`] lets the other process continue inside a packet or frame. TLS state cannot be moved, so
+//! connections with TLS stay.
 
-use super::admission::CountsFor;
+use super::admission::CountedSource;
 use super::connection::Details;
 use super::forward::direction::DisconnectHint;
-use super::forward::idle::Idle;
-use super::forward::position::{InFrames, Position};
+use super::forward::idle::IdleTimeouts;
+use super::forward::position::{FramingPosition, RelayPosition};
 use crate::pool::{PickContext, PickReason, Slot};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -28,12 +28,12 @@ pub struct MigratedConnection {
     /// Its slot at the broker, as long as this process counts it.
     pub slot: Slot,
     /// Counts it as open in this process as long as it may come back.
-    pub(super) counted: Option<Counted>,
+    pub(super) counted: Option<MigrationGuard>,
 }
 
 /// Counts one connection of a worker that is being moved.
 #[derive(Debug)]
-pub(super) struct Counted(Arc<AtomicUsize>);
+pub(super) struct MigrationGuard(Arc<AtomicUsize>);
 
 impl MigratedConnection {
     /// A connection that has arrived from another process.
@@ -42,14 +42,14 @@ impl MigratedConnection {
     }
 }
 
-impl Counted {
+impl MigrationGuard {
     pub(super) fn new(count: &Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Relaxed);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for Counted {
+impl Drop for MigrationGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -78,37 +78,37 @@ pub struct ConnectionState {
     pub client: SocketAddr,
     /// The limits that it counted towards in the old process.
     #[serde(default)]
-    pub counts_for: Vec<CountsFor>,
+    pub counts_for: Vec<CountedSource>,
     pub(super) age: Duration,
     /// From the client, and to it.
     pub(super) bytes: (u64, u64),
     pub(super) details: Details,
-    pub(super) idle: Idle,
+    pub(super) idle: IdleTimeouts,
     pub(super) tail: DisconnectHint,
     pub(super) is_owed: bool,
     /// Its packets are being followed, and both sides are between two packets. Releases that do not read `position` use only this.
     pub(super) is_between_packets: bool,
-    pub(super) framed: Framed,
+    pub(super) framed: FramedSides,
     /// Releases that do not write this only move connections between packets and frames.
     #[serde(default)]
-    pub(super) position: Position,
+    pub(super) position: RelayPosition,
 }
 
 /// Which sides use WebSocket frames.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Framed {
+pub(super) struct FramedSides {
     pub(super) client: bool,
     /// The client uses MQTT 5.0.
     pub(super) client_has_goodbyes: bool,
     pub(super) broker: bool,
 }
 
-impl From<&Position> for Framed {
-    fn from(position: &Position) -> Self {
+impl From<&RelayPosition> for FramedSides {
+    fn from(position: &RelayPosition) -> Self {
         let client = position.client.as_ref();
         Self {
             client: client.is_some(),
-            client_has_goodbyes: client.is_some_and(InFrames::has_goodbyes),
+            client_has_goodbyes: client.is_some_and(FramingPosition::has_goodbyes),
             broker: position.broker.is_some(),
         }
     }
@@ -117,8 +117,8 @@ impl From<&Position> for Framed {
 impl ConnectionState {
     /// The broker that serves it, why it was chosen, and the load at that time.
     pub fn choice(&self) -> Option<(EndpointId, PickReason, PickContext)> {
-        let Details { endpoint, why, scene, .. } = self.details;
-        Some((endpoint?, why?, scene))
+        let Details { endpoint, why, scene: pick_context, .. } = self.details;
+        Some((endpoint?, why?, pick_context))
     }
 }
 
@@ -128,10 +128,10 @@ mod tests {
 
     #[test]
     fn a_release_without_zones_understands_why_a_broker_was_picked() {
-        let said = serde_json::to_string(&PickReason::OwnZone).unwrap();
-        assert_eq!(said, r#""LeastConnections""#);
+        let json = serde_json::to_string(&PickReason::OwnZone).unwrap();
+        assert_eq!(json, r#""LeastConnections""#);
         assert_eq!(
-            serde_json::from_str::<PickReason>(&said).unwrap(),
+            serde_json::from_str::<PickReason>(&json).unwrap(),
             PickReason::LeastConnections
         );
     }
@@ -139,12 +139,12 @@ mod tests {
     /// From the first release: a WebSocket client with packet limits.
     #[test]
     fn a_release_without_positions_is_understood() {
-        let said = r#"{"listener":"ws","pool":"b","client":"127.0.0.1:55534","counts_for":[],"age":{"secs":0,"nanos":26606239},
+        let json = r#"{"listener":"ws","pool":"b","client":"127.0.0.1:55534","counts_for":[],"age":{"secs":0,"nanos":26606239},
             "bytes":[17,5],"details":{"told_client":null,"client_id":"w1","level":5,"identity":"\u0000\u0000\u0000/mqtt",
             "endpoint":"127.0.0.11:1883","why":"OnlyOne","scene":{"there":0,"mean":0.0},"tried":null,"join_ms":1,"keep_alive_s":60,
             "attempts":1,"connack":null},"idle":{"patience":null,"ask_after":{"secs":60,"nanos":0}},"tail":"Anything","is_owed":false,
             "is_between_packets":true,"framed":{"client":true,"client_has_goodbyes":true,"broker":false}}"#;
-        let state: ConnectionState = serde_json::from_str(said).unwrap();
+        let state: ConnectionState = serde_json::from_str(json).unwrap();
         assert!(state.is_between_packets && state.framed.client_has_goodbyes);
         assert!(state.position.is_between() && state.position.client.is_none());
     }

@@ -6,8 +6,8 @@
 //! `migration` moves one to another process.
 //!
 //! Invariants: a connection is one state machine. While idle it holds nothing but its struct. Every end has one
-//! [`CloseReason`](crate::close_reason::CloseReason), counted and logged in `guard::Guard` only. The files of this module have no import
-//! cycles.
+//! [`CloseReason`](crate::close_reason::CloseReason), counted and logged in `guard::ConnectionGuard` only. The files of this module have no
+//! import cycles.
 
 mod abuse_tracker;
 mod access_log;
@@ -30,18 +30,18 @@ mod session;
 mod settings;
 
 pub use abuse_tracker::AbuseTracker;
-pub use admission::{Admission, CountsFor, Excess};
-pub use connection::{Origin, Tried};
-pub use connection_view::{ChosenConnection, ConnectionView, Ending};
-pub use context::{ByZone, Context, Routes};
+pub use admission::{Admission, CountedSource, NameLimitExceeded};
+pub use connection::{ConnectionOrigin, FailedAttempt};
+pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
+pub use context::{ListenerContext, SniRoutes, ZoneContexts};
 pub use forward::buffered::BufferBudget;
 pub use forward::position::POSITION_LAYOUT;
-pub use inbox::{Accepted, Adopted, Inbox, MakeTask, Task};
-pub use kernel::{bound_unsent, keep_alive, no_keep_alive};
+pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
+pub use kernel::{bound_unsent, disable_keep_alive, keep_alive};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
 pub use reactor::background::Background;
-pub use reactor::event_loop::Clock;
 pub use reactor::event_loop::EventLoop;
-pub use registry::{MigrationSink, Registry};
+pub use reactor::event_loop::WorkerClock;
+pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{AccessLog, IdleRule, MqttRules, Settings};
-pub use settings::{Forwarded, WebSocket};
+pub use settings::{ForwardedSettings, WebSocketSettings};

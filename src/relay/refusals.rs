@@ -10,7 +10,7 @@ use tidegate_tier::admission::source_table::SourceTable;
 use tidegate_tier::admission::{Prefixes, SourceKey};
 use tidegate_wire::network::Network;
 
-const REMEMBERED: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 
 /// Rows of eight sources: 768 KiB.
 const ROWS: usize = 2048;
@@ -31,7 +31,7 @@ struct Record {
 
 /// The refusals of one source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RefusalSummary {
     /// The last address that was refused.
     pub client: IpAddr,
     /// The listener of the last refusal.
@@ -46,7 +46,7 @@ pub struct Refusal {
     pub last: Duration,
 }
 
-impl Refusal {
+impl RefusalSummary {
     /// Adds the record of another worker for the same source.
     pub fn add(&mut self, other: &Self) {
         let (count, first) = (self.count.saturating_add(other.count), self.first.max(other.first));
@@ -59,14 +59,14 @@ impl Refusal {
 
 /// The refusals of one worker, see the module.
 #[derive(Debug)]
-pub struct Refused {
+pub struct RefusalTable {
     key: SourceKey,
     began: Instant,
     sources: SourceTable<Record>,
     listeners: Vec<String>,
 }
 
-impl Refused {
+impl RefusalTable {
     /// Starts empty. Clients must not know the seed.
     pub fn new(seed: u64, now: Instant) -> Self {
         Self {
@@ -94,19 +94,19 @@ impl Refused {
     }
 
     /// Records a refusal.
-    pub fn note(&mut self, client: IpAddr, reason: CloseReason, listener: &str, now: Instant) {
+    pub fn record(&mut self, client: IpAddr, reason: CloseReason, listener: &str, now: Instant) {
         let now_ms = self.ms(now);
         let client = client.to_canonical();
         let source = self.key.address(client, SOURCE);
-        let Some(place) = self.sources.take(source, now_ms) else {
+        let Some(entry) = self.sources.take(source, now_ms) else {
             return;
         };
-        let (first_ms, count) = match place.what {
-            Record { first_ms, count, .. } if place.held_until_ms > now_ms => (first_ms, count),
+        let (first_ms, count) = match entry.value {
+            Record { first_ms, count, .. } if entry.held_until_ms > now_ms => (first_ms, count),
             _ => (now_ms, 0),
         };
-        place.held_until_ms = now_ms.saturating_add(ms(REMEMBERED));
-        place.what = Record {
+        entry.held_until_ms = now_ms.saturating_add(ms(RETENTION));
+        entry.value = Record {
             client: Some(client),
             reason: Some(reason),
             listener: position(&mut self.listeners, listener),
@@ -116,21 +116,25 @@ impl Refused {
     }
 
     /// The refusals from a network, in no particular order.
-    pub fn of(&self, network: Network, now: Instant) -> impl Iterator<Item = Refusal> {
+    pub fn in_network(
+        &self,
+        network: Network,
+        now: Instant,
+    ) -> impl Iterator<Item = RefusalSummary> {
         let now_ms = self.ms(now);
-        let held = self.sources.places();
-        let held = held.filter(move |place| place.held_until_ms > now_ms);
-        held.filter_map(move |place| {
-            let Record { client, reason, listener, count, first_ms } = place.what;
+        let held = self.sources.slots();
+        let held = held.filter(move |entry| entry.held_until_ms > now_ms);
+        held.filter_map(move |entry| {
+            let Record { client, reason, listener, count, first_ms } = entry.value;
             let client = client?;
-            let source = Network::around(client, SOURCE.v4, SOURCE.v6);
-            if !network.touches(source) {
+            let source = Network::containing(client, SOURCE.v4, SOURCE.v6);
+            if !network.overlaps(source) {
                 return None;
             }
-            let last_ms = place.held_until_ms - ms(REMEMBERED);
+            let last_ms = entry.held_until_ms - ms(RETENTION);
             let ago = |ms| Duration::from_millis(now_ms.saturating_sub(ms));
             let listener = self.listeners.get(usize::from(listener));
-            Some(Refusal {
+            Some(RefusalSummary {
                 client,
                 listener: listener.cloned().unwrap_or_default(),
                 reason: reason?,
@@ -169,19 +173,19 @@ mod tests {
         std::net::Ipv4Addr::from_bits(bits).into()
     }
 
-    fn find(refused: &Refused, network: &str, now: Instant) -> Vec<Refusal> {
-        refused.of(network.parse().unwrap(), now).collect()
+    fn find(refused: &RefusalTable, network: &str, now: Instant) -> Vec<RefusalSummary> {
+        refused.in_network(network.parse().unwrap(), now).collect()
     }
 
     #[test]
     fn a_source_is_one_record_until_ten_minutes_after_its_last_refusal() {
         let start = Instant::now();
-        let mut refused = Refused::new(7, start);
+        let mut refused = RefusalTable::new(7, start);
         let at = |seconds| start + Duration::from_secs(seconds);
         let client = "2001:db8::1".parse().unwrap();
-        refused.note(client, CloseReason::SourceRate, "mqtt", at(0));
-        refused.note(client, CloseReason::Banned, "mqtts", at(300));
-        let expected = Refusal {
+        refused.record(client, CloseReason::SourceRate, "mqtt", at(0));
+        refused.record(client, CloseReason::Banned, "mqtts", at(300));
+        let expected = RefusalSummary {
             client,
             listener: "mqtts".into(),
             reason: CloseReason::Banned,
@@ -195,23 +199,23 @@ mod tests {
         }
         assert_eq!(find(&refused, "2001:db8:1::1", at(899)), []);
         assert_eq!(find(&refused, "2001:db8::1", at(900)), []);
-        refused.note(client, CloseReason::Banned, "mqtt", at(1000));
+        refused.record(client, CloseReason::Banned, "mqtt", at(1000));
         assert_eq!(find(&refused, "2001:db8::1", at(1000))[0].count, 1);
     }
 
     #[test]
-    fn a_flood_pushes_nobody_out_and_takes_no_memory() {
+    fn a_flood_evicts_no_record_and_takes_no_more_memory() {
         let start = Instant::now();
-        let mut refused = Refused::new(7, start);
+        let mut refused = RefusalTable::new(7, start);
         let memory = refused.sources.bytes();
         assert!(memory <= 768 * 1024, "{memory}");
         let client = address(0x0a00_0001);
-        refused.note(client, CloseReason::AddressLimit, "mqtt", start);
+        refused.record(client, CloseReason::AddressLimit, "mqtt", start);
         let mut rng = fastrand::Rng::with_seed(1);
         for step in 0..1_000_000 {
             let now = start + Duration::from_micros(step * 500);
-            let stranger = address(rng.u32(0x0b00_0000..));
-            refused.note(stranger, CloseReason::Banned, "mqtt", now);
+            let other = address(rng.u32(0x0b00_0000..));
+            refused.record(other, CloseReason::Banned, "mqtt", now);
         }
         let now = start + Duration::from_secs(599);
         assert_eq!(find(&refused, "10.0.0.1", now).len(), 1);

@@ -1,16 +1,16 @@
 //! The connections of one worker, for the rest of the process to list and close.
 
-use super::connection::{Connection, Origin};
-use super::connection_view::{ChosenConnection, ConnectionView, Ending};
-use super::forward::buffered::{BufferBudget, Charge, Load, Slow};
-use super::forward::idle::{self, FOR_EVER, IdleWatch};
-use super::migration::{Counted, MigratedConnection};
+use super::connection::{Connection, ConnectionOrigin};
+use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView};
+use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
+use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
+use super::migration::{MigratedConnection, MigrationGuard};
 use super::reactor::Reactor;
-use super::reactor::event_loop::Clock;
+use super::reactor::event_loop::WorkerClock;
 use super::reactor::waker::Waker;
 use crate::close_reason::CloseReason;
-use crate::relay::busiest::{Busiest, Visit, Visits};
-use crate::relay::refusals::{Refusal, Refused};
+use crate::relay::busiest::{BusiestClients, ConnectStats, EndedConnection};
+use crate::relay::refusals::{RefusalSummary, RefusalTable};
 use parking_lot::Mutex;
 use slab::Slab;
 use std::collections::VecDeque;
@@ -26,20 +26,20 @@ use tokio::time::Instant;
 
 /// All connections of one worker.
 #[derive(Debug)]
-pub struct Registry {
+pub struct ConnectionRegistry {
     table: Mutex<Table>,
     open: Arc<AtomicUsize>,
     /// Connections were marked for closing to free memory; the event loop polls them first.
     has_shed: AtomicBool,
     is_leaving: AtomicBool,
     /// The process that takes over connections can continue inside packets and frames.
-    passes_positions: AtomicBool,
+    supports_positions: AtomicBool,
     reactor: Arc<Reactor>,
     buffers: Arc<BufferBudget>,
     /// Clients that this worker refused; created with the first one.
-    refused: Mutex<Option<Refused>>,
-    /// Who connected most often; created with the first connection that ended.
-    busiest: Mutex<Option<Busiest>>,
+    refused: Mutex<Option<RefusalTable>>,
+    /// The clients that connected most often; created with the first connection that ended.
+    busiest: Mutex<Option<BusiestClients>>,
 }
 
 /// Locked when a connection changes state, and to list or close connections. Valid after every statement: a panic in a connection must not
@@ -48,15 +48,15 @@ pub struct Registry {
 struct Table {
     connections: Slab<Arc<Connection>>,
     /// How many of them are marked for closing.
-    told: usize,
+    closing: usize,
     idle: IdleWatch,
     pings: IdleWatch,
-    slow: Slow,
+    slow: SlowQueue,
     shed: Vec<u32>,
     /// The last connections that ended, oldest first.
-    ended: VecDeque<(Arc<Connection>, Ending)>,
+    ended: VecDeque<(Arc<Connection>, CloseRecord)>,
     /// Sends connections to another process.
-    porter: Option<mpsc::Sender<MigratedConnection>>,
+    migration_tx: Option<mpsc::Sender<MigratedConnection>>,
 }
 
 /// Sends connections to the process that takes over.
@@ -65,36 +65,36 @@ pub struct MigrationSink {
     /// Its capacity limits how many connections can wait.
     pub to: mpsc::Sender<MigratedConnection>,
     /// That process has our [`super::POSITION_LAYOUT`], so connections can move in the middle of a packet.
-    pub passes_positions: bool,
+    pub supports_positions: bool,
 }
 
 /// Connections per lock: clients of a worker must not wait until a hundred thousand have been visited.
 const BATCH: usize = 1024;
 
 /// The same where something is copied for each connection.
-const LOOKS: usize = 128;
+const VIEW_BATCH: usize = 128;
 
 /// Closed connections that are remembered, over all workers.
 const ENDED_MAX: usize = 4096;
 
-impl Registry {
+impl ConnectionRegistry {
     /// Creates an empty registry. All workers of the instance share `buffers`. Fails if the system has no descriptor for a reactor.
     pub fn new(buffers: Arc<BufferBudget>) -> io::Result<Self> {
         Ok(Self {
             table: Mutex::new(Table {
                 connections: Slab::new(),
-                told: 0,
+                closing: 0,
                 idle: IdleWatch::default(),
                 pings: IdleWatch::default(),
-                slow: Slow::new(Arc::clone(&buffers)),
+                slow: SlowQueue::new(Arc::clone(&buffers)),
                 shed: Vec::new(),
                 ended: VecDeque::new(),
-                porter: None,
+                migration_tx: None,
             }),
             open: Arc::default(),
             has_shed: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
-            passes_positions: AtomicBool::new(false),
+            supports_positions: AtomicBool::new(false),
             reactor: Arc::new(Reactor::new()?),
             buffers,
             refused: Mutex::default(),
@@ -111,12 +111,12 @@ impl Registry {
     }
 
     /// Counts a connection that has left the registry and may come back.
-    pub(super) fn count_one(&self) -> Counted {
-        Counted::new(&self.open)
+    pub(super) fn count_migrating(&self) -> MigrationGuard {
+        MigrationGuard::new(&self.open)
     }
 
     /// The instance will shut down: listeners answer health checks accordingly from now on.
-    pub fn leave_soon(&self) {
+    pub fn announce_shutdown(&self) {
         self.is_leaving.store(true, Relaxed);
     }
 
@@ -130,95 +130,103 @@ impl Registry {
     }
 
     /// Records a client that was refused, if the reason is of interest to operators.
-    pub(super) fn note_refused(&self, client: IpAddr, reason: CloseReason, listener: &str) {
-        if Refused::is_refusal(reason) {
+    pub(super) fn record_refusal(&self, client: IpAddr, reason: CloseReason, listener: &str) {
+        if RefusalTable::is_refusal(reason) {
             let now = Instant::now().into_std();
             let mut refused = self.refused.lock();
-            let refused = refused.get_or_insert_with(|| Refused::new(fastrand::u64(..), now));
-            refused.note(client, reason, listener, now);
+            let refused = refused.get_or_insert_with(|| RefusalTable::new(fastrand::u64(..), now));
+            refused.record(client, reason, listener, now);
         }
     }
 
-    /// Counts a connection that has ended, for [`Self::visits`].
-    pub(super) fn note_visit(&self, visit: Visit<'_>) {
+    /// Counts a connection that has ended, for [`Self::connect_stats`].
+    pub(super) fn record_ended(&self, ended: EndedConnection<'_>) {
         let now = Instant::now().into_std();
         let mut busiest = self.busiest.lock();
-        busiest.get_or_insert_with(|| Busiest::new(fastrand::u64(..), now)).note(visit, now);
+        busiest
+            .get_or_insert_with(|| BusiestClients::new(fastrand::u64(..), now))
+            .record(ended, now);
     }
 
     /// Records a client that was refused at accept, of which only the address is known.
-    pub fn note_refused_at_accept(&self, address: IpAddr, reason: CloseReason, listener: &str) {
-        self.note_refused(address, reason, listener);
-        self.note_visit(Visit { client_id: None, user: None, address, reason, bytes: 0 });
+    pub fn record_refusal_at_accept(&self, address: IpAddr, reason: CloseReason, listener: &str) {
+        self.record_refusal(address, reason, listener);
+        self.record_ended(EndedConnection {
+            client_id: None,
+            user: None,
+            address,
+            reason,
+            bytes: 0,
+        });
     }
 
-    /// Who connected to this worker at least so often.
-    pub fn visits(&self, connects_min: u64) -> Vec<Visits> {
+    /// The clients that connected to this worker at least `connects_min` times.
+    pub fn connect_stats(&self, connects_min: u64) -> Vec<ConnectStats> {
         let now = Instant::now().into_std();
         let busiest = self.busiest.lock();
-        busiest.as_ref().map_or_else(Vec::new, |busiest| busiest.visits(now, connects_min))
+        busiest.as_ref().map_or_else(Vec::new, |busiest| busiest.stats(now, connects_min))
     }
 
     /// Clients of a network that were refused lately.
-    pub fn refused(&self, network: Network) -> Vec<Refusal> {
+    pub fn refused(&self, network: Network) -> Vec<RefusalSummary> {
         let refused = self.refused.lock();
         let now = Instant::now().into_std();
-        let refused = refused.iter().flat_map(|refused| refused.of(network, now));
+        let refused = refused.iter().flat_map(|refused| refused.in_network(network, now));
         refused.collect()
     }
 
     /// Open connections without those marked for closing.
     pub fn remaining(&self) -> usize {
-        self.open().saturating_sub(self.table.lock().told)
+        self.open().saturating_sub(self.table.lock().closing)
     }
 
     /// Marks up to `count` connections for closing with `reason`, and returns how many. Those that are about to move to another process
     /// come last.
     pub fn close_some(&self, count: usize, reason: CloseReason) -> usize {
         let mut table = self.table.lock();
-        let before = table.told;
-        let Table { connections, told, .. } = &mut *table;
-        for may_go in [false, true] {
+        let before = table.closing;
+        let Table { connections, closing, .. } = &mut *table;
+        for is_migrating in [false, true] {
             for (_, connection) in &*connections {
-                if *told - before == count {
+                if *closing - before == count {
                     return count;
                 }
-                if connection.is_to_pass() == may_go {
-                    close(connection, reason, told);
+                if connection.should_migrate() == is_migrating {
+                    close(connection, reason, closing);
                 }
             }
         }
-        *told - before
+        *closing - before
     }
 
-    /// Calls `see` for the connections from index `from` on, in batches, until it returns `false`. It may mark connections for closing, and
-    /// count them. Returns the index to continue from, or `None` at the end.
+    /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. It may mark connections for closing,
+    /// and count them. Returns the index to continue from, or `None` at the end.
     fn walk(
         &self,
         from: usize,
-        mut see: impl FnMut(&Arc<Connection>, &mut usize) -> bool,
+        mut visitor: impl FnMut(&Arc<Connection>, &mut usize) -> bool,
     ) -> Option<usize> {
-        let mut place = from;
+        let mut index = from;
         loop {
             let mut table = self.table.lock();
-            let Table { connections, told, .. } = &mut *table;
+            let Table { connections, closing, .. } = &mut *table;
             let end = connections.capacity();
-            for key in place..end.min(place + BATCH) {
+            for key in index..end.min(index + BATCH) {
                 if let Some(connection) = connections.get(key)
-                    && !see(connection, told)
+                    && !visitor(connection, closing)
                 {
                     return Some(key + 1);
                 }
             }
-            place += BATCH;
-            if place >= end {
+            index += BATCH;
+            if index >= end {
                 return None;
             }
         }
     }
 
     /// Marks up to `count` connections of `pool` for closing, or only of those joined to `endpoint`. New ones may be left for another call.
-    pub fn close_of(
+    pub fn close_in_pool(
         &self,
         pool: &str,
         endpoint: Option<EndpointId>,
@@ -226,12 +234,12 @@ impl Registry {
         reason: CloseReason,
     ) -> usize {
         let mut closed = 0;
-        self.walk(0, |connection, told| {
+        self.walk(0, |connection, closing| {
             if closed < count
                 && connection.origin().pool == pool
                 && (endpoint.is_none() || connection.details().endpoint == endpoint)
             {
-                closed += usize::from(close(connection, reason, told));
+                closed += usize::from(close(connection, reason, closing));
             }
             closed < count
         });
@@ -239,96 +247,100 @@ impl Registry {
     }
 
     /// Whether any connection belongs to `pool`.
-    pub fn has_of(&self, pool: &str) -> bool {
+    pub fn has_in_pool(&self, pool: &str) -> bool {
         self.walk(0, |connection, _| connection.origin().pool != pool).is_some()
     }
 
-    /// Calls `see` for the connections from index `from` on, in batches, until it returns `false`. Returns the index to continue from, or
-    /// `None` at the end. `clock` is the worker's.
-    pub fn look(
+    /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. Returns the index to continue from,
+    /// or `None` at the end. `clock` is the worker's.
+    pub fn scan(
         &self,
-        clock: &Clock,
+        clock: &WorkerClock,
         from: usize,
-        mut see: impl FnMut(&ConnectionView<'_>) -> bool,
+        mut visitor: impl FnMut(&ConnectionView<'_>) -> bool,
     ) -> Option<usize> {
-        let mut place = from;
+        let mut index = from;
         loop {
-            if place > from {
+            if index > from {
                 // Let a worker run first that has been waiting for this core.
                 std::thread::yield_now();
             }
             let table = self.table.lock();
             let (now, tick) = (Instant::now().into_std(), clock.now());
             let end = table.connections.capacity();
-            for key in place..end.min(place + LOOKS) {
+            for key in index..end.min(index + VIEW_BATCH) {
                 let Some(connection) = table.connections.get(key) else {
                     continue;
                 };
-                let look = ConnectionView {
+                let view = ConnectionView {
                     connection,
                     details: &connection.details(),
                     ending: None,
                     now,
                     tick,
                 };
-                if !see(&look) {
+                if !visitor(&view) {
                     return Some(key + 1);
                 }
             }
-            place += LOOKS;
-            if place >= end {
+            index += VIEW_BATCH;
+            if index >= end {
                 return None;
             }
         }
     }
 
     /// The same for the connections that ended last, newest first.
-    pub fn look_back(&self, clock: &Clock, mut see: impl FnMut(&ConnectionView<'_>) -> bool) {
+    pub fn scan_ended(
+        &self,
+        clock: &WorkerClock,
+        mut visitor: impl FnMut(&ConnectionView<'_>) -> bool,
+    ) {
         let mut from = 0;
         loop {
             let table = self.table.lock();
             let (now, tick) = (Instant::now().into_std(), clock.now());
-            let mut part = table.ended.iter().rev().skip(from).take(LOOKS).peekable();
+            let mut part = table.ended.iter().rev().skip(from).take(VIEW_BATCH).peekable();
             if part.peek().is_none() {
                 return;
             }
             for (connection, ending) in part {
-                let look = ConnectionView {
+                let view = ConnectionView {
                     connection,
                     details: &connection.details(),
                     ending: Some(ending),
                     now,
                     tick,
                 };
-                if !see(&look) {
+                if !visitor(&view) {
                     return;
                 }
             }
-            from += LOOKS;
+            from += VIEW_BATCH;
         }
     }
 
-    /// Marks up to `count` connections for closing for which `is_meant` is true, from index `from` on. Returns how many, and the index to
-    /// continue from, or `None` at the end.
+    /// Marks up to `count` connections for closing for which `is_selected` is true, from index `from` on. Returns how many, and the index
+    /// to continue from, or `None` at the end.
     pub fn close_where(
         &self,
-        clock: &Clock,
+        clock: &WorkerClock,
         from: usize,
         count: usize,
-        (reason, is_meant): (CloseReason, impl Fn(&ConnectionView<'_>) -> bool),
+        (reason, is_selected): (CloseReason, impl Fn(&ConnectionView<'_>) -> bool),
     ) -> (usize, Option<usize>) {
-        let mut meant = Vec::new();
+        let mut selected = Vec::new();
         if count == 0 {
             return (0, Some(from));
         }
-        let next = self.look(clock, from, |look| {
-            if is_meant(look) && !look.connection.is_told() {
-                meant.push(Arc::clone(look.connection));
+        let next = self.scan(clock, from, |view| {
+            if is_selected(view) && !view.connection.has_close_order() {
+                selected.push(Arc::clone(view.connection));
             }
-            meant.len() < count
+            selected.len() < count
         });
         let mut table = self.table.lock();
-        let closed = meant.iter().filter(|connection| table.close_if_open(connection, reason));
+        let closed = selected.iter().filter(|connection| table.close_if_open(connection, reason));
         (closed.count(), next)
     }
 
@@ -337,75 +349,75 @@ impl Registry {
         self.table.lock().close_if_open(&chosen.0, reason)
     }
 
-    /// Has connections without TLS move to `porter` if `is_meant` is true for them, from index `from` on, until `count` of them are joined
-    /// ones. Returns that number, and the index to continue from, or `None` at the end. Connections that cannot move yet do so as soon as
-    /// they can.
-    pub fn pass_some(
+    /// Requests that connections without TLS move to `sink` if `is_selected` is true for them, from index `from` on, until `count` of them
+    /// are joined ones. Returns that number, and the index to continue from, or `None` at the end. Connections that cannot move yet do so
+    /// as soon as they can.
+    pub fn migrate_some(
         &self,
         from: usize,
         count: usize,
-        porter: &MigrationSink,
-        is_meant: impl Fn(&Origin) -> bool,
+        sink: &MigrationSink,
+        is_selected: impl Fn(&ConnectionOrigin) -> bool,
     ) -> (usize, Option<usize>) {
-        self.passes_positions.store(porter.passes_positions, Relaxed);
-        self.table.lock().porter = Some(porter.to.clone());
-        let mut asked = 0;
+        self.supports_positions.store(sink.supports_positions, Relaxed);
+        self.table.lock().migration_tx = Some(sink.to.clone());
+        let mut requested = 0;
         let next = self.walk(from, |connection, _| {
             let details = connection.details();
             let (is_joined, has_tls) = (details.endpoint.is_some(), details.tls.is_some());
             drop(details);
-            if !has_tls && is_meant(connection.origin()) && connection.have_it_pass() {
-                asked += usize::from(is_joined);
+            if !has_tls && is_selected(connection.origin()) && connection.request_migration() {
+                requested += usize::from(is_joined);
             }
-            asked != count
+            requested != count
         });
-        (asked, next)
+        (requested, next)
     }
 
-    pub(super) fn passes_positions(&self) -> bool {
-        self.passes_positions.load(Relaxed)
+    pub(super) fn supports_positions(&self) -> bool {
+        self.supports_positions.load(Relaxed)
     }
 
     /// Sends a connection to the other process. Returns it if the queue is full or closed.
-    pub(super) fn pass(
+    pub(super) fn migrate(
         &self,
         migrated: MigratedConnection,
     ) -> Option<TrySendError<MigratedConnection>> {
-        match self.table.lock().porter.clone() {
-            Some(porter) => porter.try_send(migrated).err(),
+        match self.table.lock().migration_tx.clone() {
+            Some(migration_tx) => migration_tx.try_send(migrated).err(),
             None => Some(TrySendError::Closed(migrated)),
         }
     }
 
-    pub(super) fn patience(&self, key: u32) -> Option<Duration> {
-        let ticks = self.table.lock().idle.patience(key)?;
+    pub(super) fn idle_timeout(&self, key: u32) -> Option<Duration> {
+        let ticks = self.table.lock().idle.timeout(key)?;
         // `Clock::ticks` adds one for the current tick.
-        Some(Clock::TICK * ticks.saturating_sub(1))
+        Some(WorkerClock::TICK * ticks.saturating_sub(1))
     }
 
-    /// Adds a connection. It keeps its key until [`Registry::leave`].
+    /// Adds a connection. It keeps its key until [`Self::leave`].
     pub(super) fn enter(&self, connection: impl FnOnce(Waker) -> Connection) -> Arc<Connection> {
         self.open.fetch_add(1, Relaxed);
         let mut table = self.table.lock();
-        let place = table.connections.vacant_entry();
+        let entry = table.connections.vacant_entry();
         // The process runs out of descriptors long before.
-        let key = u32::try_from(place.key()).unwrap_or(u32::MAX);
+        let key = u32::try_from(entry.key()).unwrap_or(u32::MAX);
         let reactor = Arc::clone(&self.reactor);
         let waker = Waker { reactor, key };
-        Arc::clone(place.insert(Arc::new(connection(waker))))
+        Arc::clone(entry.insert(Arc::new(connection(waker))))
     }
 
     /// Removes the connection at `key`. With an `ending` it is remembered among those that ended last.
-    pub(super) fn leave(&self, key: u32, charge: &mut Charge, ending: Option<Ending>) {
+    pub(super) fn leave(&self, key: u32, charge: &mut BufferCharge, ending: Option<CloseRecord>) {
         let mut table = self.table.lock();
-        if charge.load() != Load::default() {
-            table.slow.charge(key, charge, Load::default(), 0);
+        if charge.buffered() != BufferedBytes::default() {
+            table.slow.charge(key, charge, BufferedBytes::default(), 0);
         }
         table.idle.forget(key);
         table.pings.forget(key);
         let ended = table.connections.try_remove(key as usize);
-        if ended.as_ref().is_some_and(|ended| ended.is_told()) {
-            table.told -= 1;
+        if ended.as_ref().is_some_and(|ended| ended.has_close_order()) {
+            table.closing -= 1;
         }
         let mut forgotten = None;
         if let (Some(connection), Some(ending)) = (ended, ending) {
@@ -419,14 +431,14 @@ impl Registry {
         self.open.fetch_sub(1, Relaxed);
     }
 
-    /// Checks the connection at `key` at tick `at`, and closes it if it has been idle for `patience` ticks by then.
-    pub(super) fn watch_idle(&self, key: u32, patience: u32, at: u32) {
-        self.table.lock().idle.watch(key, patience, at);
+    /// Checks the connection at `key` at tick `at`, and closes it if it has been idle for `timeout` ticks by then.
+    pub(super) fn watch_idle(&self, key: u32, timeout: u32, at: u32) {
+        self.table.lock().idle.watch(key, timeout, at);
     }
 
     /// The idle time of the connection at `key` counts from tick `until`, which is in the future.
-    pub(super) fn excuse_quiet(&self, key: u32, until: u32) {
-        self.table.lock().idle.excuse(key, until);
+    pub(super) fn postpone_idle(&self, key: u32, until: u32) {
+        self.table.lock().idle.postpone(key, until);
     }
 
     /// Sends the client at `key` a ping whenever nothing was forwarded for `interval` ticks.
@@ -437,9 +449,15 @@ impl Registry {
 
     /// Updates what is buffered for the connection at `key`. Over the instance's limit, the connections that have been slow for longest are
     /// marked for closing.
-    pub(super) fn charge(&self, key: u32, charge: &mut Charge, load: Load, now: u32) {
+    pub(super) fn charge(
+        &self,
+        key: u32,
+        charge: &mut BufferCharge,
+        buffered: BufferedBytes,
+        now: u32,
+    ) {
         let mut table = self.table.lock();
-        table.slow.charge(key, charge, load, now);
+        table.slow.charge(key, charge, buffered, now);
         if table.shed() {
             self.has_shed.store(true, Relaxed);
         }
@@ -456,16 +474,16 @@ impl Registry {
     }
 
     /// Requests a check of slow connections. Once per tick.
-    pub(super) fn look_at_slow(&self) {
+    pub(super) fn check_slow(&self) {
         let mut table = self.table.lock();
         // Another worker may have exceeded the limit while the slowest connections are here.
         if table.shed() {
             self.has_shed.store(true, Relaxed);
         }
         let Table { connections, slow, .. } = &mut *table;
-        for key in slow.next_to_look_at() {
+        for key in slow.next_to_check() {
             if let Some(connection) = connections.get(key as usize) {
-                connection.have_it_look();
+                connection.request_check();
             }
         }
     }
@@ -473,40 +491,40 @@ impl Registry {
     /// Closes connections that have been idle for too long, and requests pings. `false`: idle ones are left for another call.
     pub(super) fn close_idle(&self, now: u32) -> bool {
         let mut table = self.table.lock();
-        let Table { connections, told, idle, pings, .. } = &mut *table;
+        let Table { connections, closing, idle, pings, .. } = &mut *table;
         for _ in 0..BATCH {
-            let Some(idle::Look { key, patience }) = pings.pop(now) else {
+            let Some(idle::DueCheck { key, timeout: interval }) = pings.pop(now) else {
                 break;
             };
             if let Some(connection) = connections.get(key as usize) {
-                let mut next = connection.active_at().saturating_add(patience);
+                let mut next = connection.active_at().saturating_add(interval);
                 if next <= now {
-                    connection.have_it_ping();
-                    next = now.saturating_add(patience);
+                    connection.request_ping();
+                    next = now.saturating_add(interval);
                 }
-                pings.watch(key, patience, next);
+                pings.watch(key, interval, next);
             }
         }
         for _ in 0..BATCH {
-            let Some(look) = idle.pop(now) else {
+            let Some(check) = idle.pop(now) else {
                 return true;
             };
-            let Some(connection) = connections.get(look.key as usize) else {
+            let Some(connection) = connections.get(check.key as usize) else {
                 continue;
             };
-            if !connection.has_looked() {
-                connection.have_it_look();
+            if !connection.was_checked() {
+                connection.request_check();
             }
             let active_at = connection.active_at();
-            if look.patience == FOR_EVER {
+            if check.timeout == NO_TIMEOUT {
                 // From now on TCP keepalive detects a dead peer.
-            } else if now.wrapping_sub(active_at) < look.patience {
-                let at = active_at.saturating_add(look.patience);
-                idle.watch(look.key, look.patience, at);
-            } else if !close(connection, CloseReason::IdleTimeout, told) {
+            } else if now.wrapping_sub(active_at) < check.timeout {
+                let at = active_at.saturating_add(check.timeout);
+                idle.watch(check.key, check.timeout, at);
+            } else if !close(connection, CloseReason::IdleTimeout, closing) {
                 // It is closing already by another order, and may be waiting for time to pass.
-                connection.call();
-                idle.watch(look.key, look.patience, now + 1);
+                connection.schedule();
+                idle.watch(check.key, check.timeout, now + 1);
             }
         }
         false
@@ -514,25 +532,25 @@ impl Registry {
 }
 
 /// `false`: it was marked for closing before.
-fn close(connection: &Connection, reason: CloseReason, told: &mut usize) -> bool {
-    let is_new = connection.tell(reason);
-    *told += usize::from(is_new);
+fn close(connection: &Connection, reason: CloseReason, closing: &mut usize) -> bool {
+    let is_new = connection.order_close(reason);
+    *closing += usize::from(is_new);
     is_new
 }
 
 impl Table {
-    /// One that has ended meanwhile may have left its key to another one.
+    /// Compares the pointers, because the key of a connection that has ended may have been reused.
     fn close_if_open(&mut self, connection: &Arc<Connection>, reason: CloseReason) -> bool {
         let held = self.connections.get(connection.waker.key as usize);
         held.is_some_and(|held| Arc::ptr_eq(held, connection))
-            && close(connection, reason, &mut self.told)
+            && close(connection, reason, &mut self.closing)
     }
 
     /// While too much is buffered, marks the connections for closing that have been slow for longest. Returns whether any are left to poll.
     fn shed(&mut self) -> bool {
-        while let Some(key) = self.slow.pop_over() {
+        while let Some(key) = self.slow.pop_over_budget() {
             if let Some(connection) = self.connections.get(key as usize) {
-                close(connection, CloseReason::SlowConsumer, &mut self.told);
+                close(connection, CloseReason::SlowConsumer, &mut self.closing);
                 self.shed.push(key);
             }
         }

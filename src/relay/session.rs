@@ -1,16 +1,16 @@
 //! A connection as a state machine: set up, forward, close.
 
 use super::admission::Admission;
-use super::connect::pending_client::{PendingClient, Refusal};
+use super::connect::pending_client::{JoinRefusal, PendingClient};
 use super::connect::{join, preface, reject, route};
 use super::connection::Connection;
-use super::context::Context;
+use super::context::ListenerContext;
 use super::forward;
 use super::forward::framing::Framing;
-use super::forward::packets::Packets;
+use super::forward::packets::PacketLimiter;
 use super::forward::stream::Stream;
-use super::guard::{End, Guard};
-use super::inbox::Adopted;
+use super::guard::{ConnectionEnd, ConnectionGuard};
+use super::inbox::AdoptedConnection;
 use super::migration::MigratedConnection;
 use super::reactor::Side;
 use super::reactor::socket::Socket;
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 /// left is all that a connection holds for days.
 pub(super) struct Session<P> {
     stage: Stage<P>,
-    /// Returns the permits of the connection when it ends. During the set-up they belong to that.
+    /// Returns the permits of the connection when it ends. During the set-up its future owns them.
     admitted: Option<P>,
 }
 
@@ -38,14 +38,14 @@ type SetUp<P> = Pin<Box<dyn Future<Output = Option<(forward::Relay, P)>>>>;
 /// Connections are in the largest variant for days. Boxing it would cost each of them one more allocation.
 enum Stage<P> {
     SetUp(SetUp<P>, Arc<Connection>),
-    Copy(forward::Relay),
+    Forward(forward::Relay),
     Over,
 }
 
 impl<P> Session<P> {
     /// Registers an accepted, non-blocking socket. `admitted` is dropped when the connection ends.
     pub(super) fn new(
-        context: Arc<Context>,
+        context: Arc<ListenerContext>,
         socket: TcpStream,
         peer: SocketAddr,
         admitted: P,
@@ -54,7 +54,7 @@ impl<P> Session<P> {
         P: Admission + 'static,
     {
         let accepted = Instant::now();
-        let guard = Guard::open(context, peer, accepted.into_std());
+        let guard = ConnectionGuard::open(context, peer, accepted.into_std());
         let connection = Arc::clone(&guard.connection);
         let key = connection.waker.key;
         let set_up = Box::pin(set_up(guard, socket, peer, accepted, admitted));
@@ -63,10 +63,10 @@ impl<P> Session<P> {
     }
 
     /// Takes over a connection that another process has joined to a broker. Fails if the system cannot watch its sockets.
-    pub(super) fn adopt(adopted: Adopted<P>) -> io::Result<(u32, Self)> {
-        let Adopted { context, migrated, admitted } = adopted;
+    pub(super) fn adopt(adopted: AdoptedConnection<P>) -> io::Result<(u32, Self)> {
+        let AdoptedConnection { context, migrated, admitted } = adopted;
         let MigratedConnection { state, sockets, slot, counted: _counted } = migrated;
-        let guard = Guard::adopt(&context, &state);
+        let guard = ConnectionGuard::adopt(&context, &state);
         let socket = |fd, side| {
             let socket = Socket::adopted(fd, Arc::clone(&guard.connection), side)?;
             io::Result::Ok(Stream::plain(socket))
@@ -75,30 +75,30 @@ impl<P> Session<P> {
         let mut broker = socket(sockets.broker, Side::Broker)?;
         let position = state.position;
         if state.framed.client {
-            client.frame(Framing::of_client(&guard.context).resume(position.client.clone()));
+            client.set_framing(Framing::of_client(&guard.context).resume(position.client.clone()));
         }
         if state.framed.broker {
-            broker.frame(Framing::of_broker()?.resume(position.broker.clone()));
+            broker.set_framing(Framing::of_broker()?.resume(position.broker.clone()));
         }
         // Otherwise it is unknown where a packet begins.
         let is_followed = state.is_between_packets || position.packets.is_some();
-        let mut packets = is_followed.then(|| Packets::of(&guard)).flatten();
+        let mut packets = is_followed.then(|| PacketLimiter::of(&guard)).flatten();
         if let (Some(packets), Some(position)) = (&mut packets, &position.packets) {
             packets.resume(position);
         }
-        let joined = forward::Joined {
+        let joined = forward::JoinedStreams {
             client,
             broker,
             slot,
             idle: state.idle,
-            is_owed: state.is_owed,
-            tail: state.tail,
+            awaits_reply: state.is_owed,
+            disconnect_hint: state.tail,
             packets,
             boundaries: position.boundaries(state.is_between_packets),
         };
         let key = guard.connection.waker.key;
         let session = Self {
-            stage: Stage::Copy(forward::Relay::new(joined, guard)),
+            stage: Stage::Forward(forward::Relay::new(joined, guard)),
             admitted: Some(admitted),
         };
         Ok((key, session))
@@ -108,19 +108,19 @@ impl<P> Session<P> {
     pub(super) const fn connection(&self) -> Option<&Arc<Connection>> {
         match &self.stage {
             Stage::SetUp(_, connection) => Some(connection),
-            Stage::Copy(relay) => Some(relay.connection()),
+            Stage::Forward(relay) => Some(relay.connection()),
             Stage::Over => None,
         }
     }
 
     /// Whether it forwards messages, so that a poll costs microseconds.
     pub(super) const fn is_joined(&self) -> bool {
-        matches!(self.stage, Stage::Copy(_))
+        matches!(self.stage, Stage::Forward(_))
     }
 
     /// Ends it with an internal error.
     pub(super) fn fail(&mut self) {
-        if let Stage::Copy(relay) = &mut self.stage {
+        if let Stage::Forward(relay) = &mut self.stage {
             relay.fail();
         }
     }
@@ -142,11 +142,11 @@ impl<P> Session<P> {
                 None => Stage::Over,
                 Some((relay, admitted)) => {
                     self.admitted = Some(admitted);
-                    Stage::Copy(relay)
+                    Stage::Forward(relay)
                 }
             };
         }
-        if let Stage::Copy(relay) = &mut self.stage {
+        if let Stage::Forward(relay) = &mut self.stage {
             ready!(relay.poll(self.admitted.as_ref()));
             self.stage = Stage::Over;
         }
@@ -156,72 +156,72 @@ impl<P> Session<P> {
 
 /// `None`: the connection ended before there was anything to forward.
 async fn set_up<P: Admission>(
-    mut guard: Guard,
+    mut guard: ConnectionGuard,
     socket: TcpStream,
     peer: SocketAddr,
     accepted: Instant,
     mut admitted: P,
 ) -> Option<(forward::Relay, P)> {
-    let mut arrival = match PendingClient::new(&guard, socket, peer) {
-        Ok(arrival) => arrival,
+    let mut client = match PendingClient::new(&guard, socket, peer) {
+        Ok(client) => client,
         Err(end) => {
             guard.end_with(end);
             return None;
         }
     };
-    let Refusal { end, word } = match find(&mut arrival, &mut guard, &mut admitted, accepted).await
-    {
-        Ok(found) => match join::establish(arrival, found, &guard).await {
-            Ok(joined) => return Some((forward::Relay::new(joined, guard), admitted)),
-            Err(end) => {
-                guard.end_with(end);
-                return None;
-            }
-        },
-        Err(refusal) => refusal,
-    };
-    let hears = end.reason != CloseReason::ClientGone;
-    arrival.stream.leave_for(end.reason);
+    let JoinRefusal { end, reply } =
+        match find_broker(&mut client, &mut guard, &mut admitted, accepted).await {
+            Ok(found) => match join::establish(client, found, &guard).await {
+                Ok(joined) => return Some((forward::Relay::new(joined, guard), admitted)),
+                Err(end) => {
+                    guard.end_with(end);
+                    return None;
+                }
+            },
+            Err(refusal) => refusal,
+        };
+    let is_connected = end.reason != CloseReason::ClientGone;
+    client.stream.set_close_reason(end.reason);
     guard.end_with(end);
-    if hears {
-        reject::in_order(arrival.stream, &word, &guard.connection.waker).await;
-    } else if arrival.stream.says_goodbye() {
+    if is_connected {
+        reject::close_gracefully(client.stream, &reply, &guard.connection.waker).await;
+    } else if client.stream.has_close_message() {
         // The client has closed, but may wait for our `close_notify` (RFC 8446 §6.1).
-        let _best_effort = arrival.stream.poll_shutdown();
+        let _best_effort = client.stream.poll_shutdown();
     }
     None
 }
 
-async fn find(
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
+async fn find_broker(
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
     admitted: &mut impl Admission,
     accepted: Instant,
-) -> Result<super::connect::search::Found, Refusal> {
-    preface::read(arrival, guard, admitted, accepted).await?;
+) -> Result<super::connect::search::FoundBroker, JoinRefusal> {
+    preface::read(client, guard, admitted, accepted).await?;
     let mut found = loop {
-        if !guard.context.pool.fallback().takes() && route::fall_back(arrival, guard)? {
+        if !guard.context.pool.fallback().accepts_client() && route::fall_back(client, guard)? {
             continue;
         }
         // Boxed because it is large: thousands of clients may be connected that have not sent anything yet.
-        match Box::pin(join::join(arrival, guard)).await {
+        match Box::pin(join::join(client, guard)).await {
             Err(refusal)
-                if route::may_fall_back(refusal.end.reason)
-                    && route::fall_back(arrival, guard)? => {}
+                if route::may_fall_back(refusal.end.reason) && route::fall_back(client, guard)? => {
+            }
             outcome => break outcome?,
         }
     };
-    if let Err(excess) = admitted.welcome() {
+    if let Err(excess) = admitted.confirm_identity() {
         // Keeps the broker from publishing the client's will.
         let _gone = found.stream.send_all(DISCONNECT).await;
-        let connect_info = arrival.connect_info.as_ref();
-        let word = connect_info.and_then(|connect_info| {
+        let connect_info = client.connect_info.as_ref();
+        let reply = connect_info.and_then(|connect_info| {
             let refusal = excess.refusal();
             refusal.connack(connect_info.version, connect_info.packet_bytes_max)
         });
-        return Err(Refusal {
-            end: End::with(excess.reason, excess.what),
-            word: word.unwrap_or_default().to_vec(),
+        return Err(JoinRefusal {
+            end: ConnectionEnd::with(excess.reason, excess.label),
+            reply: reply.unwrap_or_default().to_vec(),
         });
     }
     Ok(found)
@@ -230,22 +230,22 @@ async fn find(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::listener::Admitted;
+    use crate::listener::AdmittedConnection;
 
     /// The memory for each client that connects and sends nothing, or one byte a second, besides its permits.
     #[test]
-    fn a_connection_that_has_not_said_anything_is_small() {
+    fn a_connection_that_has_sent_nothing_is_small() {
         fn size<A, B, C, D, E, F>(_: impl Fn(A, B, C, D, E) -> F) -> usize {
             size_of::<F>()
         }
-        let size = size(set_up::<Admitted>) - size_of::<Admitted>();
+        let size = size(set_up::<AdmittedConnection>) - size_of::<AdmittedConnection>();
         assert!(size <= 1800, "{size}");
     }
 
-    /// An idle plain connection needs only this and the parts of [`Guard`]. With 100 000 connections each byte costs 100 KB.
+    /// An idle plain connection needs only this and the parts of [`ConnectionGuard`]. With 100 000 connections each byte costs 100 KB.
     #[test]
-    fn a_connection_at_rest_is_small() {
-        let size = size_of::<Session<Admitted>>();
+    fn an_idle_connection_is_small() {
+        let size = size_of::<Session<AdmittedConnection>>();
         assert!(size <= 320, "{size}");
         let size = size_of::<Connection>();
         assert!(size <= 256, "{size}");

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_wire::mqtt::Deny;
+use tidegate_wire::mqtt::DenyRules;
 use tidegate_wire::mqtt::Rewrite;
-use tidegate_wire::mqtt::guard::Limits;
+use tidegate_wire::mqtt::guard::PacketLimits;
 use tidegate_wire::network::Network;
-use tidegate_wire::websocket::Rules;
+use tidegate_wire::websocket::UpgradeRules;
 
 /// `log.access`: which connections are logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +36,11 @@ pub enum IdleRule {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MqttRules {
     /// `deny`
-    pub deny: Deny,
+    pub deny: DenyRules,
     /// `rewrite`
     pub rewrite: Rewrite,
     /// `limits`: for the packets after the CONNECT; `None`: packets are not inspected.
-    pub limits: Option<Arc<Limits>>,
+    pub limits: Option<Arc<PacketLimits>>,
 }
 
 /// Keys of `[[listeners]]` that apply to its connections.
@@ -53,7 +53,7 @@ pub struct Settings {
     /// `accept_proxy.from`: balancers whose connections begin with a PROXY header; default none.
     pub accept_proxy: Vec<Network>,
     /// `protocol = "mqtt-ws"`: `ws`, `trust_forwarded`, `ping_interval`.
-    pub ws: Option<WebSocket>,
+    pub ws: Option<WebSocketSettings>,
     /// `tls.handshake_timeout`: from accept to the end of the TLS handshake, without the time in the queue; 100ms to 5m, default 15s, or
     /// `preface_timeout` if that was changed.
     pub handshake_timeout: Duration,
@@ -84,22 +84,23 @@ pub struct Settings {
 
 impl Settings {
     /// Whether this address is a balancer that reports its clients' addresses, by PROXY header or HTTP header.
-    pub fn is_in_front(&self, address: IpAddr) -> bool {
+    pub fn is_trusted_proxy(&self, address: IpAddr) -> bool {
         self.is_balancer(address) || self.is_forwarder(address)
     }
 
     /// Whether that is true for any address of a network.
-    pub fn is_in_front_within(&self, network: Network) -> bool {
+    pub fn has_trusted_proxy_in(&self, network: Network) -> bool {
         let forwarded = self.ws.as_ref().and_then(|ws| ws.forwarded.as_ref());
-        let forwarders = forwarded.into_iter().flat_map(|told| &told.from);
+        let forwarders = forwarded.into_iter().flat_map(|trusted| &trusted.from);
         let mut all = self.accept_proxy.iter().chain(forwarders);
-        all.any(|one| one.touches(network))
+        all.any(|one| one.overlaps(network))
     }
 
     /// Whether requests from this address have a header with the client's address.
     pub fn is_forwarder(&self, address: IpAddr) -> bool {
         let forwarded = self.ws.as_ref().and_then(|ws| ws.forwarded.as_ref());
-        forwarded.is_some_and(|told| told.from.iter().any(|network| network.contains(address)))
+        forwarded
+            .is_some_and(|trusted| trusted.from.iter().any(|network| network.contains(address)))
     }
 
     /// Whether connections from this address begin with a PROXY header.
@@ -133,9 +134,9 @@ impl Default for Settings {
 
 /// `listeners.ws` and related keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WebSocket {
+pub struct WebSocketSettings {
     /// `path`, `origins`, `health_path`
-    pub rules: Rules,
+    pub rules: UpgradeRules,
     /// `headers_bytes_max`: size of a request including everything before its end; 512 B to 64 KiB, default 8KiB.
     pub headers_bytes_max: usize,
     /// `message_bytes_max`: size of a client's message over all of its frames; 1 KiB to 256 MiB, default 8MiB.
@@ -144,22 +145,22 @@ pub struct WebSocket {
     /// default never.
     pub ping_interval: Option<Duration>,
     /// `trust_forwarded`
-    pub forwarded: Option<Forwarded>,
+    pub forwarded: Option<ForwardedSettings>,
 }
 
 /// `listeners.trust_forwarded`: HTTP balancers, and the header in which they report the client's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Forwarded {
+pub struct ForwardedSettings {
     /// `from`
     pub from: Vec<Network>,
     /// `header`, default `x-forwarded-for`.
     pub header: String,
 }
 
-impl Default for WebSocket {
+impl Default for WebSocketSettings {
     fn default() -> Self {
         Self {
-            rules: Rules { path: "/mqtt".into(), origins: Vec::new(), health_path: None },
+            rules: UpgradeRules { path: "/mqtt".into(), origins: Vec::new(), health_path: None },
             headers_bytes_max: 8 * 1024,
             message_bytes_max: 8 * 1024 * 1024,
             ping_interval: None,

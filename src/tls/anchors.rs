@@ -4,7 +4,7 @@
 //! it verifies again with canonical names. Signatures are still verified over the original names.
 
 use super::der::{self, SEQUENCE};
-use super::distinguished_name::{Name, canonical};
+use super::distinguished_name::{X509Name, canonical};
 use rustls::RootCertStore;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{
@@ -21,7 +21,7 @@ pub(super) struct Anchors {
 
 /// The certificates that a peer has sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shown<'a> {
+pub(super) struct PeerChain<'a> {
     pub(super) end_entity: &'a CertificateDer<'a>,
     pub(super) intermediates: &'a [CertificateDer<'a>],
 }
@@ -44,54 +44,58 @@ impl Anchors {
 
     /// The index of the CA at which a path ends.
     pub(super) fn position(&self, anchor: &TrustAnchor<'_>) -> Option<usize> {
-        let is_it = |own: &TrustAnchor<'_>| std::ptr::eq(own, anchor);
+        let is_same = |own: &TrustAnchor<'_>| std::ptr::eq(own, anchor);
         let mut both = [&self.written, &self.canonical].into_iter();
-        both.find_map(|store| store.roots.iter().position(is_it))
+        both.find_map(|store| store.roots.iter().position(is_same))
     }
 
     /// Verifies certificates. `verify` does the work, with the certificates, CAs and algorithms that it receives.
     pub(super) fn verify<E>(
         &self,
-        shown: Shown<'_>,
+        chain: PeerChain<'_>,
         algorithms: &WebPkiSupportedAlgorithms,
         verify: impl Fn(
-            Shown<'_>,
+            PeerChain<'_>,
             &RootCertStore,
             &[&dyn SignatureVerificationAlgorithm],
         ) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Err(refused) = verify(shown, &self.written, algorithms.all) else {
+        let Err(refused) = verify(chain, &self.written, algorithms.all) else {
             return Ok(());
         };
-        let Some(certificates) = self.renamed(shown) else {
+        let Some(certificates) = self.renamed(chain) else {
             return Err(refused);
         };
         let (ders, signed): (Vec<_>, Vec<_>) = certificates.into_iter().unzip();
-        let as_signed = algorithms.all.iter().map(|algorithm| AsSigned {
+        let verifiers = algorithms.all.iter().map(|algorithm| OriginalBytesVerifier {
             algorithm: *algorithm,
             certificates: &ders,
             signed: &signed,
         });
-        let as_signed: Vec<_> = as_signed.collect();
-        let algorithms: Vec<_> = as_signed.iter().map(|one| one as _).collect();
+        let verifiers: Vec<_> = verifiers.collect();
+        let algorithms: Vec<_> = verifiers.iter().map(|one| one as _).collect();
         let Some((end_entity, intermediates)) = ders.split_first() else {
             return Err(refused);
         };
-        let shown = Shown { end_entity, intermediates };
-        verify(shown, &self.canonical, &algorithms)
+        let chain = PeerChain { end_entity, intermediates };
+        verify(chain, &self.canonical, &algorithms)
     }
 
     /// Each certificate with canonical names, and the bytes that its issuer signed. `None`: webpki has already found every issuer.
-    fn renamed<'a>(&self, shown: Shown<'a>) -> Option<Vec<(CertificateDer<'static>, &'a [u8])>> {
-        let mut certificates = vec![Parts::read(shown.end_entity)?];
+    fn renamed<'a>(
+        &self,
+        chain: PeerChain<'a>,
+    ) -> Option<Vec<(CertificateDer<'static>, &'a [u8])>> {
+        let mut certificates = vec![CertificateParts::read(chain.end_entity)?];
         // No path leads through an invalid certificate.
-        certificates.extend(shown.intermediates.iter().filter_map(|der| Parts::read(der)));
+        certificates
+            .extend(chain.intermediates.iter().filter_map(|der| CertificateParts::read(der)));
         let canonical = self.canonical.roots.iter();
         let anchors = self.written.roots.iter().zip(canonical);
         let anchors = anchors.map(|(written, canonical)| (&*written.subject, &*canonical.subject));
-        let shown = certificates.iter().map(|one| &one.subject);
-        let issuers = anchors.chain(shown.map(|name| (&*name.written, &*name.canonical)));
-        let is_missed = |name: &Name| {
+        let subjects = certificates.iter().map(|one| &one.subject);
+        let issuers = anchors.chain(subjects.map(|name| (&*name.written, &*name.canonical)));
+        let is_missed = |name: &X509Name| {
             let mut issuers = issuers.clone();
             issuers
                 .any(|(written, canonical)| name.canonical == canonical && name.written != written)
@@ -103,21 +107,21 @@ impl Anchors {
 }
 
 /// A certificate, split around its names (RFC 5280 §4.1).
-struct Parts<'a> {
+struct CertificateParts<'a> {
     /// The bytes that the issuer signed.
     signed: &'a [u8],
     /// The algorithm and the signature.
     signature: &'a [u8],
     /// Version, serial number and algorithm.
     begin: &'a [u8],
-    issuer: Name,
+    issuer: X509Name,
     validity: &'a [u8],
-    subject: Name,
+    subject: X509Name,
     /// The key and the extensions.
     end: &'a [u8],
 }
 
-impl<'a> Parts<'a> {
+impl<'a> CertificateParts<'a> {
     fn read(der: &'a [u8]) -> Option<Self> {
         let (signed, signature) = der::first(der::contents(der))?;
         let inside = der::contents(signed);
@@ -131,9 +135,9 @@ impl<'a> Parts<'a> {
             signed,
             signature,
             begin: inside.get(..inside.len() - names.len())?,
-            issuer: Name::new(der::contents(issuer)),
+            issuer: X509Name::new(der::contents(issuer)),
             validity,
-            subject: Name::new(der::contents(subject)),
+            subject: X509Name::new(der::contents(subject)),
             end,
         })
     }
@@ -155,14 +159,14 @@ impl<'a> Parts<'a> {
 
 /// Verifies the signature of a renamed certificate over the original bytes.
 #[derive(Debug)]
-struct AsSigned<'a> {
+struct OriginalBytesVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
     certificates: &'a [CertificateDer<'static>],
     /// The original bytes of each certificate.
     signed: &'a [&'a [u8]],
 }
 
-impl SignatureVerificationAlgorithm for AsSigned<'_> {
+impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(
         &self,
         public_key: &[u8],
@@ -170,9 +174,9 @@ impl SignatureVerificationAlgorithm for AsSigned<'_> {
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
         // Found by address, not by content: certificates that differ only in the encoding of a name need separate signatures.
-        let place = message.as_ptr();
+        let address = message.as_ptr();
         let mut certificates = self.certificates.iter().zip(self.signed);
-        let renamed = certificates.find(|(der, _)| der.as_ptr_range().contains(&place));
+        let renamed = certificates.find(|(der, _)| der.as_ptr_range().contains(&address));
         let signed = renamed.map_or(message, |(_, signed)| *signed);
         self.algorithm.verify_signature(public_key, signed, signature)
     }

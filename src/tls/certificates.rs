@@ -4,9 +4,9 @@
 //! refused for its name, because many devices send whatever address they were configured with. Of several certificates, a client gets one
 //! that it can verify and that is valid now, ECDSA before RSA, which makes a handshake four times as expensive, then the last to expire.
 
-use super::files::pair::Pair;
-use super::files::report::{FileReport, Finding, Report};
-use super::files::{Files, cert_dir};
+use super::files::pair::CertificatePair;
+use super::files::report::{FileReport, TlsFinding, TlsReport};
+use super::files::{TlsFiles, cert_dir};
 use super::settings::{PairSettings, ServerSettings};
 use rustls::SignatureAlgorithm;
 use rustls::crypto::CryptoProvider;
@@ -22,30 +22,31 @@ use tidegate_wire::server_names::ServerNames;
 #[derive(Debug)]
 pub(super) struct Certificates {
     /// In the order of the configuration; never empty.
-    pub(super) pairs: Vec<Arc<Pair>>,
-    names: ServerNames<Vec<Arc<Pair>>>,
+    pub(super) pairs: Vec<Arc<CertificatePair>>,
+    names: ServerNames<Vec<Arc<CertificatePair>>>,
 }
 
 impl Certificates {
-    /// Reads all files, even after a mistake. `None`: mistakes have been noted. `spare` replaces what cannot be used now.
+    /// Reads all files, even after a mistake. `None`: mistakes have been reported. `last_good` replaces what cannot be used now.
     pub(super) fn read(
         settings: &ServerSettings,
-        files: &Files<'_>,
+        files: &TlsFiles<'_>,
         provider: &CryptoProvider,
-        spare: Option<&Self>,
-        report: &mut Report,
+        last_good: Option<&Self>,
+        report: &mut TlsReport,
     ) -> Option<Self> {
-        let known: Vec<PairSettings> = spare.iter().flat_map(|spare| spare.found()).collect();
-        let former = spare.map(Self::by_files);
+        let known: Vec<PairSettings> =
+            last_good.iter().flat_map(|last_good| last_good.found()).collect();
+        let former = last_good.map(Self::by_files);
         let found = match &settings.cert_dir {
             None => Some(Vec::new()),
             Some(folder) => {
                 let found = cert_dir::pairs(folder, files, &known, report);
-                found.or_else(|| spare.map(|_| known))
+                found.or_else(|| last_good.map(|_| known))
             }
         };
-        let read = |one: &PairSettings, report: &mut Report| {
-            let pair = Pair::read(one, files, provider, report).map(Arc::new);
+        let read = |one: &PairSettings, report: &mut TlsReport| {
+            let pair = CertificatePair::read(one, files, provider, report).map(Arc::new);
             pair.or_else(|| former.as_ref()?.get(&files_of(one)).copied().cloned())
         };
         let written = settings.pairs.iter();
@@ -60,12 +61,12 @@ impl Certificates {
                 report.leave_out(before);
             }
             // A new, damaged pair in the folder must not prevent the renewal of the others.
-            if pair.is_some() || (is_needed && spare.is_none()) {
+            if pair.is_some() || (is_needed && last_good.is_none()) {
                 pairs_found.push(pair);
             }
         }
         let pairs = written.into_iter().chain(pairs_found).collect::<Option<Vec<_>>>()?;
-        let pairs = agreeing(pairs, settings, former.as_ref(), report)?;
+        let pairs = without_conflicts(pairs, settings, former.as_ref(), report)?;
         let names = by_name(&pairs);
         (!pairs.is_empty()).then_some(Self { pairs, names })
     }
@@ -73,20 +74,20 @@ impl Certificates {
     /// The pairs of `cert_dir`.
     fn found(&self) -> impl Iterator<Item = PairSettings> {
         let settings = self.pairs.iter().map(|pair| &pair.settings);
-        settings.filter(|pair| pair.place == cert_dir::KEY).cloned()
+        settings.filter(|pair| pair.config_key == cert_dir::KEY).cloned()
     }
 
-    fn by_files(&self) -> Former<'_> {
+    fn by_files(&self) -> PairsByFiles<'_> {
         self.pairs.iter().map(|pair| (files_of(&pair.settings), pair)).collect()
     }
 
     /// For clients that send no server name, or one that no certificate has.
-    pub(super) fn first(&self) -> &Arc<Pair> {
+    pub(super) fn first(&self) -> &Arc<CertificatePair> {
         self.pairs.first().expect("there is always one")
     }
 
     /// The certificates that a client may get, in the order of the configuration; never empty.
-    pub(super) fn for_name(&self, name: Option<&str>) -> &[Arc<Pair>] {
+    pub(super) fn for_name(&self, name: Option<&str>) -> &[Arc<CertificatePair>] {
         let found = name.and_then(|name| self.names.find(name));
         let of_first = || {
             let mut names = self.first().leaf().names.iter();
@@ -97,42 +98,43 @@ impl Certificates {
 }
 
 /// The certificates that were read before, by their files, because there may be thousands.
-type Former<'a> = HashMap<(&'a Path, &'a Path), &'a Arc<Pair>>;
+type PairsByFiles<'a> = HashMap<(&'a Path, &'a Path), &'a Arc<CertificatePair>>;
 
 fn files_of(settings: &PairSettings) -> (&Path, &Path) {
     (&settings.cert, &settings.key)
 }
 
 /// The certificate and client CA of each server name, as far as certificates have been accepted.
-type Gates<'a> = BTreeMap<String, (&'a Pair, Option<&'a PathBuf>)>;
+type ClientCaByName<'a> = BTreeMap<String, (&'a CertificatePair, Option<&'a PathBuf>)>;
 
 /// Clients get a certificate that they can verify, and this must not decide which CA verifies them. So all certificates of one name need
-/// the same client CA. With a `spare`, one that is new or changed and conflicts is left out or keeps its former version.
-fn agreeing(
-    pairs: Vec<Arc<Pair>>,
+/// the same client CA. With `last_good`, one that is new or changed and conflicts is left out or keeps its former version.
+fn without_conflicts(
+    pairs: Vec<Arc<CertificatePair>>,
     settings: &ServerSettings,
-    spare: Option<&Former<'_>>,
-    report: &mut Report,
-) -> Option<Vec<Arc<Pair>>> {
-    let former = |pair: &Pair| spare?.get(&files_of(&pair.settings)).copied();
-    let has_changed =
-        |pair: &Pair| former(pair).is_none_or(|former| former.leaf().der != pair.leaf().der);
+    last_good: Option<&PairsByFiles<'_>>,
+    report: &mut TlsReport,
+) -> Option<Vec<Arc<CertificatePair>>> {
+    let former = |pair: &CertificatePair| last_good?.get(&files_of(&pair.settings)).copied();
+    let has_changed = |pair: &CertificatePair| {
+        former(pair).is_none_or(|former| former.leaf().der != pair.leaf().der)
+    };
     // With its position.
     let mut candidates: Vec<_> = pairs.into_iter().enumerate().collect();
     candidates.sort_by_cached_key(|(_, pair)| has_changed(pair));
     let candidates: Vec<_> =
         candidates.into_iter().map(|(at, pair)| (at, former(&pair), pair)).collect();
-    let mut gates = Gates::new();
+    let mut client_cas = ClientCaByName::new();
     let mut taken = Vec::new();
     for (at, former, pair) in &candidates {
-        if has_one_gate(pair, &mut gates, settings, report).is_some() {
+        if register_names(pair, &mut client_cas, settings, report).is_some() {
             taken.push((at, pair));
             continue;
         }
-        spare?;
-        let mut silent = Report::default();
-        let former =
-            former.filter(|one| has_one_gate(one, &mut gates, settings, &mut silent).is_some());
+        last_good?;
+        let mut silent = TlsReport::default();
+        let former = former
+            .filter(|one| register_names(one, &mut client_cas, settings, &mut silent).is_some());
         taken.extend(former.map(|former| (at, former)));
     }
     taken.sort_by_key(|(at, _)| **at);
@@ -140,25 +142,25 @@ fn agreeing(
     Some(taken.map(|(_, pair)| Arc::clone(pair)).collect())
 }
 
-/// Registers the names of a certificate. `None`: another certificate has one of them and another client CA, which has been noted.
-fn has_one_gate<'a>(
-    pair: &'a Pair,
-    gates: &mut Gates<'a>,
+/// Registers the names of a certificate. `None`: another certificate has one of them and another client CA, which has been reported.
+fn register_names<'a>(
+    pair: &'a CertificatePair,
+    client_cas: &mut ClientCaByName<'a>,
     settings: &'a ServerSettings,
-    report: &mut Report,
+    report: &mut TlsReport,
 ) -> Option<()> {
     let ca = pair.settings.client_ca.as_ref();
     let ca = ca.or(settings.clients.ca.as_ref());
     let names = pair.leaf().names.iter();
     let names: Vec<_> = names.map(|name| name.to_ascii_lowercase()).collect();
-    let mut known = names.iter().filter_map(|name| gates.get(name));
+    let mut known = names.iter().filter_map(|name| client_cas.get(name));
     if let Some((other, _)) = known.find(|(_, of_other)| *of_other != ca) {
         let mut both = [pair, other].into_iter();
         let own = both.find(|pair| pair.settings.client_ca.is_some());
-        let place = &own.unwrap_or(pair).settings;
+        let pair_settings = &own.unwrap_or(pair).settings;
         let mut file = FileReport {
-            key: place.key_of("client_ca"),
-            path: place.client_ca.as_deref().unwrap_or(&place.cert),
+            key: pair_settings.key_of("client_ca"),
+            path: pair_settings.client_ca.as_deref().unwrap_or(&pair_settings.cert),
             report,
         };
         let message = format_args!(
@@ -169,12 +171,12 @@ fn has_one_gate<'a>(
         return file.mistake(None, message);
     }
     for name in names {
-        gates.entry(name).or_insert((pair, ca));
+        client_cas.entry(name).or_insert((pair, ca));
     }
     Some(())
 }
 
-fn by_name(pairs: &[Arc<Pair>]) -> ServerNames<Vec<Arc<Pair>>> {
+fn by_name(pairs: &[Arc<CertificatePair>]) -> ServerNames<Vec<Arc<CertificatePair>>> {
     let mut names = ServerNames::<Vec<_>>::default();
     for pair in pairs {
         for name in &pair.leaf().names {
@@ -210,7 +212,7 @@ impl ResolvesServerCert for Certificates {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateError {
     /// At least one.
-    pub mistakes: Vec<Finding>,
+    pub mistakes: Vec<TlsFinding>,
 }
 
 impl fmt::Display for CertificateError {

@@ -35,7 +35,7 @@ fn every_string_type_gives_its_text() {
 }
 
 #[test]
-fn a_name_that_is_no_clean_text_is_none() {
+fn a_name_that_is_not_valid_text_is_ignored() {
     for (tag, bytes) in [
         (0x0c, &b""[..]),
         (0x0c, b"a\nb"),

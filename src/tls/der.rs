@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_as_short_as_can_be() {
+    fn values_round_trip_with_the_shortest_header() {
         for (bytes, header) in [
             (0, &b"\x30\x00"[..]),
             (127, b"\x30\x7f"),

@@ -5,7 +5,7 @@ use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::TlsError;
 
 /// Errors of certificates, by the name in the error.
-const WORDS: [(&str, &str); 4] = [
+const EXPLANATIONS: [(&str, &str); 4] = [
     (
         "CaUsedAsEndEntity",
         "the client's certificate is a CA certificate (basicConstraints CA:TRUE); sign one without that",
@@ -34,9 +34,9 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
     match error {
         Error::InvalidCertificate(error) => {
             let variant = format!("{error:?}");
-            let mut known = WORDS.iter();
+            let mut known = EXPLANATIONS.iter();
             let known = known.find(|(name, _)| variant.contains(name));
-            known.map(|(_, words)| (*words).to_owned())
+            known.map(|(_, explanation)| (*explanation).to_owned())
         }
         Error::NoApplicationProtocol => {
             let names = hello.into_iter().flat_map(ClientHello::protocols);
@@ -50,9 +50,9 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
         // Without a suite that needs a group, most clients send no groups, and rustls reports that first.
         Error::PeerIncompatible(
             PeerIncompatible::NoKxGroupsInCommon | PeerIncompatible::NoCipherSuitesInCommon,
-        ) if hello.is_some_and(|hello| !hello.has_good_suite) => {
-            let words = "the client offers no cipher suite that is supported: TLS 1.3, or TLS 1.2 with ECDHE and an AEAD cipher";
-            Some(words.to_owned())
+        ) if hello.is_some_and(|hello| !hello.has_supported_suite) => {
+            let explanation = "the client offers no cipher suite that is supported: TLS 1.3, or TLS 1.2 with ECDHE and an AEAD cipher";
+            Some(explanation.to_owned())
         }
         _ => None,
     }
@@ -68,7 +68,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_cas_own_certificate_is_refused_in_words() {
+    fn a_ca_certificate_used_by_a_client_is_explained() {
         let authority = Ca::new("devices").certificate;
         let mut roots = RootCertStore::empty();
         roots.add(authority.der().clone()).unwrap();
@@ -78,22 +78,22 @@ mod tests {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(IN_2027));
         let refused = verifier.unwrap().verify_client_cert(authority.der(), &[], now);
         let error = TlsError::Tls(refused.unwrap_err());
-        let words = describe(&error, None).unwrap();
-        assert!(words.contains("CA:TRUE"), "{error:?}");
+        let explanation = describe(&error, None).unwrap();
+        assert!(explanation.contains("CA:TRUE"), "{error:?}");
         let plain = TlsError::Tls(Error::NoCertificatesPresented);
         assert_eq!(describe(&plain, None), None);
     }
 
     #[test]
-    fn what_the_client_has_asked_for_in_vain_is_named() {
+    fn unsupported_protocols_and_cipher_suites_are_explained() {
         let hello =
             ClientHello { alpn: b"\x0ex-amzn-mqtt-ca\x02a\n".to_vec(), ..ClientHello::default() };
-        let said = |error| describe(&TlsError::Tls(error), Some(&hello));
-        let alpn = said(Error::NoApplicationProtocol).unwrap();
+        let explain = |error| describe(&TlsError::Tls(error), Some(&hello));
+        let alpn = explain(Error::NoApplicationProtocol).unwrap();
         assert!(alpn.contains(r#"for "x-amzn-mqtt-ca", "a\n" by ALPN"#), "{alpn}");
         let missed = || Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon);
-        assert!(said(missed()).unwrap().contains("no cipher suite"));
-        let good = ClientHello { has_good_suite: true, ..hello };
+        assert!(explain(missed()).unwrap().contains("no cipher suite"));
+        let good = ClientHello { has_supported_suite: true, ..hello };
         assert_eq!(describe(&TlsError::Tls(missed()), Some(&good)), None);
     }
 }

@@ -9,12 +9,12 @@ use tidegate_wire::tls::common_name::string;
 use x509_parser::asn1_rs::{Any, FromDer as _};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Name {
+pub(super) struct X509Name {
     pub(super) written: Vec<u8>,
     pub(super) canonical: Vec<u8>,
 }
 
-impl Name {
+impl X509Name {
     pub(super) fn new(written: &[u8]) -> Self {
         Self { written: written.to_vec(), canonical: canonical(written) }
     }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn string_type_case_and_spaces_make_no_other_name() {
-        let ca = Name::new(&name(UTF8_STRING, "Müller CA".as_bytes()));
+        let ca = X509Name::new(&name(UTF8_STRING, "Müller CA".as_bytes()));
         let wide: Vec<_> = "Müller CA".encode_utf16().flat_map(u16::to_be_bytes).collect();
         for (tag, value) in
             [(UTF8_STRING, "  müLLER \t ca ".as_bytes()), (T61, b"M\xfcller CA"), (BMP, &wide)]
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_a_name_matters_but_within_a_set() {
+    fn the_order_of_attributes_matters_except_within_a_set() {
         let [a, b] = [name(PRINTABLE, b"a"), name(PRINTABLE, b"b")];
         assert_ne!(canonical(&[&a[..], &b].concat()), canonical(&[&b[..], &a].concat()));
         let set = |first: &[u8], second: &[u8]| {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_canonical_name_is_its_own_and_what_is_none_stays() {
+    fn canonical_names_and_invalid_input_stay_unchanged() {
         let once = canonical(&name(PRINTABLE, b"Device  CA"));
         assert_eq!(canonical(&once), once);
         for other in [&b""[..], b"\x31", b"no name", b"\x31\x02\x30\x00"] {

@@ -3,18 +3,18 @@
 use super::store::Store;
 use rustls::{ClientConfig, ClientConnection, Error};
 use std::sync::Arc;
-use tidegate_wire::buffers::Inbound;
-use tidegate_wire::client_hello::{Hello, decode_client_hello};
+use tidegate_wire::buffers::ReadBuffers;
+use tidegate_wire::client_hello::{DecodedHello, decode_client_hello};
 use tidegate_wire::tls::rewritten_sni::{self, RewrittenSni};
-use tidegate_wire::tls::state::{Opened, TlsError, TlsState};
+use tidegate_wire::tls::state::{OpenedRecords, TlsError, TlsState};
 
 pub(super) struct HandshakePair {
     pub(super) client: ClientConnection,
     pub(super) server: TlsState,
     pub(super) server_name: Option<Box<str>>,
     /// The rewritten server name that the client hashes.
-    disguise: Option<RewrittenSni>,
-    inbound: Inbound,
+    rewritten: Option<RewrittenSni>,
+    inbound: ReadBuffers,
 }
 
 impl HandshakePair {
@@ -27,20 +27,20 @@ impl HandshakePair {
         let name = "host-8883.example".try_into().unwrap();
         let mut client = ClientConnection::new(Arc::clone(config), name).unwrap();
         let mut wire = sent_by(&mut client);
-        let disguise = change(&mut wire);
+        let rewritten = change(&mut wire);
         let hello = match decode_client_hello(&wire) {
-            Hello::Whole(hello) => Some(hello),
+            DecodedHello::Complete(hello) => Some(hello),
             _ => None,
         };
         let (server, server_name) = store.begin(wire, hello.as_ref()).unwrap();
-        Self { client, server, server_name, disguise, inbound: Inbound::default() }
+        Self { client, server, server_name, rewritten, inbound: ReadBuffers::default() }
     }
 
     /// Runs both sides until the server has completed the handshake.
-    pub(super) fn shake_hands(&mut self) {
+    pub(super) fn handshake(&mut self) {
         for _ in 0..8 {
-            let (opened, answers) = self.serve(&[]);
-            self.hear(&answers).unwrap();
+            let (opened, output) = self.server_receive(&[]);
+            self.client_receive(&output).unwrap();
             if opened.unwrap().established {
                 return;
             }
@@ -51,17 +51,22 @@ impl HandshakePair {
     }
 
     /// The server processes its input and `bytes`. Returns the result and the server's output.
-    pub(super) fn serve(&mut self, bytes: &[u8]) -> (Result<Opened, TlsError>, Vec<u8>) {
-        let mut answers = Vec::new();
-        self.server.room(&mut self.inbound)[..bytes.len()].copy_from_slice(bytes);
-        let opened = self.server.open(&mut self.inbound, bytes.len(), &mut answers);
-        (opened, answers)
+    pub(super) fn server_receive(
+        &mut self,
+        bytes: &[u8],
+    ) -> (Result<OpenedRecords, TlsError>, Vec<u8>) {
+        let mut output = Vec::new();
+        self.server.read_buffer(&mut self.inbound)[..bytes.len()].copy_from_slice(bytes);
+        let opened = self.server.open(&mut self.inbound, bytes.len(), &mut output);
+        (opened, output)
     }
 
-    pub(super) fn hear(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+    pub(super) fn client_receive(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             self.client.read_tls(&mut bytes).unwrap();
-            rewritten_sni::with_rewritten_sni(self.disguise, || self.client.process_new_packets())?;
+            rewritten_sni::with_rewritten_sni(self.rewritten, || {
+                self.client.process_new_packets()
+            })?;
         }
         Ok(())
     }

@@ -2,102 +2,103 @@
 
 use super::certificates::Certificates;
 use super::clients::trust::ClientTrust;
-use super::clients::{Clients, Former};
-use super::files::Files;
-use super::files::report::{FileReport, Report};
-use super::policy::Policy;
+use super::clients::{ClientVerification, FormerVerification};
+use super::files::TlsFiles;
+use super::files::report::{FileReport, TlsReport};
+use super::policy::TlsPolicy;
 use super::settings::ServerSettings;
-use super::tickets::Tickets;
+use super::tickets::SessionTickets;
 use rustls::ServerConfig;
 use std::path::Path;
 use std::sync::Arc;
-use tidegate_wire::tls::begin::Configs;
+use tidegate_wire::tls::begin::ServerConfigs;
 
 #[derive(Debug)]
-pub(super) struct Identity {
+pub(super) struct TlsIdentity {
     pub(super) certificates: Arc<Certificates>,
-    pub(super) clients: Clients,
+    pub(super) clients: ClientVerification,
     /// The first is the listener's. The others are for server names with client CAs of their own.
-    gates: Vec<Gate>,
+    profiles: Vec<ClientProfile>,
 }
 
 /// The configuration for clients that are verified alike.
 #[derive(Debug)]
-struct Gate {
+struct ClientProfile {
     /// The file of its own client CAs, if any.
     ca: Option<Box<Path>>,
-    tickets: Tickets,
-    configs: Configs,
+    tickets: SessionTickets,
+    configs: ServerConfigs,
 }
 
-impl Identity {
-    /// Reads all files of a listener. Tickets of the identity `before` stay valid if possible. With `spares`, its other parts replace what
-    /// cannot be read now. `None`: mistakes have been noted.
+impl TlsIdentity {
+    /// Reads all files of a listener. Tickets of the identity `before` stay valid if possible. With `keeps_last_good`, its other parts
+    /// replace what cannot be read now. `None`: mistakes have been reported.
     pub(super) fn read(
         listener: &str,
         settings: &ServerSettings,
-        files: &Files<'_>,
+        files: &TlsFiles<'_>,
         before: Option<&Self>,
-        spares: bool,
-        report: &mut Report,
+        keeps_last_good: bool,
+        report: &mut TlsReport,
     ) -> Option<Self> {
-        let policy = Policy::new(settings);
-        let spare = before.filter(|_| spares);
+        let policy = TlsPolicy::new(settings);
+        let last_good = before.filter(|_| keeps_last_good);
         let certificates = Certificates::read(
             settings,
             files,
             &policy.provider,
-            spare.map(|spare| &*spare.certificates),
+            last_good.map(|last_good| &*last_good.certificates),
             report,
         );
-        let former = before.map(|before| Former { clients: &before.clients, is_spare: spares });
-        let clients = Clients::read(listener, settings, files, &policy, former, report);
+        let former =
+            before.map(|before| FormerVerification { clients: &before.clients, keeps_last_good });
+        let clients = ClientVerification::read(listener, settings, files, &policy, former, report);
         let certificates = Arc::new(certificates?);
         has_ciphers_for_all(&certificates, &policy, report)?;
         let clients = clients?;
-        let gates = clients.trusts.iter().map(|(own, trust)| {
-            let earlier = before.and_then(|before| before.gate_of(own.as_deref()));
-            let earlier = earlier.map(|gate| &gate.tickets);
-            let tickets = Tickets::bound_to(trust, &settings.tickets, earlier);
-            Gate {
+        let profiles = clients.trusts.iter().map(|(own, trust)| {
+            let earlier = before.and_then(|before| before.profile_of(own.as_deref()));
+            let earlier = earlier.map(|profile| &profile.tickets);
+            let tickets = SessionTickets::bound_to(trust, &settings.tickets, earlier);
+            ClientProfile {
                 ca: own.clone(),
                 configs: configs(settings, &policy, &certificates, trust, &tickets),
                 tickets,
             }
         });
-        Some(Self { gates: gates.collect(), clients, certificates })
+        Some(Self { profiles: profiles.collect(), clients, certificates })
     }
 
-    fn gate_of(&self, ca: Option<&Path>) -> Option<&Gate> {
-        self.gates.iter().find(|gate| gate.ca.as_deref() == ca)
+    fn profile_of(&self, ca: Option<&Path>) -> Option<&ClientProfile> {
+        self.profiles.iter().find(|profile| profile.ca.as_deref() == ca)
     }
 
     /// The configuration for a client that sends this server name.
-    pub(super) fn configs(&self, server_name: Option<&str>) -> &Configs {
-        let first = self.listeners_own();
-        if self.gates.len() == 1 {
+    pub(super) fn configs(&self, server_name: Option<&str>) -> &ServerConfigs {
+        let first = self.default_profile();
+        if self.profiles.len() == 1 {
             return &first.configs;
         }
         let pair = &self.certificates.for_name(server_name)[0];
-        let gate = self.gate_of(pair.settings.client_ca.as_deref());
-        &gate.unwrap_or(first).configs
+        let profile = self.profile_of(pair.settings.client_ca.as_deref());
+        &profile.unwrap_or(first).configs
     }
 
-    fn listeners_own(&self) -> &Gate {
-        self.gates.first().expect("there is always the listener's own")
+    fn default_profile(&self) -> &ClientProfile {
+        self.profiles.first().expect("there is always the listener's own")
     }
 
     /// Tickets that were refused because no key opened them.
     pub(super) fn unknown_tickets(&self) -> u64 {
-        self.gates.iter().map(|gate| gate.tickets.unknown()).sum()
+        self.profiles.iter().map(|profile| profile.tickets.unknown()).sum()
     }
 }
 
 /// Checks that each certificate has a cipher suite, because a suite of TLS 1.2 is for one kind of key.
 fn has_ciphers_for_all(
     certificates: &Certificates,
-    policy: &Policy,
-    report: &mut Report,
+    policy: &TlsPolicy,
+    report: &mut TlsReport,
 ) -> Option<()> {
     for pair in &certificates.pairs {
         let kind = pair.certified.key.algorithm();
@@ -116,12 +117,12 @@ fn has_ciphers_for_all(
 
 fn configs(
     settings: &ServerSettings,
-    policy: &Policy,
+    policy: &TlsPolicy,
     certificates: &Arc<Certificates>,
     trust: &ClientTrust,
-    tickets: &Tickets,
-) -> Configs {
-    let assemble = |policy: &Policy, trust: &ClientTrust| {
+    tickets: &SessionTickets,
+) -> ServerConfigs {
+    let assemble = |policy: &TlsPolicy, trust: &ClientTrust| {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&policy.provider))
             .with_protocol_versions(&policy.versions)
             .expect("the provider has suites for TLS 1.2 and 1.3")
@@ -133,11 +134,11 @@ fn configs(
         config.send_tls13_tickets = usize::from(tickets.keys.enabled());
         config.ticketer = Arc::clone(&tickets.keys);
         config.session_storage = Arc::clone(&tickets.sessions);
-        config.max_fragment_size = settings.record_bytes_max.map(Configs::fragment_size);
+        config.max_fragment_size = settings.record_bytes_max.map(ServerConfigs::fragment_size);
         Arc::new(config)
     };
-    Configs {
+    ServerConfigs {
         usual: assemble(policy, trust),
-        for_odd_names: assemble(&policy.accept_invalid_sni(), &trust.accept_invalid_sni()),
+        for_invalid_sni: assemble(&policy.accept_invalid_sni(), &trust.accept_invalid_sni()),
     }
 }

@@ -35,20 +35,23 @@ mod upstream;
 
 pub use certificates::CertificateError;
 pub use describe::describe;
-pub use files::Files;
+pub use files::TlsFiles;
 pub use files::cert_dir::keys_in_folder;
-pub use files::report::{Finding, Report};
+pub use files::report::{TlsFinding, TlsReport};
 pub use policy::{GROUPS, ciphers};
 pub use settings::{
     CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, PairSettings, ServerSettings,
     TicketKeys,
 };
-pub use store::{Collector, Contents, Prepared, Renewal, Store, judge, judge_outbound};
+pub use store::{
+    IdentityRenewal, IdentitySummary, PreparedIdentity, Store, TlsCollector, check_listener,
+    check_outbound,
+};
 pub use subject::subject;
 pub use tickets::{inherit_local_secret, local_secret};
 pub use tidegate_wire::tls::info::TlsFacts;
-pub use tidegate_wire::tls::state::{Opened, TlsError, TlsState};
-pub use upstream::{Names, Outbound, OutboundSettings};
+pub use tidegate_wire::tls::state::{OpenedRecords, TlsError, TlsState};
+pub use upstream::{BrokerNames, OutboundSettings, OutboundTls};
 
 /// Seeds the random numbers of the TLS library, unless that has been done. It takes a tenth of a second, for which the first handshake
 /// would otherwise stop its worker.

@@ -19,7 +19,7 @@ impl SupportedKxGroup for P521 {
         let private = EphemeralPrivateKey::generate(&ECDH_P521, &SystemRandom::new());
         let private = private.map_err(failed)?;
         let public = private.compute_public_key().map_err(failed)?;
-        Ok(Box::new(Exchange { private, public: public.as_ref().to_vec() }))
+        Ok(Box::new(KeyExchange { private, public: public.as_ref().to_vec() }))
     }
 
     fn name(&self) -> NamedGroup {
@@ -27,12 +27,12 @@ impl SupportedKxGroup for P521 {
     }
 }
 
-struct Exchange {
+struct KeyExchange {
     private: EphemeralPrivateKey,
     public: Vec<u8>,
 }
 
-impl ActiveKeyExchange for Exchange {
+impl ActiveKeyExchange for KeyExchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
         let error = || Error::from(PeerMisbehaved::InvalidKeyShare);
         // The point has to be uncompressed: RFC 8446 §4.2.8.2.

@@ -10,7 +10,7 @@ use tidegate_wire::tls::info::openssl_name;
 use tidegate_wire::tls::rewritten_sni;
 
 #[derive(Clone, Debug)]
-pub(super) struct Policy {
+pub(super) struct TlsPolicy {
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) versions: Vec<&'static SupportedProtocolVersion>,
     /// The order of `provider` decides, not the client's.
@@ -18,7 +18,7 @@ pub(super) struct Policy {
     pub(super) alpn: Vec<Vec<u8>>,
 }
 
-impl Policy {
+impl TlsPolicy {
     pub(super) fn new(settings: &ServerSettings) -> Self {
         let provider = provider_of(&settings.ciphers, &settings.groups);
         let versions: &[&'static SupportedProtocolVersion] = match settings.min_version {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_configured_is_all_there_is() {
+    fn only_configured_suites_and_groups_are_offered() {
         let chosen =
             [CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, CipherSuite::TLS13_AES_128_GCM_SHA256];
         let settings = ServerSettings {
@@ -122,7 +122,7 @@ mod tests {
             groups: vec![NamedGroup::secp256r1],
             ..settings()
         };
-        let policy = Policy::new(&settings);
+        let policy = TlsPolicy::new(&settings);
         assert_eq!(policy.versions, [&TLS13], "no suite of TLS 1.2 is left");
         let suites = policy.provider.cipher_suites.iter();
         assert!(suites.map(rustls::SupportedCipherSuite::suite).eq(chosen));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_stands_for_something() {
+    fn every_configurable_name_is_supported() {
         for (openssl, iana, _) in ciphers() {
             assert!(openssl != "unknown" && iana.starts_with("TLS_"), "{iana}");
         }

@@ -1,6 +1,6 @@
 //! Which sessions resume after a reload, with real handshakes in memory.
 
-use super::testing::{Ca, Folder, IN_2027, connect, pair, settings, with_client_ca};
+use super::testing::{Ca, IN_2027, MemoryFolder, connect, pair, settings, with_client_ca};
 use super::{ClientAuth, ServerSettings, Store, TicketKeys, session_value};
 use crate::secret::Secret;
 use rustls::client::{Resumption, Tls12Resumption};
@@ -12,26 +12,26 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// Tickets in both versions, and session ids.
-const WAYS: [(&SupportedProtocolVersion, Tls12Resumption); 3] = [
+const MODES: [(&SupportedProtocolVersion, Tls12Resumption); 3] = [
     (&TLS13, Tls12Resumption::Disabled),
     (&TLS12, Tls12Resumption::SessionIdOrTickets),
     (&TLS12, Tls12Resumption::SessionIdOnly),
 ];
 
-type Way = (&'static SupportedProtocolVersion, Tls12Resumption);
+type ResumptionMode = (&'static SupportedProtocolVersion, Tls12Resumption);
 
-/// A listener that may ask for client certificates, and a client that keeps its tickets.
-struct Rig {
-    folder: Folder,
+/// A listener that may request client certificates, and a client that keeps its tickets.
+struct Fixture {
+    folder: MemoryFolder,
     store: Store,
     settings: ServerSettings,
     client: Arc<ClientConfig>,
 }
 
-impl Rig {
-    fn new((version, tls12): Way, settings: &ServerSettings) -> Self {
+impl Fixture {
+    fn new((version, tls12): ResumptionMode, settings: &ServerSettings) -> Self {
         let devices = Ca::new("devices");
-        let mut folder = Folder::with(&pair());
+        let mut folder = MemoryFolder::with(&pair());
         folder.write("devices.crt", &devices.pem());
         let store = Store::load("mqtts", settings, &folder.files()).unwrap();
         let provider = aws_lc_rs::default_provider();
@@ -52,7 +52,7 @@ impl Rig {
 
 #[test]
 fn tickets_outlive_a_reload_after_which_the_same_clients_are_accepted() {
-    type Change = fn(&mut Folder);
+    type Change = fn(&mut MemoryFolder);
     let changes: [(&str, Change, bool); 4] = [
         ("unchanged files", |_| {}, true),
         ("a renewed server certificate", |folder| folder.write_pair("server", &pair()), true),
@@ -74,40 +74,41 @@ fn tickets_outlive_a_reload_after_which_the_same_clients_are_accepted() {
         ),
     ];
     for (what, change, resumes) in changes {
-        for way in WAYS {
-            let mut rig = Rig::new(way, &with_client_ca("devices.crt", ClientAuth::Required));
-            assert_eq!(rig.connect(), Ok(HandshakeKind::Full));
-            assert_eq!(rig.connect(), Ok(HandshakeKind::Resumed));
-            change(&mut rig.folder);
-            rig.reload();
+        for mode in MODES {
+            let mut fixture =
+                Fixture::new(mode, &with_client_ca("devices.crt", ClientAuth::Required));
+            assert_eq!(fixture.connect(), Ok(HandshakeKind::Full));
+            assert_eq!(fixture.connect(), Ok(HandshakeKind::Resumed));
+            change(&mut fixture.folder);
+            fixture.reload();
             let expected = if resumes { HandshakeKind::Resumed } else { HandshakeKind::Full };
-            assert_eq!(rig.connect(), Ok(expected), "{what} {way:?}");
+            assert_eq!(fixture.connect(), Ok(expected), "{what} {mode:?}");
         }
     }
 }
 
 #[test]
-fn a_client_whose_authority_is_gone_cannot_resume_its_way_in() {
+fn a_client_of_a_removed_ca_cannot_resume() {
     for auth in [ClientAuth::Required, ClientAuth::Optional] {
-        for way in WAYS {
-            let mut rig = Rig::new(way, &with_client_ca("devices.crt", auth));
-            assert_eq!(rig.connect(), Ok(HandshakeKind::Full));
-            rig.folder.write("devices.crt", &Ca::new("others").pem());
-            rig.reload();
-            let refused = rig.connect().unwrap_err();
+        for mode in MODES {
+            let mut fixture = Fixture::new(mode, &with_client_ca("devices.crt", auth));
+            assert_eq!(fixture.connect(), Ok(HandshakeKind::Full));
+            fixture.folder.write("devices.crt", &Ca::new("others").pem());
+            fixture.reload();
+            let refused = fixture.connect().unwrap_err();
             let is_about_the_certificate = matches!(refused, rustls::Error::InvalidCertificate(_));
-            assert!(is_about_the_certificate, "{auth:?} {way:?}: {refused}");
+            assert!(is_about_the_certificate, "{auth:?} {mode:?}: {refused}");
         }
     }
 }
 
 #[test]
-fn a_ticket_of_one_listener_is_worth_nothing_on_another() {
-    for way in WAYS {
-        let mut rig = Rig::new(way, &settings());
-        assert_eq!(rig.connect(), Ok(HandshakeKind::Full));
-        rig.store = Store::load("other", &settings(), &rig.folder.files()).unwrap();
-        assert_eq!(rig.connect(), Ok(HandshakeKind::Full));
+fn a_ticket_of_one_listener_is_invalid_on_another() {
+    for mode in MODES {
+        let mut fixture = Fixture::new(mode, &settings());
+        assert_eq!(fixture.connect(), Ok(HandshakeKind::Full));
+        fixture.store = Store::load("other", &settings(), &fixture.folder.files()).unwrap();
+        assert_eq!(fixture.connect(), Ok(HandshakeKind::Full));
     }
 }
 
@@ -117,26 +118,26 @@ fn a_client_resumes_on_another_instance_of_the_tier() {
         tickets: TicketKeys::Shared(vec![Secret::new("tier".into())]),
         ..with_client_ca("devices.crt", ClientAuth::Required)
     };
-    for way in WAYS {
-        let mut rig = Rig::new(way, &shared);
-        assert_eq!(rig.connect(), Ok(HandshakeKind::Full));
-        rig.store = Store::load("mqtts", &shared, &rig.folder.files()).unwrap();
+    for mode in MODES {
+        let mut fixture = Fixture::new(mode, &shared);
+        assert_eq!(fixture.connect(), Ok(HandshakeKind::Full));
+        fixture.store = Store::load("mqtts", &shared, &fixture.folder.files()).unwrap();
         // Sessions with an id are only known where they began.
-        let expected = match way {
+        let expected = match mode {
             (_, Tls12Resumption::SessionIdOnly) => HandshakeKind::Full,
             _ => HandshakeKind::Resumed,
         };
-        assert_eq!(rig.connect(), Ok(expected), "{way:?}");
+        assert_eq!(fixture.connect(), Ok(expected), "{mode:?}");
     }
 }
 
 #[test]
 fn without_tickets_every_handshake_is_a_full_one() {
     let settings = ServerSettings { tickets: TicketKeys::Off, ..settings() };
-    for way in WAYS {
-        let rig = Rig::new(way, &settings);
+    for mode in MODES {
+        let fixture = Fixture::new(mode, &settings);
         for _ in 0..2 {
-            assert_eq!(rig.connect(), Ok(HandshakeKind::Full), "{way:?}");
+            assert_eq!(fixture.connect(), Ok(HandshakeKind::Full), "{mode:?}");
         }
     }
 }
@@ -168,28 +169,28 @@ impl StoresServerSessions for Spy {
 fn a_session_ends_with_the_certificate_of_its_client() {
     // The test certificates are valid from 1975 to 4096.
     let in_5000 = 95_617_584_000;
-    for way in [&TLS12, &TLS13].map(|version| (version, Tls12Resumption::SessionIdOnly)) {
+    for mode in [&TLS12, &TLS13].map(|version| (version, Tls12Resumption::SessionIdOnly)) {
         for (auth, ends) in [(ClientAuth::Required, true), (ClientAuth::Off, false)] {
             let settings =
                 ServerSettings { tickets: TicketKeys::Off, ..with_client_ca("devices.crt", auth) };
-            let rig = Rig::new(way, &settings);
+            let fixture = Fixture::new(mode, &settings);
             let spy = Arc::new(Spy::default());
-            let mut config = (*rig.store.server_config()).clone();
+            let mut config = (*fixture.store.server_config()).clone();
             config.session_storage = Arc::<Spy>::clone(&spy);
             config.send_tls13_tickets = 1;
-            assert_eq!(connect(&rig.client, &config.into()), Ok(HandshakeKind::Full));
+            assert_eq!(connect(&fixture.client, &config.into()), Ok(HandshakeKind::Full));
             let sessions = spy.0.lock().unwrap();
             let [session] = &sessions[..] else {
                 panic!("{} sessions", sessions.len());
             };
             assert!(
-                session_value::is_good_at(session, IN_2027, &BTreeMap::new()),
-                "{way:?} {auth:?}"
+                session_value::is_valid_at(session, IN_2027, &BTreeMap::new()),
+                "{mode:?} {auth:?}"
             );
             assert_eq!(
-                session_value::is_good_at(session, in_5000, &BTreeMap::new()),
+                session_value::is_valid_at(session, in_5000, &BTreeMap::new()),
                 !ends,
-                "{way:?} {auth:?}"
+                "{mode:?} {auth:?}"
             );
         }
     }

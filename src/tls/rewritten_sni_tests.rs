@@ -2,7 +2,7 @@
 
 use crate::tls::handshake_pair::HandshakePair;
 use crate::tls::store::Store;
-use crate::tls::testing::{Ca, Folder, pair, settings, with_client_ca};
+use crate::tls::testing::{Ca, MemoryFolder, pair, settings, with_client_ca};
 use crate::tls::{ClientAuth, ServerSettings};
 use rustls::crypto::aws_lc_rs;
 use rustls::version::{TLS12, TLS13};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tidegate_wire::tls::rewritten_sni::*;
 
 /// The client sends `host-8883.example`, which becomes `host:8883.example` on the wire. The client hashes the changed name.
-fn odd(wire: &mut [u8]) -> Option<RewrittenSni> {
+fn invalidate_name(wire: &mut [u8]) -> Option<RewrittenSni> {
     let name = wire.windows(9).position(|bytes| bytes == b"host-8883")?;
     let at = name + 4;
     wire[at] = b':';
@@ -19,7 +19,7 @@ fn odd(wire: &mut [u8]) -> Option<RewrittenSni> {
 }
 
 fn store(settings: &ServerSettings, authority: Option<&Ca>) -> Store {
-    let mut folder = Folder::with(&pair());
+    let mut folder = MemoryFolder::with(&pair());
     if let Some(authority) = authority {
         folder.write("ca.crt", &authority.pem());
     }
@@ -33,18 +33,18 @@ fn client(authority: &Ca, version: &'static SupportedProtocolVersion) -> Arc<Cli
 }
 
 #[test]
-fn an_odd_name_chooses_nothing_and_refuses_nobody() {
+fn an_invalid_server_name_is_ignored() {
     let store = store(&settings(), None);
     // In TLS 1.3 this client computes the binder before the name is changed. scripts/acceptance tests resumption with OpenSSL.
     let (full, resumed) = (HandshakeKind::Full, HandshakeKind::Resumed);
     for (version, kinds) in [(&TLS12, &[full, resumed][..]), (&TLS13, &[full])] {
         let config = client(&Ca::new("any"), version);
         for kind in kinds.iter().copied() {
-            let mut duet = HandshakePair::new(&config, &store, odd);
-            assert_eq!(duet.server_name, None);
-            duet.shake_hands();
-            assert_eq!(duet.client.handshake_kind(), Some(kind), "{version:?}");
-            assert_eq!(duet.server.facts(None).resumed, kind == HandshakeKind::Resumed);
+            let mut peers = HandshakePair::new(&config, &store, invalidate_name);
+            assert_eq!(peers.server_name, None);
+            peers.handshake();
+            assert_eq!(peers.client.handshake_kind(), Some(kind), "{version:?}");
+            assert_eq!(peers.server.facts(None).resumed, kind == HandshakeKind::Resumed);
         }
     }
 }
@@ -52,21 +52,21 @@ fn an_odd_name_chooses_nothing_and_refuses_nobody() {
 #[test]
 fn a_sealed_flight_that_looks_like_half_a_hello_is_not_waited_for() {
     let config = client(&Ca::new("any"), &TLS12);
-    let mut duet = HandshakePair::new(&config, &store(&settings(), None), odd);
-    let (opened, answers) = duet.serve(&[]);
-    assert!(!opened.unwrap().established && !answers.is_empty());
+    let mut peers = HandshakePair::new(&config, &store(&settings(), None), invalidate_name);
+    let (opened, output) = peers.server_receive(&[]);
+    assert!(!opened.unwrap().established && !output.is_empty());
     // `change_cipher_spec` and a Finished whose nonce happens to begin with 1, as in one of 256 resumed handshakes.
     let flight = [&[20, 3, 3, 0, 1, 1, 22, 3, 3, 0, 40][..], &[1; 40]].concat();
-    assert!(duet.server.keep(&flight));
+    assert!(peers.server.keep(&flight));
 }
 
 #[test]
-fn a_name_is_told_in_lower_case_and_left_as_it_is() {
+fn a_valid_server_name_is_returned_and_not_rewritten() {
     let store = store(&settings(), None);
     let config = Ca::new("any").client_config("device", &TLS13, aws_lc_rs::default_provider());
-    let mut duet = HandshakePair::new(&Arc::new(config), &store, |_| None);
-    assert_eq!(duet.server_name.as_deref(), Some("host-8883.example"));
-    duet.shake_hands();
+    let mut peers = HandshakePair::new(&Arc::new(config), &store, |_| None);
+    assert_eq!(peers.server_name.as_deref(), Some("host-8883.example"));
+    peers.handshake();
 }
 
 #[test]
@@ -74,8 +74,8 @@ fn a_certificate_is_verified_over_what_the_client_has_sent() {
     let authority = Ca::new("devices");
     let settings = with_client_ca("ca.crt", ClientAuth::Required);
     let store = store(&settings, Some(&authority));
-    let mut duet = HandshakePair::new(&client(&authority, &TLS13), &store, odd);
-    duet.shake_hands();
-    let facts = duet.server.facts(None);
+    let mut peers = HandshakePair::new(&client(&authority, &TLS13), &store, invalidate_name);
+    peers.handshake();
+    let facts = peers.server.facts(None);
     assert_eq!(facts.client_common_name.as_deref(), Some("device-7"));
 }

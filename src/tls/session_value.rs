@@ -10,7 +10,7 @@ use tidegate_wire::reader::Reader;
 
 /// Whether a session may resume at this time, in seconds since the epoch: the client's certificate and its CA have to be valid.
 /// `authorities` has the expiry of each CA by its canonical name.
-pub(super) fn is_good_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u8>, i64>) -> bool {
+pub(super) fn is_valid_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u8>, i64>) -> bool {
     let Some(chain) = client_certificates(session) else {
         return false;
     };
@@ -21,7 +21,7 @@ pub(super) fn is_good_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u8
     let mut chain = Reader::new(chain);
     let mut is_own = true;
     while !chain.is_empty() {
-        let Some((end, issuer)) = long(&mut chain).and_then(end_and_issuer_of) else {
+        let Some((end, issuer)) = read_u24_prefixed(&mut chain).and_then(end_and_issuer_of) else {
             return false;
         };
         let is_signed = authorities.get(&issuer).is_none_or(|end| now <= *end);
@@ -39,21 +39,21 @@ pub(super) fn is_good_at(session: &[u8], now: u64, authorities: &BTreeMap<Vec<u8
 fn client_certificates(session: &[u8]) -> Option<Option<&[u8]>> {
     const VERSION_AND_SUITE_BYTES: usize = 4;
     let mut reader = Reader::new(session);
-    if is_there(&mut reader)? {
+    if read_flag(&mut reader)? {
         let name_bytes = reader.u8()?;
         reader.take(name_bytes.into())?;
     }
     reader.take(VERSION_AND_SUITE_BYTES)?;
     let secret_bytes = reader.u8()?;
     reader.take(secret_bytes.into())?;
-    let _extended_master_secret = is_there(&mut reader)?;
-    if !is_there(&mut reader)? {
+    let _extended_master_secret = read_flag(&mut reader)?;
+    if !read_flag(&mut reader)? {
         return Some(None);
     }
-    long(&mut reader).map(Some)
+    read_u24_prefixed(&mut reader).map(Some)
 }
 
-fn is_there(reader: &mut Reader<'_>) -> Option<bool> {
+fn read_flag(reader: &mut Reader<'_>) -> Option<bool> {
     match reader.u8()? {
         0 => Some(false),
         1 => Some(true),
@@ -62,7 +62,7 @@ fn is_there(reader: &mut Reader<'_>) -> Option<bool> {
 }
 
 /// Bytes after their length, which has three bytes.
-fn long<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+fn read_u24_prefixed<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     let [high, middle, low] = reader.array()?;
     let length = u32::from_be_bytes([0, high, middle, low]);
     reader.take(usize::try_from(length).ok()?)
@@ -73,17 +73,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_session_is_not_resumed() {
+    fn a_malformed_session_is_not_resumed() {
         let plain = [&[0, 3, 4, 19, 1, 2, 9, 9, 1, 0][..], &[0; 20]].concat();
         let none = BTreeMap::new();
         assert_eq!(client_certificates(&plain), Some(None));
         let empty_chain = [0, 3, 4, 19, 1, 0, 1, 1, 0, 0, 0];
         let no_certificate = [0, 3, 4, 19, 1, 0, 1, 1, 0, 0, 3, 0, 0, 0];
-        assert!(!is_good_at(&no_certificate, 0, &none));
-        assert!(!is_good_at(&empty_chain, 0, &none));
+        assert!(!is_valid_at(&no_certificate, 0, &none));
+        assert!(!is_valid_at(&empty_chain, 0, &none));
         for other in [&b""[..], b"\x02", &plain[..8], &[0xff; 60]] {
             assert_eq!(client_certificates(other), None, "{other:02x?}");
-            assert!(!is_good_at(other, 0, &none));
+            assert!(!is_valid_at(other, 0, &none));
         }
     }
 }

@@ -34,7 +34,7 @@ pub struct ServerSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PairSettings {
     /// Its configuration key in `[listeners.tls]`: `certificates[1]`, `cert_dir`; empty for `cert` and `key` themselves.
-    pub place: String,
+    pub config_key: String,
     /// `cert`: PEM file, leaf first. `config` has resolved relative paths against the folder of the configuration file.
     pub cert: PathBuf,
     /// `key`: PEM file, PKCS#8, PKCS#1 or SEC1.
@@ -46,9 +46,9 @@ pub struct PairSettings {
 impl PairSettings {
     /// The configuration key of its certificate or its key.
     pub(super) fn key_of(&self, part: &str) -> String {
-        match self.place.as_str() {
+        match self.config_key.as_str() {
             "" => part.to_owned(),
-            place if place.ends_with(']') => format!("{place}.{part}"),
+            config_key if config_key.ends_with(']') => format!("{config_key}.{part}"),
             folder => folder.to_owned(),
         }
     }

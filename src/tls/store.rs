@@ -1,13 +1,13 @@
 //! Holds the TLS identity of a listener, which can be replaced while connections run.
 
 use super::certificates::CertificateError;
-use super::clients::Clients;
-use super::files::report::{Finding, Report};
+use super::clients::ClientVerification;
+use super::files::report::{TlsFinding, TlsReport};
 use super::files::validity;
-use super::files::{Asked, Files};
-use super::identity::Identity;
+use super::files::{FileDigests, TlsFiles};
+use super::identity::TlsIdentity;
 use super::settings::{ServerSettings, TicketKeys};
-use super::upstream::{Outbound, OutboundSettings};
+use super::upstream::{OutboundSettings, OutboundTls};
 use crate::metrics::{self, DescriptorEncoder, Families};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -24,15 +24,15 @@ use tidegate_wire::tls::state::{TlsError, TlsState};
 #[derive(Debug)]
 pub struct Store {
     name: String,
-    current: ArcSwap<Identity>,
-    asked: Mutex<Asked>,
-    /// See [`Store::miss`].
-    missed: AtomicUsize,
+    current: ArcSwap<TlsIdentity>,
+    digests: Mutex<FileDigests>,
+    /// See [`Store::set_mistake_count`].
+    mistake_count: AtomicUsize,
 }
 
 /// A summary of a listener's files, for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contents {
+pub struct IdentitySummary {
     /// The listener.
     pub listener: String,
     /// Number of certificates that are sent to clients, including intermediates.
@@ -51,20 +51,20 @@ pub struct Contents {
 
 /// The content of valid files.
 #[derive(Debug)]
-pub struct Prepared {
-    identity: Identity,
-    asked: Asked,
+pub struct PreparedIdentity {
+    identity: TlsIdentity,
+    digests: FileDigests,
 }
 
 /// The result of reading files that have changed.
 #[derive(Debug)]
-pub struct Renewal {
+pub struct IdentityRenewal {
     /// `None`: nothing can be used.
-    pub prepared: Option<Prepared>,
+    pub prepared: Option<PreparedIdentity>,
     /// Why files cannot be used. Their former content stays in use.
-    pub mistakes: Vec<Finding>,
+    pub mistakes: Vec<TlsFinding>,
     /// What is used but probably not intended, such as an expired certificate.
-    pub warnings: Vec<Finding>,
+    pub warnings: Vec<TlsFinding>,
 }
 
 impl Store {
@@ -72,14 +72,14 @@ impl Store {
     pub fn load(
         name: &str,
         settings: &ServerSettings,
-        files: &Files<'_>,
+        files: &TlsFiles<'_>,
     ) -> Result<Self, CertificateError> {
-        let Prepared { identity, asked } = read(name, settings, files, None)?;
+        let PreparedIdentity { identity, digests } = read(name, settings, files, None)?;
         Ok(Self {
             name: name.to_owned(),
             current: ArcSwap::from_pointee(identity),
-            asked: Mutex::new(asked),
-            missed: AtomicUsize::new(0),
+            digests: Mutex::new(digests),
+            mistake_count: AtomicUsize::new(0),
         })
     }
 
@@ -92,64 +92,69 @@ impl Store {
     pub fn prepare(
         &self,
         settings: &ServerSettings,
-        files: &Files<'_>,
-    ) -> Result<Prepared, CertificateError> {
+        files: &TlsFiles<'_>,
+    ) -> Result<PreparedIdentity, CertificateError> {
         let before = self.current.load();
         read(&self.name, settings, files, Some(&before))
     }
 
     /// Like [`Store::prepare`], for files that change without a reload. A certificate and its key are written one after the other, and a
     /// broken one must not prevent the renewal of the others, so what cannot be used now stays as it was.
-    pub fn renew(&self, settings: &ServerSettings, files: &Files<'_>, now: SystemTime) -> Renewal {
+    pub fn renew(
+        &self,
+        settings: &ServerSettings,
+        files: &TlsFiles<'_>,
+        now: SystemTime,
+    ) -> IdentityRenewal {
         let before = self.current.load();
-        let mut report = Report::at(now);
+        let mut report = TlsReport::at(now);
         let identity =
-            Identity::read(&self.name, settings, files, Some(&before), true, &mut report);
-        let asked = files.take_asked();
+            TlsIdentity::read(&self.name, settings, files, Some(&before), true, &mut report);
+        let digests = files.take_digests();
         if identity.is_none() {
             // These files are watched from now on, because a change in any of them may fix the mistake.
-            let mut known = self.asked.lock();
-            for path in asked.keys() {
+            let mut known = self.digests.lock();
+            for path in digests.keys() {
                 known.entry(path.clone()).or_insert(None);
             }
         }
-        Renewal {
-            prepared: identity.map(|identity| Prepared { identity, asked }),
+        IdentityRenewal {
+            prepared: identity.map(|identity| PreparedIdentity { identity, digests }),
             mistakes: report.mistakes,
             warnings: report.warnings,
         }
     }
 
-    /// Uses what was prepared from the next handshake on, and resets the count of [mistakes](Self::miss).
-    pub fn commit(&self, prepared: Prepared) {
-        let Prepared { identity, asked } = prepared;
-        *self.asked.lock() = asked;
+    /// Uses what was prepared from the next handshake on, and resets the count of [mistakes](Self::set_mistake_count).
+    pub fn commit(&self, prepared: PreparedIdentity) {
+        let PreparedIdentity { identity, digests } = prepared;
+        *self.digests.lock() = digests;
         self.current.store(Arc::new(identity));
-        self.miss(0);
+        self.set_mistake_count(0);
     }
 
     /// The files and folders that it was read from, including missing ones.
     pub fn files(&self) -> Vec<PathBuf> {
-        self.asked.lock().keys().cloned().collect()
+        self.digests.lock().keys().cloned().collect()
     }
 
     /// Whether the files have changed.
-    pub fn differs(&self, prepared: &Prepared) -> bool {
-        *self.asked.lock() != prepared.asked
+    pub fn differs(&self, prepared: &PreparedIdentity) -> bool {
+        *self.digests.lock() != prepared.digests
     }
 
     /// Sets the number of mistakes that keep changed files from being used, for the metric. Returns the former one.
-    pub fn miss(&self, mistakes: usize) -> usize {
-        self.missed.swap(mistakes, Relaxed)
+    pub fn set_mistake_count(&self, mistakes: usize) -> usize {
+        self.mistake_count.swap(mistakes, Relaxed)
     }
 
     /// A summary of the files in use.
-    pub fn contents(&self) -> Contents {
+    pub fn contents(&self) -> IdentitySummary {
         let identity = self.current.load();
         let pairs = &identity.certificates.pairs;
         let ends = pairs.iter().map(|pair| pair.leaf());
         let first_end = ends.min_by_key(|leaf| leaf.validity.map(|(_, end)| end));
-        Contents {
+        IdentitySummary {
             listener: self.name.clone(),
             certificates: pairs.iter().map(|pair| pair.chain.len()).sum(),
             keys: pairs.len(),
@@ -181,8 +186,8 @@ impl Store {
     }
 
     /// Errors in changed files, which are not used.
-    pub fn missed(&self) -> usize {
-        self.missed.load(Relaxed)
+    pub fn mistake_count(&self) -> usize {
+        self.mistake_count.load(Relaxed)
     }
 
     /// Begins a handshake with the bytes in `wire`, which decode to `hello`. Also returns the server name of the client.
@@ -205,41 +210,45 @@ impl Store {
 fn read(
     name: &str,
     settings: &ServerSettings,
-    files: &Files<'_>,
-    before: Option<&Identity>,
-) -> Result<Prepared, CertificateError> {
-    let mut report = Report::default();
-    let identity = Identity::read(name, settings, files, before, false, &mut report);
-    let asked = files.take_asked();
+    files: &TlsFiles<'_>,
+    before: Option<&TlsIdentity>,
+) -> Result<PreparedIdentity, CertificateError> {
+    let mut report = TlsReport::default();
+    let identity = TlsIdentity::read(name, settings, files, before, false, &mut report);
+    let digests = files.take_digests();
     identity
-        .map(|identity| Prepared { identity, asked })
+        .map(|identity| PreparedIdentity { identity, digests })
         .ok_or(CertificateError { mistakes: report.mistakes })
 }
 
 /// Checks the files of a listener and reports what is in them. Certificates have to be valid at `now`.
-pub fn judge(settings: &ServerSettings, files: &Files<'_>, now: SystemTime) -> Report {
-    let mut report = Report::at(now);
+pub fn check_listener(
+    settings: &ServerSettings,
+    files: &TlsFiles<'_>,
+    now: SystemTime,
+) -> TlsReport {
+    let mut report = TlsReport::at(now);
     // No tickets are needed, and creating keys would fix the local secret, which this process may still inherit.
     let settings = &ServerSettings { tickets: TicketKeys::Off, ..settings.clone() };
-    drop(Identity::read("", settings, files, None, false, &mut report));
+    drop(TlsIdentity::read("", settings, files, None, false, &mut report));
     report
 }
 
 /// Checks the files of a pool and reports what is in them. Also returns the configuration that they result in.
-pub fn judge_outbound(
+pub fn check_outbound(
     settings: &OutboundSettings,
-    files: &Files<'_>,
+    files: &TlsFiles<'_>,
     now: SystemTime,
-) -> (Option<Outbound>, Report) {
-    let mut report = Report::at(now);
-    (Outbound::load(settings, files, &mut report), report)
+) -> (Option<OutboundTls>, TlsReport) {
+    let mut report = TlsReport::at(now);
+    (OutboundTls::load(settings, files, &mut report), report)
 }
 
 /// Metrics of all stores: the validity of certificates, CAs and lists, refused files, and tickets that no key opened.
 #[derive(Debug)]
-pub struct Collector(pub Vec<Arc<Store>>);
+pub struct TlsCollector(pub Vec<Arc<Store>>);
 
-impl metrics::Collector for Collector {
+impl metrics::Collector for TlsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         if self.0.is_empty() {
             return Ok(());
@@ -255,7 +264,7 @@ impl metrics::Collector for Collector {
                 (labels, date(*dates))
             })
         };
-        let of_clients = |date: fn(&Clients) -> Option<i64>| {
+        let of_clients = |date: fn(&ClientVerification) -> Option<i64>| {
             let dates = identities.iter();
             let dates = dates.filter_map(move |(listener, identity)| {
                 Some(([("listener", *listener)], date(&identity.clients)?))
@@ -291,7 +300,7 @@ impl metrics::Collector for Collector {
             "tidegate_certificate_files_refused",
             "Errors in changed certificate files; the previous contents stay in use",
             self.0.iter().map(|store| {
-                ([("listener", store.name.as_str())], store.missed.load(Relaxed) as u64)
+                ([("listener", store.name.as_str())], store.mistake_count.load(Relaxed) as u64)
             }),
         )?;
         families.counter(
@@ -306,7 +315,7 @@ impl metrics::Collector for Collector {
 
 /// When certificates expire and become valid, by listener and name. If several have one name, the first to expire counts.
 fn first_to_expire<'a>(
-    identities: &'a [(&'a str, Arc<Identity>)],
+    identities: &'a [(&'a str, Arc<TlsIdentity>)],
 ) -> BTreeMap<(&'a str, &'a str), (i64, i64)> {
     let mut latest = BTreeMap::new();
     for (listener, identity) in identities {
@@ -333,7 +342,9 @@ fn first_to_expire<'a>(
 mod tests {
     use super::*;
     use crate::tls::ClientAuth;
-    use crate::tls::testing::{Ca, Folder, IN_2027, Odd, files_of, pair, settings, with_client_ca};
+    use crate::tls::testing::{
+        Ca, CrlOptions, IN_2027, MemoryFolder, files_of, pair, settings, with_client_ca,
+    };
     use std::time::Duration;
 
     fn in_2027() -> SystemTime {
@@ -346,7 +357,7 @@ mod tests {
 
     #[test]
     fn a_good_pair_loads_and_knows_its_expiry() {
-        let folder = Folder::with(&pair());
+        let folder = MemoryFolder::with(&pair());
         let store = Store::load("mqtts", &settings(), &folder.files()).unwrap();
         let validity = store.current.load().certificates.first().leaf().validity;
         let validity = validity.unwrap();
@@ -357,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_failed_reload_keeps_the_identity() {
-        let mut folder = Folder::with(&pair());
+        let mut folder = MemoryFolder::with(&pair());
         let store = Store::load("mqtts", &settings(), &folder.files()).unwrap();
         let before = store.server_config();
         folder.write("server.crt", "no certificate");
@@ -367,8 +378,8 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_newcomer_in_the_folder_keeps_nobody_from_being_renewed() {
-        let (settings, mut folder) = (with_folder(), Folder::default());
+    fn a_new_damaged_pair_does_not_block_the_renewal_of_others() {
+        let (settings, mut folder) = (with_folder(), MemoryFolder::default());
         folder.write_pair("certs/a", &pair());
         let store = Store::load("mqtts", &settings, &folder.files()).unwrap();
         let renewed = pair();
@@ -380,15 +391,15 @@ mod tests {
         let prepared = renewal.prepared.unwrap();
         assert!(store.differs(&prepared));
         store.commit(prepared);
-        let shown = store.current.load();
-        assert_eq!(shown.certificates.first().leaf().der, *renewed.cert.der());
+        let identity = store.current.load();
+        assert_eq!(identity.certificates.first().leaf().der, *renewed.cert.der());
         let watched = store.files();
         assert!(watched.contains(&"certs/new.key".into()), "it is mended in place");
     }
 
     #[test]
-    fn a_damaged_pair_that_was_once_passed_over_keeps_nobody_from_starting() {
-        let (settings, mut folder) = (with_folder(), Folder::default());
+    fn a_damaged_pair_in_a_formerly_ignored_layout_does_not_prevent_a_start() {
+        let (settings, mut folder) = (with_folder(), MemoryFolder::default());
         folder.write_pair("certs/b", &pair());
         folder.write_pair("certs/archive/b", &pair());
         folder.write("certs/archive/b.key", "damaged");
@@ -399,8 +410,8 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_whose_name_has_another_client_ca_keeps_nobody_from_being_renewed() {
-        let mut folder = Folder::with(&pair());
+    fn a_new_pair_with_a_conflicting_client_ca_does_not_block_renewal() {
+        let mut folder = MemoryFolder::with(&pair());
         let named = |name: &str| rcgen::generate_simple_self_signed(vec![name.into()]).unwrap();
         folder.write_pair("other", &named("other.example"));
         folder.write_pair("certs/a", &named("a.example"));
@@ -418,8 +429,8 @@ mod tests {
         let mistakes = &renewal.mistakes;
         assert!(mistakes[0].to_string().contains("certs/new.crt"), "{mistakes:?}");
         store.commit(renewal.prepared.unwrap());
-        let shown = store.current.load();
-        let pairs = &shown.certificates.pairs;
+        let identity = store.current.load();
+        let pairs = &identity.certificates.pairs;
         assert_eq!(pairs[0].leaf().der, *renewed.cert.der());
         assert_eq!(pairs.len(), 3, "without the newcomer");
         // A restart with these files would fail.
@@ -427,8 +438,8 @@ mod tests {
     }
 
     /// A store that accepts the clients of this CA, with its list.
-    fn with_list(authority: &Ca) -> (Folder, ServerSettings, Store) {
-        let mut folder = Folder::with(&pair());
+    fn with_list(authority: &Ca) -> (MemoryFolder, ServerSettings, Store) {
+        let mut folder = MemoryFolder::with(&pair());
         folder.write("ca.crt", &authority.pem());
         folder.write("devices.crl", &authority.list(&[7]));
         let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
@@ -438,27 +449,27 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_takes_the_place_of_another_cas_lets_nobody_in_again() {
-        let [ours, strangers] = ["devices", "others"].map(Ca::new);
+    fn a_list_overwritten_by_that_of_another_ca_stays_in_use() {
+        let [ours, others] = ["devices", "others"].map(Ca::new);
         let (mut folder, settings, store) = with_list(&ours);
-        folder.write("devices.crl", &strangers.list(&[7]));
+        folder.write("devices.crl", &others.list(&[7]));
         let renewal = store.renew(&settings, &folder.files(), in_2027());
         let mistakes = &renewal.mistakes;
         assert!(mistakes[0].to_string().contains("is missing in this file"), "{mistakes:?}");
         store.commit(renewal.prepared.unwrap());
         let revoked = store.contents().revoked;
         assert_eq!(revoked, 2, "the former list stays beside the strangers'");
-        folder.write("devices.crl", &ours.odd_list(2027, &[8], &Odd::default()));
+        folder.write("devices.crl", &ours.list_with(2027, &[8], &CrlOptions::default()));
         let renewal = store.renew(&settings, &folder.files(), in_2027());
         assert_eq!(renewal.mistakes, []);
     }
 
     #[test]
-    fn a_reload_lets_nobody_in_again_whose_list_was_replaced() {
-        let [ours, strangers] = ["devices", "others"].map(Ca::new);
+    fn a_reload_is_refused_when_the_list_of_a_ca_is_lost() {
+        let [ours, others] = ["devices", "others"].map(Ca::new);
         let (mut folder, mut settings, store) = with_list(&ours);
-        folder.write("devices.crl", &strangers.list(&[7]));
-        folder.write("others.crl", &strangers.list(&[7]));
+        folder.write("devices.crl", &others.list(&[7]));
+        folder.write("others.crl", &others.list(&[7]));
         let refused = |settings: &ServerSettings| {
             let error = store.prepare(settings, &folder.files()).unwrap_err();
             let message = error.to_string();
@@ -480,8 +491,8 @@ mod tests {
     }
 
     #[test]
-    fn certificates_for_one_name_ask_their_clients_for_the_same() {
-        let mut folder = Folder::with(&pair());
+    fn certificates_for_one_name_need_the_same_client_ca() {
+        let mut folder = MemoryFolder::with(&pair());
         folder.write_pair("other", &pair());
         folder.write("ca.crt", &Ca::new("devices").pem());
         let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
@@ -496,11 +507,11 @@ mod tests {
 
     #[test]
     fn a_foreign_key_and_a_missing_file_are_named() {
-        let mut folder = Folder::with(&pair());
+        let mut folder = MemoryFolder::with(&pair());
         folder.write("server.key", &pair().signing_key.serialize_pem());
         let error = Store::load("x", &settings(), &folder.files()).unwrap_err();
         assert!(error.to_string().contains("does not match the certificate"), "{error}");
-        let mut half = Folder::default();
+        let mut half = MemoryFolder::default();
         half.write("server.crt", folder.text("server.crt"));
         let error = Store::load("x", &settings(), &half.files()).unwrap_err().to_string();
         assert!(error.starts_with("server.key: cannot read"), "{error}");

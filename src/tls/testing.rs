@@ -1,10 +1,10 @@
 //! Certificates, a folder in memory for them, and handshakes, for the tests of this module.
 
 use super::der::{self, SEQUENCE, SET};
-use super::files::facts::Facts;
+use super::files::facts::CertificateFacts;
 use super::{
-    CipherOrder, ClientAuth, ClientSettings, CrlExpired, Files, MinVersion, PairSettings,
-    ServerSettings, TicketKeys,
+    CipherOrder, ClientAuth, ClientSettings, CrlExpired, MinVersion, PairSettings, ServerSettings,
+    TicketKeys, TlsFiles,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,9 +29,9 @@ use x509_parser::time::ASN1Time;
 pub(super) const IN_2027: u64 = 1_800_000_000;
 
 #[derive(Default)]
-pub(super) struct Folder(BTreeMap<PathBuf, Vec<u8>>);
+pub(super) struct MemoryFolder(BTreeMap<PathBuf, Vec<u8>>);
 
-impl Folder {
+impl MemoryFolder {
     pub(super) fn with(pair: &CertifiedKey<KeyPair>) -> Self {
         let mut folder = Self::default();
         folder.write_pair("server", pair);
@@ -51,7 +51,7 @@ impl Folder {
         std::str::from_utf8(&self.0[Path::new(name)]).unwrap()
     }
 
-    pub(super) fn files(&self) -> Files<'_> {
+    pub(super) fn files(&self) -> TlsFiles<'_> {
         let missing = || io::Error::from(io::ErrorKind::NotFound);
         let read = move |path: &Path| self.0.get(path).cloned().ok_or_else(missing);
         let list = move |folder: &Path| {
@@ -61,7 +61,7 @@ impl Folder {
             // A file only contains its own empty name.
             if entries.is_empty() { Err(missing()) } else { Ok(entries.into_iter().collect()) }
         };
-        Files::new(read, read, list)
+        TlsFiles::new(read, read, list)
     }
 }
 
@@ -77,9 +77,9 @@ pub(super) struct Ca {
     pub(super) key_id: KeyIdMethod,
 }
 
-/// What a list of revoked certificates says besides.
+/// Optional fields of a list of revoked certificates.
 #[derive(Clone, Default)]
-pub(super) struct Odd {
+pub(super) struct CrlOptions {
     pub(super) uri: Option<&'static str>,
     /// Another key identifier than that of its CA.
     pub(super) key_id: Option<KeyIdMethod>,
@@ -112,7 +112,7 @@ impl Ca {
     }
 
     /// The same key and certificate, with another name in what it signs.
-    pub(super) fn called(&self, name: impl Into<DnValue>) -> Self {
+    pub(super) fn renamed(&self, name: impl Into<DnValue>) -> Self {
         let key = KeyPair::try_from(self.issuer.key().serialize_der()).unwrap();
         Self {
             certificate: self.certificate.clone(),
@@ -127,11 +127,11 @@ impl Ca {
 
     /// The list of revoked certificates.
     pub(super) fn list(&self, serials: &[u64]) -> String {
-        self.odd_list(2026, serials, &Odd::default())
+        self.list_with(2026, serials, &CrlOptions::default())
     }
 
     /// Written on the first day of the year.
-    pub(super) fn odd_list(&self, year: i32, serials: &[u64], odd: &Odd) -> String {
+    pub(super) fn list_with(&self, year: i32, serials: &[u64], options: &CrlOptions) -> String {
         let this_update = rcgen::date_time_ymd(year, 1, 1);
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: (*serial).into(),
@@ -141,15 +141,15 @@ impl Ca {
         });
         let point = |uri: &str| CrlIssuingDistributionPoint {
             distribution_point: CrlDistributionPoint { uris: vec![uri.into()] },
-            scope: odd.scope,
+            scope: options.scope,
         };
         let params = CertificateRevocationListParams {
             this_update,
             next_update: rcgen::date_time_ymd(2049, 1, 1),
             crl_number: 1.into(),
-            issuing_distribution_point: odd.uri.map(point),
+            issuing_distribution_point: options.uri.map(point),
             revoked_certs: revoked.collect(),
-            key_identifier_method: odd.key_id.clone().unwrap_or_else(|| self.key_id.clone()),
+            key_identifier_method: options.key_id.clone().unwrap_or_else(|| self.key_id.clone()),
         };
         params.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
@@ -165,7 +165,7 @@ impl Ca {
         let certificate = params(common_name).signed_by(&key, &self.issuer).unwrap();
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let mut roots = RootCertStore::empty();
-        roots.add(OF_SERVERS.certificate.der().clone()).unwrap();
+        roots.add(SERVER_CA.certificate.der().clone()).unwrap();
         ClientConfig::builder_with_provider(provider.into())
             .with_protocol_versions(&[version])
             .unwrap()
@@ -175,24 +175,24 @@ impl Ca {
     }
 }
 
-static OF_SERVERS: LazyLock<Ca> = LazyLock::new(|| Ca::new("servers"));
+static SERVER_CA: LazyLock<Ca> = LazyLock::new(|| Ca::new("servers"));
 
-/// A server's certificate and key, for the names that the clients of these tests ask for.
+/// A server's certificate and key, for the names that the clients of these tests request.
 pub(super) fn pair() -> CertifiedKey<KeyPair> {
     let names = ["localhost", "host-8883.example"].map(String::from);
     let signing_key = KeyPair::generate().unwrap();
-    let cert = CertificateParams::new(names).unwrap().signed_by(&signing_key, &OF_SERVERS.issuer);
+    let cert = CertificateParams::new(names).unwrap().signed_by(&signing_key, &SERVER_CA.issuer);
     CertifiedKey { cert: cert.unwrap(), signing_key }
 }
 
 /// A certificate with this validity, in seconds since the epoch.
-pub(super) fn certificate(name: &str, not_before: i64, not_after: i64) -> Facts {
+pub(super) fn certificate(name: &str, not_before: i64, not_after: i64) -> CertificateFacts {
     let day = |seconds| ASN1Time::from_timestamp(seconds).unwrap().to_datetime();
     let mut params = params(name);
     params.not_before = day(not_before);
     params.not_after = day(not_after);
     let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-    Facts::read(1, certificate.der().to_vec()).unwrap()
+    CertificateFacts::read(1, certificate.der().to_vec()).unwrap()
 }
 
 /// `CN=` and these bytes.
@@ -212,9 +212,9 @@ pub(super) fn edited(
     edit: impl Fn(usize, &[u8]) -> Vec<u8>,
 ) -> Vec<u8> {
     const BIT_STRING: u8 = 0x03;
-    let (said, rest) = der::first(der::contents(signed)).unwrap();
+    let (content, rest) = der::first(der::contents(signed)).unwrap();
     let (algorithm, _) = der::first(rest).unwrap();
-    let mut left = der::contents(said);
+    let mut left = der::contents(content);
     let fields = std::iter::from_fn(|| {
         let (field, behind) = der::first(left)?;
         left = behind;
@@ -264,9 +264,9 @@ pub(super) fn connect(
 }
 
 /// `NAME.crt` and `NAME.key`.
-pub(super) fn files_of(place: &str, name: &str) -> PairSettings {
+pub(super) fn files_of(config_key: &str, name: &str) -> PairSettings {
     PairSettings {
-        place: place.into(),
+        config_key: config_key.into(),
         cert: format!("{name}.crt").into(),
         key: format!("{name}.key").into(),
         client_ca: None,

@@ -9,9 +9,9 @@ const SESSION: &[u8] = &[0, 3, 4, 0x13, 1, 2, 9, 9, 1, 0, 0, 0, 0, 7];
 
 /// Stands still until it is set.
 #[derive(Debug, Default)]
-struct Clock(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl TimeProvider for Clock {
+impl TimeProvider for ManualClock {
     fn current_time(&self) -> Option<UnixTime> {
         let now = Duration::from_secs(self.0.load(Relaxed));
         Some(UnixTime::since_unix_epoch(now))
@@ -19,15 +19,15 @@ impl TimeProvider for Clock {
 }
 
 /// The keys of one instance, at the beginning of an hour.
-fn instance(secrets: &[&str], listener: &str) -> (Keys, Arc<Clock>) {
-    let clock = Arc::new(Clock(AtomicU64::new(500_000 * EPOCH_SECONDS)));
+fn instance(secrets: &[&str], listener: &str) -> (Keys, Arc<ManualClock>) {
+    let clock = Arc::new(ManualClock(AtomicU64::new(500_000 * EPOCH_SECONDS)));
     let secrets = secrets.iter().map(|secret| Secret::new((*secret).into()));
     let keys = Keys {
         secrets: secrets.collect(),
         bound_to: Fingerprint::of_listener(listener),
-        lapse: SessionExpiry::default(),
+        expiry: SessionExpiry::default(),
         ring: ArcSwap::default(),
-        clock: Arc::<Clock>::clone(&clock),
+        clock: Arc::<ManualClock>::clone(&clock),
         unknown: Arc::default(),
     };
     (keys, clock)
@@ -70,13 +70,13 @@ fn keys_of_the_tier_change_without_a_full_handshake() {
 }
 
 #[test]
-fn what_was_not_made_here_opens_nothing() {
+fn foreign_and_forged_tickets_are_rejected() {
     let (keys, _) = instance(&["tier"], "mqtts");
     let ticket = keys.encrypt(SESSION).unwrap();
     for (secrets, listener) in [(&["other"][..], "mqtts"), (&["tier"], "other"), (&[], "mqtts")] {
-        let (stranger, _) = instance(secrets, listener);
-        assert_eq!(stranger.decrypt(&ticket), None);
-        assert_eq!(stranger.enabled(), !secrets.is_empty());
+        let (other, _) = instance(secrets, listener);
+        assert_eq!(other.decrypt(&ticket), None);
+        assert_eq!(other.enabled(), !secrets.is_empty());
     }
     for at in 0..ticket.len() {
         let mut forged = ticket.clone();
@@ -89,10 +89,10 @@ fn what_was_not_made_here_opens_nothing() {
 }
 
 #[test]
-fn nobody_comes_back_unseen_when_a_list_of_revoked_certificates_is_too_old() {
+fn no_session_resumes_after_a_crl_has_expired() {
     let (mut keys, clock) = instance(&["tier"], "mqtts");
     let now = clock.0.load(Relaxed);
-    keys.lapse.good_until = Some(now.cast_signed());
+    keys.expiry.good_until = Some(now.cast_signed());
     let ticket = keys.encrypt(SESSION).unwrap();
     assert!(keys.decrypt(&ticket).is_some());
     clock.0.store(now + 1, Relaxed);

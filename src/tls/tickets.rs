@@ -35,7 +35,7 @@ const NAME_BYTES: usize = 16;
 const KEY_BYTES: usize = 32;
 
 #[derive(Clone, Debug)]
-pub(super) struct Tickets {
+pub(super) struct SessionTickets {
     bound_to: Fingerprint,
     pub(super) keys: Arc<dyn ProducesTickets>,
     /// For TLS 1.2 clients without tickets.
@@ -44,14 +44,14 @@ pub(super) struct Tickets {
     unknown: Arc<AtomicU64>,
 }
 
-impl Tickets {
+impl SessionTickets {
     /// For clients that `trust` verifies. Sessions of `earlier` are kept if the verification is the same.
     pub(super) fn bound_to(
         trust: &ClientTrust,
-        made_of: &TicketKeys,
+        key_source: &TicketKeys,
         earlier: Option<&Self>,
     ) -> Self {
-        let secrets = match made_of {
+        let secrets = match key_source {
             TicketKeys::Shared(secrets) => secrets.as_slice().into(),
             TicketKeys::Local => [local_secret().clone()].into(),
             TicketKeys::Off => [].into(),
@@ -61,15 +61,15 @@ impl Tickets {
             || ServerSessionMemoryCache::new(SESSIONS_KEPT),
             |earlier| Arc::clone(&earlier.cache),
         );
-        let sessions: Arc<dyn StoresServerSessions> = match made_of {
+        let sessions: Arc<dyn StoresServerSessions> = match key_source {
             TicketKeys::Off => Arc::new(NoServerSessionStorage {}),
-            _ => Arc::new(Sessions { cache: Arc::clone(&cache), lapse: trust.lapse.clone() }),
+            _ => Arc::new(Sessions { cache: Arc::clone(&cache), expiry: trust.expiry.clone() }),
         };
         let unknown = earlier.map_or_else(Arc::default, |earlier| Arc::clone(&earlier.unknown));
         let keys = Keys {
             secrets,
             bound_to: trust.fingerprint,
-            lapse: trust.lapse.clone(),
+            expiry: trust.expiry.clone(),
             ring: ArcSwap::default(),
             clock: Arc::new(DefaultTimeProvider),
             unknown: Arc::clone(&unknown),
@@ -112,7 +112,7 @@ struct Keys {
     /// The first one issues tickets, all open them, as for the datagrams of the cluster.
     secrets: Arc<[Secret]>,
     bound_to: Fingerprint,
-    lapse: SessionExpiry,
+    expiry: SessionExpiry,
     ring: ArcSwap<Ring>,
     clock: Arc<dyn TimeProvider>,
     unknown: Arc<AtomicU64>,
@@ -216,26 +216,26 @@ impl ProducesTickets for Keys {
         if session.is_none() {
             self.unknown.fetch_add(1, Relaxed);
         }
-        session.filter(|session| may_go_on(session, &self.lapse, now))
+        session.filter(|session| may_resume(session, &self.expiry, now))
     }
 }
 
 /// Whether a client may resume without a new verification of its certificate.
-fn may_go_on(session: &[u8], lapse: &SessionExpiry, now: u64) -> bool {
-    let is_late = lapse.good_until.is_some_and(|until| now.cast_signed() > until);
-    !is_late && session_value::is_good_at(session, now, &lapse.authorities)
+fn may_resume(session: &[u8], expiry: &SessionExpiry, now: u64) -> bool {
+    let is_expired = expiry.good_until.is_some_and(|until| now.cast_signed() > until);
+    !is_expired && session_value::is_valid_at(session, now, &expiry.authorities)
 }
 
 /// The session store of rustls, without sessions that may no longer resume.
 #[derive(Debug)]
 struct Sessions {
     cache: Arc<ServerSessionMemoryCache>,
-    lapse: SessionExpiry,
+    expiry: SessionExpiry,
 }
 
 impl Sessions {
-    fn good(&self, session: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        session.filter(|session| may_go_on(session, &self.lapse, now(&DefaultTimeProvider)))
+    fn filter_resumable(&self, session: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        session.filter(|session| may_resume(session, &self.expiry, now(&DefaultTimeProvider)))
     }
 }
 
@@ -245,11 +245,11 @@ impl StoresServerSessions for Sessions {
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.good(self.cache.get(key))
+        self.filter_resumable(self.cache.get(key))
     }
 
     fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.good(self.cache.take(key))
+        self.filter_resumable(self.cache.take(key))
     }
 
     fn can_cache(&self) -> bool {

@@ -16,7 +16,7 @@ fn v2(tlvs: &[u8]) -> Vec<u8> {
 }
 
 /// The PROXY header that the broker received on this connection.
-async fn heard(broker: &FakeBroker, connection: usize, connect: &[u8]) -> Vec<u8> {
+async fn received_header(broker: &FakeBroker, connection: usize, connect: &[u8]) -> Vec<u8> {
     let bytes = broker.wait_received(connection, connect.len() + 16).await;
     let header = packet::proxy_header_length(&bytes).unwrap();
     assert_eq!(&bytes[header..], connect);
@@ -55,12 +55,12 @@ async fn the_client_that_a_balancer_names_is_the_one_that_the_broker_sees() {
         }
         let connack = packet::read(&mut stream).await.unwrap().unwrap();
         assert_eq!(connack.connack_code().unwrap(), 0);
-        let heard = heard(&broker, before, &connect).await;
-        let told = decode(&heard, 1000).unwrap().value().unwrap();
-        assert_eq!(told.addresses.unwrap().0, source.parse().unwrap());
+        let forwarded = received_header(&broker, before, &connect).await;
+        let decoded = decode(&forwarded, 1000).unwrap().value().unwrap();
+        assert_eq!(decoded.addresses.unwrap().0, source.parse().unwrap());
         if header.starts_with(b"\r") {
-            assert_eq!(told.tlvs.ssl().unwrap().verified_common_name(), Some("meter"));
-            assert_eq!(told.tlvs.find(0xea), Some(&b"\x01vp"[..]));
+            assert_eq!(decoded.tlvs.ssl().unwrap().verified_common_name(), Some("meter"));
+            assert_eq!(decoded.tlvs.find(0xea), Some(&b"\x01vp"[..]));
         }
         let (_, clients) = rig.get("/api/v1/clients").await;
         assert!(clients.contains(source), "{clients}");
@@ -68,7 +68,7 @@ async fn the_client_that_a_balancer_names_is_the_one_that_the_broker_sees() {
 }
 
 #[tokio::test]
-async fn a_hello_in_the_segment_of_the_header_is_heard() {
+async fn a_hello_in_the_segment_of_the_header_is_processed() {
     let (rig, _broker) = start("").await;
     let stream = TcpStream::connect(rig.addr("mqtts")).await.unwrap();
     let name = "localhost".try_into().unwrap();
@@ -77,9 +77,9 @@ async fn a_hello_in_the_segment_of_the_header_is_heard() {
     tls.write_tls(&mut first).unwrap();
     let mut stream = stream;
     stream.write_all(&first).await.unwrap();
-    let mut answer = [0; 6];
-    stream.read_exact(&mut answer).await.unwrap();
-    assert_eq!((answer[0], answer[5]), (22, 2));
+    let mut reply = [0; 6];
+    stream.read_exact(&mut reply).await.unwrap();
+    assert_eq!((reply[0], reply[5]), (22, 2));
 }
 
 #[tokio::test]
@@ -102,7 +102,7 @@ async fn clients_behind_a_balancer_are_counted_one_by_one() {
 }
 
 #[tokio::test]
-async fn a_balancer_has_to_say_whose_connection_it_is_and_nobody_else_may() {
+async fn a_balancer_must_send_a_proxy_header_and_other_peers_must_not() {
     let (rig, broker) = start("").await;
     let connect = Connect::new(Version::V311, "behind").bytes();
     let line = b"PROXY TCP4 192.0.2.1 192.0.2.9 4000 1883\r\n";
@@ -130,7 +130,7 @@ async fn a_balancer_has_to_say_whose_connection_it_is_and_nobody_else_may() {
 
 /// The balancer terminates the client's TLS, or forwards it.
 #[tokio::test]
-async fn who_ends_the_clients_tls_says_who_the_client_is() {
+async fn the_client_identity_comes_from_where_tls_is_terminated() {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
     let broker = FakeBroker::start(any, Script::Serve).await.unwrap();
     let edge = r#"
@@ -142,10 +142,10 @@ accept_proxy = { from = ["127.0.0.1"] }
 mqtt = { rewrite = { username = "{cn}" } }"#;
     let rig = Rig::start_with(&[broker.addr()], "", "proxy_protocol = \"v2\"", edge);
     rig.wait_eligible(1).await;
-    let ended = [&[5, 0, 0, 0, 0, tlv::SSL_CN, 0, 5][..], b"meter"].concat();
+    let terminated = [&[5, 0, 0, 0, 0, tlv::SSL_CN, 0, 5][..], b"meter"].concat();
     // HAProxy in TCP mode with `send-proxy-v2-ssl-cn`: no TLS and no certificate.
     let passed_on = vec![0, 0, 0, 0, 1];
-    for (ssl, common_name) in [(ended, "meter"), (passed_on, "device")] {
+    for (ssl, common_name) in [(terminated, "meter"), (passed_on, "device")] {
         let mut tlvs = vec![tlv::SSL, 0, u8::try_from(ssl.len()).unwrap()];
         tlvs.extend(&ssl);
         let mut stream = TcpStream::connect(rig.addr("edge")).await.unwrap();
@@ -154,14 +154,14 @@ mqtt = { rewrite = { username = "{cn}" } }"#;
         let client = rig.authority.client_config_with(&identity);
         let connector = tokio_rustls::TlsConnector::from(client);
         let name = "localhost".try_into().unwrap();
-        let mut sealed = connector.connect(name, stream).await.unwrap();
+        let mut tls_stream = connector.connect(name, stream).await.unwrap();
         let connect = Connect::new(Version::V311, "behind").bytes();
-        sealed.write_all(&connect).await.unwrap();
-        assert_eq!(sealed.read_u8().await.unwrap(), 0x20);
+        tls_stream.write_all(&connect).await.unwrap();
+        assert_eq!(tls_stream.read_u8().await.unwrap(), 0x20);
         let bytes = broker.wait_received(broker.accepted() - 1, connect.len() + 16).await;
         assert!(bytes.ends_with(common_name.as_bytes()), "the user name");
-        let told = decode(&bytes, 1000).unwrap().value().unwrap();
-        let verified = told.tlvs.ssl().and_then(|ssl| ssl.verified_common_name());
+        let decoded = decode(&bytes, 1000).unwrap().value().unwrap();
+        let verified = decoded.tlvs.ssl().and_then(|ssl| ssl.verified_common_name());
         assert_eq!(verified, Some(common_name));
     }
 }

@@ -1,7 +1,7 @@
 //! Bans of the whole tier, and the access lists of a listener.
 
 use crate::cluster::Tier;
-use crate::live::ask;
+use crate::live::run_cli;
 use crate::rig::metric;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -31,47 +31,48 @@ pub(super) async fn broker() -> FakeBroker {
 }
 
 #[tokio::test]
-async fn who_is_banned_on_one_instance_comes_in_by_none_and_those_who_are_there_have_to_go() {
+async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
     let broker = broker().await;
     let pool = format!("endpoints = [\"{}\"]", broker.addr());
     let tier = Tier::start(&pool, 1).await;
-    let (good, said) = ask(&tier, 0, &["bans"]);
-    assert!(good && said == "no active bans\n", "{said}");
-    let mut there = connect(&tier, 1, "127.7.0.5").await.unwrap();
+    let (good, output) = run_cli(&tier, 0, &["bans"]);
+    assert!(good && output == "no active bans\n", "{output}");
+    let mut existing = connect(&tier, 1, "127.7.0.5").await.unwrap();
     let mut other = connect(&tier, 1, "127.8.0.5").await.unwrap();
 
-    let words = ["ban", "127.7.0.9/24", "--for", "10m", "--reason", "a scan"];
-    let (good, said) = ask(&tier, 0, &words);
-    assert!(good && said == "127.7.0.0/24 is banned for 10m\n", "{said}");
+    let args = ["ban", "127.7.0.9/24", "--for", "10m", "--reason", "a scan"];
+    let (good, output) = run_cli(&tier, 0, &args);
+    assert!(good && output == "127.7.0.0/24 is banned for 10m\n", "{output}");
     let mut rest = Vec::new();
     let ended =
-        wait::within("the existing connection is closed", there.read_to_end(&mut rest)).await;
+        wait::within("the existing connection is closed", existing.read_to_end(&mut rest)).await;
     assert_eq!(ended.unwrap(), 0);
     for index in 0..3 {
-        wait::until("all know it", || ask(&tier, index, &["bans"]).1.contains("a scan")).await;
+        wait::until("all know it", || run_cli(&tier, index, &["bans"]).1.contains("a scan")).await;
         assert!(connect(&tier, index, "127.7.0.6").await.is_none());
         assert!(connect(&tier, index, "127.7.1.6").await.is_some());
     }
     other.write_all(&[0xc0, 0]).await.unwrap();
     other.read_exact(&mut [0; 2]).await.unwrap();
 
-    for (words, why) in [
+    for (args, why) in [
         (&["unban", "127.7.0.5"][..], "which contains it, is; lift that ban; try tidegate bans"),
         (&["unban", "10.0.0.0/8"], "10.0.0.0/8 is not banned"),
         (&["ban", "0.0.0.0/0"], "more than a ban may be"),
         (&["ban", "ten"], "write an address such as 10.0.0.5"),
     ] {
-        let (good, said) = ask(&tier, 1, words);
-        assert!(!good && said.contains(why), "{said}");
+        let (good, output) = run_cli(&tier, 1, args);
+        assert!(!good && output.contains(why), "{output}");
     }
-    let (good, said) = ask(&tier, 1, &["unban", "127.7.0.0/24"]);
-    assert!(good && said == "127.7.0.0/24 is no longer banned\n", "{said}");
-    wait::until("all know that, too", || ask(&tier, 0, &["bans"]).1 == "no active bans\n").await;
+    let (good, output) = run_cli(&tier, 1, &["unban", "127.7.0.0/24"]);
+    assert!(good && output == "127.7.0.0/24 is no longer banned\n", "{output}");
+    wait::until("all know that, too", || run_cli(&tier, 0, &["bans"]).1 == "no active bans\n")
+        .await;
     assert!(connect(&tier, 0, "127.7.0.6").await.is_some());
 }
 
 #[tokio::test]
-async fn lists_of_addresses_are_taken_as_they_change_and_who_is_allowed_always_comes_in() {
+async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admitted() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     tier.folder().write("deny.cidr", "# empty\n");
@@ -84,21 +85,21 @@ async fn lists_of_addresses_are_taken_as_they_change_and_who_is_allowed_always_c
     assert!(connect(&tier, 0, "127.7.0.2").await.is_some());
 
     tier.folder().write("deny.cidr", "127.7.0.0/16\n");
-    let is_taken = |line: &str| line.contains("deny_file of") && line.contains("ranges=1");
-    wait::until("it is taken", || tier.log(0).lines().any(is_taken)).await;
+    let is_loaded = |line: &str| line.contains("deny_file of") && line.contains("ranges=1");
+    wait::until("it is taken", || tier.log(0).lines().any(is_loaded)).await;
     assert!(connect(&tier, 0, "127.7.0.2").await.is_none());
     assert!(connect(&tier, 0, "127.7.0.1").await.is_some());
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
-    let (good, _) = ask(&tier, 0, &["ban", "127.7.0.1"]);
+    let (good, _) = run_cli(&tier, 0, &["ban", "127.7.0.1"]);
     assert!(good);
     assert!(connect(&tier, 0, "127.7.0.1").await.is_some());
 
-    // An invalid file leaves the previous list in force.
+    // An invalid file leaves the previous list active.
     tier.folder().write("deny.cidr", "127.8.0.0/16\n127.9/16\n");
     wait::until("it is named", || tier.log(0).contains("line 2 \\\"127.9/16\\\"")).await;
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
     assert!(connect(&tier, 0, "127.7.0.2").await.is_none());
-    let (_, status) = ask(&tier, 0, &["status"]);
+    let (_, status) = run_cli(&tier, 0, &["status"]);
     assert!(status.contains("changed deny_file of listener"), "{status}");
     let refused = format!("tidegate_address_lists_refused{{listener=\"{}:1883\"}}", tier.ip(0));
     assert_eq!(metric((tier.ip(0), 9090).into(), &refused).await.to_string(), "1");
@@ -113,21 +114,21 @@ async fn lists_of_addresses_are_taken_as_they_change_and_who_is_allowed_always_c
 }
 
 /// Opens `count` connections and returns how many are accepted. On the same host this is known when `connect` returns.
-fn knock(tier: &Tier, from: &str, count: usize) -> usize {
+fn count_accepted(tier: &Tier, from: &str, count: usize) -> usize {
     let target = SocketAddr::from((tier.ip(0), 1883));
     let from = SocketAddr::new(from.parse().unwrap(), 0);
-    let answers = (0..count).map(|_| {
+    let attempts = (0..count).map(|_| {
         let kind = socket2::Type::STREAM.nonblocking();
         let client = socket2::Socket::new(socket2::Domain::IPV4, kind, None).unwrap();
         client.bind(&from.into()).unwrap();
         let _begun = client.connect(&target.into());
         client.peer_addr().is_ok()
     });
-    answers.filter(|is_there| *is_there).count()
+    attempts.filter(|is_accepted| *is_accepted).count()
 }
 
 #[tokio::test]
-async fn who_is_banned_and_insists_is_not_even_answered_until_it_is_over() {
+async fn a_banned_source_that_retries_is_dropped_silently_until_the_unban() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     // The log is lost, as on a full disk.
@@ -135,9 +136,9 @@ async fn who_is_banned_and_insists_is_not_even_answered_until_it_is_over() {
     std::os::unix::fs::symlink("/dev/full", log).unwrap();
     tier.spawn(0, |text| *text = text.replace("\"off\"", "\"all\""));
     tier.wait_eligible(0, 1).await;
-    assert!(ask(&tier, 0, &["ban", "127.7.0.0/24"]).0);
-    wait::until("most are dropped", || knock(&tier, "127.7.0.9", 100) < 40).await;
-    assert_eq!(knock(&tier, "127.7.1.9", 100), 100);
+    assert!(run_cli(&tier, 0, &["ban", "127.7.0.0/24"]).0);
+    wait::until("most are dropped", || count_accepted(&tier, "127.7.0.9", 100) < 40).await;
+    assert_eq!(count_accepted(&tier, "127.7.1.9", 100), 100);
     assert!(connect(&tier, 0, "127.7.1.9").await.is_some());
     let sample = format!("tidegate_silent_drops_total{{listener=\"{}:1883\"}}", tier.ip(0));
     assert!(metric((tier.ip(0), 9090).into(), &sample).await >= 1.0);
@@ -146,16 +147,16 @@ async fn who_is_banned_and_insists_is_not_even_answered_until_it_is_over() {
     let client = async |from: &str| Ok(connect(&tier, 0, from).await);
     let refused = wait::within("an answer", client("127.7.0.7")).await;
     assert!(refused.unwrap().is_none());
-    assert!(ask(&tier, 0, &["unban", "127.7.0.0/24"]).0);
-    let comes_in = wait::within("an answer", client("127.7.0.9")).await;
-    assert!(comes_in.unwrap().is_some());
+    assert!(run_cli(&tier, 0, &["unban", "127.7.0.0/24"]).0);
+    let admitted = wait::within("an answer", client("127.7.0.9")).await;
+    assert!(admitted.unwrap().is_some());
 }
 
 /// The PROXY header of a balancer's own health check.
 const LOCAL: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
 /// Three instances with these settings in `[bans]` and in each listener.
-async fn banning(broker: &FakeBroker, bans: &str, listener: &str) -> Tier {
+async fn tier_with_bans(broker: &FakeBroker, bans: &str, listener: &str) -> Tier {
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     for index in 0..3 {
         tier.spawn(index, |text| {
@@ -171,31 +172,31 @@ async fn banning(broker: &FakeBroker, bans: &str, listener: &str) -> Tier {
 }
 
 /// Sends bytes from an address, and returns everything received.
-async fn say(tier: &Tier, index: usize, from: &str, bytes: &[u8]) -> Vec<u8> {
+async fn send_and_read(tier: &Tier, index: usize, from: &str, bytes: &[u8]) -> Vec<u8> {
     let socket = TcpSocket::new_v4().unwrap();
     let from: IpAddr = from.parse().unwrap();
     socket.bind(SocketAddr::new(from, 0)).unwrap();
-    let mut heard = Vec::new();
-    let talk = async {
+    let mut received = Vec::new();
+    let exchange = async {
         let mut stream = socket.connect((tier.ip(index), 1883).into()).await?;
         stream.write_all(bytes).await?;
-        stream.read_to_end(&mut heard).await
+        stream.read_to_end(&mut received).await
     };
     // A refused client may get a reset.
-    drop(wait::within("an end", async { Ok(talk.await.ok()) }).await);
-    heard
+    drop(wait::within("an end", async { Ok(exchange.await.ok()) }).await);
+    received
 }
 
 #[tokio::test]
-async fn guesses_at_all_instances_count_together_though_nobody_else_comes() {
+async fn refused_logins_add_up_over_all_instances_without_other_traffic() {
     let broker = broker().await;
-    let tier = banning(&broker, "refused_logins = 10", "").await;
+    let tier = tier_with_bans(&broker, "refused_logins = 10", "").await;
     // The fleet stays connected.
     let _device = connect(&tier, 2, "127.8.0.1").await.unwrap();
     broker.set(Script::Connack(5));
     let connect = Connect::new(Version::V311, "guess").bytes();
     let mut guesses = 0;
-    while say(&tier, guesses % 3, "127.7.0.5", &connect).await == [0x20, 2, 0, 5] {
+    while send_and_read(&tier, guesses % 3, "127.7.0.5", &connect).await == [0x20, 2, 0, 5] {
         guesses += 1;
         // How many attempts succeed before the members have exchanged their counts depends on the machine.
         assert!(guesses < 60, "no ban");
@@ -207,41 +208,41 @@ async fn guesses_at_all_instances_count_together_though_nobody_else_comes() {
 async fn a_balancer_is_not_banned_for_its_checks_on_any_instance() {
     let broker = broker().await;
     let trusted = "accept_proxy = { from = [\"127.9.0.1\"] }";
-    let tier = banning(&broker, "bad_connects = 3", trusted).await;
+    let tier = tier_with_bans(&broker, "bad_connects = 3", trusted).await;
     let check = [LOCAL, b"GET / HTTP/1.0\r\n\r\n"].concat();
     for from in ["127.9.0.1", "127.9.0.2"] {
         for _ in 0..4 {
-            say(&tier, 0, from, &check).await;
+            send_and_read(&tier, 0, from, &check).await;
         }
     }
     // The second address is not a balancer, and connected later.
     for index in 0..3 {
         wait::until("an address that is not a balancer is banned", || {
-            ask(&tier, index, &["bans"]).1.contains("127.9.0.2")
+            run_cli(&tier, index, &["bans"]).1.contains("127.9.0.2")
         })
         .await;
-        assert!(!ask(&tier, index, &["bans"]).1.contains("127.9.0.1"));
+        assert!(!run_cli(&tier, index, &["bans"]).1.contains("127.9.0.1"));
     }
 }
 
 #[tokio::test]
-async fn any_instance_says_who_was_refused_at_accept_and_what_to_do_about_it() {
+async fn any_instance_explains_a_refusal_at_accept_and_its_remedy() {
     let broker = broker().await;
     let tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
-    assert!(ask(&tier, 0, &["ban", "127.7.0.0/24"]).0);
-    wait::until("it holds there", || ask(&tier, 1, &["bans"]).1.contains("127.7.0.0/24")).await;
+    assert!(run_cli(&tier, 0, &["ban", "127.7.0.0/24"]).0);
+    wait::until("it holds there", || run_cli(&tier, 1, &["bans"]).1.contains("127.7.0.0/24")).await;
     assert!(connect(&tier, 1, "127.7.0.5").await.is_none());
-    let (good, said) = ask(&tier, 2, &["why", "127.7.0.5"]);
-    assert!(good, "{said}");
+    let (good, output) = run_cli(&tier, 2, &["why", "127.7.0.5"]);
+    assert!(good, "{output}");
     for part in ["127.7.0.5 was refused once", "on lb-1", "banned", "`tidegate unban 127.7.0.0/24`"]
     {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(output.contains(part), "{part}: {output}");
     }
-    assert!(!ask(&tier, 2, &["why", "127.7.0.6"]).0);
+    assert!(!run_cli(&tier, 2, &["why", "127.7.0.6"]).0);
 }
 
 #[tokio::test]
-async fn who_gives_an_order_hears_that_it_cannot_be_stored() {
+async fn a_command_warns_when_its_order_cannot_be_stored() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     // A folder in place of the temporary file makes writing fail.
@@ -249,16 +250,16 @@ async fn who_gives_an_order_hears_that_it_cannot_be_stored() {
     std::fs::create_dir(&in_the_way).unwrap();
     tier.spawn(0, |_| {});
     tier.wait_eligible(0, 1).await;
-    let (good, said) = ask(&tier, 0, &["ban", "127.7.0.5"]);
-    assert!(good && said.contains("warning: not stored"), "{said}");
+    let (good, output) = run_cli(&tier, 0, &["ban", "127.7.0.5"]);
+    assert!(good && output.contains("warning: not stored"), "{output}");
     let line = |line: &str| line.contains("cannot be stored") && line.contains("ban 127.7.0.5");
     assert!(tier.log(0).lines().any(line), "{}", tier.log(0));
     let broker = broker.addr().to_string();
-    let (good, said) = ask(&tier, 0, &["drain", &broker, "--force"]);
-    assert!(good && said.contains("warning: not stored"), "{said}");
+    let (good, output) = run_cli(&tier, 0, &["drain", &broker, "--force"]);
+    assert!(good && output.contains("warning: not stored"), "{output}");
     std::fs::remove_dir(in_the_way).unwrap();
-    let (good, said) = ask(&tier, 0, &["ban", "127.7.0.6"]);
-    assert!(good && !said.contains("warning"), "{said}");
+    let (good, output) = run_cli(&tier, 0, &["ban", "127.7.0.6"]);
+    assert!(good && !output.contains("warning"), "{output}");
 }
 
 #[tokio::test]
@@ -271,13 +272,13 @@ async fn a_connection_without_a_byte_is_no_error_and_half_a_header_is_one() {
         *text = text.replace("\"off\"", "\"errors\"").replace("protocol", listener);
     });
     tier.wait_eligible(0, 1).await;
-    for (from, said) in [
+    for (from, bytes) in [
         ("127.9.0.1", &b""[..]),
         ("127.9.0.1", LOCAL),
         ("127.9.0.4", b""),
         ("127.9.0.3", b"PROXY TCP4"),
     ] {
-        assert!(say(&tier, 0, from, said).await.is_empty());
+        assert!(send_and_read(&tier, 0, from, bytes).await.is_empty());
     }
     let lines = || {
         let log = tier.log(0);

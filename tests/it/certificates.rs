@@ -3,7 +3,7 @@
 use crate::rig::Rig;
 use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Folder, Identity};
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::packet::{Connect, Version};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +22,21 @@ fn write(folder: &Folder, name: &str, identity: &Identity) -> String {
     format!("cert = \"{}\", key = \"{}\"", cert.display(), key.display())
 }
 
-async fn connects(door: &Door) -> Result<(), String> {
-    let client = Client::connect(door, &Connect::new(Version::V311, "edge")).await;
+async fn connects(dialer: &Dialer) -> Result<(), String> {
+    let client = Client::connect(dialer, &Connect::new(Version::V311, "edge")).await;
     let mut client = client.map_err(|error| format!("{error:?}"))?;
     client.ping().await.map_err(|error| error.to_string())
 }
 
 /// Reconnects until the result is as expected, for ten seconds at most.
-async fn wait_for(door: &Door, is: impl Fn(&Result<(), String>) -> bool) -> Result<(), String> {
-    let mut last = connects(door).await;
+async fn wait_for(dialer: &Dialer, is: impl Fn(&Result<(), String>) -> bool) -> Result<(), String> {
+    let mut last = connects(dialer).await;
     for _ in 0..200 {
         if is(&last) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
-        last = connects(door).await;
+        last = connects(dialer).await;
     }
     last
 }
@@ -63,8 +63,8 @@ async fn each_client_gets_the_certificate_of_the_name_that_it_asks_for() {
         ("stranger.example", &first, false),
         ("x.y.c.example", &first, false),
     ] {
-        let door = Door::tls(rig.addr("edge"), name, authority.client_config());
-        let connected = connects(&door).await;
+        let dialer = Dialer::tls(rig.addr("edge"), name, authority.client_config());
+        let connected = connects(&dialer).await;
         assert_eq!(connected.is_ok(), is_good, "{name}: {connected:?}");
         if let Err(error) = connected {
             assert!(error.contains("NotValidForName"), "{name}: {error}");
@@ -73,28 +73,29 @@ async fn each_client_gets_the_certificate_of_the_name_that_it_asks_for() {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_taken_when_its_key_is_there_too() {
+async fn a_renewed_certificate_is_loaded_once_its_key_matches() {
     let broker = broker();
     let folder = Folder::new();
     let [before, after] = [Authority::new(), Authority::new()];
     let tls = write(&folder, "server", &before.listener(&["localhost"]));
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(&tls));
     rig.wait_eligible(1).await;
-    let door =
-        |authority: &Authority| Door::tls(rig.addr("edge"), "localhost", authority.client_config());
+    let dialer = |authority: &Authority| {
+        Dialer::tls(rig.addr("edge"), "localhost", authority.client_config())
+    };
     let renewed = after.listener(&["localhost"]);
     folder.write("server.crt", &renewed.cert_pem);
     // The mismatch is reported when the file is unchanged between two checks. Clients are not affected.
     let refused = "tidegate_certificate_files_refused{listener=\"edge\"}";
     rig.wait_metric(refused, |count| count > 0.0).await;
-    connects(&door(&before)).await.unwrap();
+    connects(&dialer(&before)).await.unwrap();
     folder.write("server.key", &renewed.key_pem);
-    wait_for(&door(&after), Result::is_ok).await.unwrap();
+    wait_for(&dialer(&after), Result::is_ok).await.unwrap();
     rig.wait_metric(refused, |count| count == 0.0).await;
 }
 
 #[tokio::test]
-async fn who_is_revoked_is_refused_and_cannot_resume_its_way_in() {
+async fn a_revoked_client_is_refused_and_cannot_resume_its_session() {
     let broker = broker();
     let folder = Folder::new();
     let authority = Authority::new();
@@ -104,11 +105,11 @@ async fn who_is_revoked_is_refused_and_cannot_resume_its_way_in() {
     let tls = format!("{pair}, client_ca = \"{}\", crl = \"{}\"", ca.display(), crl.display());
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(&tls));
     rig.wait_eligible(1).await;
-    let door = |serial| {
+    let dialer = |serial| {
         let client = authority.client_config_with(&authority.numbered_client("device", serial));
-        Door::tls(rig.addr("edge"), "localhost", client)
+        Dialer::tls(rig.addr("edge"), "localhost", client)
     };
-    let [revoked, good] = [door(7), door(8)];
+    let [revoked, good] = [dialer(7), dialer(8)];
     connects(&revoked).await.unwrap_err();
     connects(&good).await.unwrap();
     connects(&good).await.unwrap();
@@ -135,12 +136,12 @@ async fn an_instance_starts_with_a_list_that_is_longer_than_other_files_may_be()
     let tls = format!("{pair}, client_ca = \"{}\", crl = \"{}\"", ca.display(), crl.display());
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(&tls));
     rig.wait_eligible(1).await;
-    let door = |serial| {
+    let dialer = |serial| {
         let client = authority.client_config_with(&authority.numbered_client("device", serial));
-        Door::tls(rig.addr("edge"), "localhost", client)
+        Dialer::tls(rig.addr("edge"), "localhost", client)
     };
-    connects(&door(40_000)).await.unwrap_err();
-    connects(&door(40_001)).await.unwrap();
+    connects(&dialer(40_000)).await.unwrap_err();
+    connects(&dialer(40_001)).await.unwrap();
 }
 
 #[tokio::test]
@@ -159,8 +160,8 @@ async fn a_client_resumes_on_another_instance() {
     let config = authority.client_config();
     for (rig, kind) in rigs.iter().zip(["full", "resumed"]) {
         rig.wait_eligible(1).await;
-        let door = Door::tls(rig.addr("edge"), "localhost", Arc::clone(&config));
-        connects(&door).await.unwrap();
+        let dialer = Dialer::tls(rig.addr("edge"), "localhost", Arc::clone(&config));
+        connects(&dialer).await.unwrap();
         let sample = format!("tidegate_tls_handshakes_total{{listener=\"edge\",kind=\"{kind}\"}}");
         rig.wait_metric(&sample, |count| count > 0.0).await;
     }

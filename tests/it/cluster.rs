@@ -2,11 +2,11 @@
 //!
 //! Every test has its own addresses, 127.0.X.1 to 127.0.X.3. Load and timing are measured by scripts/fairness.sh.
 
-use crate::live::ask;
-use crate::running::{BINARY, Running};
+use crate::live::run_cli;
+use crate::running::{BINARY, RunningBinary};
 use crate::support::brokers::Broker;
 use crate::support::certs::Folder;
-use crate::support::client::{Client, ConnectError, Door};
+use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::dns::DnsServer;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -19,13 +19,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Tier {
     net: u8,
     folder: Folder,
     pool: String,
-    running: [Option<Running>; 3],
+    running: [Option<RunningBinary>; 3],
 }
 
 impl Tier {
@@ -59,8 +59,8 @@ impl Tier {
         Ipv4Addr::new(127, 0, self.net, u8::try_from(index).unwrap() + 1)
     }
 
-    pub(crate) fn door(&self, index: usize) -> Door {
-        Door::plain(SocketAddr::from((self.ip(index), 1883)))
+    pub(crate) fn dialer(&self, index: usize) -> Dialer {
+        Dialer::plain(SocketAddr::from((self.ip(index), 1883)))
     }
 
     fn write_keys(&self, name: &str, keys: &[&str]) {
@@ -86,7 +86,7 @@ protocol = "mqtt"
         );
         edit(&mut text);
         let path = self.folder.write(&format!("lb-{index}.toml"), &text);
-        self.running[index] = Some(Running::start(&path));
+        self.running[index] = Some(RunningBinary::start(&path));
     }
 
     pub(crate) fn log(&self, index: usize) -> String {
@@ -119,14 +119,14 @@ protocol = "mqtt"
         assert!(status.success(), "{}", self.log(index));
     }
 
-    async fn command(&self, index: usize, words: &[&str]) {
-        let output = self.output(index, words).await;
+    async fn command(&self, index: usize, args: &[&str]) {
+        let output = self.output(index, args).await;
         assert!(output.status.success(), "{output:?}");
     }
 
-    async fn output(&self, index: usize, words: &[&str]) -> Output {
+    async fn output(&self, index: usize, args: &[&str]) -> Output {
         let mut command = Command::new(BINARY);
-        command.args(words).args(["--admin", &format!("http://{}:9090", self.ip(index))]);
+        command.args(args).args(["--admin", &format!("http://{}:9090", self.ip(index))]);
         let output = tokio::task::spawn_blocking(move || command.output());
         output.await.unwrap().unwrap()
     }
@@ -194,7 +194,7 @@ protocol = "mqtt"
     async fn connect(&self, index: usize) -> Result<Client, ConnectError> {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         let id = format!("client-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        Client::connect(&self.door(index), &Connect::new(Version::V5, &id)).await
+        Client::connect(&self.dialer(index), &Connect::new(Version::V5, &id)).await
     }
 
     /// Connects three clients through each instance, and waits until all instances count them.
@@ -235,9 +235,9 @@ async fn get(addr: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = tokio::net::TcpStream::connect(addr).await?;
     let request = format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default())
 }
 
 fn json(body: &str) -> Value {
@@ -250,17 +250,17 @@ fn json(body: &str) -> Value {
 
 /// Polls until `condition` holds. Returns the time taken, without the time in which the machine was too busy to poll.
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) -> Duration {
-    const LOOK: Duration = Duration::from_millis(20);
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
     let start = Instant::now();
     let mut busy = Duration::ZERO;
     loop {
-        let look = Instant::now();
+        let polled_at = Instant::now();
         if condition().await {
             return start.elapsed().saturating_sub(busy);
         }
-        assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
-        tokio::time::sleep(LOOK / 2).await;
-        busy += look.elapsed().saturating_sub(LOOK);
+        assert!(start.elapsed() < WAIT_TIMEOUT, "not within {WAIT_TIMEOUT:?}: {what}");
+        tokio::time::sleep(POLL_INTERVAL / 2).await;
+        busy += polled_at.elapsed().saturating_sub(POLL_INTERVAL);
     }
 }
 
@@ -276,7 +276,7 @@ async fn fakes(count: usize) -> (Vec<FakeBroker>, String) {
 }
 
 #[tokio::test]
-async fn thirty_clients_over_three_instances_are_ten_each() {
+async fn thirty_clients_over_three_instances_are_ten_per_broker() {
     let brokers: Vec<_> =
         (0..3).map(|_| Broker::start(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()).collect();
     let list: Vec<_> = brokers.iter().map(|broker| format!("\"{}\"", broker.addr())).collect();
@@ -367,9 +367,9 @@ async fn a_drain_waits_for_clients_of_all_members_on_a_broker_that_dns_has_dropp
     }
     let drain = ["drain", &gone, "--wait", "--timeout", "1s"];
     let output = tier.output(0, &drain).await;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "{output:?}");
-    assert!(said.contains("3 connections left on"), "{said}");
+    assert!(stderr.contains("3 connections left on"), "{stderr}");
     drop(clients);
     tier.command(0, &["drain", &gone, "--wait"]).await;
     for index in 0..3 {
@@ -378,7 +378,7 @@ async fn a_drain_waits_for_clients_of_all_members_on_a_broker_that_dns_has_dropp
 }
 
 #[tokio::test]
-async fn members_whose_listeners_differ_are_told_apart() {
+async fn members_with_different_listeners_have_different_fingerprints() {
     let mut tier = Tier::new("endpoints = [\"127.0.0.1:9\"]");
     let limited = "protocol = \"mqtt\"\nmax_connections = 7";
     for index in 0..3 {
@@ -390,11 +390,14 @@ async fn members_whose_listeners_differ_are_told_apart() {
     }
     until("the last one's differ", async || {
         let members = tier.json(0, "/api/v1/members").await;
-        let told = |index: usize| members["members"][index]["listeners_fingerprint"].as_str();
-        let told = [told(0), told(1), told(2)];
-        told.iter().all(|told| told.is_some_and(|told| !told.is_empty()))
-            && told[0] == told[1]
-            && told[0] != told[2]
+        let fingerprint =
+            |index: usize| members["members"][index]["listeners_fingerprint"].as_str();
+        let fingerprints = [fingerprint(0), fingerprint(1), fingerprint(2)];
+        fingerprints
+            .iter()
+            .all(|fingerprint| fingerprint.is_some_and(|fingerprint| !fingerprint.is_empty()))
+            && fingerprints[0] == fingerprints[1]
+            && fingerprints[0] != fingerprints[2]
     })
     .await;
 }
@@ -445,7 +448,7 @@ async fn a_graceful_end_is_known_at_once() {
 }
 
 #[tokio::test]
-async fn a_drain_reaches_all_and_survives_the_instance_that_was_told() {
+async fn a_drain_reaches_all_members_and_outlives_the_one_that_received_it() {
     let (brokers, pool) = fakes(2).await;
     let mut tier = Tier::start(&pool, 2).await;
     let drained = brokers[0].addr().to_string();
@@ -535,7 +538,7 @@ async fn max_connections_holds_for_the_whole_tier() {
         let why = endpoint["why"].as_str().unwrap();
         assert_eq!(why, "full: 2 connections, and max_connections is 2");
     }
-    let (_, status) = ask(&tier, 0, &["status"]);
+    let (_, status) = run_cli(&tier, 0, &["status"]);
     assert!(status.contains("are at max_connections: new clients are refused"), "{status}");
     drop(clients.pop());
     for index in 0..3 {
@@ -543,10 +546,10 @@ async fn max_connections_holds_for_the_whole_tier() {
     }
     // The other one is full.
     let endpoints = tier.endpoints(0).await;
-    let has_room = |endpoint: &&Value| endpoint["cluster_connections"] == 1;
-    let last = endpoints.iter().find(has_room).unwrap()["address"].as_str().unwrap();
-    let (is_drained, said) = ask(&tier, 0, &["drain", last]);
-    assert!(!is_drained && said.contains("--force"), "{said}");
+    let has_capacity = |endpoint: &&Value| endpoint["cluster_connections"] == 1;
+    let last = endpoints.iter().find(has_capacity).unwrap()["address"].as_str().unwrap();
+    let (is_drained, output) = run_cli(&tier, 0, &["drain", last]);
+    assert!(!is_drained && output.contains("--force"), "{output}");
     clients.push(tier.connect(2).await.unwrap());
     for broker in brokers {
         // Recent probes may still be open on the broker's side.
@@ -572,16 +575,16 @@ async fn one_observers_503_takes_no_broker_from_the_others() {
     let proxy = HttpStub::start(&status("503 Service Unavailable")).await;
     let mut tier = Tier::new(&pool);
     for index in 0..3 {
-        let asked = if index == 0 { &proxy } else { &api };
-        tier.spawn(index, |text| text.push_str(&http_health(asked, "50ms")));
+        let stub = if index == 0 { &proxy } else { &api };
+        tier.spawn(index, |text| text.push_str(&http_health(stub, "50ms")));
     }
     tier.wait_members(0, 3).await;
     tier.wait_eligible(0, 0).await;
     for index in 1..3 {
         until("the word of lb-0", async || {
             let endpoints = tier.endpoints(index).await;
-            let says = |endpoint: &Value| endpoint["seen_by"][0]["evacuating"] == true;
-            endpoints.iter().filter(|endpoint| says(endpoint)).count() == 2
+            let is_evacuating = |endpoint: &Value| endpoint["seen_by"][0]["evacuating"] == true;
+            endpoints.iter().filter(|endpoint| is_evacuating(endpoint)).count() == 2
         })
         .await;
         assert_eq!(tier.eligible(index).await, 2);
@@ -603,7 +606,7 @@ async fn an_evacuation_that_one_sees_is_looked_at_by_all() {
         tier.wait_members(index, 3).await;
         tier.wait_eligible(index, 1).await;
     }
-    api.answer(&status("503 Service Unavailable"));
+    api.set_response(&status("503 Service Unavailable"));
     for index in 0..3 {
         tier.wait_eligible(index, 0).await;
     }
@@ -667,7 +670,7 @@ async fn generations(tier: &Tier) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_wrong_key_is_no_member_and_is_counted() {
+async fn an_instance_with_a_wrong_key_does_not_join_and_its_datagrams_are_counted() {
     let (_brokers, pool) = fakes(1).await;
     let mut tier = Tier::new(&pool);
     tier.write_keys("wrong.keys", &[&new_key()]);
@@ -717,7 +720,7 @@ async fn shared_probes_come_from_one_member() {
 }
 
 #[tokio::test]
-async fn a_check_of_the_host_hears_who_is_there_and_says_who_is_not() {
+async fn a_host_check_reports_running_and_absent_members() {
     let (_brokers, pool) = fakes(1).await;
     let mut tier = Tier::new(&pool);
     tier.spawn(0, |_| {});
@@ -725,15 +728,15 @@ async fn a_check_of_the_host_hears_who_is_there_and_says_who_is_not() {
     let mut check = Command::new(BINARY);
     check.args(["check", "--host"]).arg(tier.folder.path().join("lb-0.toml"));
     let output = tokio::task::spawn_blocking(move || check.output());
-    let said = String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap();
-    let there = format!("ok   lb-0 at {}:7946/udp answers; its clock is", tier.ip(0));
-    assert!(said.contains(&there), "{said}");
+    let stdout = String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap();
+    let present = format!("ok   lb-0 at {}:7946/udp answers; its clock is", tier.ip(0));
+    assert!(stdout.contains(&present), "{stdout}");
     let absent = format!("ok   {}:7946/udp is this host, and no instance", tier.ip(1));
-    assert!(said.contains(&absent), "{said}");
+    assert!(stdout.contains(&absent), "{stdout}");
 }
 
 #[tokio::test]
-async fn an_instance_alone_serves_and_says_so() {
+async fn an_instance_without_peers_serves_and_reports_that_it_is_alone() {
     let (_brokers, pool) = fakes(1).await;
     let mut tier = Tier::new(&pool);
     tier.spawn(1, |_| {});
@@ -744,28 +747,28 @@ async fn an_instance_alone_serves_and_says_so() {
 
 pub(crate) struct HttpStub {
     addr: SocketAddr,
-    answer: tokio::sync::watch::Sender<String>,
+    response: tokio::sync::watch::Sender<String>,
     _serving: tokio::task::JoinSet<()>,
 }
 
 impl HttpStub {
-    pub(crate) async fn start(answer: &str) -> Self {
+    pub(crate) async fn start(response: &str) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (answer, answers) = tokio::sync::watch::channel(answer.to_owned());
+        let (response, responses) = tokio::sync::watch::channel(response.to_owned());
         let mut serving = tokio::task::JoinSet::new();
         serving.spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = [0; 1024];
                 drop(stream.read(&mut request).await);
-                let bytes = answers.borrow().clone();
+                let bytes = responses.borrow().clone();
                 drop(stream.write_all(bytes.as_bytes()).await);
             }
         });
-        Self { addr, answer, _serving: serving }
+        Self { addr, response, _serving: serving }
     }
 
-    fn answer(&self, answer: &str) {
-        self.answer.send_replace(answer.to_owned());
+    fn set_response(&self, set_response: &str) {
+        self.response.send_replace(set_response.to_owned());
     }
 }

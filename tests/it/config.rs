@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tidegate::config::{Environment, Errors, Loaded, load_with};
+use tidegate::config::{ConfigErrors, Environment, LoadedConfig, load_with};
 use tidegate::secret::Secret;
 
 /// Passwords of the fixtures and of [`FakeEnvironment`], which no message, JSON or Debug output may contain.
@@ -123,15 +123,15 @@ impl Environment for FakeEnvironment {
     }
 }
 
-fn load_file(path: &Path) -> Result<Loaded, Errors> {
+fn load_file(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
     load_with(path, &FakeEnvironment::default())
 }
 
-fn load_text(text: &str) -> Result<Loaded, Errors> {
+fn load_text(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     load_bytes(text.as_bytes())
 }
 
-fn load_bytes(content: &[u8]) -> Result<Loaded, Errors> {
+fn load_bytes(content: &[u8]) -> Result<LoadedConfig, ConfigErrors> {
     load_with(
         Path::new("test.toml"),
         &FakeEnvironment { content: Some(content.to_owned()), ..FakeEnvironment::default() },
@@ -205,7 +205,7 @@ pub(crate) fn reference_with_every_key() -> String {
     std::fs::read_to_string("tests/fixtures/config/every_key.toml").unwrap()
 }
 
-pub(crate) fn load_reference() -> Loaded {
+pub(crate) fn load_reference() -> LoadedConfig {
     load_text(&reference_with_every_key()).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
@@ -274,7 +274,7 @@ fn the_probes_of_the_reference_show_their_defaults() {
 }
 
 #[test]
-fn fixed_endpoints_that_a_pool_has_no_room_for_are_told_of() {
+fn fixed_endpoints_beyond_the_capacity_of_a_pool_give_a_warning() {
     let warnings = |count: u16| {
         let endpoints: Vec<_> = (1..=count).map(|port| format!("'10.9.0.1:{port}'")).collect();
         let endpoints = endpoints.join(", ");
@@ -285,8 +285,8 @@ fn fixed_endpoints_that_a_pool_has_no_room_for_are_told_of() {
         warnings.join("\n")
     };
     assert_eq!(warnings(1024), "");
-    let said = warnings(1026);
-    assert!(said.contains("the last 2 in the order"), "{said}");
+    let message = warnings(1026);
+    assert!(message.contains("the last 2 in the order"), "{message}");
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn the_api_shows_every_key_that_the_file_can_have() {
 }
 
 #[test]
-fn what_the_api_shows_is_a_file_that_means_the_same() {
+fn the_configuration_that_the_api_shows_loads_to_the_same_settings() {
     for file in ["config/minimal.toml", "tests/fixtures/config/valid/every_form.toml"] {
         let config = load_file(Path::new(file)).unwrap().config;
         let shown = without_null(config.redacted_json());
@@ -390,7 +390,7 @@ fn the_contract_is_accepted_as_it_is_written() {
 }
 
 #[test]
-fn a_tcp_listener_asks_for_no_alpn_unless_told_so() {
+fn a_tcp_listener_has_no_alpn_by_default() {
     let alpn = |listener: &str| {
         let tls = "tls.cert = 'server.crt'\ntls.key = 'server.key'";
         let text = format!(
@@ -421,7 +421,7 @@ fn variables_reach_the_settings() {
 }
 
 #[test]
-fn what_is_legal_and_doubtful_is_a_warning() {
+fn valid_but_doubtful_settings_give_warnings() {
     let text = "
         [drain]
         timeout = '5s'
@@ -437,14 +437,14 @@ fn what_is_legal_and_doubtful_is_a_warning() {
         [pools.spare]
         endpoints = ['10.0.0.12:1883']";
     let warnings = load_text(text).unwrap().warnings;
-    let places = warnings.iter().map(|warning| (warning.line.unwrap(), warning.key.as_str()));
+    let locations = warnings.iter().map(|warning| (warning.line.unwrap(), warning.key.as_str()));
     let expected = [
         (3, "drain.timeout"),
         (4, "cluster.seeds"),
         (12, "pools.emqx.health.timeout"),
         (13, "pools.spare"),
     ];
-    assert_eq!(places.collect::<Vec<_>>(), expected);
+    assert_eq!(locations.collect::<Vec<_>>(), expected);
 }
 
 #[test]
@@ -504,8 +504,8 @@ fn one_mistake_is_one_message_that_says_what_to_write() {
         ),
     ] {
         let errors = load_text(&text).expect_err(&text);
-        let place = if expected.starts_with(':') { "" } else { ":" };
-        let expected = format!("test.toml{place}{expected}\n1 mistake in test.toml");
+        let separator = if expected.starts_with(':') { "" } else { ":" };
+        let expected = format!("test.toml{separator}{expected}\n1 mistake in test.toml");
         assert_eq!(errors.to_string(), expected, "{text}");
     }
 }
@@ -525,14 +525,14 @@ fn a_password_that_brokers_are_given_is_not_shown() {
 }
 
 #[test]
-fn few_files_are_warned_of_by_what_they_carry() {
+fn a_low_limit_of_open_files_gives_a_warning_with_the_connections_it_allows() {
     let warned = |descriptors, settings: &str| {
         let text = format!(
             "{settings}\n[[listeners]]\nbind = '0.0.0.0:1883'\n[pools.p]\nendpoints = ['10.0.0.11:1883']"
         );
-        let desk =
+        let environment =
             FakeEnvironment { content: Some(text.into_bytes()), descriptors: Some(descriptors) };
-        let warnings = load_with(Path::new("test.toml"), &desk).unwrap().warnings;
+        let warnings = load_with(Path::new("test.toml"), &environment).unwrap().warnings;
         let messages = warnings.iter().map(|warning| warning.message.as_str());
         messages.collect::<Vec<_>>().join("\n")
     };
@@ -625,7 +625,7 @@ fn check_binary(arguments: &[&str], code: i32, stdout: &str, stderr: &str) {
 }
 
 #[test]
-fn check_says_ok_or_names_every_mistake_and_exits_64() {
+fn check_prints_ok_or_names_every_mistake_and_exits_64() {
     let good = "config/minimal.toml";
     check_binary(&["check", "-c", good], 0, &format!("{good}: ok: 1 listener, 1 pool\n"), "");
     let bad = "tests/fixtures/config/invalid/units.toml";

@@ -25,7 +25,7 @@ const SECTIONS: [(&str, &str); 7] = [
 ];
 
 /// Labels that Prometheus adds to every metric.
-const OF_TARGETS: [&str; 3] = ["instance", "job", "namespace"];
+const TARGET_LABELS: [&str; 3] = ["instance", "job", "namespace"];
 
 /// The labels of metrics that have no samples in the tier of `contract.rs`, which has no certificates, zones or fallbacks.
 const WITHOUT_SAMPLES: [(&str, &str); 8] = [
@@ -40,12 +40,12 @@ const WITHOUT_SAMPLES: [(&str, &str); 8] = [
 ];
 
 /// The metrics in `tests/fixtures/contract`: labels by name, and values as `name{label="value"}` where a label has a fixed set.
-struct Known {
+struct KnownMetrics {
     labels: BTreeMap<String, BTreeSet<String>>,
     values: BTreeSet<String>,
 }
 
-impl Known {
+impl KnownMetrics {
     fn read() -> Self {
         let split = |labels: &str| labels.split(',').map(str::to_owned).collect::<BTreeSet<_>>();
         let mut labels: BTreeMap<_, _> = WITHOUT_SAMPLES
@@ -66,10 +66,10 @@ impl Known {
         Self { labels, values }
     }
 
-    /// What is wrong with a query, and the labels that its metrics have.
+    /// The errors of a query, and the labels that its metrics have.
     fn faults(&self, query: &str) -> (Vec<String>, BTreeSet<String>) {
         let mut faults = Vec::new();
-        let mut all: BTreeSet<_> = OF_TARGETS.iter().map(|label| (*label).to_owned()).collect();
+        let mut all: BTreeSet<_> = TARGET_LABELS.iter().map(|label| (*label).to_owned()).collect();
         for (name, conditions) in selectors(query) {
             let Some(labels) = self.labels.get(name) else {
                 faults.push(format!("no metric {name}"));
@@ -77,7 +77,7 @@ impl Known {
             };
             all.extend(labels.iter().cloned());
             for (label, value) in conditions {
-                if !labels.contains(label) && !OF_TARGETS.contains(&label) {
+                if !labels.contains(label) && !TARGET_LABELS.contains(&label) {
                     faults.push(format!("{name} has no label {label}"));
                 }
                 let prefix = format!("{name}{{{label}=\"");
@@ -127,8 +127,8 @@ fn groups(query: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn the_dashboard_asks_for_metrics_and_labels_that_exist() {
-    let known = Known::read();
+fn the_dashboard_queries_metrics_and_labels_that_exist() {
+    let known = KnownMetrics::read();
     let dashboard: Value = serde_json::from_str(&read("deploy/grafana/tidegate.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     let rows = panels.iter().filter(|panel| panel["type"] == "row");
@@ -139,7 +139,7 @@ fn the_dashboard_asks_for_metrics_and_labels_that_exist() {
         let has_it = page.contains(&format!("<section id=\"{id}\"")) && page.contains(title);
         assert!(has_it, "the page has no section {title} with the id {id}");
     }
-    let mut asked = 0;
+    let mut queries = 0;
     let mut faults = Vec::new();
     for panel in panels {
         for target in panel["targets"].as_array().into_iter().flatten() {
@@ -156,13 +156,13 @@ fn the_dashboard_asks_for_metrics_and_labels_that_exist() {
                     .map(|label| format!("the legend names {label}, which the query drops")),
             );
             faults.extend(found.iter().map(|fault| format!("{}: {fault}", panel["title"])));
-            asked += 1;
+            queries += 1;
         }
     }
     for mark in dashboard["annotations"]["list"].as_array().unwrap() {
         faults.extend(known.faults(mark["expr"].as_str().unwrap()).0);
     }
-    assert!(asked > 40, "{asked} queries: is the dashboard read right?");
+    assert!(queries > 40, "{queries} queries: is the dashboard read right?");
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
@@ -175,7 +175,7 @@ fn annotation<'t>(rule: &'t str, anchors: &BTreeMap<&str, &'t str>, name: &str) 
 
 #[test]
 fn each_alert_uses_what_exists_and_says_what_to_do() {
-    let known = Known::read();
+    let known = KnownMetrics::read();
     let (rules, dashboard) =
         (read("deploy/prometheus/rules.yml"), read("deploy/grafana/tidegate.json"));
     let manual = read("docs/monitoring.md");
@@ -257,14 +257,14 @@ fn a_package_says_what_to_do_when_the_running_version_stays() {
         assert!(output.status.success(), "dpkg would call the package broken");
         String::from_utf8(output.stderr).unwrap()
     };
-    let said = configure();
-    assert!(said.contains("systemctl restart tidegate` once"), "{said}");
+    let stderr = configure();
+    assert!(stderr.contains("systemctl restart tidegate` once"), "{stderr}");
     let _socket = UnixListener::bind(folder.path().join("tidegate/reload.sock")).unwrap();
-    let said = configure();
-    assert!(said.contains("journalctl --unit tidegate"), "{said}");
+    let stderr = configure();
+    assert!(stderr.contains("journalctl --unit tidegate"), "{stderr}");
 }
 
-fn wait_told(manager: &UnixDatagram, wanted: &str) {
+fn wait_notified(manager: &UnixDatagram, wanted: &str) {
     let mut buffer = [0; 256];
     loop {
         let length = manager
@@ -277,7 +277,7 @@ fn wait_told(manager: &UnixDatagram, wanted: &str) {
 }
 
 #[test]
-fn the_service_manager_hears_of_start_life_and_stop() {
+fn the_service_manager_is_notified_of_ready_watchdog_and_stopping() {
     let folder = Folder::new();
     let text = "[admin]\nbind = \"127.0.0.1:0\"\n[drain]\ndelay = \"0s\"\n\
                 [[listeners]]\nbind = \"127.0.0.1:0\"\n[pools.p]\nendpoints = [\"127.0.0.1:9\"]\n";
@@ -293,11 +293,11 @@ fn the_service_manager_hears_of_start_life_and_stop() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    wait_told(&manager, "READY=1");
-    wait_told(&manager, "WATCHDOG=1");
-    wait_told(&manager, "WATCHDOG=1");
+    wait_notified(&manager, "READY=1");
+    wait_notified(&manager, "WATCHDOG=1");
+    wait_notified(&manager, "WATCHDOG=1");
     let killed = Command::new("kill").arg(child.id().to_string()).status();
     assert!(killed.unwrap().success());
-    wait_told(&manager, "STOPPING=1");
+    wait_notified(&manager, "STOPPING=1");
     assert!(child.wait().unwrap().success());
 }

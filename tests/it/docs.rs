@@ -186,16 +186,16 @@ fn every_file_that_a_page_names_exists() {
 }
 
 #[test]
-fn every_test_that_developers_are_told_of_exists() {
+fn every_test_that_a_page_names_exists() {
     let source = rust_text(&["src", "crates", "tests"]);
     let mut missing = Vec::new();
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/design.md", "docs/performance.md"] {
         for name in code_spans(&read(page)) {
             // Names of tests are recognised by their length.
-            let is_claim = name.matches('_').count() >= 4
+            let is_test_name = name.matches('_').count() >= 4
                 && !name.starts_with("tidegate_")
                 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-            if is_claim && !source.contains(&format!("fn {name}(")) {
+            if is_test_name && !source.contains(&format!("fn {name}(")) {
                 missing.push(format!("{page}: {name}"));
             }
         }
@@ -215,9 +215,9 @@ fn every_close_reason_and_endpoint_state_is_explained() {
 #[test]
 fn every_command_and_option_that_is_named_exists() {
     let help = |command: &str| {
-        let words = [command, "--help"];
-        let words = words.iter().filter(|word| !word.is_empty());
-        let output = Command::new(BINARY).args(words).output().unwrap();
+        let args = [command, "--help"];
+        let args = args.iter().filter(|word| !word.is_empty());
+        let output = Command::new(BINARY).args(args).output().unwrap();
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     };
     let mut helps = BTreeMap::new();

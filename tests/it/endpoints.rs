@@ -1,7 +1,7 @@
 //! Endpoints that pass their probes but fail clients: what operators see, and where the clients go.
 
 use crate::cluster::{HttpStub, http_health, status};
-use crate::rig::{Rig, ask};
+use crate::rig::{Rig, http_request};
 use crate::support::client::Client;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -37,15 +37,15 @@ async fn wait_endpoint(rig: &Rig, is: impl Fn(&Value) -> bool) -> Value {
 }
 
 #[tokio::test]
-async fn a_broker_that_takes_nobody_is_up_by_its_probes_and_says_what_its_clients_meet() {
+async fn a_broker_that_passes_probes_but_fails_all_clients_is_up_and_shows_the_failure() {
     let html = b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec();
-    for (script, met) in [
+    for (script, failure) in [
         // A broker does this when it expects a PROXY header, or gets one that it does not expect.
         (
             Script::CloseAfterConnect,
             "closed before CONNACK; does proxy_protocol match the brokers' listener?",
         ),
-        (Script::Answer(html), "no MQTT: first byte 0x48 (HTTP)"),
+        (Script::Reply(html), "no MQTT: first byte 0x48 (HTTP)"),
         (Script::Connack(0x88), "CONNACK 0x88 server unavailable"),
     ] {
         let any = "127.0.0.1:0".parse().unwrap();
@@ -55,12 +55,15 @@ async fn a_broker_that_takes_nobody_is_up_by_its_probes_and_says_what_its_client
         let connect = |id: &str| Connect::new(Version::V5, id);
         for index in 0..5 {
             let refused = Client::connect(&rig.plain(), &connect(&format!("c{index}"))).await;
-            assert!(refused.is_err(), "{met}");
+            assert!(refused.is_err(), "{failure}");
         }
         let shown = wait_endpoint(&rig, |shown| shown["failing"] == true).await;
         assert_eq!((&shown["state"], &shown["healthy"]), (&"up".into(), &false.into()));
         let why = shown["why"].as_str().unwrap();
-        assert!(why.contains("5 attempts or more failed in a row") && why.contains(met), "{why}");
+        assert!(
+            why.contains("5 attempts or more failed in a row") && why.contains(failure),
+            "{why}"
+        );
         let (_, problems) = rig.get("/api/v1/problems").await;
         assert!(problems.contains("no client gets through to a broker of pool"), "{problems}");
 
@@ -92,7 +95,7 @@ async fn one_ejected(pool: &str) -> (Rig, [FakeBroker; 2]) {
 }
 
 #[tokio::test]
-async fn an_ejected_broker_serves_who_was_failed_by_all_others() {
+async fn an_ejected_broker_serves_a_client_that_all_others_failed() {
     let (rig, brokers) = one_ejected("").await;
     brokers[1].set(Script::Serve);
     for (index, script) in
@@ -107,10 +110,10 @@ async fn an_ejected_broker_serves_who_was_failed_by_all_others() {
 #[tokio::test]
 async fn a_broker_that_hangs_is_ejected_though_its_clients_leave_before_they_are_served() {
     let any = "127.0.0.1:0".parse().unwrap();
-    let deaf = FakeBroker::start(any, Script::Mute).await.unwrap();
+    let mute = FakeBroker::start(any, Script::Mute).await.unwrap();
     let good = FakeBroker::start(any, Script::Serve).await.unwrap();
     let pool = "connack_timeout = \"300ms\"\noutlier = { failures = 2, ejection = \"60s\" }";
-    let rig = Rig::start(&[deaf.addr(), good.addr()], "", pool);
+    let rig = Rig::start(&[mute.addr(), good.addr()], "", pool);
     rig.wait_eligible(2).await;
     for index in 0..12 {
         let mut client = TcpStream::connect(rig.addr("mqtt")).await.unwrap();
@@ -118,14 +121,14 @@ async fn a_broker_that_hangs_is_ejected_though_its_clients_leave_before_they_are
         client.write_all(&connect.bytes()).await.unwrap();
         // The client closes normally, so no other broker is tried.
         client.shutdown().await.unwrap();
-        let mut answer = Vec::new();
-        client.read_to_end(&mut answer).await.unwrap();
+        let mut reply = Vec::new();
+        client.read_to_end(&mut reply).await.unwrap();
     }
     rig.wait_eligible(1).await;
-    let asked = deaf.accepted();
+    let attempts = mute.accepted();
     let connect = Connect::new(Version::V311, "next");
     Client::connect(&rig.plain(), &connect).await.unwrap();
-    assert_eq!(deaf.accepted(), asked, "the other one was ejected");
+    assert_eq!(mute.accepted(), attempts, "the other one was ejected");
 }
 
 #[tokio::test]
@@ -148,7 +151,7 @@ async fn brokers_that_refuse_cost_no_client_its_attempts() {
 }
 
 #[tokio::test]
-async fn who_meets_busy_brokers_everywhere_is_tried_until_one_has_time() {
+async fn a_client_is_retried_while_all_brokers_are_busy() {
     let any = "127.0.0.1:0".parse().unwrap();
     let mut brokers = Vec::new();
     for _ in 0..2 {
@@ -161,13 +164,13 @@ async fn who_meets_busy_brokers_everywhere_is_tried_until_one_has_time() {
     rig.wait_eligible(2).await;
     let connect = Connect::new(Version::V5, "patient");
     Client::connect(&rig.plain(), &connect).await.unwrap();
-    let asked: usize = brokers.iter().map(FakeBroker::accepted).sum();
+    let attempts: usize = brokers.iter().map(FakeBroker::accepted).sum();
     // The first probe of each broker used up one of the eight refusals.
-    assert!(asked >= 7, "{asked}");
+    assert!(attempts >= 7, "{attempts}");
 }
 
 #[tokio::test]
-async fn a_cluster_that_answers_some_client_ids_alone_loses_no_broker() {
+async fn a_cluster_that_answers_only_some_client_ids_loses_no_broker() {
     let any = "127.0.0.1:0".parse().unwrap();
     let api = HttpStub::start(&status("200 OK")).await;
     let by_mqtt = "health = { probe = \"mqtt\", interval = \"100ms\", fast_interval = \"100ms\", timeout = \"100ms\" }";
@@ -185,17 +188,17 @@ async fn a_cluster_that_answers_some_client_ids_alone_loses_no_broker() {
         }
         let mut clients = JoinSet::new();
         for index in 0..60 {
-            let door = rig.plain();
+            let dialer = rig.plain();
             clients.spawn(async move {
                 let is_free = index % 3 == 0;
                 let lock = if is_free { "free" } else { "held" };
                 let connect = Connect::new(Version::V5, &format!("{lock}{index}"));
-                (is_free, Client::connect(&door, &connect).await)
+                (is_free, Client::connect(&dialer, &connect).await)
             });
         }
         while let Some(client) = clients.join_next().await {
-            let (is_free, answer) = client.unwrap();
-            assert_eq!(is_free, answer.is_ok(), "{health}");
+            let (is_free, connected) = client.unwrap();
+            assert_eq!(is_free, connected.is_ok(), "{health}");
             let (ready, why) = rig.get("/readyz").await;
             assert_eq!(ready, 200, "{health}: {why}");
         }
@@ -213,7 +216,7 @@ async fn an_endpoint_is_drained_in_all_of_its_pools_or_in_none() {
     let rig = Rig::start_with(&all, "", "", &other);
     let post = async |port: u16, what: &str| {
         let path = format!("/api/v1/endpoints/{}/{what}", addr(port));
-        ask(rig.admin(), "POST", &path).await
+        http_request(rig.admin(), "POST", &path).await
     };
     for port in 1..=255 {
         let (status, body) = post(port, "drain").await;
@@ -230,7 +233,7 @@ async fn an_endpoint_is_drained_in_all_of_its_pools_or_in_none() {
 
 /// EMQX 6.3 can restrict its API to its own host.
 #[tokio::test]
-async fn brokers_whose_api_refuses_the_probe_serve_clients_and_say_what_to_set() {
+async fn brokers_whose_api_refuses_the_probe_serve_clients_and_show_the_remedy() {
     let any = "127.0.0.1:0".parse().unwrap();
     let broker = FakeBroker::start(any, Script::Serve).await.unwrap();
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,6 +1,6 @@
 //! How connections end: no data is lost, and both sides receive the last packets.
 
-use crate::played::{CONNACK, Played, TAKEN_OVER, any, fill, join, reset};
+use crate::played::{CONNACK, ManualBroker, TAKEN_OVER, any, fill, join, reset};
 use crate::rig::Rig;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 #[tokio::test]
-async fn the_last_words_of_a_broker_that_resets_are_heard() {
-    let broker = Played::start().await;
+async fn the_last_packet_of_a_broker_that_resets_reaches_the_client() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "", "");
     for _ in 0..6 {
         let (client, mut socket) = join(&rig, &broker, Version::V5, 60).await;
@@ -29,44 +29,44 @@ async fn the_last_words_of_a_broker_that_resets_are_heard() {
         within("messages", socket.read(&mut some)).await.unwrap();
         socket.write_all(TAKEN_OVER).await.unwrap();
         drop(socket);
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         // A reset may follow.
-        let _end = within("last words", reader.read_to_end(&mut heard)).await;
-        assert_eq!(heard, TAKEN_OVER);
+        let _end = within("last words", reader.read_to_end(&mut received)).await;
+        assert_eq!(received, TAKEN_OVER);
         drop(reader);
         publishing.join_all().await;
     }
 }
 
 #[tokio::test]
-async fn a_reset_is_seen_while_the_other_side_takes_nothing() {
-    let broker = Played::start().await;
+async fn a_reset_is_detected_while_the_other_side_does_not_read() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "slow_timeout = \"0s\"", "");
     let own = format!(
         "tidegate_endpoint_connections{{pool=\"brokers\",endpoint=\"{}\",scope=\"own\"}}",
         broker.addr()
     );
-    let (mut client, deaf) = join(&rig, &broker, Version::V311, 0).await;
+    let (mut client, stalled) = join(&rig, &broker, Version::V311, 0).await;
     fill(&mut client).await;
     reset(client);
     rig.wait_closed("mqtt", "client_error", 1.0).await;
     rig.wait_metric(&own, |count| count < 0.5).await;
-    drop(deaf);
+    drop(stalled);
 
-    let (deaf, mut socket) = join(&rig, &broker, Version::V311, 0).await;
+    let (stalled, mut socket) = join(&rig, &broker, Version::V311, 0).await;
     fill(&mut socket).await;
     reset(socket);
     // The tier no longer counts it, but the connection stays open for data that the client may still read.
     rig.wait_metric(&own, |count| count < 0.5).await;
     rig.wait_closed("mqtt", "endpoint_error", 1.0).await;
-    drop(deaf);
+    drop(stalled);
 }
 
 #[tokio::test]
-async fn what_came_before_a_reset_reaches_a_broker_that_took_nothing_then() {
+async fn data_sent_before_a_reset_reaches_a_broker_that_reads_later() {
     // The reset discards what is still in the client's own kernel.
     const OWN: usize = 64 * 1024;
-    let broker = Played::start().await;
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "socket_buffer = \"256KiB\"", "");
     let (mut client, mut socket) = join(&rig, &broker, Version::V311, 0).await;
     let client_socket = socket2::SockRef::from(&client);
@@ -78,15 +78,15 @@ async fn what_came_before_a_reset_reaches_a_broker_that_took_nothing_then() {
     reset(client);
     // By now the reset has been noticed.
     tokio::time::sleep(2 * quiet).await;
-    let mut heard = Vec::new();
-    within("the rest", socket.read_to_end(&mut heard)).await.unwrap();
-    assert!(heard.len() + OWN > sent, "{} of {sent}", heard.len());
+    let mut received = Vec::new();
+    within("the rest", socket.read_to_end(&mut received)).await.unwrap();
+    assert!(received.len() + OWN > sent, "{} of {sent}", received.len());
     rig.wait_closed("mqtt", "client_error", 1.0).await;
 }
 
 #[tokio::test]
-async fn what_came_before_both_sides_closed_is_read_however_slowly() {
-    let broker = Played::start().await;
+async fn data_sent_before_both_sides_closed_reaches_a_slow_reader() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "", "");
     let mut client = TcpStream::connect(rig.addr("tcp")).await.unwrap();
     client.write_all(b"all of it").await.unwrap();
@@ -109,17 +109,17 @@ async fn what_came_before_both_sides_closed_is_read_however_slowly() {
 }
 
 #[tokio::test]
-async fn a_fin_behind_the_connect_ends_one_direction_and_not_the_answer() {
+async fn a_client_that_half_closes_after_its_connect_gets_the_connack() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start(&[broker.addr()], "", "");
-    for door in [rig.plain(), rig.tls()] {
+    for dialer in [rig.plain(), rig.tls()] {
         for _ in 0..10 {
-            let mut stream = door.open().await.unwrap();
+            let mut stream = dialer.open().await.unwrap();
             stream.write_all(&Connect::new(Version::V311, "nc").bytes()).await.unwrap();
             stream.shutdown().await.unwrap();
-            let mut answer = [0; 4];
-            within("CONNACK", stream.read_exact(&mut answer)).await.unwrap();
-            assert_eq!(answer, CONNACK);
+            let mut reply = [0; 4];
+            within("CONNACK", stream.read_exact(&mut reply)).await.unwrap();
+            assert_eq!(reply, CONNACK);
         }
     }
     for listener in ["mqtt", "mqtts"] {
@@ -128,8 +128,8 @@ async fn a_fin_behind_the_connect_ends_one_direction_and_not_the_answer() {
 }
 
 #[tokio::test]
-async fn what_a_client_says_until_it_hears_of_the_drain_reaches_its_broker() {
-    let broker = Played::start().await;
+async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start_with(
         &[broker.addr()],
         "",
@@ -137,33 +137,33 @@ async fn what_a_client_says_until_it_hears_of_the_drain_reaches_its_broker() {
         "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\nrate = 1000",
     );
     let mut publishing = JoinSet::new();
-    let mut hearing = JoinSet::new();
+    let mut receiving = JoinSet::new();
     for _ in 0..10 {
         let (client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
         publishing.spawn(async move {
             let (mut reader, mut writer) = client.into_split();
             let publish = [&[0x30, 100][..], &[0; 100]].concat();
-            let (mut said, mut heard) = (0, [0; 1024]);
+            let (mut sent, mut received) = (0, [0; 1024]);
             loop {
                 tokio::select! {
                     // A normal end of stream, not a reset.
-                    read = reader.read(&mut heard) => if read.unwrap() == 0 {
-                        return said;
+                    read = reader.read(&mut received) => if read.unwrap() == 0 {
+                        return sent;
                     },
                     () = tokio::time::sleep(Duration::from_micros(200)) => {
                         writer.write_all(&publish).await.unwrap();
-                        said += publish.len();
+                        sent += publish.len();
                     }
                 }
             }
         });
         // Reads as well: unread data would make the kernel reply with a reset.
-        hearing.spawn(async move {
-            let (mut heard, mut buffer) = (0, [0; 4096]);
+        receiving.spawn(async move {
+            let (mut received, mut buffer) = (0, [0; 4096]);
             loop {
                 match socket.read(&mut buffer).await.unwrap() {
-                    0 => return heard,
-                    length => heard += length,
+                    0 => return received,
+                    length => received += length,
                 }
                 // The peer may have closed already.
                 let _taken = socket.write_all(&[0xd0, 0]).await;
@@ -172,16 +172,16 @@ async fn what_a_client_says_until_it_hears_of_the_drain_reaches_its_broker() {
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
     rig.drain();
-    let all_end = async { Ok((publishing.join_all().await, hearing.join_all().await)) };
-    let (said, heard) = within("both sides", all_end).await.unwrap();
+    let all_end = async { Ok((publishing.join_all().await, receiving.join_all().await)) };
+    let (sent, received) = within("both sides", all_end).await.unwrap();
     let sum = |counts: Vec<usize>| counts.into_iter().sum::<usize>();
-    assert_eq!(sum(heard), sum(said));
+    assert_eq!(sum(received), sum(sent));
     rig.wait_closed("mqtt", "drained", 10.0).await;
 }
 
 #[tokio::test]
-async fn who_says_goodbye_is_the_one_who_closed() {
-    let broker = Played::start().await;
+async fn a_disconnect_counts_as_client_closed_whichever_side_closes_first() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "", "");
     for (first, count) in [("broker", 1.0), ("client", 2.0)] {
         let (mut client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
@@ -213,65 +213,65 @@ async fn who_says_goodbye_is_the_one_who_closed() {
 }
 
 #[tokio::test]
-async fn a_tls_client_that_leaves_before_its_connect_is_said_goodbye_to() {
-    let broker = Played::start().await;
+async fn a_tls_client_that_leaves_before_its_connect_gets_a_close_notify() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "", "");
     let mut stream = rig.tls().open().await.unwrap();
     stream.write_all(b"\x10\x0c").await.unwrap();
     stream.shutdown().await.unwrap();
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     // A missing `close_notify` would be an error.
-    within("the end", stream.read_to_end(&mut said)).await.unwrap();
-    assert!(said.is_empty());
+    within("the end", stream.read_to_end(&mut received)).await.unwrap();
+    assert!(received.is_empty());
     rig.wait_closed("mqtts", "client_gone", 1.0).await;
 }
 
 #[tokio::test]
-async fn a_refused_client_is_said_goodbye_to_and_reset_by_nobody() {
+async fn a_refused_client_is_closed_cleanly_without_a_reset() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let listener = "preface_timeout = \"1s\"\npreface_bytes_max = \"1KiB\"";
     let rig = Rig::start(&[broker.addr()], listener, "");
     let too_large =
         [&[0x10, 0xff, 0xff, 0x03, 0, 4][..], b"MQTT\x05\x02", &vec![0; 70_000]].concat();
-    let answer = &[0x20, 3, 0, 0x95, 0][..];
+    let reply = &[0x20, 3, 0, 0x95, 0][..];
     for (bytes, expected) in [
         (b"GET / HTTP/1.1\r\n\r\n".to_vec(), &b""[..]),
         (b"\x10\x0c\x00\x04MQTT\x04\xff\x00\x3c\x00\x09".to_vec(), b""),
         (b"\x10\x0c".to_vec(), b""),
-        (too_large, answer),
+        (too_large, reply),
     ] {
-        for door in [rig.plain(), rig.tls()] {
-            let mut stream = door.open().await.unwrap();
+        for dialer in [rig.plain(), rig.tls()] {
+            let mut stream = dialer.open().await.unwrap();
             stream.write_all(&bytes).await.unwrap();
             stream.flush().await.unwrap();
-            let mut said = Vec::new();
+            let mut received = Vec::new();
             // A missing `close_notify` would be an error, and so would a reset.
-            within("the end", stream.read_to_end(&mut said)).await.unwrap();
-            assert_eq!(said, expected);
+            within("the end", stream.read_to_end(&mut received)).await.unwrap();
+            assert_eq!(received, expected);
         }
     }
 }
 
 #[tokio::test]
-async fn a_tcp_listener_behind_a_dead_pool_says_goodbye() {
-    let silent = Played::start().await.addr();
+async fn a_tcp_listener_with_a_dead_pool_sends_a_close_notify() {
+    let silent = ManualBroker::start().await.addr();
     let rig = Rig::start(&[silent], "join_timeout = \"300ms\"", "");
     let mut stream = rig.tcps().open().await.unwrap();
-    let mut said = Vec::new();
-    within("the end", stream.read_to_end(&mut said)).await.unwrap();
-    assert!(said.is_empty());
+    let mut received = Vec::new();
+    within("the end", stream.read_to_end(&mut received)).await.unwrap();
+    assert!(received.is_empty());
 }
 
 #[tokio::test]
-async fn what_a_client_published_before_it_left_reaches_a_slow_broker_that_talks() {
-    let broker = Played::start().await;
+async fn messages_of_a_client_that_left_reach_a_slow_broker_that_keeps_sending() {
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "", "");
     let (mut client, socket) = join(&rig, &broker, Version::V311, 60).await;
     let publish = [&[0x30, 0x80, 8][..], &[0; 1024]].concat();
     let sent = 2000 * publish.len() + 2;
     let (mut reader, mut writer) = socket.into_split();
-    let mut talking = JoinSet::new();
-    talking.spawn(async move {
+    let mut publishing = JoinSet::new();
+    publishing.spawn(async move {
         let publish = [&[0x30, 10][..], &[0; 10]].concat();
         while writer.write_all(&publish).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -284,8 +284,8 @@ async fn what_a_client_published_before_it_left_reaches_a_slow_broker_that_talks
         client.write_all(&[0xe0, 0]).await.unwrap();
         client.shutdown().await.unwrap();
         // It keeps reading, so that its own socket causes no reset.
-        let mut heard = Vec::new();
-        client.read_to_end(&mut heard).await.ok();
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.ok();
     };
     let read = async {
         let mut got = 0;
@@ -296,7 +296,7 @@ async fn what_a_client_published_before_it_left_reaches_a_slow_broker_that_talks
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         drop(reader);
-        talking.shutdown().await;
+        publishing.shutdown().await;
         got
     };
     let both = async { tokio::join!(read, leave) };

@@ -3,7 +3,7 @@
 use crate::process::Process;
 use crate::running::free_port;
 use crate::support::certs::{Authority, Folder};
-use crate::support::client::{Door, Stream};
+use crate::support::client::{Dialer, Stream};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::wait;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -26,37 +26,37 @@ async fn compare(stream: Box<dyn Stream>, what: &str) {
             writer.flush().await.unwrap();
         }
     };
-    let mut heard = vec![0; sent.len()];
-    let reading = wait::within(what, reader.read_exact(&mut heard));
+    let mut received = vec![0; sent.len()];
+    let reading = wait::within(what, reader.read_exact(&mut received));
     let ((), read) = tokio::join!(writing, reading);
     read.unwrap();
-    assert!(heard == sent, "{what}: other bytes");
+    assert!(received == sent, "{what}: other bytes");
 }
 
 #[tokio::test]
-async fn reads_and_writes_that_move_a_part_lose_nothing() {
+async fn short_reads_and_writes_lose_nothing() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Echo).await;
     let broker = broker.unwrap();
     let (authority, folder) = (Authority::new(), Folder::new());
     let identity = authority.listener(&["localhost"]);
     let cert = folder.write("server.crt", &identity.cert_pem);
     let key = folder.write("server.key", &identity.key_pem);
-    let (plain, sealed) = (free_port(), free_port());
+    let (plain, secured) = (free_port(), free_port());
     let listeners = format!(
         "[[listeners]]\nbind = \"{plain}\"\nprotocol = \"tcp\"\npool = \"brokers\"\n\
-         [[listeners]]\nbind = \"{sealed}\"\nprotocol = \"tcp\"\npool = \"brokers\"\n\
+         [[listeners]]\nbind = \"{secured}\"\nprotocol = \"tcp\"\npool = \"brokers\"\n\
          tls = {{ cert = {cert:?}, key = {key:?}, alpn = [] }}"
     );
     let faults = "seed=1 short=500 shortage=200";
     let process = Process::start_faulty(broker.addr(), 1024, &listeners, faults);
-    for (door, what) in [
-        (Door::plain(plain), "plain"),
-        (Door::tls(sealed, "localhost", authority.client_config()), "TLS"),
+    for (dialer, what) in [
+        (Dialer::plain(plain), "plain"),
+        (Dialer::tls(secured, "localhost", authority.client_config()), "TLS"),
     ] {
         let opened = wait::within("a connection", async {
             loop {
                 // The process may not listen yet.
-                if let Ok(stream) = door.open().await {
+                if let Ok(stream) = dialer.open().await {
                     return Ok(stream);
                 }
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;

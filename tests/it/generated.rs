@@ -1,12 +1,12 @@
-//! Files that are made of declarations in the program: of configuration keys the reference, its JSON Schema and the manual's page, and of
-//! close reasons their table in the manual.
+//! Files generated from declarations in the program. The configuration keys give the reference, its JSON Schema and the manual's page; the
+//! close reasons give their table in the manual.
 //!
 //! `UPDATE=1 cargo test --test it generated` writes them.
 
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use tidegate::close_reason::CloseReason;
-use tidegate::config::{Absent, Declaration, Form, declarations};
+use tidegate::config::{Declaration, KeyDefault, ValueForm, declarations};
 
 /// Tables in the order of the reference.
 const TABLES: [&str; 12] = [
@@ -35,7 +35,7 @@ const CONDITIONAL: [&str; 7] = [
     "pools.NAME.health.version",
 ];
 
-/// One of several that have to be written, so that the reference shows it.
+/// One of several alternative keys is required; the reference shows this one.
 const CHOSEN: &str = "pools.NAME.discover";
 
 const REFERENCE: &str = "\
@@ -74,12 +74,12 @@ impl Node {
 
     /// Whether its keys have a header of their own in TOML: it is a table and nothing else, or a word instead of one.
     fn is_table(&self) -> bool {
-        let is_table = |form: &Form| *form == Form::Table;
+        let is_table = |form: &ValueForm| *form == ValueForm::Table;
         !self.children.is_empty()
             && match &self.declaration.form {
-                Form::Table => true,
-                Form::Either(forms) => forms.iter().any(is_table),
-                Form::List(item) | Form::Members(item) => {
+                ValueForm::Table => true,
+                ValueForm::Either(forms) => forms.iter().any(is_table),
+                ValueForm::List(item) | ValueForm::Members(item) => {
                     is_table(item) && ["listeners", "pools"].contains(&self.name())
                 }
                 _ => false,
@@ -108,7 +108,7 @@ fn tree() -> Vec<Node> {
     tree
 }
 
-/// Text in lines of a comment.
+/// Wraps text into comment lines.
 fn comment(out: &mut String, indent: &str, text: &str) {
     let mut line = String::new();
     for word in text.split_whitespace() {
@@ -122,27 +122,27 @@ fn comment(out: &mut String, indent: &str, text: &str) {
     writeln!(out, "# {indent}{}", line.trim_end()).unwrap();
 }
 
-/// What a key takes and does, for the reference.
+/// The description and allowed values of a key, for the reference.
 fn described(declaration: &Declaration) -> String {
     let allowed = declaration.form.allowed();
-    let is_said = allowed.is_empty() || declaration.form == Form::Boolean;
+    let omits_values = allowed.is_empty() || declaration.form == ValueForm::Boolean;
     let required = match declaration.absent {
-        Absent::Required(_) => " Required.",
+        KeyDefault::Required(_) => " Required.",
         _ => "",
     };
-    if is_said {
+    if omits_values {
         format!("{}{required}", declaration.text)
     } else {
         format!("{} Values: {allowed}.{required}", declaration.text)
     }
 }
 
-fn written(absent: &Absent) -> (&str, bool) {
+fn written(absent: &KeyDefault) -> (&str, bool) {
     match absent {
-        Absent::Default(value) => (value, true),
-        Absent::Example(value) => (value, false),
-        Absent::Required(value) => (value, true),
-        Absent::Table(_) => ("{}", false),
+        KeyDefault::Default(value) => (value, true),
+        KeyDefault::Example(value) => (value, false),
+        KeyDefault::Required(value) => (value, true),
+        KeyDefault::Table(_) => ("{}", false),
     }
 }
 
@@ -163,7 +163,7 @@ fn table(out: &mut String, node: &Node, header: &str, is_active: bool) {
     for part in tables {
         let header = format!("{header}.{}", part.name());
         let is_conditional = CONDITIONAL.contains(&part.declaration.path.as_str());
-        let is_on = matches!(part.declaration.absent, Absent::Table(true)) && !is_conditional;
+        let is_on = matches!(part.declaration.absent, KeyDefault::Table(true)) && !is_conditional;
         let is_active = is_active && is_on;
         out.push('\n');
         comment(out, "", part.declaration.text);
@@ -182,7 +182,7 @@ fn reference() -> String {
             "listeners" => ("listeners", "[[listeners]]".to_owned(), true),
             "pools" => ("pools.emqx", "[pools.emqx]".to_owned(), true),
             name => {
-                let is_active = matches!(node.declaration.absent, Absent::Table(true));
+                let is_active = matches!(node.declaration.absent, KeyDefault::Table(true));
                 (name, format!("[{name}]"), is_active)
             }
         };
@@ -194,14 +194,14 @@ fn reference() -> String {
 }
 
 /// The schema of a form, with `object` for the table in it.
-fn schema(form: &Form, object: &Value) -> Value {
+fn schema(form: &ValueForm, object: &Value) -> Value {
     match form {
-        Form::Table => object.clone(),
-        Form::List(item) => json!({ "type": "array", "items": schema(item, object) }),
-        Form::Members(value) => {
+        ValueForm::Table => object.clone(),
+        ValueForm::List(item) => json!({ "type": "array", "items": schema(item, object) }),
+        ValueForm::Members(value) => {
             json!({ "type": "object", "additionalProperties": schema(value, object) })
         }
-        Form::Either(forms) => {
+        ValueForm::Either(forms) => {
             let forms: Vec<_> = forms.iter().map(|form| schema(form, object)).collect();
             json!({ "anyOf": forms })
         }
@@ -217,14 +217,14 @@ fn object(children: &[Node]) -> Value {
         if !child.declaration.text.is_empty() {
             part["description"] = child.declaration.text.into();
         }
-        if let Absent::Default(value) = &child.declaration.absent {
+        if let KeyDefault::Default(value) = &child.declaration.absent {
             let document: Value = toml::from_str(&format!("value = {value}")).unwrap();
             part["default"] = document["value"].clone();
         }
         properties.insert(child.name().to_owned(), part);
     }
     let required =
-        children.iter().filter(|child| matches!(child.declaration.absent, Absent::Required(_)));
+        children.iter().filter(|child| matches!(child.declaration.absent, KeyDefault::Required(_)));
     let required: Vec<_> = required.map(Node::name).collect();
     let mut object = json!({
         "type": "object",
@@ -257,9 +257,9 @@ fn rows(out: &mut String, nodes: &[&Node], prefix: &str) {
     for node in nodes {
         let declaration = &node.declaration;
         let without = match &declaration.absent {
-            Absent::Default(value) => format!("`{value}`"),
-            Absent::Required(_) => "required".to_owned(),
-            Absent::Example(_) | Absent::Table(_) => String::new(),
+            KeyDefault::Default(value) => format!("`{value}`"),
+            KeyDefault::Required(_) => "required".to_owned(),
+            KeyDefault::Example(_) | KeyDefault::Table(_) => String::new(),
         };
         let cell = |text: &str| text.replace('|', "\\|");
         let (name, text) = (node.name(), cell(declaration.text));
@@ -272,7 +272,7 @@ fn rows(out: &mut String, nodes: &[&Node], prefix: &str) {
 
 fn page_table(out: &mut String, node: &Node, header: &str) {
     let title = match &node.declaration.form {
-        Form::List(_) => format!("[[{header}]]"),
+        ValueForm::List(_) => format!("[[{header}]]"),
         _ => format!("[{header}]"),
     };
     let level = "#".repeat(2 + header.matches('.').count().min(2));

@@ -1,7 +1,7 @@
 //! Members that leave, as real processes: leaving is not an alarm, a crash is.
 
 use crate::rig;
-use crate::running::{Running, free_port};
+use crate::running::{RunningBinary, free_port};
 use crate::support::certs::Folder;
 use crate::support::wait;
 use rustix::process::Signal;
@@ -9,7 +9,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 struct Member {
-    running: Running,
+    running: RunningBinary,
     admin: SocketAddr,
 }
 
@@ -46,29 +46,33 @@ health = {{ probe = "tcp", interval = "1h", fast_interval = "1h", fall = 100 }}
 "#
         );
         let path = folder.write(&format!("{name}.toml"), &text);
-        let member = Self { running: Running::start(&path), admin };
-        member.wait_said("started").await;
+        let member = Self { running: RunningBinary::start(&path), admin };
+        member.wait_logged("started").await;
         member
     }
 
-    async fn ends_in_order(&mut self) {
+    async fn wait_clean_exit(&mut self) {
         assert_eq!(self.running.wait_ended().await.code(), Some(0));
     }
 
-    fn said(&self) -> String {
+    fn log(&self) -> String {
         self.running.log()
     }
 
     /// Lines at `warn` and above, except those about the missing broker.
     fn warnings(&self) -> Vec<String> {
-        let said = self.said();
-        let loud = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
+        let log = self.log();
+        let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
         let of_the_pool = |line: &&str| line.contains("tidegate::pool");
-        said.lines().filter(loud).filter(|line| !of_the_pool(line)).map(str::to_owned).collect()
+        log.lines()
+            .filter(is_warning)
+            .filter(|line| !of_the_pool(line))
+            .map(str::to_owned)
+            .collect()
     }
 
-    async fn wait_said(&self, words: &str) {
-        wait::until(words, || self.said().contains(words)).await;
+    async fn wait_logged(&self, text: &str) {
+        wait::until(text, || self.log().contains(text)).await;
     }
 
     async fn wait_members(&self, state: &str, count: f64) {
@@ -81,12 +85,12 @@ health = {{ probe = "tcp", interval = "1h", fast_interval = "1h", fall = 100 }}
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("{sample} is {value} after 10 s\n{}", self.said());
+        panic!("{sample} is {value} after 10 s\n{}", self.log());
     }
 }
 
 #[tokio::test]
-async fn a_member_that_leaves_in_order_is_gone_and_never_lost() {
+async fn a_member_that_leaves_gracefully_is_gone_and_never_lost() {
     let folder = Folder::new();
     folder.write("gossip.keys", &format!("{}=\n", "A".repeat(43)));
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -100,35 +104,35 @@ async fn a_member_that_leaves_in_order_is_gone_and_never_lost() {
     }
 
     leaves.running.signal(Signal::TERM);
-    leaves.ends_in_order().await;
+    leaves.wait_clean_exit().await;
     assert_eq!(leaves.warnings(), [""; 0]);
     hurried.running.signal(Signal::TERM);
-    hurried.wait_said("phase=\"leaving\"").await;
+    hurried.wait_logged("phase=\"leaving\"").await;
     // A signal right after the first one counts as the same.
     hurried.running.signal(Signal::TERM);
     wait::until("the second signal is heard", || {
         hurried.running.signal(Signal::TERM);
-        hurried.said().contains("second signal")
+        hurried.log().contains("second signal")
     })
     .await;
-    hurried.ends_in_order().await;
-    assert!(hurried.said().contains("phase=\"stopping\""));
+    hurried.wait_clean_exit().await;
+    assert!(hurried.log().contains("phase=\"stopping\""));
     let warnings = hurried.warnings();
     assert!(matches!(&warnings[..], [one] if one.contains("second signal")), "{warnings:?}");
     stays.wait_members("gone", 2.0).await;
 
-    // The others went silent earlier, so their silence was noticed by the time this one's is.
+    // The other members stopped earlier, so the failure detector has passed them by the time it reports this one.
     killed.running.signal(Signal::KILL);
     stays.wait_members("lost", 1.0).await;
     stays.wait_members("gone", 2.0).await;
-    stays.wait_said("member lost").await;
+    stays.wait_logged("member lost").await;
     let warnings = stays.warnings();
     let lost = warnings.iter().filter(|line| line.contains("member lost")).collect::<Vec<_>>();
     assert!(matches!(lost[..], [one] if one.contains("member=\"killed\"")), "{warnings:?}");
 }
 
 #[tokio::test]
-async fn the_last_one_left_is_told_so_without_an_alarm() {
+async fn the_last_member_logs_that_it_is_alone_without_a_warning() {
     let folder = Folder::new();
     folder.write("gossip.keys", &format!("{}=\n", "A".repeat(43)));
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -138,8 +142,8 @@ async fn the_last_one_left_is_told_so_without_an_alarm() {
     stays.wait_members("alive", 1.0).await;
     leaves.wait_members("alive", 1.0).await;
     leaves.running.signal(Signal::TERM);
-    leaves.ends_in_order().await;
-    stays.wait_said("all other members have left: serving alone").await;
+    leaves.wait_clean_exit().await;
+    stays.wait_logged("all other members have left: serving alone").await;
     // A member that left has revoked its records. It has no fingerprint, rather than one of nothing.
     let (_, members) = rig::get(stays.admin, "/api/v1/members").await;
     let members: serde_json::Value = serde_json::from_str(&members).unwrap();

@@ -2,9 +2,9 @@
 
 use crate::bans::{broker, connect};
 use crate::cluster::Tier;
-use crate::live::ask;
+use crate::live::run_cli;
 use crate::rig::Rig;
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, bare, kind, publish};
 use crate::support::wait;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 #[tokio::test]
-async fn who_breaks_a_limit_of_packets_hears_why_and_its_broker_gets_what_was_before() {
+async fn a_packet_over_a_limit_closes_the_client_with_a_reason_and_is_not_forwarded() {
     let broker = broker().await;
     let limits = "packet_bytes_max = \"64B\", topic_levels_max = 2, retain = false, qos_max = 1";
     let limits = format!("mqtt = {{ limits = {{ {limits} }} }}");
@@ -36,37 +36,37 @@ async fn who_breaks_a_limit_of_packets_hears_why_and_its_broker_gets_what_was_be
             let connect = Connect::new(version, &format!("bad-{code}"));
             let length = connect.bytes().len() + good.len();
             let mut client =
-                Client::connect(&Door::plain(rig.addr("limited")), &connect).await.unwrap();
+                Client::connect(&Dialer::plain(rig.addr("limited")), &connect).await.unwrap();
             let connection = broker.accepted() - 1;
             let sent = [&good[..], &packet].concat();
             client.stream().write_all(&sent).await.unwrap();
-            let heard = client.closed().await.unwrap();
+            let received = client.closed().await.unwrap();
             let goodbye: &[u8] = match version {
                 Version::V5 => &[0xe0, 1, code],
                 _ => &[],
             };
-            assert!(heard.ends_with(goodbye), "{heard:02x?} for {code:02x}");
-            let answers = heard.len() - goodbye.len();
-            assert!(answers == 0 || answers == 2, "a PINGRESP or none: {heard:02x?}");
+            assert!(received.ends_with(goodbye), "{received:02x?} for {code:02x}");
+            let reply_bytes = received.len() - goodbye.len();
+            assert!(reply_bytes == 0 || reply_bytes == 2, "a PINGRESP or none: {received:02x?}");
             assert!(broker.received(connection).len() <= length);
         }
     }
     rig.wait_closed("limited", "packet_refused", 8.0).await;
     let mut client =
-        Client::connect(&Door::plain(rig.addr("limited")), &Connect::new(Version::V5, "good"))
+        Client::connect(&Dialer::plain(rig.addr("limited")), &Connect::new(Version::V5, "good"))
             .await
             .unwrap();
     client.publish("a/b", b"x", 1).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_sends_too_much_is_read_more_slowly_and_loses_nothing() {
+async fn a_client_over_its_rate_is_throttled_and_loses_nothing() {
     let broker = broker().await;
     let limits = "mqtt = { limits = { publishes_per_second = 20 } }";
     let rig = Rig::start_limited(&[broker.addr()], limits);
     rig.wait_eligible(1).await;
     let connect = Connect::new(Version::V311, "eager");
-    let mut client = Client::connect(&Door::plain(rig.addr("limited")), &connect).await.unwrap();
+    let mut client = Client::connect(&Dialer::plain(rig.addr("limited")), &connect).await.unwrap();
     let one = publish(Version::V311, "a", b"x", 0, 0);
     let begun = Instant::now();
     client.stream().write_all(&one.repeat(60)).await.unwrap();
@@ -82,7 +82,7 @@ async fn who_sends_too_much_is_read_more_slowly_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn who_is_read_more_slowly_is_not_closed_for_what_nobody_reads() {
+async fn a_throttled_client_is_not_closed_by_a_timeout() {
     let broker = broker().await;
     let listener = |name: &str, protocol: &str, more: &str| {
         format!(
@@ -103,10 +103,10 @@ async fn who_is_read_more_slowly_is_not_closed_for_what_nobody_reads() {
     ];
     let rig = Rig::start_with(&[broker.addr()], "", "", &listeners.concat());
     rig.wait_eligible(1).await;
-    let send = async |door: Door, payload: usize, count: usize| {
+    let send = async |dialer: Dialer, payload: usize, count: usize| {
         let mut connect = Connect::new(Version::V311, "");
         connect.keep_alive_s = 1;
-        let mut client = Client::connect(&door, &connect).await.unwrap();
+        let mut client = Client::connect(&dialer, &connect).await.unwrap();
         let one = publish(Version::V311, "a", &vec![0; payload], 0, 0);
         client.stream().write_all(&one.repeat(count)).await.unwrap();
         // The first PINGRESP may arrive with the messages.
@@ -115,14 +115,14 @@ async fn who_is_read_more_slowly_is_not_closed_for_what_nobody_reads() {
     };
     let config = rig.authority.client_config();
     tokio::join!(
-        send(Door::plain(rig.addr("strict")), 1, 100),
-        send(Door::plain(rig.addr("ws")).websocket("/mqtt", &[]), 1, 100),
-        send(Door::tls(rig.addr("tls"), "localhost", config), 1000, 60),
+        send(Dialer::plain(rig.addr("strict")), 1, 100),
+        send(Dialer::plain(rig.addr("ws")).websocket("/mqtt", &[]), 1, 100),
+        send(Dialer::tls(rig.addr("tls"), "localhost", config), 1000, 60),
     );
 }
 
 #[tokio::test]
-async fn who_goes_while_it_is_not_read_is_gone_at_once_and_has_lost_nothing() {
+async fn a_throttled_client_that_leaves_is_closed_at_once_and_loses_nothing() {
     let broker = broker().await;
     let limits = "mqtt = { limits = { publishes_per_second = 1 } }";
     let rig = Rig::start_limited(&[broker.addr()], limits);
@@ -157,7 +157,7 @@ async fn who_goes_while_it_is_not_read_is_gone_at_once_and_has_lost_nothing() {
 }
 
 /// A tier of `instances` that bans after four refused logins.
-async fn banning(broker: &FakeBroker, instances: u8) -> Tier {
+async fn tier_with_bans(broker: &FakeBroker, instances: u8) -> Tier {
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     for index in (0..instances).map(usize::from) {
         tier.spawn(index, |text| {
@@ -172,9 +172,9 @@ async fn banning(broker: &FakeBroker, instances: u8) -> Tier {
 }
 
 #[tokio::test]
-async fn who_guesses_passwords_is_banned_on_all_instances_and_a_good_client_is_not() {
+async fn a_source_that_guesses_passwords_is_banned_on_all_instances_and_a_good_one_is_not() {
     let broker = broker().await;
-    let tier = banning(&broker, 2).await;
+    let tier = tier_with_bans(&broker, 2).await;
     for _ in 0..4 {
         assert!(connect(&tier, 0, "127.7.0.6").await.is_some());
         broker.next(1, &Script::Connack(5));
@@ -182,8 +182,8 @@ async fn who_guesses_passwords_is_banned_on_all_instances_and_a_good_client_is_n
     }
     for index in 0..2 {
         wait::until("all know it", || {
-            let (_, said) = ask(&tier, index, &["bans"]);
-            said.contains("127.7.0.5") && said.contains("4 refused logins")
+            let (_, output) = run_cli(&tier, index, &["bans"]);
+            output.contains("127.7.0.5") && output.contains("4 refused logins")
         })
         .await;
         assert!(connect(&tier, index, "127.7.0.5").await.is_none());
@@ -197,7 +197,7 @@ const SETTLED: Duration = Duration::from_millis(3100);
 #[tokio::test]
 async fn a_site_behind_one_address_is_not_banned_for_one_of_its_devices() {
     let broker = broker().await;
-    let tier = banning(&broker, 1).await;
+    let tier = tier_with_bans(&broker, 1).await;
     let mut site = Vec::new();
     for _ in 0..5 {
         site.push(connect(&tier, 0, "127.7.0.5").await.unwrap());
@@ -212,15 +212,15 @@ async fn a_site_behind_one_address_is_not_banned_for_one_of_its_devices() {
         }
     }
     // This address has no established clients, so it is banned.
-    wait::until("the other one is banned", || ask(&tier, 0, &["bans"]).1.contains("127.7.0.6"))
+    wait::until("the other one is banned", || run_cli(&tier, 0, &["bans"]).1.contains("127.7.0.6"))
         .await;
     assert!(connect(&tier, 0, "127.7.0.5").await.is_some());
 }
 
 #[tokio::test]
-async fn an_instance_that_serves_a_site_has_no_other_one_ban_it() {
+async fn an_instance_that_serves_a_site_revokes_its_ban_by_another_instance() {
     let broker = broker().await;
-    let tier = banning(&broker, 2).await;
+    let tier = tier_with_bans(&broker, 2).await;
     let mut site = Vec::new();
     for _ in 0..5 {
         site.push(connect(&tier, 1, "127.7.0.5").await.unwrap());
@@ -233,7 +233,7 @@ async fn an_instance_that_serves_a_site_has_no_other_one_ban_it() {
     }
     wait::until("it is taken back", || {
         tier.log(1).contains("clients are connected from there")
-            && ask(&tier, 0, &["bans"]).1 == "no active bans\n"
+            && run_cli(&tier, 0, &["bans"]).1 == "no active bans\n"
     })
     .await;
     for index in 0..2 {
@@ -242,34 +242,34 @@ async fn an_instance_that_serves_a_site_has_no_other_one_ban_it() {
 }
 
 #[tokio::test]
-async fn who_guesses_and_stays_speaks_for_nobody_and_an_operators_ban_closes_who_is_there() {
+async fn lingering_refused_clients_prevent_no_ban_and_an_operators_ban_closes_connections() {
     let broker = broker().await;
-    let tier = banning(&broker, 1).await;
-    let mut there = connect(&tier, 0, "127.7.0.5").await.unwrap();
+    let tier = tier_with_bans(&broker, 1).await;
+    let mut existing = connect(&tier, 0, "127.7.0.5").await.unwrap();
     let mut lingering = Vec::new();
     for _ in 0..8 {
         broker.next(1, &Script::Connack(5));
-        let mut stream = knock(&tier, "127.7.0.5").await.unwrap();
+        let mut stream = send_connect(&tier, "127.7.0.5").await.unwrap();
         stream.read_exact(&mut [0; 4]).await.unwrap();
         lingering.push(stream);
         // They end one after another, while other clients connect.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let banned = wait::within("a ban", async {
-        while !ask(&tier, 0, &["bans"]).1.contains("127.7.0.5") {
+        while !run_cli(&tier, 0, &["bans"]).1.contains("127.7.0.5") {
             // If no client could log in, tidegate would blame the brokers.
             assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
         }
         Ok(())
     });
     banned.await.unwrap();
-    assert!(ask(&tier, 0, &["ban", "127.7.0.5"]).0);
+    assert!(run_cli(&tier, 0, &["ban", "127.7.0.5"]).0);
     let mut rest = Vec::new();
-    let ended = wait::within("the existing connection is closed", there.read_to_end(&mut rest));
+    let ended = wait::within("the existing connection is closed", existing.read_to_end(&mut rest));
     assert_eq!(ended.await.unwrap(), 0);
 }
 
-async fn knock(tier: &Tier, from: &str) -> Option<tokio::net::TcpStream> {
+async fn send_connect(tier: &Tier, from: &str) -> Option<tokio::net::TcpStream> {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
     let mut stream = socket.connect((tier.ip(0), 1883).into()).await.ok()?;
@@ -279,14 +279,14 @@ async fn knock(tier: &Tier, from: &str) -> Option<tokio::net::TcpStream> {
 }
 
 async fn guess(tier: &Tier, from: &str) {
-    let mut heard = Vec::new();
-    let mut stream = knock(tier, from).await.unwrap();
-    stream.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, [0x20, 2, 0, 5]);
+    let mut received = Vec::new();
+    let mut stream = send_connect(tier, from).await.unwrap();
+    stream.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, [0x20, 2, 0, 5]);
 }
 
 #[tokio::test]
-async fn who_waits_for_its_handshake_does_not_do_so_on_its_own_time() {
+async fn waiting_for_admission_does_not_count_towards_the_handshake_timeout() {
     let broker = broker().await;
     let tls = "{ cert = \"server.crt\", key = \"server.key\", handshake_timeout = \"1s\" }";
     let rig = Rig::start_with(
@@ -301,9 +301,9 @@ async fn who_waits_for_its_handshake_does_not_do_so_on_its_own_time() {
     let mut all = JoinSet::new();
     for _ in 0..6 {
         let config = rig.authority.client_config();
-        let door = Door::tls(rig.addr("limited"), "localhost", config);
+        let dialer = Dialer::tls(rig.addr("limited"), "localhost", config);
         let connect = Connect::new(Version::V5, "");
-        all.spawn(async move { Client::connect(&door, &connect).await.map(drop) });
+        all.spawn(async move { Client::connect(&dialer, &connect).await.map(drop) });
     }
     while let Some(connected) = all.join_next().await {
         connected.unwrap().unwrap();
@@ -311,7 +311,7 @@ async fn who_waits_for_its_handshake_does_not_do_so_on_its_own_time() {
 }
 
 #[tokio::test]
-async fn without_memory_nobody_new_comes_in_and_who_is_there_stays() {
+async fn new_clients_are_refused_above_the_memory_limit() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", "[limits]\nmemory = \"1MiB\"");
     rig.wait_eligible(1).await;

@@ -147,9 +147,9 @@ fn the_manual_shows_what_the_command_prints() {
     }
 }
 
-fn run(folder: &Folder, words: &[&str]) -> (Option<i32>, String, String) {
+fn run(folder: &Folder, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-    command.arg("import").args(words).current_dir(folder.path());
+    command.arg("import").args(args).current_dir(folder.path());
     let Output { status, stdout, stderr } = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (status.code(), text(stdout), text(stderr))
@@ -228,7 +228,7 @@ fn encodings_and_line_ends_make_no_difference() {
 }
 
 #[test]
-fn what_is_no_configuration_is_named() {
+fn input_that_is_not_a_configuration_is_named_in_the_error() {
     let folder = Folder::new();
     std::fs::create_dir(folder.path().join("empty")).unwrap();
     folder.write("notes.txt", "Dear all,\n");

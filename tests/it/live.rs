@@ -8,9 +8,9 @@ use std::process::Command;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-pub(crate) fn ask(tier: &Tier, index: usize, words: &[&str]) -> (bool, String) {
+pub(crate) fn run_cli(tier: &Tier, index: usize, args: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_tidegate"))
-        .args(words)
+        .args(args)
         .args(["--admin", &format!("{}:9090", tier.ip(index))])
         .output()
         .unwrap();
@@ -27,7 +27,7 @@ pub(crate) async fn connect(tier: &Tier, index: usize, id: &str) -> (TcpStream, 
 }
 
 #[tokio::test]
-async fn any_member_says_where_a_client_is_and_why_and_has_it_closed() {
+async fn any_member_finds_explains_and_kicks_a_client() {
     let any = "127.0.0.1:0".parse().unwrap();
     let good = FakeBroker::start(any, Script::Serve).await.unwrap();
     let bad = FakeBroker::start(any, Script::CloseAfterConnect).await.unwrap();
@@ -42,41 +42,41 @@ async fn any_member_says_where_a_client_is_and_why_and_has_it_closed() {
     assert_eq!(code, 0);
     let (_other, _) = connect(&tier, 1, "meter-8").await;
 
-    let (good, said) = ask(&tier, 2, &["why", "meter-7"]);
-    assert!(good, "{said}");
+    let (good, output) = run_cli(&tier, 2, &["why", "meter-7"]);
+    assert!(good, "{output}");
     for part in
         ["meter-7 from 127.0.0.1:", "on lb-0", &format!("broker  {good_addr}"), "connections there"]
     {
-        assert!(said.contains(part), "{part} in\n{said}");
+        assert!(output.contains(part), "{part} in\n{output}");
     }
-    let (_, all) = ask(&tier, 2, &["clients", "--endpoint", &good_addr.to_string(), "--wide"]);
+    let (_, all) = run_cli(&tier, 2, &["clients", "--endpoint", &good_addr.to_string(), "--wide"]);
     assert!(all.contains("meter-7") && all.contains("meter-8") && all.contains("lb-1"), "{all}");
-    let (_, here) = ask(&tier, 1, &["clients", "--here", "--sort", "age"]);
+    let (_, here) = run_cli(&tier, 1, &["clients", "--here", "--sort", "age"]);
     assert!(!here.contains("meter-7") && here.contains("meter-8"), "{here}");
 
-    let (good, said) = ask(&tier, 1, &["kick", "meter-7"]);
-    assert!(good && said == "1 connection is being closed, on lb-0\n", "{said}");
+    let (good, output) = run_cli(&tier, 1, &["kick", "meter-7"]);
+    assert!(good && output == "1 connection is being closed, on lb-0\n", "{output}");
     let mut rest = Vec::new();
     let ended = wait::within("it ends", meter.read_to_end(&mut rest)).await;
     assert_ne!(ended.map_err(|error| error.kind()), Err(std::io::ErrorKind::TimedOut));
     drop(meter);
     wait::until("the end is remembered", || {
-        ask(&tier, 2, &["why", "meter-7"]).1.contains("ago: kicked")
+        run_cli(&tier, 2, &["why", "meter-7"]).1.contains("ago: kicked")
     })
     .await;
 
     // A member that does not reply is named, and the others' responses are used.
     tier.signal(0, rustix::process::Signal::STOP);
-    let (good, said) = ask(&tier, 2, &["why", "meter-8"]);
-    assert!(good && said.contains("lb-0 has not answered"), "{said}");
+    let (good, output) = run_cli(&tier, 2, &["why", "meter-8"]);
+    assert!(good && output.contains("lb-0 has not answered"), "{output}");
     tier.signal(0, rustix::process::Signal::CONT);
-    let (good, said) = ask(&tier, 2, &["why", "nobody"]);
-    assert!(!good && said.contains("no client nobody is connected"), "{said}");
+    let (good, output) = run_cli(&tier, 2, &["why", "nobody"]);
+    assert!(!good && output.contains("no client nobody is connected"), "{output}");
     tier.kill(0);
 }
 
 #[tokio::test]
-async fn any_member_names_a_client_that_comes_again_and_again_and_a_broker_that_is_down() {
+async fn any_member_names_a_client_in_a_reconnect_loop_and_a_broker_that_is_down() {
     let any = "127.0.0.1:0".parse().unwrap();
     let good = FakeBroker::start(any, Script::Serve).await.unwrap();
     let bad = FakeBroker::start(any, Script::Serve).await.unwrap();
@@ -89,16 +89,16 @@ async fn any_member_names_a_client_that_comes_again_and_again_and_a_broker_that_
     }
     drop(connect(&tier, 0, "once").await);
     wait::until("each connection has ended", || {
-        let (_, busiest) = ask(&tier, 2, &["clients", "--sort", "connects", "--wide"]);
+        let (_, busiest) = run_cli(&tier, 2, &["clients", "--sort", "connects", "--wide"]);
         let line = busiest.lines().find(|line| line.starts_with("client id  loop ")).unwrap_or("");
         let words: Vec<_> = line.split_whitespace().collect();
         words.get(3) == Some(&"40") && line.ends_with("lb-0, lb-1")
     })
     .await;
-    let (_, busiest) = ask(&tier, 2, &["clients", "--sort", "connects", "--here"]);
+    let (_, busiest) = run_cli(&tier, 2, &["clients", "--sort", "connects", "--here"]);
     assert!(busiest.starts_with("no connection ended"), "{busiest}");
     wait::until("both are named", || {
-        let (_, status) = ask(&tier, 0, &["status"]);
+        let (_, status) = run_cli(&tier, 0, &["status"]);
         status.contains("client loop connects again and again")
             && status.contains(&format!("broker {dead} is down"))
             && !status.contains("once")
@@ -107,17 +107,18 @@ async fn any_member_names_a_client_that_comes_again_and_again_and_a_broker_that_
 }
 
 #[tokio::test]
-async fn a_weight_and_a_limit_of_an_operator_hold_everywhere_until_they_are_taken_back() {
+async fn a_weight_and_a_limit_of_an_operator_hold_everywhere_until_they_are_revoked() {
     let any = "127.0.0.1:0".parse().unwrap();
     let first = FakeBroker::start(any, Script::Serve).await.unwrap();
     let second = FakeBroker::start(any, Script::Serve).await.unwrap();
     let (one, two) = (first.addr().to_string(), second.addr().to_string());
     let mut tier = Tier::start(&format!("endpoints = [\"{one}\", \"{two}\"]"), 2).await;
-    let (good, said) = ask(&tier, 0, &["weight", &one, "3", "--reason", "new disk"]);
-    assert!(good && said == format!("{one} has weight 3 in brokers\n"), "{said}");
-    let (good, said) = ask(&tier, 1, &["max", &two, "1", "--for", "1h"]);
-    assert!(good && said == format!("{two} has max 1 in brokers\n"), "{said}");
-    let shown = |index: usize, what: &str| ask(&tier, index, &["pools", "--json"]).1.contains(what);
+    let (good, output) = run_cli(&tier, 0, &["weight", &one, "3", "--reason", "new disk"]);
+    assert!(good && output == format!("{one} has weight 3 in brokers\n"), "{output}");
+    let (good, output) = run_cli(&tier, 1, &["max", &two, "1", "--for", "1h"]);
+    assert!(good && output == format!("{two} has max 1 in brokers\n"), "{output}");
+    let shown =
+        |index: usize, what: &str| run_cli(&tier, index, &["pools", "--json"]).1.contains(what);
     wait::until("a third member has both", || {
         shown(2, "\"weight\": 3") && shown(2, "\"max_connections\": 1")
     })
@@ -129,32 +130,34 @@ async fn a_weight_and_a_limit_of_an_operator_hold_everywhere_until_they_are_take
     for client in 0..8 {
         clients.push(connect(&tier, 1, &format!("client-{client}")).await);
     }
-    let (_, on_two) = ask(&tier, 2, &["clients", "--endpoint", &two, "--json"]);
+    let (_, on_two) = run_cli(&tier, 2, &["clients", "--endpoint", &two, "--json"]);
     assert_eq!(on_two.matches("\"client_id\"").count(), 1, "{on_two}");
-    let (_, drains) = ask(&tier, 2, &["drains"]);
+    let (_, drains) = run_cli(&tier, 2, &["drains"]);
     for part in ["weight 3", "new disk", "lb-0", "max 1"] {
         assert!(drains.contains(part), "{part} in\n{drains}");
     }
-    let (good, said) = ask(&tier, 2, &["weight", &one, "reset"]);
-    assert!(good && said.contains("has its weight of the configuration again"), "{said}");
-    wait::until("it is taken back everywhere", || !ask(&tier, 1, &["drains"]).1.contains("weight"))
-        .await;
-    let (good, said) = ask(&tier, 2, &["weight", &one, "reset"]);
-    assert!(!good && said.contains("has no weight by an operator"), "{said}");
-    let (good, said) = ask(&tier, 2, &["weight", &one, "0"]);
-    assert!(!good && said.contains("write a number from 1 to 65535, or reset"), "{said}");
+    let (good, output) = run_cli(&tier, 2, &["weight", &one, "reset"]);
+    assert!(good && output.contains("has its weight of the configuration again"), "{output}");
+    wait::until("it is taken back everywhere", || {
+        !run_cli(&tier, 1, &["drains"]).1.contains("weight")
+    })
+    .await;
+    let (good, output) = run_cli(&tier, 2, &["weight", &one, "reset"]);
+    assert!(!good && output.contains("has no weight by an operator"), "{output}");
+    let (good, output) = run_cli(&tier, 2, &["weight", &one, "0"]);
+    assert!(!good && output.contains("write a number from 1 to 65535, or reset"), "{output}");
 }
 
 #[tokio::test]
-async fn events_of_all_members_are_told_by_any_and_the_log_is_set_at_run_time() {
+async fn any_member_lists_the_events_of_all_and_the_log_level_is_set_at_run_time() {
     let any = "127.0.0.1:0".parse().unwrap();
     let broker = FakeBroker::start(any, Script::Serve).await.unwrap();
     let addr = broker.addr().to_string();
     let tier = Tier::start(&format!("endpoints = [\"{addr}\"]"), 1).await;
-    let words = ["drain", &addr, "--reason", "new disk", "--force"];
-    let (_, said) = ask(&tier, 0, &words);
-    assert!(said.contains("warning: no other endpoint"), "{said}");
-    let (good, events) = ask(&tier, 2, &["events"]);
+    let args = ["drain", &addr, "--reason", "new disk", "--force"];
+    let (_, output) = run_cli(&tier, 0, &args);
+    assert!(output.contains("warning: no other endpoint"), "{output}");
+    let (good, events) = run_cli(&tier, 2, &["events"]);
     assert!(good, "{events}");
     for part in [
         "lb-0  WARN operator changed an endpoint; no other one accepts clients",
@@ -164,10 +167,10 @@ async fn events_of_all_members_are_told_by_any_and_the_log_is_set_at_run_time() 
     ] {
         assert!(events.contains(part), "{part} in\n{events}");
     }
-    let (good, said) = ask(&tier, 1, &["log", "debug", "tidegate::health"]);
+    let (good, output) = run_cli(&tier, 1, &["log", "debug", "tidegate::health"]);
     assert!(
-        good && said == "log level of tidegate::health: debug, until the next reload\n",
-        "{said}"
+        good && output == "log level of tidegate::health: debug, until the next reload\n",
+        "{output}"
     );
     wait::until("probes are in the log", || tier.log(1).contains("probed")).await;
 
@@ -176,27 +179,27 @@ async fn events_of_all_members_are_told_by_any_and_the_log_is_set_at_run_time() 
     let request =
         "GET /api/v1/events HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut told = String::new();
+    let mut response = String::new();
     let mut buffer = [0; 4096];
-    ask(&tier, 0, &["undrain", &addr]);
-    while !told.contains("on=false") {
+    run_cli(&tier, 0, &["undrain", &addr]);
+    while !response.contains("on=false") {
         let read = wait::within("an event", stream.read(&mut buffer)).await.unwrap();
-        assert!(read > 0, "{told}");
-        told.push_str(&String::from_utf8_lossy(&buffer[..read]));
+        assert!(read > 0, "{response}");
+        response.push_str(&String::from_utf8_lossy(&buffer[..read]));
     }
     assert!(
-        told.contains("content-type: text/event-stream") && told.contains("id: 1\ndata: {"),
-        "{told}"
+        response.contains("content-type: text/event-stream") && response.contains("id: 1\ndata: {"),
+        "{response}"
     );
 }
 
 #[tokio::test]
-async fn a_client_id_that_two_clients_fight_for_is_named_wherever_they_come() {
+async fn a_client_id_conflict_is_reported_on_one_instance_and_across_instances() {
     let any = "127.0.0.1:0".parse().unwrap();
     let broker = FakeBroker::start(any, Script::ServeOne).await.unwrap();
     let tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
     // Through one instance, and through two that each see only their own client.
-    for (id, instances, rival_on) in [("near", [0, 0], "lb-0"), ("far", [0, 1], "lb-1")] {
+    for (id, instances, other_instance) in [("near", [0, 0], "lb-0"), ("far", [0, 1], "lb-1")] {
         let mut last: Option<TcpStream> = None;
         for turn in 0..6 {
             let (next, code) = connect(&tier, instances[turn % 2], id).await;
@@ -209,13 +212,13 @@ async fn a_client_id_that_two_clients_fight_for_is_named_wherever_they_come() {
         let named = format!(
             "WARN two clients use the same client id: the broker closes one when the other connects client_id=\"{id}\""
         );
-        wait::until("it is named", || ask(&tier, 2, &["events"]).1.contains(&named)).await;
-        let (_, said) = ask(&tier, 2, &["why", id]);
-        let rival = format!(" on {rival_on} is one");
-        assert!(said.contains(&rival), "{rival} in\n{said}");
+        wait::until("it is named", || run_cli(&tier, 2, &["events"]).1.contains(&named)).await;
+        let (_, output) = run_cli(&tier, 2, &["why", id]);
+        let other_client = format!(" on {other_instance} is one");
+        assert!(output.contains(&other_client), "{other_client} in\n{output}");
         assert!(
-            said.contains(&format!("{id}: 3 more before that, ended by endpoint_closed")),
-            "{said}"
+            output.contains(&format!("{id}: 3 more before that, ended by endpoint_closed")),
+            "{output}"
         );
     }
     let named = tier.metric(0, "tidegate_pool_contested_client_ids").await;

@@ -1,15 +1,15 @@
 //! TLS towards brokers.
 
 use crate::rig::Rig;
-use crate::sealed::Sealed;
+use crate::sealed::TlsTerminator;
 use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Folder};
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 
-async fn talks(door: &Door) {
-    let mut client = Client::connect(door, &Connect::new(Version::V5, "sealed")).await.unwrap();
+async fn assert_round_trips(dialer: &Dialer) {
+    let mut client = Client::connect(dialer, &Connect::new(Version::V5, "sealed")).await.unwrap();
     client.subscribe("t", 1).await.unwrap();
     for size in [1, 100_000] {
         client.publish("t", &vec![7; size], 1).await.unwrap();
@@ -23,7 +23,7 @@ async fn clients_with_and_without_tls_reach_brokers_that_want_it_and_a_certifica
     let broker = Broker::start("127.0.0.1:0".parse().unwrap()).unwrap();
     let [brokers, instances] = [Authority::new(), Authority::new()];
     let own = brokers.listener(&["emqx.internal"]);
-    let sealed = Sealed::start(broker.addr(), &own, Some(&instances)).await;
+    let terminator = TlsTerminator::start(broker.addr(), &own, Some(&instances)).await;
     let folder = Folder::new();
     let own = instances.client("lb-1");
     let paths = [
@@ -36,26 +36,26 @@ async fn clients_with_and_without_tls_reach_brokers_that_want_it_and_a_certifica
         "tls = {{ ca = \"{ca}\", cert = \"{cert}\", key = \"{key}\", server_name = \"emqx.internal\" }}\n\
          health = {{ probe = \"mqtt\" }}"
     );
-    let rig = Rig::start_bare(&[sealed.addr], &tls);
+    let rig = Rig::start_bare(&[terminator.addr], &tls);
     rig.wait_eligible(1).await;
-    talks(&rig.plain()).await;
-    talks(&rig.tls()).await;
-    assert!(sealed.resumed() >= 1, "the second one resumes");
+    assert_round_trips(&rig.plain()).await;
+    assert_round_trips(&rig.tls()).await;
+    assert!(terminator.resumed() >= 1, "the second one resumes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_of_a_stranger_is_refused_and_its_probe_says_why() {
+async fn a_broker_with_an_untrusted_certificate_is_refused_and_its_probe_shows_why() {
     let broker = Broker::start("127.0.0.1:0".parse().unwrap()).unwrap();
-    let [brokers, strangers] = [Authority::new(), Authority::new()];
-    let own = strangers.listener(&["emqx.internal"]);
-    let sealed = Sealed::start(broker.addr(), &own, Some(&brokers)).await;
+    let [brokers, untrusted] = [Authority::new(), Authority::new()];
+    let own = untrusted.listener(&["emqx.internal"]);
+    let terminator = TlsTerminator::start(broker.addr(), &own, Some(&brokers)).await;
     let folder = Folder::new();
     let ca = folder.write("brokers.crt", &brokers.cert_pem);
     let tls = format!(
         "tls = {{ ca = \"{}\", server_name = \"emqx.internal\" }}\nhealth = {{ probe = \"tcp\", interval = \"100ms\" }}",
         ca.display()
     );
-    let rig = Rig::start_bare(&[sealed.addr], &tls);
+    let rig = Rig::start_bare(&[terminator.addr], &tls);
     let mut pools = String::new();
     for _ in 0..100 {
         (_, pools) = rig.get("/api/v1/pools").await;

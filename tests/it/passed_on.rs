@@ -1,4 +1,4 @@
-//! Packets that tidegate forwards unchanged, because only the broker or the client can judge them.
+//! Packets that tidegate forwards unchanged, because only the broker or the client can validate them.
 
 use crate::rig::Rig;
 use crate::support::fake::{FakeBroker, Script};
@@ -16,7 +16,7 @@ async fn broker(script: Script) -> FakeBroker {
 
 /// Some brokers refuse these and others accept them, and tidegate does not know which kind it has.
 #[tokio::test]
-async fn a_connect_that_only_a_broker_can_judge_reaches_it_unchanged() {
+async fn a_connect_that_only_a_broker_can_validate_reaches_it_unchanged() {
     let broker = broker(Script::Serve).await;
     let rig = Rig::start(&[broker.addr()], "", "");
     rig.wait_eligible(1).await;
@@ -65,44 +65,44 @@ async fn an_answer_that_bends_the_specification_reaches_the_client_unchanged_and
         (Version::V5, &reason),
     ] {
         for broker in &brokers {
-            broker.set(Script::Answer(answer.to_vec()));
+            broker.set(Script::Reply(answer.to_vec()));
         }
-        let asked = brokers[0].accepted() + brokers[1].accepted();
+        let attempts = brokers[0].accepted() + brokers[1].accepted();
         let mut stream = rig.plain().open().await.unwrap();
         let connect = Connect::new(version, "bent").bytes();
         stream.write_all(&connect).await.unwrap();
-        let mut told = vec![0; answer.len()];
-        stream.read_exact(&mut told).await.unwrap();
-        assert_eq!(told, answer);
-        let asked = brokers[0].accepted() + brokers[1].accepted() - asked;
-        assert_eq!(asked, 1, "{answer:02x?}: one broker was asked");
+        let mut received = vec![0; answer.len()];
+        stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(received, answer);
+        let attempts = brokers[0].accepted() + brokers[1].accepted() - attempts;
+        assert_eq!(attempts, 1, "{answer:02x?}: one broker was asked");
     }
 }
 
-async fn ask(rig: &Rig, version: Version) -> Vec<u8> {
+async fn connect_and_read(rig: &Rig, version: Version) -> Vec<u8> {
     let mut stream = rig.plain().open().await.unwrap();
     let connect = Connect::new(version, "a").bytes();
     stream.write_all(&connect).await.unwrap();
-    let mut heard = Vec::new();
-    stream.read_to_end(&mut heard).await.unwrap();
-    heard
+    let mut received = Vec::new();
+    stream.read_to_end(&mut received).await.unwrap();
+    received
 }
 
 /// Brokers refuse a protocol violation by closing (3.1.1 §3.1.4). "Server unavailable" would make the client retry.
 #[tokio::test]
-async fn a_connect_on_which_every_broker_closes_ends_without_a_word() {
+async fn a_connect_on_which_every_broker_closes_ends_without_a_connack() {
     let brokers =
         [broker(Script::CloseAfterConnect).await, broker(Script::CloseAfterConnect).await];
     let rig = Rig::start(&brokers.each_ref().map(FakeBroker::addr), "", "");
     rig.wait_eligible(2).await;
     for version in [Version::V31, Version::V311, Version::V5] {
-        assert_eq!(ask(&rig, version).await, b"", "{version:?}");
+        assert_eq!(connect_and_read(&rig, version).await, b"", "{version:?}");
     }
     rig.wait_closed("mqtt", "connect_failed", 3.0).await;
 }
 
 #[tokio::test]
-async fn a_broker_that_is_full_or_slow_leaves_the_client_a_reason_to_come_back() {
+async fn a_full_or_slow_broker_gives_the_client_server_unavailable() {
     let refusing = broker(Script::CloseAfterConnect).await;
     let full = broker(Script::Close).await;
     let slow = broker(Script::Mute).await;
@@ -111,10 +111,10 @@ async fn a_broker_that_is_full_or_slow_leaves_the_client_a_reason_to_come_back()
     {
         let rig = Rig::start(brokers, "join_timeout = \"500ms\"", "connack_timeout = \"100ms\"");
         rig.wait_eligible(brokers.len()).await;
-        for (version, word) in
+        for (version, connack) in
             [(Version::V311, &b"\x20\x02\0\x03"[..]), (Version::V5, b"\x20\x03\0\x88\0")]
         {
-            assert_eq!(ask(&rig, version).await, word, "{brokers:?}");
+            assert_eq!(connect_and_read(&rig, version).await, connack, "{brokers:?}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Connections that are closed on purpose: what the client and its broker hear, and that nobody is told that the client is offline.
+//! Connections that are closed on purpose: what the client and its broker receive, and that no false will is published.
 
 use crate::cluster::Tier;
 use crate::rig::Rig;
-use crate::running::Running;
-use crate::support::client::{Client, Door};
+use crate::running::RunningBinary;
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
@@ -17,8 +17,8 @@ async fn kick(admin: SocketAddr, client_id: &str) {
         let client = tidegate::admin::Client::new(&format!("http://{admin}"), None).unwrap();
         client.kick(&id, true, None).unwrap()
     };
-    let answer = tokio::task::spawn_blocking(kick).await.unwrap();
-    assert_eq!(answer["connections"], 1, "{answer}");
+    let response = tokio::task::spawn_blocking(kick).await.unwrap();
+    assert_eq!(response["connections"], 1, "{response}");
 }
 
 fn with_will(version: Version, client_id: &str) -> Connect {
@@ -41,23 +41,23 @@ async fn broker() -> FakeBroker {
 }
 
 #[tokio::test]
-async fn a_client_without_a_will_hears_the_reason_and_its_broker_a_disconnect() {
+async fn a_client_without_a_will_receives_the_reason_and_its_broker_a_disconnect() {
     let broker = broker().await;
     let ws = "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"\n";
     let rig = Rig::start_with(&[broker.addr()], "", "", ws);
     rig.wait_eligible(1).await;
-    let web = Door::plain(rig.addr("ws")).websocket("/mqtt", &[]);
-    for (number, door) in [rig.plain(), rig.tls(), web].iter().enumerate() {
+    let web = Dialer::plain(rig.addr("ws")).websocket("/mqtt", &[]);
+    for (number, dialer) in [rig.plain(), rig.tls(), web].iter().enumerate() {
         let connect = Connect::new(Version::V5, &format!("five-{number}"));
-        let mut client = Client::connect(door, &connect).await.unwrap();
+        let mut client = Client::connect(dialer, &connect).await.unwrap();
         client.publish("t", b"kept", 1).await.unwrap();
         kick(rig.admin(), &connect.client_id).await;
         assert_eq!(client.closed().await.unwrap(), b"\xe0\x01\x98", "{number}");
         drop(client);
         broker.wait_open(0).await;
-        let said = broker.received(broker.accepted() - 1);
-        assert!(said.ends_with(DISCONNECT), "{number}: {said:02x?}");
-        assert!(said.windows(4).any(|four| four == b"kept"));
+        let received = broker.received(broker.accepted() - 1);
+        assert!(received.ends_with(DISCONNECT), "{number}: {received:02x?}");
+        assert!(received.windows(4).any(|four| four == b"kept"));
     }
     let mut older =
         Client::connect(&rig.plain(), &Connect::new(Version::V311, "four")).await.unwrap();
@@ -66,14 +66,14 @@ async fn a_client_without_a_will_hears_the_reason_and_its_broker_a_disconnect() 
 }
 
 #[tokio::test]
-async fn a_client_that_comes_back_was_never_offline() {
+async fn the_will_of_a_client_that_reconnects_is_not_published() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
     rig.wait_eligible(1).await;
     for version in [Version::V311, Version::V5] {
-        for door in [rig.plain(), rig.tls()] {
+        for dialer in [rig.plain(), rig.tls()] {
             let connect = with_will(version, "meter");
-            let mut client = Client::connect(&door, &connect).await.unwrap();
+            let mut client = Client::connect(&dialer, &connect).await.unwrap();
             let old = broker.accepted() - 1;
             kick(rig.admin(), "meter").await;
             client.closed().await.unwrap();
@@ -82,13 +82,13 @@ async fn a_client_that_comes_back_was_never_offline() {
             rig.wait_metric(held, |held| held > 0.5).await;
             let another = Connect { username: Some("other".into()), ..connect.clone() };
             let guess = Connect { password: Some(b"wrong".to_vec()), ..connect.clone() };
-            for stranger in [another, guess] {
-                drop(Client::connect(&rig.plain(), &stranger).await.unwrap());
+            for impostor in [another, guess] {
+                drop(Client::connect(&rig.plain(), &impostor).await.unwrap());
                 assert!(!broker.received(old).ends_with(DISCONNECT), "it releases nothing");
             }
-            let again = Client::connect(&door, &connect).await.unwrap();
-            let said = broker.received(old);
-            assert!(said.ends_with(DISCONNECT), "{said:02x?}");
+            let again = Client::connect(&dialer, &connect).await.unwrap();
+            let received = broker.received(old);
+            assert!(received.ends_with(DISCONNECT), "{received:02x?}");
             rig.wait_metric(held, |held| held < 0.5).await;
             again.disconnect().await.unwrap();
             broker.wait_open(0).await;
@@ -111,15 +111,18 @@ async fn the_will_of_a_client_that_stays_away_is_published_after_the_hold() {
     client.closed().await.unwrap();
     drop(client);
     broker.wait_open(0).await;
-    // Its keep-alive is kept, and the broker sees the end of the connection without a DISCONNECT.
-    let said = broker.received(number).split_off(before);
-    assert!(said.len() >= 4 && said.chunks(2).all(|two| two == b"\xc0\0"), "{said:02x?}");
+    // tidegate keeps the connection alive, and the broker sees the end of the connection without a DISCONNECT.
+    let received = broker.received(number).split_off(before);
+    assert!(
+        received.len() >= 4 && received.chunks(2).all(|two| two == b"\xc0\0"),
+        "{received:02x?}"
+    );
     let published = "tidegate_held_wills_ended_total{pool=\"brokers\",how=\"published\"}";
     rig.wait_metric(published, |published| published > 0.5).await;
 }
 
 #[tokio::test]
-async fn a_client_that_says_goodbye_itself_and_a_packet_that_breaks_off_are_not_held() {
+async fn no_will_is_held_after_a_disconnect_or_a_partial_packet() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
     rig.wait_eligible(1).await;
@@ -142,7 +145,7 @@ async fn a_client_that_says_goodbye_itself_and_a_packet_that_breaks_off_are_not_
 }
 
 #[tokio::test]
-async fn a_packet_that_breaks_off_after_the_goodbye_stays_as_it_is() {
+async fn a_partial_packet_after_the_goodbye_is_forwarded_unchanged() {
     let broker = broker().await;
     let rig = Rig::start(&[broker.addr()], "", "");
     rig.wait_eligible(1).await;
@@ -154,11 +157,11 @@ async fn a_packet_that_breaks_off_after_the_goodbye_stays_as_it_is() {
     tokio::io::AsyncWriteExt::write_all(stream, half).await.unwrap();
     tokio::io::AsyncWriteExt::shutdown(stream).await.unwrap();
     broker.wait_open(0).await;
-    let said = broker.received(broker.accepted() - 1);
-    assert!(said.ends_with(half), "{said:02x?}");
+    let received = broker.received(broker.accepted() - 1);
+    assert!(received.ends_with(half), "{received:02x?}");
 }
 
-/// Nobody can come back to it, so nothing is held for anybody.
+/// No client can reconnect to it, so it holds no wills.
 #[tokio::test]
 async fn an_instance_without_others_ends_at_once() {
     let broker = broker().await;
@@ -166,7 +169,7 @@ async fn an_instance_without_others_ends_at_once() {
     tier.spawn(0, without_cluster);
     tier.wait_eligible(0, 1).await;
     let connect = with_will(Version::V311, "meter");
-    let mut client = Client::connect(&tier.door(0), &connect).await.unwrap();
+    let mut client = Client::connect(&tier.dialer(0), &connect).await.unwrap();
     tier.signal(0, rustix::process::Signal::TERM);
     client.closed().await.unwrap();
     drop(client);
@@ -191,7 +194,7 @@ async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_a
     let mut clients = Vec::new();
     let first = broker.accepted();
     for connect in &connects {
-        clients.push(Client::connect(&tier.door(1), connect).await.unwrap());
+        clients.push(Client::connect(&tier.dialer(1), connect).await.unwrap());
     }
     tier.signal(1, rustix::process::Signal::TERM);
     for client in &mut clients {
@@ -200,17 +203,17 @@ async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_a
     drop(clients);
     let mut back = Vec::new();
     for (number, connect) in connects.iter().enumerate() {
-        back.push(Client::connect(&tier.door(number % 2 * 2), connect).await.unwrap());
-        let said = broker.received(first + number);
-        assert!(said.ends_with(DISCONNECT), "{number}: {said:02x?}");
+        back.push(Client::connect(&tier.dialer(number % 2 * 2), connect).await.unwrap());
+        let received = broker.received(first + number);
+        assert!(received.ends_with(DISCONNECT), "{number}: {received:02x?}");
     }
     // Nothing is left to wait for, although the hold is 30 s.
     wait::until("it ends", || tier.has_ended(1)).await;
 }
 
-/// The connection cannot move to the new process, because that has no listener of its name. So it is with TLS.
+/// The connection cannot move to the new process, because that has no listener of its name. The same applies to TLS connections.
 #[tokio::test]
-async fn an_upgrade_without_a_cluster_passes_on_what_it_holds() {
+async fn an_upgrade_without_a_cluster_hands_over_held_wills() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     tier.spawn(0, |text| {
@@ -221,17 +224,18 @@ async fn an_upgrade_without_a_cluster_passes_on_what_it_holds() {
     tier.wait_eligible(0, 1).await;
     let first = broker.accepted();
     let connect = with_will(Version::V311, "meter");
-    let mut client = Client::connect(&tier.door(0), &connect).await.unwrap();
+    let mut client = Client::connect(&tier.dialer(0), &connect).await.unwrap();
     let file = tier.folder().path().join("lb-0.toml");
     let text = std::fs::read_to_string(&file).unwrap();
     let renamed = text.replace("[[listeners]]", "[[listeners]]\nname = \"another\"");
     std::fs::write(&file, renamed).unwrap();
-    let successor = Running::start_with_log(&file, &tier.folder().path().join("successor.log"));
+    let new_process =
+        RunningBinary::start_with_log(&file, &tier.folder().path().join("successor.log"));
     client.closed().await.unwrap();
     drop(client);
     wait::until("the old process has nothing left", || tier.has_ended(0)).await;
     assert!(!broker.received(first).ends_with(DISCONNECT));
-    drop(Client::connect(&tier.door(0), &connect).await.unwrap());
-    let said = broker.received(first);
-    assert!(said.ends_with(DISCONNECT), "{said:02x?} {}", successor.log());
+    drop(Client::connect(&tier.dialer(0), &connect).await.unwrap());
+    let received = broker.received(first);
+    assert!(received.ends_with(DISCONNECT), "{received:02x?} {}", new_process.log());
 }

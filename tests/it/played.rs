@@ -17,9 +17,9 @@ pub(crate) fn any() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-pub(crate) struct Played(TcpListener);
+pub(crate) struct ManualBroker(TcpListener);
 
-impl Played {
+impl ManualBroker {
     pub(crate) async fn start() -> Self {
         Self(TcpListener::bind(any()).await.unwrap())
     }
@@ -43,7 +43,7 @@ impl Played {
 /// Opens a plain connection and sends a CONNECT, which the broker accepts.
 pub(crate) async fn join(
     rig: &Rig,
-    broker: &Played,
+    broker: &ManualBroker,
     version: Version,
     keep_alive_s: u16,
 ) -> (TcpStream, TcpStream) {
@@ -53,7 +53,7 @@ pub(crate) async fn join(
 
 pub(crate) async fn join_as(
     mut client: TcpStream,
-    broker: &Played,
+    broker: &ManualBroker,
     version: Version,
     keep_alive_s: u16,
 ) -> (TcpStream, TcpStream) {

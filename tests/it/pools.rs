@@ -1,7 +1,7 @@
-//! Clients that another pool than the listener's serves: by a rule, or because their own pool takes nobody.
+//! Clients that go to a pool other than the listener's: by a rule, or because their own pool accepts no clients.
 
 use crate::rig::Rig;
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{ClosedPort, FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
@@ -51,11 +51,11 @@ rules = [
     ];
     let rig = Rig::start_with(&[own.addr()], "", "", &more.concat());
     rig.wait_eligible(2).await;
-    let plain = Door::plain(rig.addr("ruled"));
-    let web = Door::plain(rig.addr("web")).websocket("/mqtt", &[]);
+    let plain = Dialer::plain(rig.addr("ruled"));
+    let web = Dialer::plain(rig.addr("web")).websocket("/mqtt", &[]);
     let near = "127.0.0.9".parse().unwrap();
-    for (version, door) in [(Version::V311, &plain), (Version::V5, &plain), (Version::V5, &web)] {
-        for (connect, goes) in [
+    for (version, dialer) in [(Version::V311, &plain), (Version::V5, &plain), (Version::V5, &web)] {
+        for (connect, is_rerouted) in [
             (Connect::new(version, "canary-1"), true),
             (Connect::new(version, "canary-stays"), false),
             (Connect::new(version, "test-12"), false),
@@ -63,8 +63,8 @@ rules = [
             (as_user(version, "a", "fleet-a7"), false),
         ] {
             let (before, others) = (new.open(), own.open());
-            let client = Client::connect(door, &connect).await.unwrap();
-            let expected = if goes { (before + 1, others) } else { (before, others + 1) };
+            let client = Client::connect(dialer, &connect).await.unwrap();
+            let expected = if is_rerouted { (before + 1, others) } else { (before, others + 1) };
             wait::until("the broker has the client", || (new.open(), own.open()) == expected).await;
             client.disconnect().await.unwrap();
             wait::until("it is gone", || (new.open(), own.open()) == (before, others)).await;
@@ -80,7 +80,7 @@ rules = [
     drop(client);
     rig.wait_metric(rule, |clients| clients < 0.5).await;
     let before = new.accepted();
-    let _bytes = Door::plain(rig.addr("bytes")).from(near).open().await.unwrap();
+    let _bytes = Dialer::plain(rig.addr("bytes")).from(near).open().await.unwrap();
     wait::until("another protocol is ruled by address", || new.accepted() > before).await;
 }
 
@@ -99,19 +99,21 @@ async fn names_of_certificates_and_servers_choose_the_pool() {
     let rig = Rig::start_with(&[own.addr()], "", "", &more);
     rig.wait_eligible(2).await;
     let before = new.accepted();
-    let door = Door::tls(rig.addr("passed"), "localhost", rig.authority.client_config());
+    let dialer = Dialer::tls(rig.addr("passed"), "localhost", rig.authority.client_config());
     // This broker gets the ClientHello, and closes.
-    assert!(door.open().await.is_err());
+    assert!(dialer.open().await.is_err());
     assert_eq!(new.accepted(), before + 1);
     wait::until("it has left", || new.open() == 0).await;
-    let of = |name| rig.authority.client_config_with(&rig.authority.client(name));
-    for (config, goes) in
-        [(of("gateway-7"), true), (of("meter-7"), false), (rig.authority.client_config(), false)]
-    {
+    let config_for = |name| rig.authority.client_config_with(&rig.authority.client(name));
+    for (config, is_rerouted) in [
+        (config_for("gateway-7"), true),
+        (config_for("meter-7"), false),
+        (rig.authority.client_config(), false),
+    ] {
         let (before, others) = (new.open(), own.open());
-        let door = Door::tls(rig.addr("ruled"), "localhost", config);
-        let client = Client::connect(&door, &Connect::new(Version::V5, "a")).await.unwrap();
-        let expected = if goes { (before + 1, others) } else { (before, others + 1) };
+        let dialer = Dialer::tls(rig.addr("ruled"), "localhost", config);
+        let client = Client::connect(&dialer, &Connect::new(Version::V5, "a")).await.unwrap();
+        let expected = if is_rerouted { (before + 1, others) } else { (before, others + 1) };
         wait::until("the broker has the client", || (new.open(), own.open()) == expected).await;
         client.disconnect().await.unwrap();
         wait::until("it is gone", || (new.open(), own.open()) == (before, others)).await;
@@ -122,76 +124,76 @@ async fn names_of_certificates_and_servers_choose_the_pool() {
 async fn clients_of_a_pool_without_brokers_go_to_its_fallback_and_come_back_without_a_false_will() {
     let own = broker().await;
     let port = ClosedPort::new("127.0.0.1:0".parse().unwrap()).unwrap();
-    let place = port.addr();
+    let addr = port.addr();
     let fallback = "fallback = \"brokers\"\nfallback_after = \"1500ms\"\nfallback_return = \"500ms\"\n\
                     fallback_rate = 100";
-    let more = listener("new", "new", "") + &new_pool(place, fallback);
+    let more = listener("new", "new", "") + &new_pool(addr, fallback);
     let rig = Rig::start_with(&[own.addr()], "", "", &more);
     rig.wait_eligible(1).await;
-    let door = Door::plain(rig.addr("new"));
+    let dialer = Dialer::plain(rig.addr("new"));
     let will = Some(("status".to_owned(), b"offline".to_vec()));
     let connect = Connect { will, ..Connect::new(Version::V5, "meter") };
-    // Comes before the pool has fallen back, and is served all the same.
-    let mut client = Client::connect(&door, &connect).await.unwrap();
+    // The client connects before the fallback is active, and is still served.
+    let mut client = Client::connect(&dialer, &connect).await.unwrap();
     let served = own.accepted() - 1;
     let is_on = "tidegate_pool_fallback{pool=\"new\",fallback=\"brokers\"}";
     assert!(rig.metric(is_on).await > 0.5);
     let (_, found) = rig.get("/api/v1/clients/meter").await;
     assert!(found.contains("\"instead_of\": \"new\""), "{found}");
     drop(port);
-    let new = FakeBroker::start(place, Script::Serve).await.unwrap();
+    let new = FakeBroker::start(addr, Script::Serve).await.unwrap();
     assert_eq!(client.closed().await.unwrap()[..2], *b"\xe0\x01");
     drop(client);
-    let back = Client::connect(&door, &connect).await.unwrap();
+    let back = Client::connect(&dialer, &connect).await.unwrap();
     wait::until("the own broker has it", || new.open() == 1).await;
-    // The broker of the other pool has heard of it before.
+    // The fallback's broker received the DISCONNECT first.
     assert!(own.received(served).ends_with(DISCONNECT));
     rig.wait_metric(is_on, |is_on| is_on < 0.5).await;
     back.disconnect().await.unwrap();
 }
 
 #[tokio::test]
-async fn brokers_that_are_up_and_answer_nobody_count_as_an_outage() {
+async fn brokers_that_are_up_but_never_answer_count_as_an_outage() {
     let (own, new) = (broker().await, broker().await);
     new.set(Script::Mute);
     let fallback = "fallback = \"brokers\"\nfallback_after = \"500ms\"\nfallback_return = \"1h\"";
     let more = listener("new", "new", "") + &new_pool(new.addr(), fallback);
     let rig = Rig::start_with(&[own.addr()], "", "", &more);
     rig.wait_eligible(2).await;
-    let door = Door::plain(rig.addr("new"));
+    let dialer = Dialer::plain(rig.addr("new"));
     let clients = ["a", "b", "c"].map(|id| Connect::new(Version::V311, id));
-    let clients = clients.each_ref().map(|connect| Client::connect(&door, connect));
+    let clients = clients.each_ref().map(|connect| Client::connect(&dialer, connect));
     for client in futures_util::future::join_all(clients).await {
         client.unwrap();
     }
     assert_eq!(own.open(), 3);
-    // It may only be slow, and would publish their wills.
+    // The broker may only be slow, and would publish their wills without a DISCONNECT.
     wait::until("the broker hears that they have left", || {
-        let heard = (0..new.accepted()).map(|number| new.received(number));
-        let connects: Vec<_> = heard.filter(|heard| !heard.is_empty()).collect();
-        connects.len() >= 3 && connects.iter().all(|heard| heard.ends_with(DISCONNECT))
+        let received = (0..new.accepted()).map(|number| new.received(number));
+        let connects: Vec<_> = received.filter(|received| !received.is_empty()).collect();
+        connects.len() >= 3 && connects.iter().all(|received| received.ends_with(DISCONNECT))
     })
     .await;
 }
 
 #[tokio::test]
-async fn one_bad_client_sends_nobody_to_the_fallback() {
+async fn one_bad_client_does_not_activate_the_fallback() {
     let (own, new) = (broker().await, broker().await);
     let fallback = "fallback = \"brokers\"\nfallback_after = \"300ms\"\nfallback_return = \"1h\"";
     let more = listener("new", "new", "") + &new_pool(new.addr(), fallback);
     let rig = Rig::start_with(&[own.addr()], "", "", &more);
     rig.wait_eligible(2).await;
-    let door = Door::plain(rig.addr("new"));
+    let dialer = Dialer::plain(rig.addr("new"));
     new.set(Script::CloseAfterConnect);
     let is_on = "tidegate_pool_fallback{pool=\"new\",fallback=\"brokers\"}";
     let begun = tokio::time::Instant::now();
     while begun.elapsed() < std::time::Duration::from_secs(1) {
-        assert!(Client::connect(&door, &Connect::new(Version::V311, "bad")).await.is_err());
+        assert!(Client::connect(&dialer, &Connect::new(Version::V311, "bad")).await.is_err());
         assert!(rig.metric(is_on).await < 0.5);
     }
-    // Another one has the same trouble, so it is the brokers' fault.
+    // A second client fails in the same way, so the brokers are at fault.
     while rig.metric(is_on).await < 0.5 {
-        drop(Client::connect(&door, &Connect::new(Version::V311, "good")).await);
+        drop(Client::connect(&dialer, &Connect::new(Version::V311, "good")).await);
     }
-    Client::connect(&door, &Connect::new(Version::V311, "good")).await.unwrap();
+    Client::connect(&dialer, &Connect::new(Version::V311, "good")).await.unwrap();
 }

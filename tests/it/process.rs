@@ -1,9 +1,9 @@
 //! The real binary: file descriptors, signals and the log.
 
 use crate::rig;
-use crate::running::{Running, free_port};
+use crate::running::{RunningBinary, free_port};
 use crate::support::certs::{Authority, Folder};
-use crate::support::client::{Client, ConnectError, Door};
+use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// A `tidegate run` that ends with the test.
 pub(super) struct Process {
-    running: Running,
+    running: RunningBinary,
     mqtt: SocketAddr,
     admin: SocketAddr,
     _folder: Folder,
@@ -72,7 +72,7 @@ endpoints = ["{broker}"]
         );
         let mut shell = Command::new("sh");
         shell.args(["-c", &command]).env("TIDEGATE_FAULTS", faults);
-        let running = Running::spawn(&mut shell, &path.with_extension("log"));
+        let running = RunningBinary::spawn(&mut shell, &path.with_extension("log"));
         Self { running, mqtt, admin, _folder: folder }
     }
 
@@ -82,7 +82,7 @@ endpoints = ["{broker}"]
 
     async fn serves(&self, id: &str) -> bool {
         let connect = Connect::new(Version::V5, id);
-        Client::connect(&Door::plain(self.mqtt), &connect).await.is_ok()
+        Client::connect(&Dialer::plain(self.mqtt), &connect).await.is_ok()
     }
 
     async fn wait_serving(&self) {
@@ -140,15 +140,15 @@ async fn a_limit_above_the_descriptors_is_cut_and_all_that_fits_is_served() {
     );
     let limit = rig::metric(process.admin, "tidegate_connections_limit").await;
     assert!((limit - 31.0).abs() < 0.5, "{limit}");
-    let door = Door::plain(process.mqtt);
+    let dialer = Dialer::plain(process.mqtt);
     let mut served = Vec::new();
     let mut waiting = Vec::new();
     for client in 0..3 * FIT {
         let connect = Connect::new(Version::V5, &format!("many-{client}"));
         if client < FIT {
-            served.push(Client::connect(&door, &connect).await.unwrap());
+            served.push(Client::connect(&dialer, &connect).await.unwrap());
         } else {
-            let mut stream = door.open().await.unwrap();
+            let mut stream = dialer.open().await.unwrap();
             stream.write_all(&connect.bytes()).await.unwrap();
             waiting.push(stream);
         }
@@ -166,7 +166,7 @@ async fn a_limit_above_the_descriptors_is_cut_and_all_that_fits_is_served() {
 }
 
 #[tokio::test]
-async fn refusals_are_logged_with_what_decided_and_silence_is_not() {
+async fn refusals_are_logged_with_their_cause_and_silent_connections_are_not() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let (authority, folder, mqtts) = (Authority::new(), Folder::new(), free_port());
     let identity = authority.listener(&["localhost"]);
@@ -178,13 +178,13 @@ async fn refusals_are_logged_with_what_decided_and_silence_is_not() {
     let process = Process::start_with(broker.addr(), 1024, &secured);
     process.wait_serving().await;
     broker.set(Script::Connack(0x86));
-    let door = Door::plain(process.mqtt);
+    let dialer = Dialer::plain(process.mqtt);
     for _ in 0..3 {
-        drop(door.open().await.unwrap());
-        let secured = Door::tls(mqtts, "localhost", authority.client_config());
+        drop(dialer.open().await.unwrap());
+        let secured = Dialer::tls(mqtts, "localhost", authority.client_config());
         drop(secured.open().await.unwrap());
     }
-    let refused = Client::connect(&door, &Connect::new(Version::V5, "stranger")).await;
+    let refused = Client::connect(&dialer, &Connect::new(Version::V5, "stranger")).await;
     assert!(matches!(refused, Err(ConnectError::Refused(0x86))));
     wait::until("the refusal is logged", || process.log().contains("connection closed")).await;
     let log = process.log();
@@ -201,17 +201,17 @@ async fn refusals_are_logged_with_what_decided_and_silence_is_not() {
 }
 
 #[tokio::test]
-async fn who_floods_a_limit_is_named_and_leaves_three_lines() {
+async fn a_source_that_floods_a_limit_is_logged_in_three_lines() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let limit = "max_connections_per_address = 1";
     let process = Process::start_with(broker.addr(), 1024, limit);
-    let door = Door::plain(process.mqtt);
+    let dialer = Dialer::plain(process.mqtt);
     let connect = Connect::new(Version::V5, "first");
     process.wait_serving().await;
     let _first = wait::within("a place", async {
         loop {
             // The previous client may not have left yet.
-            if let Ok(client) = Client::connect(&door, &connect).await {
+            if let Ok(client) = Client::connect(&dialer, &connect).await {
                 return Ok(client);
             }
         }
@@ -219,12 +219,12 @@ async fn who_floods_a_limit_is_named_and_leaves_three_lines() {
     .await
     .unwrap();
     for _ in 0..50 {
-        let mut refused = door.open().await.unwrap();
+        let mut refused = dialer.open().await.unwrap();
         let end = wait::within("the end", refused.read(&mut [0])).await;
         assert_eq!(end.unwrap_or(0), 0);
     }
-    let said = || process.log().matches("connection refused").count();
-    wait::until("it is said", || said() >= 3).await;
+    let logged = || process.log().matches("connection refused").count();
+    wait::until("it is said", || logged() >= 3).await;
     let log = process.log();
     let lines = log.lines().filter(|line| line.contains("connection refused"));
     for line in lines {
@@ -233,7 +233,7 @@ async fn who_floods_a_limit_is_named_and_leaves_three_lines() {
             "{line}"
         );
     }
-    assert_eq!(said(), 3, "{log}");
+    assert_eq!(logged(), 3, "{log}");
 }
 
 #[tokio::test]
@@ -245,7 +245,7 @@ async fn time_in_which_the_process_did_not_run_is_no_idleness() {
     let connect = Connect { keep_alive_s: 1, ..Connect::new(Version::V311, "awake") };
     let mut clients = Vec::new();
     for _ in 0..20 {
-        let client = Client::connect(&Door::plain(process.mqtt), &connect).await;
+        let client = Client::connect(&Dialer::plain(process.mqtt), &connect).await;
         clients.push(client.unwrap());
     }
     process.running.signal(Signal::STOP);
@@ -278,14 +278,14 @@ async fn sigterm_ends_with_exit_code_0_other_signals_do_not_and_a_second_instanc
         .arg(path)
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert_eq!(second.status.code(), Some(1), "{said}");
-    assert!(said.contains("cannot bind") && said.contains("in use"), "{said}");
+    let stderr = String::from_utf8_lossy(&second.stderr).into_owned();
+    assert_eq!(second.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("cannot bind") && stderr.contains("in use"), "{stderr}");
 
     for signal in [Signal::USR1, Signal::USR2] {
         process.running.signal(signal);
     }
-    process.running.wait_said(2, "signal ignored").await;
+    process.running.wait_logged(2, "signal ignored").await;
     process.running.signal(Signal::TERM);
     assert_eq!(process.running.wait_ended().await.code(), Some(0));
 }
@@ -302,9 +302,9 @@ fn too_few_descriptors_for_the_workers_are_named_with_what_to_change() {
         let output = Command::new("sh").args(["-c", &command]).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let (code, said) = run("check");
-    assert!(code == Some(0) && said.contains("too few for 100 workers"), "{said}");
-    let (code, said) = run("run");
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("128 open files") && said.contains("instance.workers"), "{said}");
+    let (code, stderr) = run("check");
+    assert!(code == Some(0) && stderr.contains("too few for 100 workers"), "{stderr}");
+    let (code, stderr) = run("run");
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("128 open files") && stderr.contains("instance.workers"), "{stderr}");
 }

@@ -1,7 +1,7 @@
 //! Connections through a running instance: what clients and brokers receive, and what the metrics count.
 
 use crate::rig::Rig;
-use crate::support::client::{Client, ConnectError, Door};
+use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{BlackHole, ClosedPort, FakeBroker, Script};
 use crate::support::packet::{self, Connect, Version};
 use crate::support::wait;
@@ -32,7 +32,7 @@ async fn every_version_connects_plain_and_tls_and_the_connect_is_replayed_unchan
     let rig = Rig::start(&[broker.addr()], "", "");
     rig.wait_eligible(1).await;
     let mut connection = broker.accepted();
-    for door in [rig.plain(), rig.tls()] {
+    for dialer in [rig.plain(), rig.tls()] {
         for version in Version::ALL {
             let connect = Connect {
                 username: Some("user".into()),
@@ -40,7 +40,7 @@ async fn every_version_connects_plain_and_tls_and_the_connect_is_replayed_unchan
                 will: Some(("will/topic".into(), b"gone".to_vec())),
                 ..Connect::new(version, "replayed")
             };
-            let mut client = Client::connect(&door, &connect).await.unwrap();
+            let mut client = Client::connect(&dialer, &connect).await.unwrap();
             client.ping().await.unwrap();
             let received = broker.received(connection);
             assert!(received.starts_with(&connect.bytes()), "{version:?}");
@@ -56,8 +56,8 @@ async fn every_version_connects_plain_and_tls_and_the_connect_is_replayed_unchan
 async fn a_megabyte_passes_both_ways_through_tls_and_plain() {
     let broker = broker(Script::Echo).await;
     let rig = Rig::start(&[broker.addr()], "", "");
-    for door in [rig.tcp(), rig.tcps()] {
-        let mut stream = door.open().await.unwrap();
+    for dialer in [rig.tcp(), rig.tcps()] {
+        let mut stream = dialer.open().await.unwrap();
         let data: Vec<u8> = (0..1_000_000_u32).map(|n| (n % 251) as u8).collect();
         let mut back = vec![0; data.len()];
         let (mut reader, mut writer) = tokio::io::split(&mut stream);
@@ -96,7 +96,7 @@ async fn an_endpoint_that_fails_is_bypassed_before_the_client_notices() {
         (Some(Script::Connack(0x9c)), "connack_unavailable"),
         (Some(Script::Connack(0x9f)), "connack_unavailable"),
         (Some(Script::Mute), "connack_timeout"),
-        (Some(Script::Answer(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec())), "not_mqtt"),
+        (Some(Script::Reply(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec())), "not_mqtt"),
         (None, "refused"),
     ] {
         let good = broker(Script::Serve).await;
@@ -136,7 +136,7 @@ async fn a_refusal_that_every_broker_would_give_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn without_an_endpoint_the_client_is_told_that_the_server_is_unavailable() {
+async fn without_an_endpoint_the_client_gets_server_unavailable() {
     let closed = ClosedPort::new(any()).unwrap();
     let rig = Rig::start(&[closed.addr()], "join_timeout = \"300ms\"", "");
     for (version, code) in [(Version::V5, 0x88), (Version::V311, 3), (Version::V31, 3)] {
@@ -187,7 +187,7 @@ async fn hostile_first_bytes_are_closed_and_counted() {
         "",
     );
     let huge = |level: u8| [b"\x10\xff\xff\xff\x7f\x00\x04MQTT", &[level][..]].concat();
-    for (bytes, reason, answer) in [
+    for (bytes, reason, reply) in [
         (b"GET / HTTP/1.1\r\n\r\n".as_slice(), "not_mqtt", b"".as_slice()),
         (b"\x16\x03\x01\x02\x00\x01", "tls_on_plain_port", b""),
         (b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2\r\n", "not_mqtt", b""),
@@ -204,19 +204,19 @@ async fn hostile_first_bytes_are_closed_and_counted() {
     ] {
         let mut stream = rig.plain().open().await.unwrap();
         stream.write_all(bytes).await.unwrap();
-        assert_eq!(read_to_end(&mut stream).await, answer, "{reason}");
+        assert_eq!(read_to_end(&mut stream).await, reply, "{reason}");
         rig.wait_closed("mqtt", reason, 1.0).await;
     }
-    let mut stream = Door::plain(rig.addr("mqtts")).open().await.unwrap();
+    let mut stream = Dialer::plain(rig.addr("mqtts")).open().await.unwrap();
     stream.write_all(&Connect::new(Version::V5, "plain").bytes()).await.unwrap();
     read_to_end(&mut stream).await;
     rig.wait_closed("mqtts", "tls_failed", 1.0).await;
     // The start of a ClientHello, then a record of another type. rustls has already seen these bytes when tidegate retrieves the alert.
-    let mut stream = Door::plain(rig.addr("mqtts")).open().await.unwrap();
+    let mut stream = Dialer::plain(rig.addr("mqtts")).open().await.unwrap();
     let interleaved = b"\x16\x03\x01\x00\x05\x01\x00\x01\x00\x03\x17\x03\x03\x00\x01\x00";
     stream.write_all(interleaved).await.unwrap();
     read_to_end(&mut stream).await;
-    let mut stream = Door::plain(rig.addr("mqtts")).open().await.unwrap();
+    let mut stream = Dialer::plain(rig.addr("mqtts")).open().await.unwrap();
     stream.write_all(&interleaved[..10]).await.unwrap();
     stream.flush().await.unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -254,7 +254,7 @@ async fn packets_behind_the_connect_arrive_even_when_the_client_has_closed() {
 }
 
 #[tokio::test]
-async fn the_connect_and_the_connack_are_among_the_bytes() {
+async fn the_byte_counters_include_connect_and_connack() {
     let broker = broker(Script::Connack(0)).await;
     let rig = Rig::start(&[broker.addr()], "", "");
     let connect = Connect::new(Version::V311, "id");
@@ -280,7 +280,7 @@ async fn an_idle_client_is_closed_by_its_own_keep_alive() {
 #[tokio::test]
 async fn the_brokers_server_keep_alive_rules_over_the_clients() {
     // CONNACK with reason 0 and Server Keep Alive (0x13) of 1 s.
-    let broker = broker(Script::Answer(vec![0x20, 6, 0, 0, 3, 0x13, 0, 1])).await;
+    let broker = broker(Script::Reply(vec![0x20, 6, 0, 0, 3, 0x13, 0, 1])).await;
     let listener = "idle = \"strict\"\nkeep_alive_factor = 1.0\nkeep_alive_slack = \"0s\"";
     let rig = Rig::start(&[broker.addr()], listener, "");
     let connect = Connect { keep_alive_s: 600, ..Connect::new(Version::V5, "idle") };
@@ -324,7 +324,7 @@ async fn limits_per_address_close_and_count() {
 }
 
 #[tokio::test]
-async fn a_drain_says_unready_first_then_closes_what_is_left_and_ends() {
+async fn a_drain_reports_unready_first_then_closes_what_is_left_and_ends() {
     let broker = broker(Script::Serve).await;
     let more = "[drain]\ndelay = \"300ms\"\ngrace = \"0s\"\nrate = 1000\ntimeout = \"10s\"";
     let rig = Rig::start_with(&[broker.addr()], "", "", more);
@@ -387,10 +387,10 @@ async fn bulk_transfers_side_by_side_lose_and_mix_nothing() {
     let rig = Rig::start(&[broker.addr()], "", "");
     let mut transfers = tokio::task::JoinSet::new();
     for seed in 0..40_u32 {
-        let door = if seed % 10 == 0 { rig.tcps() } else { rig.tcp() };
+        let dialer = if seed % 10 == 0 { rig.tcps() } else { rig.tcp() };
         transfers.spawn(async move {
             let data = noise(seed, LENGTH);
-            let (mut reader, mut writer) = tokio::io::split(door.open().await.unwrap());
+            let (mut reader, mut writer) = tokio::io::split(dialer.open().await.unwrap());
             let send = async {
                 for piece in data.chunks(300_000) {
                     writer.write_all(piece).await.unwrap();
@@ -423,12 +423,12 @@ async fn bulk_transfers_side_by_side_lose_and_mix_nothing() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_left_is_not_counted_though_its_broker_says_nothing() {
+async fn a_client_that_has_left_is_not_counted_though_its_broker_stays_silent() {
     // The broker never sees the client's end, as behind a broken network.
     let broker = tokio::net::TcpListener::bind(any()).await.unwrap();
     let addr = broker.local_addr().unwrap();
-    let mut deaf = tokio::task::JoinSet::new();
-    deaf.spawn(async move {
+    let mut stalled = tokio::task::JoinSet::new();
+    stalled.spawn(async move {
         let mut held = Vec::new();
         loop {
             let (mut stream, _) = broker.accept().await.unwrap();
@@ -459,7 +459,7 @@ const BUFFERS_MAX: &str = "[limits]\nbuffers_max = \"256KiB\"";
 const BUFFERS_MAX_BYTES: f64 = 256.0 * 1024.0;
 
 #[tokio::test]
-async fn slow_readers_together_stay_under_a_limit_and_nobody_else_notices() {
+async fn slow_readers_together_stay_under_a_limit_and_do_not_affect_other_clients() {
     let broker = broker(Script::Echo).await;
     let rig = Rig::start_with(&[broker.addr()], "", "", BUFFERS_MAX);
     let data = std::sync::Arc::new(vec![7_u8; 6_000_000]);
@@ -489,10 +489,7 @@ async fn slow_readers_together_stay_under_a_limit_and_nobody_else_notices() {
 }
 
 /// Performs a handshake and returns TCP and TLS separately, to send records that no TLS library would.
-async fn shake_hands(
-    rig: &Rig,
-    listener: &str,
-) -> (tokio::net::TcpStream, rustls::ClientConnection) {
+async fn handshake(rig: &Rig, listener: &str) -> (tokio::net::TcpStream, rustls::ClientConnection) {
     let tcp = tokio::net::TcpStream::connect(rig.addr(listener)).await.unwrap();
     let connector = tokio_rustls::TlsConnector::from(rig.authority.client_config());
     let name = "localhost".try_into().unwrap();
@@ -507,7 +504,7 @@ async fn over_the_limit_of_buffers_no_more_are_closed_than_needed() {
     let rig = Rig::start_with(&[broker.addr()], "", "", BUFFERS_MAX);
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        let (mut tcp, _) = shake_hands(&rig, "tcps").await;
+        let (mut tcp, _) = handshake(&rig, "tcps").await;
         let mut record = vec![0; 12_000];
         record[..5].copy_from_slice(&[23, 3, 3, 0x40, 0]);
         tcp.write_all(&record).await.unwrap();
@@ -528,8 +525,8 @@ async fn the_instances_limit_is_shared_by_all_listeners_and_workers_and_makes_cl
     let connect = |id: &str| Connect::new(Version::V5, id);
     let first = Client::connect(&rig.tls(), &connect("1")).await.unwrap();
     let waiting = tokio_util::task::TaskTracker::new().spawn({
-        let (door, connect) = (rig.plain(), connect("2"));
-        async move { Client::connect(&door, &connect).await.is_ok() }
+        let (dialer, connect) = (rig.plain(), connect("2"));
+        async move { Client::connect(&dialer, &connect).await.is_ok() }
     });
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     assert!(!waiting.is_finished(), "there is no room for a second client");
@@ -553,9 +550,10 @@ async fn tls_1_2_and_resumed_handshakes_are_served() {
             .unwrap()
             .with_root_certificates(roots.clone())
             .with_no_client_auth();
-        let door = Door::tls(rig.addr("mqtts"), "localhost", config.into());
+        let dialer = Dialer::tls(rig.addr("mqtts"), "localhost", config.into());
         for id in ["full", "resumed"] {
-            let mut client = Client::connect(&door, &Connect::new(Version::V5, id)).await.unwrap();
+            let mut client =
+                Client::connect(&dialer, &Connect::new(Version::V5, id)).await.unwrap();
             client.ping().await.unwrap();
             client.disconnect().await.unwrap();
         }
@@ -573,13 +571,13 @@ async fn a_tls_client_can_read_the_alert_between_handshake_and_connack() {
     use tokio_rustls::rustls::{AlertDescription, Error};
     let broker = broker(Script::Serve).await;
     let rig = Rig::start(&[broker.addr()], "", "");
-    let (mut tcp, mut tls) = shake_hands(&rig, "mqtts").await;
+    let (mut tcp, mut tls) = handshake(&rig, "mqtts").await;
     let mut junk = [0; 5 + 32];
     junk[..5].copy_from_slice(&[23, 3, 3, 0, 32]);
     tcp.write_all(&junk).await.unwrap();
-    let mut answer = Vec::new();
-    tcp.read_to_end(&mut answer).await.unwrap();
-    tls.read_tls(&mut answer.as_slice()).unwrap();
+    let mut reply = Vec::new();
+    tcp.read_to_end(&mut reply).await.unwrap();
+    tls.read_tls(&mut reply.as_slice()).unwrap();
     assert_eq!(
         tls.process_new_packets().unwrap_err(),
         Error::AlertReceived(AlertDescription::BadRecordMac)
@@ -587,13 +585,13 @@ async fn a_tls_client_can_read_the_alert_between_handshake_and_connack() {
 }
 
 #[tokio::test]
-async fn what_a_tls_client_has_said_before_an_error_reaches_the_broker() {
+async fn data_that_a_tls_client_sent_before_an_error_reaches_the_broker() {
     use std::io::Write as _;
     let broker = broker(Script::Echo).await;
     let rig = Rig::start(&[broker.addr()], "", "");
     rig.wait_eligible(1).await;
     let before = broker.accepted();
-    let (mut tcp, mut tls) = shake_hands(&rig, "tcps").await;
+    let (mut tcp, mut tls) = handshake(&rig, "tcps").await;
     let mut wire = Vec::new();
     tls.writer().write_all(b"ping").unwrap();
     tls.write_tls(&mut wire).unwrap();
@@ -607,7 +605,7 @@ async fn what_a_tls_client_has_said_before_an_error_reaches_the_broker() {
 }
 
 #[tokio::test]
-async fn a_drained_tls_client_is_told_goodbye() {
+async fn a_drained_tls_client_gets_a_close_notify() {
     let broker = broker(Script::Serve).await;
     let rig = Rig::start(&[broker.addr()], "", "");
     let mut tls = rig.tls().open().await.unwrap();

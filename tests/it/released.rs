@@ -1,7 +1,7 @@
 //! Compatibility with the first release: its order file, and its protocol on the reload socket. It wrote the fixtures in
 //! `tests/fixtures/released`. Unit tests in `src` cover its messages to members and processes.
 
-use crate::running::{BINARY, Running, free_port};
+use crate::running::{BINARY, RunningBinary, free_port};
 use crate::support::certs::Folder;
 use crate::support::wait;
 use serde_json::Value;
@@ -15,7 +15,7 @@ const FIXTURES: &str = "tests/fixtures/released";
 
 /// An instance with the name, the pool and the brokers of the fixtures.
 struct Instance {
-    running: Running,
+    running: RunningBinary,
     admin: SocketAddr,
     folder: Folder,
     /// The order file, written by the first release and then by this one.
@@ -36,22 +36,22 @@ impl Instance {
         let mut command = Command::new(BINARY);
         command.args(["run", "-c"]).arg(&file);
         command.env("RUNTIME_DIRECTORY", folder.path()).env_remove("STATE_DIRECTORY");
-        let running = Running::spawn(&mut command, &file.with_extension("log"));
+        let running = RunningBinary::spawn(&mut command, &file.with_extension("log"));
         let instance = Self { running, admin, folder, orders };
-        let desk = instance.folder.path().join("reload.sock");
-        wait::until("the instance runs", || UnixStream::connect(&desk).is_ok()).await;
-        wait::until("its API answers", || instance.ask(&["pools"]).status.success()).await;
+        let reload_socket = instance.folder.path().join("reload.sock");
+        wait::until("the instance runs", || UnixStream::connect(&reload_socket).is_ok()).await;
+        wait::until("its API answers", || instance.run_cli(&["pools"]).status.success()).await;
         instance
     }
 
-    fn ask(&self, words: &[&str]) -> Output {
+    fn run_cli(&self, args: &[&str]) -> Output {
         let mut command = Command::new(BINARY);
-        command.args(words).arg("--admin").arg(self.admin.to_string());
+        command.args(args).arg("--admin").arg(self.admin.to_string());
         command.output().unwrap()
     }
 
-    fn json(&self, words: &[&str]) -> Value {
-        let output = self.ask(&[words, &["--json"]].concat());
+    fn json(&self, args: &[&str]) -> Value {
+        let output = self.run_cli(&[args, &["--json"]].concat());
         serde_json::from_slice(&output.stdout).unwrap()
     }
 }
@@ -90,7 +90,7 @@ async fn orders_that_the_first_release_stored_hold_and_are_stored_as_it_reads_th
     );
 
     // Another ban makes the current code write the file.
-    assert!(instance.ask(&["ban", "198.51.100.7"]).status.success());
+    assert!(instance.run_cli(&["ban", "198.51.100.7"]).status.success());
     let stored = || std::fs::read_to_string(&instance.orders).unwrap();
     wait::until("the new ban is stored", || stored().contains("198.51.100.7")).await;
     let (today, text) =
@@ -117,17 +117,17 @@ const RELOAD_RULE: &str = "THE RELOAD SOCKET IS RELEASED: after an upgrade, `sys
     The process says its number in a line, hears a byte, and answers with the JSON of `POST /api/v1/reload`, whose keys stay.";
 
 #[tokio::test]
-async fn the_reload_socket_says_what_the_first_releases_command_reads() {
+async fn the_reload_socket_sends_what_the_first_releases_command_reads() {
     let instance = Instance::start().await;
-    let mut desk =
+    let mut reload_socket =
         BufReader::new(UnixStream::connect(instance.folder.path().join("reload.sock")).unwrap());
     let mut pid = String::new();
-    desk.read_line(&mut pid).unwrap();
+    reload_socket.read_line(&mut pid).unwrap();
     assert_eq!(pid, format!("{}\n", instance.running.id()), "{RELOAD_RULE}");
-    desk.get_mut().write_all(b"r").unwrap();
-    let mut answer = String::new();
-    desk.read_to_string(&mut answer).unwrap();
-    let today: Value = serde_json::from_str(&answer).unwrap();
+    reload_socket.get_mut().write_all(b"r").unwrap();
+    let mut response = String::new();
+    reload_socket.read_to_string(&mut response).unwrap();
+    let today: Value = serde_json::from_str(&response).unwrap();
     for line in std::fs::read_to_string(format!("{FIXTURES}/reload.jsonl")).unwrap().lines() {
         let released: Value = serde_json::from_str(line).unwrap();
         for (key, value) in released.as_object().unwrap() {
@@ -147,18 +147,18 @@ async fn the_reload_command_understands_a_process_of_the_first_release() {
     let number = instance.running.id();
     let folder = Folder::new();
     let socket = UnixListener::bind(folder.path().join("reload.sock")).unwrap();
-    let answers = std::fs::read_to_string(format!("{FIXTURES}/reload.jsonl")).unwrap();
+    let responses = std::fs::read_to_string(format!("{FIXTURES}/reload.jsonl")).unwrap();
     let expected = [(0, "pools.emqx.policy"), (64, "did you mean \"round-robin\"?")];
-    assert_eq!(answers.lines().count(), expected.len());
-    for (answer, (code, words)) in answers.lines().zip(expected) {
-        let (released, answer) = (socket.try_clone().unwrap(), answer.to_owned());
+    assert_eq!(responses.lines().count(), expected.len());
+    for (response, (code, message)) in responses.lines().zip(expected) {
+        let (released, response) = (socket.try_clone().unwrap(), response.to_owned());
         let process = std::thread::spawn(move || {
             // A client that sends nothing only wants the process id.
             loop {
                 let mut stream = released.accept().unwrap().0;
                 writeln!(stream, "{number}").unwrap();
                 if stream.read_exact(&mut [0]).is_ok() {
-                    return stream.write_all(answer.as_bytes()).unwrap();
+                    return stream.write_all(response.as_bytes()).unwrap();
                 }
             }
         });
@@ -166,9 +166,9 @@ async fn the_reload_command_understands_a_process_of_the_first_release() {
         command.args(["reload", "--service"]);
         let output = command.env("RUNTIME_DIRECTORY", folder.path()).output();
         let output = output.unwrap();
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert_eq!(output.status.code(), Some(code), "{said}. {RELOAD_RULE}");
-        assert!(said.contains(words), "{said}. {RELOAD_RULE}");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{printed}. {RELOAD_RULE}");
+        assert!(printed.contains(message), "{printed}. {RELOAD_RULE}");
         process.join().unwrap();
     }
 }

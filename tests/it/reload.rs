@@ -1,7 +1,7 @@
 //! Reloads of the real binary: certificates checked, loaded at the start and at SIGHUP, and changes of the configuration.
 
 use crate::rig;
-use crate::running::{Running, free_port};
+use crate::running::{RunningBinary, free_port};
 use crate::support::certs::{Authority, Folder};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -22,7 +22,7 @@ const FIXTURES: &str = "tests/fixtures/tls";
 
 /// A `tidegate run` with one TLS listener, logging to a file. It ends with the test.
 struct Process {
-    running: Running,
+    running: RunningBinary,
     folder: Folder,
     mqtts: SocketAddr,
 }
@@ -54,15 +54,15 @@ endpoints = ["{broker}"]
     /// `text`: the configuration; `mqtts`: the address for clients.
     fn start_text(folder: Folder, mqtts: SocketAddr, text: &str) -> Self {
         let config = folder.write("tidegate.toml", text);
-        let running = Running::start(&config);
+        let running = RunningBinary::start(&config);
         Self { running, folder, mqtts }
     }
 
-    async fn wait_said(&self, count: usize, words: &str) {
-        self.running.wait_said(count, words).await;
+    async fn wait_logged(&self, count: usize, text: &str) {
+        self.running.wait_logged(count, text).await;
     }
 
-    fn hang_up(&self) {
+    fn send_sighup(&self) {
         self.running.signal(Signal::HUP);
     }
 }
@@ -85,7 +85,7 @@ async fn is_resumed(addr: SocketAddr, config: &Arc<ClientConfig>) -> bool {
 }
 
 #[tokio::test]
-async fn sighup_of_unchanged_files_keeps_tickets_and_says_what_was_read() {
+async fn sighup_of_unchanged_files_keeps_tickets_and_logs_what_was_read() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let authority = Authority::new();
     let identity = authority.listener(&["localhost"]);
@@ -94,24 +94,24 @@ async fn sighup_of_unchanged_files_keeps_tickets_and_says_what_was_read() {
     folder.write("server.key", &identity.key_pem);
     copy(&folder, "two-cas-marked.crt", "devices.crt");
     let process = Process::start(folder, broker.addr());
-    process.wait_said(1, "started").await;
+    process.wait_logged(1, "started").await;
     let read = "certificates read listener=\"mqtts\" certificates=2 client_cas=2";
-    process.wait_said(1, read).await;
+    process.wait_logged(1, read).await;
     let client = authority.client_config();
     assert!(!is_resumed(process.mqtts, &client).await);
     assert!(is_resumed(process.mqtts, &client).await);
-    process.hang_up();
-    process.wait_said(2, read).await;
-    process.wait_said(1, "reloaded").await;
+    process.send_sighup();
+    process.wait_logged(2, read).await;
+    process.wait_logged(1, "reloaded").await;
     assert!(is_resumed(process.mqtts, &client).await, "the files are the same");
     copy(&process.folder, "two-cas-commented.crt", "devices.crt");
-    process.hang_up();
-    process.wait_said(2, "reloaded").await;
+    process.send_sighup();
+    process.wait_logged(2, "reloaded").await;
     assert!(!is_resumed(process.mqtts, &client).await, "an authority is gone");
 }
 
 #[tokio::test]
-async fn sessions_of_an_instance_without_a_tier_resume_at_its_successor() {
+async fn sessions_of_an_instance_without_a_tier_resume_after_a_takeover() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let authority = Authority::new();
     let identity = authority.listener(&["localhost"]);
@@ -135,40 +135,41 @@ endpoints = ["{broker}"]
 "#
     );
     let first = Process::start_text(folder, mqtts, &text);
-    first.wait_said(1, "started").await;
+    first.wait_logged(1, "started").await;
     let client = authority.client_config();
     assert!(!is_resumed(mqtts, &client).await);
     let log = first.folder.path().join("successor");
-    let _successor = Running::start_with_log(&first.folder.path().join("tidegate.toml"), &log);
-    first.wait_said(1, "new process took over").await;
+    let _new_process =
+        RunningBinary::start_with_log(&first.folder.path().join("tidegate.toml"), &log);
+    first.wait_logged(1, "new process took over").await;
     assert!(is_resumed(mqtts, &client).await);
 }
 
 #[tokio::test]
-async fn a_reload_says_which_certificate_has_expired_and_refuses_one_that_is_damaged() {
+async fn a_reload_logs_an_expired_certificate_and_refuses_a_damaged_one() {
     let folder = Folder::new();
     copy(&folder, "chain.crt", "server.crt");
     copy(&folder, "server.key", "server.key");
     copy(&folder, "two-cas.crt", "devices.crt");
     let process = Process::start(folder, "127.0.0.1:9".parse().unwrap());
-    process.wait_said(1, "started").await;
-    process.wait_said(0, "WARN").await;
+    process.wait_logged(1, "started").await;
+    process.wait_logged(0, "WARN").await;
     copy(&process.folder, "expired.crt", "server.crt");
     copy(&process.folder, "expired.key", "server.key");
-    process.hang_up();
-    process.wait_said(1, "reloaded").await;
+    process.send_sighup();
+    process.wait_logged(1, "reloaded").await;
     let expired =
         "server.crt, line 1: certificate 1 of 1 (CN=expired.example) expired on 2021-04-01";
-    process.wait_said(1, expired).await;
+    process.wait_logged(1, expired).await;
     copy(&process.folder, "two-cas-joined.crt", "devices.crt");
     copy(&process.folder, "encrypted.key", "server.key");
-    process.hang_up();
-    process.wait_said(2, "reload refused").await;
+    process.send_sighup();
+    process.wait_logged(2, "reload refused").await;
     let (joined, encrypted) =
         ("devices.crt, line 10: two boundaries", "server.key, line 1: encrypted");
-    process.wait_said(1, joined).await;
-    process.wait_said(1, encrypted).await;
-    process.wait_said(1, "reloaded").await;
+    process.wait_logged(1, joined).await;
+    process.wait_logged(1, encrypted).await;
+    process.wait_logged(1, "reloaded").await;
 }
 
 #[tokio::test]
@@ -178,7 +179,7 @@ async fn a_start_warns_of_what_check_warns_of() {
     copy(&folder, "expired.key", "server.key");
     copy(&folder, "two-cas-doubtful.crt", "devices.crt");
     let process = Process::start(folder, "127.0.0.1:9".parse().unwrap());
-    process.wait_said(1, "started").await;
+    process.wait_logged(1, "started").await;
     let checked = Command::new(env!("CARGO_BIN_EXE_tidegate"))
         .args(["check", "-c"])
         .arg(process.folder.path().join("tidegate.toml"))
@@ -189,7 +190,7 @@ async fn a_start_warns_of_what_check_warns_of() {
     assert!(warnings.lines().count() >= 4, "{warnings}");
     for warning in warnings.lines() {
         let warning = warning.strip_prefix("warning: ").unwrap();
-        process.wait_said(1, &format!("warning={warning:?}")).await;
+        process.wait_logged(1, &format!("warning={warning:?}")).await;
     }
     let found = String::from_utf8(checked.stdout).unwrap();
     assert!(
@@ -199,13 +200,13 @@ async fn a_start_warns_of_what_check_warns_of() {
 }
 
 /// An instance whose configuration changes while clients are connected.
-struct Live {
+struct LiveInstance {
     process: Process,
     admin: SocketAddr,
     brokers: [FakeBroker; 2],
 }
 
-impl Live {
+impl LiveInstance {
     /// `more` precedes the listeners.
     async fn start(more: &str, rest: impl FnOnce(&[FakeBroker; 2]) -> String) -> Self {
         let any = "127.0.0.1:0".parse().unwrap();
@@ -217,7 +218,7 @@ impl Live {
         let head = head(admin, more);
         let text = head + &rest(&brokers);
         let process = Process::start_text(Folder::new(), admin, &text);
-        process.wait_said(1, "started").await;
+        process.wait_logged(1, "started").await;
         Self { process, admin, brokers }
     }
 
@@ -228,12 +229,12 @@ impl Live {
 
     fn reload_text(&self, text: &str) -> (i32, String) {
         self.process.folder.write("tidegate.toml", text);
-        let said = Command::new(env!("CARGO_BIN_EXE_tidegate"))
+        let output = Command::new(env!("CARGO_BIN_EXE_tidegate"))
             .args(["reload", "--admin", &self.admin.to_string()])
             .output()
             .unwrap();
-        let text = [said.stdout, said.stderr].concat();
-        (said.status.code().unwrap(), String::from_utf8(text).unwrap())
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.code().unwrap(), String::from_utf8(text).unwrap())
     }
 }
 
@@ -267,13 +268,13 @@ impl Device {
     }
 
     async fn is_served(&mut self) -> bool {
-        let mut answer = [0; 2];
+        let mut reply = [0; 2];
         self.0.write_all(&[0xc0, 0]).await.is_ok()
-            && self.0.read_exact(&mut answer).await.is_ok()
-            && answer == [0xd0, 0]
+            && self.0.read_exact(&mut reply).await.is_ok()
+            && reply == [0xd0, 0]
     }
 
-    async fn ends(&mut self) {
+    async fn wait_closed(&mut self) {
         let mut rest = Vec::new();
         let ended = self.0.read_to_end(&mut rest);
         let ended = wait::within("the connection ends", ended).await;
@@ -282,9 +283,9 @@ impl Device {
 }
 
 #[tokio::test]
-async fn listeners_pools_and_weights_change_and_who_is_connected_notices_nothing() {
+async fn listeners_pools_and_weights_change_without_affecting_clients_of_remaining_pools() {
     let [first, second, third] = [free_port(), free_port(), free_port()];
-    let live = Live::start("", |brokers| {
+    let live = LiveInstance::start("", |brokers| {
         listener("mqtt", first, "one", "")
             + &listener("old", second, "two", "")
             + &pool("one", &[(brokers[0].addr(), 1), (brokers[1].addr(), 1)])
@@ -298,8 +299,8 @@ async fn listeners_pools_and_weights_change_and_who_is_connected_notices_nothing
     let rest = listener("devices", first, "one", "max_connections = 2")
         + &listener("new", third, "one", "")
         + &pool("one", &[(one, 3), (two, 1)]);
-    let (code, said) = live.reload("[log]\nlevel = \"debug\"", &rest);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = live.reload("[log]\nlevel = \"debug\"", &rest);
+    assert_eq!(code, 0, "{output}");
     for line in [
         format!("pools.one.endpoints.{one}.weight: 1 -> 3"),
         "log.level: \"info\" -> \"debug\"".to_owned(),
@@ -308,7 +309,7 @@ async fn listeners_pools_and_weights_change_and_who_is_connected_notices_nothing
         "pools.two: gone, was {".to_owned(),
         "warning: pool two is gone, and its clients here are disconnected: 1".to_owned(),
     ] {
-        assert!(said.contains(&line), "{line} in\n{said}");
+        assert!(output.contains(&line), "{line} in\n{output}");
     }
     assert!(stays.is_served().await);
     let _other = Device::connect(third, "by the new one").await;
@@ -316,18 +317,18 @@ async fn listeners_pools_and_weights_change_and_who_is_connected_notices_nothing
     let mut refused = TcpStream::connect(first).await.unwrap();
     assert_eq!(refused.read(&mut [0]).await.unwrap_or(0), 0, "two are there");
     assert!(TcpStream::connect(second).await.is_err(), "the port is closed");
-    leaves.ends().await;
-    live.process.wait_said(1, "removed pool drained pool=\"two\"").await;
+    leaves.wait_closed().await;
+    live.process.wait_logged(1, "removed pool drained pool=\"two\"").await;
     assert!(stays.is_served().await);
-    live.process.wait_said(0, "ERROR").await;
-    let (code, said) = live.reload("[log]\nlevel = \"debug\"", &rest);
-    assert!(code == 0 && said.contains("nothing else was new"), "{said}");
+    live.process.wait_logged(0, "ERROR").await;
+    let (code, output) = live.reload("[log]\nlevel = \"debug\"", &rest);
+    assert!(code == 0 && output.contains("nothing else was new"), "{output}");
 }
 
 #[tokio::test]
-async fn a_pool_that_is_gone_waits_for_clients_that_are_on_their_way_to_it() {
+async fn a_removed_pool_waits_for_clients_that_are_still_connecting() {
     let [first, second, third] = [free_port(), free_port(), free_port()];
-    let live = Live::start("", |brokers| {
+    let live = LiveInstance::start("", |brokers| {
         listener("mqtt", first, "one", "")
             + &listener("old", second, "two", "")
             + &listener("unused", third, "three", "")
@@ -348,33 +349,33 @@ async fn a_pool_that_is_gone_waits_for_clients_that_are_on_their_way_to_it() {
     wait::within("it is accepted", accepted).await.unwrap();
     let rest = listener("mqtt", first, "one", "") + &pool("one", &[(live.brokers[0].addr(), 1)]);
     let patient = head(live.admin, "").replace("grace = \"0s\"", "grace = \"30s\"") + &rest;
-    let (code, said) = live.reload_text(&patient);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = live.reload_text(&patient);
+    assert_eq!(code, 0, "{output}");
     // Both pools are checked at the same times.
     let gone = |name: &str| format!("removed pool drained pool=\"{name}\"");
-    live.process.wait_said(1, &gone("three")).await;
+    live.process.wait_logged(1, &gone("three")).await;
     late.write_all(&connect[5..]).await.unwrap();
     let mut connack = [0; 5];
     let answered = wait::within("CONNACK", late.read_exact(&mut connack)).await;
     assert!(answered.is_ok() && connack[3] == 0, "{connack:?}");
     let mut late = Device(late);
     assert!(late.is_served().await);
-    live.process.wait_said(0, &gone("two")).await;
+    live.process.wait_logged(0, &gone("two")).await;
     drop(late);
-    live.process.wait_said(1, &gone("two")).await;
+    live.process.wait_logged(1, &gone("two")).await;
 }
 
 #[tokio::test]
 async fn a_reload_with_any_mistake_changes_nothing() {
     let [first, taken] = [free_port(), free_port()];
-    let _somebody = TcpListener::bind(taken).unwrap();
+    let _occupant = TcpListener::bind(taken).unwrap();
     // Another instance of this host, which shares its port among its workers.
     let beside = SocketAddr::from(([127, 0, 0, 2], first.port()));
     let other = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     other.set_reuse_port(true).unwrap();
     other.bind(&beside.into()).unwrap();
     other.listen(1).unwrap();
-    let live = Live::start("", |brokers| {
+    let live = LiveInstance::start("", |brokers| {
         listener("mqtt", first, "one", "") + &pool("one", &[(brokers[0].addr(), 1)])
     })
     .await;
@@ -389,22 +390,22 @@ async fn a_reload_with_any_mistake_changes_nothing() {
         ("[instance]\nworkers = 7", good.clone(), "instance.workers: 0 -> 7; this needs a restart"),
         ("", good.replace("pool =", "tls = { cert = \"a\", key = \"b\" }\npool ="), "cannot read"),
     ] {
-        let (code, said) = live.reload(more, &rest);
-        assert_eq!(code, 64, "{said}");
-        assert!(said.contains(mistake), "{mistake} in\n{said}");
-        assert!(said.ends_with("the running configuration was not changed\n"), "{said}");
+        let (code, output) = live.reload(more, &rest);
+        assert_eq!(code, 64, "{output}");
+        assert!(output.contains(mistake), "{mistake} in\n{output}");
+        assert!(output.ends_with("the running configuration was not changed\n"), "{output}");
     }
     let _client = Device::connect(first, "a").await;
     assert_eq!(live.brokers[1].accepted(), 0, "the pool is as it was");
-    let (code, said) = live.reload("", &good);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = live.reload("", &good);
+    assert_eq!(code, 0, "{output}");
 }
 
 #[tokio::test]
-async fn a_file_that_is_watched_is_taken_by_itself_and_another_one_is_told_of() {
+async fn a_change_of_the_file_is_reloaded_if_watched_and_logged_otherwise() {
     let [first, second] = [free_port(), free_port()];
     let watched = "[instance]\nwatch_files = true";
-    let live = Live::start(watched, |brokers| {
+    let live = LiveInstance::start(watched, |brokers| {
         listener("mqtt", first, "one", "") + &pool("one", &[(brokers[0].addr(), 1)])
     })
     .await;
@@ -413,9 +414,9 @@ async fn a_file_that_is_watched_is_taken_by_itself_and_another_one_is_told_of() 
         live.process.folder.write("tidegate.toml", &(head(live.admin, more) + &rest));
     };
     change("", second);
-    live.process.wait_said(1, "reloaded").await;
+    live.process.wait_logged(1, "reloaded").await;
     let _client = Device::connect(second, "a").await;
     change("", first);
-    live.process.wait_said(1, "is not in force").await;
-    live.process.wait_said(1, "reloaded").await;
+    live.process.wait_logged(1, "is not in force").await;
+    live.process.wait_logged(1, "reloaded").await;
 }

@@ -1,9 +1,9 @@
-//! `tidegate report` of a busy tier: nobody's name is in it, and it still tells what happened.
+//! `tidegate report` of a busy tier: it contains no names, and still shows what happened.
 
 use crate::cluster::Tier;
 use crate::running::BINARY;
 use crate::support::certs::{Authority, Folder};
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::dns::DnsServer;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Names of one tier. Any six letters of them would betray them, so none has a common word.
+/// Names of one tier. Any six letters of them would reveal them, so none has a common word.
 const CLIENTS: [&str; 7] = [
     "quokka-77",
     "<b onclick=wombat()>",
@@ -51,14 +51,14 @@ fn forms(name: &str) -> Vec<String> {
         ["state", "reason", "kicked", "onclick", "example", "password", "token", "tidegate"];
     let chars: Vec<_> = name.chars().collect();
     let parts = chars.windows(PART.min(chars.len())).map(|part| part.iter().collect::<String>());
-    // Only parts with five letters or digits in a row betray a name, unless they are of a word that the report has anyway.
-    let betrays = |part: &String| {
+    // Only parts with five letters or digits in a row reveal a name, unless they belong to a word that the report has anyway.
+    let reveals = |part: &String| {
         let mut words = part.split(|c: char| !c.is_alphanumeric());
         words.any(|word| {
             word.chars().count() >= 5 && !COMMON.iter().any(|common| common.contains(word))
         })
     };
-    let mut forms: Vec<_> = parts.filter(betrays).collect();
+    let mut forms: Vec<_> = parts.filter(reveals).collect();
     for whole in [name.to_owned(), name.to_lowercase(), name.to_uppercase()] {
         forms.push(STANDARD.encode(&whole).trim_end_matches('=').to_owned());
         forms.push(URL_SAFE.encode(&whole).trim_end_matches('=').to_owned());
@@ -130,33 +130,33 @@ async fn busy_tier(broker: &FakeBroker, dns: &DnsServer, authority: &Authority) 
 }
 
 /// Connects, and returns the client if it was accepted.
-async fn connect(door: &Door, id: &str, user: &str) -> Option<Client> {
+async fn connect(dialer: &Dialer, id: &str, user: &str) -> Option<Client> {
     let mut connect = Connect::new(Version::V311, id);
     connect.username = Some(user.to_owned());
     connect.password = Some(b"jabiru-token".to_vec());
-    Client::connect(door, &connect).await.ok()
+    Client::connect(dialer, &connect).await.ok()
 }
 
-fn order(tier: &Tier, words: &[&str]) {
-    let (good, said) = crate::live::ask(tier, 0, words);
-    assert!(good, "{words:?}: {said}");
+fn order(tier: &Tier, args: &[&str]) {
+    let (good, output) = crate::live::run_cli(tier, 0, args);
+    assert!(good, "{args:?}: {output}");
 }
 
-/// Everything that leaves names behind.
-async fn play(tier: &Tier, broker: &FakeBroker, authority: &Authority) -> Vec<Client> {
-    let plain = tier.door(0);
+/// Causes every kind of activity that records names.
+async fn generate_activity(tier: &Tier, broker: &FakeBroker, authority: &Authority) -> Vec<Client> {
+    let plain = tier.dialer(0);
     let mut clients = Vec::new();
     for (number, id) in CLIENTS.into_iter().enumerate() {
-        let door = plain.clone().from(IpAddr::from([127, 88, 5, 6]));
-        clients.extend(connect(&door, id, USERS[number % 2]).await);
+        let dialer = plain.clone().from(IpAddr::from([127, 88, 5, 6]));
+        clients.extend(connect(&dialer, id, USERS[number % 2]).await);
     }
     assert!(clients.len() >= 5, "{}", clients.len());
     let identity = authority.client("platypus of hall 9");
     let tls = authority.client_config_with(&identity);
-    let door = Door::tls((tier.ip(0), 8883).into(), "lorikeet.example", tls);
-    clients.extend(connect(&door, "quokka-tls", "cassowary").await);
+    let dialer = Dialer::tls((tier.ip(0), 8883).into(), "lorikeet.example", tls);
+    clients.extend(connect(&dialer, "quokka-tls", "cassowary").await);
 
-    // Two clients fight for a client id.
+    // Two clients use the same client id.
     broker.set(Script::ServeOne);
     for _ in 0..6 {
         let client = connect(&plain, "quokka-77", "cassowary").await.unwrap();
@@ -185,11 +185,11 @@ async fn a_busy_tier_is_reported_without_a_name_and_with_all_that_happened() {
     dns.set_a("kookaburra.test", vec![[127, 0, 0, 1].into()], 60);
     let authority = Authority::new();
     let tier = busy_tier(&broker, &dns, &authority).await;
-    let _clients = play(&tier, &broker, &authority).await;
+    let _clients = generate_activity(&tier, &broker, &authority).await;
 
     let output = report(&tier, "-", &[]);
-    let (found, said) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{said}");
+    let (found, stderr) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{stderr}");
     let keys = std::fs::read_to_string(tier.folder().path().join("gossip.keys")).unwrap();
     let folder = tier.folder().path().display().to_string();
     let members = [tier.ip(0).to_string(), tier.ip(1).to_string()];
@@ -207,18 +207,18 @@ async fn a_busy_tier_is_reported_without_a_name_and_with_all_that_happened() {
         for form in forms(name) {
             assert!(!found.contains(&form), "{form:?} of {name:?} is in\n{found}");
         }
-        assert!(!said.contains(name), "{name:?} in {said}");
+        assert!(!stderr.contains(name), "{name:?} in {stderr}");
     }
-    is_useful(&found);
+    assert_useful(&found);
     for part in
         ["the report has ", "KB of JSON with: host, ", "events", "metrics", "client ", "address "]
     {
-        assert!(said.contains(part), "{part} in\n{said}");
+        assert!(stderr.contains(part), "{part} in\n{stderr}");
     }
 }
 
-/// Whether a maintainer finds what happened, and in which order.
-fn is_useful(report: &str) {
+/// Checks that a maintainer can see what happened, and in which order.
+fn assert_useful(report: &str) {
     assert!(report.starts_with("{\n\"about\": {"), "{}", &report[..200]);
     let parsed: Value = serde_json::from_str(report).unwrap();
     let at =
@@ -249,13 +249,13 @@ fn is_useful(report: &str) {
         .iter()
         .map(|event| event["text"].as_str().unwrap())
         .collect();
-    let place = |words: &str| {
+    let position = |part: &str| {
         events
             .iter()
-            .position(|text| text.contains(words))
-            .unwrap_or_else(|| panic!("{words} in\n{events:#?}"))
+            .position(|text| text.contains(part))
+            .unwrap_or_else(|| panic!("{part} in\n{events:#?}"))
     };
-    let places = [
+    let positions = [
         "started instance=member-",
         "two clients use the same client id",
         "banned network=address-",
@@ -263,11 +263,12 @@ fn is_useful(report: &str) {
         "operator changed an endpoint endpoint=address-",
         "operator closes connections peer=address-",
     ]
-    .map(place);
-    assert!(places.is_sorted(), "{places:?}");
-    // A client is the same one wherever it is named.
-    let fight = events[places[1]].split("client_id=").nth(1).unwrap().split(' ').next().unwrap();
-    assert!(fight.starts_with("client-"), "{fight}");
+    .map(position);
+    assert!(positions.is_sorted(), "{positions:?}");
+    // A client has the same pseudonym everywhere.
+    let conflicting_id =
+        events[positions[1]].split("client_id=").nth(1).unwrap().split(' ').next().unwrap();
+    assert!(conflicting_id.starts_with("client-"), "{conflicting_id}");
 }
 
 #[tokio::test]
@@ -287,7 +288,7 @@ async fn the_file_is_new_private_and_whole() {
     assert!(text(&output.stderr).contains("exists; --force replaces it"));
     assert!(report(&tier, file, &["--force"]).status.success());
 
-    // A disk with room for 1 KB. The signal for this limit would end the process before it can say anything.
+    // A disk with 1 KB free. The signal for this limit would end the process before it can print an error.
     let full = folder.path().join("full.json");
     let config = tier.folder().path().join("lb-0.toml");
     let line = format!(
@@ -298,8 +299,11 @@ async fn the_file_is_new_private_and_whole() {
     );
     let output = Command::new("sh").args(["-c", &line]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let said = text(&output.stderr);
-    assert!(said.contains("nothing was written") && said.contains("File too large"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.contains("nothing was written") && stderr.contains("File too large"),
+        "{stderr}"
+    );
     let left = std::fs::read_dir(folder.path()).unwrap();
     assert_eq!(left.count(), 1, "only the first report is there");
 }
@@ -311,11 +315,11 @@ fn without_an_instance_it_has_the_host_and_the_file() {
         "quokka.toml",
         "[[listeners]]\nbind = \"127.0.0.1:0\"\nname = \"galahs\"\n[pools.bilbies]\nendpoints = [\"127.0.0.1:1\"]\n",
     );
-    let ask = |config: &Path| {
+    let run_report = |config: &Path| {
         let mut command = Command::new(BINARY);
         command.args(["report", "-", "--admin", "127.0.0.1:1", "-c"]).arg(config).output().unwrap()
     };
-    let output = ask(&config);
+    let output = run_report(&config);
     assert!(output.status.success(), "{}", text(&output.stderr));
     let found = text(&output.stdout);
     let parsed: Value = serde_json::from_str(&found).unwrap();
@@ -329,7 +333,7 @@ fn without_an_instance_it_has_the_host_and_the_file() {
     assert!(!["quokka", "galahs", "bilbies"].iter().any(|name| found.contains(name)), "{found}");
 
     let broken = folder.write("numbat.toml", "[[listeners]]\nbind = \"quokka\"\nnumbat = 5\n");
-    let found = text(&ask(&broken).stdout);
+    let found = text(&run_report(&broken).stdout);
     assert!(
         found.contains("unknown key") && !found.contains("numbat") && !found.contains("quokka"),
         "{found}"

@@ -1,7 +1,7 @@
 //! An instance of tidegate in the process of the test.
 
 use crate::support::certs::{Authority, Folder};
-use crate::support::client::Door;
+use crate::support::client::Dialer;
 use crate::support::wait;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -132,20 +132,20 @@ endpoints = [{endpoints}]
             .1
     }
 
-    pub(crate) fn plain(&self) -> Door {
-        Door::plain(self.addr("mqtt"))
+    pub(crate) fn plain(&self) -> Dialer {
+        Dialer::plain(self.addr("mqtt"))
     }
 
-    pub(crate) fn tls(&self) -> Door {
-        Door::tls(self.addr("mqtts"), "localhost", self.authority.client_config())
+    pub(crate) fn tls(&self) -> Dialer {
+        Dialer::tls(self.addr("mqtts"), "localhost", self.authority.client_config())
     }
 
-    pub(crate) fn tcp(&self) -> Door {
-        Door::plain(self.addr("tcp"))
+    pub(crate) fn tcp(&self) -> Dialer {
+        Dialer::plain(self.addr("tcp"))
     }
 
-    pub(crate) fn tcps(&self) -> Door {
-        Door::tls(self.addr("tcps"), "localhost", self.authority.client_config())
+    pub(crate) fn tcps(&self) -> Dialer {
+        Dialer::tls(self.addr("tcps"), "localhost", self.authority.client_config())
     }
 
     pub(crate) async fn wait_eligible(&self, count: usize) {
@@ -212,17 +212,17 @@ impl Drop for Rig {
 }
 
 pub(crate) async fn get(admin: SocketAddr, path: &str) -> (u16, String) {
-    ask(admin, "GET", path).await
+    http_request(admin, "GET", path).await
 }
 
-pub(crate) async fn ask(admin: SocketAddr, method: &str, path: &str) -> (u16, String) {
+pub(crate) async fn http_request(admin: SocketAddr, method: &str, path: &str) -> (u16, String) {
     let mut stream = tokio::net::TcpStream::connect(admin).await.unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let status = answer[9..12].parse().unwrap();
-    let body = answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let status = response[9..12].parse().unwrap();
+    let body = response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default();
     (status, body)
 }
 

@@ -1,8 +1,8 @@
 //! Timeouts and buffer limits between accept and close, and how faulty peers affect others.
 
-use crate::played::{CONNACK, Played, any, join, join_as};
+use crate::played::{CONNACK, ManualBroker, any, join, join_as};
 use crate::rig::Rig;
-use crate::support::client::{Client, ConnectError, Door};
+use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait::{self, within};
@@ -15,7 +15,7 @@ const SLOW: &str = "tidegate_connections_closed_total{listener=\"mqtt\",reason=\
 
 #[tokio::test]
 async fn a_client_that_reads_nothing_is_ended_whatever_it_sends() {
-    let broker = Played::start().await;
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "slow_timeout = \"1s\"", "");
     let (mut client, mut socket) = join(&rig, &broker, Version::V311, 1).await;
     let mut flooding = JoinSet::new();
@@ -34,11 +34,11 @@ async fn a_client_that_reads_nothing_is_ended_whatever_it_sends() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_quiet_and_there_stays() {
+async fn an_idle_client_that_is_reachable_stays_connected() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let by_the_promise = "keep_alive_factor = 1.0\nkeep_alive_slack = \"0s\"";
-    let probing = Rig::start(&[broker.addr()], by_the_promise, "");
-    let strict = format!("idle = \"strict\"\n{by_the_promise}");
+    let exact_keep_alive = "keep_alive_factor = 1.0\nkeep_alive_slack = \"0s\"";
+    let probing = Rig::start(&[broker.addr()], exact_keep_alive, "");
+    let strict = format!("idle = \"strict\"\n{exact_keep_alive}");
     let strict = Rig::start(&[broker.addr()], &strict, "");
     let connect = Connect { keep_alive_s: 1, ..Connect::new(Version::V311, "quiet") };
     let mut stays = Client::connect(&probing.plain(), &connect).await.unwrap();
@@ -52,12 +52,12 @@ async fn a_client_that_is_quiet_and_there_stays() {
 
 #[tokio::test]
 async fn a_client_that_ends_while_it_is_joined_is_offered_to_one_broker() {
-    let brokers = [Played::start().await, Played::start().await];
+    let brokers = [ManualBroker::start().await, ManualBroker::start().await];
     let addrs = [brokers[0].addr(), brokers[1].addr()];
     let pool = "connack_timeout = \"300ms\"";
     let rig = Rig::start(&addrs, "", pool);
-    for (door, listener) in [(rig.plain(), "mqtt"), (rig.tls(), "mqtts")] {
-        let mut stream = door.open().await.unwrap();
+    for (dialer, listener) in [(rig.plain(), "mqtt"), (rig.tls(), "mqtts")] {
+        let mut stream = dialer.open().await.unwrap();
         stream.write_all(&Connect::new(Version::V5, "gone").bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         drop(stream);
@@ -68,7 +68,7 @@ async fn a_client_that_ends_while_it_is_joined_is_offered_to_one_broker() {
 }
 
 #[tokio::test]
-async fn silence_inside_of_handshakes_holds_no_place() {
+async fn a_stalled_handshake_holds_no_permit() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "[limits]\nhandshakes_max = 1";
     let rig = Rig::start_with(&[broker.addr()], "preface_timeout = \"5m\"", "", more);
@@ -101,7 +101,7 @@ async fn silence_inside_of_handshakes_holds_no_place() {
 }
 
 #[tokio::test]
-async fn memory_before_the_join_is_bounded_with_all_other() {
+async fn memory_before_the_join_counts_towards_buffers_max() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "[limits]\nbuffers_max = \"1MiB\"";
     let rig = Rig::start_with(&[broker.addr()], "preface_timeout = \"5m\"", "", more);
@@ -129,7 +129,7 @@ async fn memory_before_the_join_is_bounded_with_all_other() {
 }
 
 #[tokio::test]
-async fn a_drain_does_not_wait_for_clients_that_say_nothing() {
+async fn a_drain_does_not_wait_for_clients_that_send_nothing() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\ntimeout = \"30m\"\nrate = 100000";
     let rig = Rig::start_with(&[broker.addr()], "preface_timeout = \"5m\"", "", more);
@@ -149,21 +149,21 @@ async fn a_drain_does_not_wait_for_clients_that_say_nothing() {
 }
 
 #[tokio::test]
-async fn a_broker_that_closes_at_once_is_asked_once_by_one_client() {
+async fn a_broker_that_closes_at_once_is_tried_once_per_client() {
     let broker = FakeBroker::start(any(), Script::CloseAfterConnect).await.unwrap();
     let rig = Rig::start(&[broker.addr()], "", "");
     let refused = Client::connect(&rig.plain(), &Connect::new(Version::V5, "unloved")).await;
     assert!(matches!(refused, Err(ConnectError::Closed)));
-    let asked = (0..broker.accepted())
+    let attempts = (0..broker.accepted())
         .filter(|connection| !broker.received(*connection).is_empty())
         .count();
-    assert_eq!(asked, 1);
+    assert_eq!(attempts, 1);
 }
 
 #[tokio::test]
-async fn a_client_that_takes_little_at_a_time_stays() {
+async fn a_client_that_reads_slowly_stays_connected() {
     const READ_BYTES: usize = 5 * 1024;
-    let broker = Played::start().await;
+    let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "slow_timeout = \"2s\"", "");
     // Ethernet segments and the small buffer of a device, which reports free space every few kilobytes.
     let device = TcpSocket::new_v4().unwrap();
@@ -196,12 +196,12 @@ async fn the_last_flight_of_a_handshake_is_acknowledged_at_once() {
     let mut best = Duration::MAX;
     for _ in 0..10 {
         let mut stream = rig.tls().with_nagle().open().await.unwrap();
-        let shaken = tokio::time::Instant::now();
+        let established_at = tokio::time::Instant::now();
         let connect = Connect::new(Version::V311, "plain socket").bytes();
         stream.write_all(&connect).await.unwrap();
-        let mut answer = [0; 4];
-        within("CONNACK", stream.read_exact(&mut answer)).await.unwrap();
-        best = best.min(shaken.elapsed());
+        let mut reply = [0; 4];
+        within("CONNACK", stream.read_exact(&mut reply)).await.unwrap();
+        best = best.min(established_at.elapsed());
     }
     assert!(best < Duration::from_millis(40), "{best:?}");
 }
@@ -218,43 +218,43 @@ async fn plain_mqtt_and_old_tls_on_a_tls_port_are_named_and_answered() {
         message.extend(hello);
         [&[22, 3, 1, 0, u8::try_from(message.len()).unwrap()][..], &message].concat()
     };
-    let door = Door::plain(rig.addr("mqtts"));
-    for (bytes, answer) in [
+    let dialer = Dialer::plain(rig.addr("mqtts"));
+    for (bytes, reply) in [
         (Connect::new(Version::V5, "plain").bytes(), &b""[..]),
         // `protocol_version`
         (old, &[21, 3, 1, 0, 2, 2, 70]),
     ] {
-        let mut stream = door.open().await.unwrap();
+        let mut stream = dialer.open().await.unwrap();
         stream.write_all(&bytes).await.unwrap();
-        let mut said = Vec::new();
-        within("the end", stream.read_to_end(&mut said)).await.unwrap();
-        assert_eq!(said, answer);
+        let mut received = Vec::new();
+        within("the end", stream.read_to_end(&mut received)).await.unwrap();
+        assert_eq!(received, reply);
     }
     rig.wait_closed("mqtts", "tls_failed", 2.0).await;
     // A client that sends nothing does not count as a failed handshake.
-    drop(door.open().await.unwrap());
+    drop(dialer.open().await.unwrap());
     rig.wait_closed("mqtts", "client_gone", 1.0).await;
 }
 
 #[tokio::test]
 async fn a_dead_host_does_not_keep_its_clients() {
     let (dies, lives) =
-        (Played::start().await, FakeBroker::start(any(), Script::Serve).await.unwrap());
+        (ManualBroker::start().await, FakeBroker::start(any(), Script::Serve).await.unwrap());
     let pool = "on_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\", rise = 1, fall = 1 }";
     let rig = Rig::start_bare(&[dies.addr(), lives.addr()], pool);
     rig.wait_eligible(2).await;
     // One client each: the second broker keeps its own.
-    let door = rig.plain();
+    let dialer = rig.plain();
     let connect = |id: &str| Connect::new(Version::V311, id);
-    let mut first = door.open().await.unwrap();
-    let mut second = door.open().await.unwrap();
+    let mut first = dialer.open().await.unwrap();
+    let mut second = dialer.open().await.unwrap();
     first.write_all(&connect("a").bytes()).await.unwrap();
     second.write_all(&connect("b").bytes()).await.unwrap();
     let mut socket = dies.accept().await;
     socket.write_all(CONNACK).await.unwrap();
-    let mut answers = [[0; 4]; 2];
-    within("CONNACK", first.read_exact(&mut answers[0])).await.unwrap();
-    within("CONNACK", second.read_exact(&mut answers[1])).await.unwrap();
+    let mut replies = [[0; 4]; 2];
+    within("CONNACK", first.read_exact(&mut replies[0])).await.unwrap();
+    within("CONNACK", second.read_exact(&mut replies[1])).await.unwrap();
     // Its connections are silent, and its port refuses.
     drop(dies);
     rig.wait_closed("mqtt", "endpoint_down", 1.0).await;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_tidegate");
 
-pub(crate) struct Running {
+pub(crate) struct RunningBinary {
     child: Child,
     log: PathBuf,
 }
@@ -29,7 +29,7 @@ pub(crate) fn free_port() -> SocketAddr {
     }
 }
 
-impl Running {
+impl RunningBinary {
     /// `tidegate run` with this configuration file, and a log file beside it.
     pub(crate) fn start(config: &Path) -> Self {
         Self::start_with_log(config, &config.with_extension("log"))
@@ -53,11 +53,11 @@ impl Running {
     }
 
     /// Waits until exactly `count` lines of the log contain `words`.
-    pub(crate) async fn wait_said(&self, count: usize, words: &str) {
-        let said = || self.log().lines().filter(|line| line.contains(words)).count();
-        let what = format!("{count} lines with {words:?}");
-        wait::until(&what, || said() >= count).await;
-        assert_eq!(said(), count, "{}", self.log());
+    pub(crate) async fn wait_logged(&self, count: usize, text: &str) {
+        let logged = || self.log().lines().filter(|line| line.contains(text)).count();
+        let what = format!("{count} lines with {text:?}");
+        wait::until(&what, || logged() >= count).await;
+        assert_eq!(logged(), count, "{}", self.log());
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -80,7 +80,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningBinary {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();

@@ -3,7 +3,7 @@
 use crate::cluster::Tier;
 use crate::config::{reference_with_every_key, toml_files};
 use crate::live::connect;
-use crate::rig::ask;
+use crate::rig::http_request;
 use crate::support::fake::{FakeBroker, Script};
 use crate::validator::Schema;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::path::Path;
 const CONFIGURATION: &str = "config/tidegate.schema.json";
 
 #[test]
-fn good_configurations_are_good_by_the_schema() {
+fn valid_configurations_match_the_schema() {
     let schema = Schema::read(CONFIGURATION);
     let folders = ["config", "tests/fixtures/config/valid", "tests/fixtures/config/doubtful"];
     let mut texts: Vec<_> = folders
@@ -53,7 +53,7 @@ fn is_visible(path: &str, message: &str) -> bool {
 }
 
 #[test]
-fn mistakes_that_a_schema_can_see_are_mistakes_by_it() {
+fn the_schema_rejects_all_mistakes_that_a_schema_can_detect() {
     let schema = Schema::read(CONFIGURATION);
     let mut seen = 0;
     for file in toml_files("tests/fixtures/config/invalid") {
@@ -88,7 +88,7 @@ fn mistakes_that_a_schema_can_see_are_mistakes_by_it() {
 }
 
 #[tokio::test]
-async fn answers_of_a_live_tier_are_as_their_schema_says_and_none_is_left_out() {
+async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described() {
     let mut schema = Schema::read("docs/api.schema.json");
     schema.closed = true;
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -103,18 +103,18 @@ async fn answers_of_a_live_tier_are_as_their_schema_says_and_none_is_left_out() 
     let (_there, _) = connect(&tier, 1, "there").await;
     drop(connect(&tier, 0, "gone").await);
     let admin = SocketAddr::from((tier.ip(0), 9090));
-    let ask = async |method: &str, path: &str| {
-        let (status, body) = ask(admin, method, path).await;
-        let answer: Value =
+    let request = async |method: &str, path: &str| {
+        let (status, body) = http_request(admin, method, path).await;
+        let response: Value =
             serde_json::from_str(&body).unwrap_or_else(|_| panic!("{path}: {body}"));
-        (status, answer)
+        (status, response)
     };
-    let said = format!("/api/v1/endpoints/{two}/weight?value=3&for=1h&reason=new%20disk");
-    assert_eq!(ask("POST", &said).await.0, 200);
+    let target = format!("/api/v1/endpoints/{two}/weight?value=3&for=1h&reason=new%20disk");
+    assert_eq!(request("POST", &target).await.0, 200);
     for client in ["203.0.113.7", "203.0.113.8"] {
-        let said = format!("/api/v1/bans?cidr={client}&for=1h&reason=a%20scan");
-        assert_eq!(ask("POST", &said).await.0, 200);
-        while !ask("GET", "/api/v1/bans").await.1.to_string().contains(client) {}
+        let target = format!("/api/v1/bans?cidr={client}&for=1h&reason=a%20scan");
+        assert_eq!(request("POST", &target).await.0, 200);
+        while !request("GET", "/api/v1/bans").await.1.to_string().contains(client) {}
     }
 
     let paths = schema.root["paths"].as_object().unwrap();
@@ -133,12 +133,12 @@ async fn answers_of_a_live_tier_are_as_their_schema_says_and_none_is_left_out() 
             "reload" => "?check",
             _ => "",
         };
-        let (status, answer) = ask(method, &(path + query)).await;
-        assert_eq!(status, 200, "{route}: {answer}");
-        assert_eq!(schema.faults(part, &answer), [], "{route}: {answer:#}");
+        let (status, response) = request(method, &(path + query)).await;
+        assert_eq!(status, 200, "{route}: {response}");
+        assert_eq!(schema.faults(part, &response), [], "{route}: {response:#}");
     }
 
-    let (status, refused) = ask("GET", "/api/v1/nothing").await;
+    let (status, refused) = request("GET", "/api/v1/nothing").await;
     assert_eq!(status, 404);
     let error = &schema.root["definitions"]["error"];
     assert_eq!(schema.faults(error, &refused), []);

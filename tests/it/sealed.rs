@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 /// Serves until dropped.
-pub(crate) struct Sealed {
+pub(crate) struct TlsTerminator {
     pub(crate) addr: SocketAddr,
     resumed: Arc<AtomicUsize>,
     _accepting: JoinSet<()>,
 }
 
-impl Sealed {
+impl TlsTerminator {
     /// In front of `broker`. `clients`: requires client certificates of this authority.
     pub(crate) async fn start(
         broker: SocketAddr,

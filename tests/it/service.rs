@@ -1,7 +1,7 @@
 //! An instance under a fake systemd: notifications, stored sockets, and `systemctl reload`.
 
 use crate::support::certs::Folder;
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
@@ -25,25 +25,25 @@ const BINARY: &str = env!("CARGO_BIN_EXE_tidegate");
 /// A fake systemd with one service. Processes that it started end with the test.
 struct Systemd {
     folder: Folder,
-    heard: UnixDatagram,
+    notify_socket: UnixDatagram,
     /// Messages received while a command ran.
     earlier: RefCell<VecDeque<(String, Vec<OwnedFd>)>>,
     children: Vec<Child>,
     /// Processes that took over, which are not children of the test.
-    followers: Vec<String>,
+    new_pids: Vec<String>,
 }
 
 impl Systemd {
     fn new() -> Self {
         let folder = Folder::new();
-        let heard = UnixDatagram::bind(folder.path().join("notify")).unwrap();
-        heard.set_read_timeout(Some(wait::DEADLINE)).unwrap();
+        let notify_socket = UnixDatagram::bind(folder.path().join("notify")).unwrap();
+        notify_socket.set_read_timeout(Some(wait::DEADLINE)).unwrap();
         Self {
             folder,
-            heard,
+            notify_socket,
             earlier: RefCell::default(),
             children: Vec::new(),
-            followers: Vec::new(),
+            new_pids: Vec::new(),
         }
     }
 
@@ -81,8 +81,8 @@ impl Systemd {
     /// Runs the command of `systemctl reload`. Returns status and output.
     fn reload(&self, program: &Path) -> (ExitStatus, String) {
         // Not a pipe: a new process inherits it and would keep it open.
-        let said = self.folder.path().join("said");
-        let file = File::create(&said).unwrap();
+        let output_file = self.folder.path().join("said");
+        let file = File::create(&output_file).unwrap();
         let mut command = self.command(program);
         command.args(["reload", "--service"]);
         command.stdout(file.try_clone().unwrap()).stderr(file);
@@ -97,34 +97,34 @@ impl Systemd {
                 Err(_) => std::thread::park_timeout(Duration::from_millis(2)),
             }
         };
-        (status, std::fs::read_to_string(said).unwrap())
+        (status, std::fs::read_to_string(output_file).unwrap())
     }
 
     fn receive(&self, flags: RecvFlags) -> rustix::io::Result<(String, Vec<OwnedFd>)> {
-        let mut words = [0; 1024];
+        let mut buffer = [0; 1024];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(8))];
-        let mut beside = RecvAncillaryBuffer::new(&mut space);
-        let mut into = [IoSliceMut::new(&mut words)];
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+        let mut into = [IoSliceMut::new(&mut buffer)];
         let flags = RecvFlags::CMSG_CLOEXEC | flags;
-        let bytes = recvmsg(&self.heard, &mut into, &mut beside, flags)?.bytes;
-        let rights = beside.drain().filter_map(|message| match message {
+        let bytes = recvmsg(&self.notify_socket, &mut into, &mut ancillary, flags)?.bytes;
+        let rights = ancillary.drain().filter_map(|message| match message {
             RecvAncillaryMessage::ScmRights(fds) => Some(fds.collect::<Vec<_>>()),
             _ => None,
         });
         let fds = rights.flatten().collect();
-        Ok((String::from_utf8_lossy(&words[..bytes]).into_owned(), fds))
+        Ok((String::from_utf8_lossy(&buffer[..bytes]).into_owned(), fds))
     }
 
     /// The next message that contains `word`, with its descriptors.
-    fn hear(&self, word: &str) -> (String, Vec<OwnedFd>) {
+    fn wait_for(&self, text: &str) -> (String, Vec<OwnedFd>) {
         loop {
             let earlier = self.earlier.borrow_mut().pop_front();
-            let (said, fds) = earlier.unwrap_or_else(|| {
+            let (message, fds) = earlier.unwrap_or_else(|| {
                 let received = self.receive(RecvFlags::empty());
-                received.unwrap_or_else(|error| panic!("{word}: {error}"))
+                received.unwrap_or_else(|error| panic!("{text}: {error}"))
             });
-            if said.contains(word) {
-                return (said, fds);
+            if message.contains(text) {
+                return (message, fds);
             }
         }
     }
@@ -132,7 +132,7 @@ impl Systemd {
 
 impl Drop for Systemd {
     fn drop(&mut self) {
-        for pid in &self.followers {
+        for pid in &self.new_pids {
             Command::new("kill").args(["-KILL", pid]).status().ok();
         }
         for child in &mut self.children {
@@ -159,44 +159,44 @@ async fn clients_wait_while_a_killed_process_is_replaced() {
     systemd.configure(broker.addr(), first, "");
     systemd.start(None);
     let name = |addr: SocketAddr| format!("FDNAME={}", addr.to_string().replace(':', "_"));
-    let (_, mut kept) = systemd.hear(&format!("FDSTORE=1\n{}", name(first)));
+    let (_, mut kept) = systemd.wait_for(&format!("FDSTORE=1\n{}", name(first)));
     assert_eq!(kept.len(), 1, "one worker, one socket");
-    systemd.hear("READY=1");
+    systemd.wait_for("READY=1");
     systemd.children[0].kill().unwrap();
     systemd.children[0].wait().unwrap();
 
-    let (door, connect) = (Door::plain(first), Connect::new(Version::V5, "patient"));
-    let waiting = Client::connect(&door, &connect);
+    let (dialer, connect) = (Dialer::plain(first), Connect::new(Version::V5, "patient"));
+    let waiting = Client::connect(&dialer, &connect);
     let (client, _) = tokio::join!(waiting, async { systemd.start(kept.pop()) });
     client.unwrap();
 
     // systemd must not keep a socket that the instance no longer uses, because clients would wait there.
-    systemd.hear("READY=1");
+    systemd.wait_for("READY=1");
     systemd.configure(broker.addr(), second, "");
-    let (status, said) = systemd.reload(BINARY.as_ref());
-    assert!(status.success(), "{said}");
-    systemd.hear(&format!("FDSTORE=1\n{}", name(second)));
-    systemd.hear(&format!("FDSTOREREMOVE=1\n{}", name(first)));
+    let (status, output) = systemd.reload(BINARY.as_ref());
+    assert!(status.success(), "{output}");
+    systemd.wait_for(&format!("FDSTORE=1\n{}", name(second)));
+    systemd.wait_for(&format!("FDSTOREREMOVE=1\n{}", name(first)));
     // The same holds while the last clients are served.
     let pid = systemd.children[1].id().to_string();
     Command::new("kill").args(["-TERM", &pid]).status().unwrap();
-    systemd.hear("STOPPING=1");
-    systemd.hear(&format!("FDSTOREREMOVE=1\n{}", name(second)));
+    systemd.wait_for("STOPPING=1");
+    systemd.wait_for(&format!("FDSTOREREMOVE=1\n{}", name(second)));
 }
 
 /// Sends a command to the reload socket. Returns the process id and the response.
-fn ask_at(socket: &Path, say: &[u8]) -> (String, Value) {
+fn query_socket(socket: &Path, command: &[u8]) -> (String, Value) {
     let mut stream = BufReader::new(UnixStream::connect(socket).unwrap());
     let mut pid = String::new();
     stream.read_line(&mut pid).unwrap();
-    stream.get_ref().write_all(say).unwrap();
+    stream.get_ref().write_all(command).unwrap();
     stream.get_ref().shutdown(Shutdown::Write).unwrap();
-    let answer = serde_json::from_reader(stream).unwrap();
-    (pid.trim().to_owned(), answer)
+    let response = serde_json::from_reader(stream).unwrap();
+    (pid.trim().to_owned(), response)
 }
 
 #[tokio::test]
-async fn a_process_in_a_sandbox_says_itself_which_program_it_runs() {
+async fn a_sandboxed_process_reports_which_program_it_runs() {
     let (broker, listener) = (broker().await, free_port());
     for is_sandboxed in [false, true] {
         let mut systemd = Systemd::new();
@@ -205,28 +205,28 @@ async fn a_process_in_a_sandbox_says_itself_which_program_it_runs() {
         let sandbox = format!("[instance]\nsandbox = {is_sandboxed}");
         std::fs::write(&file, text.replace("[instance]", &sandbox)).unwrap();
         let pid = systemd.start(None);
-        systemd.hear("READY=1");
+        systemd.wait_for("READY=1");
         let socket = systemd.folder.path().join("reload.sock");
-        let (said, program) = ask_at(&socket, b"");
-        assert_eq!(said, pid.to_string());
+        let (reported_pid, program) = query_socket(&socket, b"");
+        assert_eq!(reported_pid, pid.to_string());
         let own = std::fs::metadata(BINARY).unwrap();
         assert_eq!(program["file"], json!([own.dev(), own.ino()]));
         // A command of an earlier release assumes its own program if it cannot read which one runs.
-        let (_, answer) = ask_at(&socket, b"r");
-        assert_eq!(answer["taken"], !is_sandboxed, "{answer}");
-        let why = answer["mistakes"].to_string();
+        let (_, response) = query_socket(&socket, b"r");
+        assert_eq!(response["taken"], !is_sandboxed, "{response}");
+        let why = response["mistakes"].to_string();
         assert_eq!(why.contains("systemctl restart"), is_sandboxed, "{why}");
-        let (status, said) = systemd.reload(BINARY.as_ref());
-        assert!(status.success() && said.contains("reloaded"), "{said}");
+        let (status, output) = systemd.reload(BINARY.as_ref());
+        assert!(status.success() && output.contains("reloaded"), "{output}");
     }
 }
 
 #[test]
-fn a_reload_fails_when_nobody_can_tell_which_program_runs() {
+fn a_reload_fails_when_the_running_program_is_unknown() {
     let systemd = Systemd::new();
-    let (status, said) = systemd.reload(BINARY.as_ref());
-    assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("systemctl restart"), "{said}");
+    let (status, output) = systemd.reload(BINARY.as_ref());
+    assert_eq!(status.code(), Some(1), "{output}");
+    assert!(output.contains("systemctl restart"), "{output}");
     // An earlier release, whose program the kernel does not show.
     let socket = UnixListener::bind(systemd.folder.path().join("reload.sock")).unwrap();
     std::thread::spawn(move || {
@@ -239,11 +239,11 @@ fn a_reload_fails_when_nobody_can_tell_which_program_runs() {
             }
         }
     });
-    let (status, said) = systemd.reload(BINARY.as_ref());
-    assert_eq!(status.code(), Some(1), "{said}");
+    let (status, output) = systemd.reload(BINARY.as_ref());
+    assert_eq!(status.code(), Some(1), "{output}");
     assert!(
-        said.contains("process 4194305 keeps running") && said.contains("systemctl restart"),
-        "{said}"
+        output.contains("process 4194305 keeps running") && output.contains("systemctl restart"),
+        "{output}"
     );
 }
 
@@ -253,42 +253,45 @@ async fn a_reload_by_systemd_fails_when_it_is_refused_and_brings_a_new_program()
     let mut systemd = Systemd::new();
     systemd.configure(broker.addr(), listener, "");
     let pid = systemd.start(None);
-    systemd.hear("READY=1");
-    let door = Door::plain(listener);
+    systemd.wait_for("READY=1");
+    let dialer = Dialer::plain(listener);
     let connect = |id| Connect::new(Version::V5, id);
-    let mut client = Client::connect(&door, &connect("first")).await.unwrap();
+    let mut client = Client::connect(&dialer, &connect("first")).await.unwrap();
 
     systemd.configure(broker.addr(), listener, "polcy = \"round-robin\"\n");
-    let (status, said) = systemd.reload(BINARY.as_ref());
-    assert_eq!(status.code(), Some(64), "{said}");
-    assert!(said.contains("polcy") && said.contains("configuration was not changed"), "{said}");
+    let (status, output) = systemd.reload(BINARY.as_ref());
+    assert_eq!(status.code(), Some(64), "{output}");
+    assert!(
+        output.contains("polcy") && output.contains("configuration was not changed"),
+        "{output}"
+    );
 
     // Another file with the same release.
     let program = systemd.folder.path().join("tidegate");
     std::fs::copy(BINARY, &program).unwrap();
-    let (status, said) = systemd.reload(&program);
-    assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("polcy") && said.contains("keeps running"), "{said}");
+    let (status, output) = systemd.reload(&program);
+    assert_eq!(status.code(), Some(1), "{output}");
+    assert!(output.contains("polcy") && output.contains("keeps running"), "{output}");
 
     systemd.configure(broker.addr(), listener, "policy = \"round-robin\"\n");
-    let (status, said) = systemd.reload(&program);
+    let (status, output) = systemd.reload(&program);
     // The output also contains the log of the new process.
-    let word = said.lines().find_map(|line| line.strip_prefix("process "));
-    let successor = word.and_then(|word| word.split(',').next());
-    let successor = successor.unwrap_or_default().to_owned();
-    assert!(status.success(), "{said}");
-    assert!(said.contains(&format!("has taken over from process {pid}")), "{said}");
-    systemd.followers.push(successor.clone());
-    systemd.hear(&format!("MAINPID={successor}\n"));
+    let rest = output.lines().find_map(|line| line.strip_prefix("process "));
+    let new_pid = rest.and_then(|rest| rest.split(',').next());
+    let new_pid = new_pid.unwrap_or_default().to_owned();
+    assert!(status.success(), "{output}");
+    assert!(output.contains(&format!("has taken over from process {pid}")), "{output}");
+    systemd.new_pids.push(new_pid.clone());
+    systemd.wait_for(&format!("MAINPID={new_pid}\n"));
     // The first one may be from the old process.
     for _ in 0..3 {
-        systemd.hear("WATCHDOG=1");
+        systemd.wait_for("WATCHDOG=1");
     }
     client.ping().await.unwrap();
-    Client::connect(&door, &connect("second")).await.unwrap();
+    Client::connect(&dialer, &connect("second")).await.unwrap();
 
     // When the main process crashes, systemd kills the rest of the service before it restarts it.
-    Command::new("kill").args(["-KILL", &successor]).status().unwrap();
+    Command::new("kill").args(["-KILL", &new_pid]).status().unwrap();
     Command::new("kill").args(["-TERM", &pid.to_string()]).status().unwrap();
     let first = &mut systemd.children[0];
     wait::until("it makes room", || first.try_wait().unwrap().is_some()).await;

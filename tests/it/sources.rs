@@ -3,7 +3,7 @@
 use crate::bans::{broker, connect};
 use crate::cluster::Tier;
 use crate::rig::Rig;
-use crate::support::client::{Client, ConnectError, Door};
+use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::packet::{Connect, Version};
 
 fn tier_with(source: &str, pool: &str) -> Tier {
@@ -16,7 +16,7 @@ fn tier_with(source: &str, pool: &str) -> Tier {
 }
 
 #[tokio::test]
-async fn an_address_holds_as_much_on_one_instance_as_on_all() {
+async fn the_connection_limit_of_an_address_holds_for_the_whole_tier() {
     let broker = broker().await;
     let pool = format!("endpoints = [\"{}\"]", broker.addr());
     let tier = tier_with("{ concurrent = 4 }", &pool);
@@ -46,7 +46,7 @@ async fn an_address_holds_as_much_on_one_instance_as_on_all() {
 }
 
 #[tokio::test]
-async fn a_client_id_that_comes_too_often_hears_why_and_in_shadow_mode_it_comes_in() {
+async fn a_client_id_over_its_connect_rate_is_refused_except_in_shadow_mode() {
     let broker = broker().await;
     for (shadow, second) in [(false, Some(0x9f)), (true, None)] {
         let limits =
@@ -55,7 +55,7 @@ async fn a_client_id_that_comes_too_often_hears_why_and_in_shadow_mode_it_comes_
         rig.wait_eligible(1).await;
         let connect = || async {
             let connect = Connect::new(Version::V5, "loop");
-            match Client::connect(&Door::plain(rig.addr("limited")), &connect).await {
+            match Client::connect(&Dialer::plain(rig.addr("limited")), &connect).await {
                 Ok(_) => None,
                 Err(ConnectError::Refused(code)) => Some(code),
                 Err(error) => panic!("{error:?}"),
@@ -63,10 +63,10 @@ async fn a_client_id_that_comes_too_often_hears_why_and_in_shadow_mode_it_comes_
         };
         assert_eq!(connect().await, None);
         assert_eq!(connect().await, second);
-        let excused = rig.get("/metrics").await.1;
+        let metrics = rig.get("/metrics").await.1;
         let line =
             format!("tidegate_pool_source_excused_total{{pool=\"brokers\"}} {}", i32::from(shadow));
-        assert!(excused.contains(&line), "{excused}");
+        assert!(metrics.contains(&line), "{metrics}");
         if !shadow {
             rig.wait_closed("limited", "source_rate", 1.0).await;
         }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
 #[tokio::test]
-async fn some_are_let_in_some_wait_and_the_others_hear_at_once_that_the_tier_is_busy() {
+async fn some_clients_are_admitted_some_wait_and_the_others_get_server_busy() {
     const CLIENTS: usize = 12;
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await;
     let broker = broker.unwrap();
@@ -22,26 +22,26 @@ async fn some_are_let_in_some_wait_and_the_others_hear_at_once_that_the_tier_is_
     rig.wait_eligible(1).await;
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let door = rig.plain();
+        let dialer = rig.plain();
         clients.spawn(async move {
             let connect = Connect::new(Version::V5, &format!("storm-{number}"));
-            Client::connect(&door, &connect).await
+            Client::connect(&dialer, &connect).await
         });
     }
-    let (mut let_in, mut busy) = (0, 0);
+    let (mut admitted, mut busy) = (0, 0);
     for client in clients.join_all().await {
         match client {
-            Ok(_) => let_in += 1,
+            Ok(_) => admitted += 1,
             Err(ConnectError::Refused(0x89)) => busy += 1,
             Err(error) => panic!("{error:?}"),
         }
     }
-    assert_eq!(let_in + busy, CLIENTS);
-    assert!((3..CLIENTS).contains(&let_in), "{let_in}");
+    assert_eq!(admitted + busy, CLIENTS);
+    assert!((3..CLIENTS).contains(&admitted), "{admitted}");
 }
 
 #[tokio::test]
-async fn who_gives_up_while_it_waits_costs_nobody_his_turn() {
+async fn a_client_that_gives_up_in_the_queue_uses_no_turn() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await;
     let broker = broker.unwrap();
     let pool = "admission = { connects_per_second = 1, max_wait = \"60s\" }";
@@ -63,7 +63,7 @@ async fn who_gives_up_while_it_waits_costs_nobody_his_turn() {
 
 /// Its CONNECT would close the session that it has elsewhere by now.
 #[tokio::test]
-async fn nobody_hears_of_a_client_that_gave_up_before_there_was_room_for_it() {
+async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await;
     let broker = broker.unwrap();
     let rig = Rig::start_with(&[broker.addr()], "", "", "[limits]\nmax_connections = 1");
@@ -84,10 +84,10 @@ async fn nobody_hears_of_a_client_that_gave_up_before_there_was_room_for_it() {
     waiting[1].write_all(DISCONNECT).await.unwrap();
     waiting[2].write_all(&subscribe(Version::V311, 1, "t", 0)).await.unwrap();
     drop(waiting);
-    // Until the kernel has delivered the ends.
+    // Waits until the kernel has delivered the FINs.
     tokio::time::sleep(Duration::from_millis(100)).await;
     first.disconnect().await.unwrap();
-    // There is room for one at a time, in any order.
+    // The limit admits one client at a time, in any order.
     let mut served = JoinSet::new();
     for mut stream in stay {
         served.spawn(async move {
@@ -98,7 +98,7 @@ async fn nobody_hears_of_a_client_that_gave_up_before_there_was_room_for_it() {
     }
     served.join_all().await;
     rig.wait_closed("mqtt", "client_gone", 3.0).await;
-    let heard: Vec<u8> = (0..broker.accepted()).flat_map(|one| broker.received(one)).collect();
-    let heard = String::from_utf8_lossy(&heard);
-    assert!(!heard.contains("gone"), "{heard:?}");
+    let received: Vec<u8> = (0..broker.accepted()).flat_map(|one| broker.received(one)).collect();
+    let received = String::from_utf8_lossy(&received);
+    assert!(!received.contains("gone"), "{received:?}");
 }

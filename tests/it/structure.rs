@@ -81,7 +81,7 @@ fn modules_import_what_is_below_them() {
 }
 
 #[test]
-fn a_file_says_what_it_is_for_and_holds_one_idea() {
+fn every_file_has_a_module_comment_and_is_short() {
     let mut files = Vec::new();
     for folder in ["src", "crates", "tests", "examples", "benches", "fuzz/targets"] {
         sources(Path::new(folder), &mut files);

@@ -1,8 +1,8 @@
 //! A new process takes over from the old one without an effect on clients and the tier.
 
 use crate::cluster::Tier;
-use crate::live::{ask, connect};
-use crate::running::Running;
+use crate::live::{connect, run_cli};
+use crate::running::RunningBinary;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
@@ -13,15 +13,15 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 async fn is_served(stream: &mut TcpStream) -> bool {
-    let mut answer = [0; 2];
+    let mut reply = [0; 2];
     stream.write_all(&[0xc0, 0]).await.is_ok()
-        && stream.read_exact(&mut answer).await.is_ok()
-        && answer == [0xd0, 0]
+        && stream.read_exact(&mut reply).await.is_ok()
+        && reply == [0xd0, 0]
 }
 
-fn follow(tier: &Tier, index: usize, log: &str) -> Running {
+fn start_new_process(tier: &Tier, index: usize, log: &str) -> RunningBinary {
     let folder = tier.folder().path();
-    Running::start_with_log(&folder.join(format!("lb-{index}.toml")), &folder.join(log))
+    RunningBinary::start_with_log(&folder.join(format!("lb-{index}.toml")), &folder.join(log))
 }
 
 fn rename_listener(tier: &Tier, index: usize) {
@@ -33,9 +33,9 @@ fn rename_listener(tier: &Tier, index: usize) {
 
 /// Connections of the whole tier as a member counts them, and the names of the members.
 fn counted(tier: &Tier, index: usize) -> (u64, Vec<String>) {
-    let (_, pools) = ask(tier, index, &["pools", "--json"]);
+    let (_, pools) = run_cli(tier, index, &["pools", "--json"]);
     let pools: Value = serde_json::from_str(&pools).unwrap();
-    let (_, members) = ask(tier, index, &["members", "--json"]);
+    let (_, members) = run_cli(tier, index, &["members", "--json"]);
     let members: Value = serde_json::from_str(&members).unwrap();
     let alive = |member: &&Value| member["state"] != "gone" && member["state"] != "lost";
     let names = members["members"].as_array().unwrap().iter().filter(alive);
@@ -67,14 +67,14 @@ async fn broker() -> FakeBroker {
 }
 
 #[tokio::test]
-async fn whoever_fails_to_take_over_changes_nothing() {
+async fn a_failed_takeover_changes_nothing() {
     let broker = broker().await;
     let tier = tier(&broker).await;
     let (mut first, _) = connect(&tier, 0, "first").await;
-    let door = tier.folder().path().join("lb-0.sock");
+    let handover_socket = tier.folder().path().join("lb-0.sock");
     let failures = || tier.log(0).matches("the new process has failed").count();
     // The new process exits without a message, has another name or version, or exits after it has received everything.
-    for (words, count) in [
+    for (messages, count) in [
         ("", 1),
         ("{\"Hello\":[1,\"lb-9\",\"x\"]}\n", 2),
         ("{\"Hello\":[9,\"lb-0\",\"x\"]}\n", 3),
@@ -83,8 +83,8 @@ async fn whoever_fails_to_take_over_changes_nothing() {
         // It serves, then exits with its first client.
         ("{\"Hello\":[1,\"lb-0\",\"x\"]}\n{\"Take\":[]}\n\"Serving\"\n", 6),
     ] {
-        let mut stream = UnixStream::connect(&door).unwrap();
-        stream.write_all(words.as_bytes()).unwrap();
+        let mut stream = UnixStream::connect(&handover_socket).unwrap();
+        stream.write_all(messages.as_bytes()).unwrap();
         stream.shutdown(std::net::Shutdown::Write).unwrap();
         wait::until("it has failed", || failures() == count).await;
     }
@@ -98,11 +98,11 @@ async fn whoever_fails_to_take_over_changes_nothing() {
     clients.truncate(1);
     assert!(is_served(&mut first).await);
     wait::until("the tier counts on", || counted(&tier, 2).0 == 2).await;
-    assert!(ask(&tier, 0, &["status"]).0, "the admin API is there");
+    assert!(run_cli(&tier, 0, &["status"]).0, "the admin API is there");
 }
 
 #[tokio::test]
-async fn a_successor_that_reaches_no_broker_does_not_take_over() {
+async fn a_new_process_that_reaches_no_broker_does_not_take_over() {
     let broker = broker().await;
     let tier = tier(&broker).await;
     let (mut first, _) = connect(&tier, 0, "first").await;
@@ -111,8 +111,8 @@ async fn a_successor_that_reaches_no_broker_does_not_take_over() {
     let unreachable = text.replace(&broker.addr().to_string(), "127.0.0.9:9");
     assert_ne!(unreachable, text);
     std::fs::write(&file, unreachable).unwrap();
-    let mut successor = follow(&tier, 0, "successor.log");
-    wait::until("it gives up", || successor.ended().is_some()).await;
+    let mut new_process = start_new_process(&tier, 0, "successor.log");
+    wait::until("it gives up", || new_process.ended().is_some()).await;
     let why = "no broker of pool \\\"brokers\\\" answers the new process";
     wait::until("the old one says why", || tier.log(0).contains(why)).await;
     assert!(is_served(&mut first).await);
@@ -120,7 +120,7 @@ async fn a_successor_that_reaches_no_broker_does_not_take_over() {
 }
 
 #[tokio::test]
-async fn a_signal_drains_a_process_that_was_followed_and_one_that_was_not_refuses_clients() {
+async fn a_signal_drains_a_replaced_process_and_closes_the_port_of_one_that_is_not_replaced() {
     let broker = broker().await;
     let mut tier = tier(&broker).await;
     let (mut first, _) = connect(&tier, 0, "first").await;
@@ -134,7 +134,7 @@ async fn a_signal_drains_a_process_that_was_followed_and_one_that_was_not_refuse
 
     // The new process has no listener of this name, so the connection stays with the old one.
     rename_listener(&tier, 0);
-    let successor = follow(&tier, 0, "successor.log");
+    let new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("it is followed", || tier.log(0).contains("new process took over")).await;
     wait::until("both are members", || {
         let (connections, members) = counted(&tier, 2);
@@ -144,13 +144,15 @@ async fn a_signal_drains_a_process_that_was_followed_and_one_that_was_not_refuse
     .await;
     // Every instance finds the connections that are left with the old process, and can close them.
     for (index, id) in [(0, "left-0"), (2, "left-2")] {
-        let (good, said) = ask(&tier, index, &["why", id]);
-        assert!(good && said.contains(&format!("{id} from")), "{said}");
-        let (good, said) = ask(&tier, index, &["kick", id]);
-        let told = "1 connection is being closed, on lb-0.old-";
-        assert!(good && said.starts_with(told), "{said}");
-        wait::until("it is closed", || ask(&tier, index, &["why", id]).1.contains("ago: kicked"))
-            .await;
+        let (good, output) = run_cli(&tier, index, &["why", id]);
+        assert!(good && output.contains(&format!("{id} from")), "{output}");
+        let (good, output) = run_cli(&tier, index, &["kick", id]);
+        let expected = "1 connection is being closed, on lb-0.old-";
+        assert!(good && output.starts_with(expected), "{output}");
+        wait::until("it is closed", || {
+            run_cli(&tier, index, &["why", id]).1.contains("ago: kicked")
+        })
+        .await;
     }
     drop(left);
     tier.signal(0, rustix::process::Signal::TERM);
@@ -160,11 +162,11 @@ async fn a_signal_drains_a_process_that_was_followed_and_one_that_was_not_refuse
     }
     drop(first);
     wait::until("it ends", || tier.has_ended(0)).await;
-    drop(successor);
+    drop(new_process);
 }
 
 #[tokio::test]
-async fn who_is_read_more_slowly_goes_over_as_well() {
+async fn a_throttled_connection_is_migrated() {
     let broker = broker().await;
     let pool = format!("endpoints = [\"{}\"]", broker.addr());
     let mut tier = Tier::new(&pool);
@@ -183,10 +185,10 @@ async fn who_is_read_more_slowly_goes_over_as_well() {
         connections.any(|number| broker.received(number).len() > 600 * one.len())
     })
     .await;
-    let successor = follow(&tier, 0, "successor.log");
+    let new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("nothing is left", || tier.has_ended(0)).await;
     assert!(is_served(&mut slow).await);
-    drop(successor);
+    drop(new_process);
 }
 
 /// Opens a WebSocket by hand, so that a test can stop in the middle of a frame.
@@ -213,7 +215,7 @@ fn frame(payload: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn who_is_in_the_middle_of_a_packet_or_frame_goes_over_and_on_from_there() {
+async fn a_connection_is_migrated_in_the_middle_of_a_packet_or_frame() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     let ip = tier.ip(0);
@@ -251,16 +253,16 @@ async fn who_is_in_the_middle_of_a_packet_or_frame_goes_over_and_on_from_there()
         has(&whole[..10]) && has(&deep[..10]) && has(&in_frame[..5])
     })
     .await;
-    let successor = follow(&tier, 0, "successor.log");
+    let new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("nothing is left", || tier.has_ended(0)).await;
 
     good.write_all(&whole[10..]).await.unwrap();
     assert!(is_served(&mut good).await);
     framed.write_all(&wire[11..]).await.unwrap();
     framed.write_all(&frame(&[0xc0, 0])).await.unwrap();
-    let mut answer = [0; 4];
-    framed.read_exact(&mut answer).await.unwrap();
-    assert_eq!(answer, [0x82, 2, 0xd0, 0]);
+    let mut reply = [0; 4];
+    framed.read_exact(&mut reply).await.unwrap();
+    assert_eq!(reply, [0x82, 2, 0xd0, 0]);
     assert!(has(&[&whole[..], &[0xc0, 0]].concat()));
     assert!(has(&[&in_frame[..], &[0xc0, 0]].concat()));
     // The topic levels sent before the takeover count.
@@ -268,11 +270,11 @@ async fn who_is_in_the_middle_of_a_packet_or_frame_goes_over_and_on_from_there()
     let mut goodbye = [0; 3];
     bad.read_exact(&mut goodbye).await.unwrap();
     assert_eq!(goodbye, [0xe0, 1, 0x90]);
-    drop(successor);
+    drop(new_process);
 }
 
 #[tokio::test]
-async fn who_outlives_the_one_it_follows_serves() {
+async fn the_new_process_serves_if_the_old_one_dies_during_the_takeover() {
     let broker = broker().await;
     let tier = tier(&broker).await;
     // Without a broker, the new process waits for its probes.
@@ -280,15 +282,15 @@ async fn who_outlives_the_one_it_follows_serves() {
     let text = std::fs::read_to_string(&file).unwrap();
     let unreachable = text.replace(&broker.addr().to_string(), "127.0.0.1:1");
     std::fs::write(&file, unreachable).unwrap();
-    let successor = follow(&tier, 0, "successor.log");
+    let new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("it prepares", || tier.log(0).contains("a new process prepares")).await;
     tier.signal(0, rustix::process::Signal::KILL);
-    wait::until("it serves", || ask(&tier, 0, &["members"]).0).await;
-    drop(successor);
+    wait::until("it serves", || run_cli(&tier, 0, &["members"]).0).await;
+    drop(new_process);
 }
 
 #[tokio::test]
-async fn a_successor_serves_in_the_same_instant_and_connections_go_over_to_it() {
+async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
     let broker = broker().await;
     let mut tier = tier(&broker).await;
     let mut clients = Vec::new();
@@ -296,7 +298,7 @@ async fn a_successor_serves_in_the_same_instant_and_connections_go_over_to_it() 
         clients.push(connect(&tier, 0, &format!("stays-{client}")).await.0);
     }
     wait::until("all are counted", || counted(&tier, 2).0 == 5).await;
-    let successor = follow(&tier, 0, "successor.log");
+    let new_process = start_new_process(&tier, 0, "successor.log");
     // Clients that connect during the takeover are not refused.
     while !tier.log(0).contains("new process took over") {
         clients.push(connect(&tier, 0, &format!("comes-{}", clients.len())).await.0);
@@ -318,13 +320,13 @@ async fn a_successor_serves_in_the_same_instant_and_connections_go_over_to_it() 
         connections == all && members == ["lb-0", "lb-1", "lb-2"]
     })
     .await;
-    let (_, why) = ask(&tier, 1, &["why", "stays-0"]);
+    let (_, why) = run_cli(&tier, 1, &["why", "stays-0"]);
     assert!(why.contains("lb-0") && why.contains("only_one"), "{why}");
 
     // After a crash, the next process finds the addresses free.
-    drop(successor);
+    drop(new_process);
     assert!(!is_served(&mut clients[0]).await);
-    let third = follow(&tier, 0, "third.log");
-    wait::until("the third one serves", || ask(&tier, 0, &["status"]).0).await;
+    let third = start_new_process(&tier, 0, "third.log");
+    wait::until("the third one serves", || run_cli(&tier, 0, &["status"]).0).await;
     drop(third);
 }

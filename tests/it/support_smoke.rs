@@ -2,7 +2,7 @@
 
 use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Identity};
-use crate::support::client::{Client, ConnectError, Door};
+use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{BlackHole, ClosedPort, FakeBroker, Script};
 use crate::support::packet::{self, Connect, Version};
 use crate::support::wait;
@@ -23,10 +23,10 @@ fn any() -> SocketAddr {
 #[tokio::test]
 async fn an_embedded_broker_passes_messages_in_both_versions_and_every_qos() {
     let broker = Broker::start(any()).expect("a broker");
-    let door = Door::plain(broker.addr());
+    let dialer = Dialer::plain(broker.addr());
     for (version, id) in [(Version::V311, "v4"), (Version::V5, "v5")] {
         let mut client =
-            Client::connect(&door, &Connect::new(version, id)).await.expect("connected");
+            Client::connect(&dialer, &Connect::new(version, id)).await.expect("connected");
         client.subscribe("a/+", 2).await.expect("subscribed");
         for qos in [0, 1, 2] {
             client.publish("a/b", &[qos; 300], qos).await.expect("published");
@@ -44,31 +44,32 @@ async fn an_embedded_broker_passes_messages_in_both_versions_and_every_qos() {
 async fn a_killed_broker_closes_its_clients_and_frees_its_port() {
     let broker = Broker::start(any()).expect("a broker");
     let addr = broker.addr();
-    let door = Door::plain(addr);
+    let dialer = Dialer::plain(addr);
     let mut client =
-        Client::connect(&door, &Connect::new(Version::V5, "c")).await.expect("connected");
+        Client::connect(&dialer, &Connect::new(Version::V5, "c")).await.expect("connected");
     broker.kill().await;
     client.closed().await.expect("an end");
-    assert!(door.open().await.is_err());
+    assert!(dialer.open().await.is_err());
     Broker::start(addr).expect("the same port").kill().await;
 }
 
 #[tokio::test]
 async fn a_fake_broker_plays_its_script_and_records() {
     let fake = FakeBroker::start(any(), Script::Serve).await.expect("a fake");
-    let door = Door::plain(fake.addr());
+    let dialer = Dialer::plain(fake.addr());
     let connect = Connect::new(Version::V5, "c");
 
     fake.next(1, &Script::Close);
-    let closed = Client::connect(&door, &connect).await;
+    let closed = Client::connect(&dialer, &connect).await;
     assert!(matches!(closed, Err(ConnectError::Closed | ConnectError::Io(_))));
 
     fake.next(1, &Script::Connack(0x97));
-    assert!(matches!(Client::connect(&door, &connect).await, Err(ConnectError::Refused(0x97))));
+    assert!(matches!(Client::connect(&dialer, &connect).await, Err(ConnectError::Refused(0x97))));
     assert_eq!(fake.received(1), connect.bytes());
 
     for version in Version::ALL {
-        let mut client = Client::connect(&door, &Connect::new(version, "c")).await.expect("served");
+        let mut client =
+            Client::connect(&dialer, &Connect::new(version, "c")).await.expect("served");
         client.publish("t", b"", 2).await.expect("acknowledged");
         client.ping().await.expect("a PINGRESP");
         assert_eq!(fake.open(), 1);
@@ -121,9 +122,9 @@ async fn a_client_speaks_tls_to_a_name_that_its_authority_signed_and_to_no_other
         assert!(acceptor.accept(tcp).await.is_err());
     };
     let visit = async {
-        let door = Door::tls(addr, "mqtt.example.test", authority.client_config());
-        Client::connect(&door, &Connect::new(Version::V5, "c")).await.expect("connected");
-        let wrong = Door::tls(addr, "other.example.test", authority.client_config());
+        let dialer = Dialer::tls(addr, "mqtt.example.test", authority.client_config());
+        Client::connect(&dialer, &Connect::new(Version::V5, "c")).await.expect("connected");
+        let wrong = Dialer::tls(addr, "other.example.test", authority.client_config());
         assert!(wrong.open().await.is_err());
     };
     tokio::join!(serve, visit);

@@ -1,4 +1,4 @@
-//! `tidegate top`: as text, and on a terminal that `script` provides. The instance is a recording, so that its answers are known.
+//! `tidegate top`: as text, and on a terminal that `script` provides. The instance is a recording, so that its responses are known.
 
 use crate::running::BINARY;
 use crate::support::certs::Folder;
@@ -10,46 +10,46 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-/// An admin API with these answers, by path without query. Other paths are unknown, as in an earlier release.
+/// An admin API with these responses, by path without query. Other paths are unknown, as in an earlier release.
 struct Recording {
     addr: SocketAddr,
     /// Path and query of each request.
-    asked: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Recording {
     /// Its thread ends with the test's process.
-    fn start(addr: SocketAddr, answers: Vec<(&'static str, Value)>) -> Self {
+    fn start(addr: SocketAddr, responses: Vec<(&'static str, Value)>) -> Self {
         let listener = TcpListener::bind(addr).unwrap();
         let addr = listener.local_addr().unwrap();
-        let asked = Arc::default();
-        let noted = Arc::clone(&asked);
+        let requests = Arc::default();
+        let recorded = Arc::clone(&requests);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                // A command that ends may not wait for its answer.
-                answer(&stream.unwrap(), &answers, &noted).ok();
+                // A command that ends may not wait for its response.
+                respond(&stream.unwrap(), &responses, &recorded).ok();
             }
         });
-        Self { addr, asked }
+        Self { addr, requests }
     }
 
-    fn asked(&self, path: &str) -> usize {
-        self.asked.lock().unwrap().iter().filter(|asked| asked.starts_with(path)).count()
+    fn request_count(&self, path: &str) -> usize {
+        self.requests.lock().unwrap().iter().filter(|target| target.starts_with(path)).count()
     }
 }
 
-fn answer(
+fn respond(
     stream: &TcpStream,
-    answers: &[(&str, Value)],
-    asked: &Mutex<Vec<String>>,
+    responses: &[(&str, Value)],
+    requests: &Mutex<Vec<String>>,
 ) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     let first = lines.next().unwrap_or_else(|| Ok(String::new()))?;
     while lines.next().is_some_and(|line| line.is_ok_and(|line| !line.is_empty())) {}
     let target = first.split(' ').nth(1).unwrap_or_default();
-    asked.lock().unwrap().push(target.to_owned());
+    requests.lock().unwrap().push(target.to_owned());
     let path = target.split('?').next().unwrap_or_default();
-    let known = answers.iter().find(|(known, _)| *known == path);
+    let known = responses.iter().find(|(known, _)| *known == path);
     let (status, body) = match known {
         Some((_, body)) => ("200 OK", body.to_string()),
         None => ("404 Not Found", json!({ "error": "no such path", "try": [] }).to_string()),
@@ -61,11 +61,11 @@ fn answer(
     )
 }
 
-/// A client id that would clear the screen, set the title and turn the text around.
+/// A client id that would clear the screen, set the title and reverse the text.
 const HOSTILE: &str = "\u{1b}[2J\u{1b}]0;owned\u{7}\u{202e}<script>";
 
-/// What an earlier release answers.
-fn earlier() -> Vec<(&'static str, Value)> {
+/// The responses of an earlier release.
+fn earlier_responses() -> Vec<(&'static str, Value)> {
     let endpoint = |last: u8, state: &str, why: &str| {
         json!({ "address": format!("10.0.0.{last}:1883"), "name": "", "state": state, "why": why, "state_age_s": 42.0,
                 "cluster_connections": 270, "latency_ms": 0.4 })
@@ -106,12 +106,12 @@ fn earlier() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// The same with history, problems and who connects most.
-fn whole() -> Vec<(&'static str, Value)> {
+/// The same with history, problems and the busiest clients.
+fn current_responses() -> Vec<(&'static str, Value)> {
     let curve = |value: f64| vec![value; 60];
-    let mut answers = earlier();
-    answers.retain(|(path, _)| *path != "/api/v1/clients");
-    answers.extend([
+    let mut responses = earlier_responses();
+    responses.retain(|(path, _)| *path != "/api/v1/clients");
+    responses.extend([
         (
             "/api/v1/clients",
             json!({ "clients": [], "busiest": [
@@ -134,7 +134,7 @@ fn whole() -> Vec<(&'static str, Value)> {
                     "failures_per_s": curve(0.0), "connack_median_ms": curve(2.0), "connack_p99_ms": [8, null] }] }),
         ),
     ]);
-    answers
+    responses
 }
 
 fn any() -> SocketAddr {
@@ -155,15 +155,15 @@ fn once(admin: SocketAddr, more: &[&str]) -> (Option<i32>, String, String) {
 fn assert_in_order(text: &str, parts: &[&str]) {
     let mut rest = text;
     for part in parts {
-        let place =
+        let position =
             rest.find(part).unwrap_or_else(|| panic!("{part:?} is not in order in\n{text}"));
-        rest = &rest[place + part.len()..];
+        rest = &rest[position + part.len()..];
     }
 }
 
 #[test]
-fn scripts_get_plain_text_with_the_questions_in_order() {
-    let (code, text, error) = once(Recording::start(any(), whole()).addr, &["--once"]);
+fn scripts_get_plain_text_with_the_sections_in_order() {
+    let (code, text, error) = once(Recording::start(any(), current_responses()).addr, &["--once"]);
     assert_eq!((code, error.as_str()), (Some(0), ""));
     assert!(!text.contains(|c: char| c.is_control() && c != '\n' || c == '\u{202e}'), "{text:?}");
     assert_in_order(
@@ -200,7 +200,7 @@ fn scripts_get_plain_text_with_the_questions_in_order() {
 
 #[test]
 fn an_earlier_release_shows_what_it_has_and_json_is_for_programs() {
-    let earlier = Recording::start(any(), earlier());
+    let earlier = Recording::start(any(), earlier_responses());
     let (code, text, error) = once(earlier.addr, &["--once"]);
     assert_eq!((code, error.as_str()), (Some(0), ""));
     assert_in_order(
@@ -217,9 +217,9 @@ fn an_earlier_release_shows_what_it_has_and_json_is_for_programs() {
         ],
     );
     let (code, text, _) = once(earlier.addr, &["--json"]);
-    let answers: Value = serde_json::from_str(&text).unwrap();
+    let responses: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(
-        (code, &answers["status"]["name"], &answers["problems"]),
+        (code, &responses["status"]["name"], &responses["problems"]),
         (Some(0), &json!("lb-1"), &Value::Null)
     );
 }
@@ -245,11 +245,11 @@ struct Terminal {
 impl Terminal {
     fn start(admin: SocketAddr) -> Self {
         let folder = Folder::new();
-        let place = folder.path().display();
+        let path = folder.path().display();
         let lines = format!(
-            "stty cols 80 rows 24\ntty > {place}/tty\nstty -g > {place}/before\n\
-             sh -c 'echo $$ > {place}/pid; exec {BINARY} top --admin {admin}' 2> {place}/errors\n\
-             echo $? > {place}/code\nstty -g > {place}/after\n"
+            "stty cols 80 rows 24\ntty > {path}/tty\nstty -g > {path}/before\n\
+             sh -c 'echo $$ > {path}/pid; exec {BINARY} top --admin {admin}' 2> {path}/errors\n\
+             echo $? > {path}/code\nstty -g > {path}/after\n"
         );
         let file = folder.write("run.sh", &lines);
         let mut command = Command::new("script");
@@ -290,11 +290,11 @@ impl Terminal {
         Pid::from_raw(self.file("pid").parse().unwrap()).unwrap()
     }
 
-    /// The exit code, after checks that the terminal is as it was.
+    /// Checks that the terminal is restored, and returns the exit code.
     async fn end(&mut self) -> String {
         wait::until("it ends", || !self.file("after").is_empty()).await;
         assert_eq!(self.file("before"), self.file("after"));
-        // The last of it may still be on its way here.
+        // The last output may not have arrived yet.
         let is_back = || {
             let shown = self.shown();
             let is_last = |one: &str, other: &str| shown.rfind(one) > shown.rfind(other);
@@ -313,8 +313,8 @@ impl Drop for Terminal {
 }
 
 #[tokio::test]
-async fn a_terminal_is_drawn_resized_and_given_back() {
-    let recording = Recording::start(any(), whole());
+async fn a_terminal_is_drawn_resized_and_restored() {
+    let recording = Recording::start(any(), current_responses());
     let mut terminal = Terminal::start(recording.addr);
     for part in ["Problems", "Brokers", "10.0.0.12:1883", "meter-7", "Listeners"] {
         terminal.wait_shown(part).await;
@@ -338,12 +338,15 @@ async fn a_terminal_is_drawn_resized_and_given_back() {
     terminal.press("\rq");
     assert_eq!(terminal.end().await, "0", "{}", terminal.file("errors"));
     // A few seconds at most have passed.
-    assert!(recording.asked("/api/v1/status") <= 8 && recording.asked("/api/v1/problems") <= 4);
+    assert!(
+        recording.request_count("/api/v1/status") <= 8
+            && recording.request_count("/api/v1/problems") <= 4
+    );
 }
 
 #[tokio::test]
-async fn a_signal_or_a_lost_connection_ends_it_in_order() {
-    let recording = Recording::start(any(), whole());
+async fn a_signal_or_a_lost_terminal_ends_top_cleanly() {
+    let recording = Recording::start(any(), current_responses());
     let mut terminal = Terminal::start(recording.addr);
     terminal.wait_shown("meter-7").await;
     kill_process(terminal.pid(), Signal::TERM).unwrap();
@@ -357,11 +360,11 @@ async fn a_signal_or_a_lost_connection_ends_it_in_order() {
 }
 
 #[tokio::test]
-async fn an_instance_that_is_away_is_asked_again() {
+async fn an_unreachable_instance_is_queried_again() {
     let addr = crate::running::free_port();
     let mut terminal = Terminal::start(addr);
     terminal.wait_shown("NO ANSWER, trying again").await;
-    let _recording = Recording::start(addr, whole());
+    let _recording = Recording::start(addr, current_responses());
     terminal.wait_shown("lb-1 ready").await;
     terminal.press("q");
     assert_eq!(terminal.end().await, "0");

@@ -5,7 +5,8 @@ use regex_lite::Regex;
 use serde_json::{Map, Value};
 
 /// Annotations, which do not affect validity.
-const REMARKS: [&str; 6] = ["$schema", "title", "description", "default", "definitions", "paths"];
+const ANNOTATIONS: [&str; 6] =
+    ["$schema", "title", "description", "default", "definitions", "paths"];
 
 pub(crate) struct Schema {
     pub(crate) root: Value,
@@ -15,9 +16,9 @@ pub(crate) struct Schema {
 
 /// An error and its location, such as `listeners[0].tls.cert`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct SchemaFault {
     pub(crate) path: String,
-    pub(crate) what: String,
+    pub(crate) message: String,
 }
 
 impl Schema {
@@ -38,17 +39,17 @@ impl Schema {
     }
 
     /// All errors of a value according to a part of the schema.
-    pub(crate) fn faults(&self, schema: &Value, value: &Value) -> Vec<Fault> {
+    pub(crate) fn faults(&self, schema: &Value, value: &Value) -> Vec<SchemaFault> {
         let mut faults = Vec::new();
-        self.judge(schema, value, "", &mut faults);
+        self.validate(schema, value, "", &mut faults);
         faults
     }
 
-    fn judge(&self, schema: &Value, value: &Value, path: &str, faults: &mut Vec<Fault>) {
+    fn validate(&self, schema: &Value, value: &Value, path: &str, faults: &mut Vec<SchemaFault>) {
         let schema = self.resolve(schema);
         for (keyword, wanted) in schema.as_object().unwrap() {
             let good = match keyword.as_str() {
-                word if REMARKS.contains(&word) => true,
+                word if ANNOTATIONS.contains(&word) => true,
                 "type" => match wanted.as_array() {
                     Some(types) => types.iter().any(|kind| is_a(value, kind)),
                     None => is_a(value, wanted),
@@ -62,12 +63,12 @@ impl Schema {
                 }
                 "pattern" => value.as_str().is_none_or(|text| matches(wanted, text)),
                 "anyOf" => {
-                    let mut ways = wanted.as_array().unwrap().iter();
-                    ways.any(|way| self.faults(way, value).is_empty())
+                    let mut alternatives = wanted.as_array().unwrap().iter();
+                    alternatives.any(|alternative| self.faults(alternative, value).is_empty())
                 }
                 "items" => {
                     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
-                        self.judge(wanted, item, &format!("{path}[{index}]"), faults);
+                        self.validate(wanted, item, &format!("{path}[{index}]"), faults);
                     }
                     true
                 }
@@ -75,30 +76,30 @@ impl Schema {
                 other => panic!("{other} is not known to this validator"),
             };
             if !good {
-                faults.push(Fault {
+                faults.push(SchemaFault {
                     path: path.to_owned(),
-                    what: format!("{value} is not {keyword} {wanted}"),
+                    message: format!("{value} is not {keyword} {wanted}"),
                 });
             }
         }
         if let (Value::Object(schema), Value::Object(entries)) = (schema, value) {
-            self.judge_keys(schema, entries, path, faults);
+            self.validate_keys(schema, entries, path, faults);
         }
     }
 
-    fn judge_keys(
+    fn validate_keys(
         &self,
         schema: &Map<String, Value>,
         entries: &Map<String, Value>,
         path: &str,
-        faults: &mut Vec<Fault>,
+        faults: &mut Vec<SchemaFault>,
     ) {
         let inside = |key: &str| match path {
             "" => key.to_owned(),
             path => format!("{path}.{key}"),
         };
-        let mut fault = |key: &str, what: &str| {
-            faults.push(Fault { path: inside(key), what: what.to_owned() });
+        let mut fault = |key: &str, message: &str| {
+            faults.push(SchemaFault { path: inside(key), message: message.to_owned() });
         };
         let required = schema.get("required").and_then(Value::as_array);
         for key in required.into_iter().flatten().filter_map(Value::as_str) {
@@ -117,15 +118,19 @@ impl Schema {
         for (key, value) in entries {
             let described = properties.and_then(|properties| properties.get(key));
             match (described, schema.get("additionalProperties")) {
-                (Some(schema), _) => self.judge(schema, value, &inside(key), faults),
+                (Some(schema), _) => self.validate(schema, value, &inside(key), faults),
                 (None, Some(schema @ Value::Object(_))) => {
-                    self.judge(schema, value, &inside(key), faults);
+                    self.validate(schema, value, &inside(key), faults);
                 }
                 (None, Some(Value::Bool(false))) => {
-                    faults.push(Fault { path: inside(key), what: "unknown key".to_owned() });
+                    faults
+                        .push(SchemaFault { path: inside(key), message: "unknown key".to_owned() });
                 }
                 (None, _) if is_closed => {
-                    faults.push(Fault { path: inside(key), what: "not described".to_owned() });
+                    faults.push(SchemaFault {
+                        path: inside(key),
+                        message: "not described".to_owned(),
+                    });
                 }
                 (None, _) => {}
             }

@@ -2,10 +2,10 @@
 
 use crate::rig::Rig;
 use crate::support::brokers::Broker;
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
-use crate::support::websocket::{Answer, Gateway};
+use crate::support::websocket::{Gateway, UpgradeReply};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,16 +25,16 @@ fn listener(more: &str) -> String {
 const WSS: &str = "[[listeners]]\nname = \"wss\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"\n\
                    tls = { cert = \"server.crt\", key = \"server.key\" }\n";
 
-fn door(rig: &Rig) -> Door {
-    Door::plain(rig.addr("ws")).websocket("/mqtt", &[])
+fn dialer(rig: &Rig) -> Dialer {
+    Dialer::plain(rig.addr("ws")).websocket("/mqtt", &[])
 }
 
-async fn ask(addr: SocketAddr, request: &[u8]) -> Vec<u8> {
+async fn send_and_read(addr: SocketAddr, request: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(request).await.unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.unwrap();
-    answer
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    response
 }
 
 const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -53,12 +53,12 @@ async fn messages_pass_over_both_transports_with_and_without_tls() {
     for (endpoint, pool) in [(broker.addr(), ""), (gateway.addr(), "transport = \"ws\"")] {
         let rig = Rig::start_with(&[endpoint], "", pool, &(listener("") + WSS));
         rig.wait_eligible(1).await;
-        let sealed = Door::tls(rig.addr("wss"), "localhost", rig.authority.client_config());
-        let doors = [door(&rig), sealed.websocket("/mqtt", &[]), rig.plain()];
-        for (place, door) in doors.iter().enumerate() {
+        let secured = Dialer::tls(rig.addr("wss"), "localhost", rig.authority.client_config());
+        let dialers = [dialer(&rig), secured.websocket("/mqtt", &[]), rig.plain()];
+        for (index, dialer) in dialers.iter().enumerate() {
             for version in [Version::V311, Version::V5] {
-                let connect = Connect::new(version, &format!("ws-{place}"));
-                let mut client = Client::connect(door, &connect).await.unwrap();
+                let connect = Connect::new(version, &format!("ws-{index}"));
+                let mut client = Client::connect(dialer, &connect).await.unwrap();
                 for (qos, length) in [(0, 0), (1, 100), (2, 1_000_000)] {
                     let payload = vec![b'x'; length];
                     client.subscribe("a/b", qos).await.unwrap();
@@ -85,26 +85,26 @@ async fn a_connect_comes_in_as_many_pieces_as_the_client_likes() {
         let mut stream = TcpStream::connect(rig.addr("ws")).await.unwrap();
         // An empty first frame, a ping in the middle, and a second packet in the last frame.
         let (first, second) = connect.split_at(split);
-        let said = [
+        let request = [
             REQUEST.as_bytes(),
             &frame(0x02, first),
             &frame(0x89, b"hi"),
             &frame(0x80, &[second, &[0xc0, 0]].concat()),
         ];
-        stream.write_all(&said.concat()).await.unwrap();
+        stream.write_all(&request.concat()).await.unwrap();
         let expected = b"\x8a\x02hi\x82\x04\x20\x02\0\0\x82\x02\xd0\0";
-        let mut answer = Vec::new();
-        while !answer.ends_with(expected) {
-            assert!(stream.read_buf(&mut answer).await.unwrap() > 0, "{answer:02x?}");
+        let mut response = Vec::new();
+        while !response.ends_with(expected) {
+            assert!(stream.read_buf(&mut response).await.unwrap() > 0, "{response:02x?}");
         }
-        assert!(answer.starts_with(b"HTTP/1.1 101 "));
-        let heard = broker.wait_received(before, connect.len() + 2).await;
-        assert_eq!(heard, [&connect[..], &[0xc0, 0]].concat(), "{split}");
+        assert!(response.starts_with(b"HTTP/1.1 101 "));
+        let received = broker.wait_received(before, connect.len() + 2).await;
+        assert_eq!(received, [&connect[..], &[0xc0, 0]].concat(), "{split}");
     }
 }
 
 #[tokio::test]
-async fn who_is_refused_hears_why_and_is_counted() {
+async fn a_refused_upgrade_gets_its_status_and_is_counted() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "ws = { origins = [\"https://app.example\"], headers_bytes_max = 512, health_path = \"/healthz\" }";
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(more));
@@ -121,31 +121,31 @@ async fn who_is_refused_hears_why_and_is_counted() {
         ("Host: a", &long, "431", "too_large"),
         ("Protocol: mqtt", "Protocol: chat", "400", "protocol"),
     ] {
-        let answer = ask(addr, REQUEST.replacen(from, to, 1).as_bytes()).await;
-        let answer = String::from_utf8(answer).unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
+        let response = send_and_read(addr, REQUEST.replacen(from, to, 1).as_bytes()).await;
+        let response = String::from_utf8(response).unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
         let sample = format!(
             "tidegate_websocket_upgrades_refused_total{{listener=\"ws\",reason=\"{label}\"}}"
         );
         rig.wait_metric(&sample, |count| count >= 1.0).await;
     }
     rig.wait_closed("ws", "upgrade_refused", 7.0).await;
-    let health = ask(addr, b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let health = send_and_read(addr, b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(health.starts_with(b"HTTP/1.1 200 OK\r\n"));
     rig.wait_closed("ws", "health_check", 1.0).await;
     // MQTT without a WebSocket, and unexpected PROXY headers.
-    for stranger in [
+    for bytes in [
         Connect::new(Version::V311, "a").bytes(),
         b"PROXY TCP4 ".to_vec(),
         b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0".to_vec(),
     ] {
-        assert_eq!(ask(addr, &stranger).await, b"");
+        assert_eq!(send_and_read(addr, &bytes).await, b"");
     }
     assert_eq!(broker.accepted(), before, "no broker hears of them");
 }
 
 #[tokio::test]
-async fn the_broker_hears_the_clients_own_request_and_who_it_is() {
+async fn the_broker_receives_the_clients_own_request_and_address() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let gateway = Gateway::start(broker.addr()).await.unwrap();
     let pool = "transport = \"ws\"\nws = { headers = [\"cookie\"] }";
@@ -158,8 +158,8 @@ async fn the_broker_hears_the_clients_own_request_and_who_it_is() {
         ("X-Forwarded-For", "6.6.6.6, 192.0.2.7, 127.0.0.1"),
     ]
     .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let door = Door::plain(rig.addr("ws")).websocket("/mqtt?token=1", &headers);
-    let client = Client::connect(&door, &Connect::new(Version::V311, "a")).await.unwrap();
+    let dialer = Dialer::plain(rig.addr("ws")).websocket("/mqtt?token=1", &headers);
+    let client = Client::connect(&dialer, &Connect::new(Version::V311, "a")).await.unwrap();
     let requests = gateway.requests();
     let request = requests.last().unwrap();
     assert_eq!(request.uri().to_string(), "/mqtt?token=1");
@@ -170,13 +170,13 @@ async fn the_broker_hears_the_clients_own_request_and_who_it_is() {
         ("x-forwarded-proto", Some("http")),
         ("sec-websocket-protocol", Some("mqtt")),
     ] {
-        let heard = request.headers().get(name).map(|value| value.to_str().unwrap());
-        assert_eq!(heard, value, "{name}");
+        let received = request.headers().get(name).map(|value| value.to_str().unwrap());
+        assert_eq!(received, value, "{name}");
     }
     let (_, clients) = rig.get("/api/v1/clients/a").await;
     assert!(clients.contains("192.0.2.7"), "{clients}");
     // The limit applies to the client's address, not to the balancer's.
-    assert!(Client::connect(&door, &Connect::new(Version::V311, "b")).await.is_err());
+    assert!(Client::connect(&dialer, &Connect::new(Version::V311, "b")).await.is_err());
     rig.wait_closed("ws", "address_limit", 1.0).await;
     client.disconnect().await.unwrap();
 }
@@ -184,23 +184,23 @@ async fn the_broker_hears_the_clients_own_request_and_who_it_is() {
 #[tokio::test]
 async fn a_broker_that_opens_no_websocket_costs_a_client_nothing_but_time() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    for answer in [Answer::Status(429), Answer::Status(404), Answer::Close] {
+    for response in [UpgradeReply::Status(429), UpgradeReply::Status(404), UpgradeReply::Close] {
         let full = Gateway::start(broker.addr()).await.unwrap();
         let good = Gateway::start(broker.addr()).await.unwrap();
-        full.set(answer);
+        full.set(response);
         let pool = "transport = \"ws\"";
         let rig = Rig::start_with(&[full.addr(), good.addr()], "", pool, &listener(""));
         rig.wait_eligible(2).await;
         for number in 0..4 {
             let connect = Connect::new(Version::V311, &format!("c{number}"));
-            Client::connect(&door(&rig), &connect).await.unwrap();
+            Client::connect(&dialer(&rig), &connect).await.unwrap();
         }
-        assert_eq!(good.requests().len(), 4, "{answer:?}");
+        assert_eq!(good.requests().len(), 4, "{response:?}");
     }
 }
 
 #[tokio::test]
-async fn a_drained_client_hears_a_goodbye_of_both_protocols() {
+async fn a_drained_client_receives_a_goodbye_in_both_protocols() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start_with(
         &[broker.addr()],
@@ -213,25 +213,25 @@ async fn a_drained_client_hears_a_goodbye_of_both_protocols() {
     for version in [Version::V311, Version::V5] {
         let mut stream = TcpStream::connect(rig.addr("ws")).await.unwrap();
         let connect = frame(0x82, &Connect::new(version, "a").bytes());
-        let said = [REQUEST.as_bytes(), &connect].concat();
-        stream.write_all(&said).await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.windows(2).any(|two| two == b"\x82\x04" || two == b"\x82\x05") {
-            stream.read_buf(&mut answer).await.unwrap();
+        let request = [REQUEST.as_bytes(), &connect].concat();
+        stream.write_all(&request).await.unwrap();
+        let mut response = Vec::new();
+        while !response.windows(2).any(|two| two == b"\x82\x04" || two == b"\x82\x05") {
+            stream.read_buf(&mut response).await.unwrap();
         }
         streams.push(stream);
     }
     rig.drain();
     let goodbyes = [&b"\x88\x02\x03\xf4"[..], b"\x82\x03\xe0\x01\x8b\x88\x02\x03\xf4"];
     for (mut stream, goodbye) in streams.into_iter().zip(goodbyes) {
-        let mut said = Vec::new();
-        stream.read_to_end(&mut said).await.unwrap();
-        assert!(said.ends_with(goodbye), "{said:02x?}");
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).await.unwrap();
+        assert!(received.ends_with(goodbye), "{received:02x?}");
     }
 }
 
 #[tokio::test]
-async fn a_quiet_client_is_asked_and_closed_when_it_is_silent() {
+async fn an_idle_client_is_pinged_and_closed_if_it_does_not_reply() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener("ping_interval = \"1s\""));
     rig.wait_eligible(1).await;
@@ -239,16 +239,16 @@ async fn a_quiet_client_is_asked_and_closed_when_it_is_silent() {
     let connect = frame(0x82, &Connect::new(Version::V311, "silent").bytes());
     silent.write_all(&[REQUEST.as_bytes(), &connect].concat()).await.unwrap();
     let mut answering =
-        Client::connect(&door(&rig), &Connect::new(Version::V311, "answers")).await.unwrap();
-    let mut said = Vec::new();
-    silent.read_to_end(&mut said).await.unwrap();
-    assert!(said.windows(2).any(|two| two == b"\x89\0"), "{said:02x?}");
+        Client::connect(&dialer(&rig), &Connect::new(Version::V311, "answers")).await.unwrap();
+    let mut received = Vec::new();
+    silent.read_to_end(&mut received).await.unwrap();
+    assert!(received.windows(2).any(|two| two == b"\x89\0"), "{received:02x?}");
     rig.wait_closed("ws", "client_error", 1.0).await;
     answering.ping().await.unwrap();
 }
 
 #[tokio::test]
-async fn what_breaks_the_protocol_ends_with_its_code() {
+async fn a_protocol_violation_ends_with_its_close_code() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "ws = { message_bytes_max = \"1KiB\" }";
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(more));
@@ -261,11 +261,11 @@ async fn what_breaks_the_protocol_ends_with_its_code() {
         (b"\x82\xfe\x04\x01\0\0\0\0".to_vec(), 1009),
     ] {
         for early in [&b""[..], &connect] {
-            let said = [REQUEST.as_bytes(), early, &bytes].concat();
-            let answer = ask(rig.addr("ws"), &said).await;
-            let close = answer.windows(4).find(|four| four[0] == 0x88);
-            let close = close.unwrap_or_else(|| panic!("{answer:02x?}"));
-            assert_eq!(close[2..], code.to_be_bytes(), "{answer:02x?}");
+            let request = [REQUEST.as_bytes(), early, &bytes].concat();
+            let response = send_and_read(rig.addr("ws"), &request).await;
+            let close = response.windows(4).find(|four| four[0] == 0x88);
+            let close = close.unwrap_or_else(|| panic!("{response:02x?}"));
+            assert_eq!(close[2..], code.to_be_bytes(), "{response:02x?}");
         }
     }
 }
@@ -273,36 +273,36 @@ async fn what_breaks_the_protocol_ends_with_its_code() {
 /// The client leaves closing TCP to the server, and some clients wait for it.
 #[tokio::test]
 async fn tcp_ends_with_the_closing_handshake_when_a_joined_client_breaks_the_protocol() {
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start_with(&[broker.addr()], "", "", &(listener("") + WSS));
     rig.wait_eligible(1).await;
     let config = rig.authority.client_config();
-    let sealed = Door::tls(rig.addr("wss"), "localhost", config);
+    let secured = Dialer::tls(rig.addr("wss"), "localhost", config);
     let connect = frame(0x82, &Connect::new(Version::V311, "a").bytes());
-    for door in [Door::plain(rig.addr("ws")), sealed] {
+    for dialer in [Dialer::plain(rig.addr("ws")), secured] {
         // Repeats, because the machine may stall. If the server waited for a timeout, every attempt would take that long.
         let mut ends = Vec::new();
-        while ends.iter().all(|end| *end >= PATIENCE) {
+        while ends.iter().all(|end| *end >= CLOSE_TIMEOUT) {
             assert!(ends.len() < 5, "{ends:?}");
-            let mut stream = door.open().await.unwrap();
-            let said = [REQUEST.as_bytes(), &connect].concat();
-            stream.write_all(&said).await.unwrap();
-            let mut heard = Vec::new();
-            while !heard.ends_with(b"\x82\x04\x20\x02\0\0") {
-                assert_ne!(stream.read_buf(&mut heard).await.unwrap(), 0);
+            let mut stream = dialer.open().await.unwrap();
+            let request = [REQUEST.as_bytes(), &connect].concat();
+            stream.write_all(&request).await.unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(b"\x82\x04\x20\x02\0\0") {
+                assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
             }
             let begun = Instant::now();
-            let said = [frame(0x81, b"text"), frame(0x88, b"\x03\xeb")];
-            stream.write_all(&said.concat()).await.unwrap();
-            stream.read_to_end(&mut heard).await.unwrap();
+            let frames = [frame(0x81, b"text"), frame(0x88, b"\x03\xeb")];
+            stream.write_all(&frames.concat()).await.unwrap();
+            stream.read_to_end(&mut received).await.unwrap();
             ends.push(begun.elapsed());
         }
     }
 }
 
 #[tokio::test]
-async fn what_is_no_mqtt_in_good_frames_ends_with_its_code() {
+async fn invalid_mqtt_in_valid_frames_ends_with_its_close_code() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "preface_bytes_max = \"64B\"\nmqtt = { limits = { topic_levels_max = 1 } }";
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(more));
@@ -316,10 +316,10 @@ async fn what_is_no_mqtt_in_good_frames_ends_with_its_code() {
         (b"\x10\x7f\0\x04MQTT\x04", 1009),
         (&deep, 1008),
     ] {
-        let said = [REQUEST.as_bytes(), &frame(0x82, bytes)].concat();
-        let answer = ask(rig.addr("ws"), &said).await;
+        let request = [REQUEST.as_bytes(), &frame(0x82, bytes)].concat();
+        let response = send_and_read(rig.addr("ws"), &request).await;
         let close = [&[0x88, 2][..], &code.to_be_bytes()].concat();
-        assert!(answer.ends_with(&close), "{answer:02x?} for {bytes:02x?}");
+        assert!(response.ends_with(&close), "{response:02x?} for {bytes:02x?}");
     }
 }
 
@@ -336,14 +336,14 @@ async fn an_empty_line_before_a_request_is_ignored() {
         stream.write_all(first).await.unwrap();
         tokio::task::yield_now().await;
         stream.write_all(second).await.unwrap();
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.unwrap();
-        assert!(answer.starts_with(b"HTTP/1.1 200 OK\r\n"), "{split}");
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.unwrap();
+        assert!(response.starts_with(b"HTTP/1.1 200 OK\r\n"), "{split}");
     }
 }
 
 #[tokio::test]
-async fn who_says_too_much_hears_why_while_it_still_speaks() {
+async fn an_oversized_message_gets_its_close_code_while_it_is_still_being_sent() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(""));
     rig.wait_eligible(1).await;
@@ -352,25 +352,25 @@ async fn who_says_too_much_hears_why_while_it_still_speaks() {
     let much = [&b"\x82\xff\0\0\0\0\x01\0\0\0\0\0\0\0"[..], &vec![0; 16 << 20]].concat();
     for early in [&b""[..], &connect] {
         let stream = TcpStream::connect(rig.addr("ws")).await.unwrap();
-        let (mut hears, mut speaks) = stream.into_split();
-        let said = [REQUEST.as_bytes(), early, &much].concat();
-        let speaking = async {
+        let (mut reader, mut writer) = stream.into_split();
+        let request = [REQUEST.as_bytes(), early, &much].concat();
+        let writing = async {
             // The server closes before everything is written.
-            speaks.write_all(&said).await.ok();
+            writer.write_all(&request).await.ok();
         };
-        let mut answer = Vec::new();
-        let hearing = async {
+        let mut response = Vec::new();
+        let reading = async {
             let is_why = |four: &[u8]| four[0] == 0x88 && four[2..] == 1009_u16.to_be_bytes();
-            while !answer.windows(4).any(is_why) {
-                assert_ne!(hears.read_buf(&mut answer).await.unwrap(), 0);
+            while !response.windows(4).any(is_why) {
+                assert_ne!(reader.read_buf(&mut response).await.unwrap(), 0);
             }
         };
-        tokio::join!(speaking, hearing);
+        tokio::join!(writing, reading);
     }
 }
 
 #[tokio::test]
-async fn who_sends_much_of_nothing_keeps_nobody_waiting() {
+async fn a_flood_of_empty_frames_does_not_block_other_clients() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(""));
     rig.wait_eligible(1).await;
@@ -384,14 +384,14 @@ async fn who_sends_much_of_nothing_keeps_nobody_waiting() {
         floods.spawn(async move { while stream.write_all(&nothing).await.is_ok() {} });
     }
     for version in [Version::V311, Version::V5] {
-        let client = Client::connect(&door(&rig), &Connect::new(version, "honest")).await;
+        let client = Client::connect(&dialer(&rig), &Connect::new(version, "honest")).await;
         client.unwrap();
     }
     floods.abort_all();
 }
 
 #[tokio::test]
-async fn a_client_that_is_one_too_many_behind_a_balancer_gets_an_answer() {
+async fn a_client_over_the_address_limit_behind_a_balancer_gets_status_429() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "max_connections_per_address = 1\ntrust_forwarded = { from = [\"127.0.0.1\"] }";
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener(more));
@@ -400,6 +400,6 @@ async fn a_client_that_is_one_too_many_behind_a_balancer_gets_an_answer() {
     let mut first = TcpStream::connect(rig.addr("ws")).await.unwrap();
     first.write_all(from("192.0.2.1").as_bytes()).await.unwrap();
     first.read_exact(&mut [0; 12]).await.unwrap();
-    let second = ask(rig.addr("ws"), from("192.0.2.1").as_bytes()).await;
+    let second = send_and_read(rig.addr("ws"), from("192.0.2.1").as_bytes()).await;
     assert!(second.starts_with(b"HTTP/1.1 429 "), "{}", String::from_utf8_lossy(&second));
 }

@@ -1,9 +1,9 @@
-//! Brokers that come first: those of the own zone, and those that are no backup.
+//! Preferred brokers: those in the instance's zone, and those that are not backups.
 
-use crate::rig::{Rig, ask, get};
-use crate::running::{Running, free_port};
+use crate::rig::{Rig, get, http_request};
+use crate::running::{RunningBinary, free_port};
 use crate::support::certs::Folder;
-use crate::support::client::{Client, Door};
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
@@ -23,11 +23,11 @@ fn parsed(body: &str) -> Value {
     serde_json::from_str(&body[start..=end]).unwrap()
 }
 
-async fn connect(door: &Door, ids: impl IntoIterator<Item = u32>) -> Vec<Client> {
+async fn connect(dialer: &Dialer, ids: impl IntoIterator<Item = u32>) -> Vec<Client> {
     let mut clients = Vec::new();
     for id in ids {
         let connect = Connect::new(Version::V5, &format!("client-{id}"));
-        clients.push(Client::connect(door, &connect).await.unwrap());
+        clients.push(Client::connect(dialer, &connect).await.unwrap());
     }
     clients
 }
@@ -105,8 +105,8 @@ zones = {{ networks = {{ a = ["127.0.74.0/24"], b = ["127.0.75.0/24"] }}, above 
         );
         folder.write("tidegate.toml", &text)
     };
-    let running = Running::start(&write(false, "b"));
-    // Until the instance is in this zone, and its second broker is up and a backup or not.
+    let running = RunningBinary::start(&write(false, "b"));
+    // Waits until the instance is in this zone, and its second broker is up with this value of `backup`.
     let wait_for = async |zone: &str, backup: bool| {
         let mut shown = String::new();
         for _ in 0..500 {
@@ -124,19 +124,19 @@ zones = {{ networks = {{ a = ["127.0.74.0/24"], b = ["127.0.75.0/24"] }}, above 
         panic!("after 10 s it is {shown}");
     };
     wait_for("b", false).await;
-    let door = Door::plain(mqtt);
-    let _near = connect(&door, 0..2).await;
+    let dialer = Dialer::plain(mqtt);
+    let _near = connect(&dialer, 0..2).await;
     wait::until("the broker in zone b", || second.open() >= 2).await;
 
     write(true, "a");
     running.signal(Signal::HUP);
     wait_for("a", true).await;
     let accepted = second.accepted();
-    let _others = connect(&door, 2..9).await;
+    let _others = connect(&dialer, 2..9).await;
     assert!(first.accepted() >= 7 && second.accepted() <= accepted + 1, "one may be a probe");
 }
 
-/// The connections and the texts of the two brokers of the pool `spare`.
+/// The connections, `why` and `backup` of the two brokers of the pool `spare`.
 async fn spare(rig: &Rig) -> [(u64, String, bool); 2] {
     let pools = json(rig, "/api/v1/pools/spare").await;
     [0, 1].map(|index| {
@@ -174,9 +174,9 @@ on_down_grace = "0s"
 "#
     );
     let rig = Rig::start_with(&[addr], "", "", &pool);
-    let door = Door::plain(rig.addr("spare"));
+    let dialer = Dialer::plain(rig.addr("spare"));
     wait_spare(&rig, |[first, backup]| first.1.is_empty() && backup.1.starts_with("backup")).await;
-    let clients = connect(&door, 0..4).await;
+    let clients = connect(&dialer, 0..4).await;
     let shown = spare(&rig).await;
     assert_eq!(
         shown.each_ref().map(|(count, _, is_backup)| (*count, *is_backup)),
@@ -185,18 +185,18 @@ on_down_grace = "0s"
 
     drop((clients, first));
     wait_spare(&rig, |[first, _]| first.0 == 0 && !first.1.is_empty()).await;
-    let clients = connect(&door, 4..8).await;
+    let clients = connect(&dialer, 4..8).await;
     assert_eq!(spare(&rig).await[1].0, 4);
 
     let first = broker(&addr.to_string()).await;
     wait_spare(&rig, |[first, _]| first.1.is_empty()).await;
-    let more = connect(&door, 8..10).await;
+    let more = connect(&dialer, 8..10).await;
     assert_eq!(spare(&rig).await.map(|(count, ..)| count), [2, 4], "they stay");
     assert_eq!(json(&rig, "/api/v1/pools/spare").await["level"]["connections"], 4);
-    let (status, said) = ask(rig.admin(), "POST", "/api/v1/pools/spare/level").await;
-    assert_eq!(status, 200, "{said}");
+    let (status, body) = http_request(rig.admin(), "POST", "/api/v1/pools/spare/level").await;
+    assert_eq!(status, 200, "{body}");
     wait::until("the backup is empty", || backup.open() == 0).await;
-    let back = connect(&door, 4..8).await;
+    let back = connect(&dialer, 4..8).await;
     assert_eq!(spare(&rig).await.map(|(count, ..)| count), [6, 0]);
     drop((clients, more, back, first));
 }

@@ -2,7 +2,7 @@
 //!
 //! They have no sessions, retained messages, wills or credentials. Acceptance scripts run tidegate with real brokers.
 
-use super::packet::{self, Packet, Published, Version, kind};
+use super::packet::{self, Packet, PublishPacket, Version, kind};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -87,19 +87,19 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a message to everybody who has subscribed to its topic.
-    async fn pass_on(&self, message: &Published) {
-        let mut passed = Vec::new();
+    /// Sends a message to all subscribers of its topic.
+    async fn forward(&self, message: &PublishPacket) {
+        let mut deliveries = Vec::new();
         for client in self.lock().connected.values() {
             let qos =
                 client.subscriptions.iter().filter(|(filter, _)| matches(filter, &message.topic));
             if let Some(granted) = qos.map(|(_, qos)| *qos).max() {
-                let Published { topic, payload, qos, .. } = message;
+                let PublishPacket { topic, payload, qos, .. } = message;
                 let packet = packet::publish(client.version, topic, payload, granted.min(*qos), 1);
-                passed.push((client.outbox.clone(), packet));
+                deliveries.push((client.outbox.clone(), packet));
             }
         }
-        for (outbox, packet) in passed {
+        for (outbox, packet) in deliveries {
             // The other client may have gone meanwhile.
             outbox.send(packet).await.ok();
         }
@@ -147,8 +147,8 @@ async fn serve(stream: TcpStream, clients: &Clients) -> io::Result<()> {
             if packet.kind() == kind::DISCONNECT {
                 break;
             }
-            if let Some(answer) = answer(&packet, version, number, clients).await? {
-                outbox.send(answer).await.ok();
+            if let Some(reply) = handle_packet(&packet, version, number, clients).await? {
+                outbox.send(reply).await.ok();
             }
         }
         Ok(())
@@ -161,7 +161,7 @@ async fn serve(stream: TcpStream, clients: &Clients) -> io::Result<()> {
     result
 }
 
-async fn answer(
+async fn handle_packet(
     packet: &Packet,
     version: Version,
     number: usize,
@@ -179,7 +179,7 @@ async fn answer(
         }
         kind::PUBLISH => {
             let message = packet.published(version)?;
-            clients.pass_on(&message).await;
+            clients.forward(&message).await;
             match message.qos {
                 0 => return Ok(None),
                 1 => packet::ack(kind::PUBACK, message.id),

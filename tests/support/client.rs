@@ -2,7 +2,7 @@
 //!
 //! It has no automatic keep-alive, reconnects or sessions. Every operation is limited by `wait::DEADLINE`.
 
-use super::packet::{self, Connect, Packet, Published, Version, kind};
+use super::packet::{self, Connect, Packet, PublishPacket, Version, kind};
 use super::wait::within;
 use super::websocket;
 use rustls::ClientConfig;
@@ -20,7 +20,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 #[derive(Clone)]
-pub struct Door {
+pub struct Dialer {
     addr: SocketAddr,
     local: Option<IpAddr>,
     tls: Option<(Arc<ClientConfig>, String)>,
@@ -29,7 +29,7 @@ pub struct Door {
     websocket: Option<(String, Vec<(String, String)>)>,
 }
 
-impl Door {
+impl Dialer {
     pub fn plain(addr: SocketAddr) -> Self {
         Self { addr, local: None, tls: None, nagle: false, websocket: None }
     }
@@ -68,8 +68,8 @@ impl Door {
         let Some((target, headers)) = &self.websocket else {
             return Ok(stream);
         };
-        let asking = websocket::upgrade(stream, self.addr, target, headers);
-        Ok(Box::new(Box::pin(asking).await?))
+        let upgrading = websocket::upgrade(stream, self.addr, target, headers);
+        Ok(Box::new(Box::pin(upgrading).await?))
     }
 
     async fn connect(&self) -> io::Result<Box<dyn Stream>> {
@@ -115,12 +115,12 @@ pub struct Client {
     stream: Box<dyn Stream>,
     version: Version,
     id: u16,
-    inbox: VecDeque<Published>,
+    inbox: VecDeque<PublishPacket>,
 }
 
 impl Client {
-    pub async fn connect(door: &Door, connect: &Connect) -> Result<Self, ConnectError> {
-        let mut stream = door.open().await?;
+    pub async fn connect(dialer: &Dialer, connect: &Connect) -> Result<Self, ConnectError> {
+        let mut stream = dialer.open().await?;
         stream.write_all(&connect.bytes()).await?;
         stream.flush().await?;
         match within("CONNACK", packet::read(&mut stream)).await? {
@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Returns the next message, acknowledged according to its QoS.
-    pub async fn receive(&mut self) -> io::Result<Published> {
+    pub async fn receive(&mut self) -> io::Result<PublishPacket> {
         loop {
             if let Some(message) = self.inbox.pop_front() {
                 return Ok(message);
@@ -180,10 +180,10 @@ impl Client {
 
     /// Waits until the peer closes, and returns the bytes received before. A reset also counts.
     pub async fn closed(&mut self) -> io::Result<Vec<u8>> {
-        let mut said = Vec::new();
-        match within("end of stream", self.stream.read_to_end(&mut said)).await {
+        let mut received = Vec::new();
+        match within("end of stream", self.stream.read_to_end(&mut received)).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
-            _ => Ok(said),
+            _ => Ok(received),
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) use hickory_proto::rr::RecordType;
 
 /// How queries for a name fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum InjectedFailure {
     NxDomain,
     /// NODATA: the name exists but has no such records.
     Empty,
@@ -55,7 +55,7 @@ pub(crate) enum Edns {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Service {
+pub(crate) struct SrvRecord {
     /// Lowest first.
     pub(crate) priority: u16,
     /// Share among records of the same priority.
@@ -84,8 +84,8 @@ struct Zone {
 #[derive(Default)]
 struct Entry {
     records: HashMap<RecordType, (u32, Vec<RData>)>,
-    failure: Option<Failure>,
-    failures: HashMap<RecordType, Failure>,
+    failure: Option<InjectedFailure>,
+    failures: HashMap<RecordType, InjectedFailure>,
     queries: usize,
 }
 
@@ -140,8 +140,8 @@ impl DnsServer {
     }
 
     /// Replaces the SRV records of a name and ends its failures. Skips hosts that are not valid DNS names.
-    pub(crate) fn set_srv(&self, name: &str, services: Vec<Service>, ttl: u32) {
-        let record = |service: Service| {
+    pub(crate) fn set_srv(&self, name: &str, services: Vec<SrvRecord>, ttl: u32) {
+        let record = |service: SrvRecord| {
             let mut host = Name::from_ascii(&service.host).ok()?;
             host.set_fqdn(true);
             Some(RData::SRV(SRV::new(service.priority, service.weight, service.port, host)))
@@ -149,12 +149,12 @@ impl DnsServer {
         self.set(name, RecordType::SRV, ttl, services.into_iter().filter_map(record).collect());
     }
 
-    pub(crate) fn fail(&self, name: &str, failure: Failure) {
+    pub(crate) fn fail(&self, name: &str, failure: InjectedFailure) {
         self.zone().entry(name).failure = Some(failure);
     }
 
     /// Makes queries for one type of a name fail.
-    pub(crate) fn fail_only(&self, name: &str, kind: RecordType, failure: Failure) {
+    pub(crate) fn fail_only(&self, name: &str, kind: RecordType, failure: InjectedFailure) {
         self.zone().entry(name).failures.insert(kind, failure);
     }
 
@@ -225,11 +225,17 @@ impl Zone {
         };
         entry.queries += 1;
         match entry.failure.or_else(|| entry.failures.get(&query.query_type()).copied()) {
-            Some(Failure::Silent) => return None,
-            Some(Failure::NxDomain) => response.metadata.response_code = ResponseCode::NXDomain,
-            Some(Failure::ServFail) => response.metadata.response_code = ResponseCode::ServFail,
-            Some(Failure::Refused) => response.metadata.response_code = ResponseCode::Refused,
-            Some(Failure::Empty) => {}
+            Some(InjectedFailure::Silent) => return None,
+            Some(InjectedFailure::NxDomain) => {
+                response.metadata.response_code = ResponseCode::NXDomain;
+            }
+            Some(InjectedFailure::ServFail) => {
+                response.metadata.response_code = ResponseCode::ServFail;
+            }
+            Some(InjectedFailure::Refused) => {
+                response.metadata.response_code = ResponseCode::Refused;
+            }
+            Some(InjectedFailure::Empty) => {}
             None => {
                 if let Some((ttl, records)) = entry.records.get(&query.query_type()) {
                     let record =

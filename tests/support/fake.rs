@@ -24,7 +24,7 @@ pub enum Script {
     /// Replies to the CONNECT with this code, and closes if it is not 0.
     Connack(u8),
     /// Replies to the CONNECT with these bytes and stays connected.
-    Answer(Vec<u8>),
+    Reply(Vec<u8>),
     /// A minimal broker: sends CONNACK 0, SUBACK, PUBACK and PINGRESP, and discards messages.
     Serve,
     /// Like [`Script::Serve`] if the CONNECT contains "free"; other clients get no reply. This is how an EMQX cluster behaves whose lock
@@ -189,21 +189,21 @@ impl Connection<'_> {
     async fn play(&mut self, script: &Script) -> io::Result<()> {
         match script {
             Script::Close => Ok(()),
-            Script::Mute => self.swallow().await,
+            Script::Mute => self.discard().await,
             Script::Echo => loop {
                 let fresh = self.receive().await?;
                 self.stream.write_all(&fresh).await?;
             },
             Script::CloseAfterConnect => self.connect().await.map(drop),
-            Script::Answer(bytes) => {
+            Script::Reply(bytes) => {
                 self.connect().await?;
                 self.stream.write_all(bytes).await?;
-                self.swallow().await
+                self.discard().await
             }
             Script::Connack(code) => {
                 let version = self.connect().await?;
                 self.stream.write_all(&packet::connack(version, *code)).await?;
-                if *code == 0 { self.swallow().await } else { Ok(()) }
+                if *code == 0 { self.discard().await } else { Ok(()) }
             }
             Script::ServeOne => {
                 let version = self.connect().await?;
@@ -220,7 +220,7 @@ impl Connection<'_> {
                 let is_free =
                     self.shared.lock().received[self.number].windows(4).any(|four| four == b"free");
                 if *script == Script::Locked && !is_free {
-                    return self.swallow().await;
+                    return self.discard().await;
                 }
                 self.stream.write_all(&packet::connack(version, 0)).await?;
                 self.serve(version).await
@@ -240,7 +240,7 @@ impl Connection<'_> {
         Ok(buffer)
     }
 
-    async fn swallow(&mut self) -> io::Result<()> {
+    async fn discard(&mut self) -> io::Result<()> {
         loop {
             self.receive().await?;
         }
@@ -277,7 +277,7 @@ impl Connection<'_> {
     async fn serve(&mut self, version: Version) -> io::Result<()> {
         loop {
             let packet = self.packet().await?;
-            let answer = match packet.kind() {
+            let reply = match packet.kind() {
                 kind::PINGREQ => packet::bare(kind::PINGRESP),
                 kind::SUBSCRIBE => packet::suback(version, packet.id()?, &[0]),
                 kind::PUBLISH => match packet.published(version)? {
@@ -289,7 +289,7 @@ impl Connection<'_> {
                 kind::DISCONNECT => return Ok(()),
                 _ => continue,
             };
-            self.stream.write_all(&answer).await?;
+            self.stream.write_all(&reply).await?;
         }
     }
 }

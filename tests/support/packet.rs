@@ -168,7 +168,7 @@ pub struct Packet {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishPacket {
     pub topic: String,
     pub payload: Vec<u8>,
     pub qos: u8,
@@ -224,7 +224,7 @@ impl Packet {
         Ok(subscriptions)
     }
 
-    pub fn published(&self, version: Version) -> io::Result<Published> {
+    pub fn published(&self, version: Version) -> io::Result<PublishPacket> {
         let topic_end = 2 + usize::from(u16_at(&self.body, 0)?);
         let topic =
             self.body.get(2..topic_end).ok_or_else(|| broken("short PUBLISH", &self.body))?;
@@ -239,7 +239,7 @@ impl Packet {
         }
         let payload =
             self.body.get(at..).ok_or_else(|| broken("short PUBLISH", &self.body))?.to_vec();
-        Ok(Published { topic: String::from_utf8_lossy(topic).into_owned(), payload, qos, id })
+        Ok(PublishPacket { topic: String::from_utf8_lossy(topic).into_owned(), payload, qos, id })
     }
 }
 

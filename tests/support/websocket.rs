@@ -28,23 +28,23 @@ pub async fn upgrade(
     for (name, value) in headers {
         request = request.with_header(name, value);
     }
-    let asked = within("a WebSocket", async {
-        let asked = tokio_tungstenite::client_async(request, stream).await;
-        asked.map_err(io::Error::other)
+    let handshake = within("a WebSocket", async {
+        let handshake = tokio_tungstenite::client_async(request, stream).await;
+        handshake.map_err(io::Error::other)
     });
-    let (socket, _) = asked.await?;
+    let (socket, _) = handshake.await?;
     let (near, far) = tokio::io::duplex(64 * 1024);
     // The task ends when either side closes.
-    TaskTracker::new().spawn(carry(socket, far));
+    TaskTracker::new().spawn(bridge(socket, far));
     Ok(near)
 }
 
 /// Copies data in both directions until one side closes.
-async fn carry<S: Stream>(
+async fn bridge<S: Stream>(
     mut socket: WebSocketStream<S>,
     mut inside: DuplexStream,
 ) -> io::Result<()> {
-    let mut said = vec![0; 32 * 1024];
+    let mut buffer = vec![0; 32 * 1024];
     loop {
         tokio::select! {
             message = socket.next() => match message {
@@ -52,10 +52,10 @@ async fn carry<S: Stream>(
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => return Ok(()),
             },
-            read = inside.read(&mut said) => {
+            read = inside.read(&mut buffer) => {
                 let sent = match read? {
                     0 => socket.close(None).await,
-                    length => socket.send(Message::binary(said[..length].to_vec())).await,
+                    length => socket.send(Message::binary(buffer[..length].to_vec())).await,
                 };
                 sent.map_err(io::Error::other)?;
             }
@@ -65,7 +65,7 @@ async fn carry<S: Stream>(
 
 /// How a [`Gateway`] replies to an upgrade request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum UpgradeReply {
     /// Opens the WebSocket.
     Open,
     /// Sends this status and closes.
@@ -82,7 +82,7 @@ pub struct Gateway {
 }
 
 struct Shared {
-    answer: Answer,
+    reply: UpgradeReply,
     requests: Vec<Request>,
 }
 
@@ -91,13 +91,14 @@ impl Gateway {
     pub async fn start(broker: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let addr = listener.local_addr()?;
-        let shared = Arc::new(Mutex::new(Shared { answer: Answer::Open, requests: Vec::new() }));
-        let heard = Arc::clone(&shared);
+        let shared =
+            Arc::new(Mutex::new(Shared { reply: UpgradeReply::Open, requests: Vec::new() }));
+        let task_shared = Arc::clone(&shared);
         let tasks = TaskTracker::new();
         let clients = tasks.clone();
         let accepting = tasks.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                clients.spawn(serve(stream, broker, Arc::clone(&heard)));
+                clients.spawn(serve(stream, broker, Arc::clone(&task_shared)));
             }
         });
         Ok(Self { addr, shared, accepting: accepting.abort_handle() })
@@ -107,9 +108,9 @@ impl Gateway {
         self.addr
     }
 
-    pub fn set(&self, answer: Answer) {
+    pub fn set(&self, reply: UpgradeReply) {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.answer = answer;
+        shared.reply = reply;
     }
 
     pub fn requests(&self) -> Vec<Request> {
@@ -129,18 +130,18 @@ async fn serve(
     broker: SocketAddr,
     shared: Arc<Mutex<Shared>>,
 ) -> io::Result<()> {
-    let answer = {
+    let reply = {
         let shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.answer
+        shared.reply
     };
-    if answer == Answer::Close {
+    if reply == UpgradeReply::Close {
         return Ok(());
     }
     #[expect(clippy::result_large_err, reason = "the signature is tungstenite's")]
-    let judge = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
+    let callback = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
         let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.requests.push(request.clone());
-        if let Answer::Status(status) = answer {
+        if let UpgradeReply::Status(status) = reply {
             let mut refusal = ErrorResponse::new(None);
             *refusal.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
             return Err(refusal);
@@ -150,12 +151,12 @@ async fn serve(
         Ok(response)
     };
     let socket =
-        tokio_tungstenite::accept_hdr_async(stream, judge).await.map_err(io::Error::other)?;
+        tokio_tungstenite::accept_hdr_async(stream, callback).await.map_err(io::Error::other)?;
     let mut inside = TcpStream::connect(broker).await?;
     inside.set_nodelay(true)?;
     let (mut near, far) = tokio::io::duplex(64 * 1024);
     let copying = async move { tokio::io::copy_bidirectional(&mut near, &mut inside).await };
-    let (carried, copied) = tokio::join!(carry(socket, far), copying);
+    let (bridged, copied) = tokio::join!(bridge(socket, far), copying);
     copied?;
-    carried
+    bridged
 }

@@ -1,30 +1,30 @@
-//! Rules by address, of which the first that matches decides, as `allow_file` and `deny_file`.
+//! Converts first-match access rules by address to `allow_file` and `deny_file`.
 
 use crate::AddressList;
-use crate::model::{Config, Listener};
-use crate::ranges::AddressSet;
-use crate::sources::Files;
+use crate::model::{DraftConfig, DraftListener};
+use crate::ranges::IpRangeSet;
+use crate::sources::FileAccess;
 use std::fmt::{self, Write as _};
 use tidegate_wire::network::Network;
 
-/// Most networks that are compared with each other.
+/// Maximum number of networks that are compared with each other.
 const NETWORKS_MAX: usize = 1_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Addresses {
+pub(crate) struct AddressMatch {
     pub(crate) networks: Vec<Network>,
     /// Files with an address or range in each line.
     pub(crate) files: Vec<String>,
-    /// All others.
+    /// Matches all addresses except the listed ones.
     pub(crate) is_negated: bool,
 }
 
-impl Addresses {
+impl AddressMatch {
     pub(crate) fn everyone() -> Self {
         Self { is_negated: true, ..Self::default() }
     }
 
-    /// The others, if `is_negated`.
+    /// The complement if `is_negated`, otherwise a copy.
     pub(crate) fn negated_if(&self, is_negated: bool) -> Self {
         Self { is_negated: self.is_negated != is_negated, ..self.clone() }
     }
@@ -33,7 +33,7 @@ impl Addresses {
         self.is_negated && self.networks.is_empty() && self.files.is_empty()
     }
 
-    /// The file, if there is nothing else.
+    /// The file, if it is the only entry.
     fn only_file(&self) -> Option<&str> {
         match (&*self.files, &*self.networks) {
             ([file], []) => Some(file),
@@ -41,12 +41,12 @@ impl Addresses {
         }
     }
 
-    pub(crate) fn texts(&self, files: &dyn Files) -> Result<Vec<String>, String> {
-        Ok(self.set(files)?.networks().iter().map(ToString::to_string).collect())
+    pub(crate) fn texts(&self, files: &dyn FileAccess) -> Result<Vec<String>, String> {
+        Ok(self.to_set(files)?.networks().iter().map(ToString::to_string).collect())
     }
 
     /// Reads the files. The error names the one that cannot be read.
-    fn set(&self, files: &dyn Files) -> Result<AddressSet, String> {
+    fn to_set(&self, files: &dyn FileAccess) -> Result<IpRangeSet, String> {
         let mut networks = self.networks.clone();
         for file in &self.files {
             let text = files.read(file).map_err(|why| format!("{file}: {why}"))?;
@@ -55,12 +55,12 @@ impl Addresses {
                 return Err(format!("{file}: more than {NETWORKS_MAX} networks"));
             }
         }
-        let set = AddressSet::new(networks);
-        Ok(if self.is_negated { AddressSet::all().without(&set) } else { set })
+        let set = IpRangeSet::new(networks);
+        Ok(if self.is_negated { IpRangeSet::all().without(&set) } else { set })
     }
 }
 
-impl fmt::Display for Addresses {
+impl fmt::Display for AddressMatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let networks = self.networks.iter().map(ToString::to_string);
         let all: Vec<_> = networks.chain(self.files.iter().cloned()).collect();
@@ -72,19 +72,22 @@ impl fmt::Display for Addresses {
     }
 }
 
-/// The addresses that are in all of these. The error names a file that cannot be read.
-pub(crate) fn common(all: &[Addresses], files: &dyn Files) -> Result<Addresses, String> {
+/// The addresses that all of them match. The error names a file that cannot be read.
+pub(crate) fn intersection(
+    all: &[AddressMatch],
+    files: &dyn FileAccess,
+) -> Result<AddressMatch, String> {
     match all {
-        [] => return Ok(Addresses::everyone()),
+        [] => return Ok(AddressMatch::everyone()),
         [one] => return Ok(one.clone()),
         _ => {}
     }
-    let mut outside = AddressSet::default();
+    let mut outside = IpRangeSet::default();
     for addresses in all {
-        outside = outside.with(&addresses.negated_if(true).set(files)?);
+        outside = outside.with(&addresses.negated_if(true).to_set(files)?);
     }
-    let networks = AddressSet::all().without(&outside).networks();
-    Ok(Addresses { networks, ..Addresses::default() })
+    let networks = IpRangeSet::all().without(&outside).networks();
+    Ok(AddressMatch { networks, ..AddressMatch::default() })
 }
 
 /// The address at the beginning of a line, if it is not a comment.
@@ -94,32 +97,37 @@ pub(crate) fn network_of_line(line: &str) -> Option<Network> {
 
 /// Whether the clients of a rule are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AccessVerdict {
     Accept,
     Refuse,
     /// Served, and not counted by the limits for each address.
     Exempt,
 }
 
-/// Rules in their order. Clients that none of them matches are served.
-pub(crate) type Rules = Vec<(Verdict, Addresses)>;
+/// Rules in order of evaluation. A client that matches none is served.
+pub(crate) type AccessRules = Vec<(AccessVerdict, AddressMatch)>;
 
-/// What the two keys are set to.
+/// The values of `allow_file` and `deny_file`.
 #[derive(Default)]
-struct Lists {
-    allow: Option<List>,
-    deny: Option<List>,
+struct AccessFiles {
+    allow: Option<AccessFile>,
+    deny: Option<AccessFile>,
 }
 
-enum List {
+enum AccessFile {
     File(String),
     New(Vec<Network>),
 }
 
 /// Sets `allow_file` and `deny_file`. `base` names the files that have to be written.
 ///
-/// Addresses in `allow_file` are exempt from limits by address. So it is only used where there are none, or where the source exempts them, too.
-pub(crate) fn apply(rules: &Rules, base: &str, listener: &mut Listener, config: &mut Config<'_>) {
+/// Addresses in `allow_file` are exempt from per-address limits, so it is only used without such limits, or if the source exempts them too.
+pub(crate) fn apply(
+    rules: &AccessRules,
+    base: &str,
+    listener: &mut DraftListener,
+    config: &mut DraftConfig<'_>,
+) {
     if rules.is_empty() {
         return;
     }
@@ -129,41 +137,41 @@ pub(crate) fn apply(rules: &Rules, base: &str, listener: &mut Listener, config: 
     if !has_limits {
         // There is nothing to exempt them from.
         for (verdict, _) in &mut rules {
-            if *verdict == Verdict::Exempt {
-                *verdict = Verdict::Accept;
+            if *verdict == AccessVerdict::Exempt {
+                *verdict = AccessVerdict::Accept;
             }
         }
     }
     let lists = match convert(&rules, has_limits, config.sources.files()) {
         Ok(lists) => lists,
         Err(why) => {
-            // Without the key, clients would get in that are refused today.
+            // Without the key, tidegate would accept clients that the source refuses.
             listener.settings.set("deny_file", format!("{base}.deny.cidr"));
             let text = format!("write the addresses that are refused into {base}.deny.cidr; {why}");
-            listener.notes.todo(listener.place, "rules by address", text);
+            listener.notes.todo(listener.pos, "rules by address", text);
             return;
         }
     };
     for (verb, list) in [("allow", lists.allow), ("deny", lists.deny)] {
         let path = list.map(|list| match list {
-            List::File(path) => path,
-            List::New(networks) => {
-                new_list(config, &format!("{base}.{verb}.cidr"), text(&networks, &rules))
+            AccessFile::File(path) => path,
+            AccessFile::New(networks) => {
+                new_list(config, &format!("{base}.{verb}.cidr"), file_text(&networks, &rules))
             }
         });
         listener.settings.set_some(&format!("{verb}_file"), path);
     }
 }
 
-/// The lines of a file. One that has to name everyone else begins with the rules that it stands for.
-fn text(networks: &[Network], rules: &Rules) -> String {
+/// The content of a list file. A file that lists a complement begins with the original rules as a comment.
+fn file_text(networks: &[Network], rules: &AccessRules) -> String {
     let is_inverted = networks.len()
         > rules.iter().map(|(_, addresses)| addresses.networks.len()).sum::<usize>() + 2;
     let mut text = String::new();
     if is_inverted {
         text.push_str("# In this order:\n");
         for (verdict, addresses) in rules {
-            let verb = if *verdict == Verdict::Refuse { "refuse" } else { "serve" };
+            let verb = if *verdict == AccessVerdict::Refuse { "refuse" } else { "serve" };
             writeln!(text, "#   {verb} {addresses}").expect("a string takes every write");
         }
     }
@@ -171,9 +179,9 @@ fn text(networks: &[Network], rules: &Rules) -> String {
     text
 }
 
-/// The name of a file with this text. Listeners of the same source share it, but never a list of those who get in with one of those who do
-/// not: who adds an address to it has one of them in mind.
-fn new_list(config: &mut Config<'_>, name: &str, text: String) -> String {
+/// Returns the name of a file with this text. Listeners of the same source share it. An allow list and a deny list never share a file,
+/// because an operator who adds an address means only one of them.
+fn new_list(config: &mut DraftConfig<'_>, name: &str, text: String) -> String {
     let name: String = name
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' })
@@ -193,101 +201,115 @@ fn new_list(config: &mut Config<'_>, name: &str, text: String) -> String {
     free
 }
 
-fn convert(rules: &Rules, has_limits: bool, files: &dyn Files) -> Result<Lists, String> {
-    if let [(Verdict::Refuse, denied)] = &**rules
+fn convert(
+    rules: &AccessRules,
+    has_limits: bool,
+    files: &dyn FileAccess,
+) -> Result<AccessFiles, String> {
+    if let [(AccessVerdict::Refuse, denied)] = &**rules
         && denied.is_negated
         && !has_limits
         && let Some(file) = denied.only_file()
     {
-        let allow = Some(List::File(file.to_owned()));
-        return Ok(Lists { allow, deny: Some(List::New(AddressSet::all().networks())) });
+        let allow = Some(AccessFile::File(file.to_owned()));
+        return Ok(AccessFiles {
+            allow,
+            deny: Some(AccessFile::New(IpRangeSet::all().networks())),
+        });
     }
-    // Those who are served stand before those who are refused, as allow_file comes before deny_file.
-    let served = rules.iter().take_while(|(verdict, _)| *verdict != Verdict::Refuse).count();
+    // The simple case: accepting rules precede refusing ones, as allow_file precedes deny_file.
+    let served = rules.iter().take_while(|(verdict, _)| *verdict != AccessVerdict::Refuse).count();
     let (served, refused) = rules.split_at(served);
-    let is_list = |addresses: &Addresses| !addresses.is_negated || addresses.is_everyone();
-    let is_plain = refused.iter().all(|(verdict, a)| *verdict == Verdict::Refuse && is_list(a))
-        && served.iter().all(|(verdict, _)| *verdict == Verdict::Exempt || !has_limits);
+    let is_list = |addresses: &AddressMatch| !addresses.is_negated || addresses.is_everyone();
+    let is_plain =
+        refused.iter().all(|(verdict, a)| *verdict == AccessVerdict::Refuse && is_list(a))
+            && served.iter().all(|(verdict, _)| *verdict == AccessVerdict::Exempt || !has_limits);
     if is_plain && (!refused.is_empty() || has_limits) {
-        return Ok(Lists { allow: list(served, files)?, deny: list(refused, files)? });
+        return Ok(AccessFiles { allow: list(served, files)?, deny: list(refused, files)? });
     }
     if let Some(lists) = exempt_last(rules, files)? {
         return Ok(lists);
     }
-    let mut undecided = AddressSet::all();
-    let mut denied = AddressSet::default();
-    let mut exempt = AddressSet::default();
+    let mut undecided = IpRangeSet::all();
+    let mut denied = IpRangeSet::default();
+    let mut exempt = IpRangeSet::default();
     for (verdict, addresses) in rules {
-        let matched = addresses.set(files)?;
-        // What is left of them after the rules before.
-        let decided = matched.without(&AddressSet::all().without(&undecided));
+        let matched = addresses.to_set(files)?;
+        // The addresses that no earlier rule has matched.
+        let decided = matched.without(&IpRangeSet::all().without(&undecided));
         match verdict {
-            Verdict::Accept => {}
-            Verdict::Refuse => denied = denied.with(&decided),
-            Verdict::Exempt => exempt = exempt.with(&decided),
+            AccessVerdict::Accept => {}
+            AccessVerdict::Refuse => denied = denied.with(&decided),
+            AccessVerdict::Exempt => exempt = exempt.with(&decided),
         }
         undecided = undecided.without(&matched);
     }
-    let new = |set: &AddressSet| (!set.is_empty()).then(|| List::New(set.networks()));
+    let new = |set: &IpRangeSet| (!set.is_empty()).then(|| AccessFile::New(set.networks()));
     if denied.is_empty() || !exempt.is_empty() {
-        return Ok(Lists { allow: new(&exempt), deny: new(&denied) });
+        return Ok(AccessFiles { allow: new(&exempt), deny: new(&denied) });
     }
     let refused = denied.networks();
-    let served = AddressSet::all().without(&denied).networks();
+    let served = IpRangeSet::all().without(&denied).networks();
     if has_limits || refused.len() <= served.len() || served.is_empty() {
-        return Ok(Lists { allow: None, deny: Some(List::New(refused)) });
+        return Ok(AccessFiles { allow: None, deny: Some(AccessFile::New(refused)) });
     }
-    let everyone = AddressSet::all().networks();
-    Ok(Lists { allow: Some(List::New(served)), deny: Some(List::New(everyone)) })
+    let everyone = IpRangeSet::all().networks();
+    Ok(AccessFiles { allow: Some(AccessFile::New(served)), deny: Some(AccessFile::New(everyone)) })
 }
 
-/// Lists for rules that first refuse and then exempt: `allow_file` must not have those who are refused.
-fn exempt_last(rules: &Rules, files: &dyn Files) -> Result<Option<Lists>, String> {
-    let refused = rules.iter().take_while(|(verdict, _)| *verdict == Verdict::Refuse).count();
+/// Lists for rules that first refuse and then exempt: `allow_file` must not contain the refused addresses.
+fn exempt_last(rules: &AccessRules, files: &dyn FileAccess) -> Result<Option<AccessFiles>, String> {
+    let refused = rules.iter().take_while(|(verdict, _)| *verdict == AccessVerdict::Refuse).count();
     let (refused, exempt) = rules.split_at(refused);
-    let is_plain = exempt.iter().all(|(verdict, _)| *verdict == Verdict::Exempt)
+    let is_plain = exempt.iter().all(|(verdict, _)| *verdict == AccessVerdict::Exempt)
         && refused.iter().all(|(_, addresses)| !addresses.is_negated);
     if !is_plain || refused.is_empty() || exempt.is_empty() {
         return Ok(None);
     }
     let allowed = union(exempt, files)?.without(&union(refused, files)?);
-    let allow = (!allowed.is_empty()).then(|| List::New(allowed.networks()));
-    Ok(Some(Lists { allow, deny: list(refused, files)? }))
+    let allow = (!allowed.is_empty()).then(|| AccessFile::New(allowed.networks()));
+    Ok(Some(AccessFiles { allow, deny: list(refused, files)? }))
 }
 
-fn union(rules: &[(Verdict, Addresses)], files: &dyn Files) -> Result<AddressSet, String> {
-    rules
-        .iter()
-        .try_fold(AddressSet::default(), |all, (_, addresses)| Ok(all.with(&addresses.set(files)?)))
+fn union(
+    rules: &[(AccessVerdict, AddressMatch)],
+    files: &dyn FileAccess,
+) -> Result<IpRangeSet, String> {
+    rules.iter().try_fold(IpRangeSet::default(), |all, (_, addresses)| {
+        Ok(all.with(&addresses.to_set(files)?))
+    })
 }
 
-/// One list of several rules. A file of the operator stays in use, so that its changes have effect.
-fn list(rules: &[(Verdict, Addresses)], files: &dyn Files) -> Result<Option<List>, String> {
+/// Merges rules into one list. A single file of the operator stays in use, so that later changes to it take effect.
+fn list(
+    rules: &[(AccessVerdict, AddressMatch)],
+    files: &dyn FileAccess,
+) -> Result<Option<AccessFile>, String> {
     if let [(_, addresses)] = rules
         && !addresses.is_negated
         && let Some(file) = addresses.only_file()
     {
-        return Ok(Some(List::File(file.to_owned())));
+        return Ok(Some(AccessFile::File(file.to_owned())));
     }
     let all = union(rules, files)?;
-    Ok((!all.is_empty()).then(|| List::New(all.networks())))
+    Ok((!all.is_empty()).then(|| AccessFile::New(all.networks())))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sources::tests::Folder;
+    use crate::sources::tests::FakeFolder;
 
-    fn rules(text: &str) -> Rules {
+    fn rules(text: &str) -> AccessRules {
         let rule = |rule: &str| {
             let (verdict, addresses) = rule.split_once(' ').unwrap();
             let verdict = match verdict {
-                "allow" => Verdict::Accept,
-                "exempt" => Verdict::Exempt,
-                _ => Verdict::Refuse,
+                "allow" => AccessVerdict::Accept,
+                "exempt" => AccessVerdict::Exempt,
+                _ => AccessVerdict::Refuse,
             };
             let is_negated = addresses.starts_with('!') || addresses == "all";
-            let mut found = Addresses { is_negated, ..Addresses::default() };
+            let mut found = AddressMatch { is_negated, ..AddressMatch::default() };
             for address in
                 addresses.trim_start_matches('!').split(' ').filter(|word| *word != "all")
             {
@@ -303,15 +325,15 @@ mod tests {
 
     #[test]
     fn the_first_rule_that_matches_decides() {
-        let show = |list: Option<List>| match list {
+        let show = |list: Option<AccessFile>| match list {
             None => "-".to_owned(),
-            Some(List::File(path)) => format!("file {path}"),
-            Some(List::New(networks)) => {
+            Some(AccessFile::File(path)) => format!("file {path}"),
+            Some(AccessFile::New(networks)) => {
                 networks.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
             }
         };
         let everyone = "0.0.0.0/0 ::/0";
-        let files = Folder(&[("office", "10.0.0.0/8 # ours\n\n")]);
+        let files = FakeFolder(&[("office", "10.0.0.0/8 # ours\n\n")]);
         for (text, has_limits, allow, deny) in [
             ("deny 10.1.2.3", false, "-", "10.1.2.3"),
             ("deny blocked", false, "-", "file blocked"),

@@ -1,10 +1,10 @@
 //! TLS settings that HAProxy and NGINX have in common: versions, cipher suites, groups.
 
-use crate::note::{Notes, Place};
-use crate::value::{Table, Value};
+use crate::note::{ImportNotes, SourcePos};
+use crate::value::{TomlTable, TomlValue};
 
 /// Cipher suites that tidegate has for TLS 1.2, by their names in OpenSSL.
-const OF_12: [&str; 6] = [
+const TLS12_SUITES: [&str; 6] = [
     "ECDHE-ECDSA-AES128-GCM-SHA256",
     "ECDHE-ECDSA-AES256-GCM-SHA384",
     "ECDHE-ECDSA-CHACHA20-POLY1305",
@@ -14,10 +14,10 @@ const OF_12: [&str; 6] = [
 ];
 
 /// The same for TLS 1.3.
-const OF_13: [&str; 3] =
+const TLS13_SUITES: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
-/// Groups of the key exchange by the names that OpenSSL knows, and by those of tidegate.
+/// Key exchange groups: the name in OpenSSL, and the name in tidegate.
 const GROUPS: [(&str, &str); 9] = [
     ("x25519", "X25519"),
     ("p-256", "P-256"),
@@ -32,16 +32,16 @@ const GROUPS: [(&str, &str); 9] = [
 
 /// Sets `ciphers` if the two lists of the source allow only some of those that tidegate has.
 pub(crate) fn ciphers(
-    tls: &mut Table,
-    notes: &mut Notes,
-    of_12: Option<(Place, &str)>,
-    of_13: Option<(Place, &str)>,
+    tls: &mut TomlTable,
+    notes: &mut ImportNotes,
+    tls12: Option<(SourcePos, &str)>,
+    tls13: Option<(SourcePos, &str)>,
 ) {
-    // HIGH and the like are groups of suites, which have all of ours.
+    // HIGH and the like are groups of suites that include all of ours.
     let is_group = |word: &str| {
         !word.starts_with(['!', '-', '+', '@']) && !word.contains('-') && !word.contains('_')
     };
-    let chosen = |list: Option<(Place, &str)>, known: &'static [&'static str]| {
+    let chosen = |list: Option<(SourcePos, &str)>, known: &'static [&'static str]| {
         let words = list?.1.split([':', ',', ' ']).filter(|word| !word.is_empty());
         if words.clone().any(is_group) {
             return None;
@@ -50,20 +50,20 @@ pub(crate) fn ciphers(
             words.filter_map(|word| known.iter().find(|name| name.eq_ignore_ascii_case(word)));
         Some(named.copied().collect::<Vec<_>>())
     };
-    if let (Some((place, _)), Some([])) = (of_12, chosen(of_12, &OF_12).as_deref()) {
+    if let (Some((pos, _)), Some([])) = (tls12, chosen(tls12, &TLS12_SUITES).as_deref()) {
         let text = "tidegate has none of these cipher suites; devices that support no other need a change (docs/certificates.md)";
-        return notes.todo(place, "ciphers", text);
+        return notes.todo(pos, "ciphers", text);
     }
     let names = |list, known: &'static [&'static str]| {
         chosen(list, known).filter(|named| !named.is_empty()).unwrap_or_else(|| known.to_vec())
     };
-    let (old, new) = (names(of_12, &OF_12), names(of_13, &OF_13));
-    if old.len() < OF_12.len() || new.len() < OF_13.len() {
+    let (old, new) = (names(tls12, &TLS12_SUITES), names(tls13, &TLS13_SUITES));
+    if old.len() < TLS12_SUITES.len() || new.len() < TLS13_SUITES.len() {
         tls.set("ciphers", new.into_iter().chain(old).collect::<Vec<_>>());
     }
 }
 
-pub(crate) fn groups(tls: &mut Table, notes: &mut Notes, place: Place, text: &str) {
+pub(crate) fn groups(tls: &mut TomlTable, notes: &mut ImportNotes, pos: SourcePos, text: &str) {
     let mut groups: Vec<&str> = Vec::new();
     for word in text.split([':', ',']) {
         let name = word.trim().to_ascii_lowercase();
@@ -73,7 +73,7 @@ pub(crate) fn groups(tls: &mut Table, notes: &mut Notes, place: Place, text: &st
             None if name == "auto" || name.is_empty() => return,
             None => {
                 let text = "tidegate does not have this group for the key exchange";
-                notes.explain(place, word, text);
+                notes.explain(pos, word, text);
             }
         }
     }
@@ -82,15 +82,15 @@ pub(crate) fn groups(tls: &mut Table, notes: &mut Notes, place: Place, text: &st
     }
 }
 
-/// Names versions that the source accepts and tidegate does not.
-pub(crate) fn old_version(notes: &mut Notes, place: Place) {
+/// Reports TLS versions that the source accepts and tidegate does not.
+pub(crate) fn report_old_versions(notes: &mut ImportNotes, pos: SourcePos) {
     let text = "not supported; find out first whether devices still use them";
-    notes.todo(place, "TLS 1.0, TLS 1.1", text);
+    notes.todo(pos, "TLS 1.0, TLS 1.1", text);
 }
 
 /// A certificate and its key.
-pub(crate) fn pair(cert: impl Into<Value>, key: impl Into<Value>) -> Table {
-    let mut pair = Table::default();
+pub(crate) fn pair(cert: impl Into<TomlValue>, key: impl Into<TomlValue>) -> TomlTable {
+    let mut pair = TomlTable::default();
     pair.set("cert", cert);
     pair.set("key", key);
     pair
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn ciphers_are_only_set_where_they_exclude_some_of_ours() {
-        for (of_12, of_13, expected) in [
+        for (tls12, tls13, expected) in [
             ("HIGH:!aNULL:!MD5", "", None),
             ("ECDHE+AESGCM:!DSS", "", None),
             (
@@ -111,16 +111,21 @@ mod tests {
                 Some(r#"["TLS_AES_128_GCM_SHA256", "ECDHE-RSA-AES128-GCM-SHA256"]"#),
             ),
         ] {
-            let (mut tls, mut notes) = (Table::default(), Notes::default());
+            let (mut tls, mut notes) = (TomlTable::default(), ImportNotes::default());
             let given = |text| {
-                Some((Place::default(), text)).filter(|(_, text): &(_, &str)| !text.is_empty())
+                Some((SourcePos::default(), text)).filter(|(_, text): &(_, &str)| !text.is_empty())
             };
-            ciphers(&mut tls, &mut notes, given(of_12), given(of_13));
-            assert_eq!(tls.get("ciphers").map(ToString::to_string).as_deref(), expected, "{of_12}");
+            ciphers(&mut tls, &mut notes, given(tls12), given(tls13));
+            assert_eq!(tls.get("ciphers").map(ToString::to_string).as_deref(), expected, "{tls12}");
             assert_eq!(notes.sorted(), []);
         }
-        let (mut tls, mut notes) = (Table::default(), Notes::default());
-        ciphers(&mut tls, &mut notes, Some((Place::default(), "AES128-SHA:DES-CBC3-SHA")), None);
+        let (mut tls, mut notes) = (TomlTable::default(), ImportNotes::default());
+        ciphers(
+            &mut tls,
+            &mut notes,
+            Some((SourcePos::default(), "AES128-SHA:DES-CBC3-SHA")),
+            None,
+        );
         assert!(tls.is_empty() && notes.sorted()[0].is_todo);
     }
 }

@@ -1,9 +1,9 @@
 //! The TCP services of ingress-nginx: a `ConfigMap` with a port and `NAMESPACE/SERVICE:PORT` in each line, or the same in the values of
 //! its Helm chart.
 
-use crate::model::{Config, Listener, Pool};
-use crate::note::Place;
-use crate::protocol::{self, Clues};
+use crate::model::{DraftConfig, DraftListener, DraftPool};
+use crate::note::SourcePos;
+use crate::protocol::{self, ProtocolHints};
 use crate::sources::ImportError;
 use crate::yaml;
 use std::collections::HashMap;
@@ -35,19 +35,19 @@ impl<'a> Service<'a> {
     }
 
     /// The name of the service in the cluster's DNS. The dot at the end keeps it out of the search list.
-    fn pool(&self, place: Place, name: String) -> Pool {
+    fn pool(&self, pos: SourcePos, name: String) -> DraftPool {
         let host = format!("{}.{}.svc.cluster.local.", self.name, self.namespace);
         let url = if self.port.parse::<u16>().is_ok() {
             format!("dns+a://{host}:{}", self.port)
         } else {
             format!("dns+srv://_{}._tcp.{host}", self.port)
         };
-        let mut pool = Pool {
-            place,
+        let mut pool = DraftPool {
+            pos,
             origin: format!("service {}/{}", self.namespace, self.name),
             name,
             names: vec![url],
-            ..Pool::default()
+            ..DraftPool::default()
         };
         if self.sends_proxy {
             pool.settings.set("proxy_protocol", "v1");
@@ -56,7 +56,11 @@ impl<'a> Service<'a> {
     }
 }
 
-pub(crate) fn import(config: &mut Config<'_>, file: u32, text: &str) -> Result<(), ImportError> {
+pub(crate) fn import(
+    config: &mut DraftConfig<'_>,
+    file: u32,
+    text: &str,
+) -> Result<(), ImportError> {
     let entries = yaml::read(text);
     let outer = entries.iter().filter_map(|entry| {
         let outer = entry.path.strip_suffix(&["metadata".to_owned(), "name".to_owned()])?;
@@ -65,18 +69,18 @@ pub(crate) fn import(config: &mut Config<'_>, file: u32, text: &str) -> Result<(
     let names: HashMap<_, _> = outer.collect();
     let mut is_empty = true;
     for entry in &entries {
-        let Some((port, around)) = entry.path.split_last() else {
+        let Some((port, parents)) = entry.path.split_last() else {
             continue;
         };
         let (Ok(port), Some(service)) = (port.parse::<u16>(), Service::read(&entry.value)) else {
             continue;
         };
         is_empty = false;
-        let place = Place { file, line: entry.line };
-        if is_udp(around, &names) {
-            config.explain(place, &port.to_string(), "UDP is not supported");
+        let pos = SourcePos { file, line: entry.line };
+        if is_udp(parents, &names) {
+            config.explain(pos, &port.to_string(), "UDP is not supported");
         } else {
-            config_service(config, place, port, &service);
+            add_service(config, pos, port, &service);
         }
     }
     if is_empty {
@@ -85,29 +89,30 @@ pub(crate) fn import(config: &mut Config<'_>, file: u32, text: &str) -> Result<(
     Ok(())
 }
 
-/// Whether the keys around an entry, or the name of its `ConfigMap`, say that it is for UDP.
-fn is_udp(around: &[String], names: &HashMap<&[String], &str>) -> bool {
-    let (table, outer) = around.split_last().map_or(("", around), |(last, outer)| (&**last, outer));
+/// Whether the parent keys of an entry, or the name of its `ConfigMap`, indicate UDP.
+fn is_udp(parents: &[String], names: &HashMap<&[String], &str>) -> bool {
+    let (table, outer) =
+        parents.split_last().map_or(("", parents), |(last, outer)| (&**last, outer));
     table == "udp" || names.get(outer).is_some_and(|name| name.contains("udp"))
 }
 
-fn config_service(config: &mut Config<'_>, place: Place, port: u16, service: &Service<'_>) {
+fn add_service(config: &mut DraftConfig<'_>, pos: SourcePos, port: u16, service: &Service<'_>) {
     let text = "the names in discover have to be those of headless Services, or tidegate sees one broker: ingress-nginx looks up the pods by itself (docs/kubernetes.md)";
-    config.notes.todo(place, service.name, text);
+    config.notes.todo(pos, service.name, text);
     let source = format!("{}/{}", service.namespace, service.name);
     let name = if config.has_pool_of(&source) {
         format!("{}-{}", service.name, service.port)
     } else {
         service.name.to_owned()
     };
-    let mut listener = Listener {
-        place,
+    let mut listener = DraftListener {
+        pos,
         origin: format!("port {port}"),
         bind: format!("0.0.0.0:{port}"),
-        pool: config.add_pool(&source, service.pool(place, name)),
-        ..Listener::default()
+        pool: config.add_pool(&source, service.pool(pos, name)),
+        ..DraftListener::default()
     };
-    protocol::set(&mut listener, &port.to_string(), &Clues::default(), config);
+    protocol::set(&mut listener, &port.to_string(), &ProtocolHints::default(), config);
     listener.name = protocol::listener_name(listener.protocol, &listener.bind, false);
     if service.accepts_proxy {
         listener.accept_proxy("PROXY");

@@ -1,9 +1,9 @@
-//! From the configuration of HAProxy, NGINX or ingress-nginx to that of tidegate.
+//! Converts the configuration of HAProxy, NGINX or ingress-nginx to that of tidegate.
 //!
 //! Reading order: [`import`], then `model` (what all formats are converted to) and `writer` (how it is printed). `haproxy`, `nginx` and
-//! `ingress` have one format each. Files and environment variables come from the caller ([`Files`]).
+//! `ingress` have one format each. Files and environment variables come from the caller ([`FileAccess`]).
 //!
-//! Nothing is dropped silently: a line becomes a setting, a comment beside the table that it would belong to, or a number at the end.
+//! Nothing is dropped silently: a line becomes a setting, a comment beside the table that it would belong to, or a count at the end.
 
 // Use `expect`, which reports an exception that is no longer needed.
 #![warn(clippy::allow_attributes)]
@@ -24,14 +24,14 @@ mod value;
 mod writer;
 mod yaml;
 
-pub use sources::{Files, ImportError};
+pub use sources::{FileAccess, ImportError};
 
-use format::Format;
-use model::Config;
+use format::SourceFormat;
+use model::DraftConfig;
 
 /// The result of an import.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportOutput {
     /// The configuration file of tidegate.
     pub text: String,
     /// Files that it refers to and that do not exist yet.
@@ -53,8 +53,8 @@ pub struct AddressList {
 ///
 /// # Errors
 /// If a file cannot be read, or has none of the formats.
-pub fn import(paths: &[String], files: &dyn Files) -> Result<Imported, ImportError> {
-    let mut config = Config::new(files);
+pub fn import(paths: &[String], files: &dyn FileAccess) -> Result<ImportOutput, ImportError> {
+    let mut config = DraftConfig::new(files);
     let mut haproxy = Vec::new();
     for path in config.sources.expand(paths)? {
         if config.sources.is_read(&path) {
@@ -64,9 +64,9 @@ pub fn import(paths: &[String], files: &dyn Files) -> Result<Imported, ImportErr
         let (file, text) = config.sources.read(&path)?;
         match format::detect(&path, &text)? {
             // All files together are one configuration, as for `haproxy -f`.
-            Format::HaProxy => haproxy.push((file, text)),
-            Format::Nginx => nginx::import(&mut config, file, &text)?,
-            Format::Ingress => ingress::import(&mut config, file, &text)?,
+            SourceFormat::HaProxy => haproxy.push((file, text)),
+            SourceFormat::Nginx => nginx::import(&mut config, file, &text)?,
+            SourceFormat::Ingress => ingress::import(&mut config, file, &text)?,
         }
     }
     if !haproxy.is_empty() {

@@ -1,47 +1,47 @@
-//! What all formats are converted to: listeners and pools, with settings in the words of tidegate and comments beside them.
+//! What all formats are converted to: listeners and pools, with tidegate's settings and comments.
 
 use crate::AddressList;
-use crate::note::{LeftOut, Note, Notes, Place};
-use crate::sources::{Files, Sources};
-use crate::value::{Table, Value};
+use crate::note::{ImportNote, ImportNotes, LeftOutLines, SourcePos};
+use crate::sources::{FileAccess, InputFiles};
+use crate::value::{TomlTable, TomlValue};
 use std::collections::{HashMap, HashSet};
 
-/// Most ports of a range such as `1883-1890`.
+/// Maximum number of ports in a range such as `1883-1890`.
 const PORTS_MAX: u16 = 64;
 
 /// Longest name of a listener or pool.
 const NAME_CHARS_MAX: usize = 64;
 
-/// A configuration of tidegate in the making.
-pub(crate) struct Config<'f> {
-    pub(crate) sources: Sources<'f>,
+/// A configuration of tidegate under construction.
+pub(crate) struct DraftConfig<'f> {
+    pub(crate) sources: InputFiles<'f>,
     /// Tables of the whole instance: `limits`, `dns`, `instance`.
-    pub(crate) global: Table,
-    /// Comments about lines that concern everything.
-    pub(crate) notes: Notes,
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) pools: Vec<Pool>,
+    pub(crate) global: TomlTable,
+    /// Comments about lines that affect the whole configuration.
+    pub(crate) notes: ImportNotes,
+    pub(crate) entries: Vec<DraftEntry>,
+    pub(crate) pools: Vec<DraftPool>,
     pub(crate) lists: Vec<AddressList>,
-    pub(crate) left_out: LeftOut,
+    pub(crate) left_out: LeftOutLines,
     listener_names: HashSet<String>,
     pool_names: HashSet<String>,
-    /// Positions in `pools` by name.
+    /// Indices in `pools` by name.
     by_name: HashMap<String, usize>,
     binds: HashSet<String>,
-    /// Positions in `pools` by name of the source.
+    /// Indices in `pools` by the name in the source.
     by_source: HashMap<String, Vec<usize>>,
 }
 
-/// What stands between the listeners.
-pub(crate) enum Entry {
-    Listener(Box<Listener>),
-    /// A part of the source that became no listener.
-    Aside(Notes),
+/// A listener, or comments between two listeners.
+pub(crate) enum DraftEntry {
+    Listener(Box<DraftListener>),
+    /// Comments about a part of the source that was not converted to a listener.
+    Comments(ImportNotes),
 }
 
 /// How a listener treats bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Protocol {
+pub(crate) enum DraftProtocol {
     #[default]
     Mqtt,
     MqttWs,
@@ -51,38 +51,38 @@ pub(crate) enum Protocol {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Listener {
-    pub(crate) place: Place,
+pub(crate) struct DraftListener {
+    pub(crate) pos: SourcePos,
     /// Where it comes from: `frontend mqtt`.
     pub(crate) origin: String,
     pub(crate) name: String,
     pub(crate) bind: String,
-    pub(crate) protocol: Protocol,
-    /// Empty: the routes have them all.
+    pub(crate) protocol: DraftProtocol,
+    /// Empty if the routes select all pools.
     pub(crate) pool: String,
     /// Pools for some of the clients: `client_id`, `username`, `cn`, `sni`, `address` or `percent`, all of which have to hold, and `pool`.
-    pub(crate) rules: Vec<Table>,
-    pub(crate) settings: Table,
-    pub(crate) notes: Notes,
+    pub(crate) rules: Vec<TomlTable>,
+    pub(crate) settings: TomlTable,
+    pub(crate) notes: ImportNotes,
 }
 
-impl Listener {
-    /// Takes PROXY headers from everyone, as the source does.
+impl DraftListener {
+    /// Accepts PROXY headers from all addresses, as the source does.
     pub(crate) fn accept_proxy(&mut self, keyword: &str) {
         self.settings.set("accept_proxy.from", vec!["0.0.0.0/0", "::/0"]);
         let text = "as before, whoever connects can claim any address; write only the balancers in front into accept_proxy.from";
-        self.notes.todo(self.place, keyword, text);
+        self.notes.todo(self.pos, keyword, text);
     }
 }
 
-/// Pools by server name, for TLS that is passed on. Of two entries for a name, the first one holds.
+/// Pools by server name, for TLS passthrough. Of two entries for a name, the first one wins.
 #[derive(Default)]
-pub(crate) struct Routes {
-    pub(crate) pools: Table,
+pub(crate) struct DraftRoutes {
+    pub(crate) pools: TomlTable,
     names: HashSet<String>,
 }
 
-impl Routes {
+impl DraftRoutes {
     pub(crate) fn add(&mut self, name: &str, pool: &str) {
         let name = name.to_ascii_lowercase();
         if self.names.insert(name.clone()) {
@@ -90,38 +90,38 @@ impl Routes {
         }
     }
 
-    /// The key of a listener, if there are any.
-    pub(crate) fn value(self) -> Option<Table> {
+    /// The value of a listener's `routes`, if there are any.
+    pub(crate) fn value(self) -> Option<TomlTable> {
         Some(self.pools).filter(|pools| !pools.is_empty())
     }
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Pool {
-    pub(crate) place: Place,
+pub(crate) struct DraftPool {
+    pub(crate) pos: SourcePos,
     pub(crate) origin: String,
     pub(crate) name: String,
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) endpoints: Vec<DraftEndpoint>,
     /// URLs for `discover`.
     pub(crate) names: Vec<String>,
-    /// The pool for times without a broker here. A frontend adds it, so it does not tell pools apart.
+    /// The pool to use while this one has no broker. A frontend adds it, so it is ignored when pools are compared.
     pub(crate) fallback: Option<String>,
-    pub(crate) settings: Table,
-    pub(crate) notes: Notes,
+    pub(crate) settings: TomlTable,
+    pub(crate) notes: ImportNotes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub(crate) struct DraftEndpoint {
     pub(crate) address: String,
     pub(crate) weight: Option<u64>,
     pub(crate) max_connections: Option<u64>,
     pub(crate) is_backup: bool,
 }
 
-impl Endpoint {
-    /// As a text if the address is all there is.
-    pub(crate) fn value(&self) -> Value {
-        let mut table = Table::default();
+impl DraftEndpoint {
+    /// A string if only the address is set, otherwise a table.
+    pub(crate) fn value(&self) -> TomlValue {
+        let mut table = TomlTable::default();
         table.set("address", self.address.as_str());
         table.set_some("weight", self.weight);
         table.set_some("max_connections", self.max_connections);
@@ -149,7 +149,7 @@ pub(crate) fn each_port(
     Ok(ports.flat_map(|port| hosts.iter().map(move |host| format!("{host}:{port}"))).collect())
 }
 
-impl Pool {
+impl DraftPool {
     pub(crate) fn ports(&self) -> Vec<u16> {
         let addresses = self.endpoints.iter().map(|endpoint| &endpoint.address);
         addresses.chain(&self.names).filter_map(|address| port_of(address)).collect()
@@ -161,7 +161,7 @@ impl Pool {
 
     /// Whether its brokers are chosen by what clients send.
     pub(crate) fn needs_connect(&self) -> bool {
-        let by = ["client-id", "username"].map(Value::from);
+        let by = ["client-id", "username"].map(TomlValue::from);
         self.settings.get("affinity").is_some_and(|value| by.contains(value))
     }
 
@@ -172,16 +172,16 @@ impl Pool {
     }
 }
 
-impl<'f> Config<'f> {
-    pub(crate) fn new(files: &'f dyn Files) -> Self {
+impl<'f> DraftConfig<'f> {
+    pub(crate) fn new(files: &'f dyn FileAccess) -> Self {
         Self {
-            sources: Sources::new(files),
-            global: Table::default(),
-            notes: Notes::default(),
+            sources: InputFiles::new(files),
+            global: TomlTable::default(),
+            notes: ImportNotes::default(),
             entries: Vec::new(),
             pools: Vec::new(),
             lists: Vec::new(),
-            left_out: LeftOut::default(),
+            left_out: LeftOutLines::default(),
             listener_names: HashSet::new(),
             pool_names: HashSet::new(),
             by_name: HashMap::new(),
@@ -191,31 +191,31 @@ impl<'f> Config<'f> {
     }
 
     /// Adds comments between the listeners.
-    pub(crate) fn aside(&mut self, notes: Notes) {
-        self.entries.push(Entry::Aside(notes));
+    pub(crate) fn add_comments(&mut self, notes: ImportNotes) {
+        self.entries.push(DraftEntry::Comments(notes));
     }
 
-    /// Explains there why a part of the source became nothing.
-    pub(crate) fn explain(&mut self, place: Place, what: &str, text: &str) {
-        let mut notes = Notes::default();
-        notes.explain(place, what, text);
-        self.aside(notes);
+    /// Adds a comment between the listeners that explains why a part of the source was not converted.
+    pub(crate) fn explain(&mut self, pos: SourcePos, what: &str, text: &str) {
+        let mut notes = ImportNotes::default();
+        notes.explain(pos, what, text);
+        self.add_comments(notes);
     }
 
     /// Adds a listener under a free name, or a comment if another one has its address.
-    pub(crate) fn add_listener(&mut self, mut listener: Listener) {
+    pub(crate) fn add_listener(&mut self, mut listener: DraftListener) {
         if !self.binds.insert(listener.bind.clone()) {
             let text =
                 "another listener has this address already; write another port, or merge the two";
-            listener.notes.todo(listener.place, &listener.origin, text);
-            return self.aside(listener.notes);
+            listener.notes.todo(listener.pos, &listener.origin, text);
+            return self.add_comments(listener.notes);
         }
         listener.name = free_name(&listener.name, &mut self.listener_names);
-        self.entries.push(Entry::Listener(Box::new(listener)));
+        self.entries.push(DraftEntry::Listener(Box::new(listener)));
     }
 
     /// Adds a pool, or finds the one that was made of the same source with the same settings. Returns its name.
-    pub(crate) fn add_pool(&mut self, source: &str, mut pool: Pool) -> String {
+    pub(crate) fn add_pool(&mut self, source: &str, mut pool: DraftPool) -> String {
         let known = self.by_source.entry(source.to_owned()).or_default();
         let is_same =
             |index: &&usize| self.pools.get(**index).is_some_and(|known| known.is_like(&pool));
@@ -232,12 +232,12 @@ impl<'f> Config<'f> {
         name
     }
 
-    pub(crate) fn listener_at(&mut self, bind: &str) -> Option<&mut Listener> {
+    pub(crate) fn listener_at(&mut self, bind: &str) -> Option<&mut DraftListener> {
         if !self.binds.contains(bind) {
             return None;
         }
         self.entries.iter_mut().find_map(|entry| match entry {
-            Entry::Listener(listener) if listener.bind == bind => Some(&mut **listener),
+            DraftEntry::Listener(listener) if listener.bind == bind => Some(&mut **listener),
             _ => None,
         })
     }
@@ -247,41 +247,42 @@ impl<'f> Config<'f> {
         self.by_source.contains_key(source)
     }
 
-    pub(crate) fn all_notes(&mut self) -> impl Iterator<Item = &mut Notes> {
+    pub(crate) fn all_notes(&mut self) -> impl Iterator<Item = &mut ImportNotes> {
         let entries = self.entries.iter_mut().map(|entry| match entry {
-            Entry::Listener(listener) => &mut listener.notes,
-            Entry::Aside(notes) => notes,
+            DraftEntry::Listener(listener) => &mut listener.notes,
+            DraftEntry::Comments(notes) => notes,
         });
         entries.chain(self.pools.iter_mut().map(|pool| &mut pool.notes))
     }
 
-    /// Puts what is said of several tables to the top, and removes what contradicts each other between tables.
+    /// Moves comments that several tables share to the top, and resolves conflicts between tables.
     pub(crate) fn finish(&mut self) {
-        self.affinity();
-        self.unused();
+        self.drop_unusable_affinity();
+        self.drop_unused_pools();
         let mut counts = HashMap::new();
         for notes in self.all_notes() {
             for text in notes.explanations() {
                 *counts.entry(text.to_owned()).or_insert(0) += 1;
             }
         }
-        let mut common = Notes::default();
+        let mut common = ImportNotes::default();
         for notes in self.all_notes() {
-            let is_common = |note: &Note, _| !note.is_todo && counts.get(&note.text) > Some(&1);
+            let is_common =
+                |note: &ImportNote, _| !note.is_todo && counts.get(&note.text) > Some(&1);
             common.extend(notes.split_off(is_common));
         }
         self.notes.extend(common);
     }
 
     /// Leaves out the pools of listeners that could not be converted.
-    fn unused(&mut self) {
+    fn drop_unused_pools(&mut self) {
         let mut next = Vec::new();
         for entry in &self.entries {
-            if let Entry::Listener(listener) = entry {
+            if let DraftEntry::Listener(listener) = entry {
                 next.push(listener.pool.clone());
                 let mut pools: Vec<_> =
                     listener.rules.iter().map(|rule| rule.get("pool")).collect();
-                if let Some(Value::Table(routes)) = listener.settings.get("routes") {
+                if let Some(TomlValue::Table(routes)) = listener.settings.get("routes") {
                     pools.extend(routes.entries().iter().map(|(_, pool)| Some(pool)));
                 }
                 next.extend(pools.into_iter().filter_map(|pool| Some(pool?.text()?.to_owned())));
@@ -296,33 +297,33 @@ impl<'f> Config<'f> {
         let pools = std::mem::take(&mut self.pools).into_iter();
         let (kept, unused): (Vec<_>, Vec<_>) = pools.partition(|pool| used.contains(&pool.name));
         self.pools = kept;
-        for Pool { place, origin, mut notes, .. } in unused {
-            notes.explain(place, &origin, "no listener above uses it, so it is left out");
-            self.aside(notes);
+        for DraftPool { pos, origin, mut notes, .. } in unused {
+            notes.explain(pos, &origin, "no listener above uses it, so it is left out");
+            self.add_comments(notes);
         }
     }
 
     /// Affinity by a field of the CONNECT only works where it is read.
-    fn affinity(&mut self) {
+    fn drop_unusable_affinity(&mut self) {
         for entry in &mut self.entries {
-            if let Entry::Listener(listener) = entry
-                && matches!(listener.protocol, Protocol::Tcp | Protocol::Passthrough)
+            if let DraftEntry::Listener(listener) = entry
+                && matches!(listener.protocol, DraftProtocol::Tcp | DraftProtocol::Passthrough)
                 && let Some(index) = self.by_name.get(&listener.pool)
                 && let Some(pool) = self.pools.get_mut(*index)
                 && pool.needs_connect()
             {
                 pool.settings.remove("affinity");
                 let text = "affinity needs the CONNECT, which is not read on this listener: any broker may get a client";
-                listener.notes.todo(listener.place, &listener.origin, text);
+                listener.notes.todo(listener.pos, &listener.origin, text);
             }
         }
     }
 
-    pub(crate) fn pool(&self, name: &str) -> Option<&Pool> {
+    pub(crate) fn pool(&self, name: &str) -> Option<&DraftPool> {
         self.by_name.get(name).and_then(|index| self.pools.get(*index))
     }
 
-    pub(crate) fn pool_mut(&mut self, name: &str) -> Option<&mut Pool> {
+    pub(crate) fn pool_mut(&mut self, name: &str) -> Option<&mut DraftPool> {
         self.by_name.get(name).and_then(|index| self.pools.get_mut(*index))
     }
 }

@@ -1,10 +1,10 @@
-//! What is said about lines that became no setting, or one with another effect.
+//! Comments about lines that were not converted, or whose setting has a different effect.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// A line of a source file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct SourcePos {
     pub(crate) file: u32,
     /// From 1.
     pub(crate) line: u32,
@@ -12,8 +12,8 @@ pub(crate) struct Place {
 
 /// A comment about lines with the same effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Note {
-    pub(crate) places: Vec<Place>,
+pub(crate) struct ImportNote {
+    pub(crate) positions: Vec<SourcePos>,
     /// The keywords that it is about. Never whole lines, which may have a password.
     pub(crate) keywords: Vec<String>,
     pub(crate) text: String,
@@ -22,35 +22,35 @@ pub(crate) struct Note {
 }
 
 /// Longest text from a source file in a comment.
-const WHAT_CHARS_MAX: usize = 60;
+const KEYWORD_CHARS_MAX: usize = 60;
 
-/// Keywords that one comment names.
+/// Maximum number of keywords in one comment.
 const KEYWORDS_MAX: usize = 8;
 
 /// The comments of one table. Lines with the same comment share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Notes {
-    notes: Vec<Note>,
-    /// Positions by text.
+pub(crate) struct ImportNotes {
+    notes: Vec<ImportNote>,
+    /// Indices in `notes` by text.
     known: HashMap<String, usize>,
 }
 
-impl Notes {
+impl ImportNotes {
     /// Explains a difference that needs no action.
-    pub(crate) fn explain(&mut self, place: Place, what: &str, text: impl Into<String>) {
-        self.add(place, what, text.into(), false);
+    pub(crate) fn explain(&mut self, pos: SourcePos, what: &str, text: impl Into<String>) {
+        self.add(pos, what, text.into(), false);
     }
 
-    /// Names something that has to be decided or done.
-    pub(crate) fn todo(&mut self, place: Place, what: &str, text: impl Into<String>) {
-        self.add(place, what, text.into(), true);
+    /// Reports something that the operator has to decide or do.
+    pub(crate) fn todo(&mut self, pos: SourcePos, what: &str, text: impl Into<String>) {
+        self.add(pos, what, text.into(), true);
     }
 
-    fn add(&mut self, place: Place, what: &str, text: String, is_todo: bool) {
-        let keyword = shown(what);
+    fn add(&mut self, pos: SourcePos, what: &str, text: String, is_todo: bool) {
+        let keyword = sanitize(what);
         if let Some(note) = self.known.get(&text).and_then(|index| self.notes.get_mut(*index)) {
-            if note.places.last() != Some(&place) {
-                note.places.push(place);
+            if note.positions.last() != Some(&pos) {
+                note.positions.push(pos);
             }
             if note.keywords.len() < KEYWORDS_MAX && !note.keywords.contains(&keyword) {
                 note.keywords.push(keyword);
@@ -58,50 +58,58 @@ impl Notes {
             return;
         }
         self.known.insert(text.clone(), self.notes.len());
-        self.notes.push(Note { places: vec![place], keywords: vec![keyword], text, is_todo });
+        self.notes.push(ImportNote {
+            positions: vec![pos],
+            keywords: vec![keyword],
+            text,
+            is_todo,
+        });
     }
 
     pub(crate) fn extend(&mut self, other: Self) {
         for note in other.notes {
-            self.add_all(&note, &note.places);
+            self.add_all(&note, &note.positions);
         }
     }
 
-    fn add_all(&mut self, note: &Note, places: &[Place]) {
+    fn add_all(&mut self, note: &ImportNote, positions: &[SourcePos]) {
         // A keyword for each place as long as there are some; the others repeat the last one.
         let last = note.keywords.last().map_or("", String::as_str);
         let keywords = note.keywords.iter().map(String::as_str).chain(std::iter::repeat(last));
-        for (place, keyword) in places.iter().zip(keywords) {
-            self.add(*place, keyword, note.text.clone(), note.is_todo);
+        for (pos, keyword) in positions.iter().zip(keywords) {
+            self.add(*pos, keyword, note.text.clone(), note.is_todo);
         }
         // Several keywords of one line.
-        if let Some(place) = places.last().filter(|_| places.len() == note.places.len()) {
-            for keyword in note.keywords.iter().skip(places.len()) {
-                self.add(*place, keyword, note.text.clone(), note.is_todo);
+        if let Some(pos) = positions.last().filter(|_| positions.len() == note.positions.len()) {
+            for keyword in note.keywords.iter().skip(positions.len()) {
+                self.add(*pos, keyword, note.text.clone(), note.is_todo);
             }
         }
     }
 
-    /// Removes and returns the comments about the lines for which `is_meant` holds.
-    pub(crate) fn split_off(&mut self, is_meant: impl Fn(&Note, Place) -> bool) -> Self {
+    /// Removes and returns the comments about the lines for which `is_selected` holds.
+    pub(crate) fn split_off(
+        &mut self,
+        is_selected: impl Fn(&ImportNote, SourcePos) -> bool,
+    ) -> Self {
         let (mut kept, mut taken) = (Self::default(), Self::default());
         for note in std::mem::take(self).notes {
-            let (meant, others): (Vec<_>, Vec<_>) =
-                note.places.iter().partition(|place| is_meant(&note, **place));
-            taken.add_all(&note, &meant);
+            let (selected, others): (Vec<_>, Vec<_>) =
+                note.positions.iter().partition(|pos| is_selected(&note, **pos));
+            taken.add_all(&note, &selected);
             kept.add_all(&note, &others);
         }
         *self = kept;
         taken
     }
 
-    /// Whether this says the same of a line.
-    pub(crate) fn has(&self, note: &Note, place: Place) -> bool {
+    /// Whether it has the same comment for this line.
+    pub(crate) fn has(&self, note: &ImportNote, pos: SourcePos) -> bool {
         let known = self.known.get(&note.text).and_then(|index| self.notes.get(*index));
-        known.is_some_and(|known| known.places.contains(&place))
+        known.is_some_and(|known| known.positions.contains(&pos))
     }
 
-    /// The texts that only explain.
+    /// The texts of the comments that are not TODOs.
     pub(crate) fn explanations(&self) -> impl Iterator<Item = &str> {
         self.notes.iter().filter(|note| !note.is_todo).map(|note| note.text.as_str())
     }
@@ -111,39 +119,42 @@ impl Notes {
     }
 
     /// In the order of the source.
-    pub(crate) fn sorted(mut self) -> Vec<Note> {
+    pub(crate) fn sorted(mut self) -> Vec<ImportNote> {
         for note in &mut self.notes {
-            note.places.sort_unstable();
-            note.places.dedup();
+            note.positions.sort_unstable();
+            note.positions.dedup();
         }
-        self.notes.sort_by_key(|note| note.places.first().copied());
+        self.notes.sort_by_key(|note| note.positions.first().copied());
         self.notes
     }
 }
 
 /// One line of readable text, shortened.
-fn shown(text: &str) -> String {
-    let is_odd = |c: char| c.is_control() || c == '\u{fffd}';
-    let mut shown: String =
-        text.chars().take(WHAT_CHARS_MAX).map(|c| if is_odd(c) { '?' } else { c }).collect();
-    if text.chars().nth(WHAT_CHARS_MAX).is_some() {
-        shown.push_str("...");
+fn sanitize(text: &str) -> String {
+    let is_unprintable = |c: char| c.is_control() || c == '\u{fffd}';
+    let mut sanitized: String = text
+        .chars()
+        .take(KEYWORD_CHARS_MAX)
+        .map(|c| if is_unprintable(c) { '?' } else { c })
+        .collect();
+    if text.chars().nth(KEYWORD_CHARS_MAX).is_some() {
+        sanitized.push_str("...");
     }
-    shown
+    sanitized
 }
 
 /// Lines without any meaning for tidegate, which are only counted.
 #[derive(Debug, Default)]
-pub(crate) struct LeftOut {
-    seen: HashSet<Place>,
+pub(crate) struct LeftOutLines {
+    seen: HashSet<SourcePos>,
     counts: BTreeMap<String, usize>,
 }
 
-impl LeftOut {
+impl LeftOutLines {
     /// Counts a line once, even if several tables inherit it.
-    pub(crate) fn count(&mut self, place: Place, what: &str) {
-        if self.seen.insert(place) {
-            *self.counts.entry(shown(what)).or_default() += 1;
+    pub(crate) fn count(&mut self, pos: SourcePos, what: &str) {
+        if self.seen.insert(pos) {
+            *self.counts.entry(sanitize(what)).or_default() += 1;
         }
     }
 

@@ -1,18 +1,18 @@
-//! Sets of IP addresses, for rules of which the first that matches decides.
+//! Sets of IP addresses, for first-match access rules.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use tidegate_wire::network::{Ends, Network};
+use tidegate_wire::network::{Network, NetworkBounds};
 
-/// Ranges of one family as numbers: sorted, apart from each other, both ends included.
+/// Ranges of one family as numbers: sorted, disjoint, both ends included.
 type Ranges = Vec<(u128, u128)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AddressSet {
+pub(crate) struct IpRangeSet {
     v4: Ranges,
     v6: Ranges,
 }
 
-impl AddressSet {
+impl IpRangeSet {
     pub(crate) fn all() -> Self {
         Self { v4: vec![(0, u32::MAX.into())], v6: vec![(0, u128::MAX)] }
     }
@@ -20,9 +20,9 @@ impl AddressSet {
     pub(crate) fn new(networks: impl IntoIterator<Item = Network>) -> Self {
         let mut set = Self::default();
         for network in networks {
-            match network.ends() {
-                Ends::V4(first, last) => set.v4.push((first.into(), last.into())),
-                Ends::V6(first, last) => set.v6.push((first, last)),
+            match network.bounds() {
+                NetworkBounds::V4(first, last) => set.v4.push((first.into(), last.into())),
+                NetworkBounds::V6(first, last) => set.v6.push((first, last)),
             }
         }
         Self { v4: merged(set.v4), v6: merged(set.v6) }
@@ -46,12 +46,12 @@ impl AddressSet {
         let v4 = self.v4.iter().flat_map(|range| blocks(*range, 32));
         let v4 = v4.map(|(first, prefix)| {
             let address = Ipv4Addr::from(u32::try_from(first).unwrap_or(u32::MAX));
-            Network::around(address.into(), prefix, 128)
+            Network::containing(address.into(), prefix, 128)
         });
         let v6 = self.v6.iter().flat_map(|range| blocks(*range, 128));
         let v6 = v6.map(|(first, prefix)| {
             let address = IpAddr::from(Ipv6Addr::from(first));
-            Network::around(address, 32, prefix)
+            Network::containing(address, 32, prefix)
         });
         v4.chain(v6).collect()
     }
@@ -117,11 +117,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn set(text: &str) -> AddressSet {
-        AddressSet::new(text.split_whitespace().map(|network| network.parse().unwrap()))
+    fn set(text: &str) -> IpRangeSet {
+        IpRangeSet::new(text.split_whitespace().map(|network| network.parse().unwrap()))
     }
 
-    fn text(set: &AddressSet) -> String {
+    fn text(set: &IpRangeSet) -> String {
         set.networks().iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     }
 
@@ -136,9 +136,9 @@ mod tests {
                 "0.0.0.0/5 8.0.0.0/7 11.0.0.0/8 12.0.0.0/6 16.0.0.0/4 32.0.0.0/3 64.0.0.0/2 128.0.0.0/1 ::/0",
             ),
         ] {
-            let rest = AddressSet::all().without(&set(inside));
+            let rest = IpRangeSet::all().without(&set(inside));
             assert_eq!(text(&rest), outside, "{inside}");
-            assert_eq!(AddressSet::all().without(&rest), set(inside));
+            assert_eq!(IpRangeSet::all().without(&rest), set(inside));
         }
         assert_eq!(text(&set("10.0.0.0/9 10.128.0.0/9 10.1.2.3")), "10.0.0.0/8");
     }
@@ -151,12 +151,12 @@ mod tests {
         ) {
             let set = |parts: &[(u8, u8)]| {
                 let networks = parts.iter().map(|(low, prefix)| {
-                    Network::around(Ipv4Addr::new(10, 0, 0, *low).into(), *prefix, 128)
+                    Network::containing(Ipv4Addr::new(10, 0, 0, *low).into(), *prefix, 128)
                 });
-                AddressSet::new(networks)
+                IpRangeSet::new(networks)
             };
             let (left, right) = (set(&left), set(&right));
-            let has = |set: &AddressSet, low| {
+            let has = |set: &IpRangeSet, low| {
                 let address = Ipv4Addr::new(10, 0, 0, low).into();
                 set.networks().iter().any(|network| network.contains(address))
             };

@@ -1,6 +1,6 @@
 //! The files that are read: limits for all of them together, and their names in comments.
 
-use crate::note::Place;
+use crate::note::SourcePos;
 use std::collections::HashMap;
 
 /// All files together, in bytes. Large configurations have a few megabytes, mostly of servers and maps.
@@ -10,7 +10,7 @@ const BYTES_MAX: usize = 64 << 20;
 const FILES_MAX: usize = 10_000;
 
 /// Files and environment variables.
-pub trait Files {
+pub trait FileAccess {
     /// The value of an environment variable.
     fn variable(&self, name: &str) -> Option<String>;
 
@@ -27,7 +27,7 @@ pub trait Files {
     fn list(&self, folder: &str) -> Option<Vec<String>>;
 }
 
-/// Why there is no result at all.
+/// Why an import fails as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     /// A file that the command line names.
@@ -35,7 +35,7 @@ pub enum ImportError {
     Unreadable {
         /// As it was named.
         path: String,
-        /// What the system or the decoder says.
+        /// The error of the system or the decoder.
         why: String,
     },
     /// None of the formats.
@@ -56,9 +56,9 @@ pub enum ImportError {
         /// What is wrong there.
         what: &'static str,
     },
-    /// More than anybody writes or generates for a balancer.
+    /// The input is larger than any real configuration of a balancer.
     #[error("{path}: more than {limit}; name only the files of the balancer")]
-    TooMuch {
+    LimitExceeded {
         /// The file at which the limit was exceeded.
         path: String,
         /// The limit and what it counts.
@@ -67,8 +67,8 @@ pub enum ImportError {
 }
 
 /// Reads files, and remembers their names.
-pub(crate) struct Sources<'f> {
-    files: &'f dyn Files,
+pub(crate) struct InputFiles<'f> {
+    files: &'f dyn FileAccess,
     names: Vec<String>,
     numbers: HashMap<String, u32>,
     /// Files read, also those that were read several times.
@@ -76,12 +76,12 @@ pub(crate) struct Sources<'f> {
     bytes: usize,
 }
 
-impl<'f> Sources<'f> {
-    pub(crate) fn new(files: &'f dyn Files) -> Self {
+impl<'f> InputFiles<'f> {
+    pub(crate) fn new(files: &'f dyn FileAccess) -> Self {
         Self { files, names: Vec::new(), numbers: HashMap::new(), reads: 0, bytes: 0 }
     }
 
-    pub(crate) fn files(&self) -> &'f dyn Files {
+    pub(crate) fn files(&self) -> &'f dyn FileAccess {
         self.files
     }
 
@@ -111,12 +111,13 @@ impl<'f> Sources<'f> {
         self.numbers.contains_key(path)
     }
 
-    /// Reads a file. The number stands for it in [`Place`].
+    /// Reads a file. The number stands for it in [`SourcePos`].
     pub(crate) fn read(&mut self, path: &str) -> Result<(u32, String), ImportError> {
-        let too_much = |limit: String| Err(ImportError::TooMuch { path: path.to_owned(), limit });
+        let limit_exceeded =
+            |limit: String| Err(ImportError::LimitExceeded { path: path.to_owned(), limit });
         self.reads += 1;
         if self.reads > FILES_MAX {
-            return too_much(format!("{FILES_MAX} files"));
+            return limit_exceeded(format!("{FILES_MAX} files"));
         }
         let text = self.files.read(path).map_err(|why| {
             let path = path.to_owned();
@@ -124,7 +125,7 @@ impl<'f> Sources<'f> {
         })?;
         self.bytes = self.bytes.saturating_add(text.len());
         if self.bytes > BYTES_MAX {
-            return too_much(format!("{} MiB in all files", BYTES_MAX >> 20));
+            return limit_exceeded(format!("{} MiB in all files", BYTES_MAX >> 20));
         }
         if let Some(number) = self.numbers.get(path) {
             return Ok((*number, text));
@@ -139,23 +140,23 @@ impl<'f> Sources<'f> {
         self.names.get(file as usize).map_or("", String::as_str)
     }
 
-    pub(crate) fn syntax(&self, place: Place, what: &'static str) -> ImportError {
-        ImportError::Syntax { path: self.name(place.file).to_owned(), line: place.line, what }
+    pub(crate) fn syntax(&self, pos: SourcePos, what: &'static str) -> ImportError {
+        ImportError::Syntax { path: self.name(pos.file).to_owned(), line: pos.line, what }
     }
 
     /// `haproxy.cfg:12, 14 and 3 more`
-    pub(crate) fn places(&self, places: &[Place]) -> String {
+    pub(crate) fn format_positions(&self, format_positions: &[SourcePos]) -> String {
         const SHOWN_MAX: usize = 6;
         let mut file = None;
-        let shown = places.iter().take(SHOWN_MAX).map(|place| {
-            if file.replace(place.file) == Some(place.file) {
-                place.line.to_string()
+        let shown = format_positions.iter().take(SHOWN_MAX).map(|pos| {
+            if file.replace(pos.file) == Some(pos.file) {
+                pos.line.to_string()
             } else {
-                format!("{}:{}", self.name(place.file), place.line)
+                format!("{}:{}", self.name(pos.file), pos.line)
             }
         });
         let shown = shown.collect::<Vec<_>>().join(", ");
-        match places.len().checked_sub(SHOWN_MAX) {
+        match format_positions.len().checked_sub(SHOWN_MAX) {
             Some(more @ 1..) => format!("{shown} and {more} more"),
             _ => shown,
         }
@@ -178,12 +179,12 @@ pub(crate) fn join(folder: &str, path: &str) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::Files;
+    use super::FileAccess;
 
     /// Files with their texts.
-    pub(crate) struct Folder<'a>(pub(crate) &'a [(&'a str, &'a str)]);
+    pub(crate) struct FakeFolder<'a>(pub(crate) &'a [(&'a str, &'a str)]);
 
-    impl Files for Folder<'_> {
+    impl FileAccess for FakeFolder<'_> {
         fn variable(&self, _: &str) -> Option<String> {
             None
         }

@@ -4,29 +4,29 @@ use crate::time;
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Value {
+pub(crate) enum TomlValue {
     Text(String),
     /// As it is written: `10`, `0.5`.
     Number(String),
     Flag(bool),
     List(Vec<Self>),
-    Table(Table),
+    Table(TomlTable),
 }
 
 /// Keys in the order in which they were set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Table(Vec<(String, Value)>);
+pub(crate) struct TomlTable(Vec<(String, TomlValue)>);
 
-impl Table {
+impl TomlTable {
     /// Sets a key, also one in a table below: `tls.cert`.
-    pub(crate) fn set(&mut self, path: &str, value: impl Into<Value>) {
+    pub(crate) fn set(&mut self, path: &str, value: impl Into<TomlValue>) {
         match path.split_once('.') {
             Some((head, rest)) => {
-                if !matches!(self.get(head), Some(Value::Table(_))) {
-                    self.put(head, Value::Table(Self::default()));
+                if !matches!(self.get(head), Some(TomlValue::Table(_))) {
+                    self.put(head, TomlValue::Table(Self::default()));
                 }
                 let below = self.0.iter_mut().find(|(key, _)| key == head);
-                if let Some((_, Value::Table(table))) = below {
+                if let Some((_, TomlValue::Table(table))) = below {
                     table.set(rest, value);
                 }
             }
@@ -34,13 +34,13 @@ impl Table {
         }
     }
 
-    pub(crate) fn set_some(&mut self, path: &str, value: Option<impl Into<Value>>) {
+    pub(crate) fn set_some(&mut self, path: &str, value: Option<impl Into<TomlValue>>) {
         if let Some(value) = value {
             self.set(path, value);
         }
     }
 
-    /// Sets a duration to the nearest one that its key takes.
+    /// Sets a duration to the nearest value that its key allows.
     pub(crate) fn set_time(&mut self, path: &str, milliseconds: Option<u64>) {
         let (min, max) = match path {
             "connect_timeout" | "health.timeout" => (10, 60_000),
@@ -53,10 +53,10 @@ impl Table {
     }
 
     /// Adds to a list, which is created if needed.
-    pub(crate) fn append(&mut self, path: &str, more: Vec<Value>) {
+    pub(crate) fn append(&mut self, path: &str, more: Vec<TomlValue>) {
         if !more.is_empty() {
             let mut all = match self.get(path) {
-                Some(Value::List(known)) => known.clone(),
+                Some(TomlValue::List(known)) => known.clone(),
                 _ => Vec::new(),
             };
             all.extend(more);
@@ -65,18 +65,18 @@ impl Table {
     }
 
     /// Sets a key whose name may have dots.
-    pub(crate) fn put(&mut self, key: &str, value: Value) {
+    pub(crate) fn put(&mut self, key: &str, value: TomlValue) {
         match self.0.iter_mut().find(|(known, _)| known == key) {
             Some((_, old)) => *old = value,
             None => self.0.push((key.to_owned(), value)),
         }
     }
 
-    pub(crate) fn get(&self, path: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, path: &str) -> Option<&TomlValue> {
         let (head, rest) = path.split_once('.').unwrap_or((path, ""));
         let (_, value) = self.0.iter().find(|(key, _)| key == head)?;
         match value {
-            Value::Table(table) if !rest.is_empty() => table.get(rest),
+            TomlValue::Table(table) if !rest.is_empty() => table.get(rest),
             value => Some(value),
         }
     }
@@ -93,12 +93,12 @@ impl Table {
         self.0.is_empty()
     }
 
-    pub(crate) fn entries(&self) -> &[(String, Value)] {
+    pub(crate) fn entries(&self) -> &[(String, TomlValue)] {
         &self.0
     }
 
     /// Adds a key that the table does not have: faster than a search for it.
-    pub(crate) fn add(&mut self, key: String, value: Value) {
+    pub(crate) fn add(&mut self, key: String, value: TomlValue) {
         self.0.push((key, value));
     }
 
@@ -110,7 +110,7 @@ impl Table {
     }
 }
 
-impl Value {
+impl TomlValue {
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),
@@ -119,44 +119,44 @@ impl Value {
     }
 }
 
-impl From<&str> for Value {
+impl From<&str> for TomlValue {
     fn from(text: &str) -> Self {
         Self::Text(text.to_owned())
     }
 }
 
-impl From<String> for Value {
+impl From<String> for TomlValue {
     fn from(text: String) -> Self {
         Self::Text(text)
     }
 }
 
-impl From<u64> for Value {
+impl From<u64> for TomlValue {
     fn from(number: u64) -> Self {
         Self::Number(number.to_string())
     }
 }
 
-impl From<bool> for Value {
+impl From<bool> for TomlValue {
     fn from(flag: bool) -> Self {
         Self::Flag(flag)
     }
 }
 
-impl From<Table> for Value {
-    fn from(table: Table) -> Self {
+impl From<TomlTable> for TomlValue {
+    fn from(table: TomlTable) -> Self {
         Self::Table(table)
     }
 }
 
-impl<T: Into<Self>> From<Vec<T>> for Value {
+impl<T: Into<Self>> From<Vec<T>> for TomlValue {
     fn from(items: Vec<T>) -> Self {
         Self::List(items.into_iter().map(Into::into).collect())
     }
 }
 
 /// On one line.
-impl fmt::Display for Value {
+impl fmt::Display for TomlValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => quoted(f, text),
@@ -168,7 +168,8 @@ impl fmt::Display for Value {
             }
             Self::Table(table) if table.is_empty() => f.write_str("{}"),
             Self::Table(table) => {
-                let entries = table.0.iter().map(|(key, value)| format!("{} = {value}", Key(key)));
+                let entries =
+                    table.0.iter().map(|(key, value)| format!("{} = {value}", TomlKey(key)));
                 write!(f, "{{ {} }}", entries.collect::<Vec<_>>().join(", "))
             }
         }
@@ -176,9 +177,9 @@ impl fmt::Display for Value {
 }
 
 /// A key, in quotes if it needs them.
-pub(crate) struct Key<'a>(pub(crate) &'a str);
+pub(crate) struct TomlKey<'a>(pub(crate) &'a str);
 
-impl fmt::Display for Key<'_> {
+impl fmt::Display for TomlKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_bare = !self.0.is_empty()
             && self.0.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
@@ -204,12 +205,12 @@ mod tests {
 
     #[test]
     fn values_are_toml_on_one_line() {
-        let mut table = Table::default();
+        let mut table = TomlTable::default();
         table.set("tls.cert", "a \"b\"\n\\");
         table.set("tls.key", "k");
         table.put("*.example", 5.into());
         table.set("empty", Vec::<String>::new());
-        let text = Value::from(table).to_string();
+        let text = TomlValue::from(table).to_string();
         assert_eq!(
             text,
             r#"{ tls = { cert = "a \"b\"\u000A\\", key = "k" }, "*.example" = 5, empty = [] }"#

@@ -1,10 +1,12 @@
-//! Prints a configuration as TOML, with the comments at their places.
+//! Prints a configuration as TOML, with the comments beside their tables.
 
-use crate::Imported;
-use crate::model::{Config, Endpoint, Entry, Listener, Pool, Protocol};
-use crate::note::{LeftOut, Notes, Place};
-use crate::sources::Sources;
-use crate::value::{Key, Table, Value};
+use crate::ImportOutput;
+use crate::model::{
+    DraftConfig, DraftEndpoint, DraftEntry, DraftListener, DraftPool, DraftProtocol,
+};
+use crate::note::{ImportNotes, LeftOutLines, SourcePos};
+use crate::sources::InputFiles;
+use crate::value::{TomlKey, TomlTable, TomlValue};
 use std::fmt::Write as _;
 
 /// Longest line of a comment, as in the reference file.
@@ -13,16 +15,16 @@ const LINE_CHARS_MAX: usize = 117;
 /// Longest table or array on one line.
 const INLINE_CHARS_MAX: usize = 100;
 
-/// Keywords that the last comment names.
+/// Maximum number of keywords in the last comment.
 const LEFT_OUT_SHOWN: usize = 30;
 
 struct Writer<'f> {
     out: String,
-    sources: Sources<'f>,
+    sources: InputFiles<'f>,
     todos: usize,
 }
 
-pub(crate) fn write(config: Config<'_>) -> Imported {
+pub(crate) fn write(config: DraftConfig<'_>) -> ImportOutput {
     let mut writer = Writer { out: String::new(), sources: config.sources, todos: 0 };
     writer.comment(
         "Made by `tidegate import`. A comment with a file and a line is about what stands there; TODO marks what is left to do. To run \
@@ -31,19 +33,19 @@ pub(crate) fn write(config: Config<'_>) -> Imported {
     writer.notes(config.notes);
     for (key, value) in config.global.entries() {
         writer.out.push('\n');
-        if let Value::Table(table) = value {
+        if let TomlValue::Table(table) = value {
             writer.table(key, table);
         }
     }
     let has_choice = config.pools.len() > 1;
     for entry in config.entries {
         match entry {
-            Entry::Listener(listener) => {
+            DraftEntry::Listener(listener) => {
                 writer.out.push('\n');
                 writer.listener(*listener, has_choice);
             }
-            Entry::Aside(notes) if notes.is_empty() => {}
-            Entry::Aside(notes) => {
+            DraftEntry::Comments(notes) if notes.is_empty() => {}
+            DraftEntry::Comments(notes) => {
                 writer.out.push('\n');
                 writer.notes(notes);
             }
@@ -54,7 +56,7 @@ pub(crate) fn write(config: Config<'_>) -> Imported {
         writer.pool(pool);
     }
     writer.left_out(&config.left_out);
-    Imported { text: writer.out, lists: config.lists, todos: writer.todos }
+    ImportOutput { text: writer.out, lists: config.lists, todos: writer.todos }
 }
 
 impl Writer<'_> {
@@ -63,7 +65,7 @@ impl Writer<'_> {
         self.out.push('\n');
     }
 
-    /// A comment in lines of a readable length. TOML takes no control characters in it.
+    /// A comment in lines of a readable length. TOML allows no control characters in it.
     fn comment(&mut self, text: &str) {
         let text = text.replace(|c: char| c.is_control() && !c.is_whitespace(), "?");
         let mut line = "#".to_owned();
@@ -72,7 +74,7 @@ impl Writer<'_> {
             let more = word.chars().count() + 1;
             if chars > 1 && chars + more > LINE_CHARS_MAX {
                 self.line(format_args!("{line}"));
-                // Continued lines are indented, so that the next comment is seen.
+                // Continued lines are indented, so that the start of the next comment stands out.
                 "#  ".clone_into(&mut line);
                 chars = 3;
             }
@@ -83,45 +85,49 @@ impl Writer<'_> {
         self.line(format_args!("{line}"));
     }
 
-    fn notes(&mut self, notes: Notes) {
+    fn notes(&mut self, notes: ImportNotes) {
         for note in notes.sorted() {
             let mark = if note.is_todo { "TODO " } else { "" };
             self.todos += usize::from(note.is_todo);
-            let places = self.sources.places(&note.places);
-            self.comment(&format!("{mark}{places}: {}: {}", note.keywords.join(", "), note.text));
+            let positions = self.sources.format_positions(&note.positions);
+            self.comment(&format!(
+                "{mark}{positions}: {}: {}",
+                note.keywords.join(", "),
+                note.text
+            ));
         }
     }
 
-    fn origin(&mut self, place: Place, origin: &str) {
-        let place = self.sources.places(&[place]);
-        self.comment(&format!("{place}: {origin}"));
+    fn origin(&mut self, pos: SourcePos, origin: &str) {
+        let pos = self.sources.format_positions(&[pos]);
+        self.comment(&format!("{pos}: {origin}"));
     }
 
-    fn listener(&mut self, listener: Listener, has_choice: bool) {
-        let mut keys = Table::default();
+    fn listener(&mut self, listener: DraftListener, has_choice: bool) {
+        let mut keys = TomlTable::default();
         keys.set("name", listener.name);
         keys.set("bind", listener.bind);
         match listener.protocol {
-            Protocol::Mqtt => {}
-            Protocol::MqttWs => keys.set("protocol", "mqtt-ws"),
-            Protocol::Tcp => keys.set("protocol", "tcp"),
-            Protocol::Passthrough => keys.set("tls", "passthrough"),
+            DraftProtocol::Mqtt => {}
+            DraftProtocol::MqttWs => keys.set("protocol", "mqtt-ws"),
+            DraftProtocol::Tcp => keys.set("protocol", "tcp"),
+            DraftProtocol::Passthrough => keys.set("tls", "passthrough"),
         }
         if has_choice && !listener.pool.is_empty() {
             keys.set("pool", listener.pool);
         }
         keys.set_some("rules", Some(listener.rules).filter(|rules| !rules.is_empty()));
         keys.extend(listener.settings);
-        self.origin(listener.place, &listener.origin);
+        self.origin(listener.pos, &listener.origin);
         self.line(format_args!("[[listeners]]"));
         self.keys("listeners", &keys, Some(listener.notes));
     }
 
-    fn pool(&mut self, pool: Pool) {
-        let mut keys = Table::default();
+    fn pool(&mut self, pool: DraftPool) {
+        let mut keys = TomlTable::default();
         match &*pool.names {
             [] => {
-                let endpoints = pool.endpoints.iter().map(Endpoint::value);
+                let endpoints = pool.endpoints.iter().map(DraftEndpoint::value);
                 keys.set("endpoints", endpoints.collect::<Vec<_>>());
             }
             [name] => keys.set("discover", name.as_str()),
@@ -129,28 +135,28 @@ impl Writer<'_> {
         }
         keys.extend(pool.settings);
         keys.set_some("fallback", pool.fallback);
-        self.origin(pool.place, &pool.origin);
-        let header = format!("pools.{}", Key(&pool.name));
+        self.origin(pool.pos, &pool.origin);
+        let header = format!("pools.{}", TomlKey(&pool.name));
         self.line(format_args!("[{header}]"));
         self.keys(&header, &keys, Some(pool.notes));
     }
 
-    fn table(&mut self, header: &str, table: &Table) {
+    fn table(&mut self, header: &str, table: &TomlTable) {
         self.line(format_args!("[{header}]"));
         self.keys(header, table, None);
     }
 
     /// The keys of a table: first those on one line, then the comments, then the tables in it that need a header of their own.
-    fn keys(&mut self, header: &str, table: &Table, notes: Option<Notes>) {
+    fn keys(&mut self, header: &str, table: &TomlTable, notes: Option<ImportNotes>) {
         let mut long = Vec::new();
         for (key, value) in table.entries() {
-            let text = format!("{} = {value}", Key(key));
+            let text = format!("{} = {value}", TomlKey(key));
             match value {
-                Value::Table(table) if text.chars().count() > INLINE_CHARS_MAX => {
+                TomlValue::Table(table) if text.chars().count() > INLINE_CHARS_MAX => {
                     long.push((key, table));
                 }
-                Value::List(items) if text.chars().count() > INLINE_CHARS_MAX => {
-                    self.line(format_args!("{} = [", Key(key)));
+                TomlValue::List(items) if text.chars().count() > INLINE_CHARS_MAX => {
+                    self.line(format_args!("{} = [", TomlKey(key)));
                     for item in items {
                         self.line(format_args!("    {item},"));
                     }
@@ -162,11 +168,11 @@ impl Writer<'_> {
         self.notes(notes.unwrap_or_default());
         for (key, table) in long {
             self.out.push('\n');
-            self.table(&format!("{header}.{}", Key(key)), table);
+            self.table(&format!("{header}.{}", TomlKey(key)), table);
         }
     }
 
-    fn left_out(&mut self, left_out: &LeftOut) {
+    fn left_out(&mut self, left_out: &LeftOutLines) {
         if left_out.lines() == 0 {
             return;
         }

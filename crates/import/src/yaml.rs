@@ -1,14 +1,14 @@
 //! Keys with plain values in YAML and JSON, with the line and the keys around them.
 //!
-//! Enough for a `ConfigMap`, whose values are strings. Anchors, tags and multi-line strings are passed over: no library for YAML is worth
+//! Enough for a `ConfigMap`, whose values are strings. Anchors, tags and multi-line strings are skipped: no library for YAML is worth
 //! its dependencies for a list of ports.
 
-/// Most tables and lists within each other.
+/// Maximum nesting depth of tables and lists.
 const DEPTH_MAX: usize = 32;
 
 /// A key with a plain value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct YamlEntry {
     /// The keys from the outside in; `[0]` for the first item of a list.
     pub(crate) path: Vec<String>,
     pub(crate) value: String,
@@ -17,7 +17,7 @@ pub(crate) struct Entry {
 }
 
 /// Reads all documents of a file. Those after the first have their number as the first key.
-pub(crate) fn read(text: &str) -> Vec<Entry> {
+pub(crate) fn read(text: &str) -> Vec<YamlEntry> {
     let mut reader = Reader::default();
     let lines: Vec<&str> = text.lines().collect();
     let mut at = 0;
@@ -38,7 +38,7 @@ struct Level {
 
 #[derive(Default)]
 struct Reader {
-    entries: Vec<Entry>,
+    entries: Vec<YamlEntry>,
     document: usize,
     levels: Vec<Level>,
 }
@@ -59,7 +59,7 @@ impl Reader {
         if content.starts_with(['{', '[']) {
             return self.flow(content, at, lines);
         }
-        // An item of a list may stand as far left as the key of the list. So it counts as half a step further to the right.
+        // An item of a list may have the same indentation as the key of the list, so it counts as half a step deeper.
         for _ in 0..DEPTH_MAX {
             let Some(item) = content.strip_prefix("- ") else { break };
             self.item(2 * indent + 1);
@@ -103,10 +103,14 @@ impl Reader {
         let document = (self.document > 1).then(|| self.document.to_string());
         let outer = self.levels.iter().map(|level| level.key.clone());
         let path = document.into_iter().chain(outer).chain(inner.iter().cloned()).collect();
-        self.entries.push(Entry { path, value, line: u32::try_from(at + 1).unwrap_or(u32::MAX) });
+        self.entries.push(YamlEntry {
+            path,
+            value,
+            line: u32::try_from(at + 1).unwrap_or(u32::MAX),
+        });
     }
 
-    /// `{ "key": "value", ... }`, which may go on over several lines.
+    /// `{ "key": "value", ... }`, which may span several lines.
     fn flow(&mut self, first: &str, at: usize, lines: &[&str]) -> usize {
         let mut path: Vec<(String, usize)> = Vec::new();
         let mut key: Option<String> = None;
@@ -182,7 +186,7 @@ fn flow_token(text: &str) -> (&str, &str) {
     text.split_at_checked(end.max(1)).unwrap_or((text, ""))
 }
 
-/// The end of a text in quotes, behind them.
+/// The offset after the closing quote.
 fn quoted_end(text: &str) -> usize {
     let quote = text.chars().next();
     let mut is_escaped = false;
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_the_tables_around_them() {
+    fn an_entry_has_the_path_of_its_parent_keys() {
         check(
             "# ours\nkind: ConfigMap\nmetadata:\n  name: tcp  # TCP\n  note: |\n    a: b\n\n    c: d\ndata:\n  \"1883\": 'ns/emqx:1883'\n  8883: ns/emqx:8883\n---\nkind: Other\n",
             &[
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_input_ends() {
+    fn parsing_malformed_input_terminates() {
         for text in ["{", "[[[[", "{\"a", "a: {", "- - - a: b", "\"a\" b", "'", "\t: :", "é: \"é"]
         {
             read(text);

@@ -63,7 +63,7 @@ pub struct Override {
 
 impl Override {
     /// The target with these settings applied.
-    pub fn of(self, target: &Target) -> Target {
+    pub fn apply_to(self, target: &Target) -> Target {
         Target {
             weight: self.weight.unwrap_or(target.weight),
             max_connections: self.max_connections.or(target.max_connections),

@@ -1,10 +1,10 @@
 //! Events that discovery, health checks, the relay, the cluster and operators send to a pool.
 
 use crate::endpoint::{EndpointId, Override, Target};
-use crate::health::slowness::Factor;
+use crate::health::slowness::ShareFactor;
 use std::fmt;
 use std::time::Duration;
-use tidegate_wire::mqtt::code_word;
+use tidegate_wire::mqtt::code_description;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An event in a pool's queue.
@@ -25,7 +25,7 @@ pub enum PoolEvent {
     /// The old process had ejected the endpoint: the remaining time, and the reason.
     Ejected(EndpointId, Duration, String),
     /// The part of its share of new connections that the endpoint gets, compared with its pool, and the reason.
-    Judged(EndpointId, Factor, String),
+    ShareChanged(EndpointId, ShareFactor, String),
     /// Operators: take no new connections (`true`), or take them again (`false`).
     Drain(EndpointId, bool),
     /// Operators: weight and limit in place of discovery's. Both are empty after they were removed.
@@ -33,7 +33,7 @@ pub enum PoolEvent {
     /// The verdict of the members that probe this endpoint for us (`health.shared`). They have already applied rise and fall.
     ProbedByPeers(EndpointId, ProbeResult),
     /// The reports of the other members, by endpoint.
-    PeersSee(Vec<PeerVerdict>),
+    PeerVerdicts(Vec<PeerVerdict>),
 }
 
 /// Distinguishes clients by the hash of their client id.
@@ -61,7 +61,7 @@ pub struct PeerVerdict {
 }
 
 impl PeerVerdict {
-    /// Nobody reports anything.
+    /// No member has a verdict on the endpoint.
     pub const fn none(endpoint: EndpointId) -> Self {
         Self { endpoint, down: 0, evacuating: 0, seen: 0 }
     }
@@ -170,7 +170,7 @@ impl ConnectFailure {
     }
 
     /// The failure with its hint, for operators.
-    pub fn advise(self) -> String {
+    pub fn with_hint(self) -> String {
         match self.hint() {
             "" => self.to_string(),
             hint => format!("{self}; {hint}"),
@@ -209,7 +209,7 @@ const SERVER_MOVED: u8 = 0x9d;
 const CONNECTION_RATE_EXCEEDED: u8 = 0x9f;
 
 /// Whether a broker sends this code because it is being evacuated, and not because it is full.
-pub const fn is_farewell(connack: u8) -> bool {
+pub const fn is_evacuation(connack: u8) -> bool {
     matches!(connack, USE_ANOTHER_SERVER | SERVER_MOVED)
 }
 
@@ -227,9 +227,9 @@ impl fmt::Display for ConnectFailure {
             Self::ClosedBeforeConnack => f.write_str("closed before CONNACK"),
             Self::ConnackTimeout => f.write_str("no CONNACK in time"),
             Self::ConnackUnavailable(code) => {
-                let evacuating = is_farewell(code);
+                let evacuating = is_evacuation(code);
                 let prefix = if evacuating { "evacuating: " } else { "" };
-                write!(f, "{prefix}CONNACK {code:#04x} {}", code_word(code))
+                write!(f, "{prefix}CONNACK {code:#04x} {}", code_description(code))
             }
             Self::NotMqtt(first) => {
                 let what = match first {
@@ -254,13 +254,14 @@ mod tests {
 
     #[test]
     fn a_broker_that_finds_one_client_too_fast_is_not_full() {
-        let said = |code| ConnectFailure::ConnackUnavailable(code).may_be_the_clients_fault();
-        assert!(said(0x9f) && !said(0x97));
+        let may_be_client =
+            |code| ConnectFailure::ConnackUnavailable(code).may_be_the_clients_fault();
+        assert!(may_be_client(0x9f) && !may_be_client(0x97));
     }
 
     #[test]
-    fn a_failure_is_told_in_words_with_what_to_look_at() {
-        for (failure, words, hint) in [
+    fn a_failure_has_a_description_and_a_hint() {
+        for (failure, text, hint) in [
             (ConnectFailure::Refused, "connect refused", "run on that port"),
             (ConnectFailure::DialTimeout, "connect timed out", "way"),
             (
@@ -284,7 +285,7 @@ mod tests {
             (ConnectFailure::UpgradeRefused(429), "429 for the request for a WebSocket", "full"),
             (ConnectFailure::NotMqtt(0x30), "no MQTT: first byte 0x30", "MQTT port"),
         ] {
-            assert_eq!(failure.to_string(), words);
+            assert_eq!(failure.to_string(), text);
             assert!(failure.hint().contains(hint), "{failure}: {hint}");
             assert_eq!(failure.hint().is_empty(), hint.is_empty(), "{failure}");
         }

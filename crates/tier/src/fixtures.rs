@@ -4,7 +4,7 @@ use crate::endpoint::EndpointId;
 use crate::members::peer::{PoolFacts, ReportedHealth};
 use crate::members::record::PoolRecord;
 use crate::members::view::{ClusterView, HeldRecord, Member, MemberState};
-use crate::orders::{EndpointOverride, OrderEntry, Subject};
+use crate::orders::{EndpointOverride, OrderEntry, OrderSubject};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ pub(crate) fn endpoint(last: u8) -> EndpointId {
     EndpointId(([10, 0, 0, last], 1883).into())
 }
 
-/// The facts of a member that knows the first so many brokers, has `count` connections to each, and finds these not simply up.
+/// The facts of a member that has `count` connections to each of the first `brokers` brokers. `found`: those that are not up.
 pub(crate) fn facts(brokers: u8, count: u32, found: &[(u8, ReportedHealth)]) -> PoolFacts {
     PoolFacts {
         counts: (1..=brokers).map(|last| (endpoint(last), count)).collect(),
@@ -38,7 +38,7 @@ pub(crate) fn tier(members: Vec<(&str, MemberState, PoolFacts)>, now: Instant) -
             since: now,
             release: "".into(),
             commit: "".into(),
-            heard_at: None,
+            last_message_at: None,
             is_unresponsive: false,
             pools: Arc::new([("emqx".into(), Arc::new(held))].into()),
         }
@@ -54,11 +54,11 @@ pub(crate) fn tier(members: Vec<(&str, MemberState, PoolFacts)>, now: Instant) -
 pub(crate) fn order(
     pool: &str,
     endpoint: EndpointId,
-    what: EndpointOverride,
+    action: EndpointOverride,
     on: bool,
 ) -> OrderEntry {
     OrderEntry {
-        subject: Subject::Endpoint { pool: pool.into(), endpoint, what },
+        subject: OrderSubject::Endpoint { pool: pool.into(), endpoint, action },
         on,
         lasts: None,
         reason: String::new(),

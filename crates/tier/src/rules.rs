@@ -1,6 +1,6 @@
 //! The rules of a listener, which send some of its clients to another pool.
 //!
-//! All members decide alike: a client's place on the scale of `percent` follows from its client id alone. So it stays the same on every
+//! All members decide alike: a client's position on the scale of `percent` follows from its client id alone. So it stays the same on every
 //! instance, after a restart, and when a share grows or shrinks.
 
 use std::fmt;
@@ -9,7 +9,7 @@ use tidegate_wire::mqtt::Pattern;
 use tidegate_wire::network::Network;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Not that of affinity: otherwise the clients of a share would also be neighbours among the brokers.
+/// Differs from the seed of affinity: otherwise the clients of a share would also be neighbours among the brokers.
 const SEED: u64 = 0x7465_6e61_6e74_7321;
 
 /// The golden ratio as a part of 2^64. Its multiples fill the scale evenly, however many there are.
@@ -27,20 +27,20 @@ pub struct Rule {
     pub username: Vec<Pattern>,
     /// `cn`: the common name of the client's certificate.
     pub cn: Vec<Pattern>,
-    /// `sni`: the server name that the client asks for. The patterns are [`normal`].
+    /// `sni`: the server name that the client requests. The patterns have passed [`normalize_sni`].
     pub sni: Vec<Pattern>,
     /// `address`: the client's.
     pub address: Vec<Network>,
     /// `percent`
-    pub share: Option<Share>,
+    pub share: Option<RuleShare>,
     /// `pool`: where such clients go.
     pub pool: String,
 }
 
-/// A part of all clients, in percent of the scale on which each client has its place.
+/// A part of all clients, in percent of the scale on which each client has a position.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Share {
-    /// Where it begins: behind the shares of former rules with the same other conditions.
+pub struct RuleShare {
+    /// Where it begins: after the shares of earlier rules with the same other conditions.
     pub from: f64,
     /// `percent`: its length, 0 to 100.
     pub percent: f64,
@@ -59,13 +59,13 @@ pub struct ClientFacts<'a> {
     pub sni: Option<&'a str>,
     /// Its address.
     pub address: SocketAddr,
-    /// The protocol is MQTT, so that a client without a client id has nothing that it could come back to.
+    /// The protocol is MQTT, so a client without a client id has no session to resume.
     pub is_mqtt: bool,
 }
 
 impl ClientFacts<'_> {
-    /// The client's place on the scale, from 0 to below 100.
-    pub fn place(&self) -> f64 {
+    /// The client's position on the scale, from 0 to below 100.
+    pub fn position(&self) -> f64 {
         let hash = match self.client_id {
             // Most fleets are numbered. Hashes of 2000 ids would miss a share of 50 % by 1 % on average, and this by a tenth of that.
             Some(id) if !id.is_empty() => {
@@ -91,13 +91,13 @@ impl ClientFacts<'_> {
     }
 }
 
-/// Server names differ neither by case nor by a final dot.
-pub fn normal(name: &str) -> String {
+/// Normalizes a server name: case and a final dot do not matter.
+pub fn normalize_sni(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 impl Rule {
-    /// Whether the client is one of those that the rule is about.
+    /// Whether the client meets all conditions.
     pub fn matches(&self, client: &ClientFacts<'_>) -> bool {
         let is_any = |patterns: &[Pattern], text: Option<&str>| {
             let is = |text: &str| patterns.iter().any(|one| one.matches(text.as_bytes()));
@@ -107,13 +107,13 @@ impl Rule {
         is_any(&self.client_id, client.client_id)
             && is_any(&self.username, client.username)
             && is_any(&self.cn, client.cn)
-            && (self.sni.is_empty() || is_any(&self.sni, client.sni.map(normal).as_deref()))
+            && (self.sni.is_empty() || is_any(&self.sni, client.sni.map(normalize_sni).as_deref()))
             && (self.address.is_empty() || self.address.iter().any(is_there))
-            && self.share.is_none_or(|share| share.contains(client.place()))
+            && self.share.is_none_or(|share| share.contains(client.position()))
     }
 
     /// Whether two rules differ only in their share and their pool.
-    pub fn is_about_same(&self, other: &Self) -> bool {
+    pub fn has_same_conditions(&self, other: &Self) -> bool {
         let conditions = |rule: &Self| Self { share: None, pool: String::new(), ..rule.clone() };
         conditions(self) == conditions(other)
     }
@@ -124,10 +124,11 @@ impl Rule {
             let is_covered = |theirs: &Pattern| ours.iter().any(|ours| ours.covers(theirs));
             ours.is_empty() || !theirs.is_empty() && theirs.iter().all(is_covered)
         };
-        let is_within = |theirs: &Network| self.address.iter().any(|ours| ours.has(*theirs));
-        let has_place = self.address.is_empty()
+        let is_within =
+            |theirs: &Network| self.address.iter().any(|ours| ours.contains_network(*theirs));
+        let covers_address = self.address.is_empty()
             || !later.address.is_empty() && later.address.iter().all(is_within);
-        let has_share = match (self.share, later.share) {
+        let covers_share = match (self.share, later.share) {
             (None, _) => true,
             (Some(ours), None) => ours.from <= 0.0 && ours.percent >= 100.0,
             (Some(ours), Some(theirs)) => {
@@ -140,18 +141,18 @@ impl Rule {
             && covers(&self.username, &later.username)
             && covers(&self.cn, &later.cn)
             && covers(&self.sni, &later.sni)
-            && has_place
-            && has_share
+            && covers_address
+            && covers_share
     }
 }
 
-impl Share {
+impl RuleShare {
     fn end(self) -> f64 {
         self.from + self.percent
     }
 
-    fn contains(self, place: f64) -> bool {
-        self.from <= place && place < self.end()
+    fn contains(self, position: f64) -> bool {
+        self.from <= position && position < self.end()
     }
 }
 
@@ -212,7 +213,7 @@ mod tests {
     }
 
     fn percent(from: f64, percent: f64) -> Rule {
-        Rule { share: Some(Share { from, percent }), ..Rule::default() }
+        Rule { share: Some(RuleShare { from, percent }), ..Rule::default() }
     }
 
     #[test]
@@ -238,17 +239,17 @@ mod tests {
         }
     }
 
-    /// Instances of different releases must agree, so the places of clients never change.
+    /// Instances of different releases must agree, so the positions of clients never change.
     #[test]
-    fn the_place_of_a_client_is_a_contract_between_builds() {
+    fn the_position_of_a_client_is_a_contract_between_builds() {
         for (id, expected) in [("meter-1", 61.842), ("\u{fc}", 29.580)] {
-            let place = client(id).place();
-            assert!((place - expected).abs() < 0.001, "{id}: {place}");
+            let position = client(id).position();
+            assert!((position - expected).abs() < 0.001, "{id}: {position}");
         }
     }
 
     #[test]
-    fn shares_are_right_and_nobody_moves_back_when_one_grows() {
+    fn shares_are_accurate_and_no_client_moves_back_when_one_grows() {
         let ids: Vec<_> = (0..2000).map(|number| format!("device-{number:05}")).collect();
         let unnumbered: Vec<_> = (0..20_000_u64)
             .map(|number| format!("{:016x}-id", number.wrapping_mul(0xd6e8_feb8_6659_fd93)))
@@ -271,14 +272,14 @@ mod tests {
     fn clients_without_an_id_are_spread_by_address() {
         let nameless = |port, is_mqtt| {
             let address = SocketAddr::from(([192, 0, 2, 7], port));
-            ClientFacts { client_id: None, address, is_mqtt, ..client("") }.place()
+            ClientFacts { client_id: None, address, is_mqtt, ..client("") }.position()
         };
         assert!((nameless(1, true) - nameless(2, true)).abs() > f64::EPSILON, "behind NAT");
         assert!((nameless(1, false) - nameless(2, false)).abs() < f64::EPSILON, "other protocols");
     }
 
     #[test]
-    fn a_rule_that_leaves_nothing_for_another_is_found() {
+    fn a_rule_that_covers_a_later_one_is_detected() {
         let ids = |texts| Rule { client_id: patterns(texts), ..Rule::default() };
         let from =
             |network: &str| Rule { address: vec![network.parse().unwrap()], ..Rule::default() };
@@ -310,9 +311,9 @@ mod tests {
     }
 
     proptest! {
-        /// What `covers` says holds for every client.
+        /// The result of `covers` holds for every client.
         #[test]
-        fn who_matches_a_covered_rule_matches_the_former(
+        fn a_client_that_matches_a_covered_rule_matches_the_covering_one(
             first in "[a*?]{0,4}", later in "[ab*?]{0,4}", id in "[ab]{0,5}",
         ) {
             let [first, later] = [first, later].map(|text| Rule {

@@ -9,27 +9,27 @@ thread_local! {
 
 /// Lends the thread's buffers to one poll. They cannot be held over an `.await`, because the closure is not async.
 #[inline]
-pub fn with_scratch<R>(use_it: impl FnOnce(&mut Scratch) -> R) -> R {
-    SCRATCH.with(|scratch| use_it(&mut scratch.borrow_mut()))
+pub fn with_scratch<R>(work: impl FnOnce(&mut Scratch) -> R) -> R {
+    SCRATCH.with(|scratch| work(&mut scratch.borrow_mut()))
 }
 
 /// All buffers of a thread. They are separate, so that received bytes can be sent from where they are.
 #[derive(Debug, Default)]
 pub struct Scratch {
     /// Received bytes.
-    pub inbound: Inbound,
+    pub inbound: ReadBuffers,
     /// Encrypted bytes for a socket. It grows and is never cleared, because that would be a second pass over the bytes.
     pub sealed: Vec<u8>,
 }
 
 /// Received bytes, as read from the socket and decrypted.
 #[derive(Debug)]
-pub struct Inbound {
+pub struct ReadBuffers {
     wire: Box<[u8]>,
     plain: Box<[u8]>,
 }
 
-impl Inbound {
+impl ReadBuffers {
     /// Size of one read. 8 KiB doubles the CPU time of bulk transfer, 64 KiB costs 65 % more (second-level cache).
     pub const READ_BYTES: usize = 32 * 1024;
 
@@ -52,13 +52,13 @@ impl Inbound {
         &mut self.plain[Self::HEADROOM..]
     }
 
-    /// The first `length` bytes of [`Inbound::plain`].
+    /// The first `length` bytes of [`ReadBuffers::plain`].
     #[inline]
     pub fn opened(&self, length: usize) -> &[u8] {
         &self.plain[Self::HEADROOM..Self::HEADROOM + length]
     }
 
-    /// A part of [`Inbound::plain`], to be forwarded.
+    /// A part of [`ReadBuffers::plain`], to be forwarded.
     #[inline]
     pub fn payload(&mut self, part: Range<usize>) -> Payload<'_> {
         Payload {
@@ -73,7 +73,7 @@ impl Inbound {
     }
 }
 
-impl Default for Inbound {
+impl Default for ReadBuffers {
     fn default() -> Self {
         let bytes = Self::READ_BYTES + Self::UNREAD_BYTES_MAX;
         Self {
@@ -92,7 +92,7 @@ pub struct Payload<'b> {
 
 impl<'b> Payload<'b> {
     /// The bytes of `buffer` from `start` on. The space for the header is in front of them.
-    pub const fn behind(buffer: &'b mut [u8], start: usize) -> Self {
+    pub const fn starting_at(buffer: &'b mut [u8], start: usize) -> Self {
         Self { buffer, start }
     }
 
@@ -125,7 +125,7 @@ impl<'b> Payload<'b> {
 }
 
 /// `length` bytes of `buffer` from `start` on, with any content. The buffer grows if needed.
-pub fn room(buffer: &mut Vec<u8>, start: usize, length: usize) -> &mut [u8] {
+pub fn ensure_slice(buffer: &mut Vec<u8>, start: usize, length: usize) -> &mut [u8] {
     let end = start + length;
     if buffer.len() < end {
         buffer.resize(end, 0);

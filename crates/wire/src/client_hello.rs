@@ -33,9 +33,9 @@ const ALPN_BYTES_MAX: usize = 128;
 
 /// Result of decoding the bytes received so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hello {
+pub enum DecodedHello {
     /// The complete message.
-    Whole(ClientHello),
+    Complete(ClientHello),
     /// At least `need` more bytes are required.
     Incomplete {
         /// A lower bound, never 0.
@@ -51,7 +51,7 @@ pub struct ClientHello {
     /// The `host_name` of the server name extension (RFC 6066 §3) as received. It need not be a valid name.
     pub server_name: Option<Vec<u8>>,
     /// Position of the two bytes of that extension's type.
-    pub server_name_place: Option<Place>,
+    pub server_name_offset: Option<FieldOffset>,
     /// The types of all extensions, in order.
     pub extension_types: Vec<u16>,
     /// Type, length, version and random. No other message begins with the same bytes.
@@ -61,7 +61,7 @@ pub struct ClientHello {
     /// The newest version that the client offers: 0x0303 is TLS 1.2, 0x0304 TLS 1.3.
     pub version_max: u16,
     /// Whether one of the cipher suites has forward secrecy and an AEAD cipher. tidegate supports no others.
-    pub has_good_suite: bool,
+    pub has_supported_suite: bool,
     /// The ALPN protocols that the client offers (RFC 7301 §3.1), each after its length. Cut after 128 bytes.
     pub alpn: Vec<u8>,
 }
@@ -79,7 +79,7 @@ impl ClientHello {
 
 /// Position of a two-byte field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct FieldOffset {
     /// Offset in the message, including its header.
     pub in_message: usize,
     /// Offsets of the two bytes in the decoded input. A record header may lie between them.
@@ -87,7 +87,7 @@ pub struct Place {
 }
 
 /// Decodes the `ClientHello` at the start of `wire`.
-pub fn decode_client_hello(wire: &[u8]) -> Hello {
+pub fn decode_client_hello(wire: &[u8]) -> DecodedHello {
     HelloReader::default().read(wire)
 }
 
@@ -98,45 +98,46 @@ pub struct HelloReader {
     /// Number of bytes of the input already read.
     at: usize,
     /// Bytes of the current record that are still missing.
-    of_record: usize,
+    record_left: usize,
 }
 
 impl HelloReader {
-    /// Continues with `wire`: the bytes of earlier calls and new ones. Call it again only after [`Hello::Incomplete`].
-    pub fn read(&mut self, wire: &[u8]) -> Hello {
+    /// Continues with `wire`: the bytes of earlier calls and new ones. Call it again only after [`DecodedHello::Incomplete`].
+    pub fn read(&mut self, wire: &[u8]) -> DecodedHello {
         let mut reader = Reader::new(wire.get(self.at..).unwrap_or_default());
         loop {
-            if self.of_record == 0 {
+            if self.record_left == 0 {
                 let Some(header) = reader.array::<RECORD_HEADER_BYTES>() else {
                     return no_header(reader.rest());
                 };
                 let [HANDSHAKE, 3, _, high, low] = header else {
-                    return Hello::Other;
+                    return DecodedHello::Other;
                 };
-                self.of_record = usize::from(u16::from_be_bytes([high, low]));
-                if self.of_record == 0 || self.of_record > RECORD_BYTES_MAX {
-                    return Hello::Other;
+                self.record_left = usize::from(u16::from_be_bytes([high, low]));
+                if self.record_left == 0 || self.record_left > RECORD_BYTES_MAX {
+                    return DecodedHello::Other;
                 }
                 self.at = wire.len().saturating_sub(reader.rest().len());
             }
-            let there = reader.rest().len().min(self.of_record);
-            let fragment = reader.take(there).unwrap_or_default();
+            let available = reader.rest().len().min(self.record_left);
+            let fragment = reader.take(available).unwrap_or_default();
             self.message.extend_from_slice(fragment);
-            self.of_record = self.of_record.saturating_sub(there);
-            self.at = self.at.saturating_add(there);
+            self.record_left = self.record_left.saturating_sub(available);
+            self.at = self.at.saturating_add(available);
             match missing(&self.message) {
                 Some(0) => {
                     // A client may send nothing more before our reply. If it does, the TLS library handles that.
                     let length = MESSAGE_HEADER_BYTES.saturating_add(body_length(&self.message));
                     self.message.truncate(length);
-                    return read_message(&self.message, wire).map_or(Hello::Other, Hello::Whole);
+                    return read_message(&self.message, wire)
+                        .map_or(DecodedHello::Other, DecodedHello::Complete);
                 }
-                Some(need) if self.of_record > 0 => {
-                    let need = need.min(self.of_record);
-                    return Hello::Incomplete { need };
+                Some(need) if self.record_left > 0 => {
+                    let need = need.min(self.record_left);
+                    return DecodedHello::Incomplete { need };
                 }
                 Some(_) => {}
-                None => return Hello::Other,
+                None => return DecodedHello::Other,
             }
         }
     }
@@ -148,12 +149,12 @@ impl HelloReader {
 }
 
 /// An incomplete record header, as long as it can still become a valid one.
-fn no_header(start: &[u8]) -> Hello {
+fn no_header(start: &[u8]) -> DecodedHello {
     match start {
-        [] | [HANDSHAKE] | [HANDSHAKE, 3, ..] => {
-            Hello::Incomplete { need: RECORD_HEADER_BYTES.saturating_sub(start.len()).max(1) }
-        }
-        _ => Hello::Other,
+        [] | [HANDSHAKE] | [HANDSHAKE, 3, ..] => DecodedHello::Incomplete {
+            need: RECORD_HEADER_BYTES.saturating_sub(start.len()).max(1),
+        },
+        _ => DecodedHello::Other,
     }
 }
 
@@ -194,9 +195,12 @@ fn position(wire: &[u8], mut offset: usize) -> Option<usize> {
     }
 }
 
-fn place(wire: &[u8], in_message: usize) -> Option<Place> {
+fn field_offset(wire: &[u8], in_message: usize) -> Option<FieldOffset> {
     let second = in_message.checked_add(1)?;
-    Some(Place { in_message, in_wire: [position(wire, in_message)?, position(wire, second)?] })
+    Some(FieldOffset {
+        in_message,
+        in_wire: [position(wire, in_message)?, position(wire, second)?],
+    })
 }
 
 fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
@@ -210,7 +214,7 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
     reader.take(RANDOM_BYTES)?;
     let session_id = usize::from(reader.u8()?);
     reader.take(session_id)?;
-    hello.has_good_suite = reader.prefixed()?.chunks_exact(2).any(is_good_suite);
+    hello.has_supported_suite = reader.prefixed()?.chunks_exact(2).any(is_supported_suite);
     let compression = usize::from(reader.u8()?);
     reader.take(compression)?;
     if reader.is_empty() {
@@ -241,13 +245,13 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
     }
     if let Some(at) = named_at {
         // Done once at the end, because it walks over all records.
-        hello.server_name_place = Some(place(wire, at)?);
+        hello.server_name_offset = Some(field_offset(wire, at)?);
     }
     Some(hello)
 }
 
 /// The suites of TLS 1.3, and those of TLS 1.2 with ECDHE and AES-GCM or `ChaCha20`.
-const fn is_good_suite(suite: &[u8]) -> bool {
+const fn is_supported_suite(suite: &[u8]) -> bool {
     matches!(suite, [0x13, 1..=3] | [0xc0, 0x2b | 0x2c | 0x2f | 0x30] | [0xcc, 0xa8 | 0xa9])
 }
 

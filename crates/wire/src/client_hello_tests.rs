@@ -37,13 +37,13 @@ fn records(message: &[u8], fragment: usize) -> Vec<u8> {
 
 fn whole(wire: &[u8]) -> ClientHello {
     match decode_client_hello(wire) {
-        Hello::Whole(hello) => hello,
+        DecodedHello::Complete(hello) => hello,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn what_a_balancer_wants_to_know_is_read() {
+fn server_name_fragment_limit_and_version_are_decoded() {
     let all = [
         extension(0x0a0a, &[]),
         named(b"broker.example"),
@@ -55,18 +55,18 @@ fn what_a_balancer_wants_to_know_is_read() {
     assert_eq!(hello.server_name.as_deref(), Some(&b"broker.example"[..]));
     assert_eq!(hello.fragment_bytes_max, Some(1024));
     assert_eq!(hello.version_max, 0x0304);
-    let [first, second] = hello.server_name_place.unwrap().in_wire;
+    let [first, second] = hello.server_name_offset.unwrap().in_wire;
     assert_eq!((wire[first], wire[second]), (0, 0));
     assert_eq!(&wire[first + 9..first + 23], b"broker.example");
-    let place = hello.server_name_place.unwrap();
-    assert_eq!(place.in_wire[0], 5 + place.in_message);
+    let offset = hello.server_name_offset.unwrap();
+    assert_eq!(offset.in_wire[0], 5 + offset.in_message);
     assert_eq!(hello.extension_types, [0x0a0a, 0, 1, 43]);
     assert_eq!(hello.head.unwrap()[..], wire[5..43]);
     assert_eq!(whole(&[&wire[..], b"more"].concat()), hello);
 }
 
 #[test]
-fn in_any_records_it_is_the_same_and_every_prefix_is_incomplete() {
+fn fragmentation_does_not_change_the_result_and_every_prefix_is_incomplete() {
     let extensions = [named(b"a-b_c:8883"), extension(MAX_FRAGMENT_LENGTH, &[1])].concat();
     let message = message(0x0303, Some(&extensions));
     let expected = whole(&records(&message, 4096));
@@ -75,29 +75,31 @@ fn in_any_records_it_is_the_same_and_every_prefix_is_incomplete() {
         let hello = whole(&wire);
         assert_eq!(hello.server_name, expected.server_name);
         assert_eq!(hello.fragment_bytes_max, expected.fragment_bytes_max);
-        let [first, second] = hello.server_name_place.unwrap().in_wire;
+        let [first, second] = hello.server_name_offset.unwrap().in_wire;
         assert_eq!((wire[first], wire[second]), (0, 0), "{fragment}");
         let mut marked = wire.clone();
         (marked[first], marked[second]) = (0x7f, 0x7e);
         assert_eq!(whole(&marked).server_name, None, "{fragment}: another extension");
         let mut reader = HelloReader::default();
         for end in 0..wire.len() {
-            assert!(matches!(reader.read(&wire[..end]), Hello::Incomplete { .. }));
+            assert!(matches!(reader.read(&wire[..end]), DecodedHello::Incomplete { .. }));
             match decode_client_hello(&wire[..end]) {
-                Hello::Incomplete { need } => assert!((1..=wire.len() - end).contains(&need)),
+                DecodedHello::Incomplete { need } => {
+                    assert!((1..=wire.len() - end).contains(&need));
+                }
                 other => panic!("{other:?} at {end} of {}", wire.len()),
             }
         }
-        assert_eq!(reader.read(&wire), Hello::Whole(hello));
+        assert_eq!(reader.read(&wire), DecodedHello::Complete(hello));
     }
 }
 
 #[test]
-fn a_second_server_name_makes_no_hello_and_costs_nothing() {
+fn a_second_server_name_extension_is_rejected_cheaply() {
     let again = extension(SERVER_NAME, &[]).repeat(16_000);
     let extensions = [named(b"a.example"), again].concat();
     let wire = records(&message(0x0303, Some(&extensions)), 1);
-    assert_eq!(decode_client_hello(&wire), Hello::Other);
+    assert_eq!(decode_client_hello(&wire), DecodedHello::Other);
     // The same number of unused extensions is accepted: finding one position among that many records is cheap.
     let others = extension(0x7a7a, &[]).repeat(16_000);
     let extensions = [others, named(b"a.example")].concat();
@@ -106,23 +108,23 @@ fn a_second_server_name_makes_no_hello_and_costs_nothing() {
 }
 
 #[test]
-fn what_a_client_offers_is_known_when_it_is_refused() {
+fn offered_protocols_and_cipher_suites_are_decoded() {
     let names = [&b"\x0ex-amzn-mqtt-ca"[..], b"\x04mqtt"].concat();
     let offer = extension(ALPN, &with_length::<2>(&names));
     let hello = whole(&records(&message(0x0303, Some(&offer)), 4096));
     let names: Vec<_> = hello.protocols().collect();
     assert_eq!(names, [&b"x-amzn-mqtt-ca"[..], b"mqtt"]);
-    assert!(hello.has_good_suite);
+    assert!(hello.has_supported_suite);
     let mut old = records(&message(0x0303, None), 4096);
     // TLS_RSA_WITH_AES_128_CBC_SHA.
     let suite = 5 + 4 + 2 + 32 + 33 + 2;
     old[suite..suite + 2].copy_from_slice(&[0x00, 0x2f]);
-    assert!(!whole(&old).has_good_suite);
+    assert!(!whole(&old).has_supported_suite);
 }
 
 #[test]
 fn the_newest_version_is_that_of_the_extension_where_there_is_one() {
-    for (legacy, versions, expected) in [
+    for (legacy_version, versions, expected) in [
         (0x0301, None, 0x0301),
         (0x0303, None, 0x0303),
         (0x0303, Some(&[2, 3, 4][..]), 0x0304),
@@ -131,13 +133,13 @@ fn the_newest_version_is_that_of_the_extension_where_there_is_one() {
         (0x0303, Some(&[9][..]), 0x0303),
     ] {
         let extensions = versions.map(|body| extension(SUPPORTED_VERSIONS, body));
-        let hello = whole(&records(&message(legacy, extensions.as_deref()), 4096));
+        let hello = whole(&records(&message(legacy_version, extensions.as_deref()), 4096));
         assert_eq!(hello.version_max, expected, "{versions:?}");
     }
 }
 
 #[test]
-fn what_is_no_hello_is_left_to_others() {
+fn other_or_malformed_messages_are_not_a_client_hello() {
     let good = records(&message(0x0303, None), 4096);
     let broken = |at: usize, byte: u8| {
         let mut wire = good.clone();
@@ -155,15 +157,15 @@ fn what_is_no_hello_is_left_to_others() {
         ("a session id over the end", broken(5 + 4 + 34, 250)),
         ("extensions over the end", records(&message(0x0303, Some(&[0, 0, 9])), 4096)),
     ] {
-        assert_eq!(decode_client_hello(&wire), Hello::Other, "{what}");
+        assert_eq!(decode_client_hello(&wire), DecodedHello::Other, "{what}");
     }
 }
 
 #[test]
-fn a_name_list_that_is_no_list_has_no_name() {
+fn a_malformed_name_list_gives_no_server_name() {
     for body in [&[][..], &[0, 9, 0], &[0, 3, 1, 0, 0], &[0, 3, 0, 0, 9]] {
         let hello = whole(&records(&message(0x0303, Some(&extension(SERVER_NAME, body))), 4096));
         assert_eq!(hello.server_name, None, "{body:?}");
-        assert!(hello.server_name_place.is_some());
+        assert!(hello.server_name_offset.is_some());
     }
 }

@@ -11,7 +11,7 @@ pub struct Network(IpNet);
 
 /// The first and the last address of a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ends {
+pub enum NetworkBounds {
     /// IPv4.
     V4(u32, u32),
     /// IPv6.
@@ -21,17 +21,17 @@ pub enum Ends {
 /// The text is neither an address nor a range: `10.0.0.5`, `10.0.0.0/8`, `2001:db8::/32`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write an address such as 10.0.0.5, or a range such as 10.0.0.0/8")]
-pub struct NoNetwork;
+pub struct InvalidNetwork;
 
 impl FromStr for Network {
-    type Err = NoNetwork;
+    type Err = InvalidNetwork;
 
-    fn from_str(text: &str) -> Result<Self, NoNetwork> {
-        // By the standard library: `010.0.0.0` is 8.0.0.0 for some programs and 10.0.0.0 for ipnet.
+    fn from_str(text: &str) -> Result<Self, InvalidNetwork> {
+        // The standard library validates the address, because `010.0.0.0` is 8.0.0.0 for some programs and 10.0.0.0 for ipnet.
         let address: IpAddr =
-            text.split('/').next().unwrap_or_default().parse().map_err(|_| NoNetwork)?;
+            text.split('/').next().unwrap_or_default().parse().map_err(|_| InvalidNetwork)?;
         let network = if text.contains('/') {
-            text.parse().map_err(|_| NoNetwork)?
+            text.parse().map_err(|_| InvalidNetwork)?
         } else {
             IpNet::from(address)
         };
@@ -51,7 +51,7 @@ impl fmt::Display for Network {
 
 impl Network {
     /// The network of an address, with the given prefix length for IPv4 or IPv6. Used to count neighbouring addresses together.
-    pub fn around(address: IpAddr, v4_prefix: u8, v6_prefix: u8) -> Self {
+    pub fn containing(address: IpAddr, v4_prefix: u8, v6_prefix: u8) -> Self {
         Self::new(match address.to_canonical() {
             IpAddr::V4(address) => Ipv4Net::new_assert(address, v4_prefix.min(32)).into(),
             IpAddr::V6(address) => Ipv6Net::new_assert(address, v6_prefix.min(128)).into(),
@@ -75,21 +75,25 @@ impl Network {
     }
 
     /// The first and the last address.
-    pub fn ends(&self) -> Ends {
+    pub fn bounds(&self) -> NetworkBounds {
         match self.0 {
-            IpNet::V4(network) => Ends::V4(network.network().into(), network.broadcast().into()),
-            IpNet::V6(network) => Ends::V6(network.network().into(), network.broadcast().into()),
+            IpNet::V4(network) => {
+                NetworkBounds::V4(network.network().into(), network.broadcast().into())
+            }
+            IpNet::V6(network) => {
+                NetworkBounds::V6(network.network().into(), network.broadcast().into())
+            }
         }
     }
 
     /// Whether it contains all addresses of `other`.
-    pub fn has(&self, other: Self) -> bool {
+    pub fn contains_network(&self, other: Self) -> bool {
         self.0.contains(&other.0)
     }
 
     /// Whether the two have an address in common.
-    pub fn touches(&self, other: Self) -> bool {
-        self.has(other) || other.has(*self)
+    pub fn overlaps(&self, other: Self) -> bool {
+        self.contains_network(other) || other.contains_network(*self)
     }
 
     /// Whether it contains the address. An IPv4-mapped IPv6 address counts as IPv4.
@@ -119,12 +123,12 @@ mod tests {
         for text in
             ["", "10.0.0", "010.0.0.0/8", "10.0.0.0/33", "10.0.0.0/", "10.0.0.0/+8", "::/129", "a"]
         {
-            assert_eq!(text.parse::<Network>(), Err(NoNetwork), "{text}");
+            assert_eq!(text.parse::<Network>(), Err(InvalidNetwork), "{text}");
         }
     }
 
     #[test]
-    fn what_has_the_same_addresses_is_equal_and_prints_alike() {
+    fn networks_with_the_same_addresses_are_equal_and_print_alike() {
         for (written, printed) in [
             ("10.1.2.3/8", "10.0.0.0/8"),
             ("10.1.2.3/32", "10.1.2.3"),
@@ -142,16 +146,16 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_those_with_the_same_leading_bits() {
+    fn the_network_of_an_address_keeps_its_leading_bits() {
         for (address, expected) in [
             ("10.1.2.3", "10.1.2.0/24"),
             ("::ffff:10.1.2.3", "10.1.2.0/24"),
             ("2001:db8:1:2:3::4", "2001:db8:1:2::/64"),
         ] {
-            let network = Network::around(address.parse().unwrap(), 24, 64);
+            let network = Network::containing(address.parse().unwrap(), 24, 64);
             assert_eq!(network.to_string(), expected);
         }
-        let one = Network::around("10.1.2.3".parse().unwrap(), 200, 200);
+        let one = Network::containing("10.1.2.3".parse().unwrap(), 200, 200);
         assert_eq!(one.to_string(), "10.1.2.3");
     }
 }

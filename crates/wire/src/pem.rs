@@ -23,16 +23,16 @@ const WORD_BYTES_MAX: usize = 11;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Pem {
     /// The valid sections.
-    pub sections: Vec<Section>,
+    pub sections: Vec<PemSection>,
     /// Errors, for which the text is rejected as a whole.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<PemFault>,
     /// Warnings about content that was accepted or skipped, probably against the intention.
-    pub oddities: Vec<PemWarning>,
+    pub warnings: Vec<PemWarning>,
 }
 
 /// The text between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Section {
+pub struct PemSection {
     /// `CERTIFICATE`, `PRIVATE KEY` and so on.
     pub label: String,
     /// Line number of its BEGIN, from 1.
@@ -45,18 +45,18 @@ pub struct Section {
 
 /// An error in the text, and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct PemFault {
     /// Line number, from 1. If the END is missing, the line of the BEGIN.
     pub line: usize,
     /// The section that is lost because of it: its label, and the line of its BEGIN.
     pub section: Option<(String, usize)>,
     /// The kind of error.
-    pub kind: FaultKind,
+    pub kind: PemFaultKind,
 }
 
 /// The kind of error in a line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FaultKind {
+pub enum PemFaultKind {
     /// A section is still open when the next one begins or the text ends.
     #[error("the section {0} has no end; the file is cut off, or the END line is missing")]
     NoEnd(String),
@@ -86,12 +86,12 @@ pub struct PemWarning {
     /// Line number, from 1.
     pub line: usize,
     /// The kind of warning.
-    pub kind: OddityKind,
+    pub kind: PemWarningKind,
 }
 
 /// The kind of warning about a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OddityKind {
+pub enum PemWarningKind {
     /// The section is accepted.
     #[error("the section is indented; tidegate reads it, but other programs ignore it")]
     Indented,
@@ -105,22 +105,22 @@ pub enum OddityKind {
 
 /// The start of a line for error messages. Possible key material is replaced: if a key is on one line with its boundaries, only those are
 /// shown.
-fn shown(line: &str) -> String {
-    let mut shown = String::new();
+fn redact(line: &str) -> String {
+    let mut redacted = String::new();
     let mut run = String::new();
     for c in line.chars().chain([' ']) {
         if c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=') {
             run.push(c);
             continue;
         }
-        shown.push_str(if run.len() > WORD_BYTES_MAX { "..." } else { &run });
-        shown.push(c);
+        redacted.push_str(if run.len() > WORD_BYTES_MAX { "..." } else { &run });
+        redacted.push(c);
         run.clear();
     }
-    shown.trim_end().chars().take(SHOWN_CHARS_MAX).collect()
+    redacted.trim_end().chars().take(SHOWN_CHARS_MAX).collect()
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for PemFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.kind.fmt(f)?;
         match &self.section {
@@ -130,7 +130,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl Section {
+impl PemSection {
     /// The section in the form that every reader accepts, without headers and with the given label.
     pub fn canonical(&self, label: &str) -> String {
         let mut text = format!("{DASHES}BEGIN {label}{DASHES}\n");
@@ -153,11 +153,11 @@ pub fn read(content: &[u8]) -> Pem {
         // The text around sections may have any encoding.
         reader.line(index + 1, &String::from_utf8_lossy(line));
     }
-    reader.lose();
+    reader.report_missing_end();
     let mut pem = reader.pem;
     // The parser learns that a section is lost, or needs a warning, only after its first line.
     pem.faults.sort_by_key(|fault| fault.line);
-    pem.oddities.sort_by_key(|oddity| oddity.line);
+    pem.warnings.sort_by_key(|warning| warning.line);
     pem
 }
 
@@ -174,7 +174,7 @@ fn lines(content: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-enum Line<'a> {
+enum LineKind<'a> {
     Begin(&'a str),
     End(&'a str),
     /// The label of the second boundary.
@@ -185,7 +185,7 @@ enum Line<'a> {
     Text,
 }
 
-impl<'a> Line<'a> {
+impl<'a> LineKind<'a> {
     /// `text` must be trimmed.
     fn of(text: &'a str) -> Self {
         if let Some(label) = text.strip_prefix("-----BEGIN ").and_then(label) {
@@ -253,7 +253,7 @@ enum State {
     #[default]
     Outside,
     /// In a section without errors so far.
-    Inside { section: Section, indented: bool },
+    Inside { section: PemSection, indented: bool },
     /// After an error, until the next boundary. Further errors would add no information.
     Lost,
 }
@@ -263,7 +263,7 @@ struct Reader {
     pem: Pem,
     state: State,
     /// Whether the previous line was base64 outside of a section.
-    astray: bool,
+    is_stray: bool,
 }
 
 impl Reader {
@@ -271,33 +271,33 @@ impl Reader {
         // Files that were concatenated may each start with a byte order mark.
         let line = line.trim_start_matches('\u{feff}');
         let text = line.trim();
-        let was_astray = std::mem::take(&mut self.astray);
-        match Line::of(text) {
-            Line::Begin(label) => {
-                self.lose();
+        let was_stray = std::mem::take(&mut self.is_stray);
+        match LineKind::of(text) {
+            LineKind::Begin(label) => {
+                self.report_missing_end();
                 self.begin(number, label, line.starts_with(char::is_whitespace));
             }
-            Line::End(label) => self.end(number, label),
-            Line::TwoBoundaries(begun) => {
-                self.fault(number, FaultKind::TwoBoundaries);
+            LineKind::End(label) => self.end(number, label),
+            LineKind::TwoBoundaries(begun) => {
+                self.fault(number, PemFaultKind::TwoBoundaries);
                 self.begin(number, begun, false);
             }
-            Line::Damaged => {
-                self.fault(number, FaultKind::Boundary(shown(text)));
+            LineKind::Damaged => {
+                self.fault(number, PemFaultKind::Boundary(redact(text)));
             }
-            Line::CommentedOut if !matches!(self.state, State::Inside { .. }) => {
-                self.oddity(number, OddityKind::CommentedOut);
+            LineKind::CommentedOut if !matches!(self.state, State::Inside { .. }) => {
+                self.warning(number, PemWarningKind::CommentedOut);
             }
             // Reported once; otherwise each line of a binary file would be an error.
-            Line::Binary if matches!(self.state, State::Lost) => {}
-            Line::Binary => self.fault(number, FaultKind::Binary),
-            Line::CommentedOut | Line::Text => self.text(number, text, was_astray),
+            LineKind::Binary if matches!(self.state, State::Lost) => {}
+            LineKind::Binary => self.fault(number, PemFaultKind::Binary),
+            LineKind::CommentedOut | LineKind::Text => self.text(number, text, was_stray),
         }
     }
 
     fn begin(&mut self, line: usize, label: &str, indented: bool) {
         let section =
-            Section { label: label.to_owned(), line, encrypted: false, body: String::new() };
+            PemSection { label: label.to_owned(), line, encrypted: false, body: String::new() };
         self.state = State::Inside { section, indented };
     }
 
@@ -306,56 +306,56 @@ impl Reader {
             State::Lost => {}
             State::Inside { section, indented } if section.label == ended => {
                 if indented {
-                    self.oddity(section.line, OddityKind::Indented);
+                    self.warning(section.line, PemWarningKind::Indented);
                 }
                 self.pem.sections.push(section);
             }
-            State::Outside => self.fault(line, FaultKind::NoBegin(ended.to_owned())),
+            State::Outside => self.fault(line, PemFaultKind::NoBegin(ended.to_owned())),
             inside @ State::Inside { .. } => {
                 self.state = inside;
-                self.fault(line, FaultKind::OtherEnd(ended.to_owned()));
+                self.fault(line, PemFaultKind::OtherEnd(ended.to_owned()));
             }
         }
         self.state = State::Outside;
     }
 
-    fn text(&mut self, line: usize, text: &str, was_astray: bool) {
+    fn text(&mut self, line: usize, text: &str, was_stray: bool) {
         match &mut self.state {
             State::Inside { section, .. } if section.body.is_empty() && is_header(text) => {
                 section.encrypted |= text.starts_with("Proc-Type:") && text.ends_with("ENCRYPTED");
             }
             State::Inside { section, .. } if is_base64(text) => section.body.push_str(text),
-            State::Inside { .. } => self.fault(line, FaultKind::NotBase64),
+            State::Inside { .. } => self.fault(line, PemFaultKind::NotBase64),
             State::Outside if text.len() >= BASE64_LINE_BYTES_MIN && is_base64(text) => {
-                if !was_astray {
-                    self.oddity(line, OddityKind::StrayBase64);
+                if !was_stray {
+                    self.warning(line, PemWarningKind::StrayBase64);
                 }
-                self.astray = true;
+                self.is_stray = true;
             }
             State::Outside | State::Lost => {}
         }
     }
 
     /// Reports an error. The open section, if any, is lost.
-    fn fault(&mut self, line: usize, kind: FaultKind) {
+    fn fault(&mut self, line: usize, kind: PemFaultKind) {
         let section = match std::mem::replace(&mut self.state, State::Lost) {
             State::Inside { section, .. } => Some((section.label, section.line)),
             State::Outside | State::Lost => None,
         };
-        self.pem.faults.push(Fault { line, section, kind });
+        self.pem.faults.push(PemFault { line, section, kind });
     }
 
-    fn oddity(&mut self, line: usize, kind: OddityKind) {
-        self.pem.oddities.push(PemWarning { line, kind });
+    fn warning(&mut self, line: usize, kind: PemWarningKind) {
+        self.pem.warnings.push(PemWarning { line, kind });
     }
 
     /// Reports an open section as one without an END.
-    fn lose(&mut self) {
+    fn report_missing_end(&mut self) {
         if let State::Inside { section, .. } = std::mem::take(&mut self.state) {
-            self.pem.faults.push(Fault {
+            self.pem.faults.push(PemFault {
                 line: section.line,
                 section: None,
-                kind: FaultKind::NoEnd(section.label),
+                kind: PemFaultKind::NoEnd(section.label),
             });
         }
     }

@@ -75,7 +75,7 @@ mod tests {
         for name in ["a.example", "*.Example", "*.b.example", "*.example."] {
             names.entry(name).push_str(name);
         }
-        for (asked, expected) in [
+        for (requested, expected) in [
             ("a.example", Some("a.example")),
             ("A.EXAMPLE.", Some("a.example")),
             ("c.example", Some("*.Example*.example.")),
@@ -86,8 +86,8 @@ mod tests {
             (".example", None),
             ("", None),
         ] {
-            let found = names.find(asked).map(String::as_str);
-            assert_eq!(found, expected, "{asked}");
+            let found = names.find(requested).map(String::as_str);
+            assert_eq!(found, expected, "{requested}");
         }
         assert_eq!(names.values().count(), 3);
     }

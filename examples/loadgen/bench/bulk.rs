@@ -2,23 +2,23 @@
 
 use super::engine::{BULK_PAYLOAD, TOPIC};
 use super::neighbours::Neighbours;
-use super::{Bench, Window, Words};
+use super::{Args, Bench, Window};
 use crate::packet;
 use rustix::event::epoll::EventFlags;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
-    let up = match words.text("direction", "up") {
+pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    let up = match args.text("direction", "up") {
         "up" => true,
         "down" => false,
         other => anyhow::bail!("direction={other}"),
     };
-    let mut target = bench.target(words, if up { "up-" } else { "down-" })?;
-    target.steady = false;
+    let mut target = bench.target(args, if up { "up-" } else { "down-" })?;
+    target.is_edge_triggered = false;
     anyhow::ensure!(!target.is_websocket, "brokers pour no frames");
-    let count = words.get("connections", 4)?;
-    let beside = bench.target(words, "message-")?;
+    let count = args.get("connections", 4)?;
+    let beside = bench.target(args, "message-")?;
     let mut neighbours = Neighbours::open(bench, &beside, 1)?;
     let mut clients = bench.open(&target, count)?;
     for (number, client) in clients.iter().enumerate() {
@@ -28,8 +28,8 @@ pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value>
     let chunk = packet::publish(TOPIC, false, BULK_PAYLOAD).repeat(8);
     let mut moved = 0_u64;
     let mut window = None;
-    let warm = Instant::now() + Duration::from_secs_f64(words.get("warmup", 1.0)?);
-    let end = warm + Duration::from_secs_f64(words.get("seconds", 3.0)?);
+    let warm = Instant::now() + Duration::from_secs_f64(args.get("warmup", 1.0)?);
+    let end = warm + Duration::from_secs_f64(args.get("seconds", 3.0)?);
     let sunk_before = bench.engine.sunk;
     loop {
         let now = Instant::now();
@@ -37,16 +37,16 @@ pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value>
         if now >= warm && window.is_none() {
             anyhow::ensure!(total > 0, "nothing came through");
             neighbours.begin();
-            window = Some((Window::begin(words)?, total));
+            window = Some((Window::begin(args)?, total));
         }
         if now >= end
             && let Some((window, before)) = &window
         {
             let bytes = total - before;
-            let mut answer = window.end(bytes, json!({"latency_us": neighbours.json()}));
-            let cpu = answer["cpu_seconds"].as_f64().unwrap_or(0.0);
-            answer["cpu_s_per_gb"] = json!(cpu * 1e9 / bytes.max(1) as f64);
-            return Ok(answer);
+            let mut reply = window.end(bytes, json!({"latency_us": neighbours.json()}));
+            let cpu = reply["cpu_seconds"].as_f64().unwrap_or(0.0);
+            reply["cpu_s_per_gb"] = json!(cpu * 1e9 / bytes.max(1) as f64);
+            return Ok(reply);
         }
         neighbours.turn(&mut bench.buffers, now)?;
         bench.engine.turn(Some(Duration::from_millis(100)))?;

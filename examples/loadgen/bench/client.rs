@@ -22,9 +22,9 @@ pub(crate) struct Target {
     /// Prefix of the client ids, which selects the behaviour of the brokers.
     pub(crate) prefix: &'static str,
     /// Sent instead of a CONNECT.
-    pub(crate) says: Option<&'static [u8]>,
+    pub(crate) first_bytes: Option<&'static [u8]>,
     /// Edge-triggered events.
-    pub(crate) steady: bool,
+    pub(crate) is_edge_triggered: bool,
 }
 
 impl Target {
@@ -62,7 +62,7 @@ pub(crate) struct Client {
     stage: Stage,
     number: u32,
     prefix: &'static str,
-    says: Option<&'static [u8]>,
+    first_bytes: Option<&'static [u8]>,
     received: u64,
     /// Data that the socket has not accepted yet, from `sent` on.
     outbox: Vec<u8>,
@@ -76,7 +76,7 @@ pub(crate) enum Stage {
     /// The upgrade request is sent.
     Upgrade,
     /// The CONNECT is sent.
-    Asked,
+    ConnectSent,
     Joined,
 }
 
@@ -103,7 +103,7 @@ impl Client {
             Ok(()) | Err(Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
         }
-        engine.watch(&fd, number, target.steady)?;
+        engine.watch(&fd, number, target.is_edge_triggered)?;
         Ok(Self {
             fd,
             tls,
@@ -112,7 +112,7 @@ impl Client {
             stage: Stage::Connecting,
             number,
             prefix: target.prefix,
-            says: target.says,
+            first_bytes: target.first_bytes,
             received: 0,
             outbox: Vec::new(),
             sent: 0,
@@ -149,9 +149,9 @@ impl Client {
             if self.tls.is_some() {
                 self.stage = Stage::Handshake;
                 // The first pass, without input, creates the ClientHello.
-                self.shake_hands(buffers, 0)?;
+                self.handshake(buffers, 0)?;
             } else {
-                self.ask(buffers)?;
+                self.send_request(buffers)?;
             }
             return Ok(false);
         }
@@ -166,15 +166,15 @@ impl Client {
             let Some(length) = self.fill(buffers)? else {
                 return Ok(false);
             };
-            self.shake_hands(buffers, length)?;
+            self.handshake(buffers, length)?;
             return Ok(false);
         }
         self.receive(buffers)?;
         match buffers.plain.as_slice() {
             [] => Ok(false),
-            answer if self.stage == Stage::Upgrade => {
-                self.frames = Some(websocket::joined(answer, self.number)?);
-                self.ask(buffers)?;
+            response if self.stage == Stage::Upgrade => {
+                self.frames = Some(websocket::client_frames(response, self.number)?);
+                self.send_request(buffers)?;
                 Ok(false)
             }
             [0x20, 2, _, 0, ..] => {
@@ -185,7 +185,7 @@ impl Client {
         }
     }
 
-    fn shake_hands(&mut self, buffers: &mut Buffers, length: usize) -> anyhow::Result<()> {
+    fn handshake(&mut self, buffers: &mut Buffers, length: usize) -> anyhow::Result<()> {
         let Some(tls) = &mut self.tls else {
             return Ok(());
         };
@@ -213,14 +213,14 @@ impl Client {
         if self.is_websocket && self.frames.is_none() {
             return (websocket::REQUEST.to_vec(), Stage::Upgrade);
         }
-        if let Some(says) = self.says {
-            return (says.to_vec(), Stage::Asked);
+        if let Some(first_bytes) = self.first_bytes {
+            return (first_bytes.to_vec(), Stage::ConnectSent);
         }
         let id = format!("{}{:06}", self.prefix, self.number);
-        (packet::connect(&id, 600), Stage::Asked)
+        (packet::connect(&id, 600), Stage::ConnectSent)
     }
 
-    fn ask(&mut self, buffers: &mut Buffers) -> anyhow::Result<()> {
+    fn send_request(&mut self, buffers: &mut Buffers) -> anyhow::Result<()> {
         let (request, stage) = self.request();
         self.send(buffers, &request)?;
         self.stage = stage;
@@ -270,8 +270,8 @@ impl Client {
             kept = partial.len();
             buffers.wire[..kept].copy_from_slice(partial);
         }
-        let room = &mut buffers.wire[kept..kept + RECEIVE_BYTES];
-        match rustix::net::recv(&self.fd, room, RecvFlags::empty()) {
+        let space = &mut buffers.wire[kept..kept + RECEIVE_BYTES];
+        match rustix::net::recv(&self.fd, space, RecvFlags::empty()) {
             Ok((0, _)) => anyhow::bail!("closed"),
             Ok((length, _)) => {
                 self.received += length as u64;
@@ -345,7 +345,7 @@ impl Client {
     }
 
     /// Sends the closing messages of WebSocket and TLS in one write. The socket closes when the client is dropped.
-    pub(crate) fn farewell(mut self, buffers: &mut Buffers) {
+    pub(crate) fn close(mut self, buffers: &mut Buffers) {
         buffers.framed.clear();
         if let Some(frames) = &mut self.frames {
             frames.close(None, "", &mut buffers.framed);
@@ -356,7 +356,7 @@ impl Client {
             if !goodbye.is_empty() && tls.seal(goodbye, &mut buffers.sealed).is_err() {
                 return;
             }
-            tls.farewell(&mut buffers.sealed);
+            tls.close_notify(&mut buffers.sealed);
             goodbye = &buffers.sealed;
         }
         if !goodbye.is_empty() {

@@ -4,14 +4,14 @@
 use super::client::Client;
 use super::histogram::Histogram;
 use super::neighbours::Neighbours;
-use super::{Bench, Window, Words};
+use super::{Args, Bench, Window};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
-    let target = bench.target(words, "connect-")?;
-    let slots = words.get("connections", 32)?;
-    let mut neighbours = match words.text("beside", "") {
+pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    let target = bench.target(args, "connect-")?;
+    let slots = args.get("connections", 32)?;
+    let mut neighbours = match args.text("beside", "") {
         "" => None,
         addr => Some(Neighbours::at(bench, addr, 1)?),
     };
@@ -21,25 +21,25 @@ pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value>
         clients.push((Client::start(&bench.engine, &target, number)?, Instant::now()));
         number += 1;
     }
-    let mut ends = Ends::new();
+    let mut outcomes = Outcomes::new();
     let mut window = None;
-    let warm = Instant::now() + Duration::from_secs_f64(words.get("warmup", 1.0)?);
-    let end = warm + Duration::from_secs_f64(words.get("seconds", 3.0)?);
+    let warm = Instant::now() + Duration::from_secs_f64(args.get("warmup", 1.0)?);
+    let end = warm + Duration::from_secs_f64(args.get("seconds", 3.0)?);
     loop {
         let now = Instant::now();
         if now >= warm && window.is_none() {
-            ends.clear();
+            outcomes.clear();
             if let Some(neighbours) = &mut neighbours {
                 neighbours.begin();
             }
-            window = Some(Window::begin(words)?);
+            window = Some(Window::begin(args)?);
         }
         if now >= end
             && let Some(window) = &window
         {
-            let mut more = ends.json()?;
+            let mut more = outcomes.json()?;
             more["beside_us"] = json!(neighbours.as_mut().map(Neighbours::json));
-            return Ok(window.end(ends.latencies.total(), more));
+            return Ok(window.end(outcomes.latencies.total(), more));
         }
         if let Some(neighbours) = &mut neighbours {
             neighbours.step(bench)?;
@@ -54,30 +54,30 @@ pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value>
             match client.advance(&mut bench.buffers, ready.flags) {
                 Ok(false) => continue,
                 Ok(true) => {
-                    ends.latencies.record(begun.elapsed().as_nanos() as u64);
-                    ends.resumed += u64::from(client.resumed());
+                    outcomes.latencies.record(begun.elapsed().as_nanos() as u64);
+                    outcomes.resumed += u64::from(client.resumed());
                 }
                 Err(error) => {
-                    ends.failed += 1;
-                    ends.first_error.get_or_insert_with(|| error.to_string());
+                    outcomes.failed += 1;
+                    outcomes.first_error.get_or_insert_with(|| error.to_string());
                 }
             }
             let next = slot_number(&mut number, slot, slots);
             let next = Client::start(&bench.engine, &target, next)?;
             let (client, _) = std::mem::replace(&mut clients[slot], (next, Instant::now()));
-            client.farewell(&mut bench.buffers);
+            client.close(&mut bench.buffers);
         }
     }
 }
 
-struct Ends {
+struct Outcomes {
     latencies: Histogram,
     resumed: u64,
     failed: u64,
     first_error: Option<String>,
 }
 
-impl Ends {
+impl Outcomes {
     fn new() -> Self {
         Self { latencies: Histogram::new(), resumed: 0, failed: 0, first_error: None }
     }

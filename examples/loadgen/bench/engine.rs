@@ -22,7 +22,7 @@ use tidegate_wire::websocket::Frames;
 
 /// A client's event, which [`Engine::turn`] leaves to the load.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ready {
+pub(crate) struct ClientEvent {
     pub(crate) client: u32,
     pub(crate) flags: EventFlags,
 }
@@ -45,25 +45,25 @@ const INPUT: u64 = 3 << 32;
 pub(crate) struct Engine {
     epoll: OwnedFd,
     /// The `beside-` brokers and their clients.
-    first: OwnedFd,
+    priority_epoll: OwnedFd,
     events: Box<[Event]>,
     listeners: Vec<OwnedFd>,
     brokers: Slab<Broker>,
     /// After a turn: clients that have data to read or space to write.
-    pub(crate) ready: Vec<Ready>,
+    pub(crate) ready: Vec<ClientEvent>,
     /// Standard input has a line.
     pub(crate) input: bool,
     /// Bytes received by `up-` brokers.
     pub(crate) sunk: u64,
     buffer: Box<[u8]>,
-    answers: Vec<u8>,
+    replies: Vec<u8>,
     bulk: Vec<u8>,
     burst: Vec<u8>,
 }
 
 struct Broker {
     fd: OwnedFd,
-    what: What,
+    behaviour: Behaviour,
     /// WebSocket state; boxed, to keep the other brokers small.
     frames: Option<Box<Frames>>,
     unread: Vec<u8>,
@@ -72,7 +72,7 @@ struct Broker {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum What {
+enum Behaviour {
     New,
     Acknowledge,
     Beside,
@@ -85,7 +85,7 @@ enum What {
 impl Engine {
     pub(crate) fn new(addrs: &[SocketAddr]) -> anyhow::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        let first = epoll::create(CreateFlags::CLOEXEC)?;
+        let priority_epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let mut listeners = Vec::new();
         for (index, addr) in addrs.iter().enumerate() {
             let fd = rustix::net::socket_with(
@@ -108,7 +108,7 @@ impl Engine {
         let nothing = Event { flags: EventFlags::empty(), data: EventData::new_u64(0) };
         Ok(Self {
             epoll,
-            first,
+            priority_epoll,
             events: vec![nothing; BATCH].into_boxed_slice(),
             listeners,
             brokers: Slab::new(),
@@ -116,15 +116,20 @@ impl Engine {
             input: false,
             sunk: 0,
             buffer: vec![0; RECEIVE_BYTES].into_boxed_slice(),
-            answers: Vec::new(),
+            replies: Vec::new(),
             bulk: publish.repeat(16),
             burst: packet::publish(TOPIC, false, BURST_BYTES - overhead),
         })
     }
 
-    /// Watches a client. `steady`: edge-triggered, so that a message costs the kernel one event; otherwise level-triggered.
-    pub(crate) fn watch(&self, fd: &OwnedFd, client: u32, steady: bool) -> rustix::io::Result<()> {
-        let edge = if steady { EventFlags::ET } else { EventFlags::empty() };
+    /// Watches a client. With `is_edge_triggered`, a message costs the kernel one event.
+    pub(crate) fn watch(
+        &self,
+        fd: &OwnedFd,
+        client: u32,
+        is_edge_triggered: bool,
+    ) -> rustix::io::Result<()> {
+        let edge = if is_edge_triggered { EventFlags::ET } else { EventFlags::empty() };
         let flags = EventFlags::IN | EventFlags::OUT | edge;
         epoll::add(&self.epoll, fd, EventData::new_u64(CLIENT | u64::from(client)), flags)
     }
@@ -139,34 +144,39 @@ impl Engine {
         epoll::modify(&self.epoll, fd, data, flags)
     }
 
-    /// Has [`Engine::step`] serve a client first.
+    /// Makes [`Engine::step`] serve a client first.
     pub(crate) fn prefer(&self, fd: &OwnedFd, client: u32) -> rustix::io::Result<()> {
         epoll::delete(&self.epoll, fd)?;
         let data = EventData::new_u64(CLIENT | u64::from(client));
-        epoll::add(&self.first, fd, data, EventFlags::IN)
+        epoll::add(&self.priority_epoll, fd, data, EventFlags::IN)
     }
 
     /// Waits for events, serves the brokers, and leaves the clients in `ready`. `None` waits forever.
     pub(crate) fn turn(&mut self, timeout: Option<Duration>) -> anyhow::Result<()> {
         self.ready.clear();
-        self.take(false, BATCH, timeout)
+        self.poll(false, BATCH, timeout)
     }
 
     /// Serves the `beside-` brokers and their clients, then handles at most one other event, without waiting. So their messages wait for
     /// one step of the load, however many others are ready.
     pub(crate) fn step(&mut self) -> anyhow::Result<()> {
         self.ready.clear();
-        self.take(true, BATCH, Some(Duration::ZERO))?;
-        self.take(false, 1, Some(Duration::ZERO))
+        self.poll(true, BATCH, Some(Duration::ZERO))?;
+        self.poll(false, 1, Some(Duration::ZERO))
     }
 
-    fn take(&mut self, first: bool, most: usize, timeout: Option<Duration>) -> anyhow::Result<()> {
+    fn poll(
+        &mut self,
+        is_priority: bool,
+        events_max: usize,
+        timeout: Option<Duration>,
+    ) -> anyhow::Result<()> {
         let timeout = timeout.map(|timeout| Timespec {
             tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: i64::from(timeout.subsec_nanos()),
         });
-        let epoll = if first { &self.first } else { &self.epoll };
-        let count = match epoll::wait(epoll, &mut self.events[..most], timeout.as_ref()) {
+        let epoll = if is_priority { &self.priority_epoll } else { &self.epoll };
+        let count = match epoll::wait(epoll, &mut self.events[..events_max], timeout.as_ref()) {
             Ok(count) => count,
             Err(Errno::INTR) => 0,
             Err(error) => return Err(error.into()),
@@ -177,7 +187,7 @@ impl Engine {
             let index = u32::try_from(token & 0xffff_ffff).expect("32 bits");
             let flags = event.flags;
             match token & !0xffff_ffff {
-                CLIENT => self.ready.push(Ready { client: index, flags }),
+                CLIENT => self.ready.push(ClientEvent { client: index, flags }),
                 BROKER => self.serve(index as usize, flags),
                 LISTENER => self.accept(index as usize)?,
                 _ => self.input = true,
@@ -205,7 +215,13 @@ impl Engine {
             let flags = EventFlags::IN | EventFlags::RDHUP | EventFlags::ET;
             let data = EventData::new_u64(BROKER | entry.key() as u64);
             epoll::add(&self.epoll, &fd, data, flags)?;
-            entry.insert(Broker { fd, what: What::New, frames: None, unread: Vec::new(), at: 0 });
+            entry.insert(Broker {
+                fd,
+                behaviour: Behaviour::New,
+                frames: None,
+                unread: Vec::new(),
+                at: 0,
+            });
         }
         Ok(())
     }
@@ -215,12 +231,12 @@ impl Engine {
         let Some(broker) = self.brokers.get(index) else {
             return;
         };
-        let lives = match broker.what {
-            What::Sink => self.sink(index),
-            What::Source if flags.contains(EventFlags::OUT) => self.pour(index),
-            _ => self.answer(index, flags),
+        let is_open = match broker.behaviour {
+            Behaviour::Sink => self.sink(index),
+            Behaviour::Source if flags.contains(EventFlags::OUT) => self.send_bulk(index),
+            _ => self.read_and_reply(index, flags),
         };
-        if !lives {
+        if !is_open {
             self.brokers.remove(index);
         }
     }
@@ -238,7 +254,7 @@ impl Engine {
         }
     }
 
-    fn pour(&mut self, index: usize) -> bool {
+    fn send_bulk(&mut self, index: usize) -> bool {
         let broker = &mut self.brokers[index];
         match rustix::net::send(&broker.fd, &self.bulk[broker.at..], SendFlags::NOSIGNAL) {
             Ok(sent) => {
@@ -249,7 +265,7 @@ impl Engine {
         }
     }
 
-    fn answer(&mut self, index: usize, flags: EventFlags) -> bool {
+    fn read_and_reply(&mut self, index: usize, flags: EventFlags) -> bool {
         loop {
             let broker = &mut self.brokers[index];
             let length = match rustix::net::recv(&broker.fd, &mut *self.buffer, RecvFlags::empty())
@@ -259,17 +275,19 @@ impl Engine {
                 Err(Errno::AGAIN) => return true,
                 Err(_) => return false,
             };
-            self.answers.clear();
+            self.replies.clear();
             let received = &mut self.buffer[..length];
-            let is_changed = broker.hear(received, &self.burst, &mut self.answers);
-            if !self.answers.is_empty() {
+            let is_changed = broker.receive(received, &self.burst, &mut self.replies);
+            if !self.replies.is_empty() {
                 // Replies fit into the socket's buffer, unless the client does not read at all.
-                match rustix::net::send(&broker.fd, &self.answers, SendFlags::NOSIGNAL) {
-                    Ok(sent) if sent == self.answers.len() => {}
+                match rustix::net::send(&broker.fd, &self.replies, SendFlags::NOSIGNAL) {
+                    Ok(sent) if sent == self.replies.len() => {}
                     _ => return false,
                 }
             }
-            if self.brokers[index].what == What::Refuse || (is_changed && !self.change(index)) {
+            if self.brokers[index].behaviour == Behaviour::Refuse
+                || (is_changed && !self.rewatch_broker(index))
+            {
                 return false;
             }
             // A short read has emptied the socket, and later data is a new edge. The end of the stream may still follow.
@@ -280,16 +298,16 @@ impl Engine {
         }
     }
 
-    /// Watches a broker as its client id asks for. A bulk connection is level-triggered with one call per turn, so that all get their share.
-    fn change(&self, index: usize) -> bool {
+    /// Watches a broker according to its behaviour. A bulk connection is level-triggered with one call per turn, so that all get a share.
+    fn rewatch_broker(&self, index: usize) -> bool {
         let broker = &self.brokers[index];
         let data = EventData::new_u64(BROKER | index as u64);
-        let flags = match broker.what {
-            What::Beside => {
+        let flags = match broker.behaviour {
+            Behaviour::Beside => {
                 return epoll::delete(&self.epoll, &broker.fd).is_ok()
-                    && epoll::add(&self.first, &broker.fd, data, EventFlags::IN).is_ok();
+                    && epoll::add(&self.priority_epoll, &broker.fd, data, EventFlags::IN).is_ok();
             }
-            What::Source => EventFlags::IN | EventFlags::OUT,
+            Behaviour::Source => EventFlags::IN | EventFlags::OUT,
             _ => EventFlags::IN,
         };
         epoll::modify(&self.epoll, &broker.fd, data, flags).is_ok()
@@ -298,17 +316,20 @@ impl Engine {
 
 impl Broker {
     /// Appends the replies to the received data. Returns true if the connection has to be watched in another way from now on.
-    fn hear(&mut self, received: &mut [u8], burst: &[u8], answers: &mut Vec<u8>) -> bool {
-        if self.what == What::New && self.frames.is_none() && received.starts_with(b"GET ") {
+    fn receive(&mut self, received: &mut [u8], burst: &[u8], replies: &mut Vec<u8>) -> bool {
+        if self.behaviour == Behaviour::New
+            && self.frames.is_none()
+            && received.starts_with(b"GET ")
+        {
             // The request is complete and nothing follows it, because the client waits for the reply.
-            answers.extend_from_slice(websocket::ANSWER);
+            replies.extend_from_slice(websocket::RESPONSE);
             self.frames = Some(Box::new(Frames::server(u64::MAX)));
             return false;
         }
         let mut plain = 0..received.len();
         if let Some(frames) = &mut self.frames {
-            plain = frames.open(received, answers).plain;
-            if !answers.is_empty() {
+            plain = frames.open(received, replies).plain;
+            if !replies.is_empty() {
                 // This is the closing frame: no client here sends pings.
                 return false;
             }
@@ -316,34 +337,34 @@ impl Broker {
         let received = &received[plain];
         let mut is_changed = false;
         if self.unread.is_empty() {
-            let rest = obey(self, received, burst, answers, &mut is_changed);
+            let rest = handle_packets(self, received, burst, replies, &mut is_changed);
             if !rest.is_empty() {
                 self.unread = rest.to_vec();
             }
         } else {
             let mut whole = std::mem::take(&mut self.unread);
             whole.extend_from_slice(received);
-            let rest = obey(self, &whole, burst, answers, &mut is_changed);
+            let rest = handle_packets(self, &whole, burst, replies, &mut is_changed);
             self.unread = rest.to_vec();
         }
         if let Some(frames) = &mut self.frames
-            && !answers.is_empty()
+            && !replies.is_empty()
         {
-            websocket::wrap(frames, answers);
+            websocket::wrap(frames, replies);
         }
         is_changed
     }
 }
 
 /// Appends the replies to all complete packets, and returns the rest.
-fn obey<'a>(
+fn handle_packets<'a>(
     broker: &mut Broker,
     mut bytes: &'a [u8],
     burst: &[u8],
-    answers: &mut Vec<u8>,
+    replies: &mut Vec<u8>,
     is_changed: &mut bool,
 ) -> &'a [u8] {
-    while broker.what != What::Sink {
+    while broker.behaviour != Behaviour::Sink {
         let Some((packet, rest)) = packet::split(bytes) else {
             return bytes;
         };
@@ -352,31 +373,34 @@ fn obey<'a>(
             1 => {
                 let id = packet::client_id(packet);
                 if id.starts_with(b"refused-") {
-                    answers.extend_from_slice(packet::NOT_AUTHORIZED);
-                    broker.what = What::Refuse;
+                    replies.extend_from_slice(packet::NOT_AUTHORIZED);
+                    broker.behaviour = Behaviour::Refuse;
                     return &[];
                 }
-                answers.extend_from_slice(packet::connack(packet));
-                broker.what = if id.starts_with(b"up-") {
-                    What::Sink
+                replies.extend_from_slice(packet::connack(packet));
+                broker.behaviour = if id.starts_with(b"up-") {
+                    Behaviour::Sink
                 } else if id.starts_with(b"down-") {
-                    What::Source
+                    Behaviour::Source
                 } else if id.starts_with(b"beside-") {
-                    What::Beside
+                    Behaviour::Beside
                 } else if id.starts_with(b"burst-") {
-                    What::Burst
+                    Behaviour::Burst
                 } else {
-                    What::Acknowledge
+                    Behaviour::Acknowledge
                 };
-                *is_changed = matches!(broker.what, What::Beside | What::Sink | What::Source);
+                *is_changed = matches!(
+                    broker.behaviour,
+                    Behaviour::Beside | Behaviour::Sink | Behaviour::Source
+                );
             }
             3 => {
-                if broker.what == What::Burst {
-                    answers.extend_from_slice(burst);
+                if broker.behaviour == Behaviour::Burst {
+                    replies.extend_from_slice(burst);
                 }
-                answers.extend(packet::puback(packet).into_iter().flatten());
+                replies.extend(packet::puback(packet).into_iter().flatten());
             }
-            12 => answers.extend([0xd0, 0]),
+            12 => replies.extend([0xd0, 0]),
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
 //! Idle connections, for their memory.
 
 use super::engine::{BURST_BYTES, TOPIC};
-use super::{Bench, Window, Words};
+use super::{Args, Bench, Window};
 use crate::packet;
 use rustix::event::epoll::EventFlags;
 use serde_json::{Value, json};
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) fn open(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
-    anyhow::ensure!(bench.crowd.is_empty(), "there is a crowd already");
-    let target = bench.target(words, "burst-")?;
+pub(super) fn open(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    anyhow::ensure!(bench.open_clients.is_empty(), "there is a crowd already");
+    let target = bench.target(args, "burst-")?;
     let begun = Instant::now();
-    bench.crowd = bench.open(&target, words.get("connections", 1000)?)?;
+    bench.open_clients = bench.open(&target, args.get("connections", 1000)?)?;
     // By then, the messages that follow a TLS handshake have been read.
     settle(bench, Duration::from_millis(300), |_| Ok(()))?;
     Ok(
-        json!({"connections": bench.crowd.len(), "served": bench.engine.served(), "seconds": begun.elapsed().as_secs_f64()}),
+        json!({"connections": bench.open_clients.len(), "served": bench.engine.served(), "seconds": begun.elapsed().as_secs_f64()}),
     )
 }
 
@@ -27,11 +27,11 @@ pub(super) fn burst(bench: &mut Bench) -> anyhow::Result<Value> {
     let mut publish = packet::publish(TOPIC, true, BURST_BYTES - headers);
     let id_at = packet::publish_id_at(&publish, TOPIC);
     publish[id_at + 1] = 1;
-    for client in &mut bench.crowd {
+    for client in &mut bench.open_clients {
         client.send(&mut bench.buffers, &publish)?;
     }
     // A PUBLISH of the same size and a PUBACK.
-    let wanted = (BURST_BYTES + 4) * bench.crowd.len();
+    let wanted = (BURST_BYTES + 4) * bench.open_clients.len();
     let mut got = 0;
     let begun = Instant::now();
     while got < wanted {
@@ -46,17 +46,17 @@ pub(super) fn burst(bench: &mut Bench) -> anyhow::Result<Value> {
 }
 
 /// Sends nothing, to measure the cost of idle connections.
-pub(super) fn rest(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
-    let seconds: f64 = words.get("seconds", 3.0)?;
-    let window = Window::begin(words)?;
+pub(super) fn rest(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    let seconds: f64 = args.get("seconds", 3.0)?;
+    let window = Window::begin(args)?;
     settle(bench, Duration::from_secs_f64(seconds), |_| Ok(()))?;
     Ok(window.end(seconds.round() as u64, json!({})))
 }
 
 pub(super) fn close(bench: &mut Bench) -> anyhow::Result<Value> {
-    let count = bench.crowd.len();
-    for client in bench.crowd.drain(..) {
-        client.farewell(&mut bench.buffers);
+    let count = bench.open_clients.len();
+    for client in bench.open_clients.drain(..) {
+        client.close(&mut bench.buffers);
     }
     let begun = Instant::now();
     // Waits until the measured proxy has also closed its side. A few probes remain.
@@ -67,22 +67,22 @@ pub(super) fn close(bench: &mut Bench) -> anyhow::Result<Value> {
     Ok(json!({"closed": count}))
 }
 
-/// Runs the loop for `time`, at least once, and reports the received bytes to `came`.
+/// Runs the loop for `time`, at least once, and reports the received bytes to `on_received`.
 fn settle(
     bench: &mut Bench,
     time: Duration,
-    mut came: impl FnMut(usize) -> anyhow::Result<()>,
+    mut on_received: impl FnMut(usize) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let end = Instant::now() + time;
     loop {
         bench.engine.turn(Some(Duration::from_millis(10)))?;
         for at in 0..bench.engine.ready.len() {
             let ready = bench.engine.ready[at];
-            let client = &mut bench.crowd[ready.client as usize];
+            let client = &mut bench.open_clients[ready.client as usize];
             client.flush()?;
             if ready.flags.contains(EventFlags::IN) {
                 client.receive(&mut bench.buffers)?;
-                came(bench.buffers.plain.len())?;
+                on_received(bench.buffers.plain.len())?;
             }
         }
         if Instant::now() >= end {

@@ -7,7 +7,7 @@
 use super::client::{Buffers, Client};
 use super::engine::{Engine, TOPIC};
 use super::histogram::Histogram;
-use super::{Bench, Window, Words};
+use super::{Args, Bench, Window};
 use crate::packet;
 use rustix::event::epoll::EventFlags;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 struct Messages<'a> {
     engine: &'a mut Engine,
     buffers: &'a mut Buffers,
-    lanes: Vec<Lane>,
+    publishers: Vec<Publisher>,
     publish: Vec<u8>,
     id_at: usize,
     start: Instant,
@@ -25,7 +25,7 @@ struct Messages<'a> {
     latencies: Histogram,
 }
 
-struct Lane {
+struct Publisher {
     client: Client,
     /// Number of messages sent and acknowledged; the packet identifiers derive from it.
     sent: u64,
@@ -35,42 +35,42 @@ struct Lane {
     unread: Vec<u8>,
 }
 
-pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
-    let target = bench.target(words, "message-")?;
-    let rate: f64 = words.get("rate", 0.0)?;
-    let clients = bench.open(&target, words.get("connections", 200)?)?;
-    let publish = packet::publish(TOPIC, true, words.get("payload", 64)?);
+pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    let target = bench.target(args, "message-")?;
+    let rate: f64 = args.get("rate", 0.0)?;
+    let clients = bench.open(&target, args.get("connections", 200)?)?;
+    let publish = packet::publish(TOPIC, true, args.get("payload", 64)?);
     let start = Instant::now();
-    let lane =
-        |client| Lane { client, sent: 0, acknowledged: 0, sent_at: start, unread: Vec::new() };
+    let publisher =
+        |client| Publisher { client, sent: 0, acknowledged: 0, sent_at: start, unread: Vec::new() };
     let mut messages = Messages {
         engine: &mut bench.engine,
         buffers: &mut bench.buffers,
-        lanes: clients.into_iter().map(lane).collect(),
+        publishers: clients.into_iter().map(publisher).collect(),
         id_at: packet::publish_id_at(&publish, TOPIC),
         publish,
         start,
         interval: (rate > 0.0).then(|| Duration::from_secs_f64(1.0 / rate)),
         latencies: Histogram::new(),
     };
-    let warm = start + Duration::from_secs_f64(words.get("warmup", 1.0)?);
+    let warm = start + Duration::from_secs_f64(args.get("warmup", 1.0)?);
     let mut due = 0;
     if messages.interval.is_none() {
-        for index in 0..messages.lanes.len() {
+        for index in 0..messages.publishers.len() {
             messages.send(index)?;
         }
     }
     messages.until(warm, &mut due)?;
     messages.latencies.clear();
-    let window = Window::begin(words)?;
-    messages.until(warm + Duration::from_secs_f64(words.get("seconds", 3.0)?), &mut due)?;
+    let window = Window::begin(args)?;
+    messages.until(warm + Duration::from_secs_f64(args.get("seconds", 3.0)?), &mut due)?;
     let more = json!({"latency_us": messages.latencies.json()});
     Ok(window.end(messages.latencies.total(), more))
 }
 
 impl Messages<'_> {
     fn until(&mut self, end: Instant, due: &mut u64) -> anyhow::Result<()> {
-        let mut heard = Instant::now();
+        let mut received_at = Instant::now();
         loop {
             let now = Instant::now();
             if now >= end {
@@ -79,16 +79,16 @@ impl Messages<'_> {
             let mut timeout = Some(end - now);
             if let Some(interval) = self.interval {
                 while self.due_at(interval, *due) <= now {
-                    self.send(usize::try_from(*due)? % self.lanes.len())?;
+                    self.send(usize::try_from(*due)? % self.publishers.len())?;
                     *due += 1;
                 }
                 timeout = Some(Duration::ZERO);
             }
             self.engine.turn(timeout)?;
             if !self.engine.ready.is_empty() {
-                heard = now;
+                received_at = now;
             }
-            anyhow::ensure!(now - heard < Duration::from_secs(2), "no answer for 2 s");
+            anyhow::ensure!(now - received_at < Duration::from_secs(2), "no answer for 2 s");
             for at in 0..self.engine.ready.len() {
                 let ready = self.engine.ready[at];
                 self.event(ready.client as usize, ready.flags)?;
@@ -101,22 +101,22 @@ impl Messages<'_> {
     }
 
     fn send(&mut self, index: usize) -> anyhow::Result<()> {
-        let lane = &mut self.lanes[index];
-        let id = identifier(lane.sent);
+        let publisher = &mut self.publishers[index];
+        let id = identifier(publisher.sent);
         self.publish[self.id_at..self.id_at + 2].copy_from_slice(&id);
-        lane.sent += 1;
-        lane.client.send(self.buffers, &self.publish)
+        publisher.sent += 1;
+        publisher.client.send(self.buffers, &self.publish)
     }
 
     fn event(&mut self, index: usize, flags: EventFlags) -> anyhow::Result<()> {
-        let lane = &mut self.lanes[index];
-        if flags.contains(EventFlags::OUT) && !lane.client.all_sent() {
-            lane.client.flush()?;
+        let publisher = &mut self.publishers[index];
+        if flags.contains(EventFlags::OUT) && !publisher.client.all_sent() {
+            publisher.client.flush()?;
         }
         if !flags.contains(EventFlags::IN) {
             return Ok(());
         }
-        lane.client.receive(self.buffers)?;
+        publisher.client.receive(self.buffers)?;
         let received = std::mem::take(&mut self.buffers.plain);
         let outcome = self.acknowledged(index, &received);
         self.buffers.plain = received;
@@ -124,8 +124,8 @@ impl Messages<'_> {
     }
 
     fn acknowledged(&mut self, index: usize, bytes: &[u8]) -> anyhow::Result<()> {
-        let lane = &mut self.lanes[index];
-        let mut whole = std::mem::take(&mut lane.unread);
+        let publisher = &mut self.publishers[index];
+        let mut whole = std::mem::take(&mut publisher.unread);
         let mut bytes = if whole.is_empty() {
             bytes
         } else {
@@ -135,18 +135,18 @@ impl Messages<'_> {
         while let Some((puback, rest)) = bytes.split_first_chunk::<4>() {
             bytes = rest;
             let now = Instant::now();
-            let lane = &mut self.lanes[index];
-            let [high, low] = identifier(lane.acknowledged);
+            let publisher = &mut self.publishers[index];
+            let [high, low] = identifier(publisher.acknowledged);
             anyhow::ensure!(
-                *puback == [0x40, 2, high, low] && lane.acknowledged < lane.sent,
+                *puback == [0x40, 2, high, low] && publisher.acknowledged < publisher.sent,
                 "not the PUBACK of message {}: {puback:02x?}",
-                lane.acknowledged
+                publisher.acknowledged
             );
-            let number = lane.acknowledged * self.lanes.len() as u64 + index as u64;
-            let lane = &mut self.lanes[index];
-            lane.acknowledged += 1;
+            let number = publisher.acknowledged * self.publishers.len() as u64 + index as u64;
+            let publisher = &mut self.publishers[index];
+            publisher.acknowledged += 1;
             let since = match self.interval {
-                None => std::mem::replace(&mut lane.sent_at, now),
+                None => std::mem::replace(&mut publisher.sent_at, now),
                 Some(interval) => self.due_at(interval, number),
             };
             self.latencies.record((now - since).as_nanos() as u64);
@@ -155,7 +155,7 @@ impl Messages<'_> {
             }
         }
         if !bytes.is_empty() {
-            self.lanes[index].unread = bytes.to_vec();
+            self.publishers[index].unread = bytes.to_vec();
         }
         Ok(())
     }

@@ -6,7 +6,8 @@
 //! | `bulk direction=up ...` | continuous QoS 0 messages, `up` or `down`, with an occasional QoS 1 message | per byte |
 //! | `connects ...` | connect, CONNECT, CONNACK, close; `beside=ADDRESS:PORT`: with QoS 1 messages there | per connection |
 //! | `storm ... tickets=ADDRESS:PORT` | `connections` clients at once, which stay; half of them resume a session from there | per connection |
-//! | `refused ...` | connects, sends `says=connect`, `old-hello` (TLS 1.1) or `nothing`, and waits for the end | per connection |
+//! | `refused ...` | connects, sends `says=connect` or `old-hello` (TLS 1.1), and waits for the end | per connection |
+//! | `flood ...` | connects at `rate` per second without waiting for the refusals | per connection |
 //! | `open ...` | opens connections, which stay | |
 //! | `burst` | 4 KiB up and down on each of them | |
 //! | `rest ...` | leaves them idle | per second |
@@ -42,7 +43,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tls::Terms;
+use tls::TlsOptions;
 
 /// Concurrent handshakes while connections are opened.
 const OPENING: usize = 64;
@@ -53,8 +54,8 @@ pub(crate) fn run(addrs: &[SocketAddr]) -> anyhow::Result<()> {
     let mut bench = Bench {
         engine: Engine::new(addrs)?,
         buffers: Buffers::new(),
-        full: tls::config(&Terms::default())?,
-        crowd: Vec::new(),
+        full: tls::config(&TlsOptions::default())?,
+        open_clients: Vec::new(),
     };
     println!("ready");
     let mut unread = Vec::new();
@@ -72,10 +73,10 @@ pub(crate) fn run(addrs: &[SocketAddr]) -> anyhow::Result<()> {
         while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = unread.drain(..=end).collect();
             let line = String::from_utf8_lossy(&line);
-            let answer = bench
-                .obey(line.trim())
+            let reply = bench
+                .execute(line.trim())
                 .unwrap_or_else(|error| json!({"error": format!("{line}: {error:#}")}));
-            println!("{answer}");
+            println!("{reply}");
         }
     }
 }
@@ -84,13 +85,13 @@ struct Bench {
     engine: Engine,
     buffers: Buffers,
     full: Arc<ClientConfig>,
-    crowd: Vec<Client>,
+    open_clients: Vec<Client>,
 }
 
 /// The `name=value` arguments of a command.
-struct Words<'a>(HashMap<&'a str, &'a str>);
+struct Args<'a>(HashMap<&'a str, &'a str>);
 
-impl<'a> Words<'a> {
+impl<'a> Args<'a> {
     fn get<T: FromStr>(&self, name: &str, default: T) -> anyhow::Result<T> {
         match self.0.get(name) {
             None => Ok(default),
@@ -104,48 +105,48 @@ impl<'a> Words<'a> {
 }
 
 impl Bench {
-    fn obey(&mut self, line: &str) -> anyhow::Result<Value> {
+    fn execute(&mut self, line: &str) -> anyhow::Result<Value> {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let words = rest.split_whitespace().map(|word| word.split_once('=').unwrap_or((word, "")));
-        let words = Words(words.collect());
+        let args = rest.split_whitespace().map(|word| word.split_once('=').unwrap_or((word, "")));
+        let args = Args(args.collect());
         match verb {
-            "qos1" => messages::run(self, &words),
-            "bulk" => bulk::run(self, &words),
-            "connects" => connects::run(self, &words),
-            "storm" => storm::run(self, &words),
-            "refused" => refused::run(self, &words),
-            "flood" => flood::run(self, &words),
-            "open" => idle::open(self, &words),
+            "qos1" => messages::run(self, &args),
+            "bulk" => bulk::run(self, &args),
+            "connects" => connects::run(self, &args),
+            "storm" => storm::run(self, &args),
+            "refused" => refused::run(self, &args),
+            "flood" => flood::run(self, &args),
+            "open" => idle::open(self, &args),
             "burst" => idle::burst(self),
             "close" => idle::close(self),
-            "rest" => idle::rest(self, &words),
+            "rest" => idle::rest(self, &args),
             _ => anyhow::bail!("unknown command"),
         }
     }
 
-    fn target(&self, words: &Words<'_>, prefix: &'static str) -> anyhow::Result<Target> {
-        let addr = words.text("target", "");
+    fn target(&self, args: &Args<'_>, prefix: &'static str) -> anyhow::Result<Target> {
+        let addr = args.text("target", "");
         Ok(Target {
             addr: addr.parse().map_err(|_| anyhow::anyhow!("target={addr} is no address"))?,
-            tls: match words.text("tls", "off") {
+            tls: match args.text("tls", "off") {
                 "off" => None,
-                "full" if !words.0.contains_key("identity") => Some(Arc::clone(&self.full)),
+                "full" if !args.0.contains_key("identity") => Some(Arc::clone(&self.full)),
                 // A separate session store, because tickets of another contender are invalid.
-                kind @ ("full" | "hybrid" | "resumed") => Some(tls::config(&Terms {
+                kind @ ("full" | "hybrid" | "resumed") => Some(tls::config(&TlsOptions {
                     resumes: kind == "resumed",
                     is_hybrid: kind == "hybrid",
-                    identity: words.0.get("identity").copied(),
+                    identity: args.0.get("identity").copied(),
                 })?),
                 other => anyhow::bail!("tls={other}"),
             },
-            is_websocket: match words.text("transport", "tcp") {
+            is_websocket: match args.text("transport", "tcp") {
                 "tcp" => false,
                 "ws" => true,
                 other => anyhow::bail!("transport={other}"),
             },
             prefix,
-            says: None,
-            steady: true,
+            first_bytes: None,
+            is_edge_triggered: true,
         })
     }
 
@@ -184,14 +185,14 @@ struct Window {
 }
 
 impl Window {
-    fn begin(words: &Words<'_>) -> anyhow::Result<Self> {
-        let pids = words
+    fn begin(args: &Args<'_>) -> anyhow::Result<Self> {
+        let pids = args
             .text("pids", "")
             .split(',')
             .filter(|pid| !pid.is_empty())
             .map(str::parse)
             .collect::<Result<Vec<u32>, _>>()?;
-        let tid = words.get("tid", 0)?;
+        let tid = args.get("tid", 0)?;
         Ok(Self {
             measured: cpu::seconds(&pids),
             thread: cpu::thread_seconds(tid),
@@ -208,7 +209,7 @@ impl Window {
         let measured = cpu::seconds(&self.pids) - self.measured;
         let thread = cpu::thread_seconds(self.tid) - self.thread;
         let own = cpu::seconds(&[std::process::id()]) - self.own;
-        let mut answer = json!({
+        let mut reply = json!({
             "units": units,
             "seconds": seconds,
             "rate": units as f64 / seconds,
@@ -218,9 +219,9 @@ impl Window {
             "thread_cpu_share": thread / seconds,
             "load_cpu_share": own / seconds,
         });
-        if let (Value::Object(answer), Value::Object(more)) = (&mut answer, more) {
-            answer.extend(more);
+        if let (Value::Object(reply), Value::Object(more)) = (&mut reply, more) {
+            reply.extend(more);
         }
-        answer
+        reply
     }
 }

@@ -3,14 +3,14 @@
 use super::client::{Buffers, Client, Target};
 use super::engine::TOPIC;
 use super::histogram::Histogram;
-use super::{Bench, Words};
+use super::{Args, Bench};
 use crate::packet;
 use rustix::event::epoll::EventFlags;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// The number of the first one in its events, far above those of other clients.
+/// The event number of the first neighbour, far above those of other clients.
 const FIRST: u32 = 1 << 31;
 
 /// Between two messages, over all connections. This costs half a percent of a core.
@@ -20,7 +20,7 @@ pub(super) struct Neighbours {
     all: Vec<Neighbour>,
     publish: Vec<u8>,
     id_at: usize,
-    /// Whose turn it is, and when.
+    /// The connection that sends next, and when.
     next: usize,
     due: Instant,
     latencies: Histogram,
@@ -36,7 +36,7 @@ struct Neighbour {
 impl Neighbours {
     /// Plain connections that [`super::engine::Engine::step`] serves first.
     pub(super) fn at(bench: &mut Bench, addr: &str, count: usize) -> anyhow::Result<Self> {
-        let target = bench.target(&Words(HashMap::from([("target", addr)])), "beside-")?;
+        let target = bench.target(&Args(HashMap::from([("target", addr)])), "beside-")?;
         let neighbours = Self::open(bench, &target, count)?;
         for (number, one) in (FIRST..).zip(&neighbours.all) {
             bench.engine.prefer(one.client.fd(), number)?;

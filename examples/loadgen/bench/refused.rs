@@ -4,22 +4,22 @@
 
 use super::client::{Client, Stage, Target};
 use super::connects::slot_number;
-use super::{Bench, Window, Words, tls};
+use super::{Args, Bench, Window, tls};
 use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
+pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
     let target = Target {
-        says: match words.text("says", "connect") {
+        first_bytes: match args.text("says", "connect") {
             "connect" => None,
             "old-hello" => Some(tls::OLD_HELLO),
             other => anyhow::bail!("says={other}"),
         },
-        ..bench.target(words, "refused-")?
+        ..bench.target(args, "refused-")?
     };
-    let slots = words.get("connections", 32)?;
+    let slots = args.get("connections", 32)?;
     let mut number = 0;
     let mut clients = Vec::with_capacity(slots);
     for slot in 0..slots {
@@ -27,12 +27,12 @@ pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value>
     }
     let (mut refused, mut received) = (0_u64, 0_u64);
     let mut window = None;
-    let warm = Instant::now() + Duration::from_secs_f64(words.get("warmup", 1.0)?);
-    let end = warm + Duration::from_secs_f64(words.get("seconds", 3.0)?);
+    let warm = Instant::now() + Duration::from_secs_f64(args.get("warmup", 1.0)?);
+    let end = warm + Duration::from_secs_f64(args.get("seconds", 3.0)?);
     loop {
         let now = Instant::now();
         if now >= warm && window.is_none() {
-            window = Some((Window::begin(words)?, refused));
+            window = Some((Window::begin(args)?, refused));
         }
         if now >= end
             && let Some((window, before)) = &window

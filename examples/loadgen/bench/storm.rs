@@ -5,7 +5,7 @@ use super::client::{Client, Target};
 use super::histogram::Histogram;
 use super::neighbours::Neighbours;
 use super::tls::Tls;
-use super::{Bench, Window, Words, idle};
+use super::{Args, Bench, Window, idle};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,20 +15,20 @@ const AT_ONCE: usize = 8;
 const CONNECTED_BEFORE: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value> {
-    anyhow::ensure!(bench.crowd.is_empty(), "there is a crowd already");
-    let count: usize = words.get("connections", 5000)?;
-    let returning = bench.target(words, "storm-")?;
+pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    anyhow::ensure!(bench.open_clients.is_empty(), "there is a crowd already");
+    let count: usize = args.get("connections", 5000)?;
+    let returning = bench.target(args, "storm-")?;
     let new = Target { tls: Some(Arc::clone(&bench.full)), ..returning.clone() };
-    let issuer = words.text("tickets", words.text("target", ""));
-    let visited = Target { addr: issuer.parse()?, ..returning.clone() };
-    let visitors = states(count / 2, |_| &visited)?;
-    bench.crowd = Wave::run(bench, &visited, visitors, None)?.clients;
+    let issuer = args.text("tickets", args.text("target", ""));
+    let issuer_target = Target { addr: issuer.parse()?, ..returning.clone() };
+    let issuer_states = states(count / 2, |_| &issuer_target)?;
+    bench.open_clients = Wave::run(bench, &issuer_target, issuer_states, None)?.clients;
     idle::close(bench)?;
 
-    let mut neighbours = Neighbours::at(bench, words.text("beside", ""), CONNECTED_BEFORE)?;
+    let mut neighbours = Neighbours::at(bench, args.text("beside", ""), CONNECTED_BEFORE)?;
     let states = states(count, |number| if number % 2 == 0 { &returning } else { &new })?;
-    let window = Window::begin(words)?;
+    let window = Window::begin(args)?;
     let wave = Wave::run(bench, &new, states, Some(&mut neighbours))?;
     let more = json!({
         "all_s": wave.latencies.at(1.0) as f64 / 1e9,
@@ -38,14 +38,14 @@ pub(super) fn run(bench: &mut Bench, words: &Words<'_>) -> anyhow::Result<Value>
         "latency_us": wave.latencies.json(),
         "beside_us": neighbours.json(),
     });
-    let answer = window.end(count as u64, more);
+    let reply = window.end(count as u64, more);
     drop(neighbours);
-    bench.crowd = wave.clients;
+    bench.open_clients = wave.clients;
     idle::close(bench)?;
-    Ok(answer)
+    Ok(reply)
 }
 
-/// Every device has a processor of its own for its first key, so the load makes them all beforehand. With them it takes the tickets.
+/// Creates all TLS states in advance, because each real device computes its first key on its own processor. This also takes the tickets.
 fn states<'t>(
     count: usize,
     target: impl Fn(usize) -> &'t Target,
@@ -56,14 +56,14 @@ fn states<'t>(
 /// Clients that connect at once.
 struct Wave {
     clients: Vec<Client>,
-    /// From the beginning of all.
+    /// Measured from the start of the wave.
     latencies: Histogram,
     failed: u64,
     first_error: Option<String>,
 }
 
 impl Wave {
-    /// Waits for every CONNACK. As devices do, a client that fails tries again, and its time goes on.
+    /// Waits for every CONNACK. As devices do, a client that fails retries; its latency includes all attempts.
     fn run(
         bench: &mut Bench,
         target: &Target,

@@ -20,7 +20,7 @@ pub(crate) const OLD_HELLO: &[u8] = b"\x16\x03\x01\x00\x41\x01\x00\x00\x3d\x03\x
 
 /// Settings that differ between loads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct TlsOptions<'a> {
     /// Resume sessions, using each ticket once.
     pub(crate) resumes: bool,
     /// Post-quantum key exchange.
@@ -32,8 +32,8 @@ pub(crate) struct Terms<'a> {
 /// TLS 1.3 with one cipher suite and one group, so that all contenders compute the same. tidegate prefers this suite for clients that
 /// support it. For the others an expert would configure it, because SHA-384 takes an eighth of a handshake. The client does not verify
 /// certificates, so that it is not the bottleneck.
-pub(crate) fn config(terms: &Terms<'_>) -> anyhow::Result<Arc<ClientConfig>> {
-    let group = if terms.is_hybrid {
+pub(crate) fn config(options: &TlsOptions<'_>) -> anyhow::Result<Arc<ClientConfig>> {
+    let group = if options.is_hybrid {
         aws_lc_rs::kx_group::X25519MLKEM768
     } else {
         aws_lc_rs::kx_group::X25519
@@ -47,14 +47,14 @@ pub(crate) fn config(terms: &Terms<'_>) -> anyhow::Result<Arc<ClientConfig>> {
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyCertificate));
-    let mut config = match terms.identity {
+    let mut config = match options.identity {
         None => config.with_no_client_auth(),
         Some(file) => {
             let chain = CertificateDer::pem_file_iter(file)?.collect::<Result<_, _>>()?;
             config.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(file)?)?
         }
     };
-    config.resumption = if terms.resumes {
+    config.resumption = if options.resumes {
         Resumption::store(Arc::new(Tickets::default()))
     } else {
         Resumption::disabled()
@@ -232,7 +232,7 @@ impl Tls {
         }
     }
 
-    pub(crate) fn farewell(&mut self, out: &mut Vec<u8>) {
+    pub(crate) fn close_notify(&mut self, out: &mut Vec<u8>) {
         let state = self.tls.process_tls_records(&mut self.partial).state;
         if let Ok(ConnectionState::WriteTraffic(mut traffic)) = state {
             let start = out.len();

@@ -5,12 +5,12 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
-use tidegate_wire::tls::begin::Configs;
+use tidegate_wire::tls::begin::ServerConfigs;
 use tidegate_wire::tls::rewritten_sni;
 use tidegate_wire::tls::state::{TlsError, TlsState};
 
 /// The equivalent of `tls::Store`, without files.
-pub struct Listener(Configs);
+pub struct Listener(ServerConfigs);
 
 impl Listener {
     /// `assemble` builds a configuration, as `tls::identity` does.
@@ -20,10 +20,10 @@ impl Listener {
         assemble: impl Fn(CryptoProvider, Arc<dyn ClientCertVerifier>) -> ServerConfig,
     ) -> Self {
         let seeing = rewritten_sni::accept_invalid_sni(provider.clone());
-        let seeing_verifier = Arc::new(rewritten_sni::VerifierOfRewritten(Arc::clone(&verifier)));
-        Self(Configs {
+        let seeing_verifier = Arc::new(rewritten_sni::RestoringVerifier(Arc::clone(&verifier)));
+        Self(ServerConfigs {
             usual: Arc::new(assemble(provider, verifier)),
-            for_odd_names: Arc::new(assemble(seeing, seeing_verifier)),
+            for_invalid_sni: Arc::new(assemble(seeing, seeing_verifier)),
         })
     }
 

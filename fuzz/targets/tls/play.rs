@@ -4,7 +4,7 @@ use crate::client::{Client, TEXT_BYTES_MAX, text};
 use crate::record::{ALERT, APPLICATION_DATA, HANDSHAKE, Record, Seal};
 use crate::server::Server;
 use crate::world::World;
-use tidegate_wire::buffers::Inbound;
+use tidegate_wire::buffers::ReadBuffers;
 
 /// The rest of the input, followed by zeros.
 pub struct Script<'i>(pub &'i [u8]);
@@ -161,7 +161,7 @@ impl Play {
         if record.body.len() < 2 || !matches!(record.kind, HANDSHAKE | APPLICATION_DATA) {
             return;
         }
-        // rustls closes the connection if its own keys are used up while half of a key update is there.
+        // rustls closes the connection if its own keys are used up while it has received only a part of a key update.
         self.honest &= !is_key_update(record);
         let rest = record.body.split_off(1 + at % (record.body.len() - 1));
         let rest = Record { body: rest, ..record.clone() };
@@ -252,7 +252,7 @@ impl Play {
 
     /// The server reads up to `length` bytes at once, and the client receives the reply.
     fn read(&mut self, length: usize) {
-        let length = length.min(self.flying.len()).min(Inbound::READ_BYTES);
+        let length = length.min(self.flying.len()).min(ReadBuffers::READ_BYTES);
         if length > 0 {
             let bytes: Vec<u8> = self.flying.drain(..length).collect();
             let (said, shaking_hands) = (self.server.said.len(), !self.server.is_open());
@@ -298,7 +298,7 @@ fn is_key_update(record: &Record) -> bool {
 /// Limits the number of pieces, so that an execution stays short.
 pub fn piece_of(piece: usize, length: usize) -> usize {
     match piece {
-        0 => Inbound::READ_BYTES,
+        0 => ReadBuffers::READ_BYTES,
         _ => piece.max(length / 32),
     }
 }

@@ -4,10 +4,10 @@
 use crate::listener::Listener;
 use crate::record::{ALERT, Ear, Record};
 use rustls::Error;
-use tidegate_wire::buffers::{Inbound, with_scratch};
-use tidegate_wire::client_hello::{Hello, HelloReader};
+use tidegate_wire::buffers::{ReadBuffers, with_scratch};
+use tidegate_wire::client_hello::{DecodedHello, HelloReader};
 use tidegate_wire::tls::info::TlsFacts;
-use tidegate_wire::tls::state::{Opened, TlsError, TlsState};
+use tidegate_wire::tls::state::{OpenedRecords, TlsError, TlsState};
 
 pub struct Server<'l> {
     listener: &'l Listener,
@@ -82,7 +82,7 @@ impl<'l> Server<'l> {
     }
 
     pub fn read(&mut self, bytes: &[u8]) {
-        assert!(!bytes.is_empty() && bytes.len() <= Inbound::READ_BYTES);
+        assert!(!bytes.is_empty() && bytes.len() <= ReadBuffers::READ_BYTES);
         match std::mem::replace(&mut self.phase, Phase::Over) {
             Phase::Hello { mut wire, reader, enough } => {
                 wire.extend_from_slice(bytes);
@@ -92,7 +92,7 @@ impl<'l> Server<'l> {
                 let all = tls.keep(bytes);
                 if all {
                     self.step(tls, name);
-                } else if tls.incomplete() > Inbound::UNREAD_BYTES_MAX {
+                } else if tls.incomplete() > ReadBuffers::UNREAD_BYTES_MAX {
                     self.end = Some(End::TooScattered);
                 } else {
                     self.phase = Phase::Handshake(tls, name);
@@ -119,20 +119,20 @@ impl<'l> Server<'l> {
             return;
         }
         match reader.read(&wire) {
-            Hello::Incomplete { .. } if wire.len() > Inbound::UNREAD_BYTES_MAX => {
+            DecodedHello::Incomplete { .. } if wire.len() > ReadBuffers::UNREAD_BYTES_MAX => {
                 self.end = Some(End::HelloTooLarge);
                 return;
             }
-            Hello::Incomplete { need } => {
+            DecodedHello::Incomplete { need } => {
                 let enough = wire.len() + need;
                 self.phase = Phase::Hello { wire, reader, enough };
                 return;
             }
-            Hello::Whole(mut whole) => {
+            DecodedHello::Complete(mut whole) => {
                 whole.fragment_bytes_max = self.fragment_bytes_max.or(whole.fragment_bytes_max);
                 hello = Some(whole);
             }
-            Hello::Other => {}
+            DecodedHello::Other => {}
         }
         let begun = self.listener.begin(wire, hello.as_ref());
         let (tls, name) = begun.expect("the configuration is good");
@@ -154,14 +154,14 @@ impl<'l> Server<'l> {
         }
     }
 
-    fn open(&mut self, tls: &mut TlsState, bytes: &[u8]) -> Option<Opened> {
+    fn open(&mut self, tls: &mut TlsState, bytes: &[u8]) -> Option<OpenedRecords> {
         if tls.peer_closed() {
-            return Some(Opened::default());
+            return Some(OpenedRecords::default());
         }
         let mut answers = Vec::new();
         let opened = with_scratch(|scratch| {
             let inbound = &mut scratch.inbound;
-            tls.room(inbound)[..bytes.len()].copy_from_slice(bytes);
+            tls.read_buffer(inbound)[..bytes.len()].copy_from_slice(bytes);
             let opened = tls.open(inbound, bytes.len(), &mut answers)?;
             self.opened.extend_from_slice(inbound.opened(opened.plain));
             // The next read would return this error.
@@ -172,8 +172,10 @@ impl<'l> Server<'l> {
         match opened {
             Ok(opened) => {
                 assert_eq!(opened.closed, tls.peer_closed());
-                assert!(tls.incomplete() <= Inbound::UNREAD_BYTES_MAX);
-                assert!(tls.held() <= 2 * (Inbound::UNREAD_BYTES_MAX + Inbound::READ_BYTES));
+                assert!(tls.incomplete() <= ReadBuffers::UNREAD_BYTES_MAX);
+                assert!(
+                    tls.held() <= 2 * (ReadBuffers::UNREAD_BYTES_MAX + ReadBuffers::READ_BYTES)
+                );
                 assert!(tls.incomplete() > 0 || tls.held() == 0, "nothing is held");
                 Some(opened)
             }
@@ -203,7 +205,7 @@ impl<'l> Server<'l> {
     pub fn say_goodbye(&mut self) {
         match std::mem::replace(&mut self.phase, Phase::Over) {
             Phase::Open(mut tls) => {
-                tls.say_goodbye(&mut self.said);
+                tls.send_close_notify(&mut self.said);
                 self.goodbye_at = Some(self.said.len());
                 self.phase = Phase::Closing(tls);
             }
@@ -213,7 +215,7 @@ impl<'l> Server<'l> {
 
     /// After an error, at most one alert is sent, as the last record. There is none without an error, or after a `close_notify`.
     pub fn check_alerts(&self) {
-        // rustls sends this and continues if its keys are used up while half a handshake message of the client is there.
+        // rustls sends this and continues if its keys are used up while it has received only a part of a handshake message.
         const UNEXPECTED_MESSAGE: [u8; 2] = [2, 10];
         const CLOSE_NOTIFY: [u8; 2] = [1, 0];
         let mut records = Ear::default().hear(&self.said, self.is_tls13);
@@ -245,11 +247,11 @@ fn check_silence(tls: &mut TlsState, bytes: &[u8]) {
     let mut answers = Vec::new();
     let opened = with_scratch(|scratch| {
         let inbound = &mut scratch.inbound;
-        tls.room(inbound)[..bytes.len()].copy_from_slice(bytes);
+        tls.read_buffer(inbound)[..bytes.len()].copy_from_slice(bytes);
         tls.open(inbound, bytes.len(), &mut answers)
     });
-    assert!(opened.is_ok_and(|opened| opened == Opened::default()));
-    tls.say_goodbye(&mut answers);
+    assert!(opened.is_ok_and(|opened| opened == OpenedRecords::default()));
+    tls.send_close_notify(&mut answers);
     assert!(tls.seal(b"more", &mut answers, 0).is_err());
     assert!(answers.is_empty());
 }

@@ -4,37 +4,37 @@ use super::*;
 
 #[test]
 fn bodies_are_read_up_to_their_limit() {
-    let site = site(None, |_| {});
+    let server = start_server(None, |_| {});
     let head = "POST /api/v1/endpoints/[::1]:1883/drain?force HTTP/1.1\r\nHost: lb-1\r\nConnection: close\r\n";
     let small = format!("{head}Content-Length: 4\r\n\r\nbody");
-    assert_eq!(site.send(small.as_bytes()).status, 200);
+    assert_eq!(server.send(small.as_bytes()).status, 200);
     let chunked = format!("{head}Transfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n0\r\n\r\n");
-    assert_eq!(site.send(chunked.as_bytes()).status, 200);
+    assert_eq!(server.send(chunked.as_bytes()).status, 200);
     // The server may respond and close before everything was sent; what happens to the rest does not matter.
-    let mut stream = site.connect();
+    let mut stream = server.connect();
     let large = format!("{head}Content-Length: 65537\r\n\r\n");
     stream.write_all(large.as_bytes()).unwrap();
     stream.write_all(&vec![b'x'; 65_537]).unwrap();
-    assert_eq!(read_answer(&mut stream).status, 413);
-    assert_eq!(site.source.drained.lock().unwrap().len(), 2);
+    assert_eq!(read_response(&mut stream).status, 413);
+    assert_eq!(server.backend.drained.lock().unwrap().len(), 2);
 }
 
 #[test]
 fn heads_that_are_too_large_are_refused() {
-    let site = site(None, |limits| limits.header_bytes_max = 8 * 1024);
-    let mut stream = site.connect();
+    let server = start_server(None, |limits| limits.header_bytes_max = 8 * 1024);
+    let mut stream = server.connect();
     stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: lb-1\r\nX-Long: ").unwrap();
     stream.write_all(&[b'x'; 9 * 1024]).unwrap();
     stream.write_all(b"\r\n\r\n").unwrap();
-    let answer = read_answer(&mut stream);
-    assert_eq!(answer.status, 431);
-    assert_eq!(site.ask("GET", "/healthz", "").status, 200);
+    let response = read_response(&mut stream);
+    assert_eq!(response.status, 431);
+    assert_eq!(server.request("GET", "/healthz", "").status, 200);
 }
 
 #[test]
 fn bytes_that_are_no_http_close_the_connection() {
-    let site = site(None, |_| {});
-    let mut stream = site.connect();
+    let server = start_server(None, |_| {});
+    let mut stream = server.connect();
     stream.write_all(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -43,16 +43,16 @@ fn bytes_that_are_no_http_close_the_connection() {
 
 #[test]
 fn slow_and_silent_requests_are_cut() {
-    let site = site(None, |limits| limits.request_timeout = Duration::from_millis(300));
+    let server = start_server(None, |limits| limits.request_timeout = Duration::from_millis(300));
     // A second request on a connection has no more time than the first one.
-    let mut second = site.connect();
+    let mut second = server.connect();
     assert_eq!(keep_alive(&mut second).status, 200);
     second.write_all(b"GET /hea").unwrap();
     let drain = "POST /api/v1/endpoints/[::1]:1883/drain HTTP/1.1\r\nHost: lb-1\r\n";
     let half_body = format!("{drain}Content-Length: 9\r\n\r\nhalf");
     let begun = ["", "GET /hea", "GET /healthz HTTP/1.1\r\nHost:", &half_body];
     let mut streams = begun.map(|begun| {
-        let mut stream = site.connect();
+        let mut stream = server.connect();
         stream.write_all(begun.as_bytes()).unwrap();
         (begun, stream)
     });
@@ -60,68 +60,68 @@ fn slow_and_silent_requests_are_cut() {
     for (begun, stream) in &mut streams {
         assert!(is_closed(stream), "{begun}");
     }
-    assert!(site.source.drained.lock().unwrap().is_empty());
+    assert!(server.backend.drained.lock().unwrap().is_empty());
 }
 
 #[test]
 fn idle_connections_outlive_the_request_timeout() {
-    let site = site(None, |limits| limits.request_timeout = Duration::from_millis(300));
-    let mut idle = site.connect();
+    let server = start_server(None, |limits| limits.request_timeout = Duration::from_millis(300));
+    let mut idle = server.connect();
     assert_eq!(keep_alive(&mut idle).status, 200);
     // This connection was opened after the response and closed for its silence. So the request timeout has passed since the response.
-    assert!(is_closed(&mut site.connect()));
+    assert!(is_closed(&mut server.connect()));
     assert_eq!(keep_alive(&mut idle).status, 200);
 }
 
 #[test]
 fn idle_connections_end_after_their_own_timeout() {
-    let site = site(None, |limits| limits.idle_timeout = Duration::from_millis(20));
-    let mut idle = site.connect();
+    let server = start_server(None, |limits| limits.idle_timeout = Duration::from_millis(20));
+    let mut idle = server.connect();
     assert_eq!(keep_alive(&mut idle).status, 200);
     assert!(is_closed(&mut idle));
 }
 
 #[test]
-fn client_that_reads_no_answer_is_cut() {
-    let site = site(None, |limits| {
+fn a_client_that_reads_no_response_is_closed() {
+    let server = start_server(None, |limits| {
         limits.connections = 1;
         limits.idle_timeout = Duration::from_millis(300);
         limits.request_timeout = Duration::from_millis(300);
     });
-    let mut stuck = site.connect();
+    let mut stuck = server.connect();
     stuck.set_write_timeout(Some(NEVER)).unwrap();
     // Sends requests until the responses fill the buffers of both ends. The write fails once the server has closed the connection.
     let request = b"GET /metrics HTTP/1.1\r\nHost: lb-1\r\n\r\n".repeat(100);
     while stuck.write_all(&request).is_ok() {}
-    assert_eq!(site.ask("GET", "/healthz", "").status, 200, "the place is free again");
+    assert_eq!(server.request("GET", "/healthz", "").status, 200, "the place is free again");
 }
 
 #[test]
-fn connection_over_the_limit_takes_the_place_of_the_oldest_idle_one() {
-    let site = site(None, |limits| limits.connections = 2);
-    let mut idle = [site.connect(), site.connect()];
+fn connection_over_the_limit_evicts_the_oldest_idle_one() {
+    let server = start_server(None, |limits| limits.connections = 2);
+    let mut idle = [server.connect(), server.connect()];
     for stream in &mut idle {
         assert_eq!(keep_alive(stream).status, 200);
     }
-    assert_eq!(site.ask("GET", "/readyz", "").status, 200);
+    assert_eq!(server.request("GET", "/readyz", "").status, 200);
     let [oldest, other] = &mut idle;
     assert!(is_closed(oldest));
     assert_eq!(keep_alive(other).status, 200);
 }
 
 #[test]
-fn connection_over_the_limit_takes_the_place_of_half_a_request() {
-    let site = site(None, |limits| limits.connections = 1);
-    let mut half = site.connect();
+fn connection_over_the_limit_evicts_an_incomplete_request() {
+    let server = start_server(None, |limits| limits.connections = 1);
+    let mut half = server.connect();
     half.write_all(b"GET /hea").unwrap();
-    assert_eq!(site.ask("GET", "/healthz", "").status, 200);
+    assert_eq!(server.request("GET", "/healthz", "").status, 200);
     assert!(is_closed(&mut half));
 }
 
 #[test]
-fn connection_over_the_limit_takes_the_place_of_one_that_reads_no_answer() {
-    let site = site(None, |limits| limits.connections = 2);
-    let stuck = [site.connect(), site.connect()];
+fn connection_over_the_limit_evicts_one_that_reads_no_response() {
+    let server = start_server(None, |limits| limits.connections = 2);
+    let stuck = [server.connect(), server.connect()];
     let request = b"GET /metrics HTTP/1.1\r\nHost: lb-1\r\n\r\n".repeat(100);
     for mut stream in &stuck {
         stream.set_nonblocking(true).unwrap();
@@ -142,26 +142,26 @@ fn connection_over_the_limit_takes_the_place_of_one_that_reads_no_answer() {
         }
     }
     for _ in 0..3 {
-        assert_eq!(site.ask("GET", "/healthz", "").status, 200);
+        assert_eq!(server.request("GET", "/healthz", "").status, 200);
     }
 }
 
 #[test]
-fn who_may_not_ask_is_told_so_before_its_body() {
-    let site = site(Some("s3cret"), |_| {});
-    let mut slow = site.connect();
+fn an_unauthorized_request_is_rejected_before_its_body() {
+    let server = start_server(Some("s3cret"), |_| {});
+    let mut slow = server.connect();
     let head = "POST /api/v1/endpoints/[::1]:1883/drain HTTP/1.1\r\nHost: lb-1\r\n";
     let half = format!("{head}Content-Length: 9\r\n\r\nhalf");
     slow.write_all(half.as_bytes()).unwrap();
-    assert_eq!(read_answer(&mut slow).status, 401);
+    assert_eq!(read_response(&mut slow).status, 401);
     assert!(is_closed(&mut slow), "the rest is not waited for");
 }
 
 /// Opens 400 connections with half a request each, and reconnects whenever the server closes one.
-fn crowd(addr: SocketAddr, over: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandle<()>> {
-    let holder = |over: Arc<AtomicBool>| {
+fn flood(addr: SocketAddr, is_over: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandle<()>> {
+    let holder = |is_over: Arc<AtomicBool>| {
         move || {
-            while !over.load(Ordering::Relaxed) {
+            while !is_over.load(Ordering::Relaxed) {
                 let Ok(mut stream) = TcpStream::connect(addr) else {
                     return;
                 };
@@ -177,37 +177,37 @@ fn crowd(addr: SocketAddr, over: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandl
         .map(|_| {
             std::thread::Builder::new()
                 .stack_size(64 * 1024)
-                .spawn(holder(Arc::clone(over)))
+                .spawn(holder(Arc::clone(is_over)))
                 .unwrap()
         })
         .collect()
 }
 
 #[test]
-fn four_hundred_half_requests_that_come_back_keep_no_probe_from_its_answer() {
-    let site = site(Some("s3cret"), |_| {});
-    let over = Arc::new(AtomicBool::new(false));
-    let crowd = crowd(site.addr, &over);
+fn a_flood_of_incomplete_requests_does_not_block_probes() {
+    let server = start_server(Some("s3cret"), |_| {});
+    let is_over = Arc::new(AtomicBool::new(false));
+    let flood = flood(server.addr, &is_over);
     for path in ["/healthz", "/readyz"].repeat(10) {
-        assert_eq!(site.ask("GET", path, "").status, 200, "{path}");
+        assert_eq!(server.request("GET", path, "").status, 200, "{path}");
     }
     let token = "Authorization: Bearer s3cret\r\n";
-    assert_eq!(site.ask("GET", "/metrics", token).status, 200);
-    over.store(true, Ordering::Relaxed);
-    site.handle.stop();
-    for holder in crowd {
+    assert_eq!(server.request("GET", "/metrics", token).status, 200);
+    is_over.store(true, Ordering::Relaxed);
+    server.handle.stop();
+    for holder in flood {
         holder.join().unwrap();
     }
 }
 
 #[test]
 fn stop_closes_idle_connections_and_frees_the_port() {
-    let site = site(None, |_| {});
-    let mut idle = site.connect();
+    let server = start_server(None, |_| {});
+    let mut idle = server.connect();
     assert_eq!(keep_alive(&mut idle).status, 200);
-    let settings = Settings { bind: site.addr, ..Settings::default() };
+    let settings = Settings { bind: server.addr, ..Settings::default() };
     assert!(bind(&settings).is_err(), "a taken port is an error of bind");
-    site.handle.stop();
+    server.handle.stop();
     assert!(is_closed(&mut idle));
     bind(&settings).unwrap();
 }

@@ -4,12 +4,12 @@ mod api;
 mod limits;
 mod page;
 
-use super::server::Limits;
+use super::server::AdminLimits;
 use super::server::start_with;
 use super::*;
 use crate::admin::journal::{Event, Journal};
 use crate::client_query::{ClientQuery, ClientSelector};
-use crate::metrics::{Counts, ListenerTotals, Registry};
+use crate::metrics::{ListenerCounts, ListenerTotals, MetricsRegistry};
 use crate::secret::Secret;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
-use tidegate_tier::orders::resolve::{Decision, Known, Order};
+use tidegate_tier::orders::resolve::{Decision, KnownEndpoint, OrderRequest};
 use tokio::sync::oneshot;
 
 /// Longer than any test takes, so that a blocked test fails instead of hanging.
@@ -29,17 +29,17 @@ const NEVER: Duration = Duration::from_secs(30);
 type Drained = (EndpointId, Option<String>, bool);
 
 #[derive(Debug)]
-struct Fake {
+struct FakeBackend {
     ready: AtomicBool,
     drained: Mutex<Vec<Drained>>,
-    metrics: Registry,
+    metrics: MetricsRegistry,
 }
 
 fn broker() -> EndpointId {
     EndpointId("[::1]:1883".parse().unwrap())
 }
 
-impl AdminBackend for Fake {
+impl AdminBackend for FakeBackend {
     fn name(&self) -> &'static str {
         "lb-1"
     }
@@ -65,8 +65,8 @@ impl AdminBackend for Fake {
         }
     }
 
-    fn ready(&self) -> Readiness {
-        Readiness {
+    fn ready(&self) -> ReadinessView {
+        ReadinessView {
             ready: self.ready.load(Ordering::Relaxed),
             phase: "ready".into(),
             pools_without_endpoint: vec!["emqx".into()],
@@ -99,7 +99,7 @@ impl AdminBackend for Fake {
             picks_total: 4,
             failures_total: 1,
             ejections_total: 1,
-            seen_by: vec![SeenBy { member: "lb-1".into(), healthy: true, evacuating: false }],
+            seen_by: vec![SeenByView { member: "lb-1".into(), healthy: true, evacuating: false }],
         };
         vec![PoolView {
             name: "emqx".into(),
@@ -108,7 +108,7 @@ impl AdminBackend for Fake {
             snapshot: 7,
             own_connections: 3,
             cluster_connections: 9,
-            spread: Spread::default(),
+            spread: SpreadView::default(),
             level: LevelView::default(),
             fallback: None,
             discovery: DiscoveryView { source: "fixed".into(), ..DiscoveryView::default() },
@@ -135,8 +135,8 @@ impl AdminBackend for Fake {
     fn problems(&self) -> Vec<ProblemView> {
         vec![ProblemView {
             instance: "lb-1".into(),
-            level: Level::Warn,
-            section: Section::Brokers,
+            level: ProblemLevel::Warn,
+            section: ProblemSection::Brokers,
             pool: Some("emqx".into()),
             endpoint: Some(broker().to_string()),
             text: "broker [::1]:1883 is half open: on trial".into(),
@@ -172,7 +172,7 @@ impl AdminBackend for Fake {
     }
 
     fn listeners(&self) -> Vec<ListenerView> {
-        let counts = Counts { accepted: 5, ..Counts::default() };
+        let counts = ListenerCounts { accepted: 5, ..ListenerCounts::default() };
         let totals = ListenerTotals { name: "mqtt".into(), pool: String::new(), counts };
         let bind = SocketAddr::from(([0, 0, 0, 0], 1883));
         vec![ListenerView {
@@ -223,16 +223,16 @@ impl AdminBackend for Fake {
         if order.on { Ok(BanChange::default()) } else { Err(BanError::NotBanned(order.network)) }
     }
 
-    fn stored(&self) -> Stored {
+    fn save_result(&self) -> PendingSave {
         Box::pin(async { Some("orders.json: disk full".to_owned()) })
     }
 
-    fn order(&self, order: &Order<'_>) -> Result<Decision, DrainError> {
+    fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
         if order.pool == Some("full") {
-            return Err(DrainError::TooMany(256));
+            return Err(OverrideError::TooMany(256));
         }
         let mut drained = self.drained.lock().unwrap();
-        let known = Known {
+        let known = KnownEndpoint {
             pool: "emqx".into(),
             endpoint: broker(),
             name: "emqx.internal".into(),
@@ -249,7 +249,7 @@ impl AdminBackend for Fake {
         ClientsView { cursor, ..ClientsView::default() }
     }
 
-    fn kick(&self, _whom: &ClientSelector, rate: Option<u32>) -> usize {
+    fn kick(&self, _selector: &ClientSelector, rate: Option<u32>) -> usize {
         rate.unwrap_or(1) as usize
     }
 
@@ -265,19 +265,19 @@ impl AdminBackend for Fake {
         rate.map(|rate| rate as usize).ok_or_else(|| "10.0.0.1:1883 is degraded".to_owned())
     }
 
-    fn ask_others(&self, target: &str) -> Asked {
-        let answer = MemberAnswer {
+    fn query_members(&self, target: &str) -> PendingResponses {
+        let response = MemberResponse {
             member: "lb-2".into(),
-            answer: answer_member(self, target, 1000)
+            response: respond_to_member(self, target, 1000)
                 .map(|text| serde_json::from_str(&text).unwrap()),
         };
-        Box::pin(async move { vec![answer] })
+        Box::pin(async move { vec![response] })
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {
         let mut journal = Journal::default();
-        journal.note(1, "info", "first".into());
-        journal.note(2, "warn", "second".into());
+        journal.record(1, "info", "first".into());
+        journal.record(2, "warn", "second".into());
         journal.after(after, limit)
     }
 
@@ -289,45 +289,47 @@ impl AdminBackend for Fake {
     }
 
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {
-        let (answer, view) = oneshot::channel();
+        let (sender, view) = oneshot::channel();
         let good = self.ready.load(Ordering::SeqCst);
         let mistakes = if good { Vec::new() } else { vec!["line 3: no".to_owned()] };
         let taken = good && order == ReloadOrder::Take;
-        let said = ReloadView { taken, mistakes, ..ReloadView::default() };
-        answer.send(said).ok()?;
+        let result = ReloadView { taken, mistakes, ..ReloadView::default() };
+        sender.send(result).ok()?;
         Some(view)
     }
 }
 
-struct Site {
+struct TestServer {
     addr: SocketAddr,
-    source: Arc<Fake>,
-    handle: Handle,
+    backend: Arc<FakeBackend>,
+    handle: AdminHandle,
 }
 
-fn site(token: Option<&str>, change: impl FnOnce(&mut Limits)) -> Site {
+fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> TestServer {
     let token = token.map(|token| Secret::new(token.to_owned()));
     let settings =
         Settings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
     let listener = bind(&settings).unwrap();
     let addr = listener.local_addr().unwrap();
-    let metrics = Registry::new(("0.1.0", "0123456789ab"), "lb-1");
-    metrics.listeners.of("mqtt", "emqx", 0).accepted.add(5);
-    let source = Fake { ready: AtomicBool::new(true), drained: Mutex::default(), metrics };
-    let source = Arc::new(source);
-    let mut limits = Limits { request_timeout: NEVER, idle_timeout: NEVER, ..Limits::default() };
+    let metrics = MetricsRegistry::new(("0.1.0", "0123456789ab"), "lb-1");
+    metrics.listeners.for_worker("mqtt", "emqx", 0).accepted.add(5);
+    let backend = FakeBackend { ready: AtomicBool::new(true), drained: Mutex::default(), metrics };
+    let backend = Arc::new(backend);
+    let mut limits =
+        AdminLimits { request_timeout: NEVER, idle_timeout: NEVER, ..AdminLimits::default() };
     change(&mut limits);
-    let handle = start_with(limits, settings, Arc::<Fake>::clone(&source), listener).unwrap();
-    Site { addr, source, handle }
+    let handle =
+        start_with(limits, settings, Arc::<FakeBackend>::clone(&backend), listener).unwrap();
+    TestServer { addr, backend, handle }
 }
 
-struct Answer {
+struct TestResponse {
     status: u16,
     head: String,
     body: String,
 }
 
-impl Answer {
+impl TestResponse {
     fn header(&self, name: &str) -> Option<&str> {
         let mut lines = self.head.lines().filter_map(|line| line.split_once(": "));
         lines.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
@@ -338,52 +340,52 @@ impl Answer {
     }
 }
 
-impl Site {
+impl TestServer {
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.addr).unwrap();
         stream.set_read_timeout(Some(NEVER)).unwrap();
         stream
     }
 
-    fn ask(&self, method: &str, path: &str, headers: &str) -> Answer {
+    fn request(&self, method: &str, path: &str, headers: &str) -> TestResponse {
         let request =
             format!("{method} {path} HTTP/1.1\r\nHost: lb-1\r\nConnection: close\r\n{headers}\r\n");
         self.send(request.as_bytes())
     }
 
-    fn send(&self, bytes: &[u8]) -> Answer {
+    fn send(&self, bytes: &[u8]) -> TestResponse {
         let mut stream = self.connect();
         stream.write_all(bytes).unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();
-        answer_of(&text)
+        parse_response(&text)
     }
 }
 
-fn answer_of(text: &str) -> Answer {
+fn parse_response(text: &str) -> TestResponse {
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{text:?}"));
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Answer { status, head: head.to_owned(), body: body.to_owned() }
+    TestResponse { status, head: head.to_owned(), body: body.to_owned() }
 }
 
-fn read_answer(stream: &mut TcpStream) -> Answer {
+fn read_response(stream: &mut TcpStream) -> TestResponse {
     let mut bytes = Vec::new();
     let mut byte = [0; 1];
     while !bytes.ends_with(b"\r\n\r\n") {
         assert_eq!(stream.read(&mut byte).unwrap(), 1, "closed in the head");
         bytes.push(byte[0]);
     }
-    let mut answer = answer_of(std::str::from_utf8(&bytes).unwrap());
-    let length = answer.header("content-length").unwrap().parse().unwrap();
+    let mut response = parse_response(std::str::from_utf8(&bytes).unwrap());
+    let length = response.header("content-length").unwrap().parse().unwrap();
     let mut body = vec![0; length];
     stream.read_exact(&mut body).unwrap();
-    answer.body = String::from_utf8(body).unwrap();
-    answer
+    response.body = String::from_utf8(body).unwrap();
+    response
 }
 
-fn keep_alive(stream: &mut TcpStream) -> Answer {
+fn keep_alive(stream: &mut TcpStream) -> TestResponse {
     stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: lb-1\r\n\r\n").unwrap();
-    read_answer(stream)
+    read_response(stream)
 }
 
 /// Whether the server closed the connection, by end of file or reset, without sending a byte.

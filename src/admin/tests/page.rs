@@ -3,7 +3,7 @@
 use super::*;
 use crate::admin::page::{PAGE, element};
 use crate::close_reason::CloseReason;
-use tidegate_wire::mqtt::code_word;
+use tidegate_wire::mqtt::code_description;
 
 /// Every `name.field` in the script.
 fn fields() -> Vec<(&'static str, &'static str)> {
@@ -52,10 +52,10 @@ fn client() -> ClientView {
 }
 
 /// The objects that the page reads, by their names in the script.
-fn known(site: &Site) -> Vec<(&'static str, Value)> {
-    let ask = |path: &str, pointer: &str| {
-        let answer = site.ask("GET", path, "").json();
-        answer.pointer(pointer).unwrap_or_else(|| panic!("{path} has no {pointer}")).clone()
+fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
+    let get = |path: &str, pointer: &str| {
+        let response = server.request("GET", path, "").json();
+        response.pointer(pointer).unwrap_or_else(|| panic!("{path} has no {pointer}")).clone()
     };
     let refusal = RefusalView {
         instance: "lb-1".into(),
@@ -79,28 +79,28 @@ fn known(site: &Site) -> Vec<(&'static str, Value)> {
         instances: Vec::new(),
     };
     let client = serde_json::to_value(client()).unwrap();
-    let history = ask("/api/v1/history?tier", "");
+    let history = get("/api/v1/history?tier", "");
     let (host, broker) = (history["instances"][0].clone(), history["endpoints"][0].clone());
-    let event = ask("/api/v1/events", "/events/0");
-    let drain = ask("/api/v1/drains", "/drains/0");
-    let member = ask("/api/v1/members", "/members/0");
-    let endpoint = ask("/api/v1/pools", "/pools/0/endpoints/0");
+    let event = get("/api/v1/events", "/events/0");
+    let drain = get("/api/v1/drains", "/drains/0");
+    let member = get("/api/v1/members", "/members/0");
+    let endpoint = get("/api/v1/pools", "/pools/0/endpoints/0");
     vec![
-        ("ready", ask("/readyz", "")),
-        ("status", ask("/api/v1/status", "")),
-        ("problem", ask("/api/v1/problems", "/problems/0")),
-        ("pool", ask("/api/v1/pools", "/pools/0")),
-        ("discovery", ask("/api/v1/pools", "/pools/0/discovery")),
-        ("level", ask("/api/v1/pools", "/pools/0/level")),
+        ("ready", get("/readyz", "")),
+        ("status", get("/api/v1/status", "")),
+        ("problem", get("/api/v1/problems", "/problems/0")),
+        ("pool", get("/api/v1/pools", "/pools/0")),
+        ("discovery", get("/api/v1/pools", "/pools/0/discovery")),
+        ("level", get("/api/v1/pools", "/pools/0/level")),
         ("fallback", json!(FallbackView { pool: "b".into(), on_for_s: None })),
         ("sight", endpoint["seen_by"][0].clone()),
         ("endpoint", endpoint),
         ("here", member.clone()),
         ("member", member),
-        ("listener", ask("/api/v1/listeners", "/listeners/0")),
+        ("listener", get("/api/v1/listeners", "/listeners/0")),
         ("order", drain.clone()),
         ("drain", drain),
-        ("ban", ask("/api/v1/bans", "/bans/0")),
+        ("ban", get("/api/v1/bans", "/bans/0")),
         ("next", event.clone()),
         ("event", event),
         ("ended", client["ended"].clone()),
@@ -114,16 +114,16 @@ fn known(site: &Site) -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn the_answers_have_every_field_that_the_page_reads() {
-    let site = site(None, |_| {});
-    let order = site.ask("POST", "/api/v1/endpoints/[::1]:1883/drain?force", "");
+fn the_responses_have_every_field_that_the_page_reads() {
+    let server = start_server(None, |_| {});
+    let order = server.request("POST", "/api/v1/endpoints/[::1]:1883/drain?force", "");
     assert_eq!(order.status, 200);
-    let mut known = known(&site);
-    // The script has one function for what any order answers, and one for clients.
-    let mut answer = order.json();
+    let mut known = known(&server);
+    // The script has one function for the response to any order, and one for clients.
+    let mut response = order.json();
     for path in ["/api/v1/clients?tier", "/api/v1/events?tier"] {
-        let other = site.ask("GET", path, "").json();
-        answer.as_object_mut().unwrap().extend(other.as_object().unwrap().clone());
+        let other = server.request("GET", path, "").json();
+        response.as_object_mut().unwrap().extend(other.as_object().unwrap().clone());
     }
     let fields = fields();
     for (name, value) in &known {
@@ -134,7 +134,7 @@ fn the_answers_have_every_field_that_the_page_reads() {
         }
     }
     // Every object that the script reads has to be above. Fields of responses are recognised by the `_` in their names.
-    known.push(("answer", answer));
+    known.push(("answer", response));
     for (name, field) in fields.iter().filter(|(_, field)| field.contains('_')) {
         let value = known.iter().find(|(of, _)| of == name).map(|(_, value)| value);
         assert!(value.is_some_and(|value| value.get(field).is_some()), "{name}.{field}");
@@ -147,18 +147,18 @@ fn the_page_has_words_for_every_reason_and_code() {
     let has =
         |entry: &str| ['{', ','].iter().any(|before| script.contains(&format!("{before}{entry}")));
     for reason in CloseReason::ALL {
-        assert!(has(&format!("\"{}\":[\"{}\"", reason.label(), reason.words())), "{reason:?}");
+        assert!(has(&format!("\"{}\":[\"{}\"", reason.label(), reason.summary())), "{reason:?}");
     }
     for code in 0x80..=u8::MAX {
-        let word = code_word(code);
+        let word = code_description(code);
         assert!(word.is_empty() || has(&format!("{code}: \"{word}\"")), "{code}");
     }
 }
 
 #[test]
-fn the_page_makes_text_of_what_strangers_said_and_asks_nobody_else() {
-    let site = site(Some("s3cret"), |_| {});
-    let page = site.ask("GET", "/", "");
+fn the_page_builds_no_markup_and_connects_only_to_its_server() {
+    let server = start_server(Some("s3cret"), |_| {});
+    let page = server.request("GET", "/", "");
     assert_eq!((page.status, page.body.as_str()), (200, PAGE.as_str()));
     let policy = page.header("content-security-policy").unwrap();
     assert_eq!(policy.matches("'sha256-").count(), 2, "{policy}");

@@ -7,62 +7,62 @@ mod problems;
 pub(crate) mod views;
 
 use super::bans;
-use super::history::History;
+use super::history::MetricHistory;
 use super::levelling::{Levelling, UNDER_WAY};
-use super::lifecycle::Phase;
+use super::lifecycle::InstancePhase;
 use super::listeners::{ActiveListener, ActiveListeners};
 use super::log::{self, journal};
 use super::memory::Memory;
 use super::pool_set::PoolSet;
 use super::pools::RunningPool;
-use super::reload::active_config::{ConfigReceiver, Request};
-use super::reload::fingerprint::shown;
+use super::reload::active_config::{ConfigReceiver, ReloadRequest};
+use super::reload::fingerprint::combine;
 use super::tasks::Tasks;
 use super::tier::Tier;
-use super::watch::config_file::{self, Differs};
+use super::watch::config_file::{self, ConfigDrift};
 use super::{orders, reassign};
 use crate::admin::journal::Event;
 use crate::admin::{
-    AdminBackend, Asked, BanChange, BanError, BanOrder, BanView, ClientsView, DrainError,
-    DrainView, HistoryQuery, HistoryView, LevelView, ListenerView, MemberView, OutageView,
-    PoolView, ProblemView, Readiness, ReloadOrder, ReloadView, StatusView, Stored,
+    AdminBackend, BanChange, BanError, BanOrder, BanView, ClientsView, DrainView, HistoryQuery,
+    HistoryView, LevelView, ListenerView, MemberView, OutageView, OverrideError, PendingResponses,
+    PendingSave, PoolView, ProblemView, ReadinessView, ReloadOrder, ReloadView, StatusView,
 };
 use crate::client_query::{ClientQuery, ClientSelector};
 use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
-use crate::metrics::Registry as Metrics;
+use crate::metrics::MetricsRegistry as Metrics;
 use crate::pool::EndpointReport;
-use clients::Clients;
+use clients::LiveClients;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{ClusterView, MemberState};
-use tidegate_tier::orders::resolve::{Decision, Order};
+use tidegate_tier::orders::resolve::{Decision, OrderRequest};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use views::{member_view, pool_view};
 
-pub(crate) struct InstanceSource {
+pub(crate) struct InstanceBackend {
     pub(crate) name: String,
-    pub(crate) in_force: ConfigReceiver,
+    pub(crate) active_config: ConfigReceiver,
     pub(crate) started: Instant,
-    pub(crate) phase: watch::Receiver<Phase>,
+    pub(crate) phase: watch::Receiver<InstancePhase>,
     pub(crate) metrics: Metrics,
     pub(crate) pools: PoolSet,
     pub(crate) tier: Tier,
     /// Why orders could not be written to their file, updated after each attempt; `None`: there is no file.
-    pub(crate) stored: Option<watch::Receiver<Option<String>>>,
+    pub(crate) store_error: Option<watch::Receiver<Option<String>>>,
     pub(crate) listeners: ActiveListeners,
     /// `None`: there is no file to reload.
-    pub(crate) reloads: Option<mpsc::Sender<Request>>,
-    pub(crate) file_differs: Differs,
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) reloads: Option<mpsc::Sender<ReloadRequest>>,
+    pub(crate) file_differs: ConfigDrift,
+    pub(crate) clients: Arc<LiveClients>,
     pub(crate) levelling: Arc<Levelling>,
-    pub(crate) room: Arc<ConnectionLimit>,
-    pub(crate) history: Arc<History>,
-    /// The last answer to a question for them.
+    pub(crate) connection_limit: Arc<ConnectionLimit>,
+    pub(crate) history: Arc<MetricHistory>,
+    /// The cached result of the last request for problems.
     pub(crate) problems: Mutex<Option<(Instant, Vec<ProblemView>)>>,
 }
 
@@ -71,19 +71,19 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The commit it was built from; empty if `build.rs` could not find it.
 pub(crate) const COMMIT: &str = env!("TIDEGATE_COMMIT");
 
-impl InstanceSource {
+impl InstanceBackend {
     pub(crate) fn is_ready(&self) -> bool {
-        *self.phase.borrow() == Phase::Ready
+        *self.phase.borrow() == InstancePhase::Ready
     }
 
-    /// Starts what watches the instance and its file, for ever.
+    /// Starts the background tasks that watch the instance and its file.
     pub(crate) fn start_tasks(
         self: &Arc<Self>,
         file: Option<PathBuf>,
         memory: Arc<Memory>,
         tasks: &Tasks,
     ) {
-        tasks.spawn(memory.watch(self.in_force.clone(), Arc::clone(&self.room)));
+        tasks.spawn(memory.watch(self.active_config.clone(), Arc::clone(&self.connection_limit)));
         tasks.spawn(Arc::clone(&self.levelling).watch());
         tasks.spawn(reassign::watch_fallbacks(Arc::clone(self)));
         tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), self.pools.clone()));
@@ -92,8 +92,8 @@ impl InstanceSource {
         }
     }
 
-    /// Members that share a rate.
-    pub(crate) fn sharers(&self) -> u32 {
+    /// The number of members, which share each rate.
+    pub(crate) fn member_count(&self) -> u32 {
         self.tier.view().borrow().members()
     }
 
@@ -103,7 +103,7 @@ impl InstanceSource {
     }
 
     fn drain_rate(&self) -> u32 {
-        self.in_force.borrow().config.drain.rate
+        self.active_config.borrow().config.drain.rate
     }
 
     fn view(&self) -> Option<Arc<ClusterView>> {
@@ -111,11 +111,11 @@ impl InstanceSource {
         cluster.map(|cluster| Arc::clone(&cluster.view().borrow()))
     }
 
-    fn cluster_word(&self) -> String {
+    fn describe_cluster(&self) -> String {
         let Some(view) = self.view() else {
             return "off".to_owned();
         };
-        let company = view.alone_since.map_or_else(
+        let membership = view.alone_since.map_or_else(
             || format!("joined: {} members", view.counting().count() + 1),
             |since| {
                 let alone = Instant::now().into_std().saturating_duration_since(since);
@@ -128,35 +128,35 @@ impl InstanceSource {
             },
         );
         match view.duplicate {
-            Some(_) => format!("{company}; another instance has this one's name"),
-            None => company,
+            Some(_) => format!("{membership}; another instance has this one's name"),
+            None => membership,
         }
     }
 
     /// Uses the current endpoint states, because the task that dates outages may not have seen the last change.
     fn outages(&self) -> Vec<OutageView> {
         let serves = |report: &EndpointReport| report.view.serves();
-        let is_out = |wired: &&RunningPool| !wired.pool.report().iter().any(serves);
+        let is_out = |running: &&RunningPool| !running.pool.report().iter().any(serves);
         let pools = self.pools.load();
         let outages = pools.current.iter().filter(is_out);
         outages
-            .map(|wired| OutageView {
-                pool: wired.pool.name().to_owned(),
-                for_s: wired.outage.borrow().map_or(0, |since| since.elapsed().as_secs()),
+            .map(|running| OutageView {
+                pool: running.pool.name().to_owned(),
+                for_s: running.outage.borrow().map_or(0, |since| since.elapsed().as_secs()),
             })
             .collect()
     }
 }
 
-impl AdminBackend for InstanceSource {
+impl AdminBackend for InstanceBackend {
     fn name(&self) -> &str {
         &self.name
     }
 
     fn status(&self) -> StatusView {
         let totals = self.metrics.listeners.totals();
-        // Has the phase as well, whose lock must not be taken twice at the same time.
-        let Readiness { ready, phase, .. } = self.ready();
+        // `ready` also returns the phase, whose lock must not be taken twice at the same time.
+        let ReadinessView { ready, phase, .. } = self.ready();
         StatusView {
             name: self.name.clone(),
             version: VERSION.to_owned(),
@@ -167,27 +167,27 @@ impl AdminBackend for InstanceSource {
             outages: self.outages(),
             uptime_s: self.started.elapsed().as_secs(),
             connections: totals.iter().map(|listener| listener.open).sum(),
-            connections_limit: self.room.max(),
+            connections_limit: self.connection_limit.max(),
             joined: totals.iter().map(|listener| listener.joined).sum(),
             members: u32::try_from(self.view().map_or(0, |view| view.counting().count()))
                 .unwrap_or(u32::MAX)
                 .saturating_add(1),
-            config_fingerprint: self.in_force.borrow().fingerprint.clone(),
+            config_fingerprint: self.active_config.borrow().fingerprint.clone(),
             config_file_differs: self.file_differs.get(),
-            short_of_memory: self.room.is_short(),
+            short_of_memory: self.connection_limit.is_memory_short(),
             name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
         }
     }
 
-    fn ready(&self) -> Readiness {
+    fn ready(&self) -> ReadinessView {
         let phase = *self.phase.borrow();
         let without: Vec<_> = self.outages().into_iter().map(|out| out.pool).collect();
-        Readiness {
+        ReadinessView {
             // One working pool is enough to be ready. Without any, this instance could only refuse clients.
-            ready: phase == Phase::Ready && without.len() < self.pools.load().current.len(),
+            ready: phase == InstancePhase::Ready && without.len() < self.pools.load().current.len(),
             phase: phase.label().to_owned(),
             pools_without_endpoint: without,
-            cluster: self.cluster_word(),
+            cluster: self.describe_cluster(),
         }
     }
 
@@ -195,13 +195,13 @@ impl AdminBackend for InstanceSource {
         let (view, orders) = (self.view(), self.tier.orders.now());
         let pools = self.pools.load();
         let (current, rate) = (pools.current.iter(), self.drain_rate());
-        let view = |wired: &RunningPool| {
-            let mut shown = pool_view((wired, rate), &orders, view.as_deref());
-            if self.levelling.is_under_way(&shown.name) {
+        let view = |running: &RunningPool| {
+            let mut pool = pool_view((running, rate), &orders, view.as_deref());
+            if self.levelling.is_under_way(&pool.name) {
                 let obstacle = Some(UNDER_WAY.to_owned());
-                shown.level = LevelView { obstacle, ..LevelView::default() };
+                pool.level = LevelView { obstacle, ..LevelView::default() };
             }
-            shown
+            pool
         };
         current.map(view).collect()
     }
@@ -216,13 +216,15 @@ impl AdminBackend for InstanceSource {
             record_age_ms: 0,
             version: VERSION.to_owned(),
             commit: COMMIT.to_owned(),
-            config_fingerprint: self.in_force.borrow().fingerprint.clone(),
-            listeners_fingerprint: shown(self.pools.load().counted().map(|wired| wired.listeners)),
+            config_fingerprint: self.active_config.borrow().fingerprint.clone(),
+            listeners_fingerprint: combine(
+                self.pools.load().counted().map(|running| running.listeners),
+            ),
             connections: self
                 .pools
                 .load()
                 .counted()
-                .flat_map(|wired| wired.pool.report())
+                .flat_map(|running| running.pool.report())
                 .map(|report| u64::from(report.traffic.own))
                 .sum(),
             is_self: true,
@@ -257,15 +259,15 @@ impl AdminBackend for InstanceSource {
     }
 
     fn config(&self) -> serde_json::Value {
-        self.in_force.borrow().config.redacted_json()
+        self.active_config.borrow().config.redacted_json()
     }
 
     fn problems(&self) -> Vec<ProblemView> {
         /// Ten open pages cost as much as one.
-        const KEPT: Duration = Duration::from_secs(1);
+        const CACHE_TTL: Duration = Duration::from_secs(1);
         let mut last = self.problems.lock();
         match &*last {
-            Some((at, problems)) if at.elapsed() < KEPT => problems.clone(),
+            Some((at, problems)) if at.elapsed() < CACHE_TTL => problems.clone(),
             _ => {
                 let problems = self.find_problems();
                 *last = Some((Instant::now(), problems.clone()));
@@ -287,15 +289,15 @@ impl AdminBackend for InstanceSource {
         view.of_endpoints
             .iter()
             .map(|drain| {
-                let has = |wired: &RunningPool| {
-                    let snapshot = Arc::clone(&wired.pool.snapshot().borrow());
+                let has = |running: &RunningPool| {
+                    let snapshot = Arc::clone(&running.pool.snapshot().borrow());
                     let mut endpoints = snapshot.endpoints.iter();
-                    wired.pool.name() == drain.pool
+                    running.pool.name() == drain.pool
                         && endpoints.any(|view| view.id() == drain.endpoint)
                 };
                 let until_ms = drain.word.until_ms;
                 DrainView {
-                    order: drain.what.to_string(),
+                    order: drain.action.to_string(),
                     pool: drain.pool.clone(),
                     endpoint: drain.endpoint,
                     by: drain.word.by.clone(),
@@ -318,23 +320,23 @@ impl AdminBackend for InstanceSource {
         bans::order(&self.tier.orders, order)
     }
 
-    fn stored(&self) -> Stored {
+    fn save_result(&self) -> PendingSave {
         /// A request does not wait longer than this for a disk that hangs.
         const TIMEOUT: Duration = Duration::from_secs(1);
-        let mut stored = self.stored.clone();
+        let mut store_error = self.store_error.clone();
         // Only the next attempt to write the file includes this order.
-        if let Some(stored) = &mut stored {
-            stored.borrow_and_update();
+        if let Some(store_error) = &mut store_error {
+            store_error.borrow_and_update();
         }
         Box::pin(async move {
-            let mut stored = stored?;
-            tokio::time::timeout(TIMEOUT, stored.changed()).await.ok();
-            stored.borrow().clone()
+            let mut store_error = store_error?;
+            tokio::time::timeout(TIMEOUT, store_error.changed()).await.ok();
+            store_error.borrow().clone()
         })
     }
 
-    fn order(&self, order: &Order<'_>) -> Result<Decision, DrainError> {
-        orders::give(&self.tier.orders, &self.pools, order)
+    fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
+        orders::write(&self.tier.orders, &self.pools, order)
     }
 
     fn clients(&self, query: &ClientQuery) -> ClientsView {
@@ -349,11 +351,11 @@ impl AdminBackend for InstanceSource {
     }
 
     fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
-        self.clients.kick(selector, rate, self.sharers())
+        self.clients.kick(selector, rate, self.member_count())
     }
 
     fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize {
-        self.clients.empty(endpoint, pool.map(str::to_owned), rate, self.sharers())
+        self.clients.empty(endpoint, pool.map(str::to_owned), rate, self.member_count())
     }
 
     fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, String> {
@@ -365,8 +367,8 @@ impl AdminBackend for InstanceSource {
         reassign::by_rules(self, pool, rate.or_else(|| self.level_rate(pool)), is_dry_run)
     }
 
-    fn ask_others(&self, target: &str) -> Asked {
-        other_members::ask(self.tier.cluster(), target)
+    fn query_members(&self, target: &str) -> PendingResponses {
+        other_members::query(self.tier.cluster(), target)
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {
@@ -378,8 +380,8 @@ impl AdminBackend for InstanceSource {
     }
 
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {
-        let (answer, view) = oneshot::channel();
-        let request = Request { order, answer };
+        let (reply, view) = oneshot::channel();
+        let request = ReloadRequest { order, reply };
         self.reloads.as_ref()?.try_send(request).ok()?;
         Some(view)
     }

@@ -1,21 +1,21 @@
-//! Operators' queries to all members: sends them to the others, and answers those from the others.
+//! Operators' queries to all members: sends them to the others, and replies to those from the others.
 
 use crate::admin;
-use crate::admin::{Asked, MemberAnswer};
+use crate::admin::{MemberResponse, PendingResponses};
 use crate::app::held_wills;
 use crate::app::pool_set::PoolSet;
-use crate::cluster::exchange::ANSWER_TIMEOUT;
-use crate::cluster::{ANSWER_BYTES_MAX, Cluster, Inquiry, Reply};
+use crate::cluster::exchange::REPLY_TIMEOUT;
+use crate::cluster::{Cluster, Inquiry, InquiryReply, REPLY_BYTES_MAX};
 use std::sync::Arc;
 use tidegate_tier::members::view::MemberState;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Operators' queries that wait while one is answered.
+/// Operators' queries that wait while one is processed.
 const WAITING_MAX: usize = 64;
 
-/// Sends a query to all other live members. Lost ones are listed without an answer, because they may still serve clients.
-pub(crate) fn ask(cluster: Option<&Cluster>, target: &str) -> Asked {
+/// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients.
+pub(crate) fn query(cluster: Option<&Cluster>, target: &str) -> PendingResponses {
     let Some(cluster) = cluster else {
         return Box::pin(async { Vec::new() });
     };
@@ -24,36 +24,36 @@ pub(crate) fn ask(cluster: Option<&Cluster>, target: &str) -> Asked {
     let others = others.filter(|member| member.state != MemberState::Gone);
     let others: Vec<_> =
         others.map(|member| (member.addr, member.id.to_string(), member.state)).collect();
-    let hear = others.iter().filter(|(_, _, state)| *state != MemberState::Lost);
-    let to = hear.map(|(addr, ..)| *addr).collect();
-    let replies = cluster.inquire(target.to_owned(), to, ANSWER_TIMEOUT);
+    let reachable = others.iter().filter(|(_, _, state)| *state != MemberState::Lost);
+    let to = reachable.map(|(addr, ..)| *addr).collect();
+    let replies = cluster.inquire(target.to_owned(), to, REPLY_TIMEOUT);
     Box::pin(async move {
-        let mut answers: Vec<_> = others
+        let mut responses: Vec<_> = others
             .iter()
-            .map(|(_, member, _)| MemberAnswer { member: member.clone(), answer: None })
+            .map(|(_, member, _)| MemberResponse { member: member.clone(), response: None })
             .collect();
-        // If the query could not be sent, all members are listed without an answer.
+        // If the query could not be sent, all members are listed without a reply.
         if let Ok(mut replies) = replies {
-            while let Some(Reply { from, text }) = replies.recv().await {
-                let place = others.iter().position(|(addr, ..)| *addr == from);
-                if let Some(place) = place {
-                    answers[place].answer = serde_json::from_str(&text).ok();
+            while let Some(InquiryReply { from, text }) = replies.recv().await {
+                let index = others.iter().position(|(addr, ..)| *addr == from);
+                if let Some(index) = index {
+                    responses[index].response = serde_json::from_str(&text).ok();
                 }
             }
         }
-        answers
+        responses
     })
 }
 
-/// Answers the other members' queries on blocking threads, because visiting all connections takes milliseconds. Those about wills have
+/// Serves the other members' queries on blocking threads, because visiting all connections takes milliseconds. Those about wills have
 /// clients waiting and go first.
-pub(crate) async fn answer(
+pub(crate) async fn serve(
     mut inquiries: mpsc::Receiver<Inquiry>,
-    source: Arc<dyn admin::AdminBackend>,
+    backend: Arc<dyn admin::AdminBackend>,
     pools: PoolSet,
 ) {
     let (operators, mut waiting) = mpsc::channel::<Inquiry>(WAITING_MAX);
-    let of_wills = async {
+    let will_queries = async {
         let mut releases = JoinSet::new();
         loop {
             tokio::select! {
@@ -62,10 +62,10 @@ pub(crate) async fn answer(
                         Some(ended) => {
                             releases.spawn(async move {
                                 ended.await;
-                                inquiry.answer(String::new()).await;
+                                inquiry.reply(String::new()).await;
                             });
                         }
-                        // If the queue is full, the other member gets no answer, as when it asks too much.
+                        // If the queue is full, the other member gets no reply, as when it sends too many queries.
                         None => drop(operators.try_send(inquiry)),
                     },
                     None => return,
@@ -74,14 +74,14 @@ pub(crate) async fn answer(
             }
         }
     };
-    let of_operators = async {
+    let operator_queries = async {
         while let Some(inquiry) = waiting.recv().await {
-            let (source, target) = (Arc::clone(&source), inquiry.text.clone());
-            let looking = move || admin::answer_member(&*source, &target, ANSWER_BYTES_MAX);
-            if let Ok(Some(text)) = tokio::task::spawn_blocking(looking).await {
-                inquiry.answer(text).await;
+            let (backend, target) = (Arc::clone(&backend), inquiry.text.clone());
+            let respond = move || admin::respond_to_member(&*backend, &target, REPLY_BYTES_MAX);
+            if let Ok(Some(text)) = tokio::task::spawn_blocking(respond).await {
+                inquiry.reply(text).await;
             }
         }
     };
-    tokio::join!(of_wills, of_operators);
+    tokio::join!(will_queries, operator_queries);
 }

@@ -8,9 +8,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Returns the start of the current outage, or `None`. A new pool starts with an outage.
-pub(crate) fn watch_pool(pool: &Pool, life: &Tasks) -> watch::Receiver<Option<Instant>> {
+pub(crate) fn watch_pool(pool: &Pool, tasks: &Tasks) -> watch::Receiver<Option<Instant>> {
     let (sender, receiver) = watch::channel(Some(Instant::now()));
-    life.spawn(follow(pool.snapshot(), sender));
+    tasks.spawn(follow(pool.snapshot(), sender));
     receiver
 }
 

@@ -1,46 +1,51 @@
 //! Finds what is wrong, for `GET /api/v1/problems`: the state of the instance, read as an operator would, in sentences with a remedy.
 
-use super::InstanceSource;
+use super::InstanceBackend;
 use crate::admin::{
-    AdminBackend as _, BusiestView, EndpointView, Level, MemberView, PoolView, ProblemView,
-    Section, StatusView, sort_problems,
+    AdminBackend as _, BusiestView, EndpointView, MemberView, PoolView, ProblemLevel,
+    ProblemSection, ProblemView, StatusView, sort_problems,
 };
-use crate::app::history::Recent;
+use crate::app::history::RecentActivity;
 use crate::clock::wall_time;
 use crate::close_reason::CloseReason;
 use crate::pool::Pool;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::{ClusterView, MemberState};
 
-/// Connections of one client id to the tier in ten minutes that are no coincidence any more, and refused ones of one address.
-const LOOP: u64 = 30;
+/// Connects of one client id to the tier in ten minutes, or refused connects of one address, that count as a reconnect loop.
+const RECONNECT_LOOP: u64 = 30;
 
-/// A client that comes more often than this to one instance is worth a look, however many instances there are.
-const LOOP_MIN: u64 = 10;
+/// The lowest threshold for one instance, however many instances share [`RECONNECT_LOOP`].
+const RECONNECT_LOOP_MIN: u64 = 10;
 
-/// Clients that are named. There may be thousands in a loop, for one cause.
-const NAMED: usize = 5;
+/// Most clients that are reported by name. One cause may put thousands into a loop.
+const NAMED_CLIENTS_MAX: usize = 5;
 
 /// Characters of a client id that are shown.
-const SHOWN: usize = 64;
+const ID_CHARS_MAX: usize = 64;
 
-/// Who came last this long ago has stopped.
+/// A client whose last connect is older than this has stopped looping.
 const ONGOING_S: u64 = 60;
 
 /// Clients per second that make a storm, if it is also [`STORM_TIMES`] as many as usual.
 const STORM_PER_S: f64 = 20.0;
 const STORM_TIMES: f64 = 5.0;
 
-/// Clients that wait for their turn. A few always do, while others shake hands.
-const WAITING: u64 = 20;
+/// Waiting clients that count as a problem. A few always wait during the handshakes of others.
+const WAITING_MIN: u64 = 20;
 
-/// Part of a limit from which it is a problem.
-const NEARLY: f64 = 0.9;
+/// The fraction of a limit from which its use is a problem.
+const NEAR_LIMIT: f64 = 0.9;
 
 /// Wall clocks that differ by more make it hard to compare logs. Members that differ by far more do not understand each other.
 const SKEW_MS: u64 = 2000;
 
-fn problem(level: Level, section: Section, text: String, advice: impl Into<String>) -> ProblemView {
+fn problem(
+    level: ProblemLevel,
+    section: ProblemSection,
+    text: String,
+    advice: impl Into<String>,
+) -> ProblemView {
     ProblemView {
         instance: String::new(),
         level,
@@ -53,37 +58,39 @@ fn problem(level: Level, section: Section, text: String, advice: impl Into<Strin
     }
 }
 
-impl InstanceSource {
+impl InstanceBackend {
     pub(super) fn find_problems(&self) -> Vec<ProblemView> {
         let status = self.status();
         let mut found = Vec::new();
         for pool in self.pools() {
-            of_pool(&pool, &status, &mut found);
+            check_pool(&pool, &status, &mut found);
         }
         let pools = self.pools.load();
         let has_brokers = |name: &str| status.outages.iter().all(|outage| outage.pool != name);
-        let pools = pools.current.iter().map(|wired| &wired.pool);
+        let pools = pools.current.iter().map(|running| &running.pool);
         found.extend(
-            pools.filter(|pool| has_brokers(pool.name())).filter_map(|pool| of_clients(pool)),
+            pools
+                .filter(|pool| has_brokers(pool.name()))
+                .filter_map(|pool| blocked_pool_problem(pool)),
         );
         let recent = self.history.recent();
-        self.of_storms(&recent, &mut found);
-        of_instance(&status, &mut found);
-        of_members(&self.members(), &mut found);
+        self.check_storms(&recent, &mut found);
+        check_instance(&status, &mut found);
+        check_members(&self.members(), &mut found);
         if let Some(view) = self.view() {
-            of_cluster(&view, &mut found);
+            check_cluster(&view, &mut found);
         }
-        self.of_clients(&mut found);
-        if let Some(error) = self.stored.as_ref().and_then(|stored| stored.borrow().clone()) {
+        self.check_clients(&mut found);
+        if let Some(error) = self.store_error.as_ref().and_then(|stored| stored.borrow().clone()) {
             // "FILE: No space left on device (os error 28); CONSEQUENCE". The file has another name on each instance.
             let cause = error.split_once(": ").map_or(error.as_str(), |(_, cause)| cause);
             let cause = cause.split([';', '(']).next().unwrap_or_default().trim_end();
             let text = format!("operators' orders and bans cannot be saved: {cause}");
             let advice = format!("they hold until all instances restart at once; {error}");
-            found.push(problem(Level::Warn, Section::Orders, text, advice));
+            found.push(problem(ProblemLevel::Warn, ProblemSection::Orders, text, advice));
         }
-        self.of_files(&mut found);
-        of_refusals(&recent, !status.outages.is_empty(), &mut found);
+        self.check_files(&mut found);
+        check_refusals(&recent, !status.outages.is_empty(), &mut found);
         for problem in &mut found {
             problem.instance.clone_from(&self.name);
         }
@@ -92,122 +99,135 @@ impl InstanceSource {
     }
 
     /// Many clients that connect at once, and those that wait for their turn.
-    fn of_storms(&self, recent: &Recent, found: &mut Vec<ProblemView>) {
+    fn check_storms(&self, recent: &RecentActivity, found: &mut Vec<ProblemView>) {
         let pools = self.pools.load();
-        let waiting = pools.current.iter().map(|wired| {
-            let (waiting, _) = wired.pool.intake_counts().unwrap_or_default();
+        let waiting = pools.current.iter().map(|running| {
+            let (waiting, _) = running.pool.intake_counts().unwrap_or_default();
             u64::from(waiting)
         });
         let waiting: u64 = waiting.sum();
         let is_storm = recent.connects_per_s >= STORM_PER_S
             && recent.connects_per_s >= STORM_TIMES * recent.usual_connects_per_s;
-        if !is_storm && waiting < WAITING {
+        if !is_storm && waiting < WAITING_MIN {
             return;
         }
-        let waits =
-            if waiting >= WAITING { ", and some wait for their turn (`admission`)" } else { "" };
+        let waits = if waiting >= WAITING_MIN {
+            ", and some wait for their turn (`admission`)"
+        } else {
+            ""
+        };
         let text = format!("many more clients connect than usual{waits}");
         let advice = "they come back after an outage or an update; it ends by itself";
-        found.push(problem(Level::Warn, Section::Instances, text, advice));
+        found.push(problem(ProblemLevel::Warn, ProblemSection::Instances, text, advice));
     }
 
-    fn of_clients(&self, found: &mut Vec<ProblemView>) {
+    fn check_clients(&self, found: &mut Vec<ProblemView>) {
         let now = tokio::time::Instant::now().into_std();
-        let has_rival = |client_id: &str| {
+        let has_conflict = |client_id: &str| {
             let pools = self.pools.load();
-            pools.current.iter().any(|wired| wired.pool.rivalry().rival(client_id, now).is_some())
+            pools
+                .current
+                .iter()
+                .any(|running| running.pool.conflicts().other_client(client_id, now).is_some())
         };
-        // A client in a loop comes to all instances in turn.
-        let many = LOOP.div_ceil(self.sharers().into()).max(LOOP_MIN);
-        let busiest = self.clients.busiest(usize::MAX, many);
-        let problems = busiest.iter().filter_map(|one| of_client(one, many, has_rival));
-        found.extend(problems.take(NAMED));
+        // A client in a loop connects to all instances in turn.
+        let connects_min =
+            RECONNECT_LOOP.div_ceil(self.member_count().into()).max(RECONNECT_LOOP_MIN);
+        let busiest = self.clients.busiest(usize::MAX, connects_min);
+        let problems =
+            busiest.iter().filter_map(|client| client_problem(client, connects_min, has_conflict));
+        found.extend(problems.take(NAMED_CLIENTS_MAX));
     }
 
     /// Certificates and address lists.
-    fn of_files(&self, found: &mut Vec<ProblemView>) {
+    fn check_files(&self, found: &mut Vec<ProblemView>) {
         let now = i64::try_from(wall_time().as_secs()).unwrap_or(i64::MAX);
         for listener in &**self.listeners.load() {
             let name = &listener.settings.name;
-            for which in listener.gate.refused() {
+            for which in listener.access_list.refused() {
                 let text = format!("changed {} of listener {name} cannot be used", which.key());
                 let advice = "the former list stays in force, but no reload or start succeeds; `tidegate check` names the mistakes";
-                found.push(problem(Level::Warn, Section::Listeners, text, advice));
+                found.push(problem(ProblemLevel::Warn, ProblemSection::Listeners, text, advice));
             }
             let Some(store) = &listener.store else {
                 continue;
             };
-            for (which, is_invalid, said) in store.findings(now) {
-                let level = if is_invalid { Level::Error } else { Level::Warn };
-                let text = format!("{which} of listener {name} {said}");
+            for (which, is_invalid, finding) in store.findings(now) {
+                let level = if is_invalid { ProblemLevel::Error } else { ProblemLevel::Warn };
+                let text = format!("{which} of listener {name} {finding}");
                 let advice = "replace the files; they are read again within seconds";
-                found.push(problem(level, Section::Listeners, text, advice));
+                found.push(problem(level, ProblemSection::Listeners, text, advice));
             }
-            if store.missed() > 0 {
+            if store.mistake_count() > 0 {
                 let text = format!("changed certificate files of listener {name} cannot be used");
                 let advice =
                     "the former ones stay in use; `tidegate reload --check` names the mistakes";
-                found.push(problem(Level::Warn, Section::Listeners, text, advice));
+                found.push(problem(ProblemLevel::Warn, ProblemSection::Listeners, text, advice));
             }
         }
     }
 }
 
-/// Brokers that seem to work, and serve nobody.
-fn of_clients(pool: &Pool) -> Option<ProblemView> {
+/// A pool whose brokers seem to work but accept no client.
+fn blocked_pool_problem(pool: &Pool) -> Option<ProblemView> {
     let (since, last) = pool.blocked()?;
     let name = pool.name().to_owned();
     let text = format!("no client gets through to a broker of pool {name}: {last}");
     let is_replaced = pool.fallback().status().is_some_and(|(_, since)| since.is_some());
-    let level = if is_replaced { Level::Warn } else { Level::Error };
-    let problem = problem(level, Section::Brokers, text, last.hint());
+    let level = if is_replaced { ProblemLevel::Warn } else { ProblemLevel::Error };
+    let problem = problem(level, ProblemSection::Brokers, text, last.hint());
     let for_s = tokio::time::Instant::now().into_std().saturating_duration_since(since).as_secs();
     Some(ProblemView { pool: Some(name), for_s: Some(for_s), ..problem })
 }
 
-fn of_pool(pool: &PoolView, status: &StatusView, found: &mut Vec<ProblemView>) {
+fn check_pool(pool: &PoolView, status: &StatusView, found: &mut Vec<ProblemView>) {
     let name = &pool.name;
-    let of_this = |problem: ProblemView| ProblemView { pool: Some(name.clone()), ..problem };
+    let with_pool = |problem: ProblemView| ProblemView { pool: Some(name.clone()), ..problem };
     let is_known = !pool.endpoints.is_empty();
     let outage = status.outages.iter().find(|outage| outage.pool == *name);
     let fallback = pool.fallback.as_ref().filter(|fallback| fallback.on_for_s.is_some());
     if let Some(outage) = outage {
-        let (level, then) = match fallback {
-            Some(fallback) => (Level::Warn, format!("; pool {} serves its clients", fallback.pool)),
-            None => (Level::Error, ": its clients are refused".to_owned()),
+        let (level, consequence) = match fallback {
+            Some(fallback) => {
+                (ProblemLevel::Warn, format!("; pool {} serves its clients", fallback.pool))
+            }
+            None => (ProblemLevel::Error, ": its clients are refused".to_owned()),
         };
-        let text = format!("pool {name} has no working broker{then}");
+        let text = format!("pool {name} has no working broker{consequence}");
         let advice =
             if is_known { "the reason of each broker is below" } else { "no broker is known" };
-        let problem = problem(level, Section::Brokers, text, advice);
-        found.push(of_this(ProblemView { for_s: Some(outage.for_s), ..problem }));
+        let problem = problem(level, ProblemSection::Brokers, text, advice);
+        found.push(with_pool(ProblemView { for_s: Some(outage.for_s), ..problem }));
     }
     let is_full = |endpoint: &EndpointView| {
         endpoint.max_connections.is_some_and(|max| endpoint.cluster_connections >= max.into())
     };
     let mut eligible = pool.endpoints.iter().filter(|endpoint| endpoint.eligible).peekable();
     if eligible.peek().is_some() && eligible.all(is_full) {
-        let (level, then) = match fallback {
-            Some(fallback) => (Level::Warn, format!("; pool {} serves new clients", fallback.pool)),
-            None => (Level::Error, ": new clients are refused".to_owned()),
+        let (level, consequence) = match fallback {
+            Some(fallback) => {
+                (ProblemLevel::Warn, format!("; pool {} serves new clients", fallback.pool))
+            }
+            None => (ProblemLevel::Error, ": new clients are refused".to_owned()),
         };
-        let text = format!("all brokers of pool {name} are at max_connections{then}");
+        let text = format!("all brokers of pool {name} are at max_connections{consequence}");
         let advice = "raise max_connections, or add a broker";
-        found.push(of_this(problem(level, Section::Brokers, text, advice)));
+        found.push(with_pool(problem(level, ProblemSection::Brokers, text, advice)));
     }
     if let Some(error) = &pool.discovery.last_error {
         let kept = if is_known { "; the brokers of the last answer stay in use" } else { "" };
         let text = format!("DNS fails for pool {name}: {error}{kept}");
         let advice = format!("check the name and the name servers: {}", pool.discovery.source);
-        let level = if is_known { Level::Warn } else { Level::Error };
-        found.push(of_this(problem(level, Section::Brokers, text, advice)));
+        let level = if is_known { ProblemLevel::Warn } else { ProblemLevel::Error };
+        found.push(with_pool(problem(level, ProblemSection::Brokers, text, advice)));
     }
     let is_outage = outage.is_some();
-    let endpoints = pool.endpoints.iter().filter_map(|endpoint| of_endpoint(endpoint, is_outage));
-    found.extend(endpoints.map(of_this));
+    let endpoints =
+        pool.endpoints.iter().filter_map(|endpoint| endpoint_problem(endpoint, is_outage));
+    found.extend(endpoints.map(with_pool));
 }
 
-fn of_endpoint(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemView> {
+fn endpoint_problem(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemView> {
     let (address, why) = (endpoint.address, without_duration(&endpoint.why));
     let is_gone = endpoint.state == EndpointState::Vanished;
     let text = match endpoint.state {
@@ -221,7 +241,7 @@ fn of_endpoint(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemView> 
         }
         _ => return None,
     };
-    let level = if is_outage && !is_gone { Level::Error } else { Level::Warn };
+    let level = if is_outage && !is_gone { ProblemLevel::Error } else { ProblemLevel::Warn };
     let advice = if is_gone {
         format!("if it is to be stopped: `tidegate empty {address}`")
     } else if endpoint.drain {
@@ -233,7 +253,7 @@ fn of_endpoint(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemView> 
             if is_refused { "start it" } else { "look at its host and at the network between" };
         format!("{remedy}{others}")
     };
-    let problem = problem(level, Section::Brokers, text, advice);
+    let problem = problem(level, ProblemSection::Brokers, text, advice);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an age")]
     let for_s = (!endpoint.failing).then_some(endpoint.state_age_s as u64);
     Some(ProblemView { endpoint: Some(address.to_string()), for_s, ..problem })
@@ -244,55 +264,55 @@ fn without_duration(why: &str) -> &str {
     why.split_once(": ").filter(|(span, _)| span.starts_with("for ")).map_or(why, |(_, why)| why)
 }
 
-fn of_instance(status: &StatusView, found: &mut Vec<ProblemView>) {
+fn check_instance(status: &StatusView, found: &mut Vec<ProblemView>) {
     let name = &status.name;
     let mut add = |level, text: String, advice: &str| {
-        found.push(problem(level, Section::Instances, text, advice));
+        found.push(problem(level, ProblemSection::Instances, text, advice));
     };
     if status.phase != "ready" {
         add(
-            Level::Warn,
+            ProblemLevel::Warn,
             format!("instance {name} is {}: it takes no new clients", status.phase),
             "clients that it has go to the others",
         );
     }
     if status.short_of_memory {
         add(
-            Level::Error,
+            ProblemLevel::Error,
             format!("instance {name} has reached limits.memory: it refuses new clients"),
             "add an instance, or raise the limit",
         );
     }
     let (open, most) = (status.connections, status.connections_limit as u64);
-    if open as f64 >= NEARLY * most as f64 && most > 0 {
-        let (level, then) = if open >= most {
-            (Level::Error, ": new clients wait for a place")
+    if open as f64 >= NEAR_LIMIT * most as f64 && most > 0 {
+        let (level, consequence) = if open >= most {
+            (ProblemLevel::Error, ": new clients wait for a place")
         } else {
-            (Level::Warn, "")
+            (ProblemLevel::Warn, "")
         };
         add(
             level,
-            format!("instance {name} has {open} of at most {most} connections{then}"),
+            format!("instance {name} has {open} of at most {most} connections{consequence}"),
             "add an instance, or raise limits.max_connections and the limit of open files",
         );
     }
     if status.name_taken {
         add(
-            Level::Error,
+            ProblemLevel::Error,
             format!("two instances are called {name}: the others count only one of them"),
             "give each its own instance.name",
         );
     }
     if status.config_file_differs {
         add(
-            Level::Warn,
+            ProblemLevel::Warn,
             format!("the configuration file of {name} differs from the running configuration"),
             "`tidegate reload --check` shows the differences",
         );
     }
 }
 
-fn of_members(members: &[MemberView], found: &mut Vec<ProblemView>) {
+fn check_members(members: &[MemberView], found: &mut Vec<ProblemView>) {
     let own = members.iter().find(|member| member.is_self);
     for member in members {
         let id = &member.id;
@@ -315,28 +335,33 @@ fn of_members(members: &[MemberView], found: &mut Vec<ProblemView>) {
                     let text = "the pools are not configured alike on all instances".to_owned();
                     let advice = "`tidegate members` shows which differ; `tidegate reload` reads the file again";
                     if !found.iter().any(|problem| problem.text == text) {
-                        found.push(problem(Level::Warn, Section::Instances, text, advice));
+                        found.push(problem(
+                            ProblemLevel::Warn,
+                            ProblemSection::Instances,
+                            text,
+                            advice,
+                        ));
                     }
                 }
                 continue;
             }
         };
-        let problem = problem(Level::Warn, Section::Instances, text, advice);
+        let problem = problem(ProblemLevel::Warn, ProblemSection::Instances, text, advice);
         found.push(ProblemView { for_s: age, ..problem });
     }
 }
 
-fn of_cluster(view: &ClusterView, found: &mut Vec<ProblemView>) {
+fn check_cluster(view: &ClusterView, found: &mut Vec<ProblemView>) {
     for (address, obstacle) in &*view.incompatible {
         let text = format!("the instance at {address} does not count here: {obstacle}");
-        found.push(problem(Level::Warn, Section::Instances, text, ""));
+        found.push(problem(ProblemLevel::Warn, ProblemSection::Instances, text, ""));
     }
     if let Some(since) = view.alone_since.filter(|_| !view.all_left()) {
         let now = tokio::time::Instant::now().into_std();
         let name = &view.own_id;
         let text = format!("instance {name} is alone: no other member answers it");
         let advice = "check cluster.seeds, the keys, and UDP between the hosts; it balances by its own counts";
-        let problem = problem(Level::Warn, Section::Instances, text, advice);
+        let problem = problem(ProblemLevel::Warn, ProblemSection::Instances, text, advice);
         let for_s = Some(now.saturating_duration_since(since).as_secs());
         found.push(ProblemView { for_s, ..problem });
     }
@@ -345,47 +370,47 @@ fn of_cluster(view: &ClusterView, found: &mut Vec<ProblemView>) {
         let side = if view.clock_skew_ms > 0 { "behind" } else { "ahead of" };
         let text =
             format!("the clock of instance {name} is {seconds} s {side} those of the others");
-        found.push(problem(Level::Warn, Section::Instances, text, "set it (NTP)"));
+        found.push(problem(ProblemLevel::Warn, ProblemSection::Instances, text, "set it (NTP)"));
     }
 }
 
-fn of_client(
-    one: &BusiestView,
-    many: u64,
-    has_rival: impl Fn(&str) -> bool,
+fn client_problem(
+    client: &BusiestView,
+    connects_min: u64,
+    has_conflict: impl Fn(&str) -> bool,
 ) -> Option<ProblemView> {
-    let BusiestView { kind, name, connects, refused, last_reason, last_refusal, .. } = one;
-    if one.last_ago_s > ONGOING_S {
+    let BusiestView { kind, name, connects, refused, last_reason, last_refusal, .. } = client;
+    if client.last_ago_s > ONGOING_S {
         return None;
     }
     // Clients may have ids of any length.
-    let shown: String = name.chars().take(SHOWN).collect();
+    let shown: String = name.chars().take(ID_CHARS_MAX).collect();
     let shows_more = if is_literal(name) {
         format!("`tidegate why {name}` shows more")
     } else {
         "`tidegate clients --sort connects` shows more".to_owned()
     };
     let refusal = last_refusal.as_deref().and_then(CloseReason::of);
-    // Who is refused comes back by itself, and is named by its address.
+    // A refused client retries, and is reported by its address.
     let is_served = 2 * refused < *connects;
     let (text, advice) = match (kind.as_str(), refusal) {
-        ("client_id", _) if *connects >= many && has_rival(name) => {
+        ("client_id", _) if *connects >= connects_min && has_conflict(name) => {
             (format!("two clients use client id {shown} and disconnect each other"), shows_more)
         }
-        ("client_id", _) if *connects >= many && is_served => (
-            format!("client {shown} connects again and again{}", how_it_ends(last_reason)),
+        ("client_id", _) if *connects >= connects_min && is_served => (
+            format!("client {shown} connects again and again{}", describe_close(last_reason)),
             shows_more,
         ),
-        ("address", Some(reason)) if *refused >= many && reason.is_fault_of_client() => (
-            format!("{shown} is refused again and again: {}", why_refused(reason)),
+        ("address", Some(reason)) if *refused >= connects_min && reason.is_fault_of_client() => (
+            format!("{shown} is refused again and again: {}", describe_refusal(reason)),
             format!("{shows_more}; a ban would also keep out all others behind this address"),
         ),
         _ => return None,
     };
-    Some(problem(Level::Warn, Section::Busiest, text, advice))
+    Some(problem(ProblemLevel::Warn, ProblemSection::Busiest, text, advice))
 }
 
-fn how_it_ends(reason: &str) -> String {
+fn describe_close(reason: &str) -> String {
     match CloseReason::of(reason) {
         Some(CloseReason::ClientClosed | CloseReason::ClientError) => {
             ", and hangs up itself".to_owned()
@@ -398,24 +423,27 @@ fn how_it_ends(reason: &str) -> String {
 /// Whether a shell takes it literally. Operators copy commands, and clients choose their ids.
 fn is_literal(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/@%+,-".contains(&byte);
-    !name.is_empty() && name.len() <= SHOWN && !name.starts_with('-') && name.bytes().all(is_plain)
+    !name.is_empty()
+        && name.len() <= ID_CHARS_MAX
+        && !name.starts_with('-')
+        && name.bytes().all(is_plain)
 }
 
-/// The reason in plain words, and in those of the access log.
-fn why_refused(reason: CloseReason) -> String {
-    format!("{} ({})", reason.words(), reason.label())
+/// The reason in plain words, with its label in the access log.
+fn describe_refusal(reason: CloseReason) -> String {
+    format!("{} ({})", reason.summary(), reason.label())
 }
 
-/// Clients of any address that got no broker, if they are not a few. What the operator can mend comes before what clients do wrong.
-fn of_refusals(recent: &Recent, has_outage: bool, found: &mut Vec<ProblemView>) {
+/// Reports clients of any address that got no broker, if there are many. Causes that the operator can fix come before client errors.
+fn check_refusals(recent: &RecentActivity, has_outage: bool, found: &mut Vec<ProblemView>) {
     const MANY: u64 = 10;
     let count = |reason: CloseReason| recent.closed[reason];
-    // Half of those that came within the minute.
+    // Half of the clients that connected within the minute.
     let is_most = |reason| count(reason) as f64 > 30.0 * recent.connects_per_s;
     let is_of_interest = |reason: &CloseReason| match reason {
-        // That is what a ban is for, unless it hits everybody.
+        // These refusals are intended, unless they hit most clients.
         CloseReason::Banned | CloseReason::AddressDenied => is_most(*reason),
-        // The brokers are back.
+        // Without an outage, the brokers have recovered.
         CloseReason::NoEndpoint => has_outage,
         _ => true,
     };
@@ -428,14 +456,18 @@ fn of_refusals(recent: &Recent, has_outage: bool, found: &mut Vec<ProblemView>) 
         return;
     };
     let is_most = is_most(reason);
-    let level = if reason.is_fault_of_client() && !is_most { Level::Warn } else { Level::Error };
-    let who = if is_most { "most" } else { "some" };
-    let text = format!("{who} clients are refused: {}", why_refused(reason));
+    let level = if reason.is_fault_of_client() && !is_most {
+        ProblemLevel::Warn
+    } else {
+        ProblemLevel::Error
+    };
+    let share = if is_most { "most" } else { "some" };
+    let text = format!("{share} clients are refused: {}", describe_refusal(reason));
     let advice = match reason {
         CloseReason::Banned => "`tidegate bans` lists the bans, `tidegate unban` ends one",
         _ => "`tidegate clients --sort connects` says who they are",
     };
-    found.push(problem(level, Section::Listeners, text, advice));
+    found.push(problem(level, ProblemSection::Listeners, text, advice));
 }
 
 #[cfg(test)]
@@ -457,25 +489,25 @@ mod tests {
     }
 
     #[test]
-    fn who_connects_too_often_is_named_once_and_with_the_cause() {
-        let text = |one: &BusiestView, has_rival| {
-            of_client(one, 30, |_| has_rival).map(|problem| problem.text)
+    fn a_client_that_connects_too_often_is_reported_once_with_the_cause() {
+        let text = |client: &BusiestView, has_conflict| {
+            client_problem(client, 30, |_| has_conflict).map(|problem| problem.text)
         };
         let looping = busy("client_id", "a", 30, 0, "");
         assert!(text(&looping, false).unwrap().contains("client a connects again and again"));
         assert!(text(&looping, true).unwrap().contains("two clients use client id a"));
         let guessing = busy("address", "10.0.0.5", 40, 40, "connect_refused");
         assert!(text(&guessing, false).unwrap().contains("wrong password"));
-        for one in [
+        for client in [
             busy("client_id", "a", 29, 0, ""),
-            // Its address is named.
+            // It is reported by its address.
             busy("client_id", "a", 40, 40, "connect_refused"),
             // In a storm the clients are not to blame.
             busy("address", "10.0.0.5", 90, 80, "overloaded"),
             busy("address", "10.0.0.5", 900, 0, ""),
             BusiestView { last_ago_s: 61, ..busy("client_id", "a", 90, 0, "") },
         ] {
-            assert_eq!(text(&one, false), None, "{one:?}");
+            assert_eq!(text(&client, false), None, "{client:?}");
         }
     }
 
@@ -483,7 +515,8 @@ mod tests {
     fn an_id_that_a_shell_would_interpret_is_in_no_command() {
         for name in ["$(reboot)", "a; reboot", "a` b `c", "--force", "", &"a".repeat(65)] {
             assert!(!is_literal(name), "{name}");
-            let problem = of_client(&busy("client_id", name, 90, 0, ""), 30, |_| false).unwrap();
+            let problem =
+                client_problem(&busy("client_id", name, 90, 0, ""), 30, |_| false).unwrap();
             assert_eq!(problem.advice, "`tidegate clients --sort connects` shows more");
         }
         assert!(["meter-7", "10.0.0.5", "2001:db8::/64"].into_iter().all(is_literal));

@@ -1,11 +1,12 @@
 //! Builds the admin API's views of pools and members.
 
 use crate::admin::{
-    DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenBy, Spread,
+    DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenByView,
+    SpreadView,
 };
 use crate::app::levelling::excess_of;
 use crate::app::pools::RunningPool;
-use crate::app::reload::fingerprint::shown;
+use crate::app::reload::fingerprint::combine;
 use crate::pool::{EndpointReport, Zones, comparable};
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
@@ -18,19 +19,19 @@ use tokio::time::Instant;
 
 /// `rate`: of `drain`, which applies without `level`.
 pub(crate) fn pool_view(
-    (wired, rate): (&RunningPool, u32),
+    (running, rate): (&RunningPool, u32),
     orders: &OrdersView,
     view: Option<&ClusterView>,
 ) -> PoolView {
-    let drained = orders.drained(wired.pool.name());
-    let reports = wired.pool.report();
-    let settings = wired.pool.settings();
-    let status = wired.discovery.borrow().clone();
-    // Not among the fields: the lock would be held until the last of them, and `excess_of` takes it again. With a change of the pool in
-    // between, that never ends.
-    let snapshot = wired.pool.snapshot().borrow().number;
+    let drained = orders.drained(running.pool.name());
+    let reports = running.pool.report();
+    let settings = running.pool.settings();
+    let status = running.discovery.borrow().clone();
+    // Read outside the struct literal, which would hold the lock until its last field. `excess_of` takes the lock again, and would deadlock
+    // if the pool changed in between.
+    let snapshot = running.pool.snapshot().borrow().number;
     PoolView {
-        name: wired.pool.name().to_owned(),
+        name: running.pool.name().to_owned(),
         policy: serde_json::to_value(settings.policy)
             .ok()
             .and_then(|v| v.as_str().map(str::to_owned))
@@ -42,10 +43,10 @@ pub(crate) fn pool_view(
         spread: {
             let proven = reports.iter().filter(|report| is_proven(report));
             let groups = comparable(proven, settings.preferring_zones());
-            let spreads = groups.into_iter().map(Spread::of);
+            let spreads = groups.into_iter().map(SpreadView::of);
             spreads.max_by(|a, b| a.connections.total_cmp(&b.connections)).unwrap_or_default()
         },
-        level: match excess_of(&wired.pool, 0.0) {
+        level: match excess_of(&running.pool, 0.0) {
             Ok(excess) => LevelView {
                 connections: excess.iter().map(|(_, excess)| excess).sum(),
                 rate: settings.level.map_or(rate, |level| level.rate),
@@ -53,7 +54,7 @@ pub(crate) fn pool_view(
             },
             Err(why) => LevelView { obstacle: Some(why), ..LevelView::default() },
         },
-        fallback: wired.pool.fallback().status().map(|(settings, since)| {
+        fallback: running.pool.fallback().status().map(|(settings, since)| {
             let now = Instant::now().into_std();
             let on_for = since.map(|since| now.saturating_duration_since(since));
             FallbackView {
@@ -62,7 +63,7 @@ pub(crate) fn pool_view(
             }
         }),
         discovery: DiscoveryView {
-            source: wired.source(),
+            source: running.source(),
             last_success_age_s: status.last_success.map(|at| at.elapsed().as_secs_f64()),
             stale: status.stale_since.is_some(),
             last_error: status.last_error,
@@ -72,7 +73,7 @@ pub(crate) fn pool_view(
             .map(|report| {
                 let is_drained = drained.contains(&report.view.id());
                 let limits = (settings.max_connections, settings.zones.as_ref(), is_drained);
-                endpoint_view(report, limits, wired.pool.name(), view)
+                endpoint_view(report, limits, running.pool.name(), view)
             })
             .collect(),
     }
@@ -94,7 +95,7 @@ fn endpoint_view(
         view.explain(now)
     };
     if let (true, Some(tier)) = (why.is_empty(), tier) {
-        why = tier.trouble(pool, view.id());
+        why = tier.describe_problems(pool, view.id());
     }
     let max_connections = view.target.max_connections.or(pool_limit);
     if let (true, Some(max)) = (why.is_empty(), max_connections)
@@ -146,10 +147,10 @@ pub(crate) const fn is_proven(report: &EndpointReport) -> bool {
     )
 }
 
-fn seen_by(view: &ClusterView, pool: &str, endpoint: EndpointId) -> Vec<SeenBy> {
+fn seen_by(view: &ClusterView, pool: &str, endpoint: EndpointId) -> Vec<SeenByView> {
     let reported_health = view.reported_health(pool, endpoint);
     reported_health
-        .map(|(id, reported_health)| SeenBy {
+        .map(|(id, reported_health)| SeenByView {
             member: id.to_string(),
             healthy: !reported_health.is_down(),
             evacuating: reported_health == ReportedHealth::Evacuating,
@@ -158,10 +159,10 @@ fn seen_by(view: &ClusterView, pool: &str, endpoint: EndpointId) -> Vec<SeenBy> 
 }
 
 pub(crate) fn member_view(member: &Member, now: std::time::Instant) -> MemberView {
-    let age = member.heard_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+    let age = member.last_message_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
     let records = member.pools.values();
-    let fingerprint = shown(records.clone().map(|held| held.record.fingerprint));
-    let listeners = shown(records.clone().filter_map(|held| held.record.listeners()));
+    let fingerprint = combine(records.clone().map(|held| held.record.fingerprint));
+    let listeners = combine(records.clone().filter_map(|held| held.record.listeners()));
     let counts = records.map(|held| held.record.facts.counts.total());
     MemberView {
         id: member.id.to_string(),

@@ -11,11 +11,11 @@ use super::pool_set::PoolSet;
 use crate::admin::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 use crate::clock::wall_ms;
 use crate::close_reason::{ByReason, CloseReason};
-use crate::metrics::{ProcessUsage, Registry as Metrics};
+use crate::metrics::{MetricsRegistry as Metrics, ProcessUsage};
 use crate::pool::EndpointReport;
 use parking_lot::Mutex;
-use points::{Answered, EndpointPoint, InstancePoint, per_second};
-use ring::{COARSE, FINE, FINE_PER_COARSE, Ring, STEP};
+use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
+use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,35 +27,35 @@ use tokio::time::{Instant, sleep_until};
 const ENDPOINTS_MAX: usize = 128;
 
 /// Steps after which a broker that is gone has no point left.
-const DAY: usize = COARSE * FINE_PER_COARSE;
+const STEPS_PER_DAY: usize = COARSE * FINE_PER_COARSE;
 
 #[derive(Debug)]
-pub(crate) struct History(Mutex<Record>);
+pub(crate) struct MetricHistory(Mutex<HistoryState>);
 
 #[derive(Debug)]
-struct Record {
+struct HistoryState {
     /// Steps written so far.
     steps: usize,
     /// When the last of them ended.
     at: Instant,
-    instance: Ring<InstancePoint>,
-    endpoints: Vec<Track>,
-    /// Connections that had ended by the end of the last steps, one more than a minute has.
+    instance: PointRing<InstancePoint>,
+    endpoints: Vec<EndpointTrack>,
+    /// Totals of closed connections at the end of each recent step: those of a minute, and one more.
     closed: VecDeque<ByReason<u64>>,
 }
 
 /// The history of a broker.
 #[derive(Debug)]
-struct Track {
+struct EndpointTrack {
     pool: String,
     endpoint: EndpointId,
-    ring: Ring<EndpointPoint>,
+    ring: PointRing<EndpointPoint>,
     /// The last step in which the pool had it.
     last: usize,
     counted: EndpointCounts,
 }
 
-/// Counters of a broker at the end of a step. It has new ones if the pool has dropped and found it again.
+/// Counters of a broker at the end of a step. They restart if the pool drops the broker and finds it again.
 #[derive(Clone, Copy, Debug, Default)]
 struct EndpointCounts {
     picks: u64,
@@ -72,19 +72,19 @@ struct InstanceCounts {
     cpu: Duration,
 }
 
-impl Default for History {
+impl Default for MetricHistory {
     fn default() -> Self {
-        Self(Mutex::new(Record {
+        Self(Mutex::new(HistoryState {
             steps: 0,
             at: Instant::now(),
-            instance: Ring::new(),
+            instance: PointRing::new(),
             endpoints: Vec::new(),
             closed: VecDeque::new(),
         }))
     }
 }
 
-impl History {
+impl MetricHistory {
     /// Reads the counters at each step. Never returns.
     pub(crate) async fn record(self: Arc<Self>, metrics: Metrics, pools: PoolSet) {
         let (_, mut before) = read(&metrics);
@@ -95,31 +95,31 @@ impl History {
             let point = counts.since(&before, point);
             before = counts;
             let pools = pools.now();
-            let reports = pools.current.iter().flat_map(|wired| {
-                let reports = wired.pool.report().into_iter();
-                reports.map(|report| (wired.pool.name(), report))
+            let reports = pools.current.iter().flat_map(|running| {
+                let reports = running.pool.report().into_iter();
+                reports.map(|report| (running.pool.name(), report))
             });
-            let mut record = self.0.lock();
-            record.note(due, point, reports);
-            if record.closed.len() > FINE_PER_COARSE {
-                record.closed.pop_front();
+            let mut state = self.0.lock();
+            state.record_step(due, point, reports);
+            if state.closed.len() > FINE_PER_COARSE {
+                state.closed.pop_front();
             }
-            record.closed.push_back(before.closed.clone());
+            state.closed.push_back(before.closed.clone());
         }
     }
 
-    pub(crate) fn recent(&self) -> Recent {
-        let record = self.0.lock();
+    pub(crate) fn recent(&self) -> RecentActivity {
+        let state = self.0.lock();
         let rate = |point: &InstancePoint| per_second(point.connects.into(), point.steps);
-        let last = record.instance.last(record.steps, 1, FINE_PER_COARSE, true);
-        let hour = record.instance.last(record.steps, 60, 1, false);
+        let last = state.instance.last(state.steps, 1, FINE_PER_COARSE, true);
+        let hour = state.instance.last(state.steps, 60, 1, false);
         let mut usual: Vec<_> = hour.iter().filter_map(rate).collect();
         usual.sort_by(f64::total_cmp);
-        let (first, latest) = (record.closed.front(), record.closed.back());
+        let (first, latest) = (state.closed.front(), state.closed.back());
         let closed = first.zip(latest).map(|(first, latest)| latest.since(first));
-        let before = record.closed.iter().rev().nth(LATELY).or(first);
+        let before = state.closed.iter().rev().nth(RECENT_STEPS).or(first);
         let lately = before.zip(latest).map(|(before, latest)| latest.since(before));
-        Recent {
+        RecentActivity {
             connects_per_s: last.first().and_then(rate).unwrap_or(0.0),
             usual_connects_per_s: usual.get(usual.len() / 2).copied().unwrap_or(0.0),
             closed: closed.unwrap_or_default(),
@@ -128,46 +128,46 @@ impl History {
     }
 
     pub(crate) fn view(&self, name: &str, query: HistoryQuery) -> HistoryView {
-        let record = self.0.lock();
+        let state = self.0.lock();
         let span = query.span.as_secs().div_ceil(STEP.as_secs());
-        let steps = usize::try_from(span).unwrap_or(DAY).max(1);
+        let steps = usize::try_from(span).unwrap_or(STEPS_PER_DAY).max(1);
         let is_fine = steps <= FINE;
         let per_point = if is_fine { 1 } else { FINE_PER_COARSE };
         let count = steps.div_ceil(per_point);
         let group = count.div_ceil(query.points.max(1));
-        let points = (record.steps, count.div_ceil(group), group, is_fine);
+        let points = (state.steps, count.div_ceil(group), group, is_fine);
         // The last minute is only known when it is over.
-        let open = if is_fine { 0 } else { record.steps % FINE_PER_COARSE };
-        let ago = record.at.elapsed() + STEP * u32::try_from(open).unwrap_or(0);
+        let open = if is_fine { 0 } else { state.steps % FINE_PER_COARSE };
+        let ago = state.at.elapsed() + STEP * u32::try_from(open).unwrap_or(0);
         HistoryView {
             until_ms: wall_ms().saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(0)),
             step_s: (group * per_point) as u64 * STEP.as_secs(),
-            instances: vec![record.instance(name, points)],
-            endpoints: record.endpoints.iter().map(|track| track.view(points)).collect(),
+            instances: vec![state.instance(name, points)],
+            endpoints: state.endpoints.iter().map(|track| track.view(points)).collect(),
         }
     }
 }
 
-fn narrow(number: impl TryInto<u32>) -> u32 {
+fn saturate_u32(number: impl TryInto<u32>) -> u32 {
     number.try_into().unwrap_or(u32::MAX)
 }
 
-/// What has not happened for so many steps is over.
-const LATELY: usize = 2;
+/// A condition that has not occurred for this many steps has ended.
+const RECENT_STEPS: usize = 2;
 
 /// The last minute.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentActivity {
     pub(crate) connects_per_s: f64,
     /// The median minute of the last hour.
     pub(crate) usual_connects_per_s: f64,
     /// Connections that ended.
     pub(crate) closed: ByReason<u64>,
-    /// Those of the last [`LATELY`] steps.
+    /// Those of the last [`RECENT_STEPS`] steps.
     pub(crate) closed_lately: ByReason<u64>,
 }
 
-/// What is known at this moment, and the counters whose differences say what happened since another one.
+/// Reads the current gauges, and the counters whose differences give the activity since an earlier read.
 fn read(metrics: &Metrics) -> (InstancePoint, InstanceCounts) {
     let totals = metrics.listeners.totals();
     let usage = ProcessUsage::read().unwrap_or_default();
@@ -180,8 +180,8 @@ fn read(metrics: &Metrics) -> (InstancePoint, InstanceCounts) {
     };
     let point = InstancePoint {
         steps: 1,
-        connections: narrow(totals.iter().map(|total| total.open).sum::<u64>()),
-        memory_kb: narrow(usage.resident_bytes / 1024),
+        connections: saturate_u32(totals.iter().map(|total| total.open).sum::<u64>()),
+        memory_kb: saturate_u32(usage.resident_bytes / 1024),
         ..InstancePoint::default()
     };
     (point, counts)
@@ -191,23 +191,23 @@ impl InstanceCounts {
     /// What happened since `before`. A listener that a reload removes takes its counts along, so the sums can become smaller.
     fn since(&self, before: &Self, point: InstancePoint) -> InstancePoint {
         InstancePoint {
-            connects: narrow(self.accepted.saturating_sub(before.accepted)),
-            refused: narrow(self.closed.since(&before.closed).refused()),
-            kilobytes: narrow(self.bytes.saturating_sub(before.bytes) / 1024),
-            cpu_ms: narrow(self.cpu.saturating_sub(before.cpu).as_millis()),
+            connects: saturate_u32(self.accepted.saturating_sub(before.accepted)),
+            refused: saturate_u32(self.closed.since(&before.closed).refused()),
+            kilobytes: saturate_u32(self.bytes.saturating_sub(before.bytes) / 1024),
+            cpu_ms: saturate_u32(self.cpu.saturating_sub(before.cpu).as_millis()),
             ..point
         }
     }
 }
 
-impl Record {
-    /// The end of the current step. The process before this one may have begun it.
+impl HistoryState {
+    /// The end of the current step. The old process may have begun it.
     fn due(&self, now: Instant) -> Instant {
         let steps = now.saturating_duration_since(self.at).as_secs() / STEP.as_secs() + 1;
         self.at + STEP * u32::try_from(steps).unwrap_or(1)
     }
 
-    fn note<'r>(
+    fn record_step<'r>(
         &mut self,
         now: Instant,
         instance: InstancePoint,
@@ -219,38 +219,38 @@ impl Record {
         let mut seen = vec![false; self.endpoints.len()];
         for (pool, report) in reports {
             let id = report.view.id();
-            let is_it = |track: &Track| track.endpoint == id && track.pool == pool;
-            let place = match self.endpoints.iter().position(is_it) {
-                Some(place) => place,
+            let is_same = |track: &EndpointTrack| track.endpoint == id && track.pool == pool;
+            let index = match self.endpoints.iter().position(is_same) {
+                Some(index) => index,
                 None if self.endpoints.len() < ENDPOINTS_MAX => {
-                    self.endpoints.push(Track::new(pool, id, step));
+                    self.endpoints.push(EndpointTrack::new(pool, id, step));
                     seen.push(false);
                     self.endpoints.len() - 1
                 }
                 None => {
-                    // The one that has been gone for longest makes room.
+                    // Replaces the broker that has been gone the longest.
                     let tracks = self.endpoints.iter().enumerate();
                     let gone = tracks.filter(|(_, track)| track.last + 1 < step);
-                    let Some((place, _)) = gone.min_by_key(|(_, track)| track.last) else {
+                    let Some((index, _)) = gone.min_by_key(|(_, track)| track.last) else {
                         continue;
                     };
-                    self.endpoints[place] = Track::new(pool, id, step);
-                    place
+                    self.endpoints[index] = EndpointTrack::new(pool, id, step);
+                    index
                 }
             };
-            seen[place] = true;
-            self.endpoints[place].note(step, &report);
+            seen[index] = true;
+            self.endpoints[index].record_step(step, &report);
         }
         for (track, _) in self.endpoints.iter_mut().zip(seen).filter(|(_, seen)| !seen) {
             track.ring.set(step, EndpointPoint::default());
             // If it comes back, it counts from zero.
             track.counted = EndpointCounts::default();
         }
-        self.endpoints.retain(|track| step - track.last < DAY);
+        self.endpoints.retain(|track| step - track.last < STEPS_PER_DAY);
         (self.steps, self.at) = (step + 1, now);
     }
 
-    /// Writes unknown points for the steps that the time since the last one has too many of.
+    /// Writes unknown points for the steps that were missed since the last one.
     fn skip(&mut self, since: Duration) {
         let steps = since.as_secs_f64() / STEP.as_secs_f64();
         #[expect(
@@ -258,7 +258,7 @@ impl Record {
             clippy::cast_sign_loss,
             reason = "it is positive and bounded"
         )]
-        let missed = (steps.round().min(DAY as f64) as usize).saturating_sub(1);
+        let missed = (steps.round().min(STEPS_PER_DAY as f64) as usize).saturating_sub(1);
         for _ in 0..missed {
             self.instance.set(self.steps, InstancePoint::default());
             for track in &mut self.endpoints {
@@ -296,23 +296,23 @@ impl Record {
     }
 }
 
-impl Track {
+impl EndpointTrack {
     fn new(pool: &str, endpoint: EndpointId, step: usize) -> Self {
         let (pool, counted) = (pool.to_owned(), EndpointCounts::default());
-        Self { pool, endpoint, ring: Ring::new(), last: step, counted }
+        Self { pool, endpoint, ring: PointRing::new(), last: step, counted }
     }
 
-    fn note(&mut self, step: usize, report: &EndpointReport) {
+    fn record_step(&mut self, step: usize, report: &EndpointReport) {
         let counts = EndpointCounts::of(report);
         let is_new = counts.picks < self.counted.picks;
         let before = if is_new { EndpointCounts::default() } else { self.counted };
-        let answered = counts.answer_times.since(&before.answer_times);
+        let times = counts.answer_times.since(&before.answer_times);
         let point = EndpointPoint {
             steps: 1,
-            connections: narrow(report.cluster),
-            connects: answered.count(),
-            failures: narrow(counts.failures.saturating_sub(before.failures)),
-            answered: Answered::of(&answered),
+            connections: saturate_u32(report.cluster),
+            connects: times.count(),
+            failures: saturate_u32(counts.failures.saturating_sub(before.failures)),
+            latency: ConnackLatency::of(&times),
         };
         self.ring.set(step, point);
         (self.counted, self.last) = (counts, step);
@@ -330,8 +330,8 @@ impl Track {
             connections: points.iter().map(known).collect(),
             connects_per_s: rate(|point| point.connects),
             failures_per_s: rate(|point| point.failures),
-            connack_median_ms: points.iter().map(|point| point.answered.median_ms()).collect(),
-            connack_p99_ms: points.iter().map(|point| point.answered.p99_ms()).collect(),
+            connack_median_ms: points.iter().map(|point| point.latency.median_ms()).collect(),
+            connack_p99_ms: points.iter().map(|point| point.latency.p99_ms()).collect(),
         }
     }
 }
@@ -355,7 +355,7 @@ mod tests {
     fn report(last: u8, picks_total: u64, answered_ms: &[u64]) -> EndpointReport {
         let mut answer_times = AnswerTimes::default();
         for ms in answered_ms {
-            answer_times.note(Duration::from_millis(*ms));
+            answer_times.record(Duration::from_millis(*ms));
         }
         let target = Target::plain(EndpointId(([10, 0, 0, last], 1883).into()));
         let view = EndpointView::new(target, EndpointState::Up, Instant::now().into_std());
@@ -364,24 +364,24 @@ mod tests {
         report
     }
 
-    fn note(history: &History, connections: u32, reports: Vec<EndpointReport>) {
+    fn record_step(history: &MetricHistory, connections: u32, reports: Vec<EndpointReport>) {
         let point =
             InstancePoint { steps: 1, connections, connects: 20, ..InstancePoint::default() };
         let reports = reports.into_iter().map(|report| ("emqx", report));
-        history.0.lock().note(Instant::now(), point, reports);
+        history.0.lock().record_step(Instant::now(), point, reports);
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_step_has_what_happened_in_it() {
-        let history = History::default();
+        let history = MetricHistory::default();
         tokio::time::advance(STEP).await;
-        note(&history, 1, vec![report(1, 4, &[2, 2, 2, 2])]);
+        record_step(&history, 1, vec![report(1, 4, &[2, 2, 2, 2])]);
         tokio::time::advance(STEP).await;
-        note(&history, 2, vec![report(1, 6, &[2, 2, 2, 2, 50, 50]), report(2, 0, &[])]);
+        record_step(&history, 2, vec![report(1, 6, &[2, 2, 2, 2, 50, 50]), report(2, 0, &[])]);
         // The host was suspended.
         tokio::time::advance(3 * STEP).await;
         // The pool has dropped the first one and found it again.
-        note(&history, 3, vec![report(1, 1, &[9])]);
+        record_step(&history, 3, vec![report(1, 1, &[9])]);
         let view = history.view("lb-1", MINUTE);
         let instance = &view.instances[0];
         assert_eq!(instance.connections, [None, Some(1), Some(2), None, None, Some(3)]);
@@ -407,31 +407,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn brokers_without_number_take_bounded_memory_and_a_day_later_they_are_gone() {
-        let history = History::default();
-        note(&history, 1, (0..=255).map(|last| report(last, 1, &[])).collect());
+    async fn any_number_of_brokers_takes_bounded_memory_and_removed_ones_expire_after_a_day() {
+        let history = MetricHistory::default();
+        record_step(&history, 1, (0..=255).map(|last| report(last, 1, &[])).collect());
         assert_eq!(history.view("lb-1", MINUTE).endpoints.len(), ENDPOINTS_MAX);
         for _ in 0..2 {
             tokio::time::advance(STEP).await;
-            note(&history, 1, vec![report(200, 1, &[])]);
+            record_step(&history, 1, vec![report(200, 1, &[])]);
         }
-        let new = |history: &History| {
+        let new = |history: &MetricHistory| {
             let endpoints = history.view("lb-1", MINUTE).endpoints;
             endpoints.iter().any(|endpoint| endpoint.address == "10.0.0.200:1883")
         };
         assert!(new(&history), "it takes the place of one that is gone");
         tokio::time::advance(Duration::from_secs(25 * 3600)).await;
-        note(&history, 1, vec![report(200, 1, &[])]);
-        note(&history, 1, vec![report(200, 1, &[])]);
+        record_step(&history, 1, vec![report(200, 1, &[])]);
+        record_step(&history, 1, vec![report(200, 1, &[])]);
         assert_eq!(history.view("lb-1", MINUTE).endpoints.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_usual_rate_is_that_of_the_last_hour() {
-        let history = History::default();
+        let history = MetricHistory::default();
         for _ in 0..60 {
             tokio::time::advance(STEP).await;
-            note(&history, 1, Vec::new());
+            record_step(&history, 1, Vec::new());
         }
         let recent = history.recent();
         assert!((recent.usual_connects_per_s - 2.0).abs() < 0.01, "{recent:?}");

@@ -7,7 +7,7 @@ use tidegate_tier::balance::AnswerTimes;
 /// An instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InstancePoint {
-    /// Steps that this is of.
+    /// The number of steps that this point covers.
     pub(crate) steps: u32,
     pub(crate) connections: u32,
     /// Connections accepted.
@@ -29,23 +29,23 @@ pub(crate) struct EndpointPoint {
     /// Clients that it answered.
     pub(crate) connects: u32,
     pub(crate) failures: u32,
-    pub(crate) answered: Answered,
+    pub(crate) latency: ConnackLatency,
 }
 
-/// Milliseconds from CONNECT to CONNACK. Without an answer both are [`Answered::NONE`].
+/// Milliseconds from CONNECT to CONNACK. Without an answer both are [`ConnackLatency::NONE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Answered {
+pub(crate) struct ConnackLatency {
     median_ms: u16,
     p99_ms: u16,
 }
 
-impl Default for Answered {
+impl Default for ConnackLatency {
     fn default() -> Self {
         Self { median_ms: Self::NONE, p99_ms: Self::NONE }
     }
 }
 
-impl Answered {
+impl ConnackLatency {
     const NONE: u16 = u16::MAX;
 
     pub(crate) fn of(times: &AnswerTimes) -> Self {
@@ -126,27 +126,27 @@ impl Point for InstancePoint {
 impl Point for EndpointPoint {
     fn merged(points: &[Self]) -> Self {
         let medians =
-            points.iter().filter_map(|point| Some((point.answered.median_ms()?, point.connects)));
-        let worst = points.iter().filter_map(|point| point.answered.p99_ms()).max();
+            points.iter().filter_map(|point| Some((point.latency.median_ms()?, point.connects)));
+        let worst = points.iter().filter_map(|point| point.latency.p99_ms()).max();
         Self {
             steps: total(points, |point| point.steps),
             connections: mean(points.iter().map(|point| (point.connections, point.steps))),
             connects: total(points, |point| point.connects),
             failures: total(points, |point| point.failures),
-            answered: Answered {
-                median_ms: median(medians.collect()).unwrap_or(Answered::NONE),
-                p99_ms: worst.unwrap_or(Answered::NONE),
+            latency: ConnackLatency {
+                median_ms: median(medians.collect()).unwrap_or(ConnackLatency::NONE),
+                p99_ms: worst.unwrap_or(ConnackLatency::NONE),
             },
         }
     }
 
     fn write(&self, write: &mut impl FnMut(u64)) {
-        let Self { steps, connections, connects, failures, answered } = *self;
+        let Self { steps, connections, connects, failures, latency } = *self;
         for number in [steps, connections, connects, failures] {
             write(number.into());
         }
-        // Zero takes the least room, and most steps have no answer.
-        for time in [answered.median_ms, answered.p99_ms] {
+        // Zero has the shortest encoding, and most steps have no answer.
+        for time in [latency.median_ms, latency.p99_ms] {
             write(time.wrapping_add(1).into());
         }
     }
@@ -155,12 +155,12 @@ impl Point for EndpointPoint {
         let mut next = || u32::try_from(read()?).ok();
         let [steps, connections, connects, failures] = [next()?, next()?, next()?, next()?];
         let mut time = || Some(u16::try_from(next()?).ok()?.wrapping_sub(1));
-        let answered = Answered { median_ms: time()?, p99_ms: time()? };
-        Some(Self { steps, connections, connects, failures, answered })
+        let latency = ConnackLatency { median_ms: time()?, p99_ms: time()? };
+        Some(Self { steps, connections, connects, failures, latency })
     }
 }
 
-/// A count per second, to a thousandth: two failures in a minute are to be seen. `None`: nothing is known of the time.
+/// A count per second, to a thousandth, so that two failures in a minute are visible. `None`: there is no data for that time.
 pub(crate) fn per_second(count: f64, steps: u32) -> Option<f64> {
     let seconds = f64::from(steps) * STEP.as_secs_f64();
     (steps > 0).then(|| (1000.0 * count / seconds).round() / 1000.0)

@@ -1,9 +1,9 @@
-//! Points at equal distances, in two resolutions and in memory that is taken once: an hour in steps of 10 seconds, a day in steps of a
+//! Points at equal intervals, in two resolutions and in memory that is allocated once: an hour in steps of 10 seconds, a day in steps of a
 //! minute.
 
 use std::time::Duration;
 
-/// The distance of fine points.
+/// The interval of fine points.
 pub(crate) const STEP: Duration = Duration::from_secs(10);
 
 /// Fine points in a coarse one.
@@ -20,7 +20,7 @@ pub(crate) trait Point: Copy + Default {
     /// One point for several that follow each other.
     fn merged(points: &[Self]) -> Self;
 
-    /// Numbers that tell all of it, for another process.
+    /// Serializes the point as numbers, for another process.
     fn write(&self, write: &mut impl FnMut(u64));
 
     /// The reverse. `None`: the numbers have ended.
@@ -29,12 +29,12 @@ pub(crate) trait Point: Copy + Default {
 
 /// The points of one series. All series of an instance are written in step.
 #[derive(Clone, Debug)]
-pub(crate) struct Ring<P> {
+pub(crate) struct PointRing<P> {
     fine: Box<[P]>,
     coarse: Box<[P]>,
 }
 
-impl<P: Point> Ring<P> {
+impl<P: Point> PointRing<P> {
     pub(crate) fn new() -> Self {
         Self {
             fine: vec![P::default(); FINE].into_boxed_slice(),
@@ -57,7 +57,7 @@ impl<P: Point> Ring<P> {
         let (ring, end) =
             if is_fine { (&self.fine, end) } else { (&self.coarse, end / FINE_PER_COARSE) };
         let all = (count * group).min(ring.len());
-        // Before the first step there are as many empty places as there were none.
+        // Steps before the first one map to slots that are still empty.
         let first = end + ring.len() - all;
         let points: Vec<_> = (first..first + all).map(|at| ring[at % ring.len()]).collect();
         points.chunks(group).map(P::merged).collect()
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_last_hour_is_fine_and_the_last_day_is_coarse() {
-        let mut ring = Ring::new();
+        let mut ring = PointRing::new();
         let steps = 3 * COARSE * FINE_PER_COARSE / 2;
         for step in 0..steps {
             ring.set(step, Sum(step as u64));
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_young_instance_knows_nothing_of_earlier_steps() {
-        let mut ring = Ring::new();
+        let mut ring = PointRing::new();
         ring.set(0, Sum(7));
         assert_eq!(ring.last(1, 3, 1, true), [Sum(0), Sum(0), Sum(7)]);
         assert_eq!(ring.last(1, 2, 1, false), [Sum(0), Sum(0)]);

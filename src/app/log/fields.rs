@@ -15,23 +15,23 @@ thread_local! {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Quoted;
+pub(crate) struct QuotedFields;
 
-impl<'w> FormatFields<'w> for Quoted {
+impl<'w> FormatFields<'w> for QuotedFields {
     fn format_fields<R: RecordFields>(&self, writer: Writer<'w>, fields: R) -> fmt::Result {
-        let mut line = Line { writer, first: true, result: Ok(()) };
+        let mut line = FieldWriter { writer, first: true, result: Ok(()) };
         fields.record(&mut line);
         line.result
     }
 }
 
-struct Line<'w> {
+struct FieldWriter<'w> {
     writer: Writer<'w>,
     first: bool,
     result: fmt::Result,
 }
 
-impl Line<'_> {
+impl FieldWriter<'_> {
     fn write(&mut self, field: &Field, value: fmt::Arguments<'_>) {
         if self.result.is_err() {
             return;
@@ -46,7 +46,7 @@ impl Line<'_> {
     }
 }
 
-impl Visit for Line<'_> {
+impl Visit for FieldWriter<'_> {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.write(field, format_args!("{value:?}"));
     }
@@ -86,9 +86,9 @@ mod tests {
     use tracing_subscriber::fmt::MakeWriter;
 
     #[derive(Clone, Default)]
-    struct Page(Arc<Mutex<Vec<u8>>>);
+    struct Capture(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Page {
+    impl io::Write for Capture {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -99,7 +99,7 @@ mod tests {
         }
     }
 
-    impl MakeWriter<'_> for Page {
+    impl MakeWriter<'_> for Capture {
         type Writer = Self;
 
         fn make_writer(&self) -> Self {
@@ -109,21 +109,21 @@ mod tests {
 
     /// The log line of an event, without the time.
     fn line(event: impl FnOnce()) -> String {
-        let page = Page::default();
+        let capture = Capture::default();
         let subscriber = tracing_subscriber::fmt()
-            .fmt_fields(Quoted)
-            .with_writer(page.clone())
+            .fmt_fields(QuotedFields)
+            .with_writer(capture.clone())
             .with_ansi(false)
             .without_time()
             .with_target(false)
             .finish();
         tracing::subscriber::with_default(subscriber, event);
-        let written = page.0.lock().unwrap().clone();
+        let written = capture.0.lock().unwrap().clone();
         String::from_utf8(written).unwrap()
     }
 
     #[test]
-    fn whatever_has_spaces_is_in_quotes_and_words_are_not() {
+    fn values_with_spaces_are_quoted_and_single_words_are_not() {
         let addr: std::net::SocketAddr = "127.0.0.1:1883".parse().unwrap();
         let error = io::Error::other("closed before CONNACK");
         let list = [1, 2];

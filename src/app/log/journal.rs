@@ -1,6 +1,6 @@
 //! The journal: log events from level `info` up, whatever `log.level` is, without the access log. A layer of the log fills it.
 
-use super::fields::Quoted;
+use super::fields::QuotedFields;
 use crate::admin::journal::{Event, Journal};
 use crate::clock::wall_ms;
 use parking_lot::Mutex;
@@ -18,12 +18,12 @@ pub(crate) fn after(number: u64, limit: usize) -> Vec<Event> {
 }
 
 /// Inserts the events of the old process at the beginning.
-pub(crate) fn go_on(earlier: Vec<Event>) {
+pub(crate) fn resume(earlier: Vec<Event>) {
     let mut journal = JOURNAL.lock();
-    journal.get_or_insert_default().go_on(earlier);
+    journal.get_or_insert_default().inherit(earlier);
 }
 
-pub(crate) fn takes(metadata: &Metadata<'_>) -> bool {
+pub(crate) fn is_recorded(metadata: &Metadata<'_>) -> bool {
     let target = metadata.target();
     *metadata.level() <= Level::INFO
         && target.starts_with("tidegate::")
@@ -36,10 +36,10 @@ impl<S: Subscriber> Layer<S> for EventRecorder {
     fn on_event(&self, event: &tracing::Event<'_>, _context: Context<'_, S>) {
         let mut text = String::new();
         // The log ignores formatting errors, too.
-        Quoted.format_fields(Writer::new(&mut text), event).ok();
+        QuotedFields.format_fields(Writer::new(&mut text), event).ok();
         let level = event.metadata().level().as_str().to_ascii_lowercase();
         let at_ms = wall_ms();
         let mut journal = JOURNAL.lock();
-        journal.get_or_insert_default().note(at_ms, &level, text);
+        journal.get_or_insert_default().record(at_ms, &level, text);
     }
 }

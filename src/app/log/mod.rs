@@ -4,7 +4,7 @@ pub(crate) mod fields;
 pub(crate) mod journal;
 
 use crate::config::{LogFormat, LogSettings};
-use fields::Quoted;
+use fields::QuotedFields;
 use journal::EventRecorder;
 use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -18,12 +18,12 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 /// Lines that may wait for a slow output. Further ones are dropped, because a stuck terminal must not stop a worker.
 const QUEUE_LINES: usize = 32 * 1024;
 
-type Format = Box<dyn Layer<Registry> + Send + Sync>;
+type FormatLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// The changeable parts of the global subscriber.
 struct Controls {
     filter: reload::Handle<EnvFilter, Registry>,
-    format: reload::Handle<Format, Registry>,
+    format: reload::Handle<FormatLayer, Registry>,
     writer: NonBlocking,
 }
 
@@ -37,13 +37,13 @@ pub(crate) fn start(settings: &LogSettings) -> WorkerGuard {
         .lossy(true)
         .thread_name("tidegate-log")
         .finish(std::io::stdout());
-    let (format, of_format) = reload::Layer::new(format(settings, &writer));
-    let (filter, of_filter) = reload::Layer::new(filter(settings));
+    let (format, format_handle) = reload::Layer::new(format(settings, &writer));
+    let (filter, filter_handle) = reload::Layer::new(filter(settings));
     let lines = format.with_filter(filter);
-    let scribe = EventRecorder.with_filter(filter_fn(journal::takes));
+    let recorder = EventRecorder.with_filter(filter_fn(journal::is_recorded));
     // `Err`: there is a subscriber already, and it stays.
-    if Registry::default().with(lines).with(scribe).try_init().is_ok() {
-        let controls = Controls { filter: of_filter, format: of_format, writer };
+    if Registry::default().with(lines).with(recorder).try_init().is_ok() {
+        let controls = Controls { filter: filter_handle, format: format_handle, writer };
         // This can only happen once, because there is one global subscriber.
         let _first = CONTROLS.set(controls);
     }
@@ -84,10 +84,10 @@ pub(crate) fn change(settings: &LogSettings) {
     controls.format.reload(format).ok();
 }
 
-fn format(settings: &LogSettings, writer: &NonBlocking) -> Format {
+fn format(settings: &LogSettings, writer: &NonBlocking) -> FormatLayer {
     let lines = tracing_subscriber::fmt::layer().with_writer(writer.clone()).with_ansi(false);
     match settings.format {
-        LogFormat::Text => lines.fmt_fields(Quoted).boxed(),
+        LogFormat::Text => lines.fmt_fields(QuotedFields).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     }
 }
@@ -137,7 +137,7 @@ mod tests {
     use tracing_subscriber::filter::LevelFilter;
 
     #[test]
-    fn a_lone_level_is_about_tidegate_and_a_list_is_taken_at_its_word() {
+    fn a_single_level_applies_to_tidegate_and_a_list_is_used_unchanged() {
         for (level, expected) in [
             ("debug", "tidegate=debug,info"),
             (" trace ", "tidegate=trace,info"),

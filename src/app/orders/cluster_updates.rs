@@ -7,7 +7,7 @@ use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::probe_sharing::ProberSet;
 use tokio::sync::watch;
 
-/// Ends with the cluster or the pool. `sharing`: who shares the probes by the configuration; `None`: nobody. `probers`: the same with the
+/// Ends with the cluster or the pool. `sharing`: the configured sharing of probes; `None`: not shared. `probers`: the same with the
 /// current members.
 pub(crate) async fn apply(
     pool: Arc<Pool>,
@@ -16,34 +16,34 @@ pub(crate) async fn apply(
     tier: Tier,
 ) {
     let shared = sharing.borrow_and_update().clone();
-    let mut advice = PeerReports::new(pool.name().to_owned(), shared);
+    let mut peer_reports = PeerReports::new(pool.name().to_owned(), shared);
     let (mut view, mut orders, mut snapshot) = (tier.view(), tier.orders.view(), pool.snapshot());
     loop {
         let now = Arc::clone(&view.borrow_and_update());
         let (ordered, known) =
             (Arc::clone(&orders.borrow_and_update()), Arc::clone(&snapshot.borrow_and_update()));
-        let events = advice.take(&now, &ordered, &known);
+        let events = peer_reports.update(&now, &ordered, &known);
         probers.send_if_modified(|current| {
-            let set = advice.probers();
-            let news = current.as_ref() != set;
-            if news {
+            let set = peer_reports.probers();
+            let is_changed = current.as_ref() != set;
+            if is_changed {
                 *current = set.cloned();
             }
-            news
+            is_changed
         });
         for event in events {
             if pool.events().send(event).await.is_err() {
                 return;
             }
         }
-        let is_shared = advice.probers().is_some();
+        let is_shared = peer_reports.probers().is_some();
         tokio::select! {
             // The cluster has stopped. Its last view counts no connections of other members.
             changed = view.changed() => if changed.is_err() { return },
             changed = orders.changed() => if changed.is_err() { return },
             // Other members may already have probed a new endpoint.
             changed = snapshot.changed(), if is_shared => if changed.is_err() { return },
-            Ok(()) = sharing.changed() => advice.share(sharing.borrow_and_update().clone()),
+            Ok(()) = sharing.changed() => peer_reports.share(sharing.borrow_and_update().clone()),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::orders::book::OrdersView;
-use tidegate_tier::orders::{OVER_KEPT_MS, Order};
+use tidegate_tier::orders::{Order, RETENTION_MS};
 use tokio::sync::watch;
 
 /// Set by systemd for a unit with `StateDirectory=`.
@@ -20,16 +20,16 @@ const STATE_VARIABLE: &str = "STATE_DIRECTORY";
 const REFRESH: Duration = Duration::from_secs(3600);
 
 /// The pause after a failed write, for example on a full disk.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Most orders named in a log line about a failed write.
-const NAMED: usize = 5;
+const LOGGED_ORDERS_MAX: usize = 5;
 
 /// The ending of all instances' files. All of them are read, because a container's name changes with each start.
 const SUFFIX: &str = ".orders.json";
 
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct SavedOrders {
     /// `cluster.id`; `None` without a cluster. Several clusters may use one folder.
     #[serde(default)]
     cluster: Option<String>,
@@ -46,9 +46,9 @@ pub(crate) struct OrderFile {
 
 /// Exports whether the orders are stored. The channel has the error of the last attempt, if any.
 #[derive(Debug)]
-pub(crate) struct Unstored(pub(crate) watch::Receiver<Option<String>>);
+pub(crate) struct StoreErrorCollector(pub(crate) watch::Receiver<Option<String>>);
 
-impl Collector for Unstored {
+impl Collector for StoreErrorCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         Families::new(encoder).gauge(
             "tidegate_orders_unstored",
@@ -99,7 +99,7 @@ impl OrderFile {
                 return Vec::new();
             }
         };
-        let saved = match serde_json::from_slice::<Kept>(&text) {
+        let saved = match serde_json::from_slice::<SavedOrders>(&text) {
             Ok(saved) => saved,
             Err(error) => {
                 tracing::warn!(%file, %error, "ignoring an invalid file of operators' orders");
@@ -111,7 +111,7 @@ impl OrderFile {
             return Vec::new();
         }
         // Without a cluster, no other member can have revoked the orders. Old files are not deleted, because the clock may be wrong.
-        if is_alone || saved.saved_ms.saturating_add(OVER_KEPT_MS) >= wall_ms() {
+        if is_alone || saved.saved_ms.saturating_add(RETENTION_MS) >= wall_ms() {
             return saved.orders;
         }
         // Old files of other containers are normal.
@@ -123,7 +123,7 @@ impl OrderFile {
 
     /// Replaces the file atomically.
     fn write(&self, orders: Vec<Order>) -> io::Result<()> {
-        let saved = Kept { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders };
+        let saved = SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders };
         let fresh = self.path.with_extension("new");
         let mut file = std::fs::File::create(&fresh)?;
         file.write_all(&serde_json::to_vec_pretty(&saved)?)?;
@@ -132,11 +132,11 @@ impl OrderFile {
         std::fs::rename(fresh, &self.path)
     }
 
-    /// Writes the orders after each change. After each attempt, `stored` gets the error, if any.
-    pub(crate) async fn keep(
+    /// Writes the orders after each change. After each attempt, `store_error` gets the error, if any.
+    pub(crate) async fn store_changes(
         self,
         mut view: watch::Receiver<Arc<OrdersView>>,
-        stored: watch::Sender<Option<String>>,
+        store_error: watch::Sender<Option<String>>,
     ) {
         let mut written = Arc::clone(&view.borrow_and_update().all);
         let mut has_failed = false;
@@ -156,10 +156,10 @@ impl OrderFile {
             let write = tokio::task::spawn_blocking(move || file.write(Vec::clone(&orders)));
             let failure = write.await.unwrap_or(Ok(())).err();
             if let Some(error) = &failure {
-                refresh.reset_after(AGAIN);
+                refresh.reset_after(RETRY_INTERVAL);
                 if !has_failed {
                     let new = written.iter().filter(|order| !before.contains(order));
-                    let new: Vec<_> = new.take(NAMED).map(Order::to_string).collect();
+                    let new: Vec<_> = new.take(LOGGED_ORDERS_MAX).map(Order::to_string).collect();
                     tracing::warn!(
                         file = %self.path.display(),
                         %error,
@@ -171,7 +171,7 @@ impl OrderFile {
             }
             has_failed = failure.is_some();
             let file = self.path.display();
-            stored.send_replace(failure.map(|error| {
+            store_error.send_replace(failure.map(|error| {
                 format!("{file}: {error}; it will not outlive a restart of all instances at once")
             }));
         }
@@ -181,13 +181,13 @@ impl OrderFile {
 #[cfg(test)]
 mod tests {
     use crate::app::orders::file::*;
-    use tidegate_tier::orders::{DRAIN, Word};
+    use tidegate_tier::orders::{DRAIN, OrderContent};
 
     fn order() -> Order {
         Order {
             kind: DRAIN,
             subject: "10.0.0.1:1883 emqx".into(),
-            word: Word {
+            word: OrderContent {
                 stamp_ms: 1,
                 by: "lb-1".into(),
                 on: true,
@@ -229,27 +229,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_could_not_be_written_is_written_when_there_is_room() {
+    async fn a_failed_write_is_retried() {
         let folder = std::env::temp_dir().join(format!("tidegate-full-{}", std::process::id()));
         let file = file(&folder, "lb-1", None);
         let view = OrdersView { all: Arc::new(vec![order()]), ..OrdersView::default() };
         let (sender, view) = watch::channel(Arc::new(view));
-        let look = async {
-            tokio::time::sleep(AGAIN / 2).await;
+        let create_folder = async {
+            tokio::time::sleep(RETRY_INTERVAL / 2).await;
             std::fs::create_dir_all(&folder).unwrap();
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         };
-        let (stored, mut said) = watch::channel(None);
-        let keep = file.clone().keep(view, stored);
-        let hear = async {
-            let failed = said.wait_for(Option::is_some).await;
+        let (store_error, mut errors) = watch::channel(None);
+        let store_changes = file.clone().store_changes(view, store_error);
+        let observe = async {
+            let failed = errors.wait_for(Option::is_some).await;
             let failure = failed.unwrap().clone().unwrap();
             assert!(failure.contains("lb-1.orders.json: No such file"), "{failure}");
-            said.wait_for(Option::is_none).await.unwrap();
+            errors.wait_for(Option::is_none).await.unwrap();
         };
         tokio::select! {
-            () = keep => {}
-            ((), ()) = async { tokio::join!(look, hear) } => {}
+            () = store_changes => {}
+            ((), ()) = async { tokio::join!(create_folder, observe) } => {}
         }
         assert_eq!(file.read(), [order()]);
         drop(sender);

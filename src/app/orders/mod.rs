@@ -4,43 +4,45 @@ pub(crate) mod cluster_updates;
 pub(crate) mod file;
 
 use super::pool_set::PoolSet;
-use crate::admin::DrainError;
+use crate::admin::OverrideError;
 use crate::orders::Orders;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::orders::book::OrdersView;
-use tidegate_tier::orders::resolve::{Decision, Known, Order};
-use tidegate_tier::orders::{EndpointOrder, EndpointOverride, Full, OrderEntry, Subject};
+use tidegate_tier::orders::resolve::{Decision, KnownEndpoint, OrderRequest};
+use tidegate_tier::orders::{
+    EndpointOrder, EndpointOverride, OrderEntry, OrderLimitError, OrderSubject,
+};
 
 /// Writes an order for all pools that it refers to, or for none.
-pub(crate) fn give(
+pub(crate) fn write(
     orders: &Orders,
     pools: &PoolSet,
-    order: &Order<'_>,
-) -> Result<Decision, DrainError> {
+    order: &OrderRequest<'_>,
+) -> Result<Decision, OverrideError> {
     let view = orders.now();
     let current = pools.load();
     let mut names: Vec<_> =
-        current.current.iter().map(|wired| wired.pool.name().to_owned()).collect();
-    let mut known = known(&view, pools, order.what);
+        current.current.iter().map(|running| running.pool.name().to_owned()).collect();
+    let mut known = known(&view, pools, order.action);
     if !order.on {
         // Orders of removed pools can still be revoked.
-        let orphans = held(&view, order.what).filter(|held| !names.contains(&held.pool));
-        let orphans: Vec<_> = orphans.map(|held| gone(held, order.what)).collect();
+        let orphans = held(&view, order.action).filter(|held| !names.contains(&held.pool));
+        let orphans: Vec<_> = orphans.map(|held| gone(held, order.action)).collect();
         names.extend(orphans.iter().map(|known| known.pool.clone()));
         known.extend(orphans);
     }
     let mut decision = order.decide(&known, &names)?;
     if order.on && order.lasts.is_none() {
-        let replaced = held(&view, order.what).filter(|held| {
+        let replaced = held(&view, order.action).filter(|held| {
             held.endpoint == decision.endpoint && decision.pools.contains(&held.pool)
         });
         decision.no_longer_ends = replaced.filter_map(|held| held.word.until_ms).max();
     }
     let entry = |pool: &String| OrderEntry {
-        subject: Subject::Endpoint {
+        subject: OrderSubject::Endpoint {
             pool: pool.clone(),
             endpoint: decision.endpoint,
-            what: order.what,
+            action: order.action,
         },
         on: order.on,
         lasts: order.lasts,
@@ -48,41 +50,41 @@ pub(crate) fn give(
     };
     let entries: Vec<_> = decision.pools.iter().map(entry).collect();
     let written = orders.write(&entries);
-    written.map_err(|Full(max)| DrainError::TooMany(max))?;
+    written.map_err(|OrderLimitError(max)| OverrideError::TooMany(max))?;
     Ok(decision)
 }
 
-fn held(view: &OrdersView, what: EndpointOverride) -> impl Iterator<Item = &EndpointOrder> {
-    view.of_endpoints.iter().filter(move |held| held.what.kind() == what.kind())
+fn held(view: &OrdersView, change: EndpointOverride) -> impl Iterator<Item = &EndpointOrder> {
+    view.of_endpoints.iter().filter(move |held| held.action.kind() == change.kind())
 }
 
 /// An endpoint that has left its pool, but still has an order.
-fn gone(held: &EndpointOrder, what: EndpointOverride) -> Known {
-    Known {
+fn gone(held: &EndpointOrder, change: EndpointOverride) -> KnownEndpoint {
+    KnownEndpoint {
         pool: held.pool.clone(),
         endpoint: held.endpoint,
         name: String::new(),
         ordered: true,
-        usable: what != EndpointOverride::Drain,
+        usable: change != EndpointOverride::Drain,
     }
 }
 
 /// All endpoints that an order can refer to, including those that have left their pool but still have an order.
-fn known(view: &OrdersView, pools: &PoolSet, what: EndpointOverride) -> Vec<Known> {
-    let held: Vec<_> = held(view, what).collect();
+fn known(view: &OrdersView, pools: &PoolSet, change: EndpointOverride) -> Vec<KnownEndpoint> {
+    let held: Vec<_> = held(view, change).collect();
     let mut known = Vec::new();
-    for wired in &pools.load().current {
-        let pool = wired.pool.name();
-        let reports = wired.pool.report();
-        let limit = wired.pool.settings().max_connections;
+    for running in &pools.load().current {
+        let pool = running.pool.name();
+        let reports = running.pool.report();
+        let limit = running.pool.settings().max_connections;
         known.extend(reports.iter().map(|report| {
             let endpoint = report.view.id();
             let ordered = held.iter().any(|held| held.pool == pool && held.endpoint == endpoint);
-            let is_drain = what == EndpointOverride::Drain;
+            let is_drain = change == EndpointOverride::Drain;
             let limit = report.view.target.max_connections.or(limit);
             let is_full = limit.is_some_and(|max| report.cluster >= max.into());
-            let takes_clients = report.view.standing() != Eligibility::Closed && !is_full;
-            Known {
+            let takes_clients = report.view.eligibility() != Eligibility::Closed && !is_full;
+            KnownEndpoint {
                 pool: pool.to_owned(),
                 endpoint,
                 name: report.view.target.name.clone(),
@@ -93,7 +95,7 @@ fn known(view: &OrdersView, pools: &PoolSet, what: EndpointOverride) -> Vec<Know
         let has_left = |held: &&&EndpointOrder| {
             held.pool == pool && reports.iter().all(|report| report.view.id() != held.endpoint)
         };
-        known.extend(held.iter().filter(has_left).map(|held| gone(held, what)));
+        known.extend(held.iter().filter(has_left).map(|held| gone(held, change)));
     }
     known
 }

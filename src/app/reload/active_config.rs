@@ -25,7 +25,7 @@ impl ActiveConfig {
 
 /// A reload request, and where to send the result.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct ReloadRequest {
     pub(crate) order: ReloadOrder,
-    pub(crate) answer: oneshot::Sender<ReloadView>,
+    pub(crate) reply: oneshot::Sender<ReloadView>,
 }

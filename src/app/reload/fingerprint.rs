@@ -7,11 +7,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The fingerprint of all pools, in any order.
 pub(crate) fn fingerprint(config: &Config) -> String {
-    shown(config.pools.iter().map(pool_fingerprint))
+    combine(config.pools.iter().map(pool_fingerprint))
 }
 
 /// Combines the fingerprints of a member's pools. Empty if the member has reported none, or has withdrawn them.
-pub(crate) fn shown(of_pools: impl Iterator<Item = u64>) -> String {
+pub(crate) fn combine(of_pools: impl Iterator<Item = u64>) -> String {
     let sum = of_pools.reduce(u64::wrapping_add);
     sum.map_or_else(String::new, |sum| format!("{sum:016x}"))
 }

@@ -5,9 +5,9 @@ pub(crate) mod active_config;
 pub(crate) mod fingerprint;
 pub(crate) mod transaction;
 
-use super::api::InstanceSource;
-use super::limits::Limits;
-use super::listeners::Listeners;
+use super::api::InstanceBackend;
+use super::limits::ResourceLimits;
+use super::listeners::ListenerSet;
 use super::log;
 use super::pool_set::Pools;
 use super::pools::{PoolDependencies, RunningPool};
@@ -20,8 +20,8 @@ use super::upgrade::migration::MigrationSender;
 use super::watch::certificates::{self, CertificateWatch};
 use crate::admin::{self, ReloadOrder, ReloadView};
 use crate::config::Config;
-use crate::metrics::{self, DescriptorEncoder, Families, Registry as Metrics};
-use active_config::{ActiveConfig, Request};
+use crate::metrics::{self, DescriptorEncoder, Families, MetricsRegistry as Metrics};
+use active_config::{ActiveConfig, ReloadRequest};
 use std::io;
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
@@ -31,35 +31,35 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use transaction::{Mistakes, Prepared, mistake};
+use transaction::{PreparedReload, ReloadMistakes, mistake};
 
 pub(crate) struct Reloader {
     /// `None`: there is no file.
     pub(crate) path: Option<PathBuf>,
-    pub(crate) taken: watch::Sender<Arc<ActiveConfig>>,
-    pub(crate) listeners: Listeners,
-    pub(crate) limits: Limits,
-    pub(crate) wiring: PoolDependencies,
-    pub(crate) admin: admin::Handle,
+    pub(crate) active_config: watch::Sender<Arc<ActiveConfig>>,
+    pub(crate) listeners: ListenerSet,
+    pub(crate) limits: ResourceLimits,
+    pub(crate) pool_deps: PoolDependencies,
+    pub(crate) admin: admin::AdminHandle,
     /// The admin API's socket, for a new process; `None` after it was handed over.
     pub(crate) admin_socket: Option<TcpListener>,
     /// Accepts a new process that takes over.
-    pub(crate) door: Option<HandoverSocket>,
+    pub(crate) handover_socket: Option<HandoverSocket>,
     /// Moves connections to the new process.
-    pub(crate) departures: Option<MigrationSender>,
+    pub(crate) migration_sender: Option<MigrationSender>,
     /// The tasks of [`super::bans::start`].
     pub(crate) bans: Tasks,
     /// The instance, and the backend for another admin server, if its address changes.
-    pub(crate) source: Arc<InstanceSource>,
-    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) backend: Arc<InstanceBackend>,
+    pub(crate) requests: mpsc::Receiver<ReloadRequest>,
     pub(crate) certificates: CertificateWatch,
-    pub(crate) counts: Counts,
+    pub(crate) counts: ReloadCounts,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Counts(Arc<[AtomicU64; 2]>);
+pub(crate) struct ReloadCounts(Arc<[AtomicU64; 2]>);
 
-impl Counts {
+impl ReloadCounts {
     pub(crate) fn register(metrics: &Metrics) -> Self {
         let counts = Self::default();
         metrics.collector(Box::new(counts.clone()));
@@ -67,7 +67,7 @@ impl Counts {
     }
 }
 
-impl metrics::Collector for Counts {
+impl metrics::Collector for ReloadCounts {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         let [taken, refused] = &*self.0;
         Families::new(encoder).counter(
@@ -80,9 +80,9 @@ impl metrics::Collector for Counts {
 }
 
 impl Reloader {
-    /// Runs until a new process has taken over. `obeys`: SIGHUP is for this instance.
-    pub(crate) async fn run(&mut self, obeys: bool) {
-        let mut hangup = obeys.then(|| signal(SignalKind::hangup())).and_then(|hangup| {
+    /// Runs until a new process has taken over. `handles_signals`: SIGHUP is for this instance.
+    pub(crate) async fn run(&mut self, handles_signals: bool) {
+        let mut hangup = handles_signals.then(|| signal(SignalKind::hangup())).and_then(|hangup| {
             let failed =
                 |error| tracing::error!(%error, "cannot listen for SIGHUP: it will not reload");
             hangup.map_err(failed).ok()
@@ -90,19 +90,19 @@ impl Reloader {
         let mut accepts = true;
         loop {
             let request = tokio::select! {
-                () = next(&mut hangup) => None,
+                () = next_hangup(&mut hangup) => None,
                 // The accept loops keep the sockets open until their queues are empty.
                 () = self.listeners.stopped(), if accepts => {
-                    self.listeners.give_up();
-                    (self.door, accepts) = (None, false);
+                    self.listeners.close_permanently();
+                    (self.handover_socket, accepts) = (None, false);
                     continue;
                 }
-                renewals = self.certificates.changed(&self.listeners.shown, &self.source.pools) => {
-                    certificates::take(renewals);
+                renewals = self.certificates.changed(&self.listeners.active, &self.backend.pools) => {
+                    certificates::apply(renewals);
                     continue;
                 }
                 Some(request) = self.requests.recv() => Some(request),
-                stream = knock(self.door.as_ref()) => {
+                stream = accept_new_process(self.handover_socket.as_ref()) => {
                     if self.hand_over(stream).await {
                         return;
                     }
@@ -113,41 +113,45 @@ impl Reloader {
             notify::reloading();
             let view = self.reload(order).await;
             notify::ready();
-            if let Some(Request { answer, .. }) = request {
+            if let Some(ReloadRequest { reply, .. }) = request {
                 // The requester may have disconnected.
-                answer.send(view).ok();
+                reply.send(view).ok();
             }
         }
     }
 
     async fn reload(&mut self, order: ReloadOrder) -> ReloadView {
-        let running = Arc::clone(&self.taken.borrow());
-        if !self.source.is_ready() {
+        let running = Arc::clone(&self.active_config.borrow());
+        if !self.backend.is_ready() {
             return refused(vec!["the instance is on its way out".to_owned()]);
         }
         let Some(path) = self.path.clone() else {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
-        let (shown, workers) = (self.listeners.shown.load_full(), self.listeners.seats.len());
-        let prepared = transaction::prepare(path, Arc::clone(&running), shown, workers).await;
-        let cut = prepared.as_ref().map(|prepared| self.cut_by(prepared)).unwrap_or_default();
-        let with_cut = |mut view: ReloadView| {
-            view.warnings.extend(cut);
+        let (active, workers) =
+            (self.listeners.active.load_full(), self.listeners.worker_slots.len());
+        let prepared = transaction::prepare(path, Arc::clone(&running), active, workers).await;
+        let warnings = prepared
+            .as_ref()
+            .map(|prepared| self.removed_pool_warnings(prepared))
+            .unwrap_or_default();
+        let with_warnings = |mut view: ReloadView| {
+            view.warnings.extend(warnings);
             view
         };
         let prepared = match prepared {
             Ok(prepared) if order == ReloadOrder::Check => {
-                return with_cut(view_of(&prepared, false));
+                return with_warnings(view_of(&prepared, false));
             }
             Ok(prepared) => prepared,
             Err(refusal) if order == ReloadOrder::Check => return refused(refusal),
             Err(refusal) => return self.refuse(refusal),
         };
-        let view = with_cut(view_of(&prepared, true));
+        let view = with_warnings(view_of(&prepared, true));
         if let Err(error) = self.commit(prepared) {
             return self.refuse(error);
         }
-        self.source.file_differs.reloaded();
+        self.backend.file_differs.reloaded();
         let [taken, _] = &*self.counts.0;
         taken.fetch_add(1, Relaxed);
         let changes: Vec<_> = view.changes.iter().map(|change| change.key.as_str()).collect();
@@ -155,15 +159,16 @@ impl Reloader {
         view
     }
 
-    /// Warnings of pools that go with their connections.
-    fn cut_by(&self, prepared: &Prepared) -> Vec<String> {
+    /// Warnings about removed pools whose connections will be closed.
+    fn removed_pool_warnings(&self, prepared: &PreparedReload) -> Vec<String> {
         let stays = |pool: &str| {
-            let mut pools = prepared.taken.config.pools.iter();
+            let mut pools = prepared.active_config.config.pools.iter();
             pools.any(|settings| settings.pool.name == pool)
         };
-        let pools = self.source.pools.load();
-        let gone = pools.current.iter().map(|wired| &wired.pool).filter(|pool| !stays(pool.name()));
-        let cut = gone.filter_map(|pool| {
+        let pools = self.backend.pools.load();
+        let gone =
+            pools.current.iter().map(|running| &running.pool).filter(|pool| !stays(pool.name()));
+        let warnings = gone.filter_map(|pool| {
             let own = pool.report().iter().map(|report| u64::from(report.traffic.own)).sum::<u64>();
             (own > 0).then(|| {
                 format!(
@@ -172,10 +177,10 @@ impl Reloader {
                 )
             })
         });
-        cut.collect()
+        warnings.collect()
     }
 
-    fn refuse(&self, mistakes: Mistakes) -> ReloadView {
+    fn refuse(&self, mistakes: ReloadMistakes) -> ReloadView {
         let [_, count] = &*self.counts.0;
         count.fetch_add(1, Relaxed);
         let view = refused(mistakes);
@@ -190,17 +195,17 @@ impl Reloader {
         &self,
         settings: &admin::Settings,
         socket: &TcpListener,
-    ) -> io::Result<admin::Handle> {
-        let api: Arc<dyn admin::AdminBackend> = Arc::clone(&self.source) as _;
+    ) -> io::Result<admin::AdminHandle> {
+        let api: Arc<dyn admin::AdminBackend> = Arc::clone(&self.backend) as _;
         admin::start(settings.clone(), api, socket.try_clone()?).map_err(io::Error::other)
     }
 
     /// Applies the configuration. Steps that can fail come first, so nothing has changed after an error.
-    fn commit(&mut self, prepared: Prepared) -> Result<(), Mistakes> {
-        let Prepared { taken, listeners, admin_socket, warnings, .. } = prepared;
-        let running = Arc::clone(&self.taken.borrow());
-        let (old, new) = (&running.config, &taken.config);
-        let cluster = self.source.tier.cluster().cloned();
+    fn commit(&mut self, prepared: PreparedReload) -> Result<(), ReloadMistakes> {
+        let PreparedReload { active_config, listeners, admin_socket, warnings, .. } = prepared;
+        let running = Arc::clone(&self.active_config.borrow());
+        let (old, new) = (&running.config, &active_config.config);
+        let cluster = self.backend.tier.cluster().cloned();
         let api = admin_socket.map(|socket| Ok((self.start_api(&new.admin, &socket)?, socket)));
         let api = api.transpose().map_err(|error: io::Error| mistake(&error))?;
         if let (Some(cluster), Some(settings)) = (&cluster, &new.cluster) {
@@ -214,67 +219,67 @@ impl Reloader {
         } else {
             self.admin.configure(new.admin.clone());
         }
-        let looks_anew = old.dns != new.dns;
-        if looks_anew {
+        let dns_changed = old.dns != new.dns;
+        if dns_changed {
             let resolver = crate::discovery::Resolver::new(&new.dns);
-            self.wiring.resolver.store(Arc::new(resolver));
+            self.pool_deps.resolver.store(Arc::new(resolver));
         }
         self.limits.change(new);
-        self.change_pools(new, looks_anew);
+        self.change_pools(new, dns_changed);
         // Operators may have set another level in the meantime.
         log::change(&new.log);
-        self.listeners.commit(listeners, new, &self.source.pools);
-        self.listeners.outlive();
-        self.certificates.begin_anew();
-        let accepting = self.listeners.shown.load_full();
-        let accepting = accepting.iter().map(|shown| shown.addr);
-        self.wiring.own.set(accepting.chain([new.admin.bind]));
-        self.taken.send_replace(taken);
+        self.listeners.commit(listeners, new, &self.backend.pools);
+        self.listeners.store_in_systemd();
+        self.certificates.reset();
+        let accepting = self.listeners.active.load_full();
+        let accepting = accepting.iter().map(|active| active.addr);
+        self.pool_deps.own.set(accepting.chain([new.admin.bind]));
+        self.active_config.send_replace(active_config);
         if let Some(cluster) = cluster {
             // Changes of the pools are sent with the next push.
-            let telling = async move { cluster.tell_change().await };
-            self.wiring.tasks.spawn(telling);
+            let notification = async move { cluster.notify_change().await };
+            self.pool_deps.tasks.spawn(notification);
         }
-        super::warn_of(&warnings);
+        super::log_warnings(&warnings);
         Ok(())
     }
 
-    fn change_pools(&self, new: &Config, looks_anew: bool) {
-        let before = self.source.pools.now();
+    fn change_pools(&self, new: &Config, dns_changed: bool) {
+        let before = self.backend.pools.now();
         let change = |settings: &crate::config::PoolConfig| {
             let name = &settings.pool.name;
-            let known = before.counted().find(|wired| wired.pool.name() == name);
-            if let Some(wired) = known {
-                return self.wiring.change(wired, new, settings, looks_anew);
+            let known = before.counted().find(|running| running.pool.name() == name);
+            if let Some(running) = known {
+                return self.pool_deps.change(running, new, settings, dns_changed);
             }
-            let wired = self.wiring.start(new, settings);
-            tier::connect(&wired, &self.source.tier);
-            wired
+            let running = self.pool_deps.start(new, settings);
+            tier::connect(&running, &self.backend.tier);
+            running
         };
         let current: Vec<RunningPool> = new.pools.iter().map(change).collect();
-        let is_gone = |wired: &&RunningPool| {
+        let is_gone = |running: &&RunningPool| {
             let mut current = current.iter();
-            !current.any(|other| other.pool.name() == wired.pool.name())
+            !current.any(|other| other.pool.name() == running.pool.name())
         };
         let leaving: Vec<_> = before.counted().filter(is_gone).cloned().collect();
-        for wired in before.current.iter().filter(is_gone) {
-            let PoolDependencies { registries, in_force, tasks, .. } = &self.wiring;
-            let pools = self.source.pools.clone();
+        for running in before.current.iter().filter(is_gone) {
+            let PoolDependencies { registries, active_config, tasks, .. } = &self.pool_deps;
+            let pools = self.backend.pools.clone();
             tasks.spawn(retirement::run(
-                wired.clone(),
+                running.clone(),
                 pools,
                 registries.clone(),
-                in_force.clone(),
+                active_config.clone(),
             ));
         }
-        self.source.pools.store(Pools { current, leaving });
+        self.backend.pools.store(Pools { current, leaving });
     }
 }
 
-async fn knock(door: Option<&HandoverSocket>) -> UnixStream {
-    if let Some(door) = door {
+async fn accept_new_process(handover_socket: Option<&HandoverSocket>) -> UnixStream {
+    if let Some(handover_socket) = handover_socket {
         loop {
-            match door.knock().await {
+            match handover_socket.accept().await {
                 Ok(stream) => return stream,
                 Err(error) => {
                     tracing::warn!(%error, "instance.handover: cannot accept a new process");
@@ -286,7 +291,7 @@ async fn knock(door: Option<&HandoverSocket>) -> UnixStream {
     std::future::pending().await
 }
 
-async fn next(hangup: &mut Option<Signal>) {
+async fn next_hangup(hangup: &mut Option<Signal>) {
     if let Some(hangup) = hangup
         && hangup.recv().await.is_some()
     {
@@ -296,7 +301,7 @@ async fn next(hangup: &mut Option<Signal>) {
     std::future::pending::<()>().await;
 }
 
-fn view_of(prepared: &Prepared, taken: bool) -> ReloadView {
+fn view_of(prepared: &PreparedReload, taken: bool) -> ReloadView {
     ReloadView {
         taken,
         changes: prepared.changes.clone(),
@@ -305,6 +310,6 @@ fn view_of(prepared: &Prepared, taken: bool) -> ReloadView {
     }
 }
 
-pub(crate) fn refused(mistakes: Mistakes) -> ReloadView {
+pub(crate) fn refused(mistakes: ReloadMistakes) -> ReloadView {
     ReloadView { mistakes, ..ReloadView::default() }
 }

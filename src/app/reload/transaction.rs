@@ -5,10 +5,10 @@ use super::active_config::ActiveConfig;
 use crate::admin::ChangeView;
 use crate::app::listeners::{self, ActiveListener, ListenerError, PreparedListeners};
 use crate::app::start::bind_admin;
-use crate::app::upgrade::handover::Inherited;
+use crate::app::upgrade::handover::InheritedSockets;
 use crate::clock::system_clock;
 use crate::config;
-use crate::config::{Config, ConfigError, Loaded, PoolConfig, System};
+use crate::config::{Config, ConfigError, LoadedConfig, PoolConfig, System};
 use crate::error_chain::Chain;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A file that was modified within this time may be incomplete.
-const SETTLED: Duration = Duration::from_millis(250);
+const SETTLE_TIME: Duration = Duration::from_millis(250);
 
 /// Settings that need a restart: the identity of the instance, and its threads.
 const FIXED: [&str; 9] = [
@@ -34,8 +34,8 @@ const FIXED: [&str; 9] = [
     "cluster.advertise",
 ];
 
-pub(crate) struct Prepared {
-    pub(crate) taken: Arc<ActiveConfig>,
+pub(crate) struct PreparedReload {
+    pub(crate) active_config: Arc<ActiveConfig>,
     pub(crate) listeners: PreparedListeners,
     /// For a new address of the admin API.
     pub(crate) admin_socket: Option<TcpListener>,
@@ -44,22 +44,22 @@ pub(crate) struct Prepared {
 }
 
 /// Why a reload has changed nothing.
-pub(crate) type Mistakes = Vec<String>;
+pub(crate) type ReloadMistakes = Vec<String>;
 
-pub(crate) fn mistake(error: &(dyn std::error::Error + 'static)) -> Mistakes {
+pub(crate) fn mistake(error: &(dyn std::error::Error + 'static)) -> ReloadMistakes {
     vec![Chain(error).to_string()]
 }
 
-/// Reads the file and prepares its differences from `running`. `shown`: the accepting listeners.
+/// Reads the file and prepares its differences from `running`. `active`: the accepting listeners.
 pub(crate) async fn prepare(
     path: PathBuf,
     running: Arc<ActiveConfig>,
-    shown: Arc<Vec<ActiveListener>>,
+    active: Arc<Vec<ActiveListener>>,
     workers: usize,
-) -> Result<Prepared, Mistakes> {
+) -> Result<PreparedReload, ReloadMistakes> {
     let reading = async {
         wait_until_written(&path).await;
-        tokio::task::spawn_blocking(move || read(&path, &running, &shown, workers)).await
+        tokio::task::spawn_blocking(move || read(&path, &running, &active, workers)).await
     };
     match tokio::time::timeout(TIMEOUT, reading).await {
         Ok(Ok(prepared)) => prepared,
@@ -71,12 +71,13 @@ pub(crate) async fn prepare(
 fn read(
     path: &Path,
     running: &ActiveConfig,
-    shown: &[ActiveListener],
+    active: &[ActiveListener],
     workers: usize,
-) -> Result<Prepared, Mistakes> {
+) -> Result<PreparedReload, ReloadMistakes> {
     let loaded = config::load_with(path, &System);
-    let Loaded { config, warnings, digest, .. } = loaded
-        .map_err(|errors| errors.mistakes.iter().map(ToString::to_string).collect::<Mistakes>())?;
+    let LoadedConfig { config, warnings, digest, .. } = loaded.map_err(|errors| {
+        errors.mistakes.iter().map(ToString::to_string).collect::<ReloadMistakes>()
+    })?;
     let old = &running.config;
     let mut changes = config::differences(&old.redacted_json(), &config.redacted_json());
     let fixed = changes.iter().filter(|change| FIXED.contains(&change.key.as_str()));
@@ -85,17 +86,17 @@ fn read(
         return Err(mistakes);
     }
     changes.extend(changed_secrets(old, &config));
-    let listeners = listeners::prepare(shown, &config, workers, &mut Inherited::default());
+    let listeners = listeners::prepare(active, &config, workers, &mut InheritedSockets::default());
     let listeners =
-        listeners.map_err(|errors| errors.iter().flat_map(describe).collect::<Mistakes>())?;
+        listeners.map_err(|errors| errors.iter().flat_map(describe).collect::<ReloadMistakes>())?;
     let admin_socket = if config.admin.bind == old.admin.bind {
         None
     } else {
         let bound = bind_admin(&config.admin).map_err(|error| mistake(&error))?;
         Some(bound)
     };
-    Ok(Prepared {
-        taken: ActiveConfig::new(&config, Some(digest)),
+    Ok(PreparedReload {
+        active_config: ActiveConfig::new(&config, Some(digest)),
         listeners,
         admin_socket,
         changes,
@@ -105,12 +106,12 @@ fn read(
 
 /// Editors and copies write a file in several steps. The wait is limited: a file that keeps changing is read as it is.
 async fn wait_until_written(path: &Path) {
-    const LOOKS: u32 = 20;
-    for _ in 0..LOOKS {
+    const POLLS_MAX: u32 = 20;
+    for _ in 0..POLLS_MAX {
         let path = path.to_owned();
         let age = tokio::task::spawn_blocking(move || age(&path)).await;
         // Errors are reported when the file is read.
-        match age.ok().flatten().and_then(|age| SETTLED.checked_sub(age)) {
+        match age.ok().flatten().and_then(|age| SETTLE_TIME.checked_sub(age)) {
             Some(left) => tokio::time::sleep(left + Duration::from_millis(1)).await,
             None => return,
         }
@@ -122,7 +123,7 @@ fn age(path: &Path) -> Option<Duration> {
     system_clock()().checked_sub(modified.duration_since(UNIX_EPOCH).ok()?)
 }
 
-fn describe(error: &ListenerError) -> Mistakes {
+fn describe(error: &ListenerError) -> ReloadMistakes {
     match error {
         ListenerError::Certificate { source, .. } => {
             source.mistakes.iter().map(ToString::to_string).collect()

@@ -3,7 +3,7 @@
 //! removed when this instance stops using it. The sockets of the admin API and the cluster are not stored, because no clients wait for
 //! them.
 
-use crate::app::upgrade::handover::{AT_ONCE, Inherited, send_with_fds};
+use crate::app::upgrade::handover::{FDS_PER_MESSAGE, InheritedSockets, send_with_fds};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::sockopt::socket_acceptconn;
 use std::io;
@@ -19,16 +19,16 @@ const MANAGER_VARIABLE: &str = "NOTIFY_SOCKET";
 pub(crate) struct FdStore {
     is_ours: bool,
     /// Addresses of the sockets that this process has stored.
-    kept: Vec<SocketAddr>,
+    stored: Vec<SocketAddr>,
     /// The same for earlier processes.
     former: Vec<SocketAddr>,
 }
 
 impl FdStore {
-    /// Adds the sockets left by a crashed process to `inherited`. They can only be taken once. `obeys`: the process belongs to the
+    /// Adds the sockets left by a crashed process to `inherited`. They can only be taken once. `owns_process`: the process belongs to the
     /// instance.
-    pub(crate) fn open(obeys: bool, inherited: &mut Inherited) -> Self {
-        if !obeys || std::env::var_os(MANAGER_VARIABLE).is_none() {
+    pub(crate) fn open(owns_process: bool, inherited: &mut InheritedSockets) -> Self {
+        if !owns_process || std::env::var_os(MANAGER_VARIABLE).is_none() {
             return Self::default();
         }
         match sd_listen_fds::get() {
@@ -42,7 +42,7 @@ impl FdStore {
             }
             Err(error) => tracing::warn!(%error, "cannot get the stored sockets from systemd"),
         }
-        Self { is_ours: true, kept: Vec::new(), former: inherited.listeners().collect() }
+        Self { is_ours: true, stored: Vec::new(), former: inherited.listeners().collect() }
     }
 
     /// Makes systemd store exactly these sockets.
@@ -53,23 +53,23 @@ impl FdStore {
         if !self.is_ours {
             return;
         }
-        let before = std::mem::take(&mut self.kept);
+        let before = std::mem::take(&mut self.stored);
         for (addr, sockets) in open {
-            self.kept.push(addr);
+            self.stored.push(addr);
             if !before.contains(&addr) {
                 // systemd already has the sockets of known addresses.
-                sockets.chunks(AT_ONCE).for_each(|part| give(addr, part));
+                sockets.chunks(FDS_PER_MESSAGE).for_each(|part| store(addr, part));
             }
         }
         for addr in before.into_iter().chain(self.former.drain(..)) {
-            if !self.kept.contains(&addr) {
-                tell(&format!("FDSTOREREMOVE=1\nFDNAME={}", name(addr)), &[]);
+            if !self.stored.contains(&addr) {
+                notify_systemd(&format!("FDSTOREREMOVE=1\nFDNAME={}", name(addr)), &[]);
             }
         }
     }
 }
 
-fn reclaim(socket: TcpListener, inherited: &mut Inherited) -> io::Result<()> {
+fn reclaim(socket: TcpListener, inherited: &mut InheritedSockets) -> io::Result<()> {
     fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
     if !socket_acceptconn(&socket)? {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -81,9 +81,9 @@ fn reclaim(socket: TcpListener, inherited: &mut Inherited) -> io::Result<()> {
     Ok(())
 }
 
-fn give(addr: SocketAddr, sockets: &[Arc<TcpListener>]) {
+fn store(addr: SocketAddr, sockets: &[Arc<TcpListener>]) {
     let fds: Vec<_> = sockets.iter().map(AsFd::as_fd).collect();
-    tell(&format!("FDSTORE=1\nFDNAME={}", name(addr)), &fds);
+    notify_systemd(&format!("FDSTORE=1\nFDNAME={}", name(addr)), &fds);
 }
 
 /// systemd does not allow colons in names.
@@ -91,14 +91,14 @@ fn name(addr: SocketAddr) -> String {
     addr.to_string().replace(':', "_")
 }
 
-fn tell(words: &str, fds: &[BorrowedFd<'_>]) {
+fn notify_systemd(message: &str, fds: &[BorrowedFd<'_>]) {
     let Some(path) = std::env::var_os(MANAGER_VARIABLE) else {
         return;
     };
     let send = || {
         let manager = UnixDatagram::unbound()?;
         manager.connect(path)?;
-        send_with_fds(&manager, words.as_bytes(), fds)
+        send_with_fds(&manager, message.as_bytes(), fds)
     };
     if let Err(error) = send() {
         tracing::warn!(%error, "cannot store the listening sockets in systemd: clients will be refused after a crash");

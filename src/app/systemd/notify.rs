@@ -7,26 +7,26 @@ use tokio::time::sleep;
 
 /// Listeners accept, or a reload has ended.
 pub(crate) fn ready() {
-    tell(&[NotifyState::Ready]);
+    send(&[NotifyState::Ready]);
 }
 
 /// A reload has begun. `systemctl reload` waits until [`ready`] is called, whatever the result.
 pub(crate) fn reloading() {
     // `Type=notify-reload` needs the time, to distinguish this reload from an earlier one.
     match NotifyState::monotonic_usec_now() {
-        Ok(now) => tell(&[NotifyState::Reloading, now]),
+        Ok(now) => send(&[NotifyState::Reloading, now]),
         Err(error) => tracing::warn!(%error, "cannot notify the service manager of a reload"),
     }
 }
 
 /// This process has taken over from another one: the manager should watch it from now on.
 pub(crate) fn main_process() {
-    tell(&[NotifyState::MainPid(std::process::id())]);
+    send(&[NotifyState::MainPid(std::process::id())]);
 }
 
 /// The drain has begun. The watchdog stays active until the process ends.
 pub(crate) fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    send(&[NotifyState::Stopping]);
 }
 
 /// Runs forever, and notifies the watchdog at half of its timeout, as `sd_watchdog_enabled(3)` advises. This runs on the control thread,
@@ -38,7 +38,7 @@ pub(crate) async fn feed_watchdog(is_watched: impl Fn() -> bool) {
     };
     loop {
         if is_watched() {
-            tell(&[NotifyState::Watchdog]);
+            send(&[NotifyState::Watchdog]);
         }
         sleep(pause(limit)).await;
     }
@@ -49,7 +49,7 @@ fn pause(limit: Duration) -> Duration {
     (limit / 2).max(Duration::from_millis(10))
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn send(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
@@ -60,7 +60,7 @@ mod tests {
     use crate::app::systemd::notify::*;
 
     #[test]
-    fn signs_of_life_come_twice_per_limit_and_never_in_a_tight_loop() {
+    fn the_watchdog_is_fed_twice_per_timeout_and_never_in_a_tight_loop() {
         assert_eq!(pause(Duration::from_secs(20)), Duration::from_secs(10));
         assert_eq!(pause(Duration::ZERO), Duration::from_millis(10));
     }

@@ -12,7 +12,7 @@
 //! Earlier releases send `r` for a reload, and reload after any byte. They close connections that send nothing.
 
 use crate::admin::ReloadOrder;
-use crate::app::reload::active_config::Request;
+use crate::app::reload::active_config::ReloadRequest;
 use crate::app::reload::refused;
 use crate::app::tasks::Tasks;
 use crate::app::upgrade::handover::HandoverSocket;
@@ -75,7 +75,7 @@ pub(crate) fn folder(variable: &str) -> Option<PathBuf> {
 }
 
 /// The path of the reload socket. `None`: systemd has not provided a folder.
-pub fn desk_path() -> Option<PathBuf> {
+pub fn reload_socket_path() -> Option<PathBuf> {
     Some(folder(FOLDER_VARIABLE)?.join("reload.sock"))
 }
 
@@ -93,27 +93,27 @@ pub(crate) struct ReloadSocket {
 
 impl ReloadSocket {
     /// Opens the socket, in place of the old process's. `None`: there is no folder, or an error, which is logged.
-    pub(crate) fn open(reloads: &mpsc::Sender<Request>, tasks: &Tasks) -> Option<Self> {
-        let path = desk_path()?;
-        let opened = HandoverSocket::open(&path).and_then(|door| Ok((door, inode(&path)?)));
+    pub(crate) fn open(reloads: &mpsc::Sender<ReloadRequest>, tasks: &Tasks) -> Option<Self> {
+        let path = reload_socket_path()?;
+        let opened = HandoverSocket::open(&path).and_then(|socket| Ok((socket, inode(&path)?)));
         let failed =
             |error| tracing::warn!(%error, path = %path.display(), "`systemctl reload` will fail");
-        let (door, inode) = opened.map_err(failed).ok()?;
+        let (socket, inode) = opened.map_err(failed).ok()?;
         let own = Program::own();
         let own = own.inspect_err(
             |error| tracing::warn!(%error, "an upgrade by `systemctl reload` will fail"),
         );
-        tasks.spawn(serve(door, reloads.clone(), own.ok()));
+        tasks.spawn(serve(socket, reloads.clone(), own.ok()));
         Some(Self { path, inode })
     }
 
     /// Whether a new process has opened its own socket. Then systemd watches that process, and not this one.
-    pub(crate) fn is_followed(&self) -> bool {
+    pub(crate) fn is_replaced(&self) -> bool {
         inode(&self.path).is_ok_and(|inode| inode != self.inode)
     }
 
     /// Whether the process that opened the current socket is alive.
-    pub(crate) fn is_staffed(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         std::os::unix::net::UnixStream::connect(&self.path).is_ok()
     }
 }
@@ -122,10 +122,10 @@ fn inode(path: &Path) -> io::Result<u64> {
     Ok(std::fs::metadata(path)?.ino())
 }
 
-async fn serve(door: HandoverSocket, reloads: mpsc::Sender<Request>, own: Option<Program>) {
+async fn serve(socket: HandoverSocket, reloads: mpsc::Sender<ReloadRequest>, own: Option<Program>) {
     loop {
-        let served = match door.knock().await {
-            Ok(stream) => answer(stream, &reloads, own.as_ref()).await,
+        let served = match socket.accept().await {
+            Ok(stream) => handle_client(stream, &reloads, own.as_ref()).await,
             Err(error) => {
                 sleep(Duration::from_secs(1)).await;
                 Err(error)
@@ -137,28 +137,28 @@ async fn serve(door: HandoverSocket, reloads: mpsc::Sender<Request>, own: Option
     }
 }
 
-async fn answer(
+async fn handle_client(
     stream: std::os::unix::net::UnixStream,
-    reloads: &mpsc::Sender<Request>,
+    reloads: &mpsc::Sender<ReloadRequest>,
     own: Option<&Program>,
 ) -> io::Result<()> {
     let mut stream = UnixStream::from_std(stream)?;
     let pid = format!("{}\n", std::process::id());
     stream.write_all(pid.as_bytes()).await?;
-    let mut asked = [0];
-    if timeout(TIMEOUT, stream.read(&mut asked)).await?? == 0 {
+    let mut request = [0];
+    if timeout(TIMEOUT, stream.read(&mut request)).await?? == 0 {
         return stream.write_all(&serde_json::to_vec(&own)?).await;
     }
     // Commands of earlier releases cannot see the program of a process in a sandbox, and assume that it is their own.
-    if asked != [RELOAD] && dumpable_behavior()? == DumpableBehavior::NotDumpable {
+    if request != [RELOAD] && dumpable_behavior()? == DumpableBehavior::NotDumpable {
         let refusal = "`tidegate reload --service` is of another release than the process that runs, and cannot see into its sandbox: \
              `systemctl restart` starts the program that is installed";
         return stream.write_all(&serde_json::to_vec(&refused(vec![refusal.to_owned()]))?).await;
     }
-    let (answer, heard) = oneshot::channel();
+    let (reply, result) = oneshot::channel();
     let order = ReloadOrder::Take;
-    let asked = reloads.send(Request { order, answer }).await;
-    asked.map_err(io::Error::other)?;
-    let view = heard.await.map_err(io::Error::other)?;
+    let sent = reloads.send(ReloadRequest { order, reply }).await;
+    sent.map_err(io::Error::other)?;
+    let view = result.await.map_err(io::Error::other)?;
     stream.write_all(&serde_json::to_vec(&view)?).await
 }

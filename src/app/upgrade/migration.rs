@@ -1,12 +1,15 @@
 //! Moves connections from the old process to the new one, some at a time. Each connection belongs to one process at any time: it stops in
 //! the old one between two reads, and continues in the new one after its confirmation, or else in the old one.
 
-use super::handover::{NewProcess, Next, OldProcess};
-use crate::app::api::InstanceSource;
+use super::handover::{NewProcess, OldProcess, OldProcessEvent};
+use crate::app::api::InstanceBackend;
 use crate::app::listeners::Adopter;
 use crate::app::pool_set::PoolSet;
 use crate::app::systemd::notify;
-use crate::relay::{ConnectionState, MigratedConnection, MigrationSink, Origin, Registry, Sockets};
+use crate::relay::{
+    ConnectionOrigin, ConnectionRegistry, ConnectionState, MigratedConnection, MigrationSink,
+    Sockets,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -14,61 +17,61 @@ use tokio::time::{Instant, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// A worker releases a connection in its next turn, or cannot release it now.
-const TURN: Duration = Duration::from_millis(20);
+const WORKER_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Time between two looks for held wills. Clients take at least a second to come back.
-const WILLS_EVERY: Duration = Duration::from_millis(100);
+/// The polling interval for held wills. Clients take at least a second to come back.
+const WILLS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pause before the remaining connections are tried again. It doubles each time, up to the maximum.
-const AGAIN: Duration = Duration::from_secs(1);
-const AGAIN_MAX: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct MigrationSender {
     /// `None`: the new process takes no more connections.
-    successor: Option<NewProcess>,
-    registries: Vec<Arc<Registry>>,
+    new_process: Option<NewProcess>,
+    registries: Vec<Arc<ConnectionRegistry>>,
     /// For connections that were refused.
     adopter: Adopter,
-    /// Where to look for held wills; `None`: they stay.
+    /// The pools whose held wills are moved; `None`: they stay.
     wills: Option<PoolSet>,
-    porter: MigrationSink,
+    sink: MigrationSink,
     /// Connections that have left their worker. If this queue is full, further ones stay with their worker and are tried again.
-    arriving: mpsc::Receiver<MigratedConnection>,
+    queue: mpsc::Receiver<MigratedConnection>,
     /// Connections moved since the last log line.
-    gone: usize,
+    moved: usize,
 }
 
 impl MigrationSender {
     pub(crate) fn new(
-        successor: NewProcess,
-        registries: Vec<Arc<Registry>>,
+        new_process: NewProcess,
+        registries: Vec<Arc<ConnectionRegistry>>,
         adopter: Adopter,
         wills: Option<PoolSet>,
     ) -> Self {
-        let (to, arriving) = mpsc::channel(NewProcess::CONNECTIONS);
-        let porter = MigrationSink { to, passes_positions: successor.reads_positions() };
-        let wills = wills.filter(|_| successor.takes_wills);
-        let successor = Some(successor);
-        Self { successor, registries, adopter, wills, porter, arriving, gone: 0 }
+        let (to, queue) = mpsc::channel(NewProcess::CONNECTIONS);
+        let sink = MigrationSink { to, supports_positions: new_process.reads_positions() };
+        let wills = wills.filter(|_| new_process.takes_wills);
+        let new_process = Some(new_process);
+        Self { new_process, registries, adopter, wills, sink, queue, moved: 0 }
     }
 
     /// Runs forever: connections that wait for a broker or for a slow peer move as soon as they can.
-    pub(crate) async fn go_on(&mut self) {
-        let mut pause = AGAIN;
-        let mut again_at = Instant::now() + pause;
-        let mut look = interval(WILLS_EVERY);
-        while self.successor.is_some() {
+    pub(crate) async fn run(&mut self) {
+        let mut pause = RETRY_INTERVAL;
+        let mut retry_at = Instant::now() + pause;
+        let mut poll = interval(WILLS_POLL_INTERVAL);
+        while self.new_process.is_some() {
             let mut migrated = Vec::new();
             tokio::select! {
-                _ = self.arriving.recv_many(&mut migrated, NewProcess::CONNECTIONS) => {
-                    self.give(migrated).await;
+                _ = self.queue.recv_many(&mut migrated, NewProcess::CONNECTIONS) => {
+                    self.send_connections(migrated).await;
                 }
-                _ = look.tick(), if self.wills.is_some() => self.give_wills().await,
-                () = sleep_until(again_at) => {
-                    self.all().await;
-                    pause = AGAIN_MAX.min(pause * 2);
-                    again_at = Instant::now() + pause;
+                _ = poll.tick(), if self.wills.is_some() => self.send_wills().await,
+                () = sleep_until(retry_at) => {
+                    self.move_all().await;
+                    pause = RETRY_INTERVAL_MAX.min(pause * 2);
+                    retry_at = Instant::now() + pause;
                 }
             }
         }
@@ -76,80 +79,82 @@ impl MigrationSender {
     }
 
     /// Moves all connections that can move now, and marks the others to move later.
-    pub(crate) async fn all(&mut self) {
+    pub(crate) async fn move_all(&mut self) {
         for registry in self.registries.clone() {
             let mut from = Some(0);
-            while let Some(place) = from
-                && self.successor.is_some()
+            while let Some(position) = from
+                && self.new_process.is_some()
             {
-                let is_meant = |origin: &Origin| self.adopter.has(&origin.listener);
+                let is_selected = |origin: &ConnectionOrigin| self.adopter.has(&origin.listener);
                 let count = NewProcess::CONNECTIONS;
-                let (asked, next) = registry.pass_some(place, count, &self.porter, is_meant);
+                let (requested, next) =
+                    registry.migrate_some(position, count, &self.sink, is_selected);
                 from = next;
-                let mut connections = Vec::with_capacity(asked);
-                while connections.len() < asked
-                    && let Ok(Some(migrated)) = timeout(TURN, self.arriving.recv()).await
+                let mut connections = Vec::with_capacity(requested);
+                while connections.len() < requested
+                    && let Ok(Some(migrated)) = timeout(WORKER_TIMEOUT, self.queue.recv()).await
                 {
                     connections.push(migrated);
                 }
-                self.give(connections).await;
+                self.send_connections(connections).await;
             }
         }
-        if self.gone > 0 {
-            let connections = std::mem::take(&mut self.gone);
+        if self.moved > 0 {
+            let connections = std::mem::take(&mut self.moved);
             tracing::info!(connections, "connections moved to the new process");
         }
     }
 
-    async fn give(&mut self, migrated: Vec<MigratedConnection>) {
+    async fn send_connections(&mut self, migrated: Vec<MigratedConnection>) {
         let count = migrated.len();
-        let Some(successor) = self.successor.take_if(|_| count > 0) else {
+        let Some(new_process) = self.new_process.take_if(|_| count > 0) else {
             return;
         };
-        let giving = tokio::task::spawn_blocking(move || successor.give(migrated));
+        let sending = tokio::task::spawn_blocking(move || new_process.send_connections(migrated));
         // The task cannot panic.
-        let Ok((successor, back)) = giving.await else {
+        let Ok((new_process, refused)) = sending.await else {
             return;
         };
-        self.gone += count - back.len();
-        for migrated in back {
+        self.moved += count - refused.len();
+        for migrated in refused {
             self.adopter.adopt(migrated);
         }
-        self.go_on_with(successor).await;
+        self.continue_with(new_process).await;
     }
 
-    async fn go_on_with(&mut self, successor: Option<NewProcess>) {
-        self.successor = successor;
-        if self.successor.is_none() {
+    async fn continue_with(&mut self, new_process: Option<NewProcess>) {
+        self.new_process = new_process;
+        if self.new_process.is_none() {
             // From now on, connections stay with their workers. Those in the queue go back.
-            self.arriving.close();
-            while let Some(migrated) = self.arriving.recv().await {
+            self.queue.close();
+            while let Some(migrated) = self.queue.recv().await {
                 self.adopter.adopt(migrated);
             }
         }
     }
 
-    async fn give_wills(&mut self) {
+    async fn send_wills(&mut self) {
         let Some(pools) = &self.wills else {
             return;
         };
-        let pools: Vec<_> = pools.load().counted().map(|wired| Arc::clone(&wired.pool)).collect();
+        let pools: Vec<_> =
+            pools.load().counted().map(|running| Arc::clone(&running.pool)).collect();
         for pool in pools {
-            let Some(successor) = self.successor.take() else {
+            let Some(new_process) = self.new_process.take() else {
                 return;
             };
             let wills = pool.wills().take_some(NewProcess::WILLS);
             if wills.is_empty() {
-                self.successor = Some(successor);
+                self.new_process = Some(new_process);
                 continue;
             }
             let name = pool.name().to_owned();
-            let giving = tokio::task::spawn_blocking(move || {
-                let (successor, is_taken) = successor.give_wills(&name, &wills);
-                (successor, is_taken, wills)
+            let sending = tokio::task::spawn_blocking(move || {
+                let (new_process, is_taken) = new_process.send_wills(&name, &wills);
+                (new_process, is_taken, wills)
             });
             // The task cannot panic.
-            let Ok((successor, is_taken, wills)) = giving.await else {
+            let Ok((new_process, is_taken, wills)) = sending.await else {
                 return;
             };
             for (key, will) in wills {
@@ -159,7 +164,7 @@ impl MigrationSender {
                     pool.wills().hold(key, will);
                 }
             }
-            self.go_on_with(successor).await;
+            self.continue_with(new_process).await;
         }
     }
 }
@@ -167,63 +172,63 @@ impl MigrationSender {
 /// The new process's side, on a thread that ends with the old process.
 pub(crate) struct MigrationReceiver {
     pub(crate) adopter: Adopter,
-    pub(crate) source: Arc<InstanceSource>,
+    pub(crate) backend: Arc<InstanceBackend>,
     /// Ends this process.
     pub(crate) stop: CancellationToken,
 }
 
 impl MigrationReceiver {
-    pub(crate) fn take_all(self, predecessor: OldProcess) {
+    pub(crate) fn spawn(self, old_process: OldProcess) {
         let thread = std::thread::Builder::new().name("tidegate-heir".into());
-        if let Err(error) = thread.spawn(move || self.take(predecessor)) {
+        if let Err(error) = thread.spawn(move || self.run(old_process)) {
             tracing::warn!(%error, "the old process keeps its connections");
         }
     }
 
-    fn take(self, mut predecessor: OldProcess) {
+    fn run(self, mut old_process: OldProcess) {
         // Until the old process knows that this one is alive, it may time out and serve again.
-        let mut is_settled = false;
+        let mut is_final = false;
         loop {
-            let arrivals = match predecessor.next() {
-                Next::Connections(arrivals) => arrivals,
-                Next::Wills(wills) => {
-                    if predecessor.confirm(Vec::new()) {
+            let connections = match old_process.next() {
+                OldProcessEvent::Connections(connections) => connections,
+                OldProcessEvent::Wills(wills) => {
+                    if old_process.confirm(Vec::new()) {
                         for (will, socket) in wills {
-                            will.hold(socket, &self.source.pools);
+                            will.hold(socket, &self.backend.pools);
                         }
                     }
                     continue;
                 }
-                Next::Keeps if !is_settled => return self.give_way(),
-                Next::Keeps | Next::Ends => break,
+                OldProcessEvent::Keeps if !is_final => return self.abort(),
+                OldProcessEvent::Keeps | OldProcessEvent::Ends => break,
             };
             let (mut taken, mut refused) = (Vec::new(), Vec::new());
-            let is_ready = self.source.is_ready();
-            for (place, (state, sockets)) in arrivals.into_iter().enumerate() {
-                let arrived = arrive(state, sockets, &self.adopter, &self.source.pools);
-                match arrived.filter(|_| is_ready) {
+            let is_ready = self.backend.is_ready();
+            for (index, (state, sockets)) in connections.into_iter().enumerate() {
+                let restored = restore(state, sockets, &self.adopter, &self.backend.pools);
+                match restored.filter(|_| is_ready) {
                     Some(migrated) => taken.push(migrated),
-                    None => refused.push(place),
+                    None => refused.push(index),
                 }
             }
-            if predecessor.confirm(refused) {
+            if old_process.confirm(refused) {
                 for migrated in taken {
                     self.adopter.adopt(migrated);
                 }
-            } else if !is_settled {
-                return self.give_way();
+            } else if !is_final {
+                return self.abort();
             }
-            if !is_settled {
-                is_settled = true;
+            if !is_final {
+                is_final = true;
                 notify::main_process();
             }
         }
-        if !is_settled {
+        if !is_final {
             notify::main_process();
         }
     }
 
-    fn give_way(&self) {
+    fn abort(&self) {
         tracing::error!(
             "the old process serves again, because this one took too long to take over"
         );
@@ -232,7 +237,7 @@ impl MigrationReceiver {
 }
 
 /// Counts the connection on its broker. `None`: its listener, pool or broker does not exist here.
-fn arrive(
+fn restore(
     state: ConnectionState,
     sockets: Sockets,
     adopter: &Adopter,
@@ -241,8 +246,8 @@ fn arrive(
     if !adopter.has(&state.listener) {
         return None;
     }
-    let (endpoint, why, scene) = state.choice()?;
+    let (endpoint, why, context) = state.choice()?;
     let pools = pools.load();
-    let slot = pools.get(&state.pool)?.pool.adopt(endpoint, why, scene)?;
+    let slot = pools.get(&state.pool)?.pool.adopt(endpoint, why, context)?;
     Some(MigratedConnection::arrived(state, sockets, slot))
 }

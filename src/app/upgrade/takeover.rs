@@ -1,16 +1,17 @@
 //! The steps of a takeover, in the new and in the old process. The messages are in [`super::handover`].
 
 use super::handover::{
-    HandoverSocket, InheritedState, LINE_BYTES_MAX, Leaving, NewProcess, Of, OldProcess,
+    HandoverSocket, InheritedState, LINE_BYTES_MAX, NewProcess, OldProcess, OutgoingSockets,
+    SocketRole,
 };
 use super::migration::{MigrationReceiver, MigrationSender};
 use crate::admin;
 use crate::app::bans;
-use crate::app::history::History;
+use crate::app::history::MetricHistory;
 use crate::app::lifecycle::Lifecycle;
 use crate::app::log::journal;
 use crate::app::pool_set::PoolSet;
-use crate::app::reload::active_config::Request;
+use crate::app::reload::active_config::ReloadRequest;
 use crate::app::reload::{Reloader, refused};
 use crate::app::start::StartError;
 use crate::app::systemd::service;
@@ -18,7 +19,7 @@ use crate::app::tasks::Tasks;
 use crate::app::tier::{self, Tier};
 use crate::cluster::{Cluster, Seed};
 use crate::config::Config;
-use crate::metrics::Registry as Metrics;
+use crate::metrics::MetricsRegistry as Metrics;
 use crate::relay::POSITION_LAYOUT;
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -26,67 +27,67 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::snapshot::EndpointState;
-use tidegate_tier::members::view::FOLLOWED;
+use tidegate_tier::members::view::OLD_PROCESS_INFIX;
 use tidegate_tier::orders::Order;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
 /// How long a new process waits for its first probes before it takes over.
-const PROBES: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Events passed on for `tidegate events`.
-const EVENTS: usize = 500;
+const EVENTS_MAX: usize = 500;
 
-const API_AGAIN: Duration = Duration::from_secs(1);
+const API_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes the old process stop accepting when this one is ready, and applies its state. Returns operators' orders for the caller to apply.
 pub(crate) async fn take_over(
-    predecessor: Option<OldProcess>,
+    old_process: Option<OldProcess>,
     pools: &PoolSet,
-    (metrics, history): (&Metrics, &History),
+    (metrics, history): (&Metrics, &MetricHistory),
 ) -> Result<(Option<OldProcess>, Vec<Order>), StartError> {
-    let Some(predecessor) = predecessor else {
+    let Some(old_process) = old_process else {
         return Ok((None, Vec::new()));
     };
     let serve = async {
-        for wired in &pools.now().current {
+        for running in &pools.now().current {
             // An error means that the pool has ended.
-            drop(wired.outage.clone().wait_for(Option::is_none).await);
+            drop(running.outage.clone().wait_for(Option::is_none).await);
         }
     };
     // A pool may have no working broker. The old process knows whether it has one.
-    drop(tokio::time::timeout(PROBES, serve).await);
+    drop(tokio::time::timeout(PROBE_TIMEOUT, serve).await);
     let without = pools_without_a_broker(pools);
-    let taking = tokio::task::spawn_blocking(move || predecessor.take(without));
+    let taking = tokio::task::spawn_blocking(move || old_process.take_over(without));
     let taken = taking.await.map_err(|error| StartError::Thread(io::Error::other(error)))?;
-    let (predecessor, legacy) = taken?;
-    metrics.go_on(&legacy.counters);
-    journal::go_on(legacy.events);
-    history.go_on(&legacy.history);
-    for (pool, endpoint, rest, why) in legacy.ejected {
-        if let Some(wired) = pools.load().get(&pool) {
+    let (old_process, inherited_state) = taken?;
+    metrics.inherit(&inherited_state.counters);
+    journal::resume(inherited_state.events);
+    history.resume(&inherited_state.history);
+    for (pool, endpoint, rest, why) in inherited_state.ejected {
+        if let Some(running) = pools.load().get(&pool) {
             // If the queue is full, the pool has more important events.
             let ejected = PoolEvent::Ejected(endpoint, rest, why);
-            wired.pool.events().try_send(ejected).ok();
+            running.pool.events().try_send(ejected).ok();
         }
     }
-    Ok((Some(predecessor), legacy.orders))
+    Ok((Some(old_process), inherited_state.orders))
 }
 
 fn pools_without_a_broker(pools: &PoolSet) -> Vec<String> {
     let pools = pools.now();
-    let out = pools.current.iter().filter(|wired| wired.outage.borrow().is_some());
-    out.map(|wired| wired.pool.name().to_owned()).collect()
+    let out = pools.current.iter().filter(|running| running.outage.borrow().is_some());
+    out.map(|running| running.pool.name().to_owned()).collect()
 }
 
 /// Reports that this process serves, starts to take over the connections, and opens the socket for the next takeover.
-pub(crate) fn take_the_rest(
-    predecessor: Option<OldProcess>,
-    heir: MigrationReceiver,
+pub(crate) fn complete(
+    old_process: Option<OldProcess>,
+    migration_receiver: MigrationReceiver,
     config: &Config,
 ) -> Result<Option<HandoverSocket>, StartError> {
-    if let Some(predecessor) = predecessor {
-        heir.take_all(predecessor.let_go()?);
+    if let Some(old_process) = old_process {
+        migration_receiver.spawn(old_process.report_serving()?);
     }
     Ok(open(config))
 }
@@ -98,11 +99,11 @@ fn open(config: &Config) -> Option<HandoverSocket> {
 }
 
 /// Refuses reloads while a new process reads the file. Returns when no more requests can come.
-async fn refuse_reloads(requests: &mut mpsc::Receiver<Request>) {
-    while let Some(Request { answer, .. }) = requests.recv().await {
+async fn refuse_reloads(requests: &mut mpsc::Receiver<ReloadRequest>) {
+    while let Some(ReloadRequest { reply, .. }) = requests.recv().await {
         let mistake = "a successor is taking over, with the file as it was when it started; try again in a moment";
         // The requester may have disconnected.
-        answer.send(refused(vec![mistake.to_owned()])).ok();
+        reply.send(refused(vec![mistake.to_owned()])).ok();
     }
 }
 
@@ -119,17 +120,17 @@ impl Reloader {
     }
 
     async fn try_hand_over(&mut self, stream: UnixStream) -> io::Result<()> {
-        if !self.source.is_ready() {
+        if !self.backend.is_ready() {
             let refuse = || NewProcess::refuse(stream, "it is on its way out");
             return tokio::task::spawn_blocking(refuse).await.map_err(io::Error::other)?;
         }
-        let config = Arc::clone(&self.taken.borrow());
+        let config = Arc::clone(&self.active_config.borrow());
         let (config, name) = (&config.config, config.config.instance.name.clone());
-        let cluster = self.source.tier.cluster().cloned();
-        let leaving = match self.leaving(config) {
-            Ok(leaving) => leaving,
+        let cluster = self.backend.tier.cluster().cloned();
+        let outgoing = match self.outgoing_sockets(config) {
+            Ok(outgoing) => outgoing,
             Err(error) => {
-                // Without an answer the new process would take this one for dead.
+                // Without a reply, the new process would assume that this one has ended.
                 let refuse = || {
                     NewProcess::refuse(
                         stream,
@@ -140,25 +141,25 @@ impl Reloader {
                 return Err(error);
             }
         };
-        let pools = self.source.pools.clone();
+        let pools = self.backend.pools.clone();
         let has_brokers = move |name: &str| {
             let pools = pools.load();
-            let wired = pools.get(name);
-            wired.is_some_and(|wired| wired.outage.borrow().is_none())
+            let running = pools.get(name);
+            running.is_some_and(|running| running.outage.borrow().is_none())
         };
-        let meeting = move || NewProcess::meet(stream, &name, leaving, has_brokers);
-        let successor = tokio::select! {
-            met = tokio::task::spawn_blocking(meeting) => met.map_err(io::Error::other)??,
+        let handshake = move || NewProcess::handshake(stream, &name, outgoing, has_brokers);
+        let new_process = tokio::select! {
+            result = tokio::task::spawn_blocking(handshake) => result.map_err(io::Error::other)??,
             () = refuse_reloads(&mut self.requests) => return Err(io::ErrorKind::BrokenPipe.into()),
         };
         self.listeners.pause();
         self.admin.pause();
         let gossip = cluster.as_ref().and_then(|cluster| cluster.exchange_socket(None));
-        let legacy = self.legacy();
-        let serving = tokio::task::spawn_blocking(move || successor.go_ahead(legacy));
+        let inherited_state = self.inherited_state();
+        let serving = tokio::task::spawn_blocking(move || new_process.hand_over(inherited_state));
         let served = serving.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        let successor = match served {
-            Ok(successor) => successor,
+        let new_process = match served {
+            Ok(new_process) => new_process,
             Err(error) => {
                 if let Some(cluster) = &cluster {
                     cluster.exchange_socket(gossip);
@@ -168,55 +169,60 @@ impl Reloader {
                 return Err(error);
             }
         };
-        let registries = self.wiring.registries.clone();
+        let registries = self.pool_deps.registries.clone();
         let adopter = self.listeners.adopter();
-        // In a cluster, any member can ask this process, also while it is about to hold one.
-        let wills = cluster.is_none().then(|| self.source.pools.clone());
-        self.departures = Some(MigrationSender::new(successor, registries, adopter, wills));
+        // In a cluster the wills stay here: any member can request a release from this process, also of a will that it is about to hold.
+        let wills = cluster.is_none().then(|| self.backend.pools.clone());
+        self.migration_sender = Some(MigrationSender::new(new_process, registries, adopter, wills));
         tracing::info!("new process took over; draining the connections that cannot be moved");
         // If the new process dies, the next one can bind the addresses.
         self.listeners.close();
-        (self.door, self.admin_socket) = (None, None);
+        (self.handover_socket, self.admin_socket) = (None, None);
         Ok(())
     }
 
     /// Copies of the sockets that the new process gets.
-    fn leaving(&self, config: &Config) -> io::Result<Leaving> {
-        let mut leaving = Leaving::default();
-        self.listeners.hand(&mut leaving)?;
+    fn outgoing_sockets(&self, config: &Config) -> io::Result<OutgoingSockets> {
+        let mut outgoing = OutgoingSockets::default();
+        self.listeners.copy_sockets_to(&mut outgoing)?;
         if let Some(socket) = &self.admin_socket {
-            leaving.add(Of::Admin, config.admin.bind, socket)?;
+            outgoing.add(SocketRole::Admin, config.admin.bind, socket)?;
         }
-        let gossip = self.source.tier.cluster().and_then(Cluster::socket);
+        let gossip = self.backend.tier.cluster().and_then(Cluster::socket);
         if let (Some(socket), Some(settings)) = (gossip, &config.cluster) {
-            leaving.add(Of::Gossip, settings.bind, &socket)?;
+            outgoing.add(SocketRole::Gossip, settings.bind, &socket)?;
         }
-        Ok(leaving)
+        Ok(outgoing)
     }
 
-    fn legacy(&self) -> InheritedState {
+    fn inherited_state(&self) -> InheritedState {
         let now = Instant::now().into_std();
         let mut ejected = Vec::new();
-        for wired in &self.source.pools.load().current {
-            for view in &wired.pool.snapshot().borrow().endpoints {
+        for running in &self.backend.pools.load().current {
+            for view in &running.pool.snapshot().borrow().endpoints {
                 if let (EndpointState::Ejected, Some(until)) = (view.state, view.until) {
                     let rest = until.saturating_duration_since(now);
-                    ejected.push((wired.pool.name().to_owned(), view.id(), rest, view.why.clone()));
+                    ejected.push((
+                        running.pool.name().to_owned(),
+                        view.id(),
+                        rest,
+                        view.why.clone(),
+                    ));
                 }
             }
         }
         let mut state = InheritedState {
-            orders: Vec::clone(&self.source.tier.orders.now().all),
+            orders: Vec::clone(&self.backend.tier.orders.now().all),
             ejected,
-            counters: self.source.metrics.encode(),
-            events: journal::after(0, EVENTS),
+            counters: self.backend.metrics.encode(),
+            events: journal::after(0, EVENTS_MAX),
             history: String::new(),
             position_layout: POSITION_LAYOUT,
             passes_wills: true,
         };
-        // The history may take what the rest leaves of a message.
+        // The history gets the bytes that are left in the message.
         let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());
-        state.history = self.source.history.pass_on(LINE_BYTES_MAX.saturating_sub(rest));
+        state.history = self.backend.history.export(LINE_BYTES_MAX.saturating_sub(rest));
         state
     }
 
@@ -230,40 +236,44 @@ impl Reloader {
                 }
                 Err(error) => tracing::error!(%error, "cannot restart the admin API"),
             }
-            sleep(API_AGAIN).await;
+            sleep(API_RETRY_INTERVAL).await;
         }
     }
 
-    /// Serves the remaining connections, and drains them once `hurry` is ready. The cluster counts them under another name.
-    pub(crate) async fn see_out(&mut self, lifecycle: &Lifecycle, hurry: impl Future<Output = ()>) {
+    /// Serves the remaining connections, and drains them once `drain_signal` is ready. The cluster counts them under another name.
+    pub(crate) async fn serve_remaining(
+        &mut self,
+        lifecycle: &Lifecycle,
+        drain_signal: impl Future<Output = ()>,
+    ) {
         let tasks = Tasks::default();
-        let cluster = self.join_beside(&tasks).await;
-        let over = self.taken.borrow().config.instance.handover_drain;
-        let departures = self.departures.take();
-        let all_went = Notify::new();
-        let depart = async {
-            let Some(mut departures) = departures else {
+        let cluster = self.join_as_old_process(&tasks).await;
+        let over = self.active_config.borrow().config.instance.handover_drain;
+        let sender = self.migration_sender.take();
+        let all_moved = Notify::new();
+        let migrate = async {
+            let Some(mut sender) = sender else {
                 return std::future::pending().await;
             };
-            departures.all().await;
-            all_went.notify_one();
-            departures.go_on().await;
+            sender.move_all().await;
+            all_moved.notify_one();
+            sender.run().await;
         };
-        let see_out = async {
+        let close_remaining = async {
             // Only the connections that could not move are paced.
-            all_went.notified().await;
-            lifecycle.see_out(over).await;
+            all_moved.notified().await;
+            lifecycle.close_remaining(over).await;
         };
         let end = async {
             tokio::select! {
-                () = see_out => {}
-                () = hurry => lifecycle.finish().await,
+                () = close_remaining => {}
+                () = drain_signal => lifecycle.finish().await,
             }
         };
         // Connections on their way count as open, so this does not end before they have arrived.
         tokio::select! {
             () = end => {}
-            () = depart => {}
+            () = migrate => {}
         }
         if let Some(cluster) = cluster {
             cluster.leave().await;
@@ -272,24 +282,24 @@ impl Reloader {
     }
 
     /// Joins the cluster as a member that leaves, with the new process as a seed.
-    async fn join_beside(&self, tasks: &Tasks) -> Option<Cluster> {
-        let mut config = self.taken.borrow().config.clone();
+    async fn join_as_old_process(&self, tasks: &Tasks) -> Option<Cluster> {
+        let mut config = self.active_config.borrow().config.clone();
         let mut settings = config.cluster.clone()?;
-        let successor = self.source.tier.cluster()?.addr();
-        let seed = Seed::Host { host: successor.ip().to_string(), port: successor.port() };
+        let new_process = self.backend.tier.cluster()?.addr();
+        let seed = Seed::Host { host: new_process.ip().to_string(), port: new_process.port() };
         settings.seeds.insert(0, seed);
         settings.bind.set_port(0);
         settings.advertise = None;
         // Names have at most 64 characters, and there may be several old processes.
         let name: String = config.instance.name.chars().take(55).collect();
-        config.instance.name = format!("{name}{FOLLOWED}{:04x}", fastrand::u16(..));
-        let (wiring, pools) = (&self.wiring, &self.source.pools);
+        config.instance.name = format!("{name}{OLD_PROCESS_INFIX}{:04x}", fastrand::u16(..));
+        let (pool_deps, pools) = (&self.pool_deps, &self.backend.pools);
         let joined = tier::join(
             settings,
             &config,
-            (pools, self.listeners.offenders()),
-            &wiring.resolver,
-            (self.source.tier.orders.clone(), None),
+            (pools, self.listeners.abuse_tracker()),
+            &pool_deps.resolver,
+            (self.backend.tier.orders.clone(), None),
             tasks,
         );
         let cluster = match joined.await {
@@ -299,16 +309,16 @@ impl Reloader {
                 return None;
             }
         };
-        let api: Arc<dyn admin::AdminBackend> = Arc::clone(&self.source) as _;
-        tier::answer(Some(&cluster), (&api, pools), tasks).await;
+        let api: Arc<dyn admin::AdminBackend> = Arc::clone(&self.backend) as _;
+        tier::serve_queries(Some(&cluster), (&api, pools), tasks).await;
         // The cluster's bans now arrive here. They also apply to the remaining connections.
-        let tier = Tier::new(self.source.tier.orders.clone(), cluster.clone());
+        let tier = Tier::new(self.backend.tier.orders.clone(), cluster.clone());
         self.bans.end.cancel();
-        let _until_the_end = bans::start(&tier, &self.listeners, &self.source.clients, wiring);
+        let _until_the_end = bans::start(&tier, &self.listeners, &self.backend.clients, pool_deps);
         // This fails if the cluster's queue is full, and does no harm.
         cluster.announce_leaving().ok();
-        for wired in &pools.now().current {
-            tier::connect(wired, &tier);
+        for running in &pools.now().current {
+            tier::connect(running, &tier);
         }
         Some(cluster)
     }

@@ -30,7 +30,7 @@ impl WillState {
         Self {
             pool: pool.to_owned(),
             key,
-            choice: slot.map(|slot| (slot.endpoint(), slot.why(), slot.scene())),
+            choice: slot.map(|slot| (slot.endpoint(), slot.why(), slot.pick_context())),
             messages: will.messages.to_vec(),
             sent: will.sent,
             goodbye_at: will.goodbye_at,
@@ -43,7 +43,7 @@ impl WillState {
     /// Holds it in this process. If its pool does not exist here, its client cannot come back, so the connection just ends.
     pub(crate) fn hold(self, socket: OwnedFd, pools: &PoolSet) {
         let pools = pools.load();
-        let Some(pool) = pools.get(&self.pool).map(|wired| &wired.pool) else {
+        let Some(pool) = pools.get(&self.pool).map(|running| &running.pool) else {
             return;
         };
         let will = HeldWill {
@@ -54,8 +54,10 @@ impl WillState {
             pings: self.pings,
             keep_alive: self.keep_alive,
             until: Instant::now().into_std() + self.rest,
-            slot: self.choice.and_then(|(endpoint, why, scene)| pool.adopt(endpoint, why, scene)),
-            place: None,
+            slot: self
+                .choice
+                .and_then(|(endpoint, why, context)| pool.adopt(endpoint, why, context)),
+            permit: None,
         };
         pool.wills().hold(self.key, will);
     }

@@ -6,15 +6,15 @@
 //! the next check, this is logged once and shown in a metric. Part of a file may be valid, too, so no file is read while it is being
 //! written.
 
-use super::settled::Seen;
-use crate::app::listeners::{ActiveListener, ActiveListeners, tell};
+use super::settled::FileState;
+use crate::app::listeners::{ActiveListener, ActiveListeners, log_certificates};
 use crate::app::pool_set::PoolSet;
 use crate::app::pools::RunningPool;
 use crate::config::{Environment as _, System, files};
 use crate::error_chain::Chain;
 use crate::listener::AddressSet;
-use crate::listener::{AccessList, Which, read_list};
-use crate::tls::{Finding, Outbound, Renewal, ServerSettings, Store};
+use crate::listener::{AccessList, ListKind, read_list};
+use crate::tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -26,68 +26,68 @@ use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks take at most 1/500 of the time, as long as each file is checked every [`LOOK_MAX`]. Thousands of files take some 10 ms.
-const LOOKING_PART: u32 = 500;
-const LOOK_MAX: Duration = Duration::from_secs(10);
+/// Checks take at most 1/500 of the time, as long as each file is checked every [`POLL_INTERVAL_MAX`]. Thousands of files take some 10 ms.
+const CHECK_TIME_RATIO: u32 = 500;
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The polling interval after a change.
-const LOOK_AGAIN: Duration = Duration::from_millis(400);
+const POLL_INTERVAL_AFTER_CHANGE: Duration = Duration::from_millis(400);
 
 /// A file is read when it has not changed for this long.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// The same for an address list, and for one without a final line feed. Any part of a list is valid: "10.0.0.0/2" may go on.
+/// The same for an address list, and for one without a final line feed. Any part of a list is valid: "10.0.0.0/2" may be cut off.
 const QUIET_LIST: Duration = Duration::from_secs(2);
-const QUIET_HALF_LIST: Duration = Duration::from_secs(10);
+const QUIET_INCOMPLETE_LIST: Duration = Duration::from_secs(10);
 
 /// If reading takes longer, the file system hangs.
-const HANGS: Duration = Duration::from_secs(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Watches the files of all listeners and pools. Each has its own check, so one that hangs does not delay the others.
 pub(crate) struct CertificateWatch {
-    next_look: Instant,
-    looking: JoinSet<Look>,
-    busy: HashMap<task::Id, Busy>,
-    seen: BTreeMap<String, Seen>,
+    next_check: Instant,
+    checks: JoinSet<CheckResult>,
+    busy: HashMap<task::Id, RunningCheck>,
+    states: BTreeMap<String, FileState>,
 }
 
-struct Busy {
+struct RunningCheck {
     whose: String,
     since: Instant,
-    owner: Owner,
-    /// If it hangs, and operators were told: the mistakes that were known before.
+    owner: FileOwner,
+    /// Set when the check was reported as hanging: the number of mistakes before that.
     hangs: Option<usize>,
 }
 
-/// Who uses the files, and tells operators when changed ones cannot be used.
+/// The component that uses the files, and reports changed ones that cannot be used.
 #[derive(Clone)]
-enum Owner {
+enum FileOwner {
     Certificates(Arc<Store>),
-    List(Arc<AccessList>, Which),
+    List(Arc<AccessList>, ListKind),
     Pool,
 }
 
-impl Owner {
+impl FileOwner {
     /// Replaces the number of mistakes in changed files. Returns the former one.
-    fn miss(&self, mistakes: usize) -> usize {
+    fn set_mistakes(&self, mistakes: usize) -> usize {
         match self {
-            Self::Certificates(store) => store.miss(mistakes),
-            Self::List(gate, which) => gate.refuse(*which, mistakes > 0).into(),
+            Self::Certificates(store) => store.set_mistake_count(mistakes),
+            Self::List(access_list, which) => access_list.set_refused(*which, mistakes > 0).into(),
             Self::Pool => 0,
         }
     }
 }
 
-struct Look {
+struct CheckResult {
     whose: String,
     took: Duration,
-    seen: Seen,
-    read: Option<Read>,
+    state: FileState,
+    read: Option<FileUpdate>,
 }
 
 /// New contents to apply.
-enum Read {
-    Certificates(Arc<Store>, Renewal),
+enum FileUpdate {
+    Certificates(Arc<Store>, IdentityRenewal),
     /// `None`: the file cannot be used.
     List(Option<AddressSet>),
 }
@@ -95,99 +95,103 @@ enum Read {
 impl CertificateWatch {
     pub(crate) fn new() -> Self {
         Self {
-            next_look: Instant::now() + POLL_INTERVAL,
-            looking: JoinSet::new(),
+            next_check: Instant::now() + POLL_INTERVAL,
+            checks: JoinSet::new(),
             busy: HashMap::new(),
-            seen: BTreeMap::new(),
+            states: BTreeMap::new(),
         }
     }
 
-    /// Starts anew for changed listeners. The results of running checks are dropped. A list that has changed since it was read is still to be
-    /// read, because a reload keeps the known ones.
-    pub(crate) fn begin_anew(&mut self) {
-        let seen = std::mem::take(&mut self.seen);
-        *self = Self { seen, ..Self::new() };
+    /// Resets the watch for changed listeners. The results of running checks are dropped. A list that has changed since it was read is
+    /// still to be read, because a reload keeps the known ones.
+    pub(crate) fn reset(&mut self) {
+        let states = std::mem::take(&mut self.states);
+        *self = Self { states, ..Self::new() };
     }
 
     /// Returns renewed certificates, and applies changed address lists. Cancel-safe.
     pub(crate) async fn changed(
         &mut self,
-        shown: &ActiveListeners,
+        active: &ActiveListeners,
         pools: &PoolSet,
-    ) -> (Arc<Store>, Renewal) {
+    ) -> (Arc<Store>, IdentityRenewal) {
         loop {
             tokio::select! {
-                Some(looked) = self.looking.join_next_with_id() => {
-                    let id = looked.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
+                Some(result) = self.checks.join_next_with_id() => {
+                    let id = result.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
                     let busy = self.busy.remove(&id);
                     // The panic is in the log, and the next check may succeed.
-                    let Ok((_, Look { whose, took, seen, read })) = looked else {
+                    let Ok((_, CheckResult { whose, took, state, read })) = result else {
                         continue;
                     };
                     let now = Instant::now();
-                    if seen.is_fresh() {
-                        self.next_look = self.next_look.min(now + LOOK_AGAIN);
+                    if state.is_pending() {
+                        self.next_check = self.next_check.min(now + POLL_INTERVAL_AFTER_CHANGE);
                     } else {
-                        let pause = (LOOKING_PART * took).min(LOOK_MAX);
-                        self.next_look = self.next_look.max(now + pause);
+                        let pause = (CHECK_TIME_RATIO * took).min(POLL_INTERVAL_MAX);
+                        self.next_check = self.next_check.max(now + pause);
                     }
-                    self.seen.insert(whose.clone(), seen);
-                    let Some(Busy { owner, hangs, .. }) = busy else {
+                    self.states.insert(whose.clone(), state);
+                    let Some(RunningCheck { owner, hangs, .. }) = busy else {
                         continue;
                     };
                     match (read, &owner) {
-                        (Some(Read::Certificates(store, renewal)), _) => return (store, renewal),
-                        (Some(Read::List(Some(addresses))), Owner::List(gate, which)) => {
+                        (Some(FileUpdate::Certificates(store, renewal)), _) => return (store, renewal),
+                        (Some(FileUpdate::List(Some(addresses))), FileOwner::List(access_list, which)) => {
                             tracing::info!(whose, ranges = addresses.ranges(), "address list read");
-                            gate.take_one(*which, addresses);
+                            access_list.replace_list(*which, addresses);
                         }
-                        (Some(Read::List(_)), _) => {
-                            owner.miss(1);
+                        (Some(FileUpdate::List(_)), _) => {
+                            owner.set_mistakes(1);
                         }
                         (None, _) => {
                             if let Some(before) = hangs {
-                                owner.miss(before);
+                                owner.set_mistakes(before);
                             }
                         }
                     }
                 }
-                () = tokio::time::sleep_until(self.next_look) => {
-                    self.next_look = Instant::now() + POLL_INTERVAL;
-                    self.look(&shown.load(), &pools.load().current);
-                    self.complain_of_who_hangs();
+                () = tokio::time::sleep_until(self.next_check) => {
+                    self.next_check = Instant::now() + POLL_INTERVAL;
+                    self.start_checks(&active.load(), &pools.load().current);
+                    self.report_hanging_checks();
                 }
             }
         }
     }
 
     /// Starts a check for each listener and pool without a running one.
-    fn look(&mut self, shown: &[ActiveListener], pools: &[RunningPool]) {
-        for listener in shown {
+    fn start_checks(&mut self, active: &[ActiveListener], pools: &[RunningPool]) {
+        for listener in active {
             if let (Some(store), Some(settings)) = (&listener.store, &listener.settings.tls) {
                 let whose = format!("listener {}", store.name());
                 let (used, settings) = (Arc::clone(store), settings.clone());
-                let read = move |whose: &str, seen: Seen| of_listener(whose, seen, used, &settings);
-                self.begin(whose, Owner::Certificates(Arc::clone(store)), read);
+                let read = move |whose: &str, state: FileState| {
+                    check_listener(whose, state, used, &settings)
+                };
+                self.begin(whose, FileOwner::Certificates(Arc::clone(store)), read);
             }
         }
-        for listener in shown {
+        for listener in active {
             // Each list has its own check, so that an error in one does not block changes in the other.
             for (which, path) in listener.settings.lists.paths() {
                 let whose = format!("{} of listener {}", which.key(), listener.settings.name);
                 let path = path.clone();
-                let read = move |whose: &str, seen: Seen| of_list(whose, seen, &path);
-                self.begin(whose, Owner::List(Arc::clone(&listener.gate), which), read);
+                let read = move |whose: &str, state: FileState| check_list(whose, state, &path);
+                self.begin(whose, FileOwner::List(Arc::clone(&listener.access_list), which), read);
             }
         }
-        for wired in pools {
-            let settings = &wired.settings;
-            for (what, outbound) in [("", &settings.tls), ("load of ", &settings.load_tls)] {
+        for running in pools {
+            let settings = &running.settings;
+            for (prefix, outbound) in [("", &settings.tls), ("load of ", &settings.load_tls)] {
                 let Some(outbound) = outbound.clone() else {
                     continue;
                 };
-                let whose = format!("{what}pool {}", wired.pool.name());
-                let read = move |whose: &str, seen: Seen| (of_pool(whose, seen, &outbound), None);
-                self.begin(whose, Owner::Pool, read);
+                let whose = format!("{prefix}pool {}", running.pool.name());
+                let read = move |whose: &str, state: FileState| {
+                    (check_pool(whose, state, &outbound), None)
+                };
+                self.begin(whose, FileOwner::Pool, read);
             }
         }
     }
@@ -195,27 +199,27 @@ impl CertificateWatch {
     fn begin(
         &mut self,
         whose: String,
-        owner: Owner,
-        read: impl FnOnce(&str, Seen) -> (Seen, Option<Read>) + Send + 'static,
+        owner: FileOwner,
+        read: impl FnOnce(&str, FileState) -> (FileState, Option<FileUpdate>) + Send + 'static,
     ) {
         if self.busy.values().any(|busy| busy.whose == whose) {
             return;
         }
-        let seen = self.seen.get(&whose).cloned().unwrap_or_default();
-        let busy = Busy { whose: whose.clone(), since: Instant::now(), owner, hangs: None };
-        let looking = self.looking.spawn_blocking(move || {
+        let state = self.states.get(&whose).cloned().unwrap_or_default();
+        let busy = RunningCheck { whose: whose.clone(), since: Instant::now(), owner, hangs: None };
+        let handle = self.checks.spawn_blocking(move || {
             let begun = Instant::now();
-            let (seen, read) = read(&whose, seen);
+            let (state, read) = read(&whose, state);
             let took = begun.elapsed();
-            Look { whose, took, seen, read }
+            CheckResult { whose, took, state, read }
         });
-        self.busy.insert(looking.id(), busy);
+        self.busy.insert(handle.id(), busy);
     }
 
-    fn complain_of_who_hangs(&mut self) {
+    fn report_hanging_checks(&mut self) {
         for busy in self.busy.values_mut() {
-            if busy.hangs.is_none() && busy.since.elapsed() > HANGS {
-                busy.hangs = Some(busy.owner.miss(1));
+            if busy.hangs.is_none() && busy.since.elapsed() > HANG_TIMEOUT {
+                busy.hangs = Some(busy.owner.set_mistakes(1));
                 tracing::error!(
                     whose = busy.whose,
                     "cannot read changed files: the file system hangs; the previous contents stay in use"
@@ -225,44 +229,44 @@ impl CertificateWatch {
     }
 }
 
-fn of_listener(
+fn check_listener(
     whose: &str,
-    seen: Seen,
+    state: FileState,
     store: Arc<Store>,
     settings: &ServerSettings,
-) -> (Seen, Option<Read>) {
+) -> (FileState, Option<FileUpdate>) {
     let mut renewal = None;
     let quiet = || QUIET;
-    let seen = seen.again(whose, store.files(), quiet, |_| {
+    let state = state.check(whose, store.files(), quiet, |_| {
         let renewed = store.renew(settings, &files(&System), System.now());
-        let mistakes = told(&renewed.mistakes);
+        let mistakes = describe(&renewed.mistakes);
         renewal = Some(renewed);
         mistakes
     });
-    (seen, renewal.map(|renewal| Read::Certificates(store, renewal)))
+    (state, renewal.map(|renewal| FileUpdate::Certificates(store, renewal)))
 }
 
-fn of_pool(whose: &str, seen: Seen, outbound: &Outbound) -> Seen {
+fn check_pool(whose: &str, state: FileState, outbound: &OutboundTls) -> FileState {
     let quiet = || QUIET;
-    seen.again(whose, outbound.files(), quiet, |_| match outbound.renew(&files(&System)) {
+    state.check(whose, outbound.files(), quiet, |_| match outbound.renew(&files(&System)) {
         Ok(false) => Vec::new(),
         Ok(true) => {
             tracing::info!(whose, "certificates for brokers read");
             Vec::new()
         }
-        Err(mistakes) => told(&mistakes),
+        Err(mistakes) => describe(&mistakes),
     })
 }
 
-fn of_list(whose: &str, seen: Seen, path: &Path) -> (Seen, Option<Read>) {
+fn check_list(whose: &str, state: FileState, path: &Path) -> (FileState, Option<FileUpdate>) {
     let quiet = || {
-        if is_half(path) { QUIET_HALF_LIST } else { QUIET_LIST }
+        if is_incomplete(path) { QUIET_INCOMPLETE_LIST } else { QUIET_LIST }
     };
     let mut read = None;
-    let seen = seen.again(whose, vec![path.to_owned()], quiet, |is_written| {
+    let state = state.check(whose, vec![path.to_owned()], quiet, |is_being_written| {
         let content = |path: &Path| {
             let mut content = System.read_long(path)?;
-            if is_written {
+            if is_being_written {
                 let end = content.iter().rposition(|byte| *byte == b'\n');
                 content.truncate(end.map_or(0, |end| end + 1));
             }
@@ -270,20 +274,20 @@ fn of_list(whose: &str, seen: Seen, path: &Path) -> (Seen, Option<Read>) {
         };
         match read_list(path, content) {
             Ok(addresses) => {
-                read = Some(Read::List(Some(addresses)));
+                read = Some(FileUpdate::List(Some(addresses)));
                 Vec::new()
             }
             Err(error) => {
-                read = Some(Read::List(None));
+                read = Some(FileUpdate::List(None));
                 vec![Chain(&error).to_string()]
             }
         }
     });
-    (seen, read)
+    (state, read)
 }
 
 /// Whether the list may be incomplete, because it does not end with a line feed.
-fn is_half(path: &Path) -> bool {
+fn is_incomplete(path: &Path) -> bool {
     let is_file = std::fs::metadata(path).is_ok_and(|found| found.is_file());
     let last = || {
         let (mut file, mut last) = (File::open(path)?, [0]);
@@ -294,18 +298,18 @@ fn is_half(path: &Path) -> bool {
     is_file && last().ok() != Some(*b"\n")
 }
 
-fn told(mistakes: &[Finding]) -> Vec<String> {
-    mistakes.iter().map(Finding::to_string).collect()
+fn describe(mistakes: &[TlsFinding]) -> Vec<String> {
+    mistakes.iter().map(TlsFinding::to_string).collect()
 }
 
-pub(crate) fn take((store, renewal): (Arc<Store>, Renewal)) {
+pub(crate) fn apply((store, renewal): (Arc<Store>, IdentityRenewal)) {
     let prepared = renewal.prepared;
     if let Some(prepared) = prepared.filter(|prepared| store.differs(prepared)) {
         for warning in renewal.warnings {
             tracing::warn!(listener = store.name(), %warning, "certificate warning");
         }
         store.commit(prepared);
-        tell(&store.contents());
+        log_certificates(&store.contents());
     }
-    store.miss(renewal.mistakes.len());
+    store.set_mistake_count(renewal.mistakes.len());
 }

@@ -3,10 +3,10 @@
 
 use super::settled::stamp;
 use crate::admin::ReloadOrder;
-use crate::app::api::InstanceSource;
-use crate::app::reload::active_config::Request;
+use crate::app::api::InstanceBackend;
+use crate::app::reload::active_config::ReloadRequest;
 use crate::config::digest;
-use crate::metrics::{self, DescriptorEncoder, Families, Registry as Metrics};
+use crate::metrics::{self, DescriptorEncoder, Families, MetricsRegistry as Metrics};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,9 +18,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether the file differs from the active configuration. Clones share the value.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Differs(Arc<AtomicBool>);
+pub(crate) struct ConfigDrift(Arc<AtomicBool>);
 
-impl Differs {
+impl ConfigDrift {
     pub(crate) fn register(metrics: &Metrics) -> Self {
         let differs = Self::default();
         metrics.collector(Box::new(differs.clone()));
@@ -37,7 +37,7 @@ impl Differs {
     }
 }
 
-impl metrics::Collector for Differs {
+impl metrics::Collector for ConfigDrift {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         Families::new(encoder).gauge(
             "tidegate_config_file_differs",
@@ -47,41 +47,41 @@ impl metrics::Collector for Differs {
     }
 }
 
-/// Watches the file, for ever.
-pub(crate) async fn watch(path: PathBuf, source: Arc<InstanceSource>) {
-    let mut seen = None;
-    let mut known = source.in_force.borrow().digest;
+/// Watches the file. Never returns.
+pub(crate) async fn watch(path: PathBuf, backend: Arc<InstanceBackend>) {
+    let mut last_stamp = None;
+    let mut known = backend.active_config.borrow().digest;
     // The contents that were last reported or reloaded. Each version is handled once.
-    let mut told = known;
+    let mut handled = known;
     let mut is_read = false;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let stamp = aside(&path, stamp).await;
-        if seen != Some(stamp) {
-            seen = Some(stamp);
+        let stamp = on_blocking_thread(&path, stamp).await;
+        if last_stamp != Some(stamp) {
+            last_stamp = Some(stamp);
             is_read = false;
         } else if !is_read {
-            known = aside(&path, contents).await;
+            known = on_blocking_thread(&path, contents).await;
             is_read = true;
         }
         if !is_read {
             continue;
         }
-        let taken = Arc::clone(&source.in_force.borrow());
-        let differs = known != taken.digest;
-        source.file_differs.0.store(differs, Relaxed);
+        let active_config = Arc::clone(&backend.active_config.borrow());
+        let differs = known != active_config.digest;
+        backend.file_differs.0.store(differs, Relaxed);
         if !differs {
-            told = known;
-        } else if known.is_some() && known != told {
-            told = known;
-            let watches = taken.config.instance.watch_files;
-            tell(&path, source.reloads.as_ref().filter(|_| watches));
+            handled = known;
+        } else if known.is_some() && known != handled {
+            handled = known;
+            let watches = active_config.config.instance.watch_files;
+            handle_change(&path, backend.reloads.as_ref().filter(|_| watches));
         }
     }
 }
 
-/// `reloads`: reloads the file.
-fn tell(path: &Path, reloads: Option<&mpsc::Sender<Request>>) {
+/// Logs the change, and requests a reload if `reloads` is given.
+fn handle_change(path: &Path, reloads: Option<&mpsc::Sender<ReloadRequest>>) {
     let file = path.display();
     let Some(reloads) = reloads else {
         tracing::warn!(%file, "the configuration file has changed, but is not in force: run `tidegate reload`");
@@ -89,15 +89,18 @@ fn tell(path: &Path, reloads: Option<&mpsc::Sender<Request>>) {
     };
     tracing::info!(%file, "the configuration file has changed: reloading");
     // The result is in the log.
-    let (answer, _) = oneshot::channel();
+    let (reply, _) = oneshot::channel();
     // If the queue is full, other reloads are waiting, which read the same file.
-    reloads.try_send(Request { order: ReloadOrder::Take, answer }).ok();
+    reloads.try_send(ReloadRequest { order: ReloadOrder::Take, reply }).ok();
 }
 
 /// Runs on a thread that may hang.
-async fn aside<T: Send + 'static>(path: &Path, look: fn(&Path) -> Option<T>) -> Option<T> {
+async fn on_blocking_thread<T: Send + 'static>(
+    path: &Path,
+    read: fn(&Path) -> Option<T>,
+) -> Option<T> {
     let path = path.to_owned();
-    tokio::task::spawn_blocking(move || look(&path)).await.ok().flatten()
+    tokio::task::spawn_blocking(move || read(&path)).await.ok().flatten()
 }
 
 fn contents(path: &Path) -> Option<u64> {

@@ -15,16 +15,16 @@ const LONG_AGO: Duration = Duration::from_secs(60 * 60);
 
 /// The last state of the files of one listener or pool, and the errors in them.
 #[derive(Clone, Default, PartialEq)]
-pub(crate) struct Seen {
+pub(crate) struct FileState {
     stamps: Stamps,
-    fresh: Option<Fresh>,
+    pending: Option<PendingChange>,
     mistakes: Vec<String>,
-    is_told: bool,
+    is_logged: bool,
 }
 
 /// Changed files that may still be written.
 #[derive(Clone, PartialEq)]
-struct Fresh {
+struct PendingChange {
     stamps: Stamps,
     /// The time of the last change.
     since: Instant,
@@ -32,21 +32,21 @@ struct Fresh {
     begun: Instant,
 }
 
-type Stamps = BTreeMap<PathBuf, Option<Stamp>>;
+type Stamps = BTreeMap<PathBuf, Option<MetadataStamp>>;
 
 /// Metadata that shows a change without reading the file: device, inode, size, and the times of the last modification and status change.
 /// `chmod` and `chown` only change the latter. The times of a folder change with its entries.
-pub(super) type Stamp = ([u64; 3], [(i64, i64); 2]);
+pub(super) type MetadataStamp = ([u64; 3], [(i64, i64); 2]);
 
-impl Seen {
+impl FileState {
     /// The files have changed, and were not read yet.
-    pub(crate) const fn is_fresh(&self) -> bool {
-        self.fresh.is_some()
+    pub(crate) const fn is_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
     /// Reads the files if they have changed and then stayed the same for `quiet`, or if they had errors that were not logged yet. The
     /// argument of `read`: whether the files may still be written.
-    pub(crate) fn again(
+    pub(crate) fn check(
         mut self,
         whose: &str,
         files: Vec<PathBuf>,
@@ -54,51 +54,51 @@ impl Seen {
         read: impl FnOnce(bool) -> Vec<String>,
     ) -> Self {
         let stamps: Stamps = files.into_iter().map(|path| (path.clone(), stamp(&path))).collect();
-        let is_first = self.stamps.is_empty() && self.fresh.is_none();
-        if is_first && have_long_been(&stamps, system_clock()()) {
+        let is_first = self.stamps.is_empty() && self.pending.is_none();
+        if is_first && are_old(&stamps, system_clock()()) {
             self.stamps.clone_from(&stamps);
         }
-        let is_open = !self.mistakes.is_empty() && !self.is_told;
-        let mut is_written = false;
+        let has_unlogged_mistakes = !self.mistakes.is_empty() && !self.is_logged;
+        let mut is_being_written = false;
         if self.stamps != stamps {
             let now = Instant::now();
-            let fresh = self.fresh.take();
-            let begun = fresh.as_ref().map_or(now, |fresh| fresh.begun);
-            let since = fresh.filter(|fresh| fresh.stamps == stamps);
-            let since = since.map_or(now, |fresh| fresh.since);
-            is_written = now - since < quiet();
-            if is_written && now - begun < TIMEOUT {
-                let fresh = Fresh { stamps, since, begun };
-                self.fresh = Some(fresh);
+            let pending = self.pending.take();
+            let begun = pending.as_ref().map_or(now, |pending| pending.begun);
+            let since = pending.filter(|pending| pending.stamps == stamps);
+            let since = since.map_or(now, |pending| pending.since);
+            is_being_written = now - since < quiet();
+            if is_being_written && now - begun < TIMEOUT {
+                let pending = PendingChange { stamps, since, begun };
+                self.pending = Some(pending);
                 return self;
             }
-        } else if !is_open {
-            self.fresh = None;
+        } else if !has_unlogged_mistakes {
+            self.pending = None;
             return self;
         }
-        let mistakes = read(is_written);
+        let mistakes = read(is_being_written);
         let persists = !mistakes.is_empty() && mistakes == self.mistakes;
-        if persists && !self.is_told {
-            complain(whose, &mistakes);
+        if persists && !self.is_logged {
+            log_mistakes(whose, &mistakes);
         }
-        Self { stamps, fresh: None, mistakes, is_told: persists }
+        Self { stamps, pending: None, mistakes, is_logged: persists }
     }
 }
 
 /// `now`: since the Unix epoch.
-fn have_long_been(stamps: &Stamps, now: Duration) -> bool {
+fn are_old(stamps: &Stamps, now: Duration) -> bool {
     let long_ago = now.saturating_sub(LONG_AGO).as_secs().cast_signed();
     let mut stamps = stamps.values();
     stamps.all(|stamp| stamp.is_some_and(|(_, [_, (changed, _)])| changed < long_ago))
 }
 
-fn complain(whose: &str, mistakes: &[String]) {
+fn log_mistakes(whose: &str, mistakes: &[String]) {
     for mistake in mistakes {
         tracing::error!(whose, %mistake, "a changed file cannot be used; the previous contents stay in use");
     }
 }
 
-pub(super) fn stamp(path: &Path) -> Option<Stamp> {
+pub(super) fn stamp(path: &Path) -> Option<MetadataStamp> {
     let found = std::fs::metadata(path).ok()?;
     let written = (found.mtime(), found.mtime_nsec());
     let changed = (found.ctime(), found.ctime_nsec());
@@ -112,17 +112,17 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[tokio::test(start_paused = true)]
-    async fn files_are_read_when_nobody_writes_them_and_after_half_a_minute_all_the_same() {
+    async fn files_are_read_when_writes_stop_or_after_half_a_minute() {
         let path = std::env::temp_dir().join(format!("tidegate-fresh-{}", std::process::id()));
-        let (mut seen, mut reads) = (Seen::default(), Vec::new());
+        let (mut state, mut reads) = (FileState::default(), Vec::new());
         for second in 0..50_usize {
             // The file is written once, and continuously from the tenth second on.
             if second == 0 || second >= 10 {
                 std::fs::write(&path, "x".repeat(second)).unwrap();
             }
             let quiet = || Duration::from_secs(2);
-            seen = seen.again("nobody", vec![path.clone()], quiet, |is_written| {
-                reads.push((second, is_written));
+            state = state.check("nobody", vec![path.clone()], quiet, |is_being_written| {
+                reads.push((second, is_being_written));
                 Vec::new()
             });
             tokio::time::advance(Duration::from_secs(1)).await;
@@ -132,16 +132,16 @@ mod tests {
     }
 
     #[test]
-    fn files_are_not_read_again_at_the_first_look_when_they_are_old() {
+    fn old_files_are_not_read_again_at_the_first_check() {
         let file = |changed| ("a".into(), Some(([0; 3], [(0, 0), (changed, 0)])));
         let now = Duration::from_secs(10_000);
-        assert!(have_long_been(&[file(6000)].into(), now));
-        assert!(!have_long_been(&[file(9999)].into(), now));
-        assert!(!have_long_been(&[("a".into(), None)].into(), now));
+        assert!(are_old(&[file(6000)].into(), now));
+        assert!(!are_old(&[file(9999)].into(), now));
+        assert!(!are_old(&[("a".into(), None)].into(), now));
     }
 
     #[test]
-    fn a_file_that_was_given_to_somebody_else_is_another_one() {
+    fn a_change_of_permissions_counts_as_a_change() {
         let path = std::env::temp_dir().join(format!("tidegate-mode-{}", std::process::id()));
         std::fs::write(&path, "x").unwrap();
         let before = stamp(&path).unwrap();

@@ -1,29 +1,29 @@
-//! What the fields of the API, of events and of metrics contain, and so what of them may stay in a report. A field that is not listed here
+//! Classifies the fields of the API, of events and of metrics, to decide which values may stay in a report. A field that is not listed here
 //! has its text replaced. Numbers, `true` and `false` stay in JSON, where they cannot be names.
 
-use super::names::Kind;
-use super::text::{Cleaner, is_number, splits};
+use super::names::NameKind;
+use super::text::{Cleaner, is_number, is_separator};
 use crate::client_query::beginning;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
-/// Of an event. Only a peer's text in it could make it longer.
+/// Maximum length of an event. Only a peer's text in it could make it longer.
 const EVENT_BYTES: usize = 8192;
 
-/// What a text can be.
+/// What a string field contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Content {
+enum FieldContent {
     /// One of a fixed set: a state, a close reason.
     Word,
     /// Words of the program with names in between.
     Text,
-    /// A place in the program's source: of a panic.
+    /// A source location, as in a panic.
     Code,
     /// A whole number, as text because of its size, or a date.
     Number,
     /// The program's version or commit.
     Version,
-    Name(Kind),
+    Name(NameKind),
 }
 
 /// `parent`: the object or the list in which the field is; `events` for fields of events, `metrics` for labels.
@@ -31,15 +31,15 @@ enum Content {
     clippy::match_same_arms,
     reason = "the first match counts, and related fields are together"
 )]
-fn content(parent: &str, key: &str) -> Content {
-    use Content::{Code, Name, Number, Text, Version, Word};
+fn content(parent: &str, key: &str) -> FieldContent {
+    use FieldContent::{Code, Name, Number, Text, Version, Word};
     match (parent, key) {
-        ("status" | "metrics", "name") => Name(Kind::Member),
-        ("pools" | "pool", "name") => Name(Kind::Pool),
-        ("listeners", "name") => Name(Kind::Listener),
-        ("endpoints", "name") => Name(Kind::Host),
+        ("status" | "metrics", "name") => Name(NameKind::Member),
+        ("pools" | "pool", "name") => Name(NameKind::Pool),
+        ("listeners", "name") => Name(NameKind::Listener),
+        ("endpoints", "name") => Name(NameKind::Host),
         // What operators type.
-        ("drains" | "bans" | "orders", "reason") => Name(Kind::Reason),
+        ("drains" | "bans" | "orders", "reason") => Name(NameKind::Reason),
         ("events", "reason") => Text,
         (
             "events" | "orders",
@@ -54,7 +54,7 @@ fn content(parent: &str, key: &str) -> Content {
         ("events" | "orders", "module" | "location" | "thread" | "backtrace") => Code,
         (_, "generation" | "valid_until") => Number,
         (_, "version" | "release" | "commit") => Version,
-        (_, "config_fingerprint" | "listeners_fingerprint") => Name(Kind::Fingerprint),
+        (_, "config_fingerprint" | "listeners_fingerprint") => Name(NameKind::Fingerprint),
         (
             _,
             "phase" | "policy" | "state" | "protocol" | "kind" | "level" | "section"
@@ -68,22 +68,24 @@ fn content(parent: &str, key: &str) -> Content {
             | "mistakes" | "warnings",
         ) => Text,
         (_, "pool" | "pools" | "fallback" | "pools_without_endpoint" | "without_endpoint") => {
-            Name(Kind::Pool)
+            Name(NameKind::Pool)
         }
-        (_, "listener") => Name(Kind::Listener),
-        (_, "zone") => Name(Kind::Zone),
-        (_, "rule") => Name(Kind::Rule),
-        (_, "client_id" | "whom") => Name(Kind::Client),
-        (_, "user") => Name(Kind::User),
-        (_, "common_name") => Name(Kind::Certificate),
-        (_, "server_name") => Name(Kind::Host),
-        (_, "instance" | "instances" | "member" | "id" | "by" | "rival_on") => Name(Kind::Member),
-        (_, "file" | "path" | "folders" | "origin") => Name(Kind::Path),
-        _ => Name(Kind::Text),
+        (_, "listener") => Name(NameKind::Listener),
+        (_, "zone") => Name(NameKind::Zone),
+        (_, "rule") => Name(NameKind::Rule),
+        (_, "client_id" | "whom") => Name(NameKind::Client),
+        (_, "user") => Name(NameKind::User),
+        (_, "common_name") => Name(NameKind::Certificate),
+        (_, "server_name") => Name(NameKind::Host),
+        (_, "instance" | "instances" | "member" | "id" | "by" | "rival_on") => {
+            Name(NameKind::Member)
+        }
+        (_, "file" | "path" | "folders" | "origin") => Name(NameKind::Path),
+        _ => Name(NameKind::Text),
     }
 }
 
-/// Numbers in events. Other fields may have names of digits alone.
+/// Whether a field of an event is numeric. Other fields may contain names that consist of digits.
 fn is_count(key: &str) -> bool {
     match key {
         "attempts" | "auth" | "away" | "certificates" | "client_cas" | "clients" | "closed"
@@ -97,7 +99,7 @@ fn is_count(key: &str) -> bool {
 }
 
 impl Cleaner<'_> {
-    /// A whole answer of the API. `parent`: its name.
+    /// Cleans a whole response of the API. `parent`: its name.
     pub(super) fn json(&mut self, parent: &str, key: &str, value: &Value) -> Value {
         match value {
             Value::String(text) => self.field(parent, key, text).into(),
@@ -122,35 +124,35 @@ impl Cleaner<'_> {
 
     /// Names of fields are the program's own. Those of a map, such as counts by reason, are as well, unless another release differs.
     fn key(&mut self, name: &str) -> String {
-        if self.learns || self.words.has(name) || is_number(name) {
+        if self.is_first_pass || self.words.has(name) || is_number(name) {
             return name.to_owned();
         }
-        self.names.replace(Kind::Text, name)
+        self.names.replace(NameKind::Text, name)
     }
 
     fn busiest(&mut self, kind: &Value, name: &Value) -> Value {
         let kind = match kind.as_str() {
-            Some("user") => Kind::User,
-            _ => Kind::Client,
+            Some("user") => NameKind::User,
+            _ => NameKind::Client,
         };
         self.names.replace(kind, name.as_str().unwrap_or_default()).into()
     }
 
     fn field(&mut self, parent: &str, key: &str, text: &str) -> String {
         let (kind, stays) = match content(parent, key) {
-            Content::Text => return self.text(text),
-            Content::Code => return self.code(text),
-            Content::Name(kind) => (kind, false),
-            Content::Word => (Kind::Text, self.words.has(text) || is_number(text)),
-            Content::Number => {
-                (Kind::Text, text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-'))
+            FieldContent::Text => return self.text(text),
+            FieldContent::Code => return self.code(text),
+            FieldContent::Name(kind) => (kind, false),
+            FieldContent::Word => (NameKind::Text, self.words.has(text) || is_number(text)),
+            FieldContent::Number => {
+                (NameKind::Text, text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-'))
             }
-            Content::Version => (Kind::Text, is_version(text)),
+            FieldContent::Version => (NameKind::Text, is_version(text)),
         };
-        if stays || self.learns && kind == Kind::Text {
+        if stays || self.is_first_pass && kind == NameKind::Text {
             return text.to_owned();
         }
-        // Of several members that say the same.
+        // A list of the members that report the same problem.
         if matches!(key, "instance") && text.contains(", ") {
             let each = text.split(", ").map(|name| self.names.replace(kind, name));
             return each.collect::<Vec<_>>().join(", ");
@@ -158,7 +160,7 @@ impl Cleaner<'_> {
         self.names.replace(kind, text)
     }
 
-    /// Keeps places in the source of this program and of libraries: `src/pool/actor.rs:12:5`, `tidegate::pool::actor`.
+    /// Keeps source locations of this program and of libraries: `src/pool/actor.rs:12:5`, `tidegate::pool::actor`.
     fn code(&mut self, text: &str) -> String {
         const CRATES: [&str; 8] = [
             "tidegate",
@@ -177,8 +179,8 @@ impl Cleaner<'_> {
             (begins || is_file && token.contains(".rs")) && token.chars().all(name)
         };
         let mut out = String::new();
-        for token in text.split_inclusive(splits) {
-            let bare = token.trim_end_matches(splits);
+        for token in text.split_inclusive(is_separator) {
+            let bare = token.trim_end_matches(is_separator);
             if is_code(bare.trim()) {
                 out.push_str(bare.trim());
             } else {
@@ -235,7 +237,7 @@ impl Cleaner<'_> {
         let mut rest = labels.trim_end_matches('}');
         let mut separator = '{';
         while let Some((label, after)) = rest.split_once("=\"") {
-            let end = quoted(after)?;
+            let end = closing_quote(after)?;
             let text = self.field("metrics", label, &unescaped(&after[..end]));
             write!(out, "{separator}{}={text:?}", self.key(label)).ok();
             separator = ',';
@@ -262,10 +264,10 @@ fn is_version(text: &str) -> bool {
 
 /// The message and the fields of an event. What looks like a field inside of the message belongs to it if other words follow.
 fn split_event(text: &str) -> (&str, Vec<(&str, String)>) {
-    let spaces = text.match_indices(' ').map(|(place, _)| place);
-    for place in spaces {
-        if let Some(fields) = fields_of(&text[place..]) {
-            return (&text[..place], fields);
+    let spaces = text.match_indices(' ').map(|(offset, _)| offset);
+    for offset in spaces {
+        if let Some(fields) = fields_of(&text[offset..]) {
+            return (&text[..offset], fields);
         }
     }
     (text, Vec::new())
@@ -282,7 +284,7 @@ fn fields_of(mut rest: &str) -> Option<Vec<(&str, String)>> {
             return None;
         }
         if let Some(inner) = value.strip_prefix('"') {
-            let end = quoted(inner)?;
+            let end = closing_quote(inner)?;
             fields.push((name, unescaped(&inner[..end])));
             rest = &inner[end + 1..];
         } else {
@@ -294,8 +296,8 @@ fn fields_of(mut rest: &str) -> Option<Vec<(&str, String)>> {
     Some(fields)
 }
 
-/// The place of the quote that ends a text.
-fn quoted(text: &str) -> Option<usize> {
+/// The offset of the quote that ends a string.
+fn closing_quote(text: &str) -> Option<usize> {
     let mut is_escaped = false;
     text.find(|c| {
         let ends = c == '"' && !is_escaped;
@@ -304,7 +306,7 @@ fn quoted(text: &str) -> Option<usize> {
     })
 }
 
-/// Reverts the escapes of `Debug`, so that a name in an event is the same as in other answers.
+/// Reverts the escapes of `Debug`, so that a name in an event is the same as in other responses.
 fn unescaped(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -333,15 +335,15 @@ fn unescaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::names::Names;
-    use super::super::words::Words;
+    use super::super::names::Pseudonyms;
+    use super::super::words::Vocabulary;
     use super::*;
     use serde_json::json;
 
     #[test]
     fn an_event_keeps_its_message_and_loses_its_names() {
-        let (mut names, words) = (Names::default(), Words::new());
-        let mut cleaner = Cleaner { names: &mut names, words: &words, learns: false };
+        let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
+        let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
         for (text, clean) in [
             (
                 "banned network=203.0.113.0/24 lasts_s=600 reason=\"logins refused for Mallory\" more=0",
@@ -379,9 +381,9 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_answers_stay_if_they_cannot_be_names() {
-        let (mut names, words) = (Names::default(), Words::new());
-        let mut cleaner = Cleaner { names: &mut names, words: &words, learns: false };
+    fn fields_of_responses_stay_if_they_cannot_be_names() {
+        let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
+        let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
         let bans = json!({ "bans": [{ "cidr": "10.0.0.0/8", "automatic": false, "by": "lb-1", "age_s": 5, "reason": "banned" }] });
         assert_eq!(
             cleaner.json("", "bans", &bans),
@@ -398,8 +400,8 @@ mod tests {
 
     #[test]
     fn samples_keep_their_names_and_values() {
-        let (mut names, words) = (Names::default(), Words::new());
-        let mut cleaner = Cleaner { names: &mut names, words: &words, learns: false };
+        let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
+        let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
         for (line, clean) in [
             ("# HELP tidegate_clients x", None),
             ("tidegate_connections_open 5", Some("tidegate_connections_open 5")),

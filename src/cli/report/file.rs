@@ -6,13 +6,13 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Fails if the file exists, unless it may be replaced. Also called before the work, so that nobody waits for a refusal.
+/// Fails if the file exists, unless it may be replaced. Also called before the work, so that the command fails early.
 pub(super) fn may_write(path: &Path, replaces: bool) -> anyhow::Result<()> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error).with_context(|| format!("cannot write {}", path.display())),
         // A device or a pipe would be replaced by a file.
-        Ok(there) if !there.is_file() => {
+        Ok(metadata) if !metadata.is_file() => {
             bail!("{} is not a file; - writes to stdout", path.display())
         }
         Ok(_) if !replaces => bail!("{} exists; --force replaces it", path.display()),
@@ -22,8 +22,8 @@ pub(super) fn may_write(path: &Path, replaces: bool) -> anyhow::Result<()> {
 
 pub(super) fn write(path: &Path, content: &[u8], replaces: bool) -> anyhow::Result<()> {
     may_write(path, replaces)?;
-    let temporary = beside(path)?;
-    let written = fill(&temporary, content).and_then(|()| settle(&temporary, path, replaces));
+    let temporary = temporary_path(path)?;
+    let written = write_new(&temporary, content).and_then(|()| commit(&temporary, path, replaces));
     if written.is_err() {
         // If it is not there, nothing is left over.
         fs::remove_file(&temporary).ok();
@@ -32,7 +32,7 @@ pub(super) fn write(path: &Path, content: &[u8], replaces: bool) -> anyhow::Resu
 }
 
 /// In the same folder, because a file cannot be renamed to another disk.
-fn beside(path: &Path) -> anyhow::Result<PathBuf> {
+fn temporary_path(path: &Path) -> anyhow::Result<PathBuf> {
     let name = path.file_name().with_context(|| format!("{} is not a file", path.display()))?;
     let mut temporary = std::ffi::OsString::from(".");
     temporary.push(name);
@@ -40,14 +40,14 @@ fn beside(path: &Path) -> anyhow::Result<PathBuf> {
     Ok(path.with_file_name(temporary))
 }
 
-fn fill(path: &Path, content: &[u8]) -> io::Result<()> {
+fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(content)?;
     // Some file systems report a full disk only here.
     file.sync_all()
 }
 
-fn settle(temporary: &Path, path: &Path, replaces: bool) -> io::Result<()> {
+fn commit(temporary: &Path, path: &Path, replaces: bool) -> io::Result<()> {
     if replaces {
         return fs::rename(temporary, path);
     }

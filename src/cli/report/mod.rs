@@ -1,10 +1,10 @@
-//! `tidegate report`: one file for a bug report, without the names of anybody.
+//! `tidegate report`: one file for a bug report, with all names replaced.
 //!
-//! The file is JSON, because whoever receives it wants to search and count in it (`jq -r '.events[].text'`) as well as read it. So that it
-//! can be read, its parts are in the order in which one asks, and each event and each broker has a line.
+//! The file is JSON, because its recipient wants to search and count in it (`jq -r '.events[].text'`) as well as read it. For reading, its
+//! parts are in the order of a diagnosis, and each event and each broker has a line.
 //!
 //! What may stay is an allow list: numbers, and words of the program. Reading order: `names` (replaces), `words` (the allow list), `text`
-//! (texts for people), `fields` (which field has what), `settings` (the configuration), `parts` (what is asked), `file`.
+//! (texts for people), `fields` (which field has what), `settings` (the configuration), `parts` (the queries), `file`.
 
 mod fields;
 mod file;
@@ -15,17 +15,17 @@ mod text;
 mod words;
 
 use super::remote::AdminArgs;
-use super::{ConfigArgs, VERSION, complain, say};
+use super::{ConfigArgs, VERSION, eprint_line, print_line};
 use crate::admin::{bytes, clock};
 use crate::clock::wall_ms;
 use clap::Args;
-use names::Names;
-use parts::{Part, collect};
+use names::Pseudonyms;
+use parts::{ReportPart, collect};
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use text::Cleaner;
-use words::Words;
+use words::Vocabulary;
 
 /// Longer values are broken into lines.
 const WIDTH: usize = 160;
@@ -44,31 +44,31 @@ pub(super) struct ReportArgs {
     admin: AdminArgs,
 }
 
-pub(super) fn report(args: ReportArgs, before: &AdminArgs) -> anyhow::Result<()> {
+pub(super) fn report(args: ReportArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let is_printed = args.file == Path::new("-");
     if !is_printed {
         file::may_write(&args.file, args.force)?;
     }
-    let client = args.admin.or(before).client()?;
+    let client = args.admin.or(global).client()?;
     let parts = collect(&client, &args.config.path())?;
-    let (text, summary) = written(&parts);
-    complain(&summary);
+    let (text, summary) = render(&parts);
+    eprint_line(&summary);
     if is_printed {
-        return say(&text);
+        return print_line(&text);
     }
     file::write(&args.file, format!("{text}\n").as_bytes(), args.force)?;
-    complain(&format!("written to {}; read it before you publish it", args.file.display()));
+    eprint_line(&format!("written to {}; read it before you publish it", args.file.display()));
     Ok(())
 }
 
-/// The report, and what is said about it before it is written.
-fn written(parts: &[Part]) -> (String, String) {
-    let (mut names, words) = (Names::default(), Words::new());
+/// The report, and the summary that is printed before it is written.
+fn render(parts: &[ReportPart]) -> (String, String) {
+    let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
     // A text may come before the field that says what its name belongs to.
     for part in parts {
-        part.clean(&mut Cleaner { names: &mut names, words: &words, learns: true });
+        part.clean(&mut Cleaner { names: &mut names, words: &words, is_first_pass: true });
     }
-    let mut cleaner = Cleaner { names: &mut names, words: &words, learns: false };
+    let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
     let clean: Vec<_> = parts.iter().map(|part| (part.name, part.clean(&mut cleaner))).collect();
     let replaced: Map<_, _> = names.counts().map(|(kind, count)| (kind, count.into())).collect();
     let sizes: Map<_, _> =
@@ -82,14 +82,14 @@ fn written(parts: &[Part]) -> (String, String) {
     });
     let mut out = "{\n".to_owned();
     let all = [("about", about)].into_iter().chain(clean);
-    let written: Vec<_> = all
+    let rendered: Vec<_> = all
         .map(|(name, value)| {
             let mut part = format!("\"{name}\": ");
             lines(&value, 0, &mut part);
             part
         })
         .collect();
-    out.push_str(&written.join(",\n"));
+    out.push_str(&rendered.join(",\n"));
     out.push_str("\n}");
     let kinds: Vec<_> = names.counts().map(|(kind, count)| format!("{kind} {count}")).collect();
     let kinds = kinds.join(", ");

@@ -1,4 +1,4 @@
-//! Replaces names, the same one always by the same word: `client-1`, `pool-2`, `address-3-private`. So a client can still be followed
+//! Replaces each name by a stable pseudonym: `client-1`, `pool-2`, `address-3-private`. So a client can still be followed
 //! through the report.
 
 use crate::client_query::{NAME_BYTES, beginning};
@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// What a name belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum NameKind {
     Address,
     Certificate,
     Client,
@@ -26,60 +26,60 @@ pub(super) enum Kind {
     Zone,
 }
 
-impl Kind {
+impl NameKind {
     fn word(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 }
 
-/// All names so far.
+/// The pseudonyms assigned so far.
 #[derive(Debug, Default)]
-pub(super) struct Names {
+pub(super) struct Pseudonyms {
     replaced: HashMap<String, String>,
-    counts: BTreeMap<Kind, usize>,
+    counts: BTreeMap<NameKind, usize>,
     /// Names of several words, which have to be found in texts before these are taken apart.
     phrases: Vec<String>,
 }
 
-impl Names {
-    /// The word that stands for a name. Its kind is that of its first use.
-    pub(super) fn replace(&mut self, kind: Kind, name: &str) -> String {
+impl Pseudonyms {
+    /// The pseudonym of a name. Its kind is that of its first use.
+    pub(super) fn replace(&mut self, kind: NameKind, name: &str) -> String {
         if name.is_empty() {
             return String::new();
         }
         if let Some(address) = self.address(name) {
             return address;
         }
-        // Some answers cut long names.
+        // Some responses truncate long names.
         let name = beginning(name, NAME_BYTES);
         if let Some(word) = self.replaced.get(name) {
             return word.clone();
         }
-        if name.contains(super::text::splits) {
+        if name.contains(super::text::is_separator) {
             self.phrases.push(name.to_owned());
         }
         self.add(kind, name, "")
     }
 
-    /// The word for a name that has one.
+    /// The pseudonym of a name that already has one.
     pub(super) fn known(&self, name: &str) -> Option<&str> {
         self.replaced.get(beginning(name, NAME_BYTES)).map(String::as_str)
     }
 
-    /// The first known name of several words in a text: what is before it, its own word, and the rest.
+    /// The first known name of several words in a text: the text before it, its pseudonym, and the rest.
     pub(super) fn phrase<'t>(&self, text: &'t str) -> Option<(&'t str, &str, &'t str)> {
         let found = self.phrases.iter().filter_map(|phrase| {
-            let place = text.find(phrase.as_str())?;
-            Some((place, phrase))
+            let offset = text.find(phrase.as_str())?;
+            Some((offset, phrase))
         });
         // Of two that begin there, the longer one contains the other.
-        let (place, phrase) =
-            found.min_by_key(|(place, phrase)| (*place, usize::MAX - phrase.len()))?;
+        let (offset, phrase) =
+            found.min_by_key(|(offset, phrase)| (*offset, usize::MAX - phrase.len()))?;
         let word = self.replaced.get(phrase)?;
-        Some((&text[..place], word, &text[place + phrase.len()..]))
+        Some((&text[..offset], word, &text[offset + phrase.len()..]))
     }
 
-    /// An address keeps its port, the length of its prefix and its scope. `None`: it is none.
+    /// An address keeps its port, the length of its prefix and its scope. `None`: the text is not an address.
     pub(super) fn address(&mut self, text: &str) -> Option<String> {
         if let Ok(socket) = text.parse::<SocketAddr>() {
             let ip = self.ip(socket.ip());
@@ -102,11 +102,11 @@ impl Names {
         let text = ip.to_string();
         match self.replaced.get(&text) {
             Some(word) => word.clone(),
-            None => self.add(Kind::Address, &text, scope(ip)),
+            None => self.add(NameKind::Address, &text, scope(ip)),
         }
     }
 
-    fn add(&mut self, kind: Kind, name: &str, ending: &str) -> String {
+    fn add(&mut self, kind: NameKind, name: &str, ending: &str) -> String {
         let count = self.counts.entry(kind).or_default();
         *count += 1;
         let word = format!("{}-{count}{ending}", kind.word());
@@ -120,7 +120,7 @@ impl Names {
     }
 }
 
-/// What an address tells about a fault without naming anybody.
+/// The scope of an address, which helps a diagnosis and identifies no host.
 fn scope(ip: IpAddr) -> &'static str {
     match ip {
         IpAddr::V4(ip) if ip.is_loopback() => "-loopback",
@@ -139,28 +139,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_one_word_and_an_address_keeps_what_helps() {
-        let mut names = Names::default();
+    fn a_name_has_one_pseudonym_and_an_address_keeps_its_port_and_scope() {
+        let mut names = Pseudonyms::default();
         for (kind, name, word) in [
-            (Kind::Client, "meter-7", "client-1"),
-            (Kind::User, "meter-7", "client-1"),
-            (Kind::Client, "Meter-7", "client-2"),
-            (Kind::User, "plant", "user-1"),
-            (Kind::Address, "10.0.0.5:1883", "address-1-private:1883"),
-            (Kind::Client, "10.0.0.5", "address-1-private"),
-            (Kind::Address, "::ffff:10.0.0.5", "address-1-private"),
-            (Kind::Address, "10.0.0.0/8", "address-2-private/8"),
-            (Kind::Address, "[2001:db8::7]:80", "address-3-public-v6:80"),
-            (Kind::Address, "127.0.0.1", "address-4-loopback"),
-            (Kind::Address, "0.0.0.0:1883", "0.0.0.0:1883"),
-            (Kind::Address, "[::]:1883", "[::]:1883"),
-            (Kind::Text, "", ""),
+            (NameKind::Client, "meter-7", "client-1"),
+            (NameKind::User, "meter-7", "client-1"),
+            (NameKind::Client, "Meter-7", "client-2"),
+            (NameKind::User, "plant", "user-1"),
+            (NameKind::Address, "10.0.0.5:1883", "address-1-private:1883"),
+            (NameKind::Client, "10.0.0.5", "address-1-private"),
+            (NameKind::Address, "::ffff:10.0.0.5", "address-1-private"),
+            (NameKind::Address, "10.0.0.0/8", "address-2-private/8"),
+            (NameKind::Address, "[2001:db8::7]:80", "address-3-public-v6:80"),
+            (NameKind::Address, "127.0.0.1", "address-4-loopback"),
+            (NameKind::Address, "0.0.0.0:1883", "0.0.0.0:1883"),
+            (NameKind::Address, "[::]:1883", "[::]:1883"),
+            (NameKind::Text, "", ""),
         ] {
             assert_eq!(names.replace(kind, name), word, "{name}");
         }
-        // Another answer has cut it.
+        // Another response has truncated it.
         let long = "x".repeat(300);
-        assert_eq!(names.replace(Kind::Client, &long), names.replace(Kind::Client, &long[..256]));
+        assert_eq!(
+            names.replace(NameKind::Client, &long),
+            names.replace(NameKind::Client, &long[..256])
+        );
         assert_eq!(names.counts().next(), Some(("address".to_owned(), 4)));
     }
 }

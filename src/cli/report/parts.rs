@@ -1,15 +1,15 @@
-//! What is in a report: answers of the instance, its configuration, and the limits of this host.
+//! The content of a report: responses of the instance, its configuration, and the limits of this host.
 
 use super::text::Cleaner;
 use crate::admin::{Client, ClientError, clock};
-use crate::app::{Host, look_around};
+use crate::app::{Host, check_peers};
 use crate::config::{self, Config, System};
 use serde_json::{Value, json};
 use std::path::Path;
 
 /// How the names in a part are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum PartFormat {
     /// Fields of the API.
     Fields,
     /// Keys of the configuration file.
@@ -22,15 +22,15 @@ enum Form {
 
 /// One part of the report, still with all names.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct ReportPart {
     pub(super) name: &'static str,
-    form: Form,
+    form: PartFormat,
     value: Value,
 }
 
 /// In the order of the report: first what is wrong, last what is long. The path is that of the API, and the key that of the list in its
-/// answer.
-const ANSWERS: [(&str, &str, &str); 13] = [
+/// response.
+const QUERIES: [(&str, &str, &str); 13] = [
     ("status", "/api/v1/status", ""),
     ("readiness", "/readyz", ""),
     ("problems", "/api/v1/problems?tier", "problems"),
@@ -46,43 +46,49 @@ const ANSWERS: [(&str, &str, &str); 13] = [
     ("metrics", "", ""),
 ];
 
-/// Asks everything. Without an instance there is still the host and the file: that it does not start may be the fault.
-pub(super) fn collect(client: &Client, file: &Path) -> Result<Vec<Part>, ClientError> {
+/// Runs all queries. Without an instance it still reports the host and the file, because the bug may be that the instance does not start.
+pub(super) fn collect(client: &Client, file: &Path) -> Result<Vec<ReportPart>, ClientError> {
     let loaded = config::load_with(file, &System);
-    let mut parts = vec![Part { name: "host", form: Form::Own, value: this_host() }];
+    let mut parts = vec![ReportPart { name: "host", form: PartFormat::Own, value: this_host() }];
     parts.push(match &loaded {
-        Ok(loaded) => {
-            Part { name: "host_limits", form: Form::Fields, value: limits(&loaded.config) }
-        }
+        Ok(loaded) => ReportPart {
+            name: "host_limits",
+            form: PartFormat::Fields,
+            value: limits(&loaded.config),
+        },
         Err(mistakes) => {
             let mistakes: Vec<_> = mistakes.to_string().lines().map(str::to_owned).collect();
-            Part { name: "file", form: Form::Fields, value: json!({ "mistakes": mistakes }) }
+            ReportPart {
+                name: "file",
+                form: PartFormat::Fields,
+                value: json!({ "mistakes": mistakes }),
+            }
         }
     });
     let mut missing = Vec::new();
-    for (name, path, list) in ANSWERS {
-        let answer = if name == "metrics" {
+    for (name, path, list) in QUERIES {
+        let response = if name == "metrics" {
             client.metrics().map(|text| text.lines().collect::<Value>())
         } else {
             client.get(path)
         };
         let form = match name {
-            "config" => Form::Settings,
-            "events" => Form::Events,
-            "metrics" => Form::Metrics,
-            _ => Form::Fields,
+            "config" => PartFormat::Settings,
+            "events" => PartFormat::Events,
+            "metrics" => PartFormat::Metrics,
+            _ => PartFormat::Fields,
         };
-        match answer {
-            Ok(answer) => {
-                let value = if list.is_empty() { answer } else { answer[list].clone() };
-                parts.push(Part { name, form, value });
+        match response {
+            Ok(response) => {
+                let value = if list.is_empty() { response } else { response[list].clone() };
+                parts.push(ReportPart { name, form, value });
             }
             Err(ClientError::OtherRelease(_) | ClientError::Refused { status: 400 | 404, .. }) => {
                 missing.push(format!("{name}: the instance runs another release"));
             }
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 missing.push(format!("{name}: no answer: {:#}", anyhow::Error::from(error)));
-                // Each further question would take its whole deadline.
+                // Each further query would wait for its whole deadline.
                 if name == "status" {
                     break;
                 }
@@ -95,23 +101,23 @@ pub(super) fn collect(client: &Client, file: &Path) -> Result<Vec<Part>, ClientE
         let warnings = loaded.warnings.iter().map(ToString::to_string).collect::<Vec<_>>();
         if !warnings.is_empty() {
             let value = json!({ "warnings": warnings });
-            parts.push(Part { name: "file", form: Form::Fields, value });
+            parts.push(ReportPart { name: "file", form: PartFormat::Fields, value });
         }
         if !has_config {
             let value = loaded.config.redacted_json();
-            parts.push(Part { name: "config", form: Form::Settings, value });
+            parts.push(ReportPart { name: "config", form: PartFormat::Settings, value });
         }
     }
     if !missing.is_empty() {
         let value = json!({ "error": missing });
-        parts.push(Part { name: "missing", form: Form::Fields, value });
+        parts.push(ReportPart { name: "missing", form: PartFormat::Fields, value });
     }
     Ok(parts)
 }
 
 fn this_host() -> Value {
     let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
-    // The rest may name who has built it.
+    // The rest may identify the builder.
     let kernel: String = kernel.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
     json!({
         "what": "the host on which the report was made",
@@ -123,17 +129,17 @@ fn this_host() -> Value {
 
 /// What `tidegate check --host` finds.
 fn limits(config: &Config) -> Value {
-    let findings = Host::read().judge(config).into_iter().chain(look_around(config));
+    let findings = Host::read().evaluate(config).into_iter().chain(check_peers(config));
     json!({ "findings": findings.map(|finding| finding.to_string()).collect::<Vec<_>>() })
 }
 
-impl Part {
+impl ReportPart {
     pub(super) fn clean(&self, cleaner: &mut Cleaner<'_>) -> Value {
         match self.form {
-            Form::Own => self.value.clone(),
-            Form::Fields => cleaner.json("", self.name, &self.value),
-            Form::Settings => cleaner.settings("", &self.value),
-            Form::Events => {
+            PartFormat::Own => self.value.clone(),
+            PartFormat::Fields => cleaner.json("", self.name, &self.value),
+            PartFormat::Settings => cleaner.settings("", &self.value),
+            PartFormat::Events => {
                 let events = self.value.as_array().into_iter().flatten();
                 let event = |event: &Value| {
                     json!({
@@ -146,7 +152,7 @@ impl Part {
                 };
                 events.map(event).collect()
             }
-            Form::Metrics => {
+            PartFormat::Metrics => {
                 let lines = self.value.as_array().into_iter().flatten().filter_map(Value::as_str);
                 lines.filter_map(|line| cleaner.sample(line)).collect()
             }

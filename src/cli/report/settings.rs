@@ -1,45 +1,47 @@
 //! The configuration for a report. The declarations of the keys say which texts are durations, sizes or words; all others are replaced.
 
-use super::names::Kind;
+use super::names::NameKind;
 use super::text::Cleaner;
-use crate::config::Form;
+use crate::config::ValueForm;
 use crate::units::{parse_duration, parse_size};
 use serde_json::Value;
 
-/// What stands for a secret in the answer of an instance.
+/// The placeholder for a secret in the response of an instance.
 const REDACTED: &str = "[redacted]";
 
-/// What the texts below a key name. It applies to the keys of a map as well.
-fn kind(path: &str) -> Kind {
+/// The kind of the names below a key. It applies to the keys of a map as well.
+fn kind(path: &str) -> NameKind {
     let mut keys = path.rsplit('.').filter(|key| *key != "NAME");
     match (keys.next().unwrap_or_default(), path) {
-        ("pools" | "pool" | "fallback", _) => Kind::Pool,
-        ("name", "listeners.name") => Kind::Listener,
-        ("name", "instance.name") | ("id", _) => Kind::Member,
-        ("zone" | "networks", _) => Kind::Zone,
-        ("client_id" | "client_ids", _) => Kind::Client,
-        ("username" | "user", _) => Kind::User,
-        ("cn", _) => Kind::Certificate,
-        ("sni" | "server_name" | "routes" | "origins", _) => Kind::Host,
-        ("cert" | "key" | "handover", _) => Kind::Path,
-        (key, _) if key.ends_with("_file") => Kind::Path,
-        _ => Kind::Text,
+        ("pools" | "pool" | "fallback", _) => NameKind::Pool,
+        ("name", "listeners.name") => NameKind::Listener,
+        ("name", "instance.name") | ("id", _) => NameKind::Member,
+        ("zone" | "networks", _) => NameKind::Zone,
+        ("client_id" | "client_ids", _) => NameKind::Client,
+        ("username" | "user", _) => NameKind::User,
+        ("cn", _) => NameKind::Certificate,
+        ("sni" | "server_name" | "routes" | "origins", _) => NameKind::Host,
+        ("cert" | "key" | "handover", _) => NameKind::Path,
+        (key, _) if key.ends_with("_file") => NameKind::Path,
+        _ => NameKind::Text,
     }
 }
 
 /// Whether a text can be nothing but a value of the program.
-fn is_plain(form: &Form, text: &str) -> bool {
+fn is_plain(form: &ValueForm, text: &str) -> bool {
     match form {
-        Form::Words(words) => words.iter().any(|word| word == text),
-        Form::Duration(..) => parse_duration(text).is_some(),
-        Form::Size(..) => parse_size(text).is_some(),
-        Form::List(item) | Form::Members(item) => is_plain(item, text),
-        Form::Either(forms) => forms.iter().any(|form| is_plain(form, text)),
-        Form::Text(_) => {
+        ValueForm::Words(words) => words.iter().any(|word| word == text),
+        ValueForm::Duration(..) => parse_duration(text).is_some(),
+        ValueForm::Size(..) => parse_size(text).is_some(),
+        ValueForm::List(item) | ValueForm::Members(item) => is_plain(item, text),
+        ValueForm::Either(forms) => forms.iter().any(|form| is_plain(form, text)),
+        ValueForm::Text(_) => {
             let number = text.strip_suffix('%');
             number.is_some_and(|number| number.len() < 4 && number.parse::<u8>().is_ok())
         }
-        Form::Boolean | Form::Integer(..) | Form::Number(..) | Form::Table => false,
+        ValueForm::Boolean | ValueForm::Integer(..) | ValueForm::Number(..) | ValueForm::Table => {
+            false
+        }
     }
 }
 
@@ -55,7 +57,7 @@ impl Cleaner<'_> {
                     return value.clone();
                 }
                 match kind(path) {
-                    Kind::Text => self.place(text).into(),
+                    NameKind::Text => self.address_or_path(text).into(),
                     kind => self.names.replace(kind, text).into(),
                 }
             }
@@ -86,15 +88,15 @@ impl Cleaner<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::names::Names;
-    use super::super::words::Words;
+    use super::super::names::Pseudonyms;
+    use super::super::words::Vocabulary;
     use super::*;
     use serde_json::json;
 
     #[test]
     fn settings_keep_their_values_and_lose_their_names() {
-        let (mut names, words) = (Names::default(), Words::new());
-        let mut cleaner = Cleaner { names: &mut names, words: &words, learns: false };
+        let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
+        let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
         let config = json!({
             "instance": { "name": "lb-plant-1", "workers": 2, "state_dir": "/var/lib/plant" },
             "admin": { "bind": "10.0.0.5:9090", "token_file": "[redacted]" },

@@ -1,37 +1,37 @@
 //! Texts for people, such as errors and reasons: the words of the program stay, everything else is replaced.
 //!
-//! It is an allow list. A name that nobody thought of is replaced because it is no word of the program. A name that is one, such as
-//! `admin`, stays in texts: there it cannot be told from the program's own words, and tells nobody anything.
+//! It is an allow list. An unforeseen name is replaced because it is not a word of the program. A name that is one, such as `admin`, stays
+//! in texts: there it is indistinguishable from the program's own words, and reveals nothing.
 
-use super::names::{Kind, Names};
-use super::words::{Words, is_scheme};
+use super::names::{NameKind, Pseudonyms};
+use super::words::{Vocabulary, is_scheme};
 use crate::units::{parse_duration, parse_size};
 
 /// Longer texts are cut: a peer may have written them.
 const CHARS_MAX: usize = 2000;
 
-/// Words before a name. After them also a word of the program is a name, if it is known as one.
-const BEFORE: [&str; 11] = [
+/// Words that precede a name. After them, even a word of the program is replaced if it is a known name.
+const WORDS_BEFORE_NAMES: [&str; 11] = [
     "pool", "listener", "member", "instance", "client", "user", "zone", "name", "id", "why", "ban",
 ];
 
-/// Whether a character stands between words. All others belong to a word, so a name cannot hide in unusual ones.
-pub(super) fn splits(c: char) -> bool {
+/// Whether a character separates words. All others belong to a word, so a name cannot hide in unusual ones.
+pub(super) fn is_separator(c: char) -> bool {
     " \"()[]{}<>,;=|!?`".contains(c)
 }
 
 /// Replaces what is not a word of the program.
 pub(super) struct Cleaner<'a> {
-    pub(super) names: &'a mut Names,
-    pub(super) words: &'a Words,
-    /// Only names in fields of their own are looked at, so that texts before those fields can be understood.
-    pub(super) learns: bool,
+    pub(super) names: &'a mut Pseudonyms,
+    pub(super) words: &'a Vocabulary,
+    /// The first pass only collects names from their own fields, so that the second one recognises them in texts that come earlier.
+    pub(super) is_first_pass: bool,
 }
 
 impl Cleaner<'_> {
     pub(super) fn text(&mut self, text: &str) -> String {
         let mut out = String::new();
-        if self.learns {
+        if self.is_first_pass {
             return out;
         }
         self.part(text, &mut out);
@@ -57,7 +57,7 @@ impl Cleaner<'_> {
         let mut rest = text;
         let mut before = String::new();
         while let Some(first) = rest.chars().next() {
-            let end = bracketed(rest).or_else(|| rest.find(splits)).unwrap_or(rest.len());
+            let end = bracketed(rest).or_else(|| rest.find(is_separator)).unwrap_or(rest.len());
             if end == 0 {
                 out.push(first);
                 rest = &rest[first.len_utf8()..];
@@ -77,11 +77,13 @@ impl Cleaner<'_> {
         }
     }
 
-    /// One word of a text, which stands after `before`.
+    /// Cleans one word of a text; `before` is the previous word.
     fn word(&mut self, word: &str, before: &str) -> String {
         let is_ours = self.words.has(word);
         match self.names.known(word) {
-            Some(name) if !is_ours || BEFORE.contains(&before) => return name.to_owned(),
+            Some(name) if !is_ours || WORDS_BEFORE_NAMES.contains(&before) => {
+                return name.to_owned();
+            }
             _ if is_ours || is_number(word) || word.is_empty() => return word.to_owned(),
             _ => {}
         }
@@ -90,26 +92,26 @@ impl Cleaner<'_> {
             && !host.contains(['.', ':', '/'])
             && self.names.known(host).is_none()
         {
-            return self.names.replace(Kind::Text, word);
+            return self.names.replace(NameKind::Text, word);
         }
-        self.place(word)
+        self.address_or_path(word)
     }
 
     /// An address, a host with a port, a URL, a path or a key of the configuration. `_`: any other text.
-    pub(super) fn place(&mut self, text: &str) -> String {
+    pub(super) fn address_or_path(&mut self, text: &str) -> String {
         if let Some(address) = self.names.address(text) {
             return address;
         }
         if let Some((scheme, rest)) = text.split_once("://")
             && is_scheme(scheme)
         {
-            return format!("{scheme}://{}", self.place(rest));
+            return format!("{scheme}://{}", self.address_or_path(rest));
         }
         if let Some((host, port)) = text.rsplit_once(':')
             && !host.is_empty()
             && port.parse::<u16>().is_ok()
         {
-            return format!("{}:{port}", self.place(host));
+            return format!("{}:{port}", self.address_or_path(host));
         }
         if let Some((address, rest)) = text.split_once('/')
             && self.words.has(rest)
@@ -120,12 +122,12 @@ impl Cleaner<'_> {
         if let Some((pool, key)) = text.strip_prefix("pools.").and_then(|rest| rest.split_once('.'))
             && self.words.has_key(&format!("pools.NAME.{key}"))
         {
-            return format!("pools.{}.{key}", self.names.replace(Kind::Pool, pool));
+            return format!("pools.{}.{key}", self.names.replace(NameKind::Pool, pool));
         }
         let kind = match text {
-            _ if text.contains('/') => Kind::Path,
-            _ if text.contains('.') => Kind::Host,
-            _ => Kind::Text,
+            _ if text.contains('/') => NameKind::Path,
+            _ if text.contains('.') => NameKind::Host,
+            _ => NameKind::Text,
         };
         self.names.replace(kind, text)
     }
@@ -137,7 +139,7 @@ fn bracketed(text: &str) -> Option<usize> {
     let end = inner.find(']')?;
     inner[..end].parse::<std::net::Ipv6Addr>().ok()?;
     let after = end + 2;
-    Some(text[after..].find(splits).map_or(text.len(), |more| after + more))
+    Some(text[after..].find(is_separator).map_or(text.len(), |more| after + more))
 }
 
 /// A number with or without a unit, a duration, a size, a version. Longer ones may be telephone or serial numbers.
@@ -165,11 +167,11 @@ mod tests {
 
     #[test]
     fn the_words_of_the_program_stay_and_all_others_are_replaced() {
-        let (mut names, words) = (Names::default(), Words::new());
-        names.replace(Kind::Client, "meter 7 of hall B");
-        names.replace(Kind::Pool, "brokers");
-        names.replace(Kind::Member, "lb-1");
-        let mut cleaner = Cleaner { names: &mut names, words: &words, learns: false };
+        let (mut names, words) = (Pseudonyms::default(), Vocabulary::new());
+        names.replace(NameKind::Client, "meter 7 of hall B");
+        names.replace(NameKind::Pool, "brokers");
+        names.replace(NameKind::Member, "lb-1");
+        let mut cleaner = Cleaner { names: &mut names, words: &words, is_first_pass: false };
         for (text, clean) in [
             (
                 "broker 10.0.0.11:1883 is down: connection refused (os error 111)",

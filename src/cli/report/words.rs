@@ -2,13 +2,13 @@
 //! lacks one, and `UPDATE=1 cargo test --lib report::words` writes it.
 
 use crate::close_reason::CloseReason;
-use crate::config::{Absent, Declaration, Form, declarations};
+use crate::config::{Declaration, KeyDefault, ValueForm, declarations};
 use std::collections::{HashMap, HashSet};
 
 const WORDS: &str = include_str!("words.txt");
 
 /// Words of the operating system and of libraries, in errors.
-const OF_OTHERS: &str = "\
+const LIBRARY_WORDS: &str = "\
 os permitted such directory file process interrupted system call input output argument list too long exec format bad descriptor child \
 resource temporarily unavailable cannot allocate memory permission denied device busy exists cross link invalid many open text large space \
 left illegal seek read only broken pipe numerical result range deadlock name function implemented network unreachable reset by peer host \
@@ -44,14 +44,14 @@ const UNUSUAL: [&str; 18] = [
 const SCHEMES: [&str; 7] = ["http", "https", "ws", "wss", "dns+a", "dns+aaaa", "dns+srv"];
 
 /// The allow list.
-pub(super) struct Words {
+pub(super) struct Vocabulary {
     words: HashSet<&'static str>,
     keys: HashMap<String, Declaration>,
 }
 
-impl Words {
+impl Vocabulary {
     pub(super) fn new() -> Self {
-        let words = WORDS.split_whitespace().chain(OF_OTHERS.split_whitespace()).chain(UNUSUAL);
+        let words = WORDS.split_whitespace().chain(LIBRARY_WORDS.split_whitespace()).chain(UNUSUAL);
         let words = words.chain(CloseReason::ALL.map(CloseReason::label));
         let keys = declarations().into_iter().map(|declared| (declared.path.clone(), declared));
         Self { words: words.collect(), keys: keys.collect() }
@@ -73,15 +73,15 @@ impl Words {
         self.keys.keys().any(|path| path.starts_with(beginning))
     }
 
-    /// What a key of the configuration takes.
-    pub(super) fn form(&self, path: &str) -> Option<&Form> {
+    /// The form of the value of a configuration key.
+    pub(super) fn form(&self, path: &str) -> Option<&ValueForm> {
         self.keys.get(path).map(|declared| &declared.form)
     }
 
-    /// Whether the program itself sets this text where the configuration says nothing.
+    /// Whether this text is the default of the key.
     pub(super) fn is_default(&self, path: &str, text: &str) -> bool {
         let absent = self.keys.get(path).map(|declared| &declared.absent);
-        matches!(absent, Some(Absent::Default(value)) if value.contains(&format!("{text:?}")))
+        matches!(absent, Some(KeyDefault::Default(value)) if value.contains(&format!("{text:?}")))
     }
 }
 
@@ -103,8 +103,8 @@ mod tests {
         let source = lines.collect::<Vec<_>>().join("\n");
         let mut found = Vec::new();
         let mut rest = source.as_str();
-        while let Some(place) = rest.find(['"', '\'']) {
-            let (quote, after) = (rest.as_bytes()[place], &rest[place + 1..]);
+        while let Some(offset) = rest.find(['"', '\'']) {
+            let (quote, after) = (rest.as_bytes()[offset], &rest[offset + 1..]);
             if quote == b'\'' {
                 // A character, or a lifetime.
                 let mut chars = after.char_indices();
@@ -153,7 +153,8 @@ mod tests {
                 _ => {}
             }
         }
-        let tokens = plain.split(|c: char| c.is_whitespace() || super::super::text::splits(c));
+        let tokens =
+            plain.split(|c: char| c.is_whitespace() || super::super::text::is_separator(c));
         let bare = tokens.map(|token| token.trim_matches(|c: char| matches!(c, '.' | ':' | '\'')));
         let is_word = |word: &&str| {
             let mut parts = word.split(['_', '-', '\'']);
@@ -226,7 +227,7 @@ mod tests {
             std::fs::write(root.join("src/cli/report/words.txt"), out + "\n").unwrap();
             return;
         }
-        let known = Words::new();
+        let known = Vocabulary::new();
         let events: Vec<_> = files.iter().flat_map(|file| events(file)).collect();
         assert!(events.len() > 1000, "{}", events.len());
         for (word, event) in events {

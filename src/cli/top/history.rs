@@ -1,29 +1,33 @@
-//! Rates and plots from the answers of `/api/v1/history`.
+//! Rates and plots from the responses of `/api/v1/history`.
 
-use super::questions::{Answers, Question};
+use super::questions::{TopQuery, TopResponses};
 use super::sections::{rate, rows};
-use super::table::{Cell, Piece, Tone, breadth, curve};
+use super::table::{Cell, StyledText, Tone, display_width, sparkline};
 use serde_json::Value;
 
 /// Width of a plot in a table.
-const CURVE: usize = 10;
+const SPARKLINE_WIDTH: usize = 10;
 
 /// One entry of a history: an array for each quantity, the latest value last.
-pub(super) struct Rates<'a>(&'a Value);
+pub(super) struct HistoryEntry<'a>(&'a Value);
 
-pub(super) fn endpoint_rates<'a>(history: &'a Value, pool: &Value, address: &Value) -> Rates<'a> {
+pub(super) fn endpoint_rates<'a>(
+    history: &'a Value,
+    pool: &Value,
+    address: &Value,
+) -> HistoryEntry<'a> {
     let mut all = rows(history, "endpoints");
-    Rates(
+    HistoryEntry(
         all.find(|one| one["pool"] == *pool && one["address"] == *address).unwrap_or(&Value::Null),
     )
 }
 
-pub(super) fn instance_rates<'a>(history: &'a Value, instance: &Value) -> Rates<'a> {
+pub(super) fn instance_rates<'a>(history: &'a Value, instance: &Value) -> HistoryEntry<'a> {
     let mut all = rows(history, "instances");
-    Rates(all.find(|one| one["instance"] == *instance).unwrap_or(&Value::Null))
+    HistoryEntry(all.find(|one| one["instance"] == *instance).unwrap_or(&Value::Null))
 }
 
-impl Rates<'_> {
+impl HistoryEntry<'_> {
     fn values(&self, key: &str) -> Vec<Option<f64>> {
         rows(self.0, key).map(Value::as_f64).collect()
     }
@@ -38,24 +42,24 @@ impl Rates<'_> {
         self.values(key).into_iter().flatten().next_back()
     }
 
-    pub(super) fn curve(&self, key: &str) -> String {
+    pub(super) fn sparkline(&self, key: &str) -> String {
         let values = self.values(key);
-        // A flat line at zero says nothing.
+        // A flat line at zero has no information.
         if values.iter().flatten().all(|value| *value == 0.0) {
             return "-".to_owned();
         }
-        curve(&values, CURVE)
+        sparkline(&values, SPARKLINE_WIDTH)
     }
 }
 
 /// A day of the whole tier as plots over the width of the screen, with the highest and the last value.
-pub(super) fn plots(answers: &Answers, width: usize) -> Vec<Vec<Piece>> {
+pub(super) fn plots(responses: &TopResponses, width: usize) -> Vec<Vec<StyledText>> {
     const NAMES: [(&str, &str); 3] = [
         ("connections", "clients"),
         ("connects_per_s", "connects/s"),
         ("refused_per_s", "refused/s"),
     ];
-    let history = answers.to(Question::Day);
+    let history = responses.get(TopQuery::Day);
     let mut lines = Vec::new();
     for (key, name) in NAMES {
         let values = sum(history, key);
@@ -68,10 +72,10 @@ pub(super) fn plots(answers: &Answers, width: usize) -> Vec<Vec<Piece>> {
         }
         let before = format!("{name:<11}");
         let after = format!(" now {}, most {}", rate(last), rate(highest));
-        let room = width.saturating_sub(breadth(&before) + breadth(&after));
+        let available = width.saturating_sub(display_width(&before) + display_width(&after));
         lines.push(vec![
             (before, Tone::Heading),
-            (curve(&values, room), Tone::Plain),
+            (sparkline(&values, available), Tone::Plain),
             (after, Tone::Plain),
         ]);
     }

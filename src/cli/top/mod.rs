@@ -1,6 +1,6 @@
-//! `tidegate top`: the state of the tier on a terminal. It answers the same questions in the same order as the page for browsers.
+//! `tidegate top`: the state of the tier on a terminal. It has the same sections in the same order as the page for browsers.
 //!
-//! Reading order: `questions` (what is asked), `sections` and `history` (answers as tables), `table`, `screen` (what is shown, and the
+//! Reading order: `queries` (polling), `sections` and `history` (responses as tables), `table`, `screen` (what is shown, and the
 //! keys), `terminal`. It gives no orders: there are commands for them.
 
 mod history;
@@ -10,15 +10,15 @@ mod sections;
 mod table;
 mod terminal;
 
-use super::remote::{AdminArgs, harmless};
-use super::say;
+use super::print_line;
+use super::remote::{AdminArgs, terminal_safe};
 use anyhow::bail;
 use clap::Args;
-use questions::Answers;
-use sections::{Section, summary};
+use questions::TopResponses;
+use sections::{TopSection, summary};
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
-use table::{Piece, Tone};
+use table::{StyledText, Tone};
 
 /// Rows of each section that `--once` prints.
 const ROWS_MAX: usize = 20;
@@ -33,28 +33,28 @@ pub(super) struct TopArgs {
     admin: AdminArgs,
 }
 
-pub(super) fn top(args: &TopArgs, before: &AdminArgs) -> anyhow::Result<()> {
-    let asked = args.admin.or(before);
-    let client = asked.client()?;
-    if !args.once && !asked.json {
+pub(super) fn top(args: &TopArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let client = admin.client()?;
+    if !args.once && !admin.json {
         if !(io::stdout().is_terminal() && io::stdin().is_terminal()) {
             bail!("this needs a terminal; --once prints it as text");
         }
-        return terminal::run(client, asked.colors());
+        return terminal::run(client, admin.colors());
     }
-    let answers = Answers::ask(&client)?;
-    if asked.json {
-        return say(&harmless(&format_args!("{:#}", answers.json())));
+    let responses = TopResponses::fetch_all(&client)?;
+    if admin.json {
+        return print_line(&terminal_safe(&format_args!("{:#}", responses.json())));
     }
-    say(text(&answers, asked.colors()).trim_end())
+    print_line(text(&responses, admin.colors()).trim_end())
 }
 
 /// All sections, with whole texts.
-fn text(answers: &Answers, colors: bool) -> String {
-    let mut out = painted((summary(answers).0, summary(answers).1), colors) + "\n";
-    for section in Section::ALL {
+fn text(responses: &TopResponses, colors: bool) -> String {
+    let mut out = painted((summary(responses).0, summary(responses).1), colors) + "\n";
+    for section in TopSection::ALL {
         let (title, nothing, table) = section.parts();
-        let table = table(answers);
+        let table = table(responses);
         out.push('\n');
         out.push_str(&painted((title.to_owned(), Tone::Title), colors));
         if table.len() == 0 {
@@ -74,10 +74,10 @@ fn text(answers: &Answers, colors: bool) -> String {
 }
 
 /// The codes are those of ECMA-48 §8.3.117.
-fn painted((text, tone): Piece, colors: bool) -> String {
+fn painted((text, tone): StyledText, colors: bool) -> String {
     let code = match tone {
         Tone::Good => "32",
-        Tone::Doubtful => "33",
+        Tone::Warning => "33",
         Tone::Bad => "31",
         Tone::Title => "1",
         Tone::Plain | Tone::Heading => return text,

@@ -1,6 +1,6 @@
-//! What `tidegate top` asks an instance, and how often. The instance asks the other members, so those questions come less often.
+//! The queries of `tidegate top` and their intervals. Those that the instance forwards to the other members are sent less often.
 //!
-//! An instance of an earlier release lacks some paths. Then the answer is null, and the sections show what the others say.
+//! An instance of an earlier release lacks some paths. Then the response is null, and the sections use the other responses.
 
 use crate::admin::{Client, ClientError};
 use serde_json::Value;
@@ -11,17 +11,17 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For answers of this instance.
-const OFTEN: Duration = Duration::from_secs(2);
+/// For queries of this instance.
+const INSTANCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// For answers of the whole tier.
-const SELDOM: Duration = Duration::from_secs(5);
+/// For queries of the whole tier.
+const TIER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// For what changes slowly, and for paths that the instance does not know: it may be upgraded meanwhile.
-const RARELY: Duration = Duration::from_secs(60);
+const SLOW_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Question {
+pub(super) enum TopQuery {
     Status,
     Pools,
     Members,
@@ -37,132 +37,132 @@ pub(super) enum Question {
     Listeners,
 }
 
-use Question::{
+use TopQuery::{
     Bans, Busiest, Day, Drains, Events, Listeners, Members, Pools, Problems, Recent, Status,
 };
 
-/// The question, its path and its interval. The status is first: it shows whether the instance answers at all.
-const ALL: [(Question, &str, Duration); 11] = [
-    (Status, "/api/v1/status", OFTEN),
-    (Pools, "/api/v1/pools", OFTEN),
-    (Members, "/api/v1/members", OFTEN),
-    (Problems, "/api/v1/problems?tier", SELDOM),
-    (Recent, "/api/v1/history?tier&span=10m&points=60", SELDOM),
-    (Events, "/api/v1/events?tier&limit=200", SELDOM),
-    (Busiest, "/api/v1/clients?sort=connects&tier&limit=50", SELDOM),
-    (Drains, "/api/v1/drains", SELDOM),
-    (Bans, "/api/v1/bans", SELDOM),
-    (Listeners, "/api/v1/listeners", SELDOM),
-    (Day, "/api/v1/history?tier&span=24h&points=288", RARELY),
+/// The query, its path and its interval. The status is first: it shows whether the instance responds at all.
+const ALL: [(TopQuery, &str, Duration); 11] = [
+    (Status, "/api/v1/status", INSTANCE_INTERVAL),
+    (Pools, "/api/v1/pools", INSTANCE_INTERVAL),
+    (Members, "/api/v1/members", INSTANCE_INTERVAL),
+    (Problems, "/api/v1/problems?tier", TIER_INTERVAL),
+    (Recent, "/api/v1/history?tier&span=10m&points=60", TIER_INTERVAL),
+    (Events, "/api/v1/events?tier&limit=200", TIER_INTERVAL),
+    (Busiest, "/api/v1/clients?sort=connects&tier&limit=50", TIER_INTERVAL),
+    (Drains, "/api/v1/drains", TIER_INTERVAL),
+    (Bans, "/api/v1/bans", TIER_INTERVAL),
+    (Listeners, "/api/v1/listeners", TIER_INTERVAL),
+    (Day, "/api/v1/history?tier&span=24h&points=288", SLOW_INTERVAL),
 ];
 
-/// Live connections, of an instance that does not know who connects most often.
-const BUSIEST_BEFORE: &str = "/api/v1/clients?sort=rate&tier&limit=50";
+/// Live connections, for an earlier release that does not track the busiest clients.
+const BUSIEST_FALLBACK: &str = "/api/v1/clients?sort=rate&tier&limit=50";
 
-/// The last answer to each question.
+/// The last response to each query.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answers(BTreeMap<Question, Value>);
+pub(super) struct TopResponses(BTreeMap<TopQuery, Value>);
 
-impl Answers {
+impl TopResponses {
     /// Null: there is none.
-    pub(super) fn to(&self, question: Question) -> &Value {
+    pub(super) fn get(&self, query: TopQuery) -> &Value {
         static NONE: Value = Value::Null;
-        self.0.get(&question).unwrap_or(&NONE)
+        self.0.get(&query).unwrap_or(&NONE)
     }
 
-    pub(super) fn put(&mut self, question: Question, answer: Value) {
-        self.0.insert(question, answer);
+    pub(super) fn insert(&mut self, query: TopQuery, response: Value) {
+        self.0.insert(query, response);
     }
 
-    /// Asks everything once.
-    pub(super) fn ask(client: &Client) -> Result<Self, ClientError> {
-        let mut answers = Self::default();
-        for (question, path, _) in ALL {
-            answers.put(question, ask(client, question, path)?);
+    /// Runs every query once.
+    pub(super) fn fetch_all(client: &Client) -> Result<Self, ClientError> {
+        let mut responses = Self::default();
+        for (query, path, _) in ALL {
+            responses.insert(query, fetch(client, query, path)?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// All of them by name, for programs.
     pub(super) fn json(&self) -> Value {
-        let name = |question: &Question| format!("{question:?}").to_lowercase();
-        self.0.iter().map(|(question, answer)| (name(question), answer.clone())).collect()
+        let name = |query: &TopQuery| format!("{query:?}").to_lowercase();
+        self.0.iter().map(|(query, response)| (name(query), response.clone())).collect()
     }
 }
 
-fn ask(client: &Client, question: Question, path: &str) -> Result<Value, ClientError> {
+fn fetch(client: &Client, query: TopQuery, path: &str) -> Result<Value, ClientError> {
     match client.get(path) {
-        Err(ClientError::Refused { status: 400, .. }) if question == Busiest => {
-            client.get(BUSIEST_BEFORE)
+        Err(ClientError::Refused { status: 400, .. }) if query == Busiest => {
+            client.get(BUSIEST_FALLBACK)
         }
         Err(ClientError::OtherRelease(_) | ClientError::Refused { status: 400 | 404, .. }) => {
             Ok(Value::Null)
         }
-        answer => answer,
+        response => response,
     }
 }
 
-/// What the asking thread reports.
+/// A message from the polling thread.
 #[derive(Debug)]
-pub(super) enum News {
-    Answer(Question, Value),
-    /// No answer, and why. The question is asked again.
-    Silence(Question, String),
-    /// Asking again would not help, as with a wrong token.
-    Refusal(ClientError),
+pub(super) enum PollUpdate {
+    Response(TopQuery, Value),
+    /// No response, and why. The query is retried.
+    NoResponse(TopQuery, String),
+    /// A retry would not help, as with a wrong token.
+    Fatal(ClientError),
 }
 
-/// Asks on a thread of its own, so that keys work while the instance is silent.
-pub(super) struct Asking {
-    pub(super) news: Receiver<News>,
+/// Polls on its own thread, so that keys work while the instance does not respond.
+pub(super) struct Poller {
+    pub(super) updates: Receiver<PollUpdate>,
     is_paused: Arc<AtomicBool>,
 }
 
-impl Asking {
-    /// The thread ends after its next answer when this is dropped.
+impl Poller {
+    /// The thread ends after its next response when this is dropped.
     pub(super) fn start(client: Client) -> std::io::Result<Self> {
         // When it is full, the thread waits.
-        let (sender, news) = sync_channel(ALL.len());
+        let (sender, updates) = sync_channel(ALL.len());
         let is_paused = Arc::new(AtomicBool::new(false));
         let paused = Arc::clone(&is_paused);
         let thread = std::thread::Builder::new().name("tidegate-top".to_owned());
-        thread.spawn(move || keep_asking(&client, &sender, &paused))?;
-        Ok(Self { news, is_paused })
+        thread.spawn(move || poll_loop(&client, &sender, &paused))?;
+        Ok(Self { updates, is_paused })
     }
 
-    /// Nothing is asked while nobody wants to see it.
+    /// No queries are sent while the display is paused.
     pub(super) fn pause(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::Relaxed);
     }
 }
 
-fn keep_asking(client: &Client, sender: &SyncSender<News>, is_paused: &AtomicBool) {
+fn poll_loop(client: &Client, sender: &SyncSender<PollUpdate>, is_paused: &AtomicBool) {
     let mut due = ALL.map(|_| Instant::now());
     loop {
-        for ((question, path, interval), due) in ALL.into_iter().zip(&mut due) {
+        for ((query, path, interval), due) in ALL.into_iter().zip(&mut due) {
             if is_paused.load(Ordering::Relaxed) || *due > Instant::now() {
                 continue;
             }
-            let answer = ask(client, question, path);
+            let response = fetch(client, query, path);
             *due = Instant::now() + interval;
-            let news = match answer {
-                Ok(answer) => {
-                    if answer.is_null() {
-                        *due = Instant::now() + RARELY;
+            let update = match response {
+                Ok(response) => {
+                    if response.is_null() {
+                        *due = Instant::now() + SLOW_INTERVAL;
                     }
-                    News::Answer(question, answer)
+                    PollUpdate::Response(query, response)
                 }
-                Err(error) if error.is_passing() => {
-                    News::Silence(question, format!("{:#}", anyhow::Error::from(error)))
+                Err(error) if error.is_transient() => {
+                    PollUpdate::NoResponse(query, format!("{:#}", anyhow::Error::from(error)))
                 }
-                Err(error) => News::Refusal(error),
+                Err(error) => PollUpdate::Fatal(error),
             };
-            // Then the others would each take their whole deadline.
-            let is_silent = matches!(news, News::Silence(Status, _));
-            if sender.send(news).is_err() {
+            // If the status query fails, each of the others would wait for its whole deadline.
+            let is_unreachable = matches!(update, PollUpdate::NoResponse(Status, _));
+            if sender.send(update).is_err() {
                 return;
             }
-            if is_silent {
+            if is_unreachable {
                 break;
             }
         }

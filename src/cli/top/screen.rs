@@ -1,16 +1,16 @@
 //! What is on the screen of `tidegate top`, and what the keys do. Neither knows the terminal: a screen is a list of lines.
 
 use super::history::plots;
-use super::questions::{Answers, News, Question};
-use super::sections::{Section, summary};
-use super::table::{Piece, Table, Tone, breadth, clip, cut};
+use super::questions::{PollUpdate, TopQuery, TopResponses};
+use super::sections::{TopSection, summary};
+use super::table::{StyledText, Tone, TopTable, clip, cut, display_width};
 use crate::admin::{ClientError, clock, plain};
 use crate::clock::wall_ms;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use std::fmt::Write as _;
 
-/// Lines of each section that come before more lines of any other, with the title. Together they fit a terminal of 24 lines.
-const LEAST: [usize; 7] = [1, 4, 4, 4, 4, 1, 1];
+/// Lines, including the title, that each section gets before any gets more. Together they fit a terminal of 24 lines.
+const MIN_LINES: [usize; 7] = [1, 4, 4, 4, 4, 1, 1];
 
 /// With fewer lines only the chosen section is shown.
 const HEIGHT_MIN: usize = 12;
@@ -30,8 +30,8 @@ const HELP: [&str; 11] = [
 ];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
-    Stay,
+pub(super) enum KeyAction {
+    Continue,
     Quit,
 }
 
@@ -47,9 +47,9 @@ enum Mode {
 
 #[derive(Default)]
 pub(super) struct Screen {
-    answers: Answers,
-    /// The question without an answer, and why.
-    silence: Option<(Question, String)>,
+    responses: TopResponses,
+    /// The query that failed, and why.
+    failure: Option<(TopQuery, String)>,
     chosen: usize,
     is_alone: bool,
     scrolled: [usize; 7],
@@ -64,33 +64,37 @@ impl Screen {
         self.is_paused
     }
 
-    /// The error is one that asking again cannot mend.
-    pub(super) fn hear(&mut self, news: News) -> Result<(), ClientError> {
-        match news {
-            News::Answer(question, answer) => {
-                if self.silence.as_ref().is_some_and(|(silent, _)| *silent == question) {
-                    self.silence = None;
+    /// Returns the error if a retry cannot fix it.
+    pub(super) fn apply(&mut self, update: PollUpdate) -> Result<(), ClientError> {
+        match update {
+            PollUpdate::Response(query, response) => {
+                if self.failure.as_ref().is_some_and(|(failed, _)| *failed == query) {
+                    self.failure = None;
                 }
-                self.answers.put(question, answer);
+                self.responses.insert(query, response);
             }
-            News::Silence(question, why) => self.silence = Some((question, why)),
-            News::Refusal(error) => return Err(error),
+            PollUpdate::NoResponse(query, why) => self.failure = Some((query, why)),
+            PollUpdate::Fatal(error) => return Err(error),
         }
         Ok(())
     }
 
-    pub(super) fn press(&mut self, key: KeyEvent) -> Next {
+    pub(super) fn press(&mut self, key: KeyEvent) -> KeyAction {
         if key.modifiers.contains(KeyModifiers::CONTROL) {
-            return if key.code == KeyCode::Char('c') { Next::Quit } else { Next::Stay };
+            return if key.code == KeyCode::Char('c') {
+                KeyAction::Quit
+            } else {
+                KeyAction::Continue
+            };
         }
         if self.mode == Mode::Filter {
-            self.write(key.code);
-            return Next::Stay;
+            self.edit_filter(key.code);
+            return KeyAction::Continue;
         }
-        let sections = Section::ALL.len();
+        let sections = TopSection::ALL.len();
         let scrolled = &mut self.scrolled[self.chosen];
         match key.code {
-            KeyCode::Char('q') => return Next::Quit,
+            KeyCode::Char('q') => return KeyAction::Quit,
             KeyCode::Char('?' | 'h') | KeyCode::Esc if self.mode == Mode::Help => {
                 self.mode = Mode::Sections;
             }
@@ -118,10 +122,10 @@ impl Screen {
             KeyCode::End => *scrolled = usize::MAX / 2,
             _ => {}
         }
-        Next::Stay
+        KeyAction::Continue
     }
 
-    fn write(&mut self, key: KeyCode) {
+    fn edit_filter(&mut self, key: KeyCode) {
         match key {
             KeyCode::Char(c) if self.filter.len() < 200 => self.filter.push(c),
             KeyCode::Backspace => drop(self.filter.pop()),
@@ -136,30 +140,32 @@ impl Screen {
 
     /// After the last column, the order is that of the instance again.
     fn sort(&mut self) {
-        let names = Section::ALL[self.chosen].table(&self.answers).names();
+        let names = TopSection::ALL[self.chosen].table(&self.responses).names();
         let sort = &mut self.sorts[self.chosen];
         let next = match *sort {
             None => 0,
-            Some(sort) => names.iter().position(|name| *name == sort).map_or(0, |place| place + 1),
+            Some(sort) => {
+                names.iter().position(|name| *name == sort).map_or(0, |offset| offset + 1)
+            }
         };
         *sort = names.get(next).copied();
     }
 
     /// At most `height` lines of `width` columns.
-    pub(super) fn lines(&mut self, width: usize, height: usize) -> Vec<Vec<Piece>> {
+    pub(super) fn lines(&mut self, width: usize, height: usize) -> Vec<Vec<StyledText>> {
         let mut lines = vec![self.heading(width)];
-        if let Some((_, why)) = &self.silence {
-            let said = format!("NO ANSWER, trying again: {}", plain(&why.as_str().into()));
-            lines.push(vec![(cut(&said, width), Tone::Bad)]);
+        if let Some((_, why)) = &self.failure {
+            let message = format!("NO ANSWER, trying again: {}", plain(&why.as_str().into()));
+            lines.push(vec![(cut(&message, width), Tone::Bad)]);
         }
         let footer = self.footer(width);
         let has_footer = self.mode == Mode::Filter || height >= HEIGHT_MIN;
-        let room = height.saturating_sub(lines.len() + usize::from(has_footer));
+        let available = height.saturating_sub(lines.len() + usize::from(has_footer));
         if self.mode == Mode::Help {
             let help = HELP.iter().map(|line| vec![(cut(line, width), Tone::Plain)]);
-            lines.extend(help.take(room));
+            lines.extend(help.take(available));
         } else {
-            lines.extend(self.sections(width, room));
+            lines.extend(self.sections(width, available));
         }
         if has_footer {
             lines.resize(height.saturating_sub(1).max(1), Vec::new());
@@ -172,21 +178,21 @@ impl Screen {
         lines
     }
 
-    fn heading(&self, width: usize) -> Vec<Piece> {
-        let (state, tone) = summary(&self.answers);
+    fn heading(&self, width: usize) -> Vec<StyledText> {
+        let (state, tone) = summary(&self.responses);
         let at = clock(wall_ms());
         let at = at.get(11..19).unwrap_or_default();
         let at = if self.is_paused { "PAUSED".to_owned() } else { format!("{at} UTC") };
         let state = cut(&state, width);
-        let room = width.saturating_sub(breadth(&state));
-        if room <= breadth(&at) {
+        let available = width.saturating_sub(display_width(&state));
+        if available <= display_width(&at) {
             return vec![(state, tone)];
         }
-        let blank = " ".repeat(room - breadth(&at));
+        let blank = " ".repeat(available - display_width(&at));
         vec![(state, tone), (blank, Tone::Plain), (at, Tone::Plain)]
     }
 
-    fn footer(&self, width: usize) -> Vec<Piece> {
+    fn footer(&self, width: usize) -> Vec<StyledText> {
         let text = if self.mode == Mode::Filter {
             format!("rows with: {}_   Enter keeps it, Esc clears it", self.filter)
         } else if self.filter.is_empty() {
@@ -197,29 +203,30 @@ impl Screen {
         vec![(cut(&text, width), Tone::Heading)]
     }
 
-    fn sections(&mut self, width: usize, height: usize) -> Vec<Vec<Piece>> {
+    fn sections(&mut self, width: usize, height: usize) -> Vec<Vec<StyledText>> {
         let is_alone = self.is_alone || height + 2 < HEIGHT_MIN;
         let mut parts = Vec::new();
-        for (index, section) in Section::ALL.iter().enumerate() {
+        for (index, section) in TopSection::ALL.iter().enumerate() {
             if is_alone && index != self.chosen {
                 continue;
             }
-            let mut table = section.table(&self.answers);
+            let mut table = section.table(&self.responses);
             table.filter(&self.filter.to_lowercase());
             if let Some(sort) = self.sorts[index] {
                 table.sort(sort);
             }
             let mut lines = table.lines(Some(width), is_alone);
-            // Rows of these speak for themselves, and lines are few.
-            let has_names = is_alone || !matches!(section, Section::Problems | Section::Timeline);
+            // These sections need no column names, and space is scarce.
+            let has_names =
+                is_alone || !matches!(section, TopSection::Problems | TopSection::Timeline);
             if !has_names && !lines.is_empty() {
                 lines.remove(0);
             }
             let plots = match section {
-                Section::Timeline => plots(&self.answers, width),
+                TopSection::Timeline => plots(&self.responses, width),
                 _ => Vec::new(),
             };
-            parts.push(Part { index, table, lines, has_names, plots });
+            parts.push(SectionLayout { index, table, lines, has_names, plots });
         }
         let wanted = parts.iter().map(|part| (part.index, part.height()));
         let shares = shares(height, &wanted.collect::<Vec<_>>(), self.chosen);
@@ -228,15 +235,15 @@ impl Screen {
     }
 
     /// Title, plots if there is room for events as well, column names, and the rows that fit.
-    fn part(&mut self, part: Part, width: usize, share: usize) -> Vec<Vec<Piece>> {
-        let Part { index, table, mut lines, has_names, plots } = part;
+    fn part(&mut self, part: SectionLayout, width: usize, share: usize) -> Vec<Vec<StyledText>> {
+        let SectionLayout { index, table, mut lines, has_names, plots } = part;
         if share == 0 {
             return Vec::new();
         }
         let plots = if share >= plots.len() + 4 || lines.is_empty() { plots } else { Vec::new() };
-        let room = share - 1;
+        let available = share - 1;
         let names = (has_names && !lines.is_empty()).then(|| lines.remove(0));
-        let shown = room.saturating_sub(plots.len() + usize::from(names.is_some()));
+        let shown = available.saturating_sub(plots.len() + usize::from(names.is_some()));
         let scrolled = &mut self.scrolled[index];
         *scrolled = (*scrolled).min(lines.len().saturating_sub(shown));
         let hidden = lines.len().saturating_sub(shown);
@@ -248,8 +255,14 @@ impl Screen {
         out
     }
 
-    fn title(&self, index: usize, table: &Table, hidden: usize, width: usize) -> Vec<Piece> {
-        let section = Section::ALL[index];
+    fn title(
+        &self,
+        index: usize,
+        table: &TopTable,
+        hidden: usize,
+        width: usize,
+    ) -> Vec<StyledText> {
+        let section = TopSection::ALL[index];
         let mark = if index == self.chosen { '>' } else { ' ' };
         let (name, nothing, _) = section.parts();
         let mut title = format!("{mark}{} {name}", index + 1);
@@ -263,32 +276,32 @@ impl Screen {
         if hidden > 0 {
             write!(title, ", {hidden} more lines").ok();
         }
-        let has_problems = section == Section::Problems && table.len() > 0;
+        let has_problems = section == TopSection::Problems && table.len() > 0;
         let title = cut(&title, width);
-        let rest = width.saturating_sub(breadth(&title) + 1);
+        let rest = width.saturating_sub(display_width(&title) + 1);
         let tone = if has_problems { Tone::Bad } else { Tone::Title };
         vec![(title, tone), (" ".to_owned(), Tone::Plain), ("─".repeat(rest), Tone::Heading)]
     }
 }
 
 /// A section before it is known how many lines it gets.
-struct Part {
+struct SectionLayout {
     index: usize,
-    table: Table,
-    lines: Vec<Vec<Piece>>,
+    table: TopTable,
+    lines: Vec<Vec<StyledText>>,
     /// Whether the first line has the names of the columns.
     has_names: bool,
-    plots: Vec<Vec<Piece>>,
+    plots: Vec<Vec<StyledText>>,
 }
 
-impl Part {
+impl SectionLayout {
     fn height(&self) -> usize {
         1 + self.lines.len() + self.plots.len()
     }
 }
 
 /// How many lines each section gets. `wanted`: number and height of each. Problems come first, up to a third of the screen. Then follow the
-/// least of each, the chosen one, and one line each in turn, so that a long list leaves room for the next.
+/// minimum of each, the chosen one, and one line each in turn, so that a long list leaves room for the next.
 fn shares(height: usize, wanted: &[(usize, usize)], chosen: usize) -> Vec<usize> {
     let mut left = height;
     let mut take = |wanted: usize| {
@@ -297,7 +310,7 @@ fn shares(height: usize, wanted: &[(usize, usize)], chosen: usize) -> Vec<usize>
         taken
     };
     let least = wanted.iter().map(|(index, wanted)| {
-        let least = if *index == 0 { height / 3 } else { LEAST[*index] };
+        let least = if *index == 0 { height / 3 } else { MIN_LINES[*index] };
         take((*wanted).min(least))
     });
     let mut shares: Vec<_> = least.collect();
@@ -334,70 +347,70 @@ mod tests {
         };
         let curve = |value: f64| vec![value; 60];
         let evil = "\u{1b}]0;owned\u{7}<script>";
-        let answers = [
+        let responses = [
             (
-                Question::Status,
+                TopQuery::Status,
                 json!({ "name": "lb-1", "ready": true, "phase": "ready", "members": 2 }),
             ),
             (
-                Question::Pools,
+                TopQuery::Pools,
                 json!({ "pools": [{ "name": "emqx", "endpoints": [endpoint(1, "up"), endpoint(2, "down"), endpoint(3, "up")] }] }),
             ),
             (
-                Question::Members,
+                TopQuery::Members,
                 json!({ "members": [
                     { "id": "lb-1", "state": "alive", "connections": 500, "self": true, "version": "0.1.0", "config_fingerprint": "a" },
                     { "id": "lb-2", "state": "lost", "connections": 312, "self": false, "version": "0.1.0", "config_fingerprint": "a" },
                 ] }),
             ),
             (
-                Question::Problems,
+                TopQuery::Problems,
                 json!({ "problems": [{ "instance": "lb-1, lb-2", "level": "error", "for_s": 42, "advice": "look at its log",
                     "text": "broker 10.0.0.2:1883 is down: connection refused" }] }),
             ),
             (
-                Question::Recent,
+                TopQuery::Recent,
                 json!({ "instances": [{ "instance": "lb-1", "connects_per_s": curve(3.2), "refused_per_s": curve(0.0),
                     "cpu_percent": curve(1.2), "memory_mb": curve(31.0) }],
                     "endpoints": [{ "pool": "emqx", "address": "10.0.0.2:1883", "connects_per_s": curve(0.0),
                     "failures_per_s": curve(2.0), "connack_median_ms": curve(2.0), "connack_p99_ms": [8, null] }] }),
             ),
             (
-                Question::Day,
+                TopQuery::Day,
                 json!({ "instances": [{ "connections": [1, 5, 3] }, { "connections": [null, 5, 3] }] }),
             ),
             (
-                Question::Events,
+                TopQuery::Events,
                 json!({ "events": [{ "at_ms": 1, "instance": "lb-1", "level": "info", "text": "first" },
                                    { "at_ms": 2, "instance": "lb-1", "level": "warn", "text": evil }] }),
             ),
             (
-                Question::Busiest,
+                TopQuery::Busiest,
                 json!({ "busiest": [{ "kind": "client_id", "name": evil.repeat(4000), "connects": 118, "refused": 2, "bytes": 20321,
                     "last_reason": "endpoint_closed", "last_ago_s": 3, "instances": ["lb-1"] }] }),
             ),
         ];
-        for (question, answer) in answers {
-            screen.hear(News::Answer(question, answer)).unwrap();
+        for (query, response) in responses {
+            screen.apply(PollUpdate::Response(query, response)).unwrap();
         }
         screen
     }
 
     fn texts(screen: &mut Screen, width: usize, height: usize) -> Vec<String> {
-        let line = |pieces: Vec<Piece>| pieces.into_iter().map(|(text, _)| text).collect();
+        let line = |pieces: Vec<StyledText>| pieces.into_iter().map(|(text, _)| text).collect();
         screen.lines(width, height).into_iter().map(line).collect()
     }
 
-    fn press(screen: &mut Screen, key: char) -> Next {
+    fn press(screen: &mut Screen, key: char) -> KeyAction {
         screen.press(KeyCode::Char(key).into())
     }
 
     #[test]
-    fn a_terminal_of_80_columns_and_24_lines_answers_all_questions_in_order() {
+    fn a_terminal_of_80_columns_and_24_lines_shows_all_sections_in_order() {
         let lines = texts(&mut screen(), 80, 24);
         assert_eq!(lines.len(), 24);
         let text = lines.join("\n");
-        let mut place = 0;
+        let mut offset = 0;
         for part in [
             "lb-1 ready, members 2, clients 812",
             "1 Problems",
@@ -416,8 +429,8 @@ mod tests {
             "7 Listeners",
             "q quit",
         ] {
-            let found = text[place..].find(part);
-            place += found.unwrap_or_else(|| panic!("{part} in order in\n{text}"));
+            let found = text[offset..].find(part);
+            offset += found.unwrap_or_else(|| panic!("{part} in order in\n{text}"));
         }
         assert!(!text.contains(|c: char| c.is_control() && c != '\n'), "{text:?}");
     }
@@ -436,7 +449,7 @@ mod tests {
                 let lines = texts(&mut screen, width, height);
                 assert!(lines.len() <= height, "{width}x{height}");
                 for line in lines {
-                    assert!(breadth(&line) <= width, "{width}x{height}: {line}");
+                    assert!(display_width(&line) <= width, "{width}x{height}: {line}");
                 }
             }
         }
@@ -460,7 +473,7 @@ mod tests {
         for c in "/10.0.0.2".chars() {
             press(&mut screen, c);
         }
-        assert_eq!(screen.press(KeyCode::Enter.into()), Next::Stay);
+        assert_eq!(screen.press(KeyCode::Enter.into()), KeyAction::Continue);
         let lines = texts(&mut screen, 100, 30).join("\n");
         assert!(
             lines.contains("broker 10.0.0.2:1883 is down") && !lines.contains("10.0.0.3"),
@@ -471,19 +484,19 @@ mod tests {
         press(&mut screen, 'p');
         assert!(screen.is_paused() && texts(&mut screen, 80, 24)[0].ends_with("PAUSED"));
         let control_c = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-        assert_eq!(screen.press(control_c), Next::Quit);
-        assert_eq!(press(&mut screen, 'q'), Next::Quit);
+        assert_eq!(screen.press(control_c), KeyAction::Quit);
+        assert_eq!(press(&mut screen, 'q'), KeyAction::Quit);
     }
 
     #[test]
-    fn silence_is_told_until_the_next_answer_and_the_last_picture_stays() {
+    fn a_failure_is_shown_above_the_last_data_until_the_next_response() {
         let mut screen = screen();
-        screen.hear(News::Silence(Question::Status, "cannot connect".into())).unwrap();
+        screen.apply(PollUpdate::NoResponse(TopQuery::Status, "cannot connect".into())).unwrap();
         let lines = texts(&mut screen, 80, 24);
         assert!(lines[1].starts_with("NO ANSWER, trying again: cannot connect"), "{lines:#?}");
         assert!(lines.join("\n").contains("10.0.0.2:1883"));
         let status = json!({ "name": "lb-1", "ready": false, "phase": "draining" });
-        screen.hear(News::Answer(Question::Status, status)).unwrap();
+        screen.apply(PollUpdate::Response(TopQuery::Status, status)).unwrap();
         let lines = texts(&mut screen, 80, 24);
         assert!(
             lines[0].starts_with("lb-1 NOT READY: draining") && !lines[1].contains("NO ANSWER")
@@ -491,13 +504,13 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_is_shown_as_far_as_it_says_something() {
+    fn an_earlier_release_is_shown_with_the_data_that_it_has() {
         let mut screen = screen();
-        for question in [Question::Problems, Question::Recent, Question::Day] {
-            screen.hear(News::Answer(question, Value::Null)).unwrap();
+        for query in [TopQuery::Problems, TopQuery::Recent, TopQuery::Day] {
+            screen.apply(PollUpdate::Response(query, Value::Null)).unwrap();
         }
         let clients = json!({ "clients": [{ "client_id": "meter-7", "bytes_per_s": 1200, "from_client_bytes": 1, "to_client_bytes": 2 }] });
-        screen.hear(News::Answer(Question::Busiest, clients)).unwrap();
+        screen.apply(PollUpdate::Response(TopQuery::Busiest, clients)).unwrap();
         let text = texts(&mut screen, 80, 30).join("\n");
         for part in
             ["broker 10.0.0.2:1883 is down", "member lb-2 does not answer", "0.4 ms", "meter-7"]

@@ -1,9 +1,9 @@
-//! The sections of `tidegate top`: the questions of an operator, in the order of the page for browsers. Each is a table made from the
-//! answers of the instance. What an earlier release does not say is left out.
+//! The sections of `tidegate top`: the same as on the page for browsers, in the same order. Each is a table made from the responses of the
+//! instance. Data that an earlier release lacks is left out.
 
-use super::history::{Rates, endpoint_rates, instance_rates};
-use super::questions::{Answers, Question};
-use super::table::{Cell, Table, Tone};
+use super::history::{HistoryEntry, endpoint_rates, instance_rates};
+use super::questions::{TopQuery, TopResponses};
+use super::table::{Cell, Tone, TopTable};
 use crate::admin::{bytes, clock, plain, span};
 use crate::clock::wall_ms;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use strum::VariantArray;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
-pub(super) enum Section {
+pub(super) enum TopSection {
     Problems,
     Brokers,
     Instances,
@@ -21,11 +21,11 @@ pub(super) enum Section {
     Listeners,
 }
 
-impl Section {
+impl TopSection {
     pub(super) const ALL: &[Self] = Self::VARIANTS;
 
-    /// The title, what is said instead of an empty table, and the table.
-    pub(super) const fn parts(self) -> (&'static str, &'static str, fn(&Answers) -> Table) {
+    /// The title, the text that replaces an empty table, and the table.
+    pub(super) const fn parts(self) -> (&'static str, &'static str, fn(&TopResponses) -> TopTable) {
         const QUIET: &str = "no connections have ended or were refused in the last 10 minutes";
         match self {
             Self::Problems => ("Problems", "none", problems),
@@ -38,8 +38,8 @@ impl Section {
         }
     }
 
-    pub(super) fn table(self, answers: &Answers) -> Table {
-        self.parts().2(answers)
+    pub(super) fn table(self, responses: &TopResponses) -> TopTable {
+        self.parts().2(responses)
     }
 }
 
@@ -53,7 +53,7 @@ fn tone(state: &Value) -> Tone {
         Some("up" | "alive") => Tone::Good,
         Some("down" | "ejected" | "lost") => Tone::Bad,
         Some("vanished" | "gone") | None => Tone::Plain,
-        Some(_) => Tone::Doubtful,
+        Some(_) => Tone::Warning,
     }
 }
 
@@ -66,20 +66,20 @@ pub(super) fn rate(value: f64) -> String {
     if value >= 9.95 || value == 0.0 { format!("{value:.0}") } else { format!("{value:.1}") }
 }
 
-fn problems(answers: &Answers) -> Table {
-    let mut table = Table::new([("LEVEL", 0), ("INSTANCE", 1), (">FOR", 2), ("PROBLEM", 0)]);
-    let told = answers.to(Question::Problems);
-    let members = rows(answers.to(Question::Members), "members").count();
-    let guessed = if told.is_null() { guessed_problems(answers) } else { Vec::new() };
-    for problem in rows(told, "problems").chain(&guessed) {
+fn problems(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([("LEVEL", 0), ("INSTANCE", 1), (">FOR", 2), ("PROBLEM", 0)]);
+    let reported = responses.get(TopQuery::Problems);
+    let members = rows(responses.get(TopQuery::Members), "members").count();
+    let guessed = if reported.is_null() { guessed_problems(responses) } else { Vec::new() };
+    for problem in rows(reported, "problems").chain(&guessed) {
         let is_error = problem["level"] == "error";
         let text = plain(&problem["text"]);
-        let told_by = problem["instance"].as_str().map_or(0, |names| names.split(", ").count());
-        let is_all = told_by > 1 && told_by == members;
+        let reporters = problem["instance"].as_str().map_or(0, |names| names.split(", ").count());
+        let is_all = reporters > 1 && reporters == members;
         let advice = problem["advice"].as_str().filter(|advice| !advice.is_empty());
         let text = advice.map_or_else(|| text.clone(), |advice| format!("{text}; {advice}"));
         table.row([
-            Cell::of(&problem["level"]).with(if is_error { Tone::Bad } else { Tone::Doubtful }),
+            Cell::of(&problem["level"]).with(if is_error { Tone::Bad } else { Tone::Warning }),
             if is_all { Cell::text("all") } else { Cell::of(&problem["instance"]) },
             seconds(&problem["for_s"]),
             Cell::text(&text),
@@ -88,9 +88,9 @@ fn problems(answers: &Answers) -> Table {
     table
 }
 
-/// The same from other answers, for an instance that does not list its problems.
-fn guessed_problems(answers: &Answers) -> Vec<Value> {
-    let status = answers.to(Question::Status);
+/// Derives problems from other responses, for an instance that does not list its problems.
+fn guessed_problems(responses: &TopResponses) -> Vec<Value> {
+    let status = responses.get(TopQuery::Status);
     let own = &status["name"];
     let mut found = Vec::new();
     let mut add = |level: &str, instance: &Value, for_s: &Value, text: String| {
@@ -100,7 +100,7 @@ fn guessed_problems(answers: &Answers) -> Vec<Value> {
         let text = format!("pool {} has no healthy endpoint", plain(&outage["pool"]));
         add("error", own, &outage["for_s"], text);
     }
-    for pool in rows(answers.to(Question::Pools), "pools") {
+    for pool in rows(responses.get(TopQuery::Pools), "pools") {
         let endpoints = rows(pool, "endpoints");
         for endpoint in endpoints.filter(|endpoint| tone(&endpoint["state"]) == Tone::Bad) {
             let [address, state, why] =
@@ -111,7 +111,7 @@ fn guessed_problems(answers: &Answers) -> Vec<Value> {
             add("error", own, &for_s.into(), format!("broker {address} is {state}: {why}"));
         }
     }
-    for member in rows(answers.to(Question::Members), "members") {
+    for member in rows(responses.get(TopQuery::Members), "members") {
         if member["state"] == "lost" {
             let text = format!("member {} does not answer", plain(&member["id"]));
             add("error", own, &Value::Null, text);
@@ -130,8 +130,8 @@ fn guessed_problems(answers: &Answers) -> Vec<Value> {
 }
 
 /// Those that do not take clients come first.
-fn brokers(answers: &Answers) -> Table {
-    let mut table = Table::new([
+fn brokers(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([
         ("POOL", 3),
         ("BROKER", 0),
         ("STATE", 0),
@@ -144,15 +144,15 @@ fn brokers(answers: &Answers) -> Table {
         ("10 MIN", 5),
         ("WHY", 0),
     ]);
-    let history = answers.to(Question::Recent);
-    let pools = answers.to(Question::Pools);
+    let history = responses.get(TopQuery::Recent);
+    let pools = responses.get(TopQuery::Pools);
     let is_alone = rows(pools, "pools").count() < 2;
     let mut all: Vec<_> = rows(pools, "pools")
         .flat_map(|pool| rows(pool, "endpoints").map(move |endpoint| (&pool["name"], endpoint)))
         .collect();
     all.sort_by_key(|(_, endpoint)| match tone(&endpoint["state"]) {
         Tone::Bad => 0,
-        Tone::Doubtful => 1,
+        Tone::Warning => 1,
         _ => 2,
     });
     for (pool, endpoint) in all {
@@ -169,7 +169,7 @@ fn brokers(answers: &Answers) -> Table {
             ms(rates.last_known("connack_median_ms")),
             ms(rates.last_known("connack_p99_ms")),
             Cell::number(probe, |ms| format!("{ms:.1} ms")),
-            Cell::text(&rates.curve("connects_per_s")),
+            Cell::text(&rates.sparkline("connects_per_s")),
             Cell::of(&endpoint["why"]),
         ]);
     }
@@ -181,9 +181,9 @@ fn alarming(rate: Cell) -> Cell {
     if matches!(rate.text.as_str(), "0" | "-") { rate } else { rate.with(Tone::Bad) }
 }
 
-/// A star marks the one that is asked.
-fn instances(answers: &Answers) -> Table {
-    let mut table = Table::new([
+/// A star marks the queried instance.
+fn instances(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([
         ("INSTANCE", 0),
         ("STATE", 0),
         (">CLIENTS", 0),
@@ -195,15 +195,15 @@ fn instances(answers: &Answers) -> Table {
         ("CONFIG", 2),
         ("VERSION", 4),
     ]);
-    let history = answers.to(Question::Recent);
-    let members = answers.to(Question::Members);
+    let history = responses.get(TopQuery::Recent);
+    let members = responses.get(TopQuery::Members);
     let configs: BTreeSet<_> = rows(members, "members")
         .filter_map(|member| member["config_fingerprint"].as_str())
         .collect();
     for member in rows(members, "members") {
-        let rates: Rates<'_> = instance_rates(history, &member["id"]);
+        let rates: HistoryEntry<'_> = instance_rates(history, &member["id"]);
         let star = if member["self"] == true { " *" } else { "" };
-        // Equal ones are no news.
+        // Fingerprints are shown only if they differ.
         let config = member["config_fingerprint"].as_str().filter(|_| configs.len() > 1);
         let config: String = config.unwrap_or("-").chars().take(8).collect();
         table.row([
@@ -214,7 +214,7 @@ fn instances(answers: &Answers) -> Table {
             alarming(rates.last("refused_per_s")),
             Cell::number(rates.last_known("cpu_percent"), |percent| format!("{} %", rate(percent))),
             Cell::number(rates.last_known("memory_mb"), |mb| format!("{mb:.0} MB")),
-            Cell::text(&rates.curve("connects_per_s")),
+            Cell::text(&rates.sparkline("connects_per_s")),
             Cell::text(&config),
             Cell::of(&member["version"]),
         ]);
@@ -223,10 +223,10 @@ fn instances(answers: &Answers) -> Table {
 }
 
 /// The latest first, with times in UTC as in the log.
-fn events(answers: &Answers) -> Table {
-    let mut table = Table::new([("UTC", 0), ("INSTANCE", 1), ("LEVEL", 2), ("EVENT", 0)]);
+fn events(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([("UTC", 0), ("INSTANCE", 1), ("LEVEL", 2), ("EVENT", 0)]);
     let today = clock(wall_ms());
-    let mut events: Vec<_> = rows(answers.to(Question::Events), "events").collect();
+    let mut events: Vec<_> = rows(responses.get(TopQuery::Events), "events").collect();
     events.reverse();
     for event in events {
         let at = clock(event["at_ms"].as_u64().unwrap_or(0));
@@ -238,7 +238,7 @@ fn events(answers: &Answers) -> Table {
             Cell::of(&event["instance"]),
             Cell::text(level.unwrap_or("-")).with(match level {
                 Some("error") => Tone::Bad,
-                _ => Tone::Doubtful,
+                _ => Tone::Warning,
             }),
             Cell::of(&event["text"]),
         ]);
@@ -246,8 +246,8 @@ fn events(answers: &Answers) -> Table {
     table
 }
 
-fn busiest(answers: &Answers) -> Table {
-    let mut table = Table::new([
+fn busiest(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([
         ("KIND", 3),
         ("NAME", 0),
         (">CONNECTS", 0),
@@ -258,9 +258,9 @@ fn busiest(answers: &Answers) -> Table {
         (">AGO", 3),
         ("INSTANCE", 4),
     ]);
-    let answer = answers.to(Question::Busiest);
+    let response = responses.get(TopQuery::Busiest);
     let none = || Cell::text("-");
-    for client in rows(answer, "busiest") {
+    for client in rows(response, "busiest") {
         let instances: Vec<_> = rows(client, "instances").map(plain).collect();
         let refused = Cell::of(&client["refused"]);
         table.row([
@@ -276,7 +276,7 @@ fn busiest(answers: &Answers) -> Table {
         ]);
     }
     // Live connections of an earlier release.
-    for client in rows(answer, "clients") {
+    for client in rows(response, "clients") {
         let moved = ["from_client_bytes", "to_client_bytes"].map(|key| client[key].as_u64());
         let moved = moved.into_iter().flatten().fold(0, u64::saturating_add);
         let per_s = &client["bytes_per_s"];
@@ -295,8 +295,8 @@ fn busiest(answers: &Answers) -> Table {
     table
 }
 
-fn orders(answers: &Answers) -> Table {
-    let mut table = Table::new([
+fn orders(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([
         ("ORDER", 0),
         ("ON", 0),
         ("POOL", 4),
@@ -305,7 +305,7 @@ fn orders(answers: &Answers) -> Table {
         ("BY", 3),
         ("REASON", 0),
     ]);
-    for drain in rows(answers.to(Question::Drains), "drains") {
+    for drain in rows(responses.get(TopQuery::Drains), "drains") {
         table.row([
             Cell::of(&drain["order"]),
             Cell::of(&drain["endpoint"]),
@@ -316,7 +316,7 @@ fn orders(answers: &Answers) -> Table {
             Cell::of(&drain["reason"]),
         ]);
     }
-    for ban in rows(answers.to(Question::Bans), "bans") {
+    for ban in rows(responses.get(TopQuery::Bans), "bans") {
         let order = if ban["automatic"] == true { "automatic ban" } else { "ban" };
         table.row([
             Cell::text(order),
@@ -331,8 +331,8 @@ fn orders(answers: &Answers) -> Table {
     table
 }
 
-fn listeners(answers: &Answers) -> Table {
-    let mut table = Table::new([
+fn listeners(responses: &TopResponses) -> TopTable {
+    let mut table = TopTable::new([
         ("LISTENER", 0),
         ("ADDRESS", 1),
         ("PROTOCOL", 2),
@@ -341,7 +341,7 @@ fn listeners(answers: &Answers) -> Table {
         (">ACCEPTED", 2),
         ("MOST ENDED BY", 0),
     ]);
-    for listener in rows(answers.to(Question::Listeners), "listeners") {
+    for listener in rows(responses.get(TopQuery::Listeners), "listeners") {
         let closed = listener["closed"].as_object().into_iter().flatten();
         let most = closed.max_by_key(|(_, count)| count.as_u64());
         let most = most.filter(|(_, count)| count.as_u64() > Some(0));
@@ -361,17 +361,17 @@ fn listeners(answers: &Answers) -> Table {
 }
 
 /// The state of the tier in a line, and whether it is good.
-pub(super) fn summary(answers: &Answers) -> (String, Tone) {
-    let status = answers.to(Question::Status);
+pub(super) fn summary(responses: &TopResponses) -> (String, Tone) {
+    let status = responses.get(TopQuery::Status);
     if status.is_null() {
-        return ("no answer yet".to_owned(), Tone::Doubtful);
+        return ("no answer yet".to_owned(), Tone::Warning);
     }
     let (state, tone) = match (status["ready"].as_bool(), status["phase"].as_str()) {
         (Some(true), _) => ("ready".to_owned(), Tone::Good),
         (_, Some("ready")) => ("NOT READY: a pool has no broker".to_owned(), Tone::Bad),
         _ => (format!("NOT READY: {}", plain(&status["phase"])), Tone::Bad),
     };
-    let members = answers.to(Question::Members);
+    let members = responses.get(TopQuery::Members);
     let clients = rows(members, "members").filter_map(|member| member["connections"].as_u64());
     let (name, count) = (plain(&status["name"]), plain(&status["members"]));
     let clients = clients.fold(0, u64::saturating_add);

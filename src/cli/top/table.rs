@@ -21,11 +21,11 @@ pub(super) enum Tone {
     #[default]
     Plain,
     Good,
-    Doubtful,
+    Warning,
     Bad,
-    /// Of a column, and other words that are there all the time.
+    /// A column heading, or other static text.
     Heading,
-    /// Of a section.
+    /// The title of a section.
     Title,
 }
 
@@ -78,8 +78,8 @@ impl Cell {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Column {
     name: &'static str,
-    /// Columns with the highest number go first when there is no room; those with 0 stay.
-    spare: u8,
+    /// Columns with the highest number are dropped first when the terminal is narrow; those with 0 stay.
+    drop_priority: u8,
 }
 
 impl Column {
@@ -93,18 +93,18 @@ impl Column {
 }
 
 /// Text in one tone.
-pub(super) type Piece = (String, Tone);
+pub(super) type StyledText = (String, Tone);
 
 /// The rows of one section.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Table {
+pub(super) struct TopTable {
     columns: Vec<Column>,
     rows: Vec<Vec<Cell>>,
 }
 
-impl Table {
+impl TopTable {
     pub(super) fn new<const N: usize>(columns: [(&'static str, u8); N]) -> Self {
-        let columns = columns.map(|(name, spare)| Column { name, spare });
+        let columns = columns.map(|(name, drop_priority)| Column { name, drop_priority });
         Self { columns: columns.into(), rows: Vec::new() }
     }
 
@@ -149,7 +149,7 @@ impl Table {
 
     /// The heading and each row. `width`: of the terminal; none: as wide as the texts. `wraps`: the last column continues on further lines
     /// instead of being cut.
-    pub(super) fn lines(&self, width: Option<usize>, wraps: bool) -> Vec<Vec<Piece>> {
+    pub(super) fn lines(&self, width: Option<usize>, wraps: bool) -> Vec<Vec<StyledText>> {
         if self.rows.is_empty() {
             return Vec::new();
         }
@@ -169,24 +169,27 @@ impl Table {
         shown: &[(usize, usize)],
         width: Option<usize>,
         wraps: bool,
-    ) -> Vec<Vec<Piece>> {
+    ) -> Vec<Vec<StyledText>> {
         let mut lines = vec![self.line(row, shown, width)];
         let (Some((last, before)), Some(width), true) = (shown.split_last(), width, wraps) else {
             return lines;
         };
         let indent: usize = before.iter().map(|(_, widest)| widest + 2).sum();
-        let room = width.saturating_sub(indent);
+        let available = width.saturating_sub(indent);
         let cell = &row[last.0];
-        if room < LAST_MIN || breadth(&cell.text) <= room || self.columns[last.0].is_right() {
+        if available < LAST_MIN
+            || display_width(&cell.text) <= available
+            || self.columns[last.0].is_right()
+        {
             return lines;
         }
-        let parts = wrapped(&cell.text, room);
-        for (place, part) in parts.into_iter().enumerate() {
-            if place > 0 {
+        let parts = wrapped(&cell.text, available);
+        for (position, part) in parts.into_iter().enumerate() {
+            if position > 0 {
                 lines.push(vec![(" ".repeat(indent), Tone::Plain)]);
             }
             let line = lines.last_mut().expect("the first one is there");
-            if place == 0 {
+            if position == 0 {
                 line.pop();
             }
             line.push((part, cell.tone));
@@ -200,7 +203,7 @@ impl Table {
         let mut shown = Vec::new();
         for (index, column) in self.columns.iter().enumerate() {
             if self.has_values(index) {
-                let texts = self.rows.iter().map(|row| breadth(&row[index].text));
+                let texts = self.rows.iter().map(|row| display_width(&row[index].text));
                 let widest = texts.max().unwrap_or(0);
                 let widest = if width.is_some() { widest.min(WIDTH_MAX) } else { widest };
                 shown.push((index, widest.max(column.title().len())));
@@ -216,27 +219,34 @@ impl Table {
             widths.sum::<usize>().saturating_sub(2)
         };
         while needed(&shown) > width {
-            let spares = shown.iter().map(|(index, _)| self.columns[*index].spare);
-            match spares.enumerate().max_by_key(|(_, spare)| *spare) {
-                Some((place, spare)) if spare > 0 => shown.remove(place),
+            let priorities = shown.iter().map(|(index, _)| self.columns[*index].drop_priority);
+            match priorities.enumerate().max_by_key(|(_, drop_priority)| *drop_priority) {
+                Some((position, drop_priority)) if drop_priority > 0 => shown.remove(position),
                 _ => break,
             };
         }
         shown
     }
 
-    fn line(&self, row: &[Cell], shown: &[(usize, usize)], width: Option<usize>) -> Vec<Piece> {
-        let mut room = width.unwrap_or(usize::MAX);
+    fn line(
+        &self,
+        row: &[Cell],
+        shown: &[(usize, usize)],
+        width: Option<usize>,
+    ) -> Vec<StyledText> {
+        let mut available = width.unwrap_or(usize::MAX);
         let mut pieces = Vec::new();
-        for (place, (index, widest)) in shown.iter().enumerate() {
-            let is_last = place + 1 == shown.len();
+        for (position, (index, widest)) in shown.iter().enumerate() {
+            let is_last = position + 1 == shown.len();
             let cell = &row[*index];
             let is_right = self.columns[*index].is_right();
-            let text =
-                cut(&cell.text, if is_last && !is_right { room } else { *widest.min(&room) });
-            let blank = " ".repeat(widest.saturating_sub(breadth(&text)));
-            let taken = breadth(&text) + blank.len();
-            room = room.saturating_sub(taken + 2);
+            let text = cut(
+                &cell.text,
+                if is_last && !is_right { available } else { *widest.min(&available) },
+            );
+            let blank = " ".repeat(widest.saturating_sub(display_width(&text)));
+            let taken = display_width(&text) + blank.len();
+            available = available.saturating_sub(taken + 2);
             if is_right {
                 pieces.push((blank, Tone::Plain));
                 pieces.push((text, cell.tone));
@@ -256,19 +266,19 @@ impl Table {
 }
 
 /// Columns that a text takes on a terminal.
-pub(super) fn breadth(text: &str) -> usize {
+pub(super) fn display_width(text: &str) -> usize {
     Span::raw(text).width()
 }
 
 /// Cuts a text that is wider than `width`, and marks it.
 pub(super) fn cut(text: &str, width: usize) -> String {
-    if breadth(text) <= width {
+    if display_width(text) <= width {
         return text.to_owned();
     }
     let mut out = String::new();
     let mut taken = 0;
     for c in text.chars() {
-        taken += breadth(c.encode_utf8(&mut [0; 4]));
+        taken += display_width(c.encode_utf8(&mut [0; 4]));
         if taken + 1 > width {
             break;
         }
@@ -281,13 +291,13 @@ pub(super) fn cut(text: &str, width: usize) -> String {
 }
 
 /// Ends a line at the edge of the screen.
-pub(super) fn clip(line: &mut Vec<Piece>, width: usize) {
-    let mut room = width;
+pub(super) fn clip(line: &mut Vec<StyledText>, width: usize) {
+    let mut available = width;
     for (text, _) in &mut *line {
-        if breadth(text) > room {
-            *text = cut(text, room);
+        if display_width(text) > available {
+            *text = cut(text, available);
         }
-        room -= breadth(text).min(room);
+        available -= display_width(text).min(available);
     }
     line.retain(|(text, _)| !text.is_empty());
 }
@@ -300,7 +310,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
         loop {
             let line = lines.last_mut().expect("it begins with one");
             let gap = usize::from(!line.is_empty());
-            if breadth(line) + gap + breadth(&word) <= width {
+            if display_width(line) + gap + display_width(&word) <= width {
                 line.push_str(&" ".repeat(gap));
                 line.push_str(&word);
                 break;
@@ -313,7 +323,8 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
             let mut part = String::new();
             let mut rest = word.chars();
             while let Some(c) = rest.clone().next() {
-                if breadth(&part) + breadth(c.encode_utf8(&mut [0; 4])) > width && !part.is_empty()
+                if display_width(&part) + display_width(c.encode_utf8(&mut [0; 4])) > width
+                    && !part.is_empty()
                 {
                     break;
                 }
@@ -331,8 +342,8 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A curve of a few characters. Its highest value fills the line; unknown values are spaces.
-pub(super) fn curve(values: &[Option<f64>], width: usize) -> String {
+/// A sparkline. Its highest value fills the line; unknown values are spaces.
+pub(super) fn sparkline(values: &[Option<f64>], width: usize) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     if values.is_empty() || width == 0 {
         return String::new();
@@ -342,7 +353,7 @@ pub(super) fn curve(values: &[Option<f64>], width: usize) -> String {
         let Some(value) = part.iter().flatten().copied().reduce(f64::max) else {
             return ' ';
         };
-        // Steps of the height, so that any value above zero can be told from zero.
+        // Steps of the height, so that any value above zero differs from zero.
         let step = BARS.iter().zip(1..=8_u8).rev();
         let mut step = step.filter(|(_, step)| value > highest * f64::from(step - 1) / 8.0);
         step.next().map_or(BARS[0], |(bar, _)| *bar)
@@ -355,8 +366,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn table() -> Table {
-        let mut table = Table::new([("NAME", 0), (">COUNT", 0), (">RATE", 2), ("NOTE", 1)]);
+    fn table() -> TopTable {
+        let mut table = TopTable::new([("NAME", 0), (">COUNT", 0), (">RATE", 2), ("NOTE", 1)]);
         for (name, count, rate, note) in
             [("b", 2.0, None, "short"), ("a", 10.0, None, "a note that is longer than the others")]
         {
@@ -371,8 +382,8 @@ mod tests {
         table
     }
 
-    fn texts(table: &Table, width: Option<usize>) -> Vec<String> {
-        let line = |pieces: Vec<Piece>| pieces.into_iter().map(|(text, _)| text).collect();
+    fn texts(table: &TopTable, width: Option<usize>) -> Vec<String> {
+        let line = |pieces: Vec<StyledText>| pieces.into_iter().map(|(text, _)| text).collect();
         table.lines(width, false).into_iter().map(line).collect()
     }
 
@@ -388,15 +399,15 @@ mod tests {
         assert_eq!(texts(&table(), Some(20)), ["NAME  COUNT", "b         2", "a        10"]);
         for width in 0..20 {
             for line in texts(&table(), Some(width)) {
-                assert!(breadth(&line) <= 11.max(width), "{width}: {line}");
+                assert!(display_width(&line) <= 11.max(width), "{width}: {line}");
             }
         }
-        assert!(texts(&Table::new([("A", 0)]), None).is_empty());
+        assert!(texts(&TopTable::new([("A", 0)]), None).is_empty());
     }
 
     #[test]
     fn a_long_text_continues_below_its_column() {
-        let line = |pieces: Vec<Piece>| pieces.into_iter().map(|(text, _)| text).collect();
+        let line = |pieces: Vec<StyledText>| pieces.into_iter().map(|(text, _)| text).collect();
         let lines: Vec<String> = table().lines(Some(30), true).into_iter().map(line).collect();
         assert_eq!(
             lines[2..],
@@ -408,7 +419,7 @@ mod tests {
 
     #[test]
     fn rows_are_sorted_by_number_or_text_and_filtered_by_any_column() {
-        let first = |table: &Table| texts(table, None)[1].clone();
+        let first = |table: &TopTable| texts(table, None)[1].clone();
         let mut table = table();
         assert_eq!(table.names(), ["NAME", "COUNT", "NOTE"]);
         table.sort("COUNT");
@@ -432,13 +443,13 @@ mod tests {
     }
 
     #[test]
-    fn a_curve_is_as_wide_as_it_may_be_and_shows_every_peak() {
+    fn a_sparkline_fits_its_width_and_shows_every_peak() {
         let values: Vec<_> = (0..=8).map(|value| Some(f64::from(value))).collect();
-        assert_eq!(curve(&values, 9), "▁▁▂▃▄▅▆▇█");
-        assert_eq!(curve(&[Some(0.0), None, Some(0.0)], 3), "▁ ▁");
+        assert_eq!(sparkline(&values, 9), "▁▁▂▃▄▅▆▇█");
+        assert_eq!(sparkline(&[Some(0.0), None, Some(0.0)], 3), "▁ ▁");
         let peak: Vec<_> =
             (0..100).map(|index| Some(if index == 50 { 1.0 } else { 0.0 })).collect();
-        assert_eq!(curve(&peak, 10).matches('█').count(), 1);
-        assert_eq!(curve(&[], 10), "");
+        assert_eq!(sparkline(&peak, 10).matches('█').count(), 1);
+        assert_eq!(sparkline(&[], 10), "");
     }
 }

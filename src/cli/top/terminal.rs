@@ -1,9 +1,9 @@
-//! The terminal of `tidegate top`: draws the screen, reads keys, and leaves everything in order, also after a panic, SIGTERM or the end of
+//! The terminal of `tidegate top`: draws the screen, reads keys, and restores the terminal, also after a panic, SIGTERM or the end of
 //! an ssh connection.
 
-use super::questions::Asking;
-use super::screen::{Next, Screen};
-use super::table::{Piece, Tone};
+use super::questions::Poller;
+use super::screen::{KeyAction, Screen};
+use super::table::{StyledText, Tone};
 use crate::admin::Client;
 use anyhow::{Context as _, bail};
 use ratatui::Frame;
@@ -21,19 +21,19 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-/// How long a key is waited for before answers are shown.
-const WAIT: Duration = Duration::from_millis(200);
+/// How long to wait for a key before responses are processed.
+const KEY_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How often the time is drawn, and answers are.
-const FRAME: Duration = Duration::from_secs(1);
+/// How often the time and the responses are redrawn.
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the program may take to end after a signal. Reading from a terminal that is gone never returns.
-const END: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Gives the terminal back on drop.
-struct Borrowed;
+/// Restores the terminal on drop.
+struct RestoreGuard;
 
-impl Drop for Borrowed {
+impl Drop for RestoreGuard {
     fn drop(&mut self) {
         // After a panic the hook of ratatui has done it, and the message is on the screen.
         if !std::thread::panicking() {
@@ -45,35 +45,35 @@ impl Drop for Borrowed {
 
 pub(super) fn run(client: Client, colors: bool) -> anyhow::Result<()> {
     let is_ending = watch_signals().context("cannot listen for signals")?;
-    let asking = Asking::start(client).context("cannot start a thread")?;
+    let poller = Poller::start(client).context("cannot start a thread")?;
     // The library would follow NO_COLOR even with `--color always`.
     force_color_output(colors);
-    let _borrowed = Borrowed;
+    let _guard = RestoreGuard;
     let mut terminal = ratatui::try_init().context("cannot use the terminal")?;
     let mut screen = Screen::default();
     let (mut drawn, mut is_new) = (Instant::now(), true);
     while !is_ending.load(Ordering::Relaxed) {
         loop {
-            match asking.news.try_recv() {
-                Ok(news) => screen.hear(news)?,
+            match poller.updates.try_recv() {
+                Ok(update) => screen.apply(update)?,
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => bail!("internal error: nothing asks any more"),
             }
         }
-        if is_new || drawn.elapsed() >= FRAME {
+        if is_new || drawn.elapsed() >= REDRAW_INTERVAL {
             terminal.draw(|frame| draw(frame, &mut screen, colors))?;
             (drawn, is_new) = (Instant::now(), false);
         }
-        if !event::poll(WAIT)? {
+        if !event::poll(KEY_TIMEOUT)? {
             continue;
         }
         is_new = true;
         match event::read()? {
             Event::Key(key) if key.kind != KeyEventKind::Release => {
-                if screen.press(key) == Next::Quit {
+                if screen.press(key) == KeyAction::Quit {
                     break;
                 }
-                asking.pause(screen.is_paused());
+                poller.pause(screen.is_paused());
             }
             // `clear` would ask the terminal for its cursor, and fail over a slow connection.
             Event::Resize(width, height) => terminal.resize(Rect::new(0, 0, width, height))?,
@@ -92,12 +92,12 @@ fn draw(frame: &mut Frame<'_>, screen: &mut Screen, colors: bool) {
     }
 }
 
-fn span((text, tone): Piece, colors: bool) -> Span<'static> {
+fn span((text, tone): StyledText, colors: bool) -> Span<'static> {
     let style = Style::new();
     let (color, modifier) = match tone {
         Tone::Plain => (None, Modifier::empty()),
         Tone::Good => (Some(Color::Green), Modifier::empty()),
-        Tone::Doubtful => (Some(Color::Yellow), Modifier::empty()),
+        Tone::Warning => (Some(Color::Yellow), Modifier::empty()),
         Tone::Bad => (Some(Color::Red), Modifier::BOLD),
         Tone::Heading => (Some(Color::Cyan), Modifier::empty()),
         Tone::Title => (None, Modifier::BOLD),
@@ -109,7 +109,7 @@ fn span((text, tone): Piece, colors: bool) -> Span<'static> {
 /// Whether the program has to end: for a signal, or because the terminal is gone. Ctrl-C is a key here.
 fn watch_signals() -> io::Result<Arc<AtomicBool>> {
     let is_ending = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&is_ending);
+    let flag = Arc::clone(&is_ending);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let signals = {
         let _entered = runtime.enter();
@@ -122,17 +122,17 @@ fn watch_signals() -> io::Result<Arc<AtomicBool>> {
                 _ = hangup.recv() => {}
                 _ = interrupt.recv() => {}
                 // Not every program that ends a terminal sends a signal.
-                () = gone() => {}
+                () = terminal_closed() => {}
             }
         }
     };
     let thread = std::thread::Builder::new().name("tidegate-signals".to_owned());
     thread.spawn(move || {
         runtime.block_on(signals);
-        told.store(true, Ordering::Relaxed);
+        flag.store(true, Ordering::Relaxed);
         let signalled = Instant::now();
-        while signalled.elapsed() < END {
-            std::thread::park_timeout(END);
+        while signalled.elapsed() < EXIT_TIMEOUT {
+            std::thread::park_timeout(EXIT_TIMEOUT);
         }
         ratatui::try_restore().ok();
         #[expect(
@@ -144,8 +144,8 @@ fn watch_signals() -> io::Result<Arc<AtomicBool>> {
     Ok(is_ending)
 }
 
-async fn gone() {
+async fn terminal_closed() {
     while tcgetwinsize(io::stdin()).is_ok() {
-        tokio::time::sleep(END).await;
+        tokio::time::sleep(EXIT_TIMEOUT).await;
     }
 }

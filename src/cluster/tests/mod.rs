@@ -4,17 +4,17 @@ mod attack;
 mod released;
 mod tier;
 
-use super::Reject;
+use super::RejectReason;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::members::counts::Counts;
-use tidegate_tier::members::incompatible::Obstacle;
+use tidegate_tier::members::counts::ConnectionCounts;
+use tidegate_tier::members::incompatible::Incompatibility;
 use tidegate_tier::members::peer::ReportedHealth;
 use tidegate_tier::members::view::{ClusterView, MemberState};
-use tier::{Instance, Tier, endpoint};
+use tier::{TestCluster, TestMember, endpoint};
 
 /// The connections of each peer, as an instance sees them.
-fn believed(instance: &Instance) -> Vec<(String, u64)> {
+fn peer_totals(instance: &TestMember) -> Vec<(String, u64)> {
     let view = instance.view();
     view.peer_counts("emqx")
         .into_iter()
@@ -22,22 +22,22 @@ fn believed(instance: &Instance) -> Vec<(String, u64)> {
         .collect()
 }
 
-async fn believes(instance: &Instance, expected: &[(&str, u32)]) {
+async fn wait_for_totals(instance: &TestMember, expected: &[(&str, u32)]) {
     let expected: Vec<(String, u64)> =
         expected.iter().map(|(id, count)| ((*id).to_owned(), u64::from(*count))).collect();
-    instance.until("counts of the peers", |_| believed(instance) == expected).await;
+    instance.until("counts of the peers", |_| peer_totals(instance) == expected).await;
 }
 
 #[tokio::test]
 async fn three_instances_find_each_other_and_see_each_others_counts() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     a.hold(5);
     b.hold(7);
     c.hold(11);
-    believes(&a, &[("b", 7), ("c", 11)]).await;
-    believes(&b, &[("a", 5), ("c", 11)]).await;
-    believes(&c, &[("a", 5), ("b", 7)]).await;
+    wait_for_totals(&a, &[("b", 7), ("c", 11)]).await;
+    wait_for_totals(&b, &[("a", 5), ("c", 11)]).await;
+    wait_for_totals(&c, &[("a", 5), ("b", 7)]).await;
     assert!(!a.view().is_alone());
     let member = &a.view().members[0];
     assert_eq!((&*member.release, &*member.commit), ("test", "0123456789ab"));
@@ -48,8 +48,8 @@ async fn three_instances_find_each_other_and_see_each_others_counts() {
 }
 
 #[tokio::test]
-async fn an_instance_without_peers_serves_alone_and_says_so() {
-    let tier = Tier::new();
+async fn an_instance_without_peers_serves_alone_and_reports_it() {
+    let tier = TestCluster::new();
     let a = tier.start("a").await;
     a.until("its own generation", |view| view.own_generation > 0).await;
     assert!(a.view().is_alone());
@@ -62,27 +62,27 @@ async fn an_instance_without_peers_serves_alone_and_says_so() {
 
 #[tokio::test]
 async fn a_killed_instance_is_dropped_and_its_restart_is_counted_once() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     c.hold(4);
-    believes(&a, &[("b", 0), ("c", 4)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 4)]).await;
     let first = a.member("c").generation;
     c.kill().await;
     a.until_state("c", MemberState::Lost).await;
-    believes(&b, &[("a", 0)]).await;
+    wait_for_totals(&b, &[("a", 0)]).await;
     let c = tier.start("c").await;
     c.hold(3);
-    believes(&a, &[("b", 0), ("c", 3)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 3)]).await;
     assert!(a.member("c").generation > first);
     assert_eq!(a.view().members.len(), 2);
 }
 
 #[tokio::test]
 async fn a_restart_before_the_death_is_seen_never_adds_two_generations() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, _b, c] = tier.start_three().await;
     c.hold(4);
-    believes(&a, &[("b", 0), ("c", 4)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 4)]).await;
     let watch = a.until("its new count", |view| {
         let count: u64 =
             view.records("emqx").map(|(_, held)| held.record.facts.counts.total()).sum();
@@ -100,20 +100,20 @@ async fn a_restart_before_the_death_is_seen_never_adds_two_generations() {
 
 #[tokio::test]
 async fn a_goodbye_drops_the_counts_at_once_and_leaving_does_not() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     c.hold(4);
-    believes(&a, &[("b", 0), ("c", 4)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 4)]).await;
     c.cluster.announce_leaving().unwrap();
     a.until_state("c", MemberState::Leaving).await;
-    believes(&a, &[("b", 0), ("c", 4)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 4)]).await;
     c.hold(2);
-    believes(&a, &[("b", 0), ("c", 2)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 2)]).await;
     c.cluster.leave().await;
-    // It said goodbye: the failure detector would call it lost.
+    // It sent a goodbye; without one, the failure detector would mark it as lost.
     a.until_state("c", MemberState::Gone).await;
     b.until_state("c", MemberState::Gone).await;
-    believes(&a, &[("b", 0)]).await;
+    wait_for_totals(&a, &[("b", 0)]).await;
     assert!(c.view().is_alone(), "an instance that has left ignores the others");
     c.ended().await;
     c.cluster.leave().await;
@@ -125,31 +125,31 @@ async fn a_goodbye_drops_the_counts_at_once_and_leaving_does_not() {
 
 #[tokio::test]
 async fn a_partition_halves_the_tier_and_heals_without_a_restart() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     a.hold(1);
     b.hold(2);
     c.hold(4);
-    believes(&a, &[("b", 2), ("c", 4)]).await;
+    wait_for_totals(&a, &[("b", 2), ("c", 4)]).await;
     for other in [&a, &b] {
         c.cut_off(other);
         other.cut_off(&c);
     }
-    believes(&a, &[("b", 2)]).await;
-    believes(&b, &[("a", 1)]).await;
+    wait_for_totals(&a, &[("b", 2)]).await;
+    wait_for_totals(&b, &[("a", 1)]).await;
     c.until("being alone", ClusterView::is_alone).await;
     c.hold(8);
     for instance in [&a, &b, &c] {
         instance.heal();
     }
-    believes(&a, &[("b", 2), ("c", 8)]).await;
-    believes(&c, &[("a", 1), ("b", 2)]).await;
+    wait_for_totals(&a, &[("b", 2), ("c", 8)]).await;
+    wait_for_totals(&c, &[("a", 1), ("b", 2)]).await;
     assert_eq!(c.restarts(), 0);
 }
 
 #[tokio::test]
-async fn two_members_that_only_a_third_one_hears_both_know_it_and_count_each_other() {
-    let tier = Tier::new();
+async fn two_members_connected_only_through_a_third_are_indirect_and_count_each_other() {
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     a.cut_off(&b);
     b.cut_off(&a);
@@ -157,7 +157,7 @@ async fn two_members_that_only_a_third_one_hears_both_know_it_and_count_each_oth
     b.until_state("a", MemberState::Indirect).await;
     assert_eq!(c.member("a").state, MemberState::Alive);
     a.hold(5);
-    believes(&b, &[("a", 5), ("c", 0)]).await;
+    wait_for_totals(&b, &[("a", 5), ("c", 0)]).await;
     a.heal();
     b.heal();
     a.until_state("b", MemberState::Alive).await;
@@ -165,8 +165,8 @@ async fn two_members_that_only_a_third_one_hears_both_know_it_and_count_each_oth
 }
 
 #[tokio::test]
-async fn a_drain_survives_the_instance_where_it_was_said() {
-    let tier = Tier::new();
+async fn a_drain_survives_the_instance_where_it_was_ordered() {
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     a.drain(1, true);
     a.drain(2, true);
@@ -183,7 +183,7 @@ async fn a_drain_survives_the_instance_where_it_was_said() {
 
 #[tokio::test]
 async fn keys_are_rotated_without_a_member_leaving() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let instances = tier.start_three().await;
     let [a, b, c] = &instances;
     let mut count = 0;
@@ -195,8 +195,8 @@ async fn keys_are_rotated_without_a_member_leaving() {
             // Between any two of these reloads, all members still receive each other.
             count += 1;
             c.hold(count);
-            believes(a, &[("b", 0), ("c", count)]).await;
-            believes(b, &[("a", 0), ("c", count)]).await;
+            wait_for_totals(a, &[("b", 0), ("c", count)]).await;
+            wait_for_totals(b, &[("a", 0), ("c", count)]).await;
             assert!(instances.iter().all(|instance| instance.view().counting().count() == 2));
         }
     }
@@ -208,24 +208,24 @@ async fn keys_are_rotated_without_a_member_leaving() {
 
 #[tokio::test]
 async fn hundreds_of_endpoints_arrive_in_parts() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     let many = (0..=255u8)
         .flat_map(|high| (0..4u8).map(move |low| EndpointId(([10, 1, high, low], 1883).into())));
-    let counts: Counts = many.zip(1000..).collect();
+    let counts: ConnectionCounts = many.zip(1000..).collect();
     let expected = u32::try_from(counts.total()).unwrap();
     a.facts.lock().unwrap().counts = counts;
     a.cluster.inner.changed.raise();
-    believes(&b, &[("a", expected), ("c", 0)]).await;
-    believes(&c, &[("a", expected), ("b", 0)]).await;
+    wait_for_totals(&b, &[("a", expected), ("c", 0)]).await;
+    wait_for_totals(&c, &[("a", expected), ("b", 0)]).await;
     let d = tier.start("d").await;
-    believes(&d, &[("a", expected), ("b", 0), ("c", 0)]).await;
+    wait_for_totals(&d, &[("a", expected), ("b", 0), ("c", 0)]).await;
     assert_eq!(b.rejected(), 0);
 }
 
 #[tokio::test]
 async fn health_evacuation_and_differing_configuration_are_seen() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     {
         let mut facts = c.facts.lock().unwrap();
@@ -250,20 +250,20 @@ async fn health_evacuation_and_differing_configuration_are_seen() {
 }
 
 #[tokio::test]
-async fn facts_travel_by_a_third_when_there_is_no_way() {
-    let tier = Tier::new();
+async fn a_third_member_relays_facts_when_there_is_no_direct_path() {
+    let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
     // a and c do not receive each other; b relays.
     a.cut_off(&c);
     c.cut_off(&a);
     c.hold(9);
-    believes(&b, &[("a", 0), ("c", 9)]).await;
-    a.until("c's counts by way of b", |_| believed(&a).contains(&("c".to_owned(), 9))).await;
+    wait_for_totals(&b, &[("a", 0), ("c", 9)]).await;
+    a.until("c's counts by way of b", |_| peer_totals(&a).contains(&("c".to_owned(), 9))).await;
 }
 
 #[tokio::test]
 async fn tasks_end_with_the_token() {
-    let tier = Tier::new();
+    let tier = TestCluster::new();
     let a = tier.start("a").await;
     a.kill().await;
     let ended = tokio::time::timeout(Duration::from_secs(5), a.ended()).await;
@@ -272,30 +272,30 @@ async fn tasks_end_with_the_token() {
 }
 
 #[tokio::test]
-async fn a_restart_with_a_clock_that_was_set_back_is_heard() {
-    let tier = Tier::new();
+async fn a_restart_with_a_clock_that_was_set_back_is_accepted() {
+    let tier = TestCluster::new();
     let [a, _b, c] = tier.start_three().await;
     let first = a.member("c").generation;
     c.kill().await;
     let c = tier.start_behind("c", Duration::from_secs(10)).await;
     c.hold(3);
-    believes(&a, &[("b", 0), ("c", 3)]).await;
+    wait_for_totals(&a, &[("b", 0), ("c", 3)]).await;
     assert!(a.member("c").generation > first);
 }
 
 #[tokio::test]
-async fn an_instance_whose_clock_is_wrong_stays_alone_and_everybody_counts_why() {
-    let tier = Tier::new();
+async fn an_instance_whose_clock_is_wrong_stays_alone_and_both_sides_report_why() {
+    let tier = TestCluster::new();
     let [a, _b, _c] = tier.start_three().await;
     let d = tier.start_behind("d", Duration::from_secs(40)).await;
-    attack::counted(&a, Reject::Stale, 1).await;
+    attack::wait_for_rejected(&a, RejectReason::Stale, 1).await;
     // Both sides report the other one, and how far its clock is off.
-    let clock_of = |other: &Instance| {
+    let clock_of = |other: &TestMember| {
         let addr = other.cluster.addr();
         move |view: &ClusterView| {
             let mut found = view.incompatible.iter().filter(|(of, _)| *of == addr);
             match found.next() {
-                Some((_, Obstacle::Clock { ahead_ms })) => ahead_ms / 1000,
+                Some((_, Incompatibility::Clock { ahead_ms })) => ahead_ms / 1000,
                 _ => 0,
             }
         }

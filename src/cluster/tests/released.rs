@@ -1,23 +1,23 @@
 //! The first release's messages to other members are fixed here, byte for byte, because members of different releases must understand each
 //! other during an upgrade. That release wrote `tests/fixtures/released/datagrams.txt`, which never changes: see its README.
 
-use crate::cluster::datagram::{self, ClusterTag, Envelope, Kind};
+use crate::cluster::datagram::{self, ClusterTag, DatagramHeader, DatagramKind};
 use crate::cluster::gossip;
 use crate::cluster::keyring::Keyring;
-use crate::cluster::parts::{Assembler, cut};
+use crate::cluster::parts::{Assembler, split};
 use crate::secret::Secret;
 use std::net::SocketAddr;
 use tidegate_tier::admission::{DemandReport, TopSource};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::members::codec::{self, decode, decode_question, encode, encode_question};
+use tidegate_tier::members::codec::{self, decode, decode_query, encode, encode_query};
 use tidegate_tier::members::counts::KnownLists;
 use tidegate_tier::members::peer::{PoolFacts, ReportedHealth, SourceUsage};
 use tidegate_tier::members::record::{
-    Heartbeat, MemberTag, MemberUpdate, Phase, PoolRecord, Sections, SinceLastHeard,
+    ExtraSections, Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
 };
 use tidegate_tier::members::replay::ReplayWindow;
-use tidegate_tier::members::table::Question;
-use tidegate_tier::orders::{Order, Word};
+use tidegate_tier::members::table::MemberQuery;
+use tidegate_tier::orders::{Order, OrderContent};
 
 const DATAGRAMS: &str = include_str!("../../../tests/fixtures/released/datagrams.txt");
 
@@ -40,7 +40,7 @@ fn push() -> MemberUpdate {
     let order = |kind, subject: &str, value, until_ms| Order {
         kind,
         subject: subject.into(),
-        word: Word {
+        word: OrderContent {
             stamp_ms: SENT_MS - 1000,
             by: "lb-2".into(),
             on: until_ms != Some(1),
@@ -60,17 +60,17 @@ fn push() -> MemberUpdate {
     ];
     let v4 = |last: u32| endpoint(&format!("10.0.0.{last}:1883"));
     let counts = (1..=8).map(|last| (v4(last), last * 100));
-    let hot = |source, amount| TopSource { source, amount };
-    let told = |demand| DemandReport { demand, given: 3.25, allows: 90.0 };
+    let top_source = |source, amount| TopSource { source, amount };
+    let report = |demand| DemandReport { demand, given: 3.25, allows: 90.0 };
     let facts = PoolFacts {
         counts: counts.chain([(endpoint("[2001:db8::1]:8883"), 7)]).collect(),
         rate: 12.5,
         reported_health: (2..).map(v4).zip(reported_health).collect(),
-        demand: Some(told(180.5)),
-        handshakes: Some(told(20.0)),
-        crowd: SourceUsage {
-            comes: vec![hot(u64::MAX, 7.5), hot(3, 1.0)],
-            holds: vec![hot(5, 2000.0)],
+        demand: Some(report(180.5)),
+        handshakes: Some(report(20.0)),
+        source_usage: SourceUsage {
+            connect_rate: vec![top_source(u64::MAX, 7.5), top_source(3, 1.0)],
+            connections: vec![top_source(5, 2000.0)],
             ..SourceUsage::default()
         },
         ..PoolFacts::default()
@@ -82,7 +82,7 @@ fn push() -> MemberUpdate {
         sections: vec![(900, b"of a later release".to_vec())],
     };
     MemberUpdate {
-        phase: Phase::Leaving,
+        phase: MemberPhase::Leaving,
         complete: true,
         follows_us: Some(4_000_000),
         pools: vec![("emqx".into(), record)],
@@ -106,18 +106,18 @@ fn bare() -> MemberUpdate {
         addr: ([10, 1, 0, 1], 7946).into(),
         release: "0.1.0".into(),
         commit: String::new(),
-        phase: Phase::Serving,
+        phase: MemberPhase::Serving,
         complete: false,
         sent_us: 5_000_000,
         follows_us: None,
         pools: Vec::new(),
         orders: Vec::new(),
         heartbeat: None,
-        sections: Sections::new(),
+        sections: ExtraSections::new(),
     }
 }
 
-fn beat() -> MemberUpdate {
+fn heartbeat() -> MemberUpdate {
     MemberUpdate {
         heartbeat: Some(Heartbeat {
             told_us: 4_500_000,
@@ -134,7 +134,7 @@ fn beat() -> MemberUpdate {
 fn goodbye() -> MemberUpdate {
     MemberUpdate {
         addr: "[2001:db8::9]:7946".parse().unwrap(),
-        phase: Phase::Gone,
+        phase: MemberPhase::Gone,
         complete: true,
         follows_us: Some(0),
         ..bare()
@@ -142,17 +142,17 @@ fn goodbye() -> MemberUpdate {
 }
 
 /// What today's code writes for each line of the fixture, in the same order. chitchat writes the missing one.
-fn today() -> Vec<(&'static str, Kind, Vec<u8>)> {
-    let question = |text: &[u8]| [&7u64.to_le_bytes(), text].concat();
+fn today() -> Vec<(&'static str, DatagramKind, Vec<u8>)> {
+    let query = |text: &[u8]| [&7u64.to_le_bytes(), text].concat();
     vec![
-        ("push", Kind::Push, encode(&push(), true).unwrap()),
-        ("push-by-list", Kind::Push, encode(&push(), false).unwrap()),
-        ("beat", Kind::Beat, encode(&beat(), false).unwrap()),
-        ("answer", Kind::Answer, encode(&goodbye(), true).unwrap()),
-        ("ask-record", Kind::Ask, encode_question(Question::Record(MemberTag(9)))),
-        ("ask-orders", Kind::Ask, encode_question(Question::Orders)),
-        ("inquiry", Kind::Inquiry, question(b"/api/v1/status")),
-        ("reply-in-parts", Kind::Reply, question(&[b'x'; 1200])),
+        ("push", DatagramKind::Push, encode(&push(), true).unwrap()),
+        ("push-by-list", DatagramKind::Push, encode(&push(), false).unwrap()),
+        ("beat", DatagramKind::Heartbeat, encode(&heartbeat(), false).unwrap()),
+        ("answer", DatagramKind::Response, encode(&goodbye(), true).unwrap()),
+        ("ask-record", DatagramKind::Query, encode_query(MemberQuery::Record(MemberTag(9)))),
+        ("ask-orders", DatagramKind::Query, encode_query(MemberQuery::Orders)),
+        ("inquiry", DatagramKind::Inquiry, query(b"/api/v1/status")),
+        ("reply-in-parts", DatagramKind::Reply, query(&[b'x'; 1200])),
     ]
 }
 
@@ -164,10 +164,10 @@ fn keyring() -> Keyring {
 fn sealed_today() -> Vec<(String, Vec<u8>)> {
     let mut datagrams = Vec::new();
     for (name, kind, message) in today() {
-        let bodies = cut(&message).unwrap();
+        let bodies = split(&message).unwrap();
         let parts = u8::try_from(bodies.len()).unwrap();
         for (part, body) in (0..).zip(bodies) {
-            let envelope = Envelope {
+            let header = DatagramHeader {
                 kind,
                 part,
                 parts,
@@ -175,7 +175,7 @@ fn sealed_today() -> Vec<(String, Vec<u8>)> {
                 counter: u64::try_from(datagrams.len()).unwrap() + 1,
                 unix_ms: SENT_MS,
             };
-            let sealed = datagram::seal(&keyring(), &tier(), &envelope, body).unwrap();
+            let sealed = datagram::seal(&keyring(), &tier(), &header, body).unwrap();
             datagrams.push((name.to_owned(), sealed));
         }
     }
@@ -196,17 +196,17 @@ fn released() -> Vec<(String, Vec<u8>)> {
 }
 
 /// The messages of the fixture, opened by today's code.
-fn released_messages() -> Vec<(String, Kind, Vec<u8>)> {
+fn released_messages() -> Vec<(String, DatagramKind, Vec<u8>)> {
     let now = tokio::time::Instant::now().into_std();
     let (mut replay, mut assembler) = (ReplayWindow::default(), Assembler::default());
     let mut messages = Vec::new();
     for (name, mut datagram) in released() {
         let sent_ms = u64::from_le_bytes(datagram[16..24].try_into().unwrap());
         let opened = datagram::open(&keyring(), &tier(), &mut replay, sent_ms, now, &mut datagram);
-        let (envelope, body) = opened.unwrap_or_else(|reason| panic!("{name}: {reason:?}. {RULE}"));
-        let message = assembler.take(&envelope, body, now);
+        let (header, body) = opened.unwrap_or_else(|reason| panic!("{name}: {reason:?}. {RULE}"));
+        let message = assembler.add(&header, body, now);
         let message = message.unwrap_or_else(|reason| panic!("{name}: {reason:?}. {RULE}"));
-        messages.extend(message.map(|message| (name, envelope.kind, message)));
+        messages.extend(message.map(|message| (name, header.kind, message)));
     }
     messages
 }
@@ -218,14 +218,14 @@ fn today_every_value_of_the_first_release_is_understood() {
     for (name, kind, message) in released_messages() {
         let mut update = || decode(&message, &mut lists).map(|decoded| decoded.update);
         let is_understood = match name.as_str() {
-            "push" | "push-by-list" => kind == Kind::Push && update() == Ok(push()),
-            "beat" => kind == Kind::Beat && update() == Ok(beat()),
-            "answer" => kind == Kind::Answer && update() == Ok(goodbye()),
-            "ask-record" => decode_question(&message) == Ok(Question::Record(MemberTag(9))),
-            "ask-orders" => decode_question(&message) == Ok(Question::Orders),
-            "inquiry" => kind == Kind::Inquiry && message.ends_with(b"/api/v1/status"),
-            "reply-in-parts" => kind == Kind::Reply && message.len() == 8 + 1200,
-            "gossip" => kind == Kind::Gossip && gossip::again(&message) == Some(message),
+            "push" | "push-by-list" => kind == DatagramKind::Push && update() == Ok(push()),
+            "beat" => kind == DatagramKind::Heartbeat && update() == Ok(heartbeat()),
+            "answer" => kind == DatagramKind::Response && update() == Ok(goodbye()),
+            "ask-record" => decode_query(&message) == Ok(MemberQuery::Record(MemberTag(9))),
+            "ask-orders" => decode_query(&message) == Ok(MemberQuery::Orders),
+            "inquiry" => kind == DatagramKind::Inquiry && message.ends_with(b"/api/v1/status"),
+            "reply-in-parts" => kind == DatagramKind::Reply && message.len() == 8 + 1200,
+            "gossip" => kind == DatagramKind::Gossip && gossip::reencode(&message) == Some(message),
             _ => false,
         };
         assert!(is_understood, "{name} of the first release is read otherwise. {RULE}");
@@ -254,7 +254,7 @@ type ReleasedUpdate = (
     Option<u64>,
     Vec<ReleasedPool>,
     Vec<(u16, String, (u64, String, bool, Option<u64>, String, u32))>,
-    Sections,
+    ExtraSections,
 );
 
 type ReleasedPool = (
@@ -266,7 +266,7 @@ type ReleasedPool = (
     Option<(Vec<([u8; 4], u16)>, Vec<([u8; 16], u16)>)>,
     Vec<u32>,
     Vec<(u16, u8)>,
-    Sections,
+    ExtraSections,
 );
 
 /// The same, without the sections that it does not know and only passes on.
@@ -284,7 +284,7 @@ fn as_the_first_release_reads(message: &[u8]) -> ReleasedUpdate {
 fn what_is_new_stands_in_sections_that_the_first_release_skips() {
     // Every field that is newer than the release belongs here, with a value.
     let new = |update: MemberUpdate| MemberUpdate { commit: "0123456789ab".into(), ..update };
-    for update in [push(), beat(), goodbye()] {
+    for update in [push(), heartbeat(), goodbye()] {
         let released = as_the_first_release_reads(&encode(&update, true).unwrap());
         let today = as_the_first_release_reads(&encode(&new(update), true).unwrap());
         assert!(today == released, "{today:?}\n{released:?}\n{RULE}");

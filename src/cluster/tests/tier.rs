@@ -2,7 +2,7 @@
 
 use crate::clock::{WallClock, system_clock};
 use crate::cluster::{
-    Cluster, OwnInfo, PoolSide, Reject, Seed, SeedResolver, Settings, generate_key,
+    Cluster, OwnInfo, PoolSide, RejectReason, Seed, SeedResolver, Settings, generate_key,
 };
 use crate::orders::Orders;
 use crate::secret::Secret;
@@ -14,7 +14,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::own_record::PoolReport;
 use tidegate_tier::members::peer::PoolFacts;
 use tidegate_tier::members::view::{ClusterView, Member, MemberState};
-use tidegate_tier::orders::{EndpointOverride, OrderEntry, Subject};
+use tidegate_tier::orders::{EndpointOverride, OrderEntry, OrderSubject};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -22,19 +22,19 @@ pub(super) const FINGERPRINT: u64 = 7;
 pub(super) const CLUSTER_ID: &str = "tier";
 
 /// Nothing here takes this long unless it fails.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) fn endpoint(last: u8) -> EndpointId {
     EndpointId(([10, 0, 0, last], 1883).into())
 }
 
 /// The keys and the DNS name that all instances share.
-pub(super) struct Tier {
+pub(super) struct TestCluster {
     keys: Vec<Secret>,
     addrs: Arc<Mutex<Vec<SocketAddr>>>,
 }
 
-impl Tier {
+impl TestCluster {
     pub(super) fn new() -> Self {
         Self { keys: vec![generate_key().unwrap()], addrs: Arc::default() }
     }
@@ -43,21 +43,21 @@ impl Tier {
         &self.keys
     }
 
-    pub(super) async fn start(&self, name: &str) -> Instance {
+    pub(super) async fn start(&self, name: &str) -> TestMember {
         self.start_with(name, system_clock(), FINGERPRINT).await
     }
 
-    pub(super) async fn start_configured(&self, name: &str, fingerprint: u64) -> Instance {
+    pub(super) async fn start_configured(&self, name: &str, fingerprint: u64) -> TestMember {
         self.start_with(name, system_clock(), fingerprint).await
     }
 
-    pub(super) async fn start_behind(&self, name: &str, behind: Duration) -> Instance {
+    pub(super) async fn start_behind(&self, name: &str, behind: Duration) -> TestMember {
         let right = system_clock();
         let clock: WallClock = Arc::new(move || right().saturating_sub(behind));
         self.start_with(name, clock, FINGERPRINT).await
     }
 
-    async fn start_with(&self, name: &str, clock: WallClock, fingerprint: u64) -> Instance {
+    async fn start_with(&self, name: &str, clock: WallClock, fingerprint: u64) -> TestMember {
         let settings = Settings {
             id: CLUSTER_ID.into(),
             bind: ([127, 0, 0, 1], 0).into(),
@@ -103,11 +103,11 @@ impl Tier {
         .unwrap();
         tracker.close();
         self.addrs.lock().unwrap().push(cluster.addr());
-        Instance { orders, cluster, facts, tracker, cancel }
+        TestMember { orders, cluster, facts, tracker, cancel }
     }
 
     /// Starts a, b and c, and waits until each one counts both others.
-    pub(super) async fn start_three(&self) -> [Instance; 3] {
+    pub(super) async fn start_three(&self) -> [TestMember; 3] {
         let instances = [self.start("a").await, self.start("b").await, self.start("c").await];
         for instance in &instances {
             let complete = |view: &ClusterView| {
@@ -120,7 +120,7 @@ impl Tier {
     }
 }
 
-pub(super) struct Instance {
+pub(super) struct TestMember {
     pub(super) orders: Orders,
     pub(super) cluster: Cluster,
     pub(super) facts: Arc<Mutex<PoolFacts>>,
@@ -128,14 +128,14 @@ pub(super) struct Instance {
     cancel: CancellationToken,
 }
 
-impl Instance {
+impl TestMember {
     pub(super) fn view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.cluster.view().borrow())
     }
 
     /// Datagrams and messages dropped for any reason.
     pub(super) fn rejected(&self) -> u64 {
-        Reject::ALL.iter().map(|(reason, _)| self.cluster.stats().rejected(*reason)).sum()
+        RejectReason::ALL.iter().map(|(reason, _)| self.cluster.stats().rejected(*reason)).sum()
     }
 
     pub(super) fn restarts(&self) -> u64 {
@@ -148,24 +148,24 @@ impl Instance {
 
     /// An operator's drain, or its end.
     pub(super) fn drain(&self, last: u8, on: bool) {
-        let said = OrderEntry {
-            subject: Subject::Endpoint {
+        let entry = OrderEntry {
+            subject: OrderSubject::Endpoint {
                 pool: "emqx".into(),
                 endpoint: endpoint(last),
-                what: EndpointOverride::Drain,
+                action: EndpointOverride::Drain,
             },
             on,
             lasts: None,
             reason: String::new(),
         };
-        self.orders.write(&[said]).unwrap();
+        self.orders.write(&[entry]).unwrap();
     }
 
     pub(super) async fn until_drained(&self, endpoints: &[u8]) {
         let expected = endpoints.iter().map(|last| endpoint(*last)).collect();
         let mut view = self.orders.view();
         let drained = view.wait_for(|view| view.drained("emqx") == expected);
-        let drained = tokio::time::timeout(ANSWER_TIMEOUT, drained).await;
+        let drained = tokio::time::timeout(TIMEOUT, drained).await;
         drained.expect("drains spread").expect("orders outlive the cluster");
     }
 
@@ -183,11 +183,7 @@ impl Instance {
             if condition(&view) {
                 return;
             }
-            assert!(
-                begun.elapsed() < ANSWER_TIMEOUT,
-                "{} never saw {what}: {view:#?}",
-                view.own_id
-            );
+            assert!(begun.elapsed() < TIMEOUT, "{} never saw {what}: {view:#?}", view.own_id);
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
@@ -210,10 +206,10 @@ impl Instance {
     }
 
     pub(super) fn cut_off(&self, other: &Self) {
-        self.cluster.inner.wire.cut_off.lock().unwrap().insert(other.cluster.addr());
+        self.cluster.inner.transport.cut_off.lock().unwrap().insert(other.cluster.addr());
     }
 
     pub(super) fn heal(&self) {
-        self.cluster.inner.wire.cut_off.lock().unwrap().clear();
+        self.cluster.inner.transport.cut_off.lock().unwrap().clear();
     }
 }

@@ -1,9 +1,9 @@
-//! Sockets that would be in each other's way, and brokers that are this instance itself.
+//! Listening sockets that conflict, and endpoints that point to this instance itself.
 //!
 //! Gossip is UDP, so `cluster.bind` conflicts with none of them.
 
-use super::Seen;
-use crate::config::context::Context;
+use super::ConflictIndex;
+use crate::config::context::ConfigContext;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -22,7 +22,7 @@ pub(super) fn overlap(left: SocketAddr, right: SocketAddr) -> bool {
 pub(super) struct Binds(BTreeMap<SocketAddr, String>);
 
 impl Binds {
-    /// One that overlaps none before it.
+    /// Adds an address that overlaps none of the others.
     pub(super) fn add(&mut self, bind: SocketAddr, path: &str) {
         // The kernel chooses the port, so there may be several.
         if bind.port() != 0 {
@@ -30,7 +30,7 @@ impl Binds {
         }
     }
 
-    /// One that cannot be bound at the same time, with its key path.
+    /// An address that cannot be bound together with `addr`, with its key path.
     pub(super) fn overlapping(&self, addr: SocketAddr) -> Option<(SocketAddr, &str)> {
         let found = if addr.ip().is_unspecified() {
             self.0.iter().find(|(bind, _)| overlap(**bind, addr))
@@ -40,32 +40,32 @@ impl Binds {
                 SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             };
             let any = SocketAddr::new(any, addr.port());
-            let mut places = [addr, any].into_iter();
-            places.find_map(|place| self.0.get_key_value(&place))
+            let mut candidates = [addr, any].into_iter();
+            candidates.find_map(|candidate| self.0.get_key_value(&candidate))
         };
         found.map(|(bind, path)| (*bind, path.as_str()))
     }
 }
 
-/// A broker that is one of our own sockets: a client that is sent there comes back to us and is sent there again.
-pub(super) fn check(context: &Context<'_>, seen: &Seen, admin: SocketAddr) {
+/// Reports endpoints that are sockets of this instance: their clients would be forwarded in a loop.
+pub(super) fn check(context: &ConfigContext<'_>, seen: &ConflictIndex, admin: SocketAddr) {
     for (endpoint, path) in &seen.endpoints {
         if *endpoint == admin {
-            let admin = context.named("admin.bind");
+            let admin = context.describe_key("admin.bind");
             context.mistake_at(path, format_args!("is {admin}, the admin API; write a broker"));
         }
         let Some((bind, bind_path)) = seen.binds.overlapping(*endpoint) else {
             continue;
         };
         if *endpoint == bind {
-            let listener = context.named(bind_path);
+            let listener = context.describe_key(bind_path);
             let message = format_args!(
                 "is {listener}, a listener of this instance, so clients would be sent in a loop; \
                  write the address of a broker"
             );
             context.mistake_at(path, message);
-        } else if context.world().is_own_address(endpoint.ip()) {
-            let listener = context.named(bind_path);
+        } else if context.env().is_own_address(endpoint.ip()) {
+            let listener = context.describe_key(bind_path);
             // Not certain: rules of the firewall may send it elsewhere, as Docker does for its DNS.
             let message = format_args!(
                 "is an address of this host, and {listener} takes port {} on all of them ({bind}); unless the host forwards that port \

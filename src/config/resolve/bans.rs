@@ -3,33 +3,33 @@
 use super::parse::{DAY, HOUR, s};
 use crate::config::key::{boolean, duration, integer};
 use crate::config::settings::BanSettings;
-use crate::config::table::Table;
+use crate::config::table::ConfigTable;
 use tidegate_tier::admission::Prefixes;
 use tidegate_tier::admission::violations::Settings;
 
-/// Of a first ban.
-const BAN: u64 = 600;
+/// Default of `lasts`.
+const FIRST_BAN_SECONDS: u64 = 600;
 
-pub(super) fn bans(table: &Table<'_>) -> BanSettings {
-    let mistakes = table.context().mistakes();
-    let offences = offences(table);
+pub(super) fn bans(table: &ConfigTable<'_>) -> BanSettings {
+    let mistakes = table.context().mistake_count();
+    let violations = violations(table);
     let kinds = [
-        offences.bad_connects,
-        offences.refused_logins,
-        offences.tls_failures,
-        offences.flaps,
-        offences.limits_broken,
+        violations.bad_connects,
+        violations.refused_logins,
+        violations.tls_failures,
+        violations.flaps,
+        violations.limits_broken,
     ];
-    if kinds.iter().all(Option::is_none) && table.context().mistakes() == mistakes {
+    if kinds.iter().all(Option::is_none) && table.context().mistake_count() == mistakes {
         let message = "has no limit, so it never bans; write bad_connects, refused_logins, tls_failures, flaps or limits_broken, or leave \
                        it out";
         table.context().mistake_at(table.path(), message);
     }
-    if offences.ban_max < offences.ban {
+    if violations.ban_max < violations.ban {
         table.mistake("lasts_max", "shorter than lasts; write one that is at least that");
     }
     BanSettings {
-        offences,
+        violations,
         shadow: table.key(
             "shadow",
             boolean().or(false),
@@ -38,7 +38,7 @@ pub(super) fn bans(table: &Table<'_>) -> BanSettings {
     }
 }
 
-fn offences(table: &Table<'_>) -> Settings {
+fn violations(table: &ConfigTable<'_>) -> Settings {
     // A single violation never leads to a ban.
     let count = |key, example, text| table.key(key, integer(2..=u16::MAX).option(example), text);
     Settings {
@@ -85,7 +85,7 @@ fn offences(table: &Table<'_>) -> Settings {
         ),
         ban: table.key(
             "lasts",
-            duration(s(1)..=s(30 * DAY)).or(s(BAN)),
+            duration(s(1)..=s(30 * DAY)).or(s(FIRST_BAN_SECONDS)),
             "Length of the first ban, at least window. Each further ban soon after the last one is twice as long, up to lasts_max.",
         ),
         ban_max: table.key(
@@ -97,7 +97,7 @@ fn offences(table: &Table<'_>) -> Settings {
     }
 }
 
-fn prefixes(table: &Table<'_>) -> Prefixes {
+fn prefixes(table: &ConfigTable<'_>) -> Prefixes {
     Prefixes {
         v4: table.key(
             "prefix_v4",

@@ -1,7 +1,7 @@
-//! Limits that cannot be reached: the host ends before them, or another limit does.
+//! Limits that cannot be reached, because a limit of the host or another key is lower.
 
 use super::Listener;
-use crate::config::context::Context;
+use crate::config::context::ConfigContext;
 use crate::config::settings::{Config, PoolConfig};
 
 /// Descriptors that one connection takes: the client's and the broker's.
@@ -10,31 +10,35 @@ const PER_CONNECTION: u64 = 2;
 /// Kept for listeners, gossip, DNS, the admin API and the log, or more if there are many workers.
 const RESERVED: u64 = 256;
 
-/// What is open beside the workers' own, with one client: 16 to 23 after the start, by what is configured, its two, a probe and files.
+/// Descriptors besides the workers': 16 to 23 after the start, depending on the configuration, two for one client, a probe, and files.
 const AT_START: u64 = 28;
 
 /// Pipes of bulk transfers, and connections of the admin API.
-const MEANWHILE: u64 = 192;
+const TRANSIENT: u64 = 192;
 
 /// What a worker's event loop opens for itself, beside a socket per listener: its epoll instance and its waker.
 const PER_WORKER: u64 = 2;
 
-pub(super) fn check(context: &Context<'_>, config: &Config, listeners: &[(String, Listener)]) {
+pub(super) fn check(
+    context: &ConfigContext<'_>,
+    config: &Config,
+    listeners: &[(String, Listener)],
+) {
     descriptors(context, config, listeners.len() as u64);
-    let whole = config.limits.max_connections;
+    let total = config.limits.max_connections;
     for (path, listener) in listeners {
         let key = |key: &str| format!("{path}.{key}");
-        if let Some(own) = listener.max_connections.filter(|own| whole > 0 && *own > whole) {
-            let whole_place = context.named("limits.max_connections");
-            let message = format_args!("{own} is never reached; {whole_place} is {whole}");
+        if let Some(own) = listener.max_connections.filter(|own| total > 0 && *own > total) {
+            let total_key = context.describe_key("limits.max_connections");
+            let message = format_args!("{own} is never reached; {total_key} is {total}");
             context.warning_at(&key("max_connections"), message);
         }
         if let (Some(own), Some(address)) =
             (listener.max_connections, listener.max_connections_per_address)
             && address > own
         {
-            let own_place = context.named(&key("max_connections"));
-            let message = format_args!("{address} is never reached; {own_place} is {own}");
+            let own_key = context.describe_key(&key("max_connections"));
+            let message = format_args!("{address} is never reached; {own_key} is {own}");
             context.warning_at(&key("max_connections_per_address"), message);
         }
     }
@@ -44,16 +48,16 @@ fn probes(pool: &PoolConfig) -> u64 {
     pool.source.fixed() as u64
 }
 
-/// Descriptors for everything but connections, with one probe at a time per broker that is written down.
+/// Descriptors for everything but connections, with one probe at a time per fixed endpoint.
 pub(crate) fn reserved(workers: usize, listeners: u64, pools: &[PoolConfig]) -> u64 {
     let workers = workers as u64 * (PER_WORKER + listeners);
     let probes: u64 = pools.iter().map(probes).sum();
-    RESERVED.max(AT_START + workers + MEANWHILE) + probes
+    RESERVED.max(AT_START + workers + TRANSIENT) + probes
 }
 
 /// The limit is that of the process that reads the file; a service may have another one.
-fn descriptors(context: &Context<'_>, config: &Config, listeners: u64) {
-    let limit = context.world().descriptors_max();
+fn descriptors(context: &ConfigContext<'_>, config: &Config, listeners: u64) {
+    let limit = context.env().descriptors_max();
     // 0 is as many as there are cores, one at least.
     let workers = config.instance.workers.max(1) as u64;
     let needed = workers * (PER_WORKER + listeners) + AT_START;
@@ -75,7 +79,7 @@ fn descriptors(context: &Context<'_>, config: &Config, listeners: u64) {
     // With too many workers, what is left for connections depends on how many there will be instead.
     let workers = if starts { config.instance.workers.max(1) } else { 1 };
     let reserved = reserved(workers, listeners, &config.pools);
-    // One is taken whatever the limit.
+    // One connection is accepted whatever the limit.
     let most = (limit.saturating_sub(reserved) / PER_CONNECTION).max(1);
     let is_over = connections > most;
     if limit < 2 * reserved {

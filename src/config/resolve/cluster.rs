@@ -1,11 +1,11 @@
 //! `[cluster]`: the other members and the shared keys.
 
-use super::Value;
+use super::ConfigValue;
 use super::host::{is_host_name, split_host_port, srv_name};
 use super::parse::{self, ms, s};
 use crate::cluster::{Seed, Settings};
-use crate::config::key::{ADDRESS, Kind, NAME, TEXT, duration, list};
-use crate::config::table::Table;
+use crate::config::key::{ADDRESS, NAME, TEXT, ValueType, duration, list};
+use crate::config::table::ConfigTable;
 use crate::secret::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,36 +29,36 @@ const SEEDS: &str = "[\"lb-1.example:7946\", \"dns+a://tidegate.internal:7946\",
 
 const SEED_FORMS: &str = "HOST:PORT, dns+a://NAME:PORT or dns+srv://NAME";
 
-/// Reads the table. `None` when a key without a default is missing or wrong, which has been noted.
-pub(super) fn cluster(table: &Table<'_>) -> Option<Settings> {
+/// Reads the table. `None` when a key without a default is missing or wrong, which has been reported.
+pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
     let id = table.key(
         "id",
-        Kind::custom(NAME, parse::name).or(ID.to_owned()),
+        ValueType::custom(NAME, parse::name).or(ID.to_owned()),
         "Name of the cluster. Members of other clusters are ignored. 1 to 64 of a-z A-Z 0-9 . _ - Change it when two tiers share a network \
          and keys.",
     );
     let bind = table.key(
         "bind",
-        Kind::custom(ADDRESS, parse::bind).or(BIND),
+        ValueType::custom(ADDRESS, parse::bind).or(BIND),
         "UDP address and port for gossip. Change it to keep gossip on one network.",
     );
     let advertise = table.key(
         "advertise",
-        Kind::custom(ADDRESS, advertise).option("\"10.0.0.5:7946\""),
+        ValueType::custom(ADDRESS, advertise).option("\"10.0.0.5:7946\""),
         "Address and port that the other members send to. Default: bind. If bind is on all addresses, it is the local address that routes \
          to the seeds, even when that changes; without seeds, this key is then required. Set it behind NAT.",
     );
     let seeds = table.key(
         "seeds",
         // Not a default of `[]`: writing that prevents the messages below.
-        list(Kind::shown(TEXT, seed, shown_seed)).or_empty(SEEDS),
+        list(ValueType::shown(TEXT, seed, shown_seed)).or_empty(SEEDS),
         "Members to contact first: \"HOST:PORT\", \"dns+a://NAME:PORT\" or \"dns+srv://NAME\". The name that clients connect to works \
          well, because all members are behind it. Default: none; another member then has to have this one among its seeds.",
     );
     let what = "a file of base64 keys, one a line; `tidegate keygen FILE` makes one";
     let keys = table.key(
         "keys_file",
-        Kind::shown(TEXT, keys, |(path, _)| path.display().to_string())
+        ValueType::shown(TEXT, keys, |(path, _)| path.display().to_string())
             .required("\"gossip.keys\"", what),
         "File with 1 to 16 keys that encrypt gossip: base64 of 32 bytes, one per line; \"#\" begins a comment. `tidegate keygen \
          gossip.keys` creates it. The first key encrypts, and all of them decrypt. To change keys, add the new one at the end on every \
@@ -81,7 +81,7 @@ pub(super) fn cluster(table: &Table<'_>) -> Option<Settings> {
     Some(Settings { id, bind, advertise, seeds, keys, keys_file, interval })
 }
 
-fn advertise(value: &Value<'_>) -> Option<SocketAddr> {
+fn advertise(value: &ConfigValue<'_>) -> Option<SocketAddr> {
     let addr = parse::address(value)?;
     let allowed = "the address and port that the other members send to";
     if addr.ip().is_unspecified() {
@@ -90,7 +90,7 @@ fn advertise(value: &Value<'_>) -> Option<SocketAddr> {
     if addr.port() == 0 { value.wrong("has port 0", allowed) } else { Some(addr) }
 }
 
-fn seed(value: &Value<'_>) -> Option<Seed> {
+fn seed(value: &ConfigValue<'_>) -> Option<Seed> {
     let text = value.text(SEED_FORMS)?;
     if let Some(name) = text.strip_prefix("dns+srv://") {
         return match srv_name(name) {
@@ -124,7 +124,7 @@ fn shown_seed(seed: &Seed) -> String {
 }
 
 /// The keys of a file. Messages name the line and never what is on it.
-fn keys(value: &Value<'_>) -> Option<(PathBuf, Vec<Secret>)> {
+fn keys(value: &ConfigValue<'_>) -> Option<(PathBuf, Vec<Secret>)> {
     let (path, text) = parse::secret_text(value)?;
     let mut keys = Vec::new();
     let mut all_good = true;

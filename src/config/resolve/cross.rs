@@ -1,21 +1,21 @@
-//! What must hold between tables, each of which is right by itself.
+//! Checks across tables that are each valid by themselves.
 
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
-use super::{Listener, Seen, addresses, capacity, timeouts};
-use crate::config::context::Context;
+use super::{ConflictIndex, Listener, addresses, capacity, timeouts};
+use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::settings::{Config, PoolConfig};
-use crate::listener::Protocol;
+use crate::listener::ListenerProtocol;
 use crate::pool::Affinity;
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 
 pub(super) fn check(
-    context: &Context<'_>,
+    context: &ConfigContext<'_>,
     config: &Config,
     listeners: &[(String, Listener)],
-    seen: &Seen,
+    seen: &ConflictIndex,
 ) {
     let listeners_of = by_pool(&config.listeners);
     fallbacks(context, &config.pools);
@@ -62,7 +62,7 @@ fn fallback_of(pool: &PoolConfig) -> Option<&String> {
 }
 
 /// Every fallback exists, and none leads back to where the clients came from.
-fn fallbacks(context: &Context<'_>, pools: &[PoolConfig]) {
+fn fallbacks(context: &ConfigContext<'_>, pools: &[PoolConfig]) {
     let next = |name: &String| {
         let pool = pools.iter().find(|pool| pool.pool.name == *name);
         pool.and_then(fallback_of)
@@ -74,9 +74,10 @@ fn fallbacks(context: &Context<'_>, pools: &[PoolConfig]) {
         let path = format!("pools.{own}.fallback");
         if !pools.iter().any(|pool| pool.pool.name == *fallback) {
             let known = pools.iter().map(|pool| pool.pool.name.as_str()).filter(|name| name != own);
-            let meant = did_you_mean(fallback, known.take(COMPARED_MAX));
-            let message =
-                format_args!("no such pool (\"{fallback}\"); write the name of another one{meant}");
+            let suggestion = did_you_mean(fallback, known.take(COMPARED_MAX));
+            let message = format_args!(
+                "no such pool (\"{fallback}\"); write the name of another one{suggestion}"
+            );
             context.mistake_at(&path, message);
         } else if std::iter::successors(Some(fallback), |name| next(name))
             .take(pools.len())
@@ -87,15 +88,15 @@ fn fallbacks(context: &Context<'_>, pools: &[PoolConfig]) {
     }
 }
 
-/// A route key out of the CONNECT needs the CONNECT.
-fn affinity(context: &Context<'_>, pool: &PoolConfig, listeners: &[&Listener]) {
+/// Affinity by client id or user name needs listeners that read the CONNECT.
+fn affinity(context: &ConfigContext<'_>, pool: &PoolConfig, listeners: &[&Listener]) {
     if !matches!(pool.pool.affinity, Affinity::ClientId | Affinity::Username) {
         return;
     }
     let word = AFFINITIES.iter().find(|(_, affinity)| *affinity == pool.pool.affinity);
     let word = word.map_or("", |(word, _)| *word);
     let unread = listeners.iter();
-    for listener in unread.filter(|listener| listener.protocol == Protocol::Tcp) {
+    for listener in unread.filter(|listener| listener.protocol == ListenerProtocol::Tcp) {
         let message = format!(
             "needs the CONNECT (\"{word}\"), and listener \"{}\" has protocol \"tcp\"; none or source, \
              or protocol = \"mqtt\" on every listener of the pool",
@@ -106,9 +107,9 @@ fn affinity(context: &Context<'_>, pool: &PoolConfig, listeners: &[&Listener]) {
 }
 
 /// The admin API shares no port with a listener: one of the two would not start.
-fn admin_port(context: &Context<'_>, admin: SocketAddr, seen: &Seen) {
+fn admin_port(context: &ConfigContext<'_>, admin: SocketAddr, seen: &ConflictIndex) {
     if let Some((bind, path)) = seen.binds.overlapping(admin) {
-        let listener = context.named(path);
+        let listener = context.describe_key(path);
         let message = format_args!(
             "{admin} overlaps {listener} ({bind}); one of the two would not start; write another port"
         );

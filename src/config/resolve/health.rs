@@ -1,11 +1,11 @@
-//! `pools.NAME.health`: what is asked, how often, and what the answers mean.
+//! `pools.NAME.health`: the kind of probe, its interval, and what the results mean.
 
-use super::Value;
+use super::ConfigValue;
 use super::parse::{self, HOUR, ms, s};
 use crate::config::key::{
-    Form, Key, Kind, TEXT, boolean, duration, integer, secret, text, word, word_of,
+    KeyReader, TEXT, ValueForm, ValueType, boolean, duration, integer, secret, text, word, word_of,
 };
-use crate::config::table::Table;
+use crate::config::table::ConfigTable;
 use crate::config::value::REDACTED;
 use crate::health::{Probe, ProxyHeader, Settings};
 use crate::pool::ProxyProtocol;
@@ -16,9 +16,9 @@ use std::time::Duration;
 
 /// EMQX's own HTTP API.
 const HTTP_PORT: u16 = 18_083;
-/// Says 503 while a node evacuates; 404 where the broker does not know it.
+/// Returns 503 while a node evacuates; 404 where the broker does not know it.
 const HTTP_PATH: &str = "/api/v5/load_rebalance/availability_check";
-/// Says 200 while the broker runs.
+/// Returns 200 while the broker runs.
 const HTTP_FALLBACK_PATH: &str = "/status";
 
 /// Longest client id of a probe; brokers must take 23 bytes and usually take far more.
@@ -27,9 +27,9 @@ const CLIENT_ID_BYTES_MAX: usize = 256;
 /// The smallest `fast_interval`, also of one that is derived.
 const FAST_INTERVAL_MIN: Duration = ms(50);
 
-/// The words of `proxy_command`: what a probe says of itself in a v2 header.
+/// The values of `proxy_command`: the command in the v2 header of a probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Command {
+enum ProxyCommand {
     Proxy,
     Local,
 }
@@ -45,7 +45,7 @@ const PROBES: [(&str, ProbeKind); 3] =
     [("tcp", ProbeKind::Tcp), ("mqtt", ProbeKind::Mqtt), ("http", ProbeKind::Http)];
 
 pub(super) fn health(
-    table: &Table<'_>,
+    table: &ConfigTable<'_>,
     proxy_protocol: Option<ProxyProtocol>,
     instance_name: &str,
 ) -> Settings {
@@ -76,7 +76,7 @@ pub(super) fn health(
         // TLS, source addresses and WebSocket are the pool's, and known when it starts.
         ..default
     };
-    verdict(table, &mut settings);
+    thresholds(table, &mut settings);
     settings.proxy_header = proxy_header(table, proxy_protocol);
     if settings.fast_interval > settings.interval {
         let message = "longer than interval; write one that is at most the interval";
@@ -90,7 +90,7 @@ pub(super) fn health(
 }
 
 /// How many probes decide, and how many members send them.
-fn verdict(table: &Table<'_>, settings: &mut Settings) {
+fn thresholds(table: &ConfigTable<'_>, settings: &mut Settings) {
     settings.rise = table.key(
         "rise",
         integer(1..=100).or(settings.rise),
@@ -114,17 +114,17 @@ fn verdict(table: &Table<'_>, settings: &mut Settings) {
     );
 }
 
-fn proxy_header(table: &Table<'_>, proxy_protocol: Option<ProxyProtocol>) -> ProxyHeader {
+fn proxy_header(table: &ConfigTable<'_>, proxy_protocol: Option<ProxyProtocol>) -> ProxyHeader {
     let command = table.key(
         "proxy_command",
-        word(&[("proxy", Command::Proxy), ("local", Command::Local)]).or(Command::Proxy),
+        word(&[("proxy", ProxyCommand::Proxy), ("local", ProxyCommand::Local)]).or(ProxyCommand::Proxy),
         "What probes of the brokers' MQTT port send in the header of proxy_protocol = \"v2\". \"proxy\": the address of this instance, \
          like a client and as with \"v1\". \"local\": the command for a balancer's own connections. Mosquitto 2.1.2, VerneMQ 1.10 and TBMQ \
          2.3 close such connections; in EMQX 6.3, each one crashes a process and logs an error. Set \"local\" where probes must not look \
          like clients.",
     );
-    let is_without = matches!(proxy_protocol, Some(ProxyProtocol::Off | ProxyProtocol::V1));
-    if is_without && command == Command::Local {
+    let lacks_commands = matches!(proxy_protocol, Some(ProxyProtocol::Off | ProxyProtocol::V1));
+    if lacks_commands && command == ProxyCommand::Local {
         table.get("proxy_command", |value| {
             value.wrong::<()>(
                 "only v2 headers have this command",
@@ -135,8 +135,8 @@ fn proxy_header(table: &Table<'_>, proxy_protocol: Option<ProxyProtocol>) -> Pro
     match (proxy_protocol, command) {
         (Some(ProxyProtocol::Off) | None, _) => ProxyHeader::None,
         (Some(ProxyProtocol::V1), _) => ProxyHeader::V1,
-        (Some(ProxyProtocol::V2), Command::Local) => ProxyHeader::V2Local,
-        (Some(ProxyProtocol::V2), Command::Proxy) => ProxyHeader::V2,
+        (Some(ProxyProtocol::V2), ProxyCommand::Local) => ProxyHeader::V2Local,
+        (Some(ProxyProtocol::V2), ProxyCommand::Proxy) => ProxyHeader::V2,
     }
 }
 
@@ -146,7 +146,7 @@ fn quarter(interval: Duration) -> Duration {
     ms(milliseconds).max(FAST_INTERVAL_MIN)
 }
 
-fn probe(table: &Table<'_>, instance_name: &str) -> Probe {
+fn probe(table: &ConfigTable<'_>, instance_name: &str) -> Probe {
     // `None` for a misspelt probe: it is unknown then to which probe the other keys belong.
     let kind = table.key(
         "probe",
@@ -156,8 +156,8 @@ fn probe(table: &Table<'_>, instance_name: &str) -> Probe {
          set interval to 5s or more. \"http\": it answers a GET request, the best probe for EMQX.",
     );
     // Both are read for every probe, so that a key of another probe is known and named as such.
-    let http = http(&Keys { table, owner: ProbeKind::Http, kind });
-    let mqtt = mqtt(&Keys { table, owner: ProbeKind::Mqtt, kind }, instance_name);
+    let http = http(&ProbeKeys { table, owner: ProbeKind::Http, kind });
+    let mqtt = mqtt(&ProbeKeys { table, owner: ProbeKind::Mqtt, kind }, instance_name);
     match kind {
         Some(ProbeKind::Http) => http,
         Some(ProbeKind::Mqtt) => mqtt,
@@ -166,19 +166,19 @@ fn probe(table: &Table<'_>, instance_name: &str) -> Probe {
 }
 
 /// The keys of one kind of probe.
-struct Keys<'t, 'a> {
-    table: &'t Table<'a>,
+struct ProbeKeys<'t, 'a> {
+    table: &'t ConfigTable<'a>,
     owner: ProbeKind,
     kind: Option<ProbeKind>,
 }
 
-impl Keys<'_, '_> {
+impl ProbeKeys<'_, '_> {
     fn are_used(&self) -> bool {
         self.kind == Some(self.owner)
     }
 
     /// Reads and declares a key. One that is there for another kind of probe is a mistake, whatever its value.
-    fn key<T>(&self, name: &'static str, key: Key<'_, T>, text: &'static str) -> T {
+    fn key<T>(&self, name: &'static str, key: KeyReader<'_, T>, text: &'static str) -> T {
         if self.are_used() {
             return self.table.key(name, key, text);
         }
@@ -187,7 +187,7 @@ impl Keys<'_, '_> {
             let message = format_args!("only for probe = \"{owner}\"; this probe is \"{kind}\"");
             value.mistake::<()>(message)
         });
-        self.table.unwritten(|table| table.key(name, key, text))
+        self.table.with_defaults(|table| table.key(name, key, text))
     }
 
     fn show_default(&self, name: &str, value: impl Serialize) {
@@ -197,7 +197,7 @@ impl Keys<'_, '_> {
     }
 }
 
-fn http(keys: &Keys<'_, '_>) -> Probe {
+fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
     let port = keys.key(
         "port",
         integer(0..=u16::MAX).or(HTTP_PORT),
@@ -205,25 +205,25 @@ fn http(keys: &Keys<'_, '_>) -> Probe {
          answer only counts if the MQTT port accepts a connection, too. If only the MQTT port does, the broker is a last resort. The API \
          of EMQX 6.3 may listen on loopback only, unless its bind has an address.",
     );
-    let status = Form::Either(vec![Form::Integer(0, 0), Form::Integer(100, 599)]);
+    let status = ValueForm::Either(vec![ValueForm::Integer(0, 0), ValueForm::Integer(100, 599)]);
     let drain_status = keys.key(
         "drain_status",
-        Kind::custom(status, status_or_zero).option("503"),
+        ValueType::custom(status, status_or_zero).option("503"),
         "For the http probe: status of a broker that keeps its connections and wants no new ones. 100 to 599, or 0 for none. Default: 503 \
          with the default path, where it means an evacuation of the EMQX node, and none with any other path.",
     );
     let fallback_path = keys.key(
         "fallback_path",
-        Kind::custom(Form::Text(r"^(/\S*)?$"), path_or_empty).or(HTTP_FALLBACK_PATH.to_owned()),
+        ValueType::custom(ValueForm::Text(r"^(/\S*)?$"), path_or_empty).or(HTTP_FALLBACK_PATH.to_owned()),
         "For the http probe: path of a second request, if the first one gets status 404. Status 200 then means up, and any other down. \
          \"\": no second request.",
     );
     let path = keys.key(
         "path",
-        Kind::custom(Form::Text(r"^/\S*$"), path).or(HTTP_PATH.to_owned()),
+        ValueType::custom(ValueForm::Text(r"^/\S*$"), path).or(HTTP_PATH.to_owned()),
         "For the http probe: path of the request. At the default path, EMQX answers 503 while a node is being evacuated.",
     );
-    // Of EMQX's check 503 is an evacuation; of anything else, a proxy on the way included, it is a broker that does not work.
+    // 503 from EMQX's check means an evacuation. From anything else, including a proxy on the way, it means a failed broker.
     let drain_status = drain_status.unwrap_or(if path == HTTP_PATH { 503 } else { 0 });
     keys.show_default("drain_status", drain_status);
     let expected_status = keys.key(
@@ -240,24 +240,24 @@ fn http(keys: &Keys<'_, '_>) -> Probe {
     }
 }
 
-fn status_or_zero(value: &Value<'_>) -> Option<u16> {
+fn status_or_zero(value: &ConfigValue<'_>) -> Option<u16> {
     match integer(0..=599_u16).parse(value)? {
         1..=99 => value.wrong("out of range", "0, or 100 to 599"),
         status => Some(status),
     }
 }
 
-fn path_or_empty(value: &Value<'_>) -> Option<String> {
+fn path_or_empty(value: &ConfigValue<'_>) -> Option<String> {
     if value.raw().as_str() == Some("") { Some(String::new()) } else { path(value) }
 }
 
-/// Whether it can stand in a request line as it is.
+/// Whether it is valid in a request line without escaping.
 pub(super) fn is_path(text: &str) -> bool {
     text.starts_with('/') && text.chars().all(|c| c.is_ascii_graphic() && c != '#')
 }
 
-/// A path that can stand in a request line as it is.
-fn path(value: &Value<'_>) -> Option<String> {
+/// A path that is valid in a request line without escaping.
+fn path(value: &ConfigValue<'_>) -> Option<String> {
     let path = parse::text(value)?;
     if is_path(&path) {
         return Some(path);
@@ -265,7 +265,7 @@ fn path(value: &Value<'_>) -> Option<String> {
     value.wrong("not a path", "one that begins with / and holds no spaces, such as \"/status\"")
 }
 
-fn mqtt(keys: &Keys<'_, '_>, instance_name: &str) -> Probe {
+fn mqtt(keys: &ProbeKeys<'_, '_>, instance_name: &str) -> Probe {
     let version = keys.key(
         "version",
         integer(4..=5_u8).or(5),
@@ -273,7 +273,7 @@ fn mqtt(keys: &Keys<'_, '_>, instance_name: &str) -> Probe {
     );
     let client_id = keys.key(
         "client_id",
-        Kind::custom(TEXT, client_id).option("\"tidegate-probe-lb-1\""),
+        ValueType::custom(TEXT, client_id).option("\"tidegate-probe-lb-1\""),
         "For the mqtt probe: client id, 1 to 256 bytes. Eight hexadecimal digits are appended, different for each pool and broker, as in \
          \"tidegate-probe-lb-1-79d3b3af\": the brokers of a cluster close the older of two connections with the same client id. Allow for \
          them in access rules. Default: tidegate-probe- and the name of the instance.",
@@ -294,7 +294,7 @@ fn mqtt(keys: &Keys<'_, '_>, instance_name: &str) -> Probe {
     Probe::Mqtt { version, client_id, username, password }
 }
 
-fn client_id(value: &Value<'_>) -> Option<String> {
+fn client_id(value: &ConfigValue<'_>) -> Option<String> {
     let client_id = parse::text(value)?;
     if client_id.len() > CLIENT_ID_BYTES_MAX {
         return value.wrong("too long", format_args!("1 to {CLIENT_ID_BYTES_MAX} bytes"));
@@ -302,8 +302,8 @@ fn client_id(value: &Value<'_>) -> Option<String> {
     Some(client_id)
 }
 
-fn password(keys: &Keys<'_, '_>) -> Option<Secret> {
-    let word = keys.key(
+fn password(keys: &ProbeKeys<'_, '_>) -> Option<Secret> {
+    let inline = keys.key(
         "password",
         secret(parse::secret).option("\"${MQTT_PASSWORD}\""),
         "For the mqtt probe: password, which is never shown. Default: none. \"${NAME}\" or password_file keep it out of this file.",
@@ -320,5 +320,5 @@ fn password(keys: &Keys<'_, '_>) -> Option<Secret> {
     if keys.are_used() && keys.table.has("password") && keys.table.has("password_file") {
         keys.table.mistake("password_file", "password is there too; write one of them");
     }
-    word.or(file)
+    inline.or(file)
 }

@@ -3,17 +3,17 @@
 use super::parse::{self, DAY, HOUR, MINUTE, ms, s};
 use crate::admin;
 use crate::config::key::{
-    ADDRESS, Form, Kind, NAME, TEXT, boolean, duration, duration_or_zero, integer, list, path,
-    secret, size, word,
+    ADDRESS, NAME, TEXT, ValueForm, ValueType, boolean, duration, duration_or_zero, integer, list,
+    path, secret, size, word,
 };
 use crate::config::settings::{
-    AccessLog, DrainSettings, GoodbyeSettings, InstanceSettings, LogFormat, LogSettings, Tickets,
-    TlsSettings,
+    AccessLog, DrainSettings, GoodbyeSettings, InstanceSettings, LogFormat, LogSettings,
+    TicketMode, TlsSettings,
 };
-use crate::config::table::Table;
-use crate::config::value::{Value, unknown_word};
+use crate::config::table::ConfigTable;
+use crate::config::value::{ConfigValue, unknown_word};
 use crate::discovery::DnsSettings;
-use crate::listener::{Limits, MemoryMax};
+use crate::listener::{LimitSettings, MemoryMax};
 use crate::pool;
 use crate::units::format_size;
 use std::net::SocketAddr;
@@ -26,12 +26,12 @@ const WORKERS_MAX: u32 = 1024;
 /// Levels of `log.level`.
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 
-pub(super) fn instance(table: &Table<'_>) -> InstanceSettings {
+pub(super) fn instance(table: &ConfigTable<'_>) -> InstanceSettings {
     InstanceSettings {
         name: name(table),
         zone: table.key(
             "zone",
-            Kind::custom(NAME, parse::name).option("\"eu-1a\""),
+            ValueType::custom(NAME, parse::name).option("\"eu-1a\""),
             "Zone of this instance, for pools with zones. Default: the zone whose networks have an address of this host. Set it where that \
              is not the right one, for example from a variable: \"${ZONE}\".",
         ),
@@ -79,15 +79,15 @@ pub(super) fn instance(table: &Table<'_>) -> InstanceSettings {
     }
 }
 
-fn name(table: &Table<'_>) -> String {
+fn name(table: &ConfigTable<'_>) -> String {
     let name = table.key(
         "name",
-        Kind::custom(NAME, parse::name).option("\"lb-1\""),
+        ValueType::custom(NAME, parse::name).option("\"lb-1\""),
         "Name of this instance in logs, metrics and for the other members. Each instance needs its own. 1 to 64 of a-z A-Z 0-9 . _ - \
          Default: the host name. Change it when hosts share a name.",
     );
     let name = name.unwrap_or_else(|| {
-        let host_name = table.context().world().host_name();
+        let host_name = table.context().env().host_name();
         if !table.has("name") && !parse::is_name(&host_name) {
             let message = format!(
                 "missing, and the host name {host_name:?} is no name; write {}",
@@ -101,31 +101,31 @@ fn name(table: &Table<'_>) -> String {
     name
 }
 
-/// A file that may be there or not, in a folder that is.
-fn socket_path(value: &Value<'_>) -> Option<PathBuf> {
+/// The path of a socket, which need not exist, in a folder that exists.
+fn socket_path(value: &ConfigValue<'_>) -> Option<PathBuf> {
     let allowed = "the path of a socket, such as /run/tidegate/handover.sock";
-    let path = value.place(allowed)?;
-    // The kernel's limit is 108 bytes, with the end of the text and what stands behind it while it is made.
+    let path = value.file_path(allowed)?;
+    // The kernel's limit is 108 bytes, including the terminating NUL and the suffix used while the socket is created.
     if path.as_os_str().len() > 100 {
         return value.wrong("longer than 100 bytes", allowed);
     }
-    if value.world().is_folder(&path) || value.world().read(&path).is_ok() {
+    if value.env().is_folder(&path) || value.env().read(&path).is_ok() {
         return value.wrong("another file exists at this path, and would be overwritten", allowed);
     }
-    let is_here = |folder: &Path| folder.as_os_str().is_empty() || value.world().is_folder(folder);
-    if path.parent().is_some_and(is_here) {
+    let exists = |folder: &Path| folder.as_os_str().is_empty() || value.env().is_folder(folder);
+    if path.parent().is_some_and(exists) {
         Some(path)
     } else {
         value.wrong("no such folder", allowed)
     }
 }
 
-pub(super) fn admin(table: &Table<'_>) -> admin::Settings {
+pub(super) fn admin(table: &ConfigTable<'_>) -> admin::Settings {
     let default = admin::Settings::default();
     let settings = admin::Settings {
         bind: table.key(
             "bind",
-            Kind::custom(ADDRESS, parse::bind).or(default.bind),
+            ValueType::custom(ADDRESS, parse::bind).or(default.bind),
             "Address and port of the HTTP API. Change it when metrics are scraped from other hosts; then token_file is required.",
         ),
         token: table.key(
@@ -147,7 +147,7 @@ pub(super) fn admin(table: &Table<'_>) -> admin::Settings {
     settings
 }
 
-pub(super) fn log(table: &Table<'_>) -> LogSettings {
+pub(super) fn log(table: &ConfigTable<'_>) -> LogSettings {
     const ACCESS: [(&str, AccessLog); 4] = [
         ("all", AccessLog::All),
         ("joins", AccessLog::Joins),
@@ -157,7 +157,7 @@ pub(super) fn log(table: &Table<'_>) -> LogSettings {
     LogSettings {
         level: table.key(
             "level",
-            Kind::custom(level_form(), level).or("info".to_owned()),
+            ValueType::custom(level_form(), level).or("info".to_owned()),
             "Log level, or a filter by module such as \"info,tidegate::health=debug\". \"debug\" and \"trace\" only apply to tidegate; name \
              other crates to see their lines: \"info,hickory_resolver=debug\" (DNS), \"info,chitchat=debug\" (gossip).",
         ),
@@ -175,13 +175,13 @@ pub(super) fn log(table: &Table<'_>) -> LogSettings {
     }
 }
 
-fn level_form() -> Form {
+fn level_form() -> ValueForm {
     let levels = LEVELS.map(str::to_owned).to_vec();
-    Form::Either(vec![Form::Words(levels), Form::Text("=")])
+    ValueForm::Either(vec![ValueForm::Words(levels), ValueForm::Text("=")])
 }
 
 /// A level, or a filter such as `info,tidegate::health=debug`.
-fn level(value: &Value<'_>) -> Option<String> {
+fn level(value: &ConfigValue<'_>) -> Option<String> {
     let text = value.text("write a level such as \"info\"")?;
     // The filter takes any lone word for the name of a module, so a misspelt level would switch the log off.
     for part in text.split(',').filter(|part| !part.contains('=')) {
@@ -196,12 +196,12 @@ fn level(value: &Value<'_>) -> Option<String> {
     }
 }
 
-pub(super) fn tls(table: &Table<'_>) -> TlsSettings {
+pub(super) fn tls(table: &ConfigTable<'_>) -> TlsSettings {
     TlsSettings {
         tickets: table.key(
             "tickets",
-            word(&[("shared", Tickets::Shared), ("local", Tickets::Local), ("off", Tickets::Off)])
-                .or(Tickets::Shared),
+            word(&[("shared", TicketMode::Shared), ("local", TicketMode::Local), ("off", TicketMode::Off)])
+                .or(TicketMode::Shared),
             "Where a client can resume its TLS session, which costs a fifth of a handshake. \"shared\": on every instance of the tier, with \
              keys derived from cluster.keys_file and the hour. \"local\": on the same instance. \"off\": nowhere. With TLS 1.2, an attacker with \
              keys_file can decrypt recorded sessions that used shared tickets; choose \"local\" where that matters more than CPU.",
@@ -209,8 +209,8 @@ pub(super) fn tls(table: &Table<'_>) -> TlsSettings {
     }
 }
 
-pub(super) fn limits(table: &Table<'_>) -> Limits {
-    let default = Limits::default();
+pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
+    let default = LimitSettings::default();
     table.order(&["handshakes_max"]);
     let max_connections = table.key(
         "max_connections",
@@ -224,12 +224,12 @@ pub(super) fn limits(table: &Table<'_>) -> Limits {
         "Maximum number of TLS handshakes that a worker computes before it returns to forwarding messages. More of them only delay messages \
          during a reconnect storm. Values above 16 had another meaning once and work as 1.",
     );
-    if handshakes_max > Limits::HANDSHAKES_MAX {
+    if handshakes_max > LimitSettings::HANDSHAKES_MAX {
         let message = format_args!(
             "{handshakes_max} has the meaning of earlier releases, all handshakes in progress, and works as {}, the default; now it is \
              the number of handshakes that a worker computes before it forwards messages; leave it out, or write {} at most",
             default.handshakes_max,
-            Limits::HANDSHAKES_MAX
+            LimitSettings::HANDSHAKES_MAX
         );
         table.context().warning_at("limits.handshakes_max", message);
     }
@@ -241,14 +241,14 @@ pub(super) fn limits(table: &Table<'_>) -> Limits {
     );
     let memory = table.key(
         "memory",
-        Kind::shown(TEXT, memory, written_memory).or(default.memory),
+        ValueType::shown(TEXT, memory, format_memory).or(default.memory),
         "Memory use above which new clients are refused, so that the kernel does not kill the process and all its connections. A share of the \
          cgroup's limit, or of the host's memory without one (\"80%\"), a size, or \"off\". In a cgroup, socket buffers count.",
     );
-    Limits { max_connections, handshakes_max, buffers_max, memory }
+    LimitSettings { max_connections, handshakes_max, buffers_max, memory }
 }
 
-fn written_memory(max: &MemoryMax) -> String {
+fn format_memory(max: &MemoryMax) -> String {
     match max {
         MemoryMax::Any => "off".to_owned(),
         MemoryMax::Percent(percent) => format!("{percent}%"),
@@ -256,8 +256,8 @@ fn written_memory(max: &MemoryMax) -> String {
     }
 }
 
-/// A part of what there is, or a size.
-fn memory(value: &Value<'_>) -> Option<MemoryMax> {
+/// A percentage of the available memory, or a size.
+fn memory(value: &ConfigValue<'_>) -> Option<MemoryMax> {
     let allowed = "a part such as \"80%\", a size from \"1MiB\" on, or \"off\"";
     let Some(text) = value.raw().as_str() else {
         return value.wrong("neither a part nor a size", allowed);
@@ -274,10 +274,10 @@ fn memory(value: &Value<'_>) -> Option<MemoryMax> {
     }
 }
 
-/// The largest connection limit that can be written; memory ends before.
+/// The largest connection limit that can be written; memory runs out earlier.
 pub(super) const CONNECTIONS_MAX: u32 = 100_000_000;
 
-pub(super) fn drain(table: &Table<'_>) -> DrainSettings {
+pub(super) fn drain(table: &ConfigTable<'_>) -> DrainSettings {
     let default = DrainSettings::default();
     let settings = DrainSettings {
         delay: table.key(
@@ -312,7 +312,7 @@ pub(super) fn drain(table: &Table<'_>) -> DrainSettings {
     settings
 }
 
-pub(super) fn goodbye(table: &Table<'_>) -> GoodbyeSettings {
+pub(super) fn goodbye(table: &ConfigTable<'_>) -> GoodbyeSettings {
     GoodbyeSettings {
         hold: table.key(
             "hold",
@@ -324,12 +324,12 @@ pub(super) fn goodbye(table: &Table<'_>) -> GoodbyeSettings {
     }
 }
 
-pub(super) fn dns(table: &Table<'_>) -> DnsSettings {
+pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {
     let default = DnsSettings::default();
     let settings = DnsSettings {
         servers: table.key(
             "servers",
-            list(Kind::custom(TEXT, server)).or(Vec::new()),
+            list(ValueType::custom(TEXT, server)).or(Vec::new()),
             "Name servers, with or without a port (53). Empty: those of /etc/resolv.conf, whose search list and ndots then apply, as does \
              /etc/hosts; changes to the file are noticed. With servers of their own, names are absolute. Set it to ask the servers that know \
              the brokers' names first, such as a local Consul.",
@@ -369,7 +369,7 @@ pub(super) fn dns(table: &Table<'_>) -> DnsSettings {
 }
 
 /// A name server; the port may be left out (53).
-fn server(value: &Value<'_>) -> Option<SocketAddr> {
+fn server(value: &ConfigValue<'_>) -> Option<SocketAddr> {
     let allowed = "an IP address with or without a port, such as \"127.0.0.1:5353\"";
     let text = value.text(allowed)?;
     let parsed = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53)));

@@ -3,15 +3,15 @@
 use super::instance::CONNECTIONS_MAX;
 use super::parse::{self, DAY, HOUR, MINUTE, ms, s};
 use super::passthrough::{PASSTHROUGH, passthrough};
-use super::{Seen, Value, mqtt, rules, tls, websocket};
+use super::{ConfigValue, ConflictIndex, mqtt, rules, tls, websocket};
 use crate::config::key::{
-    ADDRESS, Absent, Form, Kind, NAME, boolean, duration, duration_or_zero, integer, list, network,
-    number, path, size, word,
+    ADDRESS, KeyDefault, NAME, ValueForm, ValueType, boolean, duration, duration_or_zero, integer,
+    list, network, number, path, size, word,
 };
 use crate::config::nearest::did_you_mean;
-use crate::config::table::Table;
+use crate::config::table::ConfigTable;
 use crate::error_chain::Chain;
-use crate::listener::{Allowance, ListFiles, Protocol, Settings, SourceLimits, read_list};
+use crate::listener::{Allowance, ListFiles, ListenerProtocol, Settings, SourceLimits, read_list};
 use crate::relay::{self, IdleRule};
 use crate::tls::ClientAuth;
 use crate::units::format_duration;
@@ -23,24 +23,24 @@ use tidegate_wire::network::Network;
 /// Default of `backlog`; the kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
 
-/// Reads one listener. `None` when it has no usable address or pool, which has been noted.
+/// Reads one listener. `None` when it has no usable address or pool, which has been reported.
 pub(super) fn listener(
-    table: &Table<'_>,
+    table: &ConfigTable<'_>,
     pool_names: &[String],
-    seen: &mut Seen,
+    seen: &mut ConflictIndex,
 ) -> Option<Settings> {
     let (bind, name) = bind_and_name(table, seen);
     let protocol = table.key(
         "protocol",
-        word(&[("mqtt", Protocol::Mqtt), ("mqtt-ws", Protocol::MqttWs), ("tcp", Protocol::Tcp)])
-            .or(Protocol::Mqtt),
+        word(&[("mqtt", ListenerProtocol::Mqtt), ("mqtt-ws", ListenerProtocol::MqttWs), ("tcp", ListenerProtocol::Tcp)])
+            .or(ListenerProtocol::Mqtt),
         "What clients speak. \"mqtt\": the CONNECT is read before a broker is chosen. \"mqtt-ws\": the same inside a WebSocket (HTTP/1.1, \
          without compression), for browsers and for networks that only allow HTTP. \"tcp\": bytes are forwarded without parsing, for all \
          other protocols.",
     );
     let passthrough = passthrough(table, pool_names);
-    // What is sealed is passed on as it is.
-    let protocol = passthrough.as_ref().map_or(protocol, |_| Protocol::Tcp);
+    // With TLS passthrough, bytes are forwarded without parsing.
+    let protocol = passthrough.as_ref().map_or(protocol, |_| ListenerProtocol::Tcp);
     table.show("protocol", protocol);
     let default = passthrough.as_ref().and_then(|routes| routes.default.clone());
     let pool = pool(table, pool_names, default);
@@ -55,7 +55,7 @@ pub(super) fn listener(
             routes.show(table, pool.as_ref());
             None
         }
-        None => terminated(table, protocol, &mut relay),
+        None => tls_termination(table, protocol, &mut relay),
     };
     let accept_proxy = table.option(
         "accept_proxy",
@@ -66,8 +66,8 @@ pub(super) fn listener(
     relay.accept_proxy = accept_proxy.flatten().unwrap_or_default();
     relay.ws = websocket::listener(table, protocol);
     let has_balancer = !relay.accept_proxy.is_empty();
-    let known = rules::Known {
-        connect: protocol != Protocol::Tcp,
+    let known = rules::ClientAttributes {
+        connect: protocol != ListenerProtocol::Tcp,
         cn: verifies_clients(tls.as_ref()) || has_balancer,
         sni: tls.is_some() || passthrough.is_some() || has_balancer,
     };
@@ -104,16 +104,19 @@ pub(super) fn listener(
 }
 
 /// `bind` and `name`, which is the text of the address by default.
-fn bind_and_name(table: &Table<'_>, seen: &mut Seen) -> (Option<SocketAddr>, Option<String>) {
+fn bind_and_name(
+    table: &ConfigTable<'_>,
+    seen: &mut ConflictIndex,
+) -> (Option<SocketAddr>, Option<String>) {
     let bind = table.key(
         "bind",
-        Kind::custom(ADDRESS, |value| bind(value, seen))
+        ValueType::custom(ADDRESS, |value| bind(value, seen))
             .required("\"0.0.0.0:1883\"", "an address such as \"0.0.0.0:1883\""),
         "Address and port that clients connect to. \"[::]:1883\" accepts IPv6 only, so it can be used beside \"0.0.0.0:1883\".",
     );
     let name = table.key(
         "name",
-        Kind::custom(Form::Either(vec![NAME, ADDRESS]), |value| name(value, seen))
+        ValueType::custom(ValueForm::Either(vec![NAME, ADDRESS]), |value| name(value, seen))
             .option("\"mqtt\""),
         "Unique name of this listener in logs and metrics. 1 to 64 of a-z A-Z 0-9 . _ - Default: the text of bind. Set it to keep the name \
          when the address changes.",
@@ -125,7 +128,7 @@ fn bind_and_name(table: &Table<'_>, seen: &mut Seen) -> (Option<SocketAddr>, Opt
 }
 
 /// `max_connections` and `max_connections_per_address`.
-fn max_connections(table: &Table<'_>) -> [Option<u32>; 2] {
+fn max_connections(table: &ConfigTable<'_>) -> [Option<u32>; 2] {
     [
         table.key(
             "max_connections",
@@ -143,7 +146,7 @@ fn max_connections(table: &Table<'_>) -> [Option<u32>; 2] {
 }
 
 /// `allow_file` and `deny_file`.
-fn lists(table: &Table<'_>) -> ListFiles {
+fn lists(table: &ConfigTable<'_>) -> ListFiles {
     ListFiles {
         allow: table.key(
             "allow_file",
@@ -161,11 +164,11 @@ fn lists(table: &Table<'_>) -> ListFiles {
     }
 }
 
-/// `source`: what one source of clients may ask for.
-fn source(table: &Table<'_>, protocol: Protocol) -> SourceLimits {
-    let mistakes = table.context().mistakes();
+/// `source`: the limits for one source of clients.
+fn source(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> SourceLimits {
+    let mistakes = table.context().mistake_count();
     let limits = source_limits(table);
-    if protocol == Protocol::Tcp {
+    if protocol == ListenerProtocol::Tcp {
         for key in
             ["client_id_connects_per_second", "username_connects_per_second", "username_concurrent"]
         {
@@ -175,7 +178,7 @@ fn source(table: &Table<'_>, protocol: Protocol) -> SourceLimits {
             }
         }
     }
-    if !limits.is_limited() && table.context().mistakes() == mistakes {
+    if !limits.is_limited() && table.context().mistake_count() == mistakes {
         let message = "limits nothing; write connects_per_second or concurrent, or leave it out";
         table.context().mistake_at(table.path(), message);
     }
@@ -183,7 +186,7 @@ fn source(table: &Table<'_>, protocol: Protocol) -> SourceLimits {
 }
 
 /// The keys of `source`.
-fn source_limits(table: &Table<'_>) -> SourceLimits {
+fn source_limits(table: &ConfigTable<'_>) -> SourceLimits {
     let rate =
         |key, example, text| table.key(key, number(0.001..=1_000_000.0).option(example), text);
     let count =
@@ -234,7 +237,7 @@ fn source_limits(table: &Table<'_>) -> SourceLimits {
 }
 
 /// How much of an address is one source.
-fn prefixes(table: &Table<'_>, default: Prefixes) -> Prefixes {
+fn prefixes(table: &ConfigTable<'_>, default: Prefixes) -> Prefixes {
     Prefixes {
         v4: table.key(
             "prefix_v4",
@@ -250,24 +253,24 @@ fn prefixes(table: &Table<'_>, default: Prefixes) -> Prefixes {
 }
 
 /// A file of addresses and ranges, one a line.
-fn address_list(value: &Value<'_>) -> Option<PathBuf> {
+fn address_list(value: &ConfigValue<'_>) -> Option<PathBuf> {
     let allowed = "a file with an address or a range such as 10.0.0.0/8 in each line";
-    let path = value.place(allowed)?;
-    match read_list(&path, |path| value.world().read_long(path)) {
+    let path = value.file_path(allowed)?;
+    match read_list(&path, |path| value.env().read_long(path)) {
         Ok(_) => Some(path),
         Err(error) => value.mistake(Chain(&error)),
     }
 }
 
-fn bind(value: &Value<'_>, seen: &mut Seen) -> Option<SocketAddr> {
+fn bind(value: &ConfigValue<'_>, seen: &mut ConflictIndex) -> Option<SocketAddr> {
     let bind = parse::bind(value)?;
     if let Some((other, path)) = seen.binds.overlapping(bind) {
-        let place = value.context().named(path);
+        let other_key = value.context().describe_key(path);
         return if other == bind {
-            let what = format_args!("the same as {place}");
+            let what = format_args!("the same as {other_key}");
             value.wrong(what, "write another address or port")
         } else {
-            let what = format_args!("overlaps {place}, which is {other}");
+            let what = format_args!("overlaps {other_key}, which is {other}");
             value.wrong(what, "one of the two would not start; write another port")
         };
     }
@@ -275,21 +278,21 @@ fn bind(value: &Value<'_>, seen: &mut Seen) -> Option<SocketAddr> {
     Some(bind)
 }
 
-/// A name of the operator's, or the text of an address, which is what the default looks like.
-fn name(value: &Value<'_>, seen: &mut Seen) -> Option<String> {
+/// A name that the operator chose, or an address, which is the form of the default.
+fn name(value: &ConfigValue<'_>, seen: &mut ConflictIndex) -> Option<String> {
     let is_address = |text: &&str| text.parse::<SocketAddr>().is_ok();
     let address = value.raw().as_str().filter(is_address).map(str::to_owned);
     let name = address.or_else(|| parse::name(value))?;
     if let Some(first) = seen.names.get(&name) {
-        let first = value.context().named(first);
+        let first = value.context().describe_key(first);
         return value.wrong(format_args!("the same as {first}"), "write another name");
     }
     seen.names.insert(name.clone(), value.path().to_owned());
     Some(name)
 }
 
-/// Every key but the addresses has a default, and an address is nearly always unique.
-fn default_name(table: &Table<'_>, bind: SocketAddr, seen: &mut Seen) -> String {
+/// The address as the default name. It is nearly always unique.
+fn default_name(table: &ConfigTable<'_>, bind: SocketAddr, seen: &mut ConflictIndex) -> String {
     let name = bind.to_string();
     match seen.names.get(&name) {
         Some(first) => {
@@ -305,7 +308,7 @@ fn default_name(table: &Table<'_>, bind: SocketAddr, seen: &mut Seen) -> String 
     name
 }
 
-/// Whether clients have to show a certificate, or may.
+/// Whether client certificates are required or optional.
 fn verifies_clients(tls: Option<&crate::tls::ServerSettings>) -> bool {
     tls.is_some_and(|tls| {
         let mut own = tls.pairs.iter();
@@ -314,12 +317,12 @@ fn verifies_clients(tls: Option<&crate::tls::ServerSettings>) -> bool {
     })
 }
 
-fn mqtt_rules(table: &Table<'_>, known: rules::Known) -> relay::MqttRules {
+fn mqtt_rules(table: &ConfigTable<'_>, known: rules::ClientAttributes) -> relay::MqttRules {
     if !known.connect && table.has("mqtt") {
         let message = "CONNECTs are not read on this listener, whose protocol is \"tcp\" or whose TLS is passed through";
         table.mistake("mqtt", message);
     }
-    let rules = table.part(
+    let rules = table.section(
         "mqtt",
         "Rules for CONNECTs and for the packets after them. Not for protocol = \"tcp\".",
         |table| mqtt::rules(table, known.cn, known.sni),
@@ -330,13 +333,13 @@ fn mqtt_rules(table: &Table<'_>, known: rules::Known) -> relay::MqttRules {
     rules
 }
 
-/// TLS that ends here.
-fn terminated(
-    listener: &Table<'_>,
-    protocol: Protocol,
+/// TLS that this listener terminates.
+fn tls_termination(
+    listener: &ConfigTable<'_>,
+    protocol: ListenerProtocol,
     relay: &mut relay::Settings,
 ) -> Option<crate::tls::ServerSettings> {
-    let read = |table: &Table<'_>| {
+    let read = |table: &ConfigTable<'_>| {
         let timeout = table.key(
             "handshake_timeout",
             duration(ms(100)..=s(5 * MINUTE)).option("\"15s\""),
@@ -348,10 +351,10 @@ fn terminated(
         tls::tls(table, protocol)
     };
     listener.declare("tls", || {
-        let word = Form::Words(vec![PASSTHROUGH.to_owned()]);
+        let word = ValueForm::Words(vec![PASSTHROUGH.to_owned()]);
         (
-            Form::Either(vec![word, Form::Table]),
-            Absent::Table(false),
+            ValueForm::Either(vec![word, ValueForm::Table]),
+            KeyDefault::Table(false),
             "TLS of this listener; [listeners.tls] belongs to the [[listeners]] above it. The certificate comes from cert, certificates or \
              cert_dir, and changed files are used within three seconds, without a reload. tls = \"passthrough\" instead of the table \
              leaves TLS to the brokers: bytes are forwarded as with protocol = \"tcp\", and routes can choose the pool. Default: none, \
@@ -364,13 +367,13 @@ fn terminated(
             let allowed = "a table with cert and key, or \"passthrough\"";
             return value.wrong("unknown word", allowed);
         }
-        value.table(|table| listener.inner("tls", table, read))
+        value.table(|table| listener.read_nested("tls", table, read))
     });
     settings.flatten()
 }
 
-/// `accept_proxy.from`; a table, so that there is room for more.
-fn accept_proxy(table: &Table<'_>) -> Option<Vec<Network>> {
+/// `accept_proxy.from`; a table, so that keys can be added.
+fn accept_proxy(table: &ConfigTable<'_>) -> Option<Vec<Network>> {
     let allowed = "an address or a range of balancers in front, such as \"10.0.0.0/8\"";
     let what = "the addresses of the balancers that send a PROXY header, such as [\"10.0.0.0/8\"]";
     let from = table.key(
@@ -387,10 +390,10 @@ fn accept_proxy(table: &Table<'_>) -> Option<Vec<Network>> {
 }
 
 /// `default` of the routes, or the pool by name, or the only pool when the key is absent.
-fn pool(table: &Table<'_>, pool_names: &[String], default: Option<String>) -> Option<String> {
+fn pool(table: &ConfigTable<'_>, pool_names: &[String], default: Option<String>) -> Option<String> {
     let written = table.key(
         "pool",
-        Kind::custom(NAME, |value| known_pool(value, pool_names)).option("\"emqx\""),
+        ValueType::custom(NAME, |value| known_pool(value, pool_names)).option("\"emqx\""),
         "Name of the pool with the brokers for the clients of this listener. Default: the only pool. Required if there are several and \
          routes has no default.",
     );
@@ -404,35 +407,35 @@ fn pool(table: &Table<'_>, pool_names: &[String], default: Option<String>) -> Op
         [] => None,
         [only] => Some(only.clone()),
         several => {
-            let message = format!("missing; write one of {}", some_of(several));
+            let message = format!("missing; write one of {}", abbreviated(several));
             table.mistake("pool", message);
             None
         }
     }
 }
 
-pub(super) fn known_pool(value: &Value<'_>, pool_names: &[String]) -> Option<String> {
+pub(super) fn known_pool(value: &ConfigValue<'_>, pool_names: &[String]) -> Option<String> {
     let name = value.text("write the name of a pool")?;
     if pool_names.contains(&name) {
         return Some(name);
     }
     if pool_names.is_empty() {
-        // That there is none has been reported.
+        // The lack of pools has been reported already.
         return None;
     }
     let compared = pool_names.iter().map(String::as_str).take(COMPARED_MAX);
-    let meant = did_you_mean(&name, compared);
-    let allowed = format_args!("one of {}{meant}", some_of(pool_names));
+    let suggestion = did_you_mean(&name, compared);
+    let allowed = format_args!("one of {}{suggestion}", abbreviated(pool_names));
     value.wrong("no such pool", allowed)
 }
 
-/// Pools that a message names: with thousands of pools, thousands of such messages would be gigabytes.
+/// Most pools that a message names: with thousands of pools, thousands of such messages would be gigabytes.
 const SHOWN_MAX: usize = 20;
 
-/// Pools among which one is looked for that was meant.
+/// Most pools that are compared to suggest a name.
 pub(super) const COMPARED_MAX: usize = 100;
 
-fn some_of(names: &[String]) -> String {
+fn abbreviated(names: &[String]) -> String {
     match names.split_at_checked(SHOWN_MAX) {
         Some((some, more)) if !more.is_empty() => {
             format!("{} and {} more", some.join(", "), more.len())
@@ -441,7 +444,7 @@ fn some_of(names: &[String]) -> String {
     }
 }
 
-fn relay(table: &Table<'_>) -> relay::Settings {
+fn relay(table: &ConfigTable<'_>) -> relay::Settings {
     let default = relay::Settings::default();
     table.order(&["preface_timeout", "preface_bytes_max", "join_timeout", "keep_alive_factor"]);
     table.order(&["keep_alive_slack", "idle", "socket_buffer"]);
@@ -496,7 +499,7 @@ fn relay(table: &Table<'_>) -> relay::Settings {
 }
 
 /// Timeouts for peers that do not read, do not send, or are gone.
-fn dead_peers(table: &Table<'_>, default: relay::Settings) -> relay::Settings {
+fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Settings {
     relay::Settings {
         slow_timeout: table.key(
             "slow_timeout",

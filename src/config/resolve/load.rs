@@ -1,24 +1,24 @@
 //! `pools.NAME.load`: where each broker publishes its load, and the credentials for it.
 
 use super::parse::{self, HOUR, s};
-use super::{Value, health, outbound};
-use crate::config::key::{Form, Kind, duration, secret, text};
-use crate::config::table::Table;
+use super::{ConfigValue, health, outbound};
+use crate::config::key::{ValueForm, ValueType, duration, secret, text};
+use crate::config::table::ConfigTable;
 use crate::discovery::Source;
 use crate::health::{LoadSettings, Login, Measure};
 use crate::pool::OutlierSettings;
-use crate::tls::Outbound;
+use crate::tls::OutboundTls;
 
-/// What stands for an endpoint's address in `load.url`.
-const ITS_ADDRESS: &str = "://{address}";
+/// The placeholder for an endpoint's address in `load.url`.
+const ADDRESS_PLACEHOLDER: &str = "://{address}";
 
 /// Reads the key of a pool. With `pool_has_tls`, https uses the pool's own TLS settings unless `load` has others.
 pub(super) fn load(
-    pool: &Table<'_>,
+    pool: &ConfigTable<'_>,
     outlier: &OutlierSettings,
     pool_has_tls: bool,
     source: Option<&Source>,
-) -> (Option<LoadSettings>, Option<Outbound>) {
+) -> (Option<LoadSettings>, Option<OutboundTls>) {
     let read = pool.option(
         "load",
         "Asks the brokers for their load. One with more than twice the pool's median gets a smaller share of new connections \
@@ -34,17 +34,17 @@ pub(super) fn load(
 }
 
 fn with_tls(
-    table: &Table<'_>,
+    table: &ConfigTable<'_>,
     pool_has_tls: bool,
     source: Option<&Source>,
-) -> (Option<LoadSettings>, Option<Outbound>) {
+) -> (Option<LoadSettings>, Option<OutboundTls>) {
     let settings = settings(table);
     let is_https = settings.as_ref().is_some_and(|load| load.is_https);
     let has_own = table.has("tls");
     if has_own && settings.is_some() && !is_https {
         table.mistake("tls", "only for a url that begins with https://");
     }
-    let own = |table: &Table<'_>| outbound::outbound(table, source);
+    let own = |table: &ConfigTable<'_>| outbound::outbound(table, source);
     let tls = if has_own || is_https && !pool_has_tls {
         table.table("tls", own)
     } else {
@@ -62,11 +62,11 @@ fn with_tls(
     (settings, tls)
 }
 
-fn settings(table: &Table<'_>) -> Option<LoadSettings> {
+fn settings(table: &ConfigTable<'_>) -> Option<LoadSettings> {
     let path = "/api/v5/prometheus/stats".to_owned();
     let url = table.key(
         "url",
-        Kind::shown(Form::Text(r"^https?://\{address\}"), load_url, Url::written)
+        ValueType::shown(ValueForm::Text(r"^https?://\{address\}"), load_url, Url::to_text)
             .unless_wrong(Url { is_https: false, port: 18_083, path }),
         "Where each broker publishes its load. {address} stands for the address of the broker.",
     );
@@ -94,7 +94,7 @@ fn settings(table: &Table<'_>) -> Option<LoadSettings> {
     })
 }
 
-fn login(table: &Table<'_>) -> Option<Login> {
+fn login(table: &ConfigTable<'_>) -> Option<Login> {
     let token = table.key(
         "token_file",
         secret(token).option("\"emqx.token\""),
@@ -103,7 +103,7 @@ fn login(table: &Table<'_>) -> Option<Login> {
     );
     let user = table.key(
         "user",
-        Kind::custom(Form::Text("^[^:]+$"), user).option("\"tidegate\""),
+        ValueType::custom(ValueForm::Text("^[^:]+$"), user).option("\"tidegate\""),
         "Name of an API key of EMQX, or another user name for basic authentication. With password_file, it replaces token_file.",
     );
     let password = table.key(
@@ -127,7 +127,7 @@ fn login(table: &Table<'_>) -> Option<Login> {
     token.or(pair)
 }
 
-fn token(value: &Value<'_>) -> Option<Login> {
+fn token(value: &ConfigValue<'_>) -> Option<Login> {
     let (file, secret) = parse::secret_with_path(value)?;
     let login = Login { user: None, file, secret };
     if login.authorization().is_none() {
@@ -137,7 +137,7 @@ fn token(value: &Value<'_>) -> Option<Login> {
     Some(login)
 }
 
-fn user(value: &Value<'_>) -> Option<String> {
+fn user(value: &ConfigValue<'_>) -> Option<String> {
     let user = parse::text(value)?;
     if user.contains(':') {
         // RFC 7617 §2.
@@ -153,20 +153,20 @@ struct Url {
 }
 
 impl Url {
-    fn written(&self) -> String {
+    fn to_text(&self) -> String {
         let scheme = if self.is_https { "https" } else { "http" };
-        format!("{scheme}{ITS_ADDRESS}:{}{}", self.port, self.path)
+        format!("{scheme}{ADDRESS_PLACEHOLDER}:{}{}", self.port, self.path)
     }
 }
 
-fn load_url(value: &Value<'_>) -> Option<Url> {
+fn load_url(value: &ConfigValue<'_>) -> Option<Url> {
     let allowed = "such as \"http://{address}:18083/api/v5/prometheus/stats\", where {address} is each broker's";
     let text = value.text(allowed)?;
     split_load_url(&text).or_else(|| value.wrong("no such address", allowed))
 }
 
 fn split_load_url(url: &str) -> Option<Url> {
-    let (scheme, rest) = url.split_once(ITS_ADDRESS)?;
+    let (scheme, rest) = url.split_once(ADDRESS_PLACEHOLDER)?;
     let (is_https, default_port) = match scheme {
         "http" => (false, 80),
         "https" => (true, 443),

@@ -24,11 +24,11 @@ mod tls;
 mod websocket;
 mod zones;
 
-use super::key::{Absent, Form};
+use super::key::{KeyDefault, ValueForm};
 use super::parse;
 use super::settings::{Config, PoolConfig};
-use super::table::Table;
-use super::value::Value;
+use super::table::ConfigTable;
+use super::value::ConfigValue;
 use crate::listener::Settings as Listener;
 use addresses::Binds;
 use serde_json::Value as Json;
@@ -42,36 +42,36 @@ const BANS: &str = "Automatic bans on the whole tier, for addresses that reach b
                     address by one, except flaps. Existing connections stay open, and addresses in an allow_file or with several connected \
                     clients are not banned. `tidegate bans` lists the bans, and `tidegate unban` lifts one.";
 
-/// Reads the whole file. The result is meaningful only when no mistake was noted.
-pub(super) fn resolve(root: &Table<'_>) -> Config {
-    let instance = root.part("instance", "This instance.", instance::instance);
-    let mut seen = Seen::default();
+/// Reads the whole file. The result is meaningful only when no mistake was reported.
+pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
+    let instance = root.section("instance", "This instance.", instance::instance);
+    let mut seen = ConflictIndex::default();
     let (pool_names, pools) = pools(root, &instance.name, &mut seen);
     let mut config = Config {
         bans: root.option("bans", BANS, bans::bans),
-        admin: root.part(
+        admin: root.section(
             "admin",
             "The HTTP API: /healthz, /readyz, /metrics and /api/v1/. It runs on a thread of its own.",
             instance::admin,
         ),
-        log: root.part("log", "Logs go to standard output.", instance::log),
-        limits: root.part(
+        log: root.section("log", "Logs go to standard output.", instance::log),
+        limits: root.section(
             "limits",
             "Limits of the instance as a whole.",
             instance::limits,
         ),
-        drain: root.part(
+        drain: root.section(
             "drain",
             "What happens after SIGTERM: readiness fails, listeners close, connections end, the process exits.",
             instance::drain,
         ),
-        goodbye: root.part(
+        goodbye: root.section(
             "goodbye",
             "Connections that are closed on purpose: an instance drains, a broker is emptied, connections are levelled, an operator \
              disconnects a client.",
             instance::goodbye,
         ),
-        dns: root.part(
+        dns: root.section(
             "dns",
             "How names of brokers and members are looked up.",
             instance::dns,
@@ -83,7 +83,7 @@ pub(super) fn resolve(root: &Table<'_>) -> Config {
                 cluster::cluster,
             )
             .flatten(),
-        tls: root.part("tls", "TLS settings that all listeners share.", instance::tls),
+        tls: root.section("tls", "TLS settings that all listeners share.", instance::tls),
         listeners: Vec::new(),
         pools,
         instance,
@@ -103,37 +103,43 @@ pub(super) fn resolve(root: &Table<'_>) -> Config {
     config.listeners = listeners.iter().map(|(_, listener)| listener.clone()).collect();
     if pool_names.is_empty() && is_absent(root, "pools") {
         let message = "missing; write at least one [pools.NAME]";
-        root.context().missing("pools", &["pools"], message);
+        root.context().record_missing("pools", &["pools"], message);
     }
     cross::check(root.context(), &config, &listeners, &seen);
     config.shown = root.shown();
     config
 }
 
-/// All names, and what could be read.
-fn pools(root: &Table<'_>, instance_name: &str, seen: &mut Seen) -> (Vec<String>, Vec<PoolConfig>) {
+/// The names of all pools, and the pools that could be read.
+fn pools(
+    root: &ConfigTable<'_>,
+    instance_name: &str,
+    seen: &mut ConflictIndex,
+) -> (Vec<String>, Vec<PoolConfig>) {
     root.declare("pools", || {
-        let form = Form::Members(Box::new(Form::Table));
+        let form = ValueForm::Members(Box::new(ValueForm::Table));
         let text = "Brokers. Write one table, [pools.NAME], for each set of them. The name has 1 to 64 of a-z A-Z 0-9 . _ -";
-        (form, Absent::Required(""), text)
+        (form, KeyDefault::Required(""), text)
     });
     let mut names = Vec::new();
-    let pools = root.named_tables("pools", (&pool::PARTS, pool::NAMELESS), |name, table| {
-        names.push(name.to_owned());
-        pool::pool(table, name, instance_name, seen)
-    });
+    let pools =
+        root.named_tables("pools", (&pool::SUBTABLES, pool::NAMELESS_ADVICE), |name, table| {
+            names.push(name.to_owned());
+            pool::pool(table, name, instance_name, seen)
+        });
     (names, pools.into_iter().flatten().collect())
 }
 
-/// Whether there is nothing in a table. What is wrong with one that has something has been reported already.
-fn is_absent(root: &Table<'_>, key: &'static str) -> bool {
-    let is_empty = |value: &Value<'_>| Some(value.raw().as_table().is_some_and(DeTable::is_empty));
+/// Whether a table is absent or empty. The mistakes of any other have been reported already.
+fn is_absent(root: &ConfigTable<'_>, key: &'static str) -> bool {
+    let is_empty =
+        |value: &ConfigValue<'_>| Some(value.raw().as_table().is_some_and(DeTable::is_empty));
     root.get(key, is_empty).unwrap_or(true)
 }
 
-/// What has been read so far that others may collide with, each with its key path.
+/// Names and addresses read so far, with which later ones may conflict, each with its key path.
 #[derive(Default)]
-struct Seen {
+struct ConflictIndex {
     /// Names of listeners.
     names: BTreeMap<String, String>,
     /// Addresses of listeners.
@@ -142,10 +148,14 @@ struct Seen {
     endpoints: Vec<(SocketAddr, String)>,
 }
 
-/// Each with its key path, since one that could not be read leaves a gap.
-fn listeners(root: &Table<'_>, pool_names: &[String], seen: &mut Seen) -> Vec<(String, Listener)> {
+/// Reads the listeners, each with its key path, since one that could not be read leaves a gap.
+fn listeners(
+    root: &ConfigTable<'_>,
+    pool_names: &[String],
+    seen: &mut ConflictIndex,
+) -> Vec<(String, Listener)> {
     let mut shown = Vec::new();
-    let mut one = |value: &Value<'_>| {
+    let mut one = |value: &ConfigValue<'_>| {
         let listener = value.table(|table| {
             let listener = listener::listener(table, pool_names, seen);
             shown.push(table.shown());
@@ -153,7 +163,7 @@ fn listeners(root: &Table<'_>, pool_names: &[String], seen: &mut Seen) -> Vec<(S
         });
         Some((value.path().to_owned(), listener.flatten()?))
     };
-    let all = |value: &Value<'_>| {
+    let all = |value: &ConfigValue<'_>| {
         let items = value.items("write [[listeners]] tables")?;
         if items.is_empty() {
             return value.mistake("is empty; write at least one [[listeners]] table");
@@ -161,12 +171,12 @@ fn listeners(root: &Table<'_>, pool_names: &[String], seen: &mut Seen) -> Vec<(S
         Some(items.iter().filter_map(&mut one).collect())
     };
     root.declare("listeners", || {
-        let form = Form::List(Box::new(Form::Table));
+        let form = ValueForm::List(Box::new(ValueForm::Table));
         let text = "A socket that clients connect to. Write one [[listeners]] table for each.";
-        (form, Absent::Required(""), text)
+        (form, KeyDefault::Required(""), text)
     });
     if !root.has("listeners") {
-        root.is_missing("listeners", "at least one [[listeners]] table with a bind address");
+        root.record_missing("listeners", "at least one [[listeners]] table with a bind address");
     }
     let listeners = root.get("listeners", all).unwrap_or_default();
     root.show("listeners", shown);

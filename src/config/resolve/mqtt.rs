@@ -1,9 +1,11 @@
 //! `listeners.mqtt`: an operator's own rules for CONNECTs.
 
-use super::Value;
+use super::ConfigValue;
 use super::parse::{self, s};
-use crate::config::key::{Form, Kind, TEXT, boolean, duration, integer, list, size, word};
-use crate::config::table::Table;
+use crate::config::key::{
+    TEXT, ValueForm, ValueType, boolean, duration, integer, list, size, word,
+};
+use crate::config::table::ConfigTable;
 use crate::config::value::REDACTED;
 use crate::relay::MqttRules;
 use crate::units::format_duration;
@@ -11,16 +13,16 @@ use serde_json::Value as Json;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_wire::mqtt::guard::Limits;
-use tidegate_wire::mqtt::rewrite::Field;
-use tidegate_wire::mqtt::{Deny, Pattern, Rewrite, Template, Version};
+use tidegate_wire::mqtt::guard::PacketLimits;
+use tidegate_wire::mqtt::rewrite::TemplateField;
+use tidegate_wire::mqtt::{DenyRules, Pattern, Rewrite, Template, Version};
 
-/// Whether the keep-alive is brought down to the maximum where the client can be told.
+/// Whether the keep-alive is clamped to the maximum for clients that can be informed.
 const KEEP_ALIVE: [(&str, bool); 2] = [("clamp", true), ("refuse", false)];
 
-/// Reads the table. `has_certificates`: clients of this listener can show one; `has_names`: they can ask for a server.
-pub(super) fn rules(table: &Table<'_>, has_certificates: bool, has_names: bool) -> MqttRules {
-    let rewrite = table.part(
+/// Reads the table. `has_certificates`: clients of this listener can present one; `has_names`: they can send a server name.
+pub(super) fn rules(table: &ConfigTable<'_>, has_certificates: bool, has_names: bool) -> MqttRules {
+    let rewrite = table.section(
         "rewrite",
         "Replaces fields of the CONNECT. A template such as \"{cn}:{client_id}\" can use {cn}, {serial}, {san_dns}, {san_uri}, {san_email} \
          and {fingerprint} of the client's certificate, {sni}, {address}, and {client_id} and {username} as the client sent them; {{ and \
@@ -28,20 +30,21 @@ pub(super) fn rules(table: &Table<'_>, has_certificates: bool, has_names: bool) 
          separator, here the colon: device \"a\" with client id \"b:c\" could otherwise pass for device \"a:b\" with client id \"c\".",
         rewrite,
     );
-    let asks = rewrite.templates().flat_map(Template::fields).any(Field::is_of_certificate);
-    if asks && !has_certificates {
+    let uses_certificate =
+        rewrite.templates().flat_map(Template::fields).any(TemplateField::is_from_certificate);
+    if uses_certificate && !has_certificates {
         let message = "uses a field of client certificates, and this listener requests none; write tls.client_ca, or accept_proxy \
                        for a balancer that verifies them";
         table.mistake("rewrite", message);
     }
     let fields = || rewrite.templates().flat_map(Template::fields);
-    if !has_names && fields().any(|field| field == Field::ServerName) {
+    if !has_names && fields().any(|field| field == TemplateField::ServerName) {
         let message = "uses the server name of TLS, which this listener does not receive; write tls, or accept_proxy for a balancer that \
                        sends it";
         table.mistake("rewrite", message);
     }
     MqttRules {
-        deny: table.part(
+        deny: table.section(
             "deny",
             "Refuses clients before a broker is contacted, by the CONNECT as the client sent it. They get the CONNACK of their MQTT \
              version.",
@@ -60,18 +63,19 @@ pub(super) fn rules(table: &Table<'_>, has_certificates: bool, has_names: bool) 
     }
 }
 
-fn rewrite(table: &Table<'_>) -> Rewrite {
-    let properties = |value: &Value<'_>| {
+fn rewrite(table: &ConfigTable<'_>) -> Rewrite {
+    let properties = |value: &ConfigValue<'_>| {
         let members = value.members()?.into_iter();
-        let member = |(name, value): (&str, Value<'_>)| Some((name.to_owned(), template(&value)?));
+        let member =
+            |(name, value): (&str, ConfigValue<'_>)| Some((name.to_owned(), template(&value)?));
         Some(members.filter_map(member).collect())
     };
     let shown = |properties: &Vec<(String, Template)>| {
         let properties = properties.iter();
         properties.map(|(name, value)| (name.as_str(), value.to_string())).collect::<Json>()
     };
-    let text = || Kind::shown(TEXT, template, Template::to_string);
-    // What stands beside the fields may be a secret.
+    let text = || ValueType::shown(TEXT, template, Template::to_string);
+    // The text around the fields may be a secret.
     let secret = |password: &Template| {
         if password.has_text() { REDACTED.to_owned() } else { password.to_string() }
     };
@@ -83,7 +87,7 @@ fn rewrite(table: &Table<'_>) -> Rewrite {
         ),
         password: table.key(
             "password",
-            Kind::shown(TEXT, template, secret).option("\"{fingerprint}\""),
+            ValueType::shown(TEXT, template, secret).option("\"{fingerprint}\""),
             "Template for the password. Default: as the client sent it.",
         ),
         client_id: table.key(
@@ -93,7 +97,7 @@ fn rewrite(table: &Table<'_>) -> Rewrite {
         ),
         user_properties: table.key(
             "user_properties",
-            Kind::shown(Form::Members(Box::new(TEXT)), properties, shown)
+            ValueType::shown(ValueForm::Members(Box::new(TEXT)), properties, shown)
                 .or_empty("{ serial = \"{serial}\" }"),
             "Templates for user properties by name, for clients of MQTT 5.0. They replace properties of the client with the same name. \
              Default: none.",
@@ -101,7 +105,7 @@ fn rewrite(table: &Table<'_>) -> Rewrite {
     }
 }
 
-fn template(value: &Value<'_>) -> Option<Template> {
+fn template(value: &ConfigValue<'_>) -> Option<Template> {
     let text = value.text("write a text with fields in it, such as \"{cn}\"")?;
     match text.parse() {
         Ok(template) => Some(template),
@@ -109,21 +113,21 @@ fn template(value: &Value<'_>) -> Option<Template> {
     }
 }
 
-/// Of packets behind the CONNECT.
-fn limits(table: &Table<'_>) -> Limits {
-    let mistakes = table.context().mistakes();
-    let limits = written_limits(table);
-    let nothing = Limits { shadow: limits.shadow, ..Limits::default() };
-    if limits == nothing && table.context().mistakes() == mistakes {
+/// Limits for the packets after the CONNECT.
+fn limits(table: &ConfigTable<'_>) -> PacketLimits {
+    let mistakes = table.context().mistake_count();
+    let limits = read_limits(table);
+    let nothing = PacketLimits { shadow: limits.shadow, ..PacketLimits::default() };
+    if limits == nothing && table.context().mistake_count() == mistakes {
         let message = "limits nothing; write packet_bytes_max or another one, or leave it out";
         table.context().mistake_at(table.path(), message);
     }
     limits
 }
 
-fn written_limits(table: &Table<'_>) -> Limits {
-    let default = Limits::default();
-    Limits {
+fn read_limits(table: &ConfigTable<'_>) -> PacketLimits {
+    let default = PacketLimits::default();
+    PacketLimits {
         packet_bytes_max: table.key(
             "packet_bytes_max",
             size(16..=256 << 20).option("\"256KiB\""),
@@ -173,9 +177,9 @@ fn written_limits(table: &Table<'_>) -> Limits {
     }
 }
 
-fn deny(table: &Table<'_>) -> Deny {
-    let pattern = |value: &Value<'_>| parse::text(value).map(Pattern::new);
-    let pattern = Kind::shown(TEXT, pattern, |pattern| pattern.as_str().to_owned());
+fn deny(table: &ConfigTable<'_>) -> DenyRules {
+    let pattern = |value: &ConfigValue<'_>| parse::text(value).map(Pattern::new);
+    let pattern = ValueType::shown(TEXT, pattern, |pattern| pattern.as_str().to_owned());
     let keep_alive_max = table.key(
         "keep_alive_max",
         duration(s(1)..=Duration::from_secs(u64::from(u16::MAX))).option("\"1h\""),
@@ -184,7 +188,7 @@ fn deny(table: &Table<'_>) -> Deny {
     // MQTT has whole seconds.
     let keep_alive_max = keep_alive_max.map(|max| max.as_secs());
     table.show("keep_alive_max", keep_alive_max.map(|max| format_duration(s(max))));
-    Deny {
+    DenyRules {
         versions: table.key(
             "versions",
             list(word(&[("3.1", Version::V31), ("3.1.1", Version::V311), ("5.0", Version::V5)]))

@@ -1,17 +1,17 @@
 //! `pools.NAME.tls`: TLS towards the brokers.
 
-use super::Value;
+use super::ConfigValue;
 use super::host::is_host_name;
-use super::tls::{judged, pair};
+use super::tls::{pair, record_findings};
 use crate::config::environment::files;
-use crate::config::key::{Absent, Kind, TEXT, boolean, file};
-use crate::config::table::Table;
+use crate::config::key::{KeyDefault, TEXT, ValueType, boolean, file};
+use crate::config::table::ConfigTable;
 use crate::discovery::Source;
-use crate::tls::{Outbound, OutboundSettings, judge_outbound};
+use crate::tls::{OutboundSettings, OutboundTls, check_outbound};
 use rustls::pki_types::ServerName;
 
-/// Reads the table and the files that it names. `None`: mistakes have been noted.
-pub(super) fn outbound(table: &Table<'_>, source: Option<&Source>) -> Option<Outbound> {
+/// Reads the table and the files that it names. `None`: mistakes have been reported.
+pub(super) fn outbound(table: &ConfigTable<'_>, source: Option<&Source>) -> Option<OutboundTls> {
     let ca = table.key(
         "ca",
         file().option("\"brokers.crt\""),
@@ -20,7 +20,7 @@ pub(super) fn outbound(table: &Table<'_>, source: Option<&Source>) -> Option<Out
     );
     let server_name = table.key(
         "server_name",
-        Kind::custom(TEXT, server_name).option("\"emqx.internal\""),
+        ValueType::custom(TEXT, server_name).option("\"emqx.internal\""),
         "Name in the brokers' certificates, which is also sent as SNI. Default: the name in discover, or else the address of the broker. \
          Set it when the certificates have another one.",
     );
@@ -28,7 +28,7 @@ pub(super) fn outbound(table: &Table<'_>, source: Option<&Source>) -> Option<Out
         "PEM file with the certificate of this instance, for brokers that request one. Default: none.",
         "PEM file with the private key of cert. Required with cert.",
     ];
-    let pair = pair(table, false, Absent::Example, texts);
+    let pair = pair(table, false, KeyDefault::Example, texts);
     let verify = table.key(
         "verify",
         boolean().or(true),
@@ -41,24 +41,24 @@ pub(super) fn outbound(table: &Table<'_>, source: Option<&Source>) -> Option<Out
     if table.has("ca") && ca.is_none() {
         return None;
     }
-    let server_name = server_name.or_else(|| source.and_then(looked_up));
+    let server_name = server_name.or_else(|| source.and_then(discovered_name));
     table.show("server_name", &server_name);
     let settings = OutboundSettings { ca, server_name, pair, verify };
-    let world = table.context().world();
-    let (outbound, report) = judge_outbound(&settings, &files(world), world.now());
-    judged(table, &report);
+    let env = table.context().env();
+    let (outbound, report) = check_outbound(&settings, &files(env), env.now());
+    record_findings(table, &report);
     outbound
 }
 
-/// Each of several is known by the name that led to it, and an address has none.
-fn looked_up(source: &Source) -> Option<String> {
+/// The name in `discover`. With several names, each broker uses the one that resolved to it; a fixed address has none.
+fn discovered_name(source: &Source) -> Option<String> {
     match source {
         Source::Dns(source) => Some(source.domain().to_owned()),
         Source::Fixed(_) | Source::Several { .. } => None,
     }
 }
 
-fn server_name(value: &Value<'_>) -> Option<String> {
+fn server_name(value: &ConfigValue<'_>) -> Option<String> {
     let allowed = "the name in the brokers' certificates, such as \"emqx.internal\"";
     let name = value.text(allowed)?;
     let is_good = ServerName::try_from(name.as_str()).is_ok()

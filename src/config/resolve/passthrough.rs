@@ -1,13 +1,13 @@
 //! `tls = "passthrough"` and `routes`: the brokers terminate TLS, and the server name may choose the pool.
 
-use super::Value;
+use super::ConfigValue;
 use super::host::is_host_name;
 use super::listener::known_pool;
-use crate::config::key::{Form, Kind, NAME};
-use crate::config::table::Table;
+use crate::config::key::{NAME, ValueForm, ValueType};
+use crate::config::table::ConfigTable;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The word of `tls` that leaves it to the brokers.
+/// The value of `tls` that leaves TLS to the brokers.
 pub(super) const PASSTHROUGH: &str = "passthrough";
 
 /// The key of `routes` for clients that send no server name, or another one.
@@ -20,8 +20,8 @@ pub(super) struct Passthrough {
 }
 
 impl Passthrough {
-    /// Shows them as they hold, with the pool of all other clients.
-    pub(super) fn show(&self, table: &Table<'_>, pool: Option<&String>) {
+    /// Shows the effective routes, with the pool of all other clients.
+    pub(super) fn show(&self, table: &ConfigTable<'_>, pool: Option<&String>) {
         let named = self.named.iter().map(|(name, pool)| (name.as_str(), Some(pool)));
         table.show("routes", named.chain([(DEFAULT, pool)]).collect::<BTreeMap<_, _>>());
         table.show("tls", PASSTHROUGH);
@@ -29,12 +29,12 @@ impl Passthrough {
 }
 
 /// `None`: TLS is terminated here, or there is none.
-pub(super) fn passthrough(table: &Table<'_>, pool_names: &[String]) -> Option<Passthrough> {
-    let is_passed = |value: &Value<'_>| Some(value.raw().as_str() == Some(PASSTHROUGH));
+pub(super) fn passthrough(table: &ConfigTable<'_>, pool_names: &[String]) -> Option<Passthrough> {
+    let is_passed = |value: &ConfigValue<'_>| Some(value.raw().as_str() == Some(PASSTHROUGH));
     let is_passed = table.get("tls", is_passed).unwrap_or(false);
     let written = table.key(
         "routes",
-        Kind::custom(Form::Members(Box::new(NAME)), |value| routes(value, pool_names))
+        ValueType::custom(ValueForm::Members(Box::new(NAME)), |value| routes(value, pool_names))
             .or_empty("{ \"mqtt.example\" = \"emqx\", \"*.example\" = \"emqx\", default = \"emqx\" }"),
         "Pools by the server name that clients send (SNI), for tls = \"passthrough\". A name can have a wildcard as its first label. The \
          key \"default\" is for all other clients; without it, they go to the pool of the listener.",
@@ -51,8 +51,8 @@ pub(super) fn passthrough(table: &Table<'_>, pool_names: &[String]) -> Option<Pa
     Some(Passthrough { named, default: default.into_iter().next().map(|(_, pool)| pool) })
 }
 
-fn routes(value: &Value<'_>, pool_names: &[String]) -> Option<Vec<(String, String)>> {
-    let route = |(name, value): (&str, Value<'_>)| {
+fn routes(value: &ConfigValue<'_>, pool_names: &[String]) -> Option<Vec<(String, String)>> {
+    let route = |(name, value): (&str, ConfigValue<'_>)| {
         let host = name.strip_prefix("*.").unwrap_or(name);
         if name != DEFAULT && !is_host_name(host) {
             let message = "no server name; write \"mqtt.example\", \"*.example\" or default";

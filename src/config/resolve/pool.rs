@@ -2,10 +2,10 @@
 
 use super::instance::CONNECTIONS_MAX;
 use super::parse::{self, DAY, HOUR, MINUTE, ms, s};
-use super::{Seen, Value, health, load, outbound, source, websocket, zones};
-use crate::config::key::{Form, Kind, boolean, duration, integer, number, text, word};
+use super::{ConfigValue, ConflictIndex, health, load, outbound, source, websocket, zones};
+use crate::config::key::{ValueForm, ValueType, boolean, duration, integer, number, text, word};
 use crate::config::settings::PoolConfig;
-use crate::config::table::Table;
+use crate::config::table::ConfigTable;
 use crate::pool::{
     AdmissionSettings, Affinity, FallbackSettings, LevelSettings, OnDown, OutlierSettings, Policy,
     ProxyProtocol, Settings,
@@ -20,7 +20,7 @@ const POLICIES: [(&str, Policy); 4] = [
     ("source-hash", Policy::SourceHash),
 ];
 
-/// The words of `affinity`.
+/// The values of `affinity`.
 pub(super) const AFFINITIES: [(&str, Affinity); 4] = [
     ("none", Affinity::None),
     ("client-id", Affinity::ClientId),
@@ -29,21 +29,21 @@ pub(super) const AFFINITIES: [(&str, Affinity); 4] = [
 ];
 
 /// An IP address without a port.
-const IP: Form = Form::Text("^[0-9A-Fa-f:.]+$");
+const IP: ValueForm = ValueForm::Text("^[0-9A-Fa-f:.]+$");
 
 /// Keys of a pool that hold tables.
-pub(super) const PARTS: [&str; 5] = ["endpoints", "outlier", "health", "tls", "ws"];
+pub(super) const SUBTABLES: [&str; 5] = ["endpoints", "outlier", "health", "tls", "ws"];
 
-/// For what stands directly under `[pools]`.
-pub(super) const NAMELESS: &str =
+/// The message for keys directly under `[pools]`.
+pub(super) const NAMELESS_ADVICE: &str =
     "is no pool; write [pools.NAME], with a name of your choice, above the keys of a pool";
 
-/// Reads one pool. `None` when it has no endpoints, which has been noted.
+/// Reads one pool. `None` when it has no endpoints, which has been reported.
 pub(super) fn pool(
-    table: &Table<'_>,
+    table: &ConfigTable<'_>,
     name: &str,
     instance_name: &str,
-    seen: &mut Seen,
+    seen: &mut ConflictIndex,
 ) -> Option<PoolConfig> {
     if !parse::is_name(name) {
         let message = format!("not a name for a pool; {}", parse::NAME_ALLOWED);
@@ -51,7 +51,7 @@ pub(super) fn pool(
     }
     let (pool, proxy_protocol) = settings(table, name);
     let source = source::source(table, seen);
-    let health = table.part(
+    let health = table.section(
         "health",
         "Health checks: how the brokers are probed, and what the results mean.",
         |table| health::health(table, proxy_protocol, instance_name),
@@ -69,7 +69,7 @@ pub(super) fn pool(
 
 /// Reads the keys that are neither about the brokers' addresses nor about their health. The second value is `proxy_protocol`, or `None` if
 /// it is misspelt.
-fn settings(table: &Table<'_>, name: &str) -> (Settings, Option<ProxyProtocol>) {
+fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProtocol>) {
     let mut pool = Settings::named(name);
     pool.policy = table.key(
         "policy",
@@ -104,14 +104,14 @@ fn settings(table: &Table<'_>, name: &str) -> (Settings, Option<ProxyProtocol>) 
          Clients of a failed host would otherwise stay there, and lose what they publish, until TCP gives up. \"keep\": they end when \
          TCP detects the failure, and continue if only the probes failed.",
     );
-    connects(table, &mut pool);
+    connect_settings(table, &mut pool);
     limits(table, &mut pool);
     pool.on_down_grace = table.key(
         "on_down_grace",
         duration(s(0)..=s(HOUR)).or(pool.on_down_grace),
         "A broker that is up again within this time keeps its connections.",
     );
-    pool.outlier = table.part(
+    pool.outlier = table.section(
         "outlier",
         "Passive health checks: brokers on which clients' attempts fail get no new connections for a while (\"ejected\"). The last broker \
          is never ejected.",
@@ -137,10 +137,10 @@ fn settings(table: &Table<'_>, name: &str) -> (Settings, Option<ProxyProtocol>) 
 }
 
 /// How brokers are connected to.
-fn connects(table: &Table<'_>, pool: &mut Settings) {
+fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.source_addresses = table.key(
         "source_addresses",
-        Kind::custom(Form::List(Box::new(IP)), source_addresses).or_empty("[\"10.0.0.5\"]"),
+        ValueType::custom(ValueForm::List(Box::new(IP)), source_addresses).or_empty("[\"10.0.0.5\"]"),
         "Addresses of this host for connections to the brokers and for probes. The least used one comes first. Each address allows 28232 \
          connections to a broker with the kernel's default net.ipv4.ip_local_port_range. Default: the kernel chooses the address. Set it \
          when a broker needs more connections than that.",
@@ -164,7 +164,7 @@ fn connects(table: &Table<'_>, pool: &mut Settings) {
     );
 }
 
-fn limits(table: &Table<'_>, pool: &mut Settings) {
+fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.max_connections = table.key(
         "max_connections",
         integer(1..=CONNECTIONS_MAX).option("100000"),
@@ -187,7 +187,7 @@ fn limits(table: &Table<'_>, pool: &mut Settings) {
     );
 }
 
-fn admission(table: &Table<'_>) -> Option<AdmissionSettings> {
+fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let what = "the new connections per second that all brokers of the pool take together";
     let connects_per_second = table.key(
         "connects_per_second",
@@ -225,7 +225,7 @@ fn admission(table: &Table<'_>) -> Option<AdmissionSettings> {
     })
 }
 
-fn fallback(table: &Table<'_>) -> Option<FallbackSettings> {
+fn fallback(table: &ConfigTable<'_>) -> Option<FallbackSettings> {
     let pool = table.key(
         "fallback",
         text().option("\"emqx\""),
@@ -265,7 +265,7 @@ fn fallback(table: &Table<'_>) -> Option<FallbackSettings> {
     Some(FallbackSettings { pool: pool?, times, rate })
 }
 
-fn level(table: &Table<'_>) -> LevelSettings {
+fn level(table: &ConfigTable<'_>) -> LevelSettings {
     LevelSettings {
         above: table.key(
             "above",
@@ -281,11 +281,11 @@ fn level(table: &Table<'_>) -> LevelSettings {
 }
 
 /// `"10%"` is 0.1.
-pub(super) fn percentage<'k>() -> Kind<'k, f64> {
-    Kind::shown(Form::Text("^[0-9]+%$"), percent, |part| format!("{:.0}%", part * 100.0))
+pub(super) fn percentage<'k>() -> ValueType<'k, f64> {
+    ValueType::shown(ValueForm::Text("^[0-9]+%$"), percent, |part| format!("{:.0}%", part * 100.0))
 }
 
-fn percent(value: &Value<'_>) -> Option<f64> {
+fn percent(value: &ConfigValue<'_>) -> Option<f64> {
     let allowed = "a percentage from \"1%\" to \"1000%\"";
     let text = value.text(allowed)?;
     let number = text.strip_suffix('%').and_then(|number| number.trim().parse::<u16>().ok());
@@ -295,11 +295,11 @@ fn percent(value: &Value<'_>) -> Option<f64> {
     }
 }
 
-fn source_addresses(value: &Value<'_>) -> Option<Vec<IpAddr>> {
+fn source_addresses(value: &ConfigValue<'_>) -> Option<Vec<IpAddr>> {
     let items = value.items("write an array, [...]")?;
     let read = |item| Some((source_address(item)?, item));
     let addresses: Vec<_> = items.iter().filter_map(read).collect();
-    let is_foreign = |(address, _): &&(IpAddr, _)| !value.world().is_own_address(*address);
+    let is_foreign = |(address, _): &&(IpAddr, _)| !value.env().is_own_address(*address);
     let foreign: Vec<_> = addresses.iter().filter(is_foreign).collect();
     let consequence = if foreign.len() < addresses.len() {
         "connections use the other addresses"
@@ -314,7 +314,7 @@ fn source_addresses(value: &Value<'_>) -> Option<Vec<IpAddr>> {
     Some(addresses.into_iter().map(|(address, _)| address).collect())
 }
 
-fn source_address(value: &Value<'_>) -> Option<IpAddr> {
+fn source_address(value: &ConfigValue<'_>) -> Option<IpAddr> {
     let allowed = "an IP address of this host, such as \"10.0.0.5\"";
     let text = value.text(allowed)?;
     match text.parse() {
@@ -323,7 +323,7 @@ fn source_address(value: &Value<'_>) -> Option<IpAddr> {
     }
 }
 
-fn outlier(table: &Table<'_>) -> OutlierSettings {
+fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
     let default = OutlierSettings::default();
     table.order(&["enabled", "failures", "window", "ejection", "ejection_max"]);
     let settings = OutlierSettings {

@@ -1,16 +1,16 @@
 //! `listeners.rules`: other pools for some of the clients.
 
-use super::Value;
+use super::ConfigValue;
 use super::listener::known_pool;
 use super::parse;
-use crate::config::key::{Form, Kind, NAME, TEXT, network, number, one_or_more};
-use crate::config::table::Table;
-use tidegate_tier::rules::{Rule, Share, normal};
+use crate::config::key::{NAME, TEXT, ValueForm, ValueType, network, number, one_or_more};
+use crate::config::table::ConfigTable;
+use tidegate_tier::rules::{Rule, RuleShare, normalize_sni};
 use tidegate_wire::mqtt::Pattern;
 
 /// What a listener learns about its clients before it chooses a broker.
 #[derive(Clone, Copy)]
-pub(super) struct Known {
+pub(super) struct ClientAttributes {
     /// The CONNECT.
     pub(super) connect: bool,
     /// Names of certificates.
@@ -19,11 +19,11 @@ pub(super) struct Known {
     pub(super) sni: bool,
 }
 
-/// A key, whether the listener knows what it compares, and the way to that.
-type Need = (&'static str, fn(&Known) -> bool, &'static str);
+/// A key, whether the listener knows the attribute that it compares, and the text of the mistake if not.
+type Requirement = (&'static str, fn(&ClientAttributes) -> bool, &'static str);
 
 /// Conditions that need something that not every listener has, and the way to get it.
-const NEEDS: [Need; 4] = [
+const REQUIREMENTS: [Requirement; 4] = [
     ("client_id", |known| known.connect, "the CONNECT, which this listener does not read"),
     ("username", |known| known.connect, "the CONNECT, which this listener does not read"),
     (
@@ -39,13 +39,17 @@ const NEEDS: [Need; 4] = [
     ),
 ];
 
-pub(super) fn rules(table: &Table<'_>, pool_names: &[String], known: Known) -> Vec<Rule> {
+pub(super) fn rules(
+    table: &ConfigTable<'_>,
+    pool_names: &[String],
+    known: ClientAttributes,
+) -> Vec<Rule> {
     let mut shown = Vec::new();
-    let all = |value: &Value<'_>| {
+    let all = |value: &ConfigValue<'_>| {
         let items = value.items("write an array of tables, [{ percent = 10, pool = \"NAME\" }]")?;
         let mut rules: Vec<(Rule, String)> = Vec::new();
         for item in &items {
-            let read = |table: &Table<'_>| {
+            let read = |table: &ConfigTable<'_>| {
                 let rule = rule(table, pool_names, known);
                 shown.push(table.shown());
                 rule
@@ -58,7 +62,7 @@ pub(super) fn rules(table: &Table<'_>, pool_names: &[String], known: Known) -> V
     };
     let rules = table.key(
         "rules",
-        Kind::shown(Form::List(Box::new(Form::Table)), all, |_: &Vec<Rule>| ()).or_empty(
+        ValueType::shown(ValueForm::List(Box::new(ValueForm::Table)), all, |_: &Vec<Rule>| ()).or_empty(
             "[{ client_id = \"canary-*\", pool = \"emqx\" }, { percent = 10, pool = \"emqx\" }]",
         ),
         "Other pools for some of the clients. The first rule that matches decides; all other clients go to pool. Every condition of a rule \
@@ -73,13 +77,14 @@ pub(super) fn rules(table: &Table<'_>, pool_names: &[String], known: Known) -> V
     rules
 }
 
-fn rule(table: &Table<'_>, pool_names: &[String], known: Known) -> Option<Rule> {
+fn rule(table: &ConfigTable<'_>, pool_names: &[String], known: ClientAttributes) -> Option<Rule> {
     const ADDRESSES: &str = "an address or a range such as \"10.0.0.0/8\", or an array of them";
     table.order(&["percent", "pool", "client_id", "username", "cn", "sni"]);
     let patterns = |key, example, text| {
-        let one = |value: &Value<'_>| parse::text(value).map(Pattern::new);
-        let one = Kind::shown(TEXT, one, |pattern| pattern.as_str().to_owned());
-        let kind = one_or_more(one).filled("a pattern such as \"canary-*\", or an array of them");
+        let one = |value: &ConfigValue<'_>| parse::text(value).map(Pattern::new);
+        let one = ValueType::shown(TEXT, one, |pattern| pattern.as_str().to_owned());
+        let kind =
+            one_or_more(one).non_empty("a pattern such as \"canary-*\", or an array of them");
         table.key(key, kind.option(example), text).unwrap_or_default()
     };
     let share = table.key(
@@ -91,18 +96,18 @@ fn rule(table: &Table<'_>, pool_names: &[String], known: Known) -> Option<Rule> 
     );
     let pool = table.key(
         "pool",
-        Kind::custom(NAME, |value| known_pool(value, pool_names))
+        ValueType::custom(NAME, |value| known_pool(value, pool_names))
             .required("\"emqx\"", "the name of a pool"),
         "Name of the pool for these clients.",
     );
-    for (key, is_known, what) in NEEDS {
+    for (key, is_known, what) in REQUIREMENTS {
         if table.has(key) && !is_known(&known) {
             table.mistake(key, format!("needs {what}"));
         }
     }
     let address = table.key(
         "address",
-        one_or_more(network(ADDRESSES)).filled(ADDRESSES).option("[\"10.0.0.0/8\"]"),
+        one_or_more(network(ADDRESSES)).non_empty(ADDRESSES).option("[\"10.0.0.0/8\"]"),
         "Address or range of the client, or an array of them.",
     );
     let rule = Rule {
@@ -123,10 +128,10 @@ fn rule(table: &Table<'_>, pool_names: &[String], known: Known) -> Option<Rule> 
             "The same for the server name that the client requests in TLS, in upper or lower case.",
         )
         .iter()
-        .map(|pattern: &Pattern| Pattern::new(normal(pattern.as_str())))
+        .map(|pattern: &Pattern| Pattern::new(normalize_sni(pattern.as_str())))
         .collect(),
         address: address.unwrap_or_default(),
-        share: share.map(|percent| Share { from: 0.0, percent }),
+        share: share.map(|percent| RuleShare { from: 0.0, percent }),
         pool: pool?,
     };
     if !rule.sni.is_empty() {
@@ -135,9 +140,9 @@ fn rule(table: &Table<'_>, pool_names: &[String], known: Known) -> Option<Rule> 
     Some(rule)
 }
 
-/// Puts the share of a rule behind those of others about the same clients, and warns of rules without effect.
-fn add(mut rule: Rule, item: &Value<'_>, rules: &mut Vec<(Rule, String)>) {
-    let same = rules.iter().filter(|(former, _)| former.is_about_same(&rule));
+/// Places the share of a rule after those of earlier rules for the same clients, and warns of rules without effect.
+fn add(mut rule: Rule, item: &ConfigValue<'_>, rules: &mut Vec<(Rule, String)>) {
+    let same = rules.iter().filter(|(former, _)| former.has_same_conditions(&rule));
     let percents = same.filter_map(|(former, _)| former.share);
     let from = percents.map(|former| former.percent).sum();
     if let Some(share) = &mut rule.share {
@@ -153,7 +158,7 @@ fn add(mut rule: Rule, item: &Value<'_>, rules: &mut Vec<(Rule, String)>) {
         item.context().warning_at(item.path(), message);
     }
     if let Some((_, path)) = rules.iter().find(|(former, _)| former.covers(&rule)) {
-        let former = item.context().named(path);
+        let former = item.context().describe_key(path);
         let message = format_args!("never matches: {former} matches the same clients before");
         item.context().warning_at(item.path(), message);
     }

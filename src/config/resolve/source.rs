@@ -2,11 +2,11 @@
 
 use super::host::{is_host_name, split_host_port, srv_name};
 use super::instance::CONNECTIONS_MAX;
-use super::{Seen, Value, parse};
-use crate::config::key::{Form, Kind, boolean, integer};
-use crate::config::table::Table;
+use super::{ConfigValue, ConflictIndex, parse};
+use crate::config::key::{ValueForm, ValueType, boolean, integer};
+use crate::config::table::ConfigTable;
 use crate::discovery::published::ENDPOINTS_MAX;
-use crate::discovery::{DnsSource, FixedEndpoint, Named, Source};
+use crate::discovery::{DnsSource, FixedEndpoint, NamedSource, Source};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,33 +19,33 @@ const AN_ENDPOINT: &str =
     "an IP address or a host name, and a port, such as \"10.0.0.11:1883\" or \"[fd00::11]:1883\"";
 
 /// What [`discover`] takes.
-const DNS_NAME: Form = Form::Text(r"^dns\+(a|aaaa|srv)://");
+const DNS_NAME: ValueForm = ValueForm::Text(r"^dns\+(a|aaaa|srv)://");
 
-/// What [`endpoint_place`] takes.
-const PLACE: Form = Form::Text(":[0-9]+$");
+/// What [`endpoint_host`] takes.
+const HOST_AND_PORT: ValueForm = ValueForm::Text(":[0-9]+$");
 
 /// Example of `endpoints`, as TOML.
 const ENDPOINTS: &str =
     "[\"127.0.0.11:1883\", { address = \"127.0.0.12:1883\", weight = 2, max_connections = 5000 }]";
 
-pub(super) fn source(table: &Table<'_>, seen: &mut Seen) -> Option<Source> {
-    let form = Form::Either(vec![DNS_NAME, Form::List(Box::new(DNS_NAME))]);
+pub(super) fn source(table: &ConfigTable<'_>, seen: &mut ConflictIndex) -> Option<Source> {
+    let form = ValueForm::Either(vec![DNS_NAME, ValueForm::List(Box::new(DNS_NAME))]);
     let shown = |names: &Vec<DnsSource>| match &names[..] {
         [name] => name.to_string().into(),
         names => names.iter().map(ToString::to_string).collect::<Json>(),
     };
     let names = table.key(
         "discover",
-        Kind::shown(form, discovered, shown).option("\"dns+a://emqx.internal:1883\""),
+        ValueType::shown(form, discovered, shown).option("\"dns+a://emqx.internal:1883\""),
         "Name of the brokers in DNS, or an array of names. Either this or endpoints is required. \"dns+a://NAME:PORT\" asks for A and AAAA \
          records, \"dns+aaaa://NAME:PORT\" for AAAA records alone. \"dns+srv://_mqtt._tcp.NAME\" takes port, priority and weight from SRV \
          records. If a look-up fails, the last good answer stays in use. Addresses of this instance's own listeners are left out. A dot at \
          the end (NAME.:PORT) keeps the name out of the search list, which saves several queries per look-up on Kubernetes.",
     );
-    let form = Form::List(Box::new(Form::Either(vec![PLACE, Form::Table])));
+    let form = ValueForm::List(Box::new(ValueForm::Either(vec![HOST_AND_PORT, ValueForm::Table])));
     let endpoints = table.key(
         "endpoints",
-        Kind::shown(form, |value| endpoints(value, seen), Endpoints::shown).option(ENDPOINTS),
+        ValueType::shown(form, |value| endpoints(value, seen), Endpoints::shown).option(ENDPOINTS),
         "Fixed brokers, instead of discover. Each is an IP address or a host name with a port, or a table with more settings. Host names \
          are looked up for A and AAAA records.",
     );
@@ -54,14 +54,14 @@ pub(super) fn source(table: &Table<'_>, seen: &mut Seen) -> Option<Source> {
         (false, false) => {
             let message = format!("no brokers; write endpoints = [...] or discover = {FORMS}");
             let keys = ["discover", "endpoints"].map(|key| table.path_of(key));
-            table.context().missing(table.path(), &keys, message);
+            table.context().record_missing(table.path(), &keys, message);
         }
         _ => {}
     }
     match (names, endpoints) {
         (Some(mut names), _) if names.len() == 1 => names.pop().map(Source::Dns),
         (Some(names), _) => {
-            let plain = |source| Named {
+            let plain = |source| NamedSource {
                 source,
                 weight: 1,
                 max_connections: None,
@@ -80,7 +80,7 @@ pub(super) fn source(table: &Table<'_>, seen: &mut Seen) -> Option<Source> {
 }
 
 /// One name, or several.
-fn discovered(value: &Value<'_>) -> Option<Vec<DnsSource>> {
+fn discovered(value: &ConfigValue<'_>) -> Option<Vec<DnsSource>> {
     if !value.raw().is_array() {
         return Some(vec![discover(value)?]);
     }
@@ -99,7 +99,7 @@ fn discovered(value: &Value<'_>) -> Option<Vec<DnsSource>> {
     Some(names)
 }
 
-fn discover(value: &Value<'_>) -> Option<DnsSource> {
+fn discover(value: &ConfigValue<'_>) -> Option<DnsSource> {
     let text = value.text(FORMS)?;
     let Some((scheme, rest)) = text.split_once("://") else {
         return value.wrong("has no scheme", FORMS);
@@ -131,10 +131,10 @@ fn is_ip(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-/// What `endpoints` has.
+/// The entries of `endpoints`.
 #[derive(Default)]
 struct Endpoints {
-    names: Vec<Named>,
+    names: Vec<NamedSource>,
     fixed: Vec<FixedEndpoint>,
 }
 
@@ -143,7 +143,7 @@ impl Endpoints {
         let shown = |address: &str, weight: u16, max_connections: Option<u32>, is_backup: bool| {
             let mut shown =
                 json!({ "address": address, "weight": weight, "max_connections": max_connections });
-            // Younger than the first release: see `Table::hide`.
+            // Added after the first release: see `ConfigTable::hide`.
             if is_backup {
                 shown["backup"] = true.into();
             }
@@ -161,12 +161,12 @@ impl Endpoints {
     }
 }
 
-fn endpoints(value: &Value<'_>, seen: &mut Seen) -> Option<Endpoints> {
+fn endpoints(value: &ConfigValue<'_>, seen: &mut ConflictIndex) -> Option<Endpoints> {
     let items = value.items("write an array, [\"10.0.0.11:1883\", ...]")?;
     if items.is_empty() {
         return value.mistake("is empty; write at least one endpoint, or use discover");
     }
-    let mut taken = Taken::new();
+    let mut taken = EndpointPaths::new();
     let mut endpoints = Endpoints::default();
     for item in &items {
         endpoint(item, &mut taken, &mut endpoints);
@@ -184,25 +184,26 @@ fn endpoints(value: &Value<'_>, seen: &mut Seen) -> Option<Endpoints> {
         let message = "all of them are backups, so all get clients at any time; leave out backup = true for those that should get them first";
         value.context().warning_at(value.path(), message);
     }
-    let places = endpoints.fixed.iter().filter_map(|endpoint| taken.remove_entry(&endpoint.addr));
-    seen.endpoints.extend(places);
+    let with_paths =
+        endpoints.fixed.iter().filter_map(|endpoint| taken.remove_entry(&endpoint.addr));
+    seen.endpoints.extend(with_paths);
     Some(endpoints)
 }
 
 /// Endpoints so far, by address, with their key path.
-type Taken = BTreeMap<SocketAddr, String>;
+type EndpointPaths = BTreeMap<SocketAddr, String>;
 
-/// Where an endpoint is.
-enum Place {
+/// The address or host name of an endpoint.
+enum EndpointHost {
     Address(SocketAddr),
     Name(DnsSource),
 }
 
-fn endpoint(item: &Value<'_>, taken: &mut Taken, endpoints: &mut Endpoints) {
-    let read = |table: &Table<'_>| {
-        let place = table.key(
+fn endpoint(item: &ConfigValue<'_>, taken: &mut EndpointPaths, endpoints: &mut Endpoints) {
+    let read = |table: &ConfigTable<'_>| {
+        let host = table.key(
             "address",
-            Kind::shown(PLACE, |value| endpoint_place(value, taken), |_| ())
+            ValueType::shown(HOST_AND_PORT, |value| endpoint_host(value, taken), |_| ())
                 .required("\"127.0.0.12:1883\"", AN_ENDPOINT),
             "IP address or host name of the broker, and its port.",
         );
@@ -222,44 +223,50 @@ fn endpoint(item: &Value<'_>, taken: &mut Taken, endpoints: &mut Endpoints) {
             "Send it only clients that no other broker of the pool takes. They stay when the others are back, until `tidegate level` moves \
              them.",
         );
-        Some((place?, weight, max_connections, is_backup))
+        Some((host?, weight, max_connections, is_backup))
     };
     let found = if item.raw().is_table() {
         item.table(read).flatten()
     } else {
-        endpoint_place(item, taken).map(|place| (place, 1, None, false))
+        endpoint_host(item, taken).map(|host| (host, 1, None, false))
     };
     match found {
-        Some((Place::Address(addr), weight, max_connections, is_backup)) => {
+        Some((EndpointHost::Address(addr), weight, max_connections, is_backup)) => {
             endpoints.fixed.push(FixedEndpoint { addr, weight, max_connections, is_backup });
         }
-        Some((Place::Name(source), weight, max_connections, is_backup)) => {
+        Some((EndpointHost::Name(source), weight, max_connections, is_backup)) => {
             let is_endpoint = true;
-            endpoints.names.push(Named { source, weight, max_connections, is_backup, is_endpoint });
+            endpoints.names.push(NamedSource {
+                source,
+                weight,
+                max_connections,
+                is_backup,
+                is_endpoint,
+            });
         }
         None => {}
     }
 }
 
 /// An address, or a name that is looked up for its A and AAAA records.
-fn endpoint_place(value: &Value<'_>, taken: &mut Taken) -> Option<Place> {
+fn endpoint_host(value: &ConfigValue<'_>, taken: &mut EndpointPaths) -> Option<EndpointHost> {
     let text = value.text(AN_ENDPOINT)?;
     if text.parse::<SocketAddr>().is_err()
         && let Ok((host, port)) = split_host_port(&text)
         && is_host_name(host)
         && !looks_like_ip(host)
     {
-        return Some(Place::Name(DnsSource::Addresses {
+        return Some(EndpointHost::Name(DnsSource::Addresses {
             name: host.to_owned(),
             port,
             ipv4: true,
             ipv6: true,
         }));
     }
-    endpoint_address(value, taken).map(Place::Address)
+    endpoint_address(value, taken).map(EndpointHost::Address)
 }
 
-fn endpoint_address(value: &Value<'_>, taken: &mut Taken) -> Option<SocketAddr> {
+fn endpoint_address(value: &ConfigValue<'_>, taken: &mut EndpointPaths) -> Option<SocketAddr> {
     let text = value.text(AN_ENDPOINT)?;
     let Ok(addr) = text.parse::<SocketAddr>() else {
         return not_an_address(value, &text);
@@ -267,19 +274,19 @@ fn endpoint_address(value: &Value<'_>, taken: &mut Taken) -> Option<SocketAddr> 
     if addr.port() == 0 {
         return value.wrong("has port 0", AN_ENDPOINT);
     }
-    if addr.ip().is_unspecified() || parse::is_for_many(addr.ip()) {
+    if addr.ip().is_unspecified() || parse::is_multicast_or_broadcast(addr.ip()) {
         return value.wrong("no address to connect to", AN_ENDPOINT);
     }
     if let Some(first) = taken.get(&addr) {
         let advice = "write it once, with a weight if it should get more";
-        let first = value.context().named(first);
+        let first = value.context().describe_key(first);
         return value.wrong(format_args!("the same as {first}"), advice);
     }
     taken.insert(addr, value.path().to_owned());
     Some(addr)
 }
 
-fn not_an_address(value: &Value<'_>, text: &str) -> Option<SocketAddr> {
+fn not_an_address(value: &ConfigValue<'_>, text: &str) -> Option<SocketAddr> {
     if is_ip(text) {
         return value.wrong("has no port", AN_ENDPOINT);
     }
@@ -289,7 +296,7 @@ fn not_an_address(value: &Value<'_>, text: &str) -> Option<SocketAddr> {
     }
 }
 
-/// `127.0.0.300` is a name for DNS and a typing error for everyone else.
+/// `127.0.0.300` is a valid DNS name, but almost certainly a typing error.
 fn looks_like_ip(host: &str) -> bool {
     host.chars().all(|c| c.is_ascii_digit() || c == '.')
 }

@@ -1,37 +1,46 @@
 //! Time-outs that contradict each other. Each works by itself, so these are warnings that say what will happen.
 
 use super::Listener;
-use crate::config::context::Context;
+use crate::config::context::ConfigContext;
 use crate::config::settings::PoolConfig;
-use crate::listener::Protocol;
+use crate::listener::ListenerProtocol;
 use crate::relay::IdleRule;
 use crate::units::format_duration;
 use std::time::Duration;
 
-/// What MQTT lets a broker wait, in keep-alives (MQTT 5.0 §3.1.2.10).
+/// How long a broker waits for a silent client, in keep-alives (MQTT 5.0 §3.1.2.10).
 const BROKERS_FACTOR: f64 = 1.5;
 
 /// The keep-alive that most clients have.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 
-/// A TLS handshake over a slow link is two round trips and arithmetic of seconds on small devices.
+/// A TLS handshake over a slow link takes two round trips, and seconds of computation on small devices.
 const HANDSHAKE_MIN: Duration = Duration::from_secs(2);
 
 /// A listener and the pool that its clients go to.
-pub(super) fn check(context: &Context<'_>, path: &str, listener: &Listener, pool: &PoolConfig) {
+pub(super) fn check(
+    context: &ConfigContext<'_>,
+    path: &str,
+    listener: &Listener,
+    pool: &PoolConfig,
+) {
     join(context, path, listener, pool);
     fallback(context, path, listener, pool);
-    let asks = listener.relay.idle == IdleRule::Probe;
-    let can_ask = !listener.relay.tcp_keepalive.is_zero();
-    if listener.protocol != Protocol::Tcp && !(asks && can_ask) {
+    let wants_probes = listener.relay.idle == IdleRule::Probe;
+    let can_probe = !listener.relay.tcp_keepalive.is_zero();
+    if listener.protocol != ListenerProtocol::Tcp && !(wants_probes && can_probe) {
         keep_alive(context, path, listener);
     }
     let idle = format!("{path}.idle");
-    if listener.protocol != Protocol::Tcp && asks && can_ask && !context.is_written(&idle) {
-        closes_no_client(context, path);
+    if listener.protocol != ListenerProtocol::Tcp
+        && wants_probes
+        && can_probe
+        && !context.is_written(&idle)
+    {
+        unenforced_keep_alive(context, path);
     }
-    if asks && !can_ask && context.is_written(&idle) {
-        let without = context.named(&format!("{path}.tcp_keepalive"));
+    if wants_probes && !can_probe && context.is_written(&idle) {
+        let without = context.describe_key(&format!("{path}.tcp_keepalive"));
         let message = format_args!(
             "works as \"strict\", because {without} is 0s, which turns keepalive probes off"
         );
@@ -53,8 +62,8 @@ pub(super) fn check(context: &Context<'_>, path: &str, listener: &Listener, pool
     }
 }
 
-/// Warns of a time for silent clients after which none is closed, unless `idle` confirms it.
-fn closes_no_client(context: &Context<'_>, path: &str) {
+/// Warns that the keep-alive keys close no silent client. Setting `idle` avoids the warning.
+fn unenforced_keep_alive(context: &ConfigContext<'_>, path: &str) {
     for key in ["keep_alive_factor", "keep_alive_slack"] {
         let key = format!("{path}.{key}");
         if context.is_written(&key) {
@@ -69,7 +78,7 @@ fn closes_no_client(context: &Context<'_>, path: &str) {
 
 /// Clients have to wait until the fallback begins.
 pub(super) fn fallback(
-    context: &Context<'_>,
+    context: &ConfigContext<'_>,
     path: &str,
     listener: &Listener,
     config: &PoolConfig,
@@ -77,7 +86,7 @@ pub(super) fn fallback(
     let after = config.pool.fallback.as_ref().map(|fallback| fallback.times.after);
     let join = listener.relay.join_timeout;
     if let Some(after) = after.filter(|after| *after >= join) {
-        let join_timeout = context.named(&format!("{path}.join_timeout"));
+        let join_timeout = context.describe_key(&format!("{path}.join_timeout"));
         let message = format_args!(
             "{} is not below {join_timeout} ({}); clients that wait when brokers fail are refused first",
             format_duration(after),
@@ -88,27 +97,27 @@ pub(super) fn fallback(
 }
 
 /// One broker that does not answer must not use up the time of all.
-fn join(context: &Context<'_>, path: &str, listener: &Listener, config: &PoolConfig) {
+fn join(context: &ConfigContext<'_>, path: &str, listener: &Listener, config: &PoolConfig) {
     let pool = &config.pool;
     let join = listener.relay.join_timeout;
     let connack = match listener.protocol {
-        Protocol::Tcp => Duration::ZERO,
-        Protocol::Mqtt | Protocol::MqttWs => pool.connack_timeout,
+        ListenerProtocol::Tcp => Duration::ZERO,
+        ListenerProtocol::Mqtt | ListenerProtocol::MqttWs => pool.connack_timeout,
     };
-    let place = |key| context.named(&format!("pools.{}.{key}", pool.name));
+    let pool_key = |key| context.describe_key(&format!("pools.{}.{key}", pool.name));
     let message = if join < pool.connect_timeout {
         format!(
             "shorter ({}) than {} ({}); if one broker does not answer, no other is tried",
             format_duration(join),
-            place("connect_timeout"),
+            pool_key("connect_timeout"),
             format_duration(pool.connect_timeout)
         )
     } else if join < pool.connect_timeout + connack && pool.attempts_max > 1 {
         format!(
             "shorter ({}) than {} and {} together ({}); if one broker does not answer, there is no time to try another",
             format_duration(join),
-            place("connect_timeout"),
-            place("connack_timeout"),
+            pool_key("connect_timeout"),
+            pool_key("connack_timeout"),
             format_duration(pool.connect_timeout + connack)
         )
     } else {
@@ -118,7 +127,7 @@ fn join(context: &Context<'_>, path: &str, listener: &Listener, config: &PoolCon
 }
 
 /// The broker should find a client idle first. A probe that comes too early does no harm.
-fn keep_alive(context: &Context<'_>, path: &str, listener: &Listener) {
+fn keep_alive(context: &ConfigContext<'_>, path: &str, listener: &Listener) {
     let ours =
         KEEP_ALIVE.mul_f64(listener.relay.keep_alive_factor) + listener.relay.keep_alive_slack;
     let brokers = KEEP_ALIVE.mul_f64(BROKERS_FACTOR);

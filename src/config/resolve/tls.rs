@@ -1,17 +1,17 @@
-//! `listeners.tls`: certificates, keys, and what a handshake may settle on.
+//! `listeners.tls`: certificates, keys, and what a handshake may negotiate.
 
-use super::Value;
+use super::ConfigValue;
 use super::parse;
 use crate::config::environment::files;
 use crate::config::key::{
-    Absent, Form, Key, Kind, TEXT, file, list, one_or_more, path, size, word,
+    KeyDefault, KeyReader, TEXT, ValueForm, ValueType, file, list, one_or_more, path, size, word,
 };
-use crate::config::table::Table;
+use crate::config::table::ConfigTable;
 use crate::config::value::unknown_word;
-use crate::listener::Protocol;
+use crate::listener::ListenerProtocol;
 use crate::tls::{
-    self, CipherOrder, ClientAuth, ClientSettings, CrlExpired, Finding, GROUPS, MinVersion,
-    PairSettings, Report, ServerSettings, TicketKeys,
+    self, CipherOrder, ClientAuth, ClientSettings, CrlExpired, GROUPS, MinVersion, PairSettings,
+    ServerSettings, TicketKeys, TlsFinding, TlsReport,
 };
 use rustls::CipherSuite;
 use serde_json::Value as Json;
@@ -26,8 +26,8 @@ const CLIENT_AUTH: [(&str, ClientAuth); 3] = [
     ("off", ClientAuth::Off),
 ];
 
-/// Reads the table, and the files that it names. `None` when it has no certificate, which has been noted.
-pub(super) fn tls(table: &Table<'_>, protocol: Protocol) -> Option<ServerSettings> {
+/// Reads the table, and the files that it names. `None` when it has no certificate, which has been reported.
+pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option<ServerSettings> {
     let own = own_pair(table);
     let more = more_pairs(table);
     let cert_dir = table.key(
@@ -56,7 +56,7 @@ pub(super) fn tls(table: &Table<'_>, protocol: Protocol) -> Option<ServerSetting
     );
     let alpn = table.key(
         "alpn",
-        list(Kind::custom(TEXT, alpn)).option("[\"mqtt\"]"),
+        list(ValueType::custom(TEXT, alpn)).option("[\"mqtt\"]"),
         "Protocols for ALPN. A client that offers only others is refused with the alert no_application_protocol; a client without ALPN is \
          accepted. [] accepts all clients, which is needed for devices that offer a cloud's own protocol. Default: [\"mqtt\"], or \
          [\"http/1.1\"] with protocol = \"mqtt-ws\", or [] with \"tcp\".",
@@ -64,8 +64,8 @@ pub(super) fn tls(table: &Table<'_>, protocol: Protocol) -> Option<ServerSetting
     let alpn = alpn.unwrap_or_else(|| default_alpn(protocol));
     table.show("alpn", &alpn);
     let has_pair = own.is_some() || !more.is_empty() || cert_dir.is_some();
-    let group = |value: &Value<'_>| word(&GROUPS).parse(value);
-    let group = Kind::shown(word(&GROUPS).form, group, |group| format!("{group:?}"));
+    let group = |value: &ConfigValue<'_>| word(&GROUPS).parse(value);
+    let group = ValueType::shown(word(&GROUPS).form, group, |group| format!("{group:?}"));
     let settings = ServerSettings {
         pairs: own.into_iter().chain(more).collect(),
         cert_dir,
@@ -87,15 +87,15 @@ pub(super) fn tls(table: &Table<'_>, protocol: Protocol) -> Option<ServerSetting
             "Maximum size of the plaintext in one TLS record to a client. Default: 16KiB. Lower it for devices with buffers smaller \
              than a record that do not negotiate max_fragment_length, which is supported.",
         ),
-        // Of the whole instance: `cross` knows them.
+        // A setting of the whole instance: `resolve` fills it in.
         tickets: TicketKeys::Local,
     };
-    judge_files(table, &settings);
+    check_files(table, &settings);
     has_pair.then_some(settings)
 }
 
 /// `min_version` and `ciphers`, which need a cipher suite for it.
-fn version_and_ciphers(table: &Table<'_>) -> (MinVersion, Vec<CipherSuite>) {
+fn version_and_ciphers(table: &ConfigTable<'_>) -> (MinVersion, Vec<CipherSuite>) {
     let min_version = table.key(
         "min_version",
         word(&[("1.2", MinVersion::Tls12), ("1.3", MinVersion::Tls13)]).or(MinVersion::Tls12),
@@ -103,7 +103,7 @@ fn version_and_ciphers(table: &Table<'_>) -> (MinVersion, Vec<CipherSuite>) {
     );
     let ciphers = table.key(
         "ciphers",
-        list(Kind::shown(TEXT, cipher, |suite| format!("{suite:?}").replace("TLS13_", "TLS_")))
+        list(ValueType::shown(TEXT, cipher, |suite| format!("{suite:?}").replace("TLS13_", "TLS_")))
             .or_empty("[\"TLS_AES_128_GCM_SHA256\", \"ECDHE-ECDSA-AES128-GCM-SHA256\"]"),
         "Cipher suites by their names in OpenSSL or at IANA, in the server's order. Default: all that are supported, the cheapest first. \
          Set it where a policy allows only some.",
@@ -117,7 +117,7 @@ fn version_and_ciphers(table: &Table<'_>) -> (MinVersion, Vec<CipherSuite>) {
 }
 
 /// `cert` and `key`, which may be missing where there are others.
-fn own_pair(table: &Table<'_>) -> Option<PairSettings> {
+fn own_pair(table: &ConfigTable<'_>) -> Option<PairSettings> {
     let texts = [
         "PEM file with the server's certificate, followed by its intermediates. `tidegate check` names the sections that are left out. \
          Required unless certificates or cert_dir is set.",
@@ -125,29 +125,29 @@ fn own_pair(table: &Table<'_>) -> Option<PairSettings> {
          P-384 or P-521, or Ed25519. It can be the same file as cert. Required with cert.",
     ];
     let is_needed = !table.has("certificates") && !table.has("cert_dir");
-    pair(table, is_needed, Absent::Example, texts)
+    pair(table, is_needed, KeyDefault::Example, texts)
 }
 
 /// Reads `cert` and `key`, of which none may be missing if the other is there. One that cannot be read has no path.
 pub(super) fn pair(
-    table: &Table<'_>,
+    table: &ConfigTable<'_>,
     is_needed: bool,
-    absent: fn(&'static str) -> Absent,
+    absent: fn(&'static str) -> KeyDefault,
     [cert, key]: [&'static str; 2],
 ) -> Option<PairSettings> {
     let is_needed = is_needed || table.has("cert") || table.has("key");
-    let read = |name, what, takes: Key<'_, Option<PathBuf>>, text| {
+    let read = |name, what, reader: KeyReader<'_, Option<PathBuf>>, text| {
         if is_needed && !table.has(name) {
-            table.is_missing(name, what);
+            table.record_missing(name, what);
         }
-        table.key(name, takes, text)
+        table.key(name, reader, text)
     };
-    let takes = file().declared(absent("\"server.crt\""));
-    let cert = read("cert", "a PEM file, leaf certificate first", takes, cert);
-    let takes = path(parse::private_file).declared(absent("\"server.key\""));
-    let key = read("key", "a PEM file", takes, key);
+    let reader = file().declared(absent("\"server.crt\""));
+    let cert = read("cert", "a PEM file, leaf certificate first", reader, cert);
+    let reader = path(parse::private_file).declared(absent("\"server.key\""));
+    let key = read("key", "a PEM file", reader, key);
     (cert.is_some() || key.is_some()).then(|| PairSettings {
-        place: String::new(),
+        config_key: String::new(),
         cert: cert.unwrap_or_default(),
         key: key.unwrap_or_default(),
         client_ca: None,
@@ -155,12 +155,12 @@ pub(super) fn pair(
 }
 
 /// `certificates`
-fn more_pairs(table: &Table<'_>) -> Vec<PairSettings> {
+fn more_pairs(table: &ConfigTable<'_>) -> Vec<PairSettings> {
     let mut shown = Vec::new();
-    let read = |value: &Value<'_>| certificates(value, &mut shown);
+    let read = |value: &ConfigValue<'_>| certificates(value, &mut shown);
     let pairs = table.key(
         "certificates",
-        Kind::shown(Form::List(Box::new(Form::Table)), read, |_| ()).or_empty(
+        ValueType::shown(ValueForm::List(Box::new(ValueForm::Table)), read, |_| ()).or_empty(
             "[{ cert = \"other.crt\", key = \"other.key\", client_ca = \"other-clients.crt\" }]",
         ),
         "More certificates, each with its key. A client gets the certificate for the server name that it sends (SNI), or else cert, or \
@@ -170,10 +170,10 @@ fn more_pairs(table: &Table<'_>) -> Vec<PairSettings> {
     pairs
 }
 
-fn certificates(value: &Value<'_>, shown: &mut Vec<Json>) -> Option<Vec<PairSettings>> {
+fn certificates(value: &ConfigValue<'_>, shown: &mut Vec<Json>) -> Option<Vec<PairSettings>> {
     let items = value.items("write an array, [{ cert = \"...\", key = \"...\" }, ...]")?;
-    let one = |(index, item): (usize, &Value<'_>)| {
-        let read = |table: &Table<'_>| {
+    let one = |(index, item): (usize, &ConfigValue<'_>)| {
+        let read = |table: &ConfigTable<'_>| {
             let texts = [
                 "PEM file with the certificate, followed by its intermediates.",
                 "PEM file with its private key.",
@@ -184,9 +184,9 @@ fn certificates(value: &Value<'_>, shown: &mut Vec<Json>) -> Option<Vec<PairSett
                 file().option("\"other-clients.crt\""),
                 "PEM file with the CAs for clients that send a server name of this certificate. Default: client_ca of the listener.",
             );
-            let pair = pair(table, true, Absent::Required, texts)?;
+            let pair = pair(table, true, KeyDefault::Required, texts)?;
             shown.push(table.shown());
-            Some(PairSettings { place: format!("certificates[{index}]"), client_ca, ..pair })
+            Some(PairSettings { config_key: format!("certificates[{index}]"), client_ca, ..pair })
         };
         item.table(read).flatten()
     };
@@ -194,7 +194,7 @@ fn certificates(value: &Value<'_>, shown: &mut Vec<Json>) -> Option<Vec<PairSett
 }
 
 /// `has_open_names`: there are certificates without CAs of their own.
-fn clients(table: &Table<'_>, more: &[PairSettings], has_open_names: bool) -> ClientSettings {
+fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool) -> ClientSettings {
     let ca = table.key(
         "client_ca",
         file().option("\"clients.crt\""),
@@ -245,21 +245,21 @@ fn clients(table: &Table<'_>, more: &[PairSettings], has_open_names: bool) -> Cl
     ClientSettings { ca, auth: auth.unwrap_or(ClientAuth::Required), crl, crl_expired }
 }
 
-fn judge_files(table: &Table<'_>, settings: &ServerSettings) {
-    let world = table.context().world();
-    judged(table, &tls::judge(settings, &files(world), world.now()));
-    // Those that the configuration names have been looked at with their keys.
-    for key in tls::keys_in_folder(settings, &files(world)) {
-        if let Some(message) = parse::open_to_strangers(world, &key) {
+fn check_files(table: &ConfigTable<'_>, settings: &ServerSettings) {
+    let env = table.context().env();
+    record_findings(table, &tls::check_listener(settings, &files(env), env.now()));
+    // Key files that the configuration names were checked when their paths were read.
+    for key in tls::keys_in_folder(settings, &files(env)) {
+        if let Some(message) = parse::exposure_warning(env, &key) {
             table.warning("cert_dir", message);
         }
     }
 }
 
-/// Puts what the files hold, and what is wrong with it, beside the keys that name them.
-pub(super) fn judged(table: &Table<'_>, report: &Report) {
-    // What cannot be read has been noted with the key, where the value is.
-    let is_readable = |finding: &&Finding| !finding.path.as_os_str().is_empty();
+/// Records the findings in the files at the keys that name them.
+pub(super) fn record_findings(table: &ConfigTable<'_>, report: &TlsReport) {
+    // An unreadable file has been reported already, when its path was read.
+    let is_readable = |finding: &&TlsFinding| !finding.path.as_os_str().is_empty();
     for mistake in report.mistakes.iter().filter(is_readable) {
         table.mistake(&mistake.key, mistake);
     }
@@ -271,16 +271,16 @@ pub(super) fn judged(table: &Table<'_>, report: &Report) {
     }
 }
 
-/// What is behind `tcp` may speak anything, so no client is refused for what it names.
-fn default_alpn(protocol: Protocol) -> Vec<String> {
+/// `tcp` may carry any protocol, so no client is refused for its ALPN.
+fn default_alpn(protocol: ListenerProtocol) -> Vec<String> {
     match protocol {
-        Protocol::Mqtt => vec!["mqtt".to_owned()],
-        Protocol::MqttWs => vec!["http/1.1".to_owned()],
-        Protocol::Tcp => Vec::new(),
+        ListenerProtocol::Mqtt => vec!["mqtt".to_owned()],
+        ListenerProtocol::MqttWs => vec!["http/1.1".to_owned()],
+        ListenerProtocol::Tcp => Vec::new(),
     }
 }
 
-fn alpn(value: &Value<'_>) -> Option<String> {
+fn alpn(value: &ConfigValue<'_>) -> Option<String> {
     let protocol = parse::text(value)?;
     if protocol.len() > ALPN_BYTES_MAX {
         return value.wrong("too long", format_args!("1 to {ALPN_BYTES_MAX} bytes"));
@@ -289,7 +289,7 @@ fn alpn(value: &Value<'_>) -> Option<String> {
 }
 
 /// By the name of `OpenSSL` or of IANA.
-fn cipher(value: &Value<'_>) -> Option<CipherSuite> {
+fn cipher(value: &ConfigValue<'_>) -> Option<CipherSuite> {
     let known = tls::ciphers();
     let text =
         value.text("write the name of a cipher suite, such as \"TLS_AES_128_GCM_SHA256\"")?;

@@ -1,21 +1,24 @@
 //! WebSocket: `ws`, `trust_forwarded` and `ping_interval` of a listener, `transport` and `ws` of a pool.
 
-use super::Value;
+use super::ConfigValue;
 use super::parse::{HOUR, s};
-use crate::config::key::{Kind, TEXT, duration, list, network, size, word};
-use crate::config::table::Table;
-use crate::listener::Protocol;
-use crate::pool::{Transport, Upstream};
-use crate::relay::{Forwarded, WebSocket};
-use tidegate_wire::websocket::{Rules, normal_origin};
+use crate::config::key::{TEXT, ValueType, duration, list, network, size, word};
+use crate::config::table::ConfigTable;
+use crate::listener::ListenerProtocol;
+use crate::pool::{Transport, WsUpstream};
+use crate::relay::{ForwardedSettings, WebSocketSettings};
+use tidegate_wire::websocket::{UpgradeRules, normal_origin};
 
-/// Keys of a listener that only mean something with frames.
+/// Keys of a listener that only apply to WebSocket.
 const KEYS: [&str; 3] = ["ws", "trust_forwarded", "ping_interval"];
 
-/// What a listener asks of its clients; `None`: it has no WebSocket.
-pub(super) fn listener(table: &Table<'_>, protocol: Protocol) -> Option<WebSocket> {
-    // Asked all the same, so that the keys are known.
-    let mut ws = table.part(
+/// The WebSocket settings of a listener; `None`: it has no WebSocket.
+pub(super) fn listener(
+    table: &ConfigTable<'_>,
+    protocol: ListenerProtocol,
+) -> Option<WebSocketSettings> {
+    // Read for every protocol, so that the keys are known.
+    let mut ws = table.section(
         "ws",
         "Rules for the HTTP requests that open a WebSocket. Only with protocol = \"mqtt-ws\".",
         rules,
@@ -34,7 +37,7 @@ pub(super) fn listener(table: &Table<'_>, protocol: Protocol) -> Option<WebSocke
         forwarded,
     );
     ws.forwarded = forwarded.flatten();
-    if protocol == Protocol::MqttWs {
+    if protocol == ListenerProtocol::MqttWs {
         return Some(ws);
     }
     table.show("ws", ());
@@ -44,8 +47,8 @@ pub(super) fn listener(table: &Table<'_>, protocol: Protocol) -> Option<WebSocke
     None
 }
 
-fn rules(table: &Table<'_>) -> WebSocket {
-    let default = WebSocket::default();
+fn rules(table: &ConfigTable<'_>) -> WebSocketSettings {
+    let default = WebSocketSettings::default();
     let headers_bytes_max = table.key(
         "headers_bytes_max",
         size(512..=64 << 10).or(default.headers_bytes_max),
@@ -56,15 +59,15 @@ fn rules(table: &Table<'_>) -> WebSocket {
         size(1024..=256 << 20).or(default.message_bytes_max),
         "Maximum size of a client's WebSocket message, over all of its frames. Most clients send each MQTT packet in a message of its own.",
     );
-    let rules = Rules {
+    let rules = UpgradeRules {
         path: table.key(
             "path",
-            Kind::custom(TEXT, path).or(default.rules.path),
+            ValueType::custom(TEXT, path).or(default.rules.path),
             "Path of the WebSocket. A slash at the end makes no difference, here and in requests.",
         ),
         origins: table.key(
             "origins",
-            list(Kind::custom(TEXT, origin)).or(Vec::new()),
+            list(ValueType::custom(TEXT, origin)).or(Vec::new()),
             "Origins of the web pages that may connect, such as \"https://app.example\" or \"https://*.example\"; apps may have \
              \"file://\" or \"capacitor://localhost\". Upper case and the default port of the scheme make no difference. Empty: all. \
              Requests without an origin are accepted: most clients other than browsers send none, but Paho for Python sends \
@@ -72,7 +75,7 @@ fn rules(table: &Table<'_>) -> WebSocket {
         ),
         health_path: table.key(
             "health_path",
-            Kind::custom(TEXT, path).option("\"/healthz\""),
+            ValueType::custom(TEXT, path).option("\"/healthz\""),
             "Path for health checks of load balancers in front. The answer is 200, or 503 once this instance is shutting down. \
              Default: none.",
         ),
@@ -80,10 +83,10 @@ fn rules(table: &Table<'_>) -> WebSocket {
     if rules.health_path.as_ref() == Some(&rules.path) {
         table.mistake("health_path", "the same as path; write another one");
     }
-    WebSocket { rules, headers_bytes_max, message_bytes_max, ..default }
+    WebSocketSettings { rules, headers_bytes_max, message_bytes_max, ..default }
 }
 
-fn path(value: &Value<'_>) -> Option<String> {
+fn path(value: &ConfigValue<'_>) -> Option<String> {
     let allowed = "a path such as \"/mqtt\", without a query";
     let path = value.text(allowed)?;
     let is_path = |byte: u8| byte.is_ascii_graphic() && !b"?#".contains(&byte);
@@ -94,14 +97,14 @@ fn path(value: &Value<'_>) -> Option<String> {
 }
 
 /// As browsers and apps write it, or as people copy it from them.
-fn origin(value: &Value<'_>) -> Option<String> {
+fn origin(value: &ConfigValue<'_>) -> Option<String> {
     let allowed =
         "an origin as browsers write it, such as \"https://app.example\" or \"https://*.example\"";
     let origin = normal_origin(&value.text(allowed)?);
     origin.or_else(|| value.wrong("not an origin", allowed))
 }
 
-fn header(value: &Value<'_>) -> Option<String> {
+fn header(value: &ConfigValue<'_>) -> Option<String> {
     let allowed = "the name of a header, such as \"x-forwarded-for\"";
     let name = value.text(allowed)?.to_ascii_lowercase();
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
@@ -111,7 +114,7 @@ fn header(value: &Value<'_>) -> Option<String> {
     Some(name)
 }
 
-fn forwarded(table: &Table<'_>) -> Option<Forwarded> {
+fn forwarded(table: &ConfigTable<'_>) -> Option<ForwardedSettings> {
     let allowed = "an address or a range of HTTP balancers in front, such as \"10.0.0.0/8\"";
     let what =
         "the addresses of the balancers that send the client's address, such as [\"10.0.0.0/8\"]";
@@ -120,7 +123,7 @@ fn forwarded(table: &Table<'_>) -> Option<Forwarded> {
         list(network(allowed)).required("[\"10.0.0.0/8\"]", what),
         "Addresses and ranges of the load balancers. The header is ignored in requests from elsewhere.",
     );
-    let address_header = |value: &Value<'_>| match &*header(value)? {
+    let address_header = |value: &ConfigValue<'_>| match &*header(value)? {
         // Its entries have names of their own.
         "forwarded" => {
             value.wrong("not read", "a header that holds addresses, such as \"x-forwarded-for\"")
@@ -129,7 +132,7 @@ fn forwarded(table: &Table<'_>) -> Option<Forwarded> {
     };
     let header = table.key(
         "header",
-        Kind::custom(TEXT, address_header).or("x-forwarded-for".to_owned()),
+        ValueType::custom(TEXT, address_header).or("x-forwarded-for".to_owned()),
         "Name of the header. The last address in it that is not in from is the client's. Forwarded (RFC 7239) is not supported.",
     );
     let from = from?;
@@ -137,11 +140,11 @@ fn forwarded(table: &Table<'_>) -> Option<Forwarded> {
         let message = "is empty; write the addresses of balancers, or leave trust_forwarded out";
         table.mistake("from", message);
     }
-    Some(Forwarded { from, header })
+    Some(ForwardedSettings { from, header })
 }
 
-/// What a pool's endpoints speak beneath MQTT.
-pub(super) fn transport(table: &Table<'_>) -> Transport {
+/// The transport of MQTT to a pool's endpoints.
+pub(super) fn transport(table: &ConfigTable<'_>) -> Transport {
     let is_ws = table.key(
         "transport",
         word(&[("tcp", false), ("ws", true)]).or(false),
@@ -150,7 +153,7 @@ pub(super) fn transport(table: &Table<'_>) -> Transport {
          proxy_protocol, EMQX 6.3 then learns the client's address only if its listener has websocket.proxy_address_header = \
          \"x-forwarded-for\".",
     );
-    let upstream = table.part(
+    let upstream = table.section(
         "ws",
         "The request that opens a WebSocket to a broker. Only with transport = \"ws\". X-Forwarded-For, X-Forwarded-Port and \
          X-Forwarded-Proto are added with the client's address, its port, and http or https.",
@@ -166,24 +169,24 @@ pub(super) fn transport(table: &Table<'_>) -> Transport {
     Transport::Tcp
 }
 
-fn upstream(table: &Table<'_>) -> Upstream {
-    Upstream {
+fn upstream(table: &ConfigTable<'_>) -> WsUpstream {
+    WsUpstream {
         path: table.key(
             "path",
-            Kind::custom(TEXT, path).option("\"/mqtt\""),
+            ValueType::custom(TEXT, path).option("\"/mqtt\""),
             "Path at the brokers. Default: the path that the client requested, or /mqtt if it came without WebSocket.",
         ),
         headers: table.key(
             "headers",
-            list(Kind::custom(TEXT, kept_header)).or(Vec::new()),
+            list(ValueType::custom(TEXT, copied_header)).or(Vec::new()),
             "Names of headers that are copied from the client's request, such as \"cookie\". Headers of the handshake and \
              X-Forwarded-* cannot be copied.",
         ),
     }
 }
 
-/// tidegate sets those of the handshake for each connection.
-fn kept_header(value: &Value<'_>) -> Option<String> {
+/// A header to copy. Those of the handshake are refused, because tidegate sets them for each connection.
+fn copied_header(value: &ConfigValue<'_>) -> Option<String> {
     let name = header(value)?;
     let is_ours =
         matches!(&*name, "upgrade" | "connection" | "content-length" | "transfer-encoding")

@@ -1,21 +1,21 @@
 //! `[pools.NAME.zones]`, and in which zone this instance is. All instances can share one file, so each finds its own zone.
 
-use super::Value;
+use super::ConfigValue;
 use super::pool::percentage;
-use crate::config::context::Context;
+use crate::config::context::ConfigContext;
 use crate::config::environment::Environment;
-use crate::config::key::{Form, Kind, NETWORK};
+use crate::config::key::{NETWORK, ValueForm, ValueType};
 use crate::config::parse;
 use crate::config::settings::Config;
-use crate::config::table::Table;
+use crate::config::table::ConfigTable;
 use crate::pool::Zones;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use tidegate_wire::network::{Ends, Network};
+use tidegate_wire::network::{Network, NetworkBounds};
 
 /// Reads the key of a pool.
-pub(super) fn zones(pool: &Table<'_>) -> Option<Zones> {
+pub(super) fn zones(pool: &ConfigTable<'_>) -> Option<Zones> {
     let zones = pool.option(
         "zones",
         "Prefer brokers in the zone of this instance, because clouds charge for traffic between zones, and it is slower. Only for policy \
@@ -28,8 +28,8 @@ pub(super) fn zones(pool: &Table<'_>) -> Option<Zones> {
     zones.flatten()
 }
 
-fn settings(table: &Table<'_>) -> Option<Zones> {
-    let form = Form::Members(Box::new(Form::List(Box::new(NETWORK))));
+fn settings(table: &ConfigTable<'_>) -> Option<Zones> {
+    let form = ValueForm::Members(Box::new(ValueForm::List(Box::new(NETWORK))));
     let example = "{ eu-1a = [\"10.0.1.0/24\"], eu-1b = [\"10.0.2.0/24\"] }";
     let what = "the networks of each zone, such as { eu-1a = [\"10.0.1.0/24\"] }";
     let shown = |zones: &BTreeMap<String, Vec<Network>>| {
@@ -39,7 +39,7 @@ fn settings(table: &Table<'_>) -> Option<Zones> {
     };
     let networks = table.key(
         "networks",
-        Kind::shown(form, networks, shown).required(example, what),
+        ValueType::shown(form, networks, shown).required(example, what),
         "The addresses of each zone: those of its brokers and of its instances. An instance is in the zone that has its address. \
          instance.zone can name another one.",
     );
@@ -53,7 +53,7 @@ fn settings(table: &Table<'_>) -> Option<Zones> {
     Some(Zones { networks: networks?, above, own: None })
 }
 
-fn networks(value: &Value<'_>) -> Option<BTreeMap<String, Vec<Network>>> {
+fn networks(value: &ConfigValue<'_>) -> Option<BTreeMap<String, Vec<Network>>> {
     let mut zones: BTreeMap<String, Vec<Network>> = BTreeMap::new();
     for (name, listed) in value.members()? {
         if !parse::is_name(name) {
@@ -66,7 +66,7 @@ fn networks(value: &Value<'_>) -> Option<BTreeMap<String, Vec<Network>>> {
                 continue;
             };
             let touches = |(_, others): &(&String, &Vec<Network>)| {
-                others.iter().any(|other| other.touches(network))
+                others.iter().any(|other| other.overlaps(network))
             };
             if let Some((other, _)) = zones.iter().find(touches) {
                 let advice = "each address belongs to one zone";
@@ -82,7 +82,7 @@ fn networks(value: &Value<'_>) -> Option<BTreeMap<String, Vec<Network>>> {
     Some(zones)
 }
 
-fn network(value: &Value<'_>) -> Option<Network> {
+fn network(value: &ConfigValue<'_>) -> Option<Network> {
     let allowed = "a network such as \"10.0.1.0/24\", or an address";
     match value.text(allowed)?.parse() {
         Ok(network) => Some(network),
@@ -91,10 +91,10 @@ fn network(value: &Value<'_>) -> Option<Network> {
 }
 
 /// Finds the zone of this instance for each pool, and warns where zones have no effect.
-pub(super) fn find_own(context: &Context<'_>, config: &mut Config) {
+pub(super) fn find_own(context: &ConfigContext<'_>, config: &mut Config) {
     let named = config.instance.zone.as_deref();
     let mut has_zones = false;
-    let told =
+    let advertised =
         config.cluster.as_ref().map(|cluster| cluster.advertise.unwrap_or(cluster.bind).ip());
     for pool in &mut config.pools {
         let path = format!("pools.{}.zones", pool.pool.name);
@@ -105,7 +105,7 @@ pub(super) fn find_own(context: &Context<'_>, config: &mut Config) {
         has_zones = true;
         let own = match named {
             Some(name) => named_zone(zones, name),
-            None => zone_here(zones, context.world()),
+            None => local_zone(zones, context.env()),
         };
         if !has_effect {
             let message = "no effect: only policy = \"least-connections\" without affinity can prefer the brokers of a zone";
@@ -117,9 +117,10 @@ pub(super) fn find_own(context: &Context<'_>, config: &mut Config) {
             );
         }
         zones.own = own.ok();
-        // Without an address of its own, the bound one says nothing.
-        let told = told.filter(|address| !address.is_unspecified() && zones.own.is_some());
-        if let Some(address) = told.filter(|address| !zones.is_near(*address)) {
+        // An unspecified address belongs to no zone.
+        let advertised =
+            advertised.filter(|address| !address.is_unspecified() && zones.own.is_some());
+        if let Some(address) = advertised.filter(|address| !zones.is_near(*address)) {
             let message = format_args!(
                 "the other members know this instance by {address}, which is not in its zone; add the address to the zone, or they count it \
                  among the instances of other zones"
@@ -141,8 +142,9 @@ fn named_zone(zones: &Zones, name: &str) -> Result<String, String> {
     ))
 }
 
-fn zone_here(zones: &Zones, world: &dyn Environment) -> Result<String, String> {
-    let is_here = |networks: &[Network]| networks.iter().any(|network| has_own(world, network));
+fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, String> {
+    let is_here =
+        |networks: &[Network]| networks.iter().any(|network| has_own_address(env, network));
     let here = zones.networks.iter().filter(|(_, networks)| is_here(networks));
     let here: Vec<_> = here.map(|(name, _)| name.as_str()).collect();
     match here[..] {
@@ -157,11 +159,11 @@ fn zone_here(zones: &Zones, world: &dyn Environment) -> Result<String, String> {
 }
 
 /// Whether this host would reach the network from an address in it.
-fn has_own(world: &dyn Environment, network: &Network) -> bool {
-    // The first address of a network is none of a host.
-    let inside = match network.ends() {
-        Ends::V4(first, last) => Ipv4Addr::from(first + u32::from(last > first)).into(),
-        Ends::V6(first, last) => Ipv6Addr::from(first + u128::from(last > first)).into(),
+fn has_own_address(env: &dyn Environment, network: &Network) -> bool {
+    // The first address of a network is not a host address.
+    let inside = match network.bounds() {
+        NetworkBounds::V4(first, last) => Ipv4Addr::from(first + u32::from(last > first)).into(),
+        NetworkBounds::V6(first, last) => Ipv6Addr::from(first + u128::from(last > first)).into(),
     };
-    world.source_towards(inside).is_some_and(|source| network.contains(source))
+    env.source_towards(inside).is_some_and(|source| network.contains(source))
 }

@@ -8,11 +8,12 @@ mod servers;
 mod several;
 
 use crate::discovery::answer::Miss;
-use crate::discovery::name_servers::Origin;
+use crate::discovery::name_servers::NameServerSource;
 use crate::discovery::{
-    DnsSettings, DnsSource, FixedEndpoint, LookupError, Question, Resolver, Source, Status, spawn,
+    DnsQuestion, DnsSettings, DnsSource, FixedEndpoint, LookupError, Resolver, Source, Status,
+    spawn,
 };
-use dns_server::{DnsServer, Edns, Failure, RecordType, Service};
+use dns_server::{DnsServer, Edns, InjectedFailure, RecordType, SrvRecord};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use tidegate_tier::event::PoolEvent;
@@ -50,19 +51,19 @@ fn addresses(name: &str) -> Source {
     Source::Dns(DnsSource::Addresses { name: name.to_owned(), port: 1883, ipv4: true, ipv6: true })
 }
 
-struct Pool {
+struct FakePool {
     events: mpsc::Receiver<PoolEvent>,
     status: watch::Receiver<Status>,
     tracker: TaskTracker,
     cancel: CancellationToken,
 }
 
-impl Pool {
+impl FakePool {
     fn discovering(source: Source, dns: &Resolver) -> Self {
-        Self::going_on(source, dns, Status::default())
+        Self::resuming(source, dns, Status::default())
     }
 
-    fn going_on(source: Source, dns: &Resolver, known: Status) -> Self {
+    fn resuming(source: Source, dns: &Resolver, known: Status) -> Self {
         let (to_pool, events) = mpsc::channel(8);
         let (status_sender, status) = watch::channel(known);
         let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
@@ -71,11 +72,11 @@ impl Pool {
         Self { events, status, tracker, cancel }
     }
 
-    fn asking(server: &DnsServer) -> Self {
+    fn querying(server: &DnsServer) -> Self {
         Self::discovering(addresses(NAME), &Resolver::new(&settings(vec![server.addr()])))
     }
 
-    async fn told_targets(&mut self) -> Vec<tidegate_tier::endpoint::Target> {
+    async fn next_targets(&mut self) -> Vec<tidegate_tier::endpoint::Target> {
         let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await.expect("an event");
         match event {
             Some(PoolEvent::Resolved(targets)) => targets,
@@ -83,8 +84,8 @@ impl Pool {
         }
     }
 
-    async fn told(&mut self) -> Vec<String> {
-        self.told_targets().await.iter().map(|target| target.id.to_string()).collect()
+    async fn next_addrs(&mut self) -> Vec<String> {
+        self.next_targets().await.iter().map(|target| target.id.to_string()).collect()
     }
 
     async fn until(&mut self, reached: impl FnMut(&Status) -> bool) -> Status {
@@ -103,11 +104,11 @@ impl Pool {
 }
 
 #[tokio::test]
-async fn endpoints_are_told_when_added_and_removed() {
+async fn added_and_removed_endpoints_are_published() {
     let server = server().await;
     server.set_a(NAME, vec![ONE], 0);
-    let mut pool = Pool::asking(&server);
-    let targets = pool.told_targets().await;
+    let mut pool = FakePool::querying(&server);
+    let targets = pool.next_targets().await;
     assert_eq!(targets.len(), 1);
     assert_eq!(
         (targets[0].id.to_string().as_str(), targets[0].name.as_str()),
@@ -115,9 +116,9 @@ async fn endpoints_are_told_when_added_and_removed() {
     );
 
     server.set_a(NAME, vec![TWO, ONE], 0);
-    assert_eq!(pool.told().await, ["10.0.0.1:1883", "10.0.0.2:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.1:1883", "10.0.0.2:1883"]);
     server.set_a(NAME, vec![TWO], 0);
-    assert_eq!(pool.told().await, ["10.0.0.2:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883"]);
 
     let status = pool.until(|status| status.lookups[0] > 3).await;
     assert_eq!((status.endpoints, status.stale_since, status.last_error), (1, None, None));
@@ -128,28 +129,28 @@ async fn endpoints_are_told_when_added_and_removed() {
 async fn failures_keep_the_last_good_set() {
     let server = server().await;
     server.set_a(NAME, vec![ONE, TWO], 0);
-    let mut pool = Pool::asking(&server);
-    pool.told().await;
-    for (failure, miss, says) in [
-        (Failure::NxDomain, Miss::NxDomain, "NXDOMAIN"),
-        (Failure::Empty, Miss::NoData, "no A"),
-        (Failure::ServFail, Miss::ServFail, "SERVFAIL"),
-        (Failure::Refused, Miss::Other, "Query Refused"),
-        (Failure::Silent, Miss::Timeout, "in time"),
+    let mut pool = FakePool::querying(&server);
+    pool.next_addrs().await;
+    for (failure, miss, expected) in [
+        (InjectedFailure::NxDomain, Miss::NxDomain, "NXDOMAIN"),
+        (InjectedFailure::Empty, Miss::NoData, "no A"),
+        (InjectedFailure::ServFail, Miss::ServFail, "SERVFAIL"),
+        (InjectedFailure::Refused, Miss::Other, "Query Refused"),
+        (InjectedFailure::Silent, Miss::Timeout, "in time"),
     ] {
         server.fail(NAME, failure);
         let status = pool.stays_quiet_through(miss).await;
         assert!(status.stale_since.is_some() && status.endpoints == 2, "{failure:?} {status:?}");
         let error = status.last_error.unwrap();
         assert!(
-            error.contains(says) || (miss == Miss::NoData && error.contains("no AAAA")),
+            error.contains(expected) || (miss == Miss::NoData && error.contains("no AAAA")),
             "{failure:?}: {error}"
         );
         server.heal(NAME);
         pool.until(|status| status.stale_since.is_none()).await;
     }
     server.set_a(NAME, vec![TWO], 0);
-    assert_eq!(pool.told().await, ["10.0.0.2:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883"]);
 }
 
 #[tokio::test]
@@ -157,17 +158,17 @@ async fn one_family_fails_and_the_other_is_still_followed() {
     let server = server().await;
     server.set_a(NAME, vec![ONE], 0);
     server.set_aaaa(NAME, vec![SIX], 0);
-    let mut pool = Pool::asking(&server);
-    assert_eq!(pool.told().await, ["10.0.0.1:1883", "[fd00::6]:1883"]);
+    let mut pool = FakePool::querying(&server);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.1:1883", "[fd00::6]:1883"]);
 
-    server.fail_only(NAME, RecordType::AAAA, Failure::ServFail);
+    server.fail_only(NAME, RecordType::AAAA, InjectedFailure::ServFail);
     server.set_a(NAME, vec![TWO], 0);
     // `set_a` only ends failures of the whole name, so AAAA still fails.
-    assert_eq!(pool.told().await, ["10.0.0.2:1883", "[fd00::6]:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883", "[fd00::6]:1883"]);
     pool.stays_quiet_through(Miss::ServFail).await;
 
-    server.fail_only(NAME, RecordType::AAAA, Failure::Empty);
-    assert_eq!(pool.told().await, ["10.0.0.2:1883"], "NODATA beside records is an answer");
+    server.fail_only(NAME, RecordType::AAAA, InjectedFailure::Empty);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883"], "NODATA beside records is an answer");
     pool.until(|status| status.stale_since.is_none()).await;
 }
 
@@ -175,10 +176,10 @@ async fn one_family_fails_and_the_other_is_still_followed() {
 async fn silent_family_does_not_hold_back_the_other() {
     let server = server().await;
     server.set_a(NAME, vec![ONE], 0);
-    server.fail_only(NAME, RecordType::AAAA, Failure::Silent);
-    let patient = DnsSettings { timeout: TIMEOUT * 2, ..settings(vec![server.addr()]) };
-    let mut pool = Pool::discovering(addresses(NAME), &Resolver::new(&patient));
-    assert_eq!(pool.told().await, ["10.0.0.1:1883"]);
+    server.fail_only(NAME, RecordType::AAAA, InjectedFailure::Silent);
+    let long_timeout = DnsSettings { timeout: TIMEOUT * 2, ..settings(vec![server.addr()]) };
+    let mut pool = FakePool::discovering(addresses(NAME), &Resolver::new(&long_timeout));
+    assert_eq!(pool.next_addrs().await, ["10.0.0.1:1883"]);
     assert!(pool.status.borrow().stale_since.is_none());
 }
 
@@ -187,28 +188,28 @@ async fn dns_may_come_up_later() {
     let down = server().await;
     let addr = down.addr();
     down.stop().await;
-    let mut pool = Pool::discovering(addresses(NAME), &Resolver::new(&settings(vec![addr])));
+    let mut pool = FakePool::discovering(addresses(NAME), &Resolver::new(&settings(vec![addr])));
     let status = pool.stays_quiet_through(Miss::Timeout).await;
     assert!(status.last_success.is_none() && status.stale_since.is_some());
 
     let up = DnsServer::start(addr).await.unwrap();
     up.set_a(NAME, vec![ONE], 0);
-    assert_eq!(pool.told().await, ["10.0.0.1:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.1:1883"]);
     pool.until(|status| status.last_success.is_some()).await;
 }
 
 #[tokio::test]
-async fn ttl_over_the_ceiling_is_asked_again_at_the_ceiling() {
+async fn ttl_over_the_ceiling_is_cut_to_the_ceiling() {
     let server = server().await;
     server.set_a(NAME, vec![ONE], 86_400);
-    let mut pool = Pool::asking(&server);
-    pool.told().await;
+    let mut pool = FakePool::querying(&server);
+    pool.next_addrs().await;
     server.set_a(NAME, vec![TWO], 86_400);
-    assert_eq!(pool.told().await, ["10.0.0.2:1883"], "no cache may stand in between");
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883"], "no cache may stand in between");
 }
 
-fn service(host: &str, port: u16, priority: u16, weight: u16) -> Service {
-    Service { priority, weight, port, host: host.to_owned() }
+fn service(host: &str, port: u16, priority: u16, weight: u16) -> SrvRecord {
+    SrvRecord { priority, weight, port, host: host.to_owned() }
 }
 
 #[tokio::test]
@@ -219,11 +220,12 @@ async fn srv_gives_port_priority_and_weight_and_keeps_each_host() {
     server.set_a("a.test", vec![ONE], 0);
     server.set_a("b.test", vec![TWO], 0);
     let dns = Resolver::new(&settings(vec![server.addr()]));
-    let mut pool = Pool::discovering(Source::Dns(DnsSource::Srv { name: SRV.to_owned() }), &dns);
-    let mut targets = pool.told_targets().await;
+    let mut pool =
+        FakePool::discovering(Source::Dns(DnsSource::Srv { name: SRV.to_owned() }), &dns);
+    let mut targets = pool.next_targets().await;
     if targets.len() < 2 {
         // On a busy machine one host's answer may be late; the next event has both.
-        targets = pool.told_targets().await;
+        targets = pool.next_targets().await;
     }
     let seen: Vec<_> =
         targets.iter().map(|t| (t.id.to_string(), t.priority, t.weight, t.name.as_str())).collect();
@@ -233,17 +235,17 @@ async fn srv_gives_port_priority_and_weight_and_keeps_each_host() {
     ];
     assert_eq!(seen, expected);
 
-    server.fail("b.test", Failure::ServFail);
+    server.fail("b.test", InjectedFailure::ServFail);
     pool.stays_quiet_through(Miss::ServFail).await;
     server.heal("b.test");
-    server.fail(SRV, Failure::NxDomain);
+    server.fail(SRV, InjectedFailure::NxDomain);
     pool.stays_quiet_through(Miss::NxDomain).await;
     server.set_srv(SRV, vec![service("b.test", 1884, 1, 7)], 0);
-    assert_eq!(pool.told().await, ["10.0.0.2:1884"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1884"]);
     server.set_srv(SRV, vec![service(".", 0, 0, 0)], 0);
-    assert_eq!(pool.told().await, Vec::<String>::new(), "withdrawn");
+    assert_eq!(pool.next_addrs().await, Vec::<String>::new(), "withdrawn");
     server.set_srv(SRV, vec![service("b.test", 1884, 1, 7)], 0);
-    assert_eq!(pool.told().await, ["10.0.0.2:1884"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1884"]);
 }
 
 #[tokio::test]
@@ -266,7 +268,7 @@ async fn seeds_are_looked_up_once_with_their_error() {
     assert!(matches!(error, LookupError::NoSuchName(_)), "{error}");
     let error = dns.lookup_srv(NAME).await.unwrap_err();
     assert!(
-        matches!(error, LookupError::NoRecords(Question { kind: RecordType::SRV, .. })),
+        matches!(error, LookupError::NoRecords(DnsQuestion { kind: RecordType::SRV, .. })),
         "{error}"
     );
     let error = dns.lookup_addrs("no name", 7).await.unwrap_err();
@@ -274,7 +276,7 @@ async fn seeds_are_looked_up_once_with_their_error() {
 }
 
 #[tokio::test]
-async fn fixed_list_is_told_once_and_cancel_ends_the_other() {
+async fn fixed_list_is_sent_once_and_cancel_ends_dns_discovery() {
     let endpoint = FixedEndpoint {
         addr: "10.0.0.1:1883".parse().unwrap(),
         weight: 3,
@@ -283,15 +285,15 @@ async fn fixed_list_is_told_once_and_cancel_ends_the_other() {
     };
     let server = server().await;
     let dns = Resolver::new(&settings(vec![server.addr()]));
-    let mut pool = Pool::discovering(Source::Fixed(vec![endpoint]), &dns);
-    let targets = pool.told_targets().await;
+    let mut pool = FakePool::discovering(Source::Fixed(vec![endpoint]), &dns);
+    let targets = pool.next_targets().await;
     assert_eq!((targets[0].weight, targets[0].max_connections), (3, Some(9)));
     assert_eq!(targets[0].priority, 1, "a backup");
     assert_eq!(pool.status.borrow().endpoints, 1);
     pool.tracker.wait().await;
     assert_eq!(server.queries(), 0);
 
-    let pool = Pool::asking(&server);
+    let pool = FakePool::querying(&server);
     pool.cancel.cancel();
     pool.tracker.wait().await;
 }

@@ -13,7 +13,7 @@ fn reading(server: &DnsServer, resolv_conf: Option<&[u8]>, hosts: &[u8]) -> (Res
     }
     std::fs::write(&hosts_file, hosts).unwrap();
     let port = server.addr().port();
-    let origin = Origin::System { resolv_conf: conf, hosts: hosts_file, port };
+    let origin = NameServerSource::System { resolv_conf: conf, hosts: hosts_file, port };
     (Resolver::with_origin(&settings(Vec::new()), origin), dir)
 }
 
@@ -33,7 +33,7 @@ async fn changed_resolv_conf_is_read_again() {
     let (dns, dir) = reading(&first, None, b"");
     let resolv_conf = dir.join("resolv.conf");
     // A compose service: no dots, found by the search list.
-    let mut pool = Pool::discovering(addresses("broker"), &dns);
+    let mut pool = FakePool::discovering(addresses("broker"), &dns);
     let status = pool.stays_quiet_through(Miss::NxDomain).await;
     assert!(
         status.last_error.unwrap().contains("resolv.conf names no"),
@@ -41,12 +41,12 @@ async fn changed_resolv_conf_is_read_again() {
     );
 
     std::fs::write(&resolv_conf, "nameserver 127.0.0.1\nsearch none.test one.test\n").unwrap();
-    assert_eq!(pool.told().await, ["10.0.0.1:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.1:1883"]);
     std::fs::write(&resolv_conf, "not a resolv.conf\n").unwrap();
     let before = pool.status.borrow().lookups[0];
     pool.until(|status| status.lookups[0] > before + 1).await;
     std::fs::write(&resolv_conf, "nameserver 127.0.0.2\nsearch two.test\n").unwrap();
-    assert_eq!(pool.told().await, ["10.0.0.2:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883"]);
     std::fs::remove_dir_all(&dir).unwrap();
 }
 
@@ -55,7 +55,7 @@ const POD: &str =
     "search default.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5";
 
 #[tokio::test]
-async fn a_name_with_few_dots_is_the_clusters_and_not_the_internets() {
+async fn a_name_with_few_dots_resolves_in_the_cluster_first() {
     let server = server().await;
     server.set_a("emqx.dev", vec![TWO], 0);
     server.set_a("emqx.dev.svc.cluster.local", vec![ONE], 0);
@@ -80,23 +80,23 @@ async fn a_name_with_few_dots_is_the_clusters_and_not_the_internets() {
 }
 
 #[tokio::test]
-async fn a_cluster_whose_names_fail_is_not_replaced_by_a_stranger() {
+async fn a_failing_cluster_name_is_not_replaced_by_a_public_one() {
     let server = server().await;
     server.set_a("emqx.dev", vec![TWO], 0);
-    server.fail("emqx.dev.svc.cluster.local", Failure::ServFail);
+    server.fail("emqx.dev.svc.cluster.local", InjectedFailure::ServFail);
     let (dns, dir) = resolver(&server, POD, "");
     let error = dns.lookup_addrs("emqx.dev", 1883).await.unwrap_err();
     assert_eq!(error.miss(), Miss::ServFail, "{error}");
     assert_eq!(server.queries_for("emqx.dev"), 0);
 
     // The task switches to the service in the cluster once it exists.
-    server.fail("emqx.dev.svc.cluster.local", Failure::NxDomain);
-    let mut pool = Pool::discovering(addresses("emqx.dev"), &dns);
-    assert_eq!(pool.told().await, ["10.0.0.2:1883"]);
+    server.fail("emqx.dev.svc.cluster.local", InjectedFailure::NxDomain);
+    let mut pool = FakePool::discovering(addresses("emqx.dev"), &dns);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.2:1883"]);
     server.set_a("emqx.dev.svc.cluster.local", vec![ONE], 0);
-    assert_eq!(pool.told().await, ["10.0.0.1:1883"]);
+    assert_eq!(pool.next_addrs().await, ["10.0.0.1:1883"]);
     // A later failure of the cluster's name changes nothing.
-    server.fail("emqx.dev.svc.cluster.local", Failure::ServFail);
+    server.fail("emqx.dev.svc.cluster.local", InjectedFailure::ServFail);
     let status = pool.stays_quiet_through(Miss::ServFail).await;
     let error = status.last_error.unwrap();
     assert!(
@@ -107,7 +107,7 @@ async fn a_cluster_whose_names_fail_is_not_replaced_by_a_stranger() {
 }
 
 #[tokio::test]
-async fn the_hosts_file_is_asked_first_for_the_name_as_it_was_written() {
+async fn the_hosts_file_comes_first_and_ignores_the_search_list() {
     let server = server().await;
     server.set_a("broker.one.test", vec![ONE], 0);
     server.set_a("broker.test", vec![ONE], 0);
@@ -124,7 +124,7 @@ async fn the_hosts_file_is_asked_first_for_the_name_as_it_was_written() {
 }
 
 #[tokio::test]
-async fn without_a_name_server_hosts_are_read_and_this_host_is_asked() {
+async fn without_a_name_server_the_hosts_file_and_localhost_are_used() {
     let server = server().await;
     server.set_a("dns.test", vec![TWO], 0);
     for resolv_conf in [None, Some(&b""[..]), Some(b"nameserver dns.test\n")] {
@@ -140,7 +140,7 @@ async fn without_a_name_server_hosts_are_read_and_this_host_is_asked() {
 }
 
 #[tokio::test]
-async fn one_bad_line_costs_no_other() {
+async fn a_bad_line_does_not_affect_the_others() {
     let server = server().await;
     server.set_a("broker.good.test", vec![TWO], 0);
     let conf = b"# B\xfcro\nnameserver 127.0.0.1\nsearch a..b good.test\n";

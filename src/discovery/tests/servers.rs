@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_server_without_edns_is_asked_without() {
+async fn a_server_without_edns_is_queried_without_it() {
     for edns in [
         Edns::FormErr,
         Edns::BareFormErr,
@@ -32,7 +32,7 @@ async fn a_server_without_edns_among_others_hides_no_answer() {
     let (old, broken) = (server().await, server().await);
     old.set_edns(Edns::FormErr);
     old.set_a(NAME, vec![ONE], 0);
-    broken.fail(NAME, Failure::ServFail);
+    broken.fail(NAME, InjectedFailure::ServFail);
     let dns = Resolver::new(&settings(vec![old.addr(), broken.addr()]));
     for _ in 0..3 {
         let found = dns.lookup_addrs(NAME, 1).await.unwrap();
@@ -41,12 +41,12 @@ async fn a_server_without_edns_among_others_hides_no_answer() {
 }
 
 #[tokio::test]
-async fn an_error_names_the_server_that_was_asked() {
+async fn an_error_names_the_queried_server() {
     let (one, two) = (server().await, server().await);
-    for (failure, says) in [
-        (Failure::NxDomain, "does not exist (NXDOMAIN; "),
-        (Failure::ServFail, " failed to answer A brokers.test. (SERVFAIL)"),
-        (Failure::Silent, "no answer to A brokers.test. in time from "),
+    for (failure, expected) in [
+        (InjectedFailure::NxDomain, "does not exist (NXDOMAIN; "),
+        (InjectedFailure::ServFail, " failed to answer A brokers.test. (SERVFAIL)"),
+        (InjectedFailure::Silent, "no answer to A brokers.test. in time from "),
     ] {
         one.fail(NAME, failure);
         two.fail(NAME, failure);
@@ -54,7 +54,7 @@ async fn an_error_names_the_server_that_was_asked() {
             let dns = Resolver::new(&settings(servers));
             let error = dns.lookup_addrs(NAME, 1).await.unwrap_err().to_string();
             let error = error.replace("AAAA", "A");
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
             assert!(error.contains(&one.addr().to_string()), "{error}");
         }
     }
@@ -67,15 +67,15 @@ async fn answer_too_large_for_a_datagram_comes_by_tcp() {
         server.set_edns(edns);
         let many = (0..count).map(|n| Ipv4Addr::from(0x0a00_0000 + n));
         server.set_a(NAME, many.collect(), 0);
-        let mut pool = Pool::asking(&server);
-        assert_eq!(pool.told().await.len(), count as usize);
+        let mut pool = FakePool::querying(&server);
+        assert_eq!(pool.next_addrs().await.len(), count as usize);
     }
 }
 
 #[tokio::test]
 async fn quick_refusal_of_one_server_does_not_hide_the_other() {
     let (bad, good) = (server().await, server().await);
-    bad.fail(NAME, Failure::Refused);
+    bad.fail(NAME, InjectedFailure::Refused);
     good.set_a(NAME, vec![ONE], 0);
     let dns = Resolver::new(&settings(vec![bad.addr(), good.addr()]));
     for _ in 0..5 {

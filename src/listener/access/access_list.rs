@@ -3,9 +3,9 @@
 //! The address is checked at accept, before a connection costs anything, or as soon as a balancer in front has sent it.
 
 use crate::close_reason::CloseReason;
-use crate::encoding::text_of_others;
+use crate::encoding::text_lenient;
 use crate::listener::AddressSet;
-use crate::listener::access::address_list::{self, Mistakes};
+use crate::listener::access::address_list::{self, InvalidLines};
 use crate::metrics::{self, DescriptorEncoder, Families};
 use arc_swap::ArcSwap;
 use std::io;
@@ -26,21 +26,21 @@ pub struct ListFiles {
 
 /// The content of the list files.
 #[derive(Clone, Debug, Default)]
-pub struct Lists {
+pub struct AddressLists {
     allow: Arc<AddressSet>,
     deny: Arc<AddressSet>,
 }
 
 /// One of the two lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum ListKind {
     /// `allow_file`
     Allow,
     /// `deny_file`
     Deny,
 }
 
-impl Which {
+impl ListKind {
     /// The key of the configuration.
     pub const fn key(self) -> &'static str {
         match self {
@@ -67,25 +67,28 @@ pub enum ListError {
         /// The file.
         path: PathBuf,
         /// The invalid lines.
-        mistakes: Mistakes,
+        mistakes: InvalidLines,
     },
 }
 
 impl ListFiles {
     /// The files that are configured.
-    pub fn paths(&self) -> impl Iterator<Item = (Which, &PathBuf)> {
-        let paths = [(Which::Allow, &self.allow), (Which::Deny, &self.deny)];
+    pub fn paths(&self) -> impl Iterator<Item = (ListKind, &PathBuf)> {
+        let paths = [(ListKind::Allow, &self.allow), (ListKind::Deny, &self.deny)];
         let named = paths.into_iter();
-        named.filter_map(|(which, path)| Some((which, path.as_ref()?)))
+        named.filter_map(|(kind, path)| Some((kind, path.as_ref()?)))
     }
 
     /// Reads the lists. Fails with the first one that cannot be used.
-    pub fn read(&self, read: impl Fn(&Path) -> io::Result<Vec<u8>>) -> Result<Lists, ListError> {
+    pub fn read(
+        &self,
+        read: impl Fn(&Path) -> io::Result<Vec<u8>>,
+    ) -> Result<AddressLists, ListError> {
         let one = |path: &Option<PathBuf>| match path {
             Some(path) => read_list(path, &read).map(Arc::new),
             None => Ok(Arc::default()),
         };
-        Ok(Lists { allow: one(&self.allow)?, deny: one(&self.deny)? })
+        Ok(AddressLists { allow: one(&self.allow)?, deny: one(&self.deny)? })
     }
 }
 
@@ -94,7 +97,7 @@ pub fn read_list(
     path: &Path,
     read: impl Fn(&Path) -> io::Result<Vec<u8>>,
 ) -> Result<AddressSet, ListError> {
-    let text = read(path).and_then(|content| text_of_others(content).map_err(io::Error::other));
+    let text = read(path).and_then(|content| text_lenient(content).map_err(io::Error::other));
     let text = text.map_err(|source| {
         let path = path.to_owned();
         ListError::Read { path, source }
@@ -108,12 +111,12 @@ pub fn read_list(
 
 /// The addresses that are banned on the whole tier now. All listeners share them.
 #[derive(Debug, Default)]
-pub struct Banned {
+pub struct BannedAddresses {
     all: ArcSwap<AddressSet>,
     by_operators: ArcSwap<AddressSet>,
 }
 
-impl Banned {
+impl BannedAddresses {
     /// Replaces all bans. `by_operators` are those ordered by operators, without the automatic ones.
     pub fn set(&self, all: AddressSet, by_operators: AddressSet) {
         self.all.store(Arc::new(all));
@@ -129,27 +132,27 @@ impl Banned {
 /// Decides which addresses may connect to a listener.
 #[derive(Debug)]
 pub struct AccessList {
-    lists: ArcSwap<Lists>,
-    /// Changed files that cannot be used, by [`Which`].
+    lists: ArcSwap<AddressLists>,
+    /// Changed files that cannot be used, by [`ListKind`].
     refused: [AtomicBool; 2],
-    banned: Arc<Banned>,
+    banned: Arc<BannedAddresses>,
 }
 
 /// Which limits apply to an address that may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum AddressAccess {
     /// In `allow_file`: no limit per address applies.
     Exempt,
     Limited,
 }
 
 impl AccessList {
-    pub(crate) fn new(banned: Arc<Banned>) -> Self {
+    pub(crate) fn new(banned: Arc<BannedAddresses>) -> Self {
         Self { lists: ArcSwap::default(), refused: Default::default(), banned }
     }
 
     /// Replaces both lists. Existing connections stay.
-    pub fn take(&self, lists: Lists) {
+    pub fn replace_lists(&self, lists: AddressLists) {
         self.lists.store(Arc::new(lists));
         for refused in &self.refused {
             refused.store(false, Relaxed);
@@ -157,33 +160,33 @@ impl AccessList {
     }
 
     /// The current lists.
-    pub fn lists(&self) -> Arc<Lists> {
+    pub fn lists(&self) -> Arc<AddressLists> {
         self.lists.load_full()
     }
 
     /// Replaces one of the lists.
-    pub fn take_one(&self, which: Which, addresses: AddressSet) {
+    pub fn replace_list(&self, kind: ListKind, addresses: AddressSet) {
         let addresses = Arc::new(addresses);
         self.lists.rcu(|lists| {
-            let mut lists = Lists::clone(lists);
-            *match which {
-                Which::Allow => &mut lists.allow,
-                Which::Deny => &mut lists.deny,
+            let mut lists = AddressLists::clone(lists);
+            *match kind {
+                ListKind::Allow => &mut lists.allow,
+                ListKind::Deny => &mut lists.deny,
             } = Arc::clone(&addresses);
             lists
         });
-        self.refused[which as usize].store(false, Relaxed);
+        self.refused[kind as usize].store(false, Relaxed);
     }
 
-    /// Sets whether a changed file cannot be used. The previous list stays in force then. Returns the former value.
-    pub fn refuse(&self, which: Which, is_refused: bool) -> bool {
-        self.refused[which as usize].swap(is_refused, Relaxed)
+    /// Sets whether a changed file cannot be used. The previous list then stays active. Returns the former value.
+    pub fn set_refused(&self, kind: ListKind, is_refused: bool) -> bool {
+        self.refused[kind as usize].swap(is_refused, Relaxed)
     }
 
     /// The lists whose changed files cannot be used.
-    pub fn refused(&self) -> impl Iterator<Item = Which> {
-        let both = [Which::Allow, Which::Deny].into_iter();
-        both.filter(|which| self.refused[*which as usize].load(Relaxed))
+    pub fn refused(&self) -> impl Iterator<Item = ListKind> {
+        let both = [ListKind::Allow, ListKind::Deny].into_iter();
+        both.filter(|kind| self.refused[*kind as usize].load(Relaxed))
     }
 
     pub(crate) fn is_banned_by_operators(&self, client: IpAddr) -> bool {
@@ -191,13 +194,13 @@ impl AccessList {
     }
 
     /// Whether `allow_file` contains an address of this network.
-    pub fn welcomes_some_of(&self, network: Network) -> bool {
+    pub fn exempts_any_of(&self, network: Network) -> bool {
         self.lists.load().allow.touches(network)
     }
 
     /// Whether an existing connection has to be closed because of a ban.
     pub fn is_banned(&self, client: IpAddr) -> bool {
-        self.judge(client) == Err(CloseReason::Banned)
+        self.classify(client) == Err(CloseReason::Banned)
     }
 
     /// Whether all addresses of this network are refused.
@@ -207,10 +210,10 @@ impl AccessList {
             && (lists.deny.covers(network) || self.banned.all.load().covers(network))
     }
 
-    pub(crate) fn judge(&self, client: IpAddr) -> Result<Access, CloseReason> {
+    pub(crate) fn classify(&self, client: IpAddr) -> Result<AddressAccess, CloseReason> {
         let lists = self.lists.load();
         if lists.allow.contains(client) {
-            return Ok(Access::Exempt);
+            return Ok(AddressAccess::Exempt);
         }
         if lists.deny.contains(client) {
             return Err(CloseReason::AddressDenied);
@@ -218,11 +221,11 @@ impl AccessList {
         if self.banned.contains(client) {
             return Err(CloseReason::Banned);
         }
-        Ok(Access::Limited)
+        Ok(AddressAccess::Limited)
     }
 }
 
-/// Metric of changed files that cannot be used, of listeners by name.
+/// Reports the changed list files that cannot be used, per listener name.
 #[derive(Debug)]
 pub struct ListCollector(pub Vec<(String, Arc<AccessList>)>);
 
@@ -231,8 +234,8 @@ impl metrics::Collector for ListCollector {
         Families::new(encoder).gauge(
             "tidegate_address_lists_refused",
             "Changed address lists that cannot be used; the previous ones stay in force",
-            self.0.iter().map(|(listener, gate)| {
-                ([("listener", listener.as_str())], gate.refused().count() as u64)
+            self.0.iter().map(|(listener, access_list)| {
+                ([("listener", listener.as_str())], access_list.refused().count() as u64)
             }),
         )
     }
@@ -247,23 +250,23 @@ mod tests {
     }
 
     #[test]
-    fn who_is_allowed_comes_in_whatever_the_others_say() {
-        let banned = Arc::new(Banned::default());
-        let gate = AccessList::new(Arc::clone(&banned));
-        let judge = |client: &str| gate.judge(client.parse().unwrap());
-        assert_eq!(judge("10.0.0.1"), Ok(Access::Limited));
+    fn the_allow_list_overrides_the_deny_list_and_bans() {
+        let banned = Arc::new(BannedAddresses::default());
+        let access_list = AccessList::new(Arc::clone(&banned));
+        let classify = |client: &str| access_list.classify(client.parse().unwrap());
+        assert_eq!(classify("10.0.0.1"), Ok(AddressAccess::Limited));
         banned.set(set("10.0.0.0/24\n2001:db8::/32"), AddressSet::default());
-        gate.take_one(Which::Allow, set("10.0.0.1\n10.0.1.1"));
-        gate.take_one(Which::Deny, set("10.0.1.0/24"));
-        for (client, judged) in [
-            ("10.0.0.1", Ok(Access::Exempt)),
-            ("10.0.1.1", Ok(Access::Exempt)),
+        access_list.replace_list(ListKind::Allow, set("10.0.0.1\n10.0.1.1"));
+        access_list.replace_list(ListKind::Deny, set("10.0.1.0/24"));
+        for (client, result) in [
+            ("10.0.0.1", Ok(AddressAccess::Exempt)),
+            ("10.0.1.1", Ok(AddressAccess::Exempt)),
             ("10.0.0.2", Err(CloseReason::Banned)),
             ("::ffff:10.0.1.2", Err(CloseReason::AddressDenied)),
             ("2001:db8::1", Err(CloseReason::Banned)),
-            ("10.0.2.1", Ok(Access::Limited)),
+            ("10.0.2.1", Ok(AddressAccess::Limited)),
         ] {
-            assert_eq!(judge(client), judged, "{client}");
+            assert_eq!(classify(client), result, "{client}");
         }
         for (network, is_refused) in [
             ("10.0.0.0/24", false),
@@ -273,13 +276,13 @@ mod tests {
             ("10.0.2.0/24", false),
             ("2001:db8:1::/48", true),
         ] {
-            let judged = gate.refuses_all_of(network.parse().unwrap());
-            assert_eq!(judged, is_refused, "{network}");
+            let result = access_list.refuses_all_of(network.parse().unwrap());
+            assert_eq!(result, is_refused, "{network}");
         }
     }
 
     #[test]
-    fn a_list_with_a_mistake_is_named_and_not_taken() {
+    fn a_list_with_an_invalid_line_is_rejected_with_its_file_name() {
         let files = ListFiles { allow: None, deny: Some("deny.cidr".into()) };
         let read = |content: &'static [u8]| files.read(move |_| Ok(content.to_vec()));
         let lists = read(b"10.0.0.0/8\n10.1.0.0/16").unwrap();

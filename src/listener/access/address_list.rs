@@ -4,63 +4,63 @@
 
 use crate::listener::AddressSet;
 use std::fmt;
-use tidegate_wire::network::{Network, NoNetwork};
+use tidegate_wire::network::{InvalidNetwork, Network};
 
-/// Invalid lines that an error names. The others are counted.
-const NAMED: usize = 5;
+/// Number of invalid lines that an error lists. The others are only counted.
+const LISTED_MAX: usize = 5;
 
 /// Longest line that an error shows.
-const SHOWN: usize = 40;
+const SHOWN_BYTES_MAX: usize = 40;
 
 /// The invalid lines of a list, for an error on one line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mistakes {
-    /// The number of a line, from 1, and the line if it is an attempt at an address.
+pub struct InvalidLines {
+    /// The number of each line, from 1, and its text if that resembles an address.
     named: Vec<String>,
     more: usize,
 }
 
-impl Mistakes {
-    fn note(&mut self, line: usize, entry: &str) {
-        if self.named.len() >= NAMED {
+impl InvalidLines {
+    fn record(&mut self, line: usize, entry: &str) {
+        if self.named.len() >= LISTED_MAX {
             self.more += 1;
             return;
         }
-        // Anything else may be a secret: somebody has named the wrong file.
-        let is_attempt = entry.len() <= SHOWN
+        // Anything else may be a secret: the configuration may name the wrong file.
+        let resembles_address = entry.len() <= SHOWN_BYTES_MAX
             && entry.contains(['.', ':'])
             && entry.chars().all(|c| c.is_ascii_hexdigit() || ".:/-*, ".contains(c));
-        let shown = if is_attempt { format!(" \"{entry}\"") } else { String::new() };
+        let shown = if resembles_address { format!(" \"{entry}\"") } else { String::new() };
         self.named.push(format!("line {line}{shown}"));
     }
 }
 
-impl fmt::Display for Mistakes {
+impl fmt::Display for InvalidLines {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "neither an address nor a range: {}", self.named.join(", "))?;
         if self.more > 0 {
             write!(f, ", and {} more", self.more)?;
         }
-        write!(f, "; {NoNetwork}")
+        write!(f, "; {InvalidNetwork}")
     }
 }
 
-impl std::error::Error for Mistakes {}
+impl std::error::Error for InvalidLines {}
 
 /// Parses a list. One invalid line rejects the whole list, because it may be the one that matters.
-pub(super) fn parse(text: &str) -> Result<AddressSet, Mistakes> {
+pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidLines> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut mistakes = Mistakes::default();
+    let mut invalid = InvalidLines::default();
     let entries = text.lines().zip(1..).filter_map(|(line, number)| {
         let entry = line.split(['#', ';']).next().unwrap_or_default().trim();
         if entry.is_empty() {
             return None;
         }
         let network: Result<Network, _> = entry.parse();
-        network.map_err(|_| mistakes.note(number, entry)).ok()
+        network.map_err(|_| invalid.record(number, entry)).ok()
     });
     let set = entries.collect();
-    if mistakes.named.is_empty() { Ok(set) } else { Err(mistakes) }
+    if invalid.named.is_empty() { Ok(set) } else { Err(invalid) }
 }
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     use crate::listener::access::address_list::*;
 
     #[test]
-    fn an_entry_is_read_whatever_stands_around_it() {
+    fn comments_and_whitespace_around_an_entry_are_ignored() {
         let text = "\u{feff}10.0.0.5/8\r\n\r\n# 1.1.1.1\n \t192.0.2.7 \t; a camera\n;\n2001:db8::/32#all\r\n::1";
         let set = parse(text).unwrap();
         assert_eq!(set.ranges(), 4);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn all_mistakes_are_one_line_and_five_of_them_are_named() {
+    fn the_error_is_one_line_and_lists_five_invalid_lines() {
         let one = parse("10.0.0.1\r\n10.0.0.256 # typo\r\n").unwrap_err();
         let hint = "write an address such as 10.0.0.5, or a range such as 10.0.0.0/8";
         assert_eq!(

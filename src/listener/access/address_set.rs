@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 use std::ops::Sub;
-use tidegate_wire::network::{Ends, Network};
+use tidegate_wire::network::{Network, NetworkBounds};
 
 /// A set of networks. The default is empty, and lookups in it cost nothing.
 #[derive(Clone, Debug, Default)]
@@ -21,12 +21,12 @@ impl FromIterator<Network> for AddressSet {
     fn from_iter<I: IntoIterator<Item = Network>>(networks: I) -> Self {
         let (mut v4, mut v6, mut v6_narrow) = (Vec::new(), Vec::new(), Vec::new());
         for network in networks {
-            match network.ends() {
-                Ends::V4(first, last) => v4.push((first, last)),
-                Ends::V6(first, last) if last - first < u64::MAX.into() => {
+            match network.bounds() {
+                NetworkBounds::V4(first, last) => v4.push((first, last)),
+                NetworkBounds::V6(first, last) if last - first < u64::MAX.into() => {
                     v6_narrow.push((first, last));
                 }
-                Ends::V6(first, last) => v6.push((upper_half(first), upper_half(last))),
+                NetworkBounds::V6(first, last) => v6.push((upper_half(first), upper_half(last))),
             }
         }
         Self { v4: Ranges::new(v4), v6: Ranges::new(v6), v6_narrow: Ranges::new(v6_narrow) }
@@ -53,9 +53,9 @@ impl AddressSet {
 
     /// Whether the set contains any address of a network.
     pub fn touches(&self, network: Network) -> bool {
-        match network.ends() {
-            Ends::V4(first, last) => self.v4.touches(first, last),
-            Ends::V6(first, last) => {
+        match network.bounds() {
+            NetworkBounds::V4(first, last) => self.v4.touches(first, last),
+            NetworkBounds::V6(first, last) => {
                 let upper = (upper_half(first), upper_half(last));
                 self.v6.touches(upper.0, upper.1) || self.v6_narrow.touches(first, last)
             }
@@ -64,9 +64,9 @@ impl AddressSet {
 
     /// Whether the set contains all addresses of a network. Entries of the set that are narrower than an IPv6 /64 do not count.
     pub fn covers(&self, network: Network) -> bool {
-        match network.ends() {
-            Ends::V4(first, last) => self.v4.covers(first, last),
-            Ends::V6(first, last) => self.v6.covers(upper_half(first), upper_half(last)),
+        match network.bounds() {
+            NetworkBounds::V4(first, last) => self.v4.covers(first, last),
+            NetworkBounds::V6(first, last) => self.v6.covers(upper_half(first), upper_half(last)),
         }
     }
 
@@ -101,10 +101,10 @@ where
 {
     fn new(mut ends: Vec<(T, T)>) -> Self {
         ends.sort_unstable();
-        ends.dedup_by(|next, held| {
-            let is_one = next.0 <= held.1 || next.0 - held.1 == 1.into();
+        ends.dedup_by(|next, previous| {
+            let is_one = next.0 <= previous.1 || next.0 - previous.1 == 1.into();
             if is_one {
-                held.1 = held.1.max(next.1);
+                previous.1 = previous.1.max(next.1);
             }
             is_one
         });
@@ -114,8 +114,8 @@ where
         };
         let distance: u128 = (end - start).into();
         let shift = (u128::BITS - distance.leading_zeros()).saturating_sub(ends.len().ilog2());
-        let begin_before = |place| {
-            let is_before = |(first, _): &(T, T)| (*first - start).into() >> shift < place;
+        let begin_before = |slot| {
+            let is_before = |(first, _): &(T, T)| (*first - start).into() >> shift < slot;
             // Four billion ranges do not fit into memory.
             u32::try_from(ends.partition_point(is_before)).unwrap_or(u32::MAX)
         };
@@ -132,12 +132,12 @@ where
             return false;
         };
         let distance: u128 = (number - *start).into();
-        let place = usize::try_from(distance >> self.shift).unwrap_or(usize::MAX);
-        let begin_before = |place| {
-            let begun = self.table.get(place);
+        let slot = usize::try_from(distance >> self.shift).unwrap_or(usize::MAX);
+        let begin_before = |slot| {
+            let begun = self.table.get(slot);
             begun.map_or(self.ends.len(), |begun| *begun as usize)
         };
-        let (from, to) = (begin_before(place), begin_before(place.saturating_add(1)));
+        let (from, to) = (begin_before(slot), begin_before(slot.saturating_add(1)));
         let here = self.ends.get(from..to).unwrap_or_default();
         let begun = from + here.partition_point(|(first, _)| *first <= number);
         let nearest = begun.checked_sub(1).and_then(|last| self.ends.get(last));
@@ -152,7 +152,7 @@ where
 
     fn covers(&self, first: T, last: T) -> bool {
         let begun = self.ends.partition_point(|(begin, _)| *begin <= first);
-        let nearest = begun.checked_sub(1).and_then(|held| self.ends.get(held));
+        let nearest = begun.checked_sub(1).and_then(|index| self.ends.get(index));
         nearest.is_some_and(|(_, end)| last <= *end)
     }
 
@@ -203,18 +203,18 @@ mod tests {
     }
 
     #[test]
-    fn the_default_has_nobody_and_takes_no_memory() {
+    fn the_default_set_is_empty_and_takes_no_memory() {
         let none = AddressSet::default();
         assert!(!none.contains("0.0.0.0".parse().unwrap()));
         assert!(!none.contains("::".parse().unwrap()));
         assert_eq!((none.ranges(), none.bytes()), (0, 0));
     }
 
-    /// Addresses that are close together in few places, the ends of the space among them, so that networks meet.
-    fn address((place, low): (u8, u16)) -> IpAddr {
+    /// Addresses clustered in a few regions, including both ends of the address space, so that networks overlap.
+    fn address((region, low): (u8, u16)) -> IpAddr {
         let v4 = |base: u32| Ipv4Addr::from_bits(base + u32::from(low) % 0x400);
         let v6 = |base: u128| Ipv6Addr::from_bits(base + u128::from(low) % 0x400);
-        match place % 8 {
+        match region % 8 {
             0 => v4(0).into(),
             1 => v4(0x0a00_0000).into(),
             2 => v4(0x0a00_0000).to_ipv6_mapped().into(),
@@ -234,7 +234,7 @@ mod tests {
         ) {
             let networks: Vec<_> = networks
                 .into_iter()
-                .map(|(at, host_bits)| Network::around(address(at), 32 - host_bits, 128 - host_bits))
+                .map(|(at, host_bits)| Network::containing(address(at), 32 - host_bits, 128 - host_bits))
                 .collect();
             let set: AddressSet = networks.iter().copied().collect();
             for address in addresses.into_iter().map(address) {

@@ -1,7 +1,7 @@
-//! Attaches the filter to a listening socket. Each accept loop does so for its own socket, by the connections that it refuses itself.
+//! Attaches the filter to a listening socket. Each accept loop filters its own socket, based on the connections that it refuses.
 
 use crate::close_reason::CloseReason;
-use crate::listener::kernel_filter::{REVIEW, RepeatOffenders, program};
+use crate::listener::kernel_filter::{REVIEW_INTERVAL, RepeatOffenders, program};
 use crate::listener::limits::ListenerLimits;
 use crate::log_limit::LogLimiter;
 use socket2::SockRef;
@@ -13,16 +13,16 @@ use tidegate_wire::network::Network;
 use tokio::time::Instant;
 
 /// Prefix lengths (IPv4, IPv6) of the networks that are dropped, widest first.
-const WIDTHS: [(u8, u8); 4] = [(8, 32), (16, 48), (24, 56), (32, 64)];
+const PREFIX_LENGTHS: [(u8, u8); 4] = [(8, 32), (16, 48), (24, 56), (32, 64)];
 
 pub(crate) struct SilentDrop {
     socket: Arc<TcpListener>,
     limits: Arc<ListenerLimits>,
-    insistent: RepeatOffenders,
+    repeat_offenders: RepeatOffenders,
     next_review: Instant,
     /// Connections that are accepted until then may have inherited a filter.
     inherited_until: Option<Instant>,
-    said: LogLimiter<Network>,
+    log_limiter: LogLimiter<Network>,
 }
 
 impl SilentDrop {
@@ -33,51 +33,57 @@ impl SilentDrop {
         Self {
             socket,
             limits,
-            insistent: RepeatOffenders::new(now.into_std()),
+            repeat_offenders: RepeatOffenders::new(now.into_std()),
             next_review: now,
             inherited_until: None,
-            said: LogLimiter::default(),
+            log_limiter: LogLimiter::default(),
         }
     }
 
     /// Time until [`Self::review`] is due. `None`: the kernel drops nothing.
     pub(crate) fn next_review(&self) -> Option<Duration> {
-        let is_dropping = self.insistent.dropped().len() > 0;
+        let is_dropping = self.repeat_offenders.dropped().len() > 0;
         is_dropping.then(|| self.next_review.saturating_duration_since(Instant::now()))
     }
 
     /// Removes the inherited filter from an accepted connection, which would keep the program in the kernel.
-    pub(crate) fn release(&mut self, accepted: &TcpStream) {
+    pub(crate) fn detach_inherited(&mut self, accepted: &TcpStream) {
         if let Some(until) = self.inherited_until {
             let _nothing_there = SockRef::from(accepted).detach_filter();
-            if self.insistent.dropped().len() == 0 && Instant::now() >= until {
+            if self.repeat_offenders.dropped().len() == 0 && Instant::now() >= until {
                 self.inherited_until = None;
             }
         }
     }
 
     /// Counts a client that was refused at accept. `true`: the kernel now drops its network.
-    pub(crate) fn note(&mut self, client: IpAddr, reason: CloseReason, listener: &str) -> bool {
+    pub(crate) fn record_refusal(
+        &mut self,
+        client: IpAddr,
+        reason: CloseReason,
+        listener: &str,
+    ) -> bool {
         // Other reasons are temporary: the client may be accepted a moment later.
         if !matches!(reason, CloseReason::AddressDenied | CloseReason::Banned) {
             return false;
         }
         let now = Instant::now();
-        let around = WIDTHS.map(|(v4, v6)| Network::around(client, v4, v6));
-        let mut around = around.into_iter();
-        let refused = around.find(|network| self.limits.refuses_all_of(*network));
+        let networks = PREFIX_LENGTHS.map(|(v4, v6)| Network::containing(client, v4, v6));
+        let mut networks = networks.into_iter();
+        let refused = networks.find(|network| self.limits.refuses_all_of(*network));
         let Some(network) = refused else {
             return false;
         };
-        if !self.insistent.note(network, now.into_std()) {
+        if !self.repeat_offenders.record_refusal(network, now.into_std()) {
             return false;
         }
-        if self.insistent.dropped().len() == 1 {
-            self.next_review = now + REVIEW;
+        if self.repeat_offenders.dropped().len() == 1 {
+            self.next_review = now + REVIEW_INTERVAL;
         }
         let is_attached = self.attach();
-        if let Some(line) = self.said.note(network, now.into_std()).filter(|_| is_attached) {
-            let (network, more) = (line.what, (line.more > 0).then_some(line.more));
+        if let Some(line) = self.log_limiter.record(network, now.into_std()).filter(|_| is_attached)
+        {
+            let (network, more) = (line.event, (line.more > 0).then_some(line.more));
             tracing::warn!(listener, %network, more, "network refused too often; the kernel now drops most of its connections");
         }
         is_attached
@@ -85,17 +91,17 @@ impl SilentDrop {
 
     /// Removes networks from the filter that are no longer refused or no longer connect.
     pub(crate) fn review(&mut self) {
-        self.next_review = Instant::now() + REVIEW;
+        self.next_review = Instant::now() + REVIEW_INTERVAL;
         let limits = &self.limits;
-        if self.insistent.review(|network| limits.refuses_all_of(network)) {
+        if self.repeat_offenders.review(|network| limits.refuses_all_of(network)) {
             self.attach();
         }
     }
 
     /// `false`: there is no filter, and clients are refused after accept.
     fn attach(&mut self) -> bool {
-        self.inherited_until = Some(Instant::now() + REVIEW);
-        let attached = filter(&self.socket, self.insistent.dropped());
+        self.inherited_until = Some(Instant::now() + REVIEW_INTERVAL);
+        let attached = filter(&self.socket, self.repeat_offenders.dropped());
         if let Err(error) = &attached {
             tracing::debug!(%error, "cannot attach the socket filter");
         }
@@ -106,7 +112,7 @@ impl SilentDrop {
 /// Another process or accept loop may still use the socket.
 impl Drop for SilentDrop {
     fn drop(&mut self) {
-        if self.insistent.dropped().len() > 0 {
+        if self.repeat_offenders.dropped().len() > 0 {
             let _best_effort = SockRef::from(&*self.socket).detach_filter();
         }
     }
@@ -154,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_drops_most_of_whom_it_shall_and_nobody_else() {
+    fn the_kernel_drops_most_connections_of_listed_networks_and_no_others() {
         let listen = |addr: &str| TcpListener::bind((addr, 0)).unwrap();
         let networks = |all: &[&str]| -> Vec<Network> {
             let all = all.iter();

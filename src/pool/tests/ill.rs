@@ -4,12 +4,12 @@ use super::*;
 
 /// 500 clients per second for 30 s on three endpoints, of which the first fails. Returns the number of failed attempts, and the longest
 /// time that a client has waited for an endpoint to connect to.
-async fn failures_with_one_ill(failure: ConnectFailure, fails_after: Duration) -> (u64, Duration) {
-    let scene = PickContext::up(3, settings()).await;
+async fn run_with_one_failing(failure: ConnectFailure, fails_after: Duration) -> (u64, Duration) {
+    let fixture = Fixture::up(3, settings()).await;
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..15_000 {
         tokio::time::sleep(Duration::from_millis(2)).await;
-        let pool = Arc::clone(&scene.pool);
+        let pool = Arc::clone(&fixture.pool);
         clients.spawn(async move {
             let start = Instant::now();
             let deadline = start + Duration::from_secs(20);
@@ -25,16 +25,16 @@ async fn failures_with_one_ill(failure: ConnectFailure, fails_after: Duration) -
         });
     }
     let joined = clients.join_all().await;
-    assert!(scene.pool.report()[0].traffic.ejections_total >= 2, "tried again, ejected again");
+    assert!(fixture.pool.report()[0].traffic.ejections_total >= 2, "tried again, ejected again");
     let waited = joined.iter().map(|(_, waited)| *waited).max().unwrap();
-    (scene.pool.report()[0].traffic.failures_total.iter().sum(), waited)
+    (fixture.pool.report()[0].traffic.failures_total.iter().sum(), waited)
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_endpoint_that_never_answers_costs_few_attempts() {
     let fails_after = Duration::from_secs(5);
     let (failures, waited) =
-        failures_with_one_ill(ConnectFailure::ConnackTimeout, fails_after).await;
+        run_with_one_failing(ConnectFailure::ConnackTimeout, fails_after).await;
     assert!(failures <= 80, "{failures}");
     assert!(waited <= Duration::from_millis(2510), "{waited:?}");
 }
@@ -43,6 +43,6 @@ async fn an_endpoint_that_never_answers_costs_few_attempts() {
 async fn an_endpoint_that_accepts_and_closes_costs_few_attempts() {
     let fails_after = Duration::from_millis(3);
     let (failures, _) =
-        failures_with_one_ill(ConnectFailure::ClosedBeforeConnack, fails_after).await;
+        run_with_one_failing(ConnectFailure::ClosedBeforeConnack, fails_after).await;
     assert!(failures <= 20, "{failures}");
 }

@@ -26,29 +26,29 @@ fn request() -> PickRequest<'static> {
         excluded: &[],
         source: IpAddr::V4(Ipv4Addr::LOCALHOST),
         route_key: None,
-        takes_anybody: false,
+        allows_last_resort: false,
     }
 }
 
-struct PickContext {
+struct Fixture {
     pool: Arc<Pool>,
     recheck: mpsc::Receiver<EndpointId>,
     tracker: TaskTracker,
     cancel: CancellationToken,
 }
 
-impl PickContext {
+impl Fixture {
     async fn up(endpoints: u8, settings: Settings) -> Self {
         let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
         let (sender, recheck) = mpsc::channel(16);
         let thresholds = Thresholds { rise: 2, fall: 3 };
         let pool = Pool::spawn(settings, thresholds, sender, 1, &tracker, &cancel);
-        let scene = Self { pool, recheck, tracker, cancel };
-        scene.resolve(endpoints).await;
+        let fixture = Self { pool, recheck, tracker, cancel };
+        fixture.resolve(endpoints).await;
         for index in 1..=endpoints {
-            scene.probe(index, ProbeResult::Up(Duration::from_millis(1))).await;
+            fixture.probe(index, ProbeResult::Up(Duration::from_millis(1))).await;
         }
-        scene
+        fixture
     }
 
     /// Sends an event and waits until the actor has processed it.
@@ -114,10 +114,10 @@ fn settings() -> Settings {
 
 #[tokio::test(start_paused = true)]
 async fn slots_count_for_as_long_as_they_live() {
-    let scene = PickContext::up(3, settings()).await;
-    let mut slots: Vec<Slot> = (0..30).map(|_| scene.pick().unwrap()).collect();
+    let fixture = Fixture::up(3, settings()).await;
+    let mut slots: Vec<Slot> = (0..30).map(|_| fixture.pick().unwrap()).collect();
     slots.iter_mut().skip(1).for_each(Slot::established);
-    let report = scene.pool.report();
+    let report = fixture.pool.report();
     assert_eq!(report.iter().map(|endpoint| endpoint.cluster).collect::<Vec<_>>(), [10, 10, 10]);
     assert_eq!(
         report.iter().map(|endpoint| endpoint.traffic.pending).collect::<Vec<_>>(),
@@ -126,7 +126,7 @@ async fn slots_count_for_as_long_as_they_live() {
     assert_eq!(report.iter().map(|endpoint| endpoint.traffic.picks_total).sum::<u64>(), 30);
     drop(slots);
     assert!(
-        scene
+        fixture
             .pool
             .report()
             .iter()
@@ -136,38 +136,38 @@ async fn slots_count_for_as_long_as_they_live() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pool_without_endpoints_refuses_after_a_short_grace() {
-    let scene = PickContext::up(0, settings()).await;
-    assert_eq!(scene.pick().unwrap_err(), PickError::NoEndpoint);
+    let fixture = Fixture::up(0, settings()).await;
+    assert_eq!(fixture.pick().unwrap_err(), PickError::NoEndpoint);
     let start = Instant::now();
-    let error = scene.pick_within(20, &request()).await.unwrap_err();
+    let error = fixture.pick_within(20, &request()).await.unwrap_err();
     assert_eq!((error, start.elapsed()), (PickError::NoEndpoint, Duration::from_secs(1)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn grace_ends_with_the_first_good_probe() {
-    let scene = PickContext::up(1, settings()).await;
+    let fixture = Fixture::up(1, settings()).await;
     for _ in 0..3 {
-        scene.probe(1, ProbeResult::Down("refused".into())).await;
+        fixture.probe(1, ProbeResult::Down("refused".into())).await;
     }
     let waiting = request();
-    let pick = scene.pick_within(20, &waiting);
+    let pick = fixture.pick_within(20, &waiting);
     let recover = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
-        scene.probe(1, ProbeResult::Up(Duration::from_millis(1))).await;
-        scene.probe(1, ProbeResult::Up(Duration::from_millis(1))).await;
+        fixture.probe(1, ProbeResult::Up(Duration::from_millis(1))).await;
+        fixture.probe(1, ProbeResult::Up(Duration::from_millis(1))).await;
     };
     let (picked, ()) = tokio::join!(pick, recover);
     assert_eq!(picked.unwrap().1, id(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_waits_for_room_among_pending_connections() {
-    let scene = PickContext::up(1, Settings { pending_max: Some(1), ..settings() }).await;
-    let mut first = scene.pick().unwrap();
-    assert_eq!(scene.pick().unwrap_err(), PickError::Saturated);
+async fn a_client_waits_at_the_limit_of_pending_connections() {
+    let fixture = Fixture::up(1, Settings { pending_max: Some(1), ..settings() }).await;
+    let mut first = fixture.pick().unwrap();
+    assert_eq!(fixture.pick().unwrap_err(), PickError::Saturated);
     let waiting = request();
     let start = Instant::now();
-    let second = scene.pick_within(20, &waiting);
+    let second = fixture.pick_within(20, &waiting);
     let accept = async {
         tokio::time::sleep(Duration::from_secs(3)).await;
         first.established();
@@ -175,87 +175,87 @@ async fn a_client_waits_for_room_among_pending_connections() {
     let (second, ()) = tokio::join!(second, accept);
     assert!(second.is_ok());
     assert_eq!(start.elapsed(), Duration::from_secs(3), "woken, not polled");
-    let error = scene.pick_within(2, &waiting).await.unwrap_err();
+    let error = fixture.pick_within(2, &waiting).await.unwrap_err();
     assert_eq!(error, PickError::Deadline);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_wait_leaves_no_count() {
-    let scene = PickContext::up(1, Settings { pending_max: Some(1), ..settings() }).await;
-    let first = scene.pick().unwrap();
+    let fixture = Fixture::up(1, Settings { pending_max: Some(1), ..settings() }).await;
+    let first = fixture.pick().unwrap();
     let waiting = request();
-    let wait = must_be_send(scene.pick_within(20, &waiting));
+    let wait = must_be_send(fixture.pick_within(20, &waiting));
     assert!(tokio::time::timeout(Duration::from_secs(1), wait).await.is_err());
     drop(first);
-    assert_eq!(scene.pool.report()[0].cluster, 0);
-    assert!(scene.pick().is_ok());
+    assert_eq!(fixture.pool.report()[0].cluster, 0);
+    assert!(fixture.pick().is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_excluded_everything_does_not_wait() {
-    let scene = PickContext::up(1, settings()).await;
+async fn a_client_that_excludes_all_endpoints_does_not_wait() {
+    let fixture = Fixture::up(1, settings()).await;
     let excluded = [id(1)];
     let request = PickRequest { excluded: &excluded, ..request() };
     let start = Instant::now();
-    let error = scene.pick_within(20, &request).await.unwrap_err();
+    let error = fixture.pick_within(20, &request).await.unwrap_err();
     assert_eq!((error, start.elapsed()), (PickError::NoEndpoint, Duration::ZERO));
 }
 
 #[tokio::test(start_paused = true)]
 async fn failures_eject_and_a_trial_readmits() {
-    let mut scene = PickContext::up(2, settings()).await;
+    let mut fixture = Fixture::up(2, settings()).await;
     for _ in 0..5 {
-        scene.fail(1, ConnectFailure::ClosedBeforeConnack);
+        fixture.fail(1, ConnectFailure::ClosedBeforeConnack);
     }
     settle().await;
-    assert_eq!(scene.states(), ["ejected", "up"]);
-    assert_eq!(scene.recheck.try_recv(), Ok(id(1)));
-    let report = scene.pool.report();
+    assert_eq!(fixture.states(), ["ejected", "up"]);
+    assert_eq!(fixture.recheck.try_recv(), Ok(id(1)));
+    let report = fixture.pool.report();
     assert_eq!(report[0].traffic.ejections_total, 1);
     assert_eq!(report[0].traffic.failures_total[ConnectFailure::ClosedBeforeConnack.index()], 5);
-    assert_eq!(scene.pick().unwrap().endpoint(), id(2));
+    assert_eq!(fixture.pick().unwrap().endpoint(), id(2));
 
     tokio::time::sleep(Duration::from_secs(7)).await;
-    assert_eq!(scene.states(), ["half_open", "up"]);
-    let mut slots: Vec<Slot> = (0..2).map(|_| scene.pick().unwrap()).collect();
+    assert_eq!(fixture.states(), ["half_open", "up"]);
+    let mut slots: Vec<Slot> = (0..2).map(|_| fixture.pick().unwrap()).collect();
     let on_trial = |slot: &Slot| slot.why() == PickReason::HalfOpen;
     let tries = slots.iter().position(on_trial).unwrap();
     let excluded = [id(2)];
     let request = PickRequest { excluded: &excluded, ..request() };
     let now = Instant::now().into_std();
-    let second = scene.pool.pick(now, &request).unwrap_err();
+    let second = fixture.pool.pick(now, &request).unwrap_err();
     assert_eq!(second, PickError::Saturated, "one client at a time");
     slots[tries].established();
     settle().await;
-    assert_eq!(scene.states(), ["up", "up"]);
+    assert_eq!(fixture.states(), ["up", "up"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_waited_a_second_for_a_busy_endpoint_takes_a_last_resort() {
+async fn a_client_takes_a_last_resort_after_a_second_at_a_busy_endpoint() {
     let settings = Settings { pending_max: Some(1), ..settings() };
-    let scene = PickContext::up(2, settings).await;
+    let fixture = Fixture::up(2, settings).await;
     for _ in 0..5 {
-        scene.fail(2, ConnectFailure::Refused);
+        fixture.fail(2, ConnectFailure::Refused);
     }
     settle().await;
-    assert_eq!(scene.states(), ["up", "ejected"]);
-    let _pending = scene.pick().unwrap();
+    assert_eq!(fixture.states(), ["up", "ejected"]);
+    let _pending = fixture.pick().unwrap();
     let start = Instant::now();
-    let (slot, endpoint) = scene.pick_within(20, &request()).await.unwrap();
+    let (slot, endpoint) = fixture.pick_within(20, &request()).await.unwrap();
     assert_eq!((endpoint, slot.why()), (id(2), PickReason::LastResort));
     assert_eq!(start.elapsed(), Duration::from_secs(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_that_nobody_is_blamed_for_are_shown_until_a_client_gets_through() {
-    let scene = PickContext::up(1, settings()).await;
+async fn unconfirmed_failures_are_shown_until_a_client_gets_through() {
+    let fixture = Fixture::up(1, settings()).await;
     let explain = || {
-        let view = scene.pool.report().remove(0).view;
+        let view = fixture.pool.report().remove(0).view;
         (view.state.label(), view.explain(Instant::now().into_std()))
     };
     assert_eq!(explain(), ("up", String::new()));
     for _ in 0..5 {
-        let suspicion = scene.pick().unwrap().suspected(ConnectFailure::ClosedBeforeConnack);
+        let suspicion = fixture.pick().unwrap().suspected(ConnectFailure::ClosedBeforeConnack);
         drop(suspicion);
         settle().await;
     }
@@ -266,7 +266,7 @@ async fn failures_that_nobody_is_blamed_for_are_shown_until_a_client_gets_throug
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(explain().0, "up");
     assert!(explain().1.starts_with("for 5 s: "), "{}", explain().1);
-    let mut slot = scene.pick().unwrap();
+    let mut slot = fixture.pick().unwrap();
     slot.established();
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(explain(), ("up", String::new()));
@@ -274,51 +274,51 @@ async fn failures_that_nobody_is_blamed_for_are_shown_until_a_client_gets_throug
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_from_before_the_trial_is_no_verdict_on_it() {
-    let scene = PickContext::up(2, settings()).await;
-    let mut early: Vec<Slot> = (0..2).map(|_| scene.pick().unwrap()).collect();
+    let fixture = Fixture::up(2, settings()).await;
+    let mut early: Vec<Slot> = (0..2).map(|_| fixture.pick().unwrap()).collect();
     early.retain(|slot| slot.endpoint() == id(1));
     for _ in 0..5 {
-        scene.fail(1, ConnectFailure::ClosedBeforeConnack);
+        fixture.fail(1, ConnectFailure::ClosedBeforeConnack);
     }
     tokio::time::sleep(Duration::from_secs(7)).await;
-    assert_eq!(scene.states(), ["half_open", "up"]);
+    assert_eq!(fixture.states(), ["half_open", "up"]);
     early.pop().unwrap().failed(ConnectFailure::ClosedBeforeConnack);
     settle().await;
-    assert_eq!(scene.states(), ["half_open", "up"]);
-    let failures: u64 = scene.pool.report()[0].traffic.failures_total.iter().sum();
+    assert_eq!(fixture.states(), ["half_open", "up"]);
+    let failures: u64 = fixture.pool.report()[0].traffic.failures_total.iter().sum();
     assert_eq!(failures, 6, "counted all the same");
 
-    scene.fail(1, ConnectFailure::ClosedBeforeConnack);
+    fixture.fail(1, ConnectFailure::ClosedBeforeConnack);
     settle().await;
-    assert_eq!(scene.states(), ["ejected", "up"], "the trial's own failure");
+    assert_eq!(fixture.states(), ["ejected", "up"], "the trial's own failure");
 }
 
 #[tokio::test(start_paused = true)]
 async fn vanished_endpoints_are_shown_until_their_last_connection_ends() {
-    let scene = PickContext::up(1, settings()).await;
-    let mut slot = scene.pick().unwrap();
+    let fixture = Fixture::up(1, settings()).await;
+    let mut slot = fixture.pick().unwrap();
     slot.established();
-    scene.send(PoolEvent::Resolved(vec![Target::plain(id(2))])).await;
-    assert_eq!(scene.states(), ["vanished", "unproven"]);
-    let traffic = scene.pool.report().remove(0).traffic;
+    fixture.send(PoolEvent::Resolved(vec![Target::plain(id(2))])).await;
+    assert_eq!(fixture.states(), ["vanished", "unproven"]);
+    let traffic = fixture.pool.report().remove(0).traffic;
     assert_eq!((traffic.own, traffic.pending), (1, 0));
     assert_eq!(slot.endpoint(), id(1));
-    assert_eq!(scene.pick().unwrap().why(), PickReason::Unproven);
+    assert_eq!(fixture.pick().unwrap().why(), PickReason::Unproven);
     drop(slot);
     settle().await;
-    assert_eq!(scene.states(), ["unproven"]);
+    assert_eq!(fixture.states(), ["unproven"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn facts_tell_counts_verdicts_and_evacuations() {
-    let scene = PickContext::up(4, settings()).await;
-    let _slots: Vec<Slot> = (0..4).map(|_| scene.pick().unwrap()).collect();
+async fn facts_contain_counts_verdicts_and_evacuations() {
+    let fixture = Fixture::up(4, settings()).await;
+    let _slots: Vec<Slot> = (0..4).map(|_| fixture.pick().unwrap()).collect();
     for _ in 0..3 {
-        scene.probe(2, ProbeResult::Down("refused".into())).await;
+        fixture.probe(2, ProbeResult::Down("refused".into())).await;
     }
-    scene.probe(3, ProbeResult::Draining("evacuating".into())).await;
-    scene.send(PoolEvent::Drain(id(4), true)).await;
-    let facts = scene.pool.facts();
+    fixture.probe(3, ProbeResult::Draining("evacuating".into())).await;
+    fixture.send(PoolEvent::Drain(id(4), true)).await;
+    let facts = fixture.pool.facts();
     assert!(facts.counts.iter().eq([1, 2, 3, 4].map(|index| (id(index), 1))));
     let expected = [(id(2), ReportedHealth::Down), (id(3), ReportedHealth::Evacuating)];
     assert_eq!(facts.reported_health, expected, "a drain is no sight");
@@ -327,24 +327,26 @@ async fn facts_tell_counts_verdicts_and_evacuations() {
 
 #[tokio::test(start_paused = true)]
 async fn changes_are_announced() {
-    let scene = PickContext::up(1, settings()).await;
-    scene.pool.changed().notified().await;
+    let fixture = Fixture::up(1, settings()).await;
+    fixture.pool.changed().notified().await;
     let announced = || async {
-        tokio::time::timeout(Duration::from_secs(1), scene.pool.changed().notified()).await.is_ok()
+        tokio::time::timeout(Duration::from_secs(1), fixture.pool.changed().notified())
+            .await
+            .is_ok()
     };
     assert!(!announced().await);
-    let mut slot = scene.pick().unwrap();
+    let mut slot = fixture.pick().unwrap();
     assert!(announced().await);
     slot.established();
     drop(slot);
     assert!(announced().await);
-    scene.probe(1, ProbeResult::Full("quota".into())).await;
+    fixture.probe(1, ProbeResult::Full("quota".into())).await;
     assert!(announced().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn peers_connections_steer_picks_and_show_in_the_report() {
-    let scene = PickContext::up(2, settings()).await;
+    let fixture = Fixture::up(2, settings()).await;
     let taken_at = Instant::now().into_std();
     let peer = PeerCounts {
         id: "b".into(),
@@ -355,10 +357,10 @@ async fn peers_connections_steer_picks_and_show_in_the_report() {
         is_unresponsive: false,
         address: [10, 1, 0, 1].into(),
     };
-    scene.pool.picker.lock().set_peers("a", vec![peer]);
-    let slot = scene.pick().unwrap();
+    fixture.pool.picker.lock().set_peers("a", vec![peer]);
+    let slot = fixture.pick().unwrap();
     assert_eq!(slot.endpoint(), id(2));
-    let report = scene.pool.report().into_iter();
+    let report = fixture.pool.report().into_iter();
     assert!(report.map(|endpoint| endpoint.cluster).eq([5, 1]));
 }
 
@@ -382,23 +384,23 @@ async fn a_full_queue_drops_and_counts_without_losing_the_connection_count() {
 
 #[tokio::test(start_paused = true)]
 async fn the_actor_ends_when_cancelled_and_slots_outlive_it() {
-    let scene = PickContext::up(1, settings()).await;
-    let slot = scene.pick().unwrap();
-    scene.cancel.cancel();
-    scene.tracker.close();
-    scene.tracker.wait().await;
+    let fixture = Fixture::up(1, settings()).await;
+    let slot = fixture.pick().unwrap();
+    fixture.cancel.cancel();
+    fixture.tracker.close();
+    fixture.tracker.wait().await;
     slot.failed(ConnectFailure::Refused);
-    assert_eq!(scene.pool.report()[0].cluster, 0);
+    assert_eq!(fixture.pool.report()[0].cluster, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn metrics_are_encoded() {
-    let scene = PickContext::up(2, settings()).await;
-    let mut slot = scene.pick().unwrap();
+    let fixture = Fixture::up(2, settings()).await;
+    let mut slot = fixture.pick().unwrap();
     slot.established();
-    scene.fail(2, ConnectFailure::DialTimeout);
+    fixture.fail(2, ConnectFailure::DialTimeout);
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(PoolCollector(vec![Arc::clone(&scene.pool)])));
+    registry.register_collector(Box::new(PoolCollector(vec![Arc::clone(&fixture.pool)])));
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
     for line in [
@@ -415,21 +417,21 @@ async fn metrics_are_encoded() {
     ] {
         assert!(text.lines().any(|have| have == line), "{line} is not in\n{text}");
     }
-    assert_eq!(scene.states().len(), 2);
+    assert_eq!(fixture.states().len(), 2);
     assert!(EndpointState::ALL.iter().all(|state| text.contains(state.label())));
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_settings_rule_at_once() {
-    let scene = PickContext::up(1, settings()).await;
-    let slots: Vec<Slot> = (0..3).map(|_| scene.pick().unwrap()).collect();
+async fn new_settings_apply_at_once() {
+    let fixture = Fixture::up(1, settings()).await;
+    let slots: Vec<Slot> = (0..3).map(|_| fixture.pick().unwrap()).collect();
     let limited = Settings { max_connections: Some(3), ..settings() };
-    scene.pool.reconfigure(limited, Thresholds { rise: 1, fall: 1 });
+    fixture.pool.reconfigure(limited, Thresholds { rise: 1, fall: 1 });
     settle().await;
-    assert_eq!(scene.pick().unwrap_err(), PickError::Saturated);
-    assert_eq!(scene.pool.settings().max_connections, Some(3));
+    assert_eq!(fixture.pick().unwrap_err(), PickError::Saturated);
+    assert_eq!(fixture.pool.settings().max_connections, Some(3));
     drop(slots);
-    assert!(scene.pick().is_ok());
-    scene.probe(1, ProbeResult::Down("refused".into())).await;
-    assert_eq!(scene.states(), ["down"], "one bad probe is enough now");
+    assert!(fixture.pick().is_ok());
+    fixture.probe(1, ProbeResult::Down("refused".into())).await;
+    assert_eq!(fixture.states(), ["down"], "one bad probe is enough now");
 }

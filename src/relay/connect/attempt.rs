@@ -6,14 +6,14 @@ use super::pending_client::ConnectInfo;
 use crate::error_chain::Chain;
 use crate::local;
 use crate::pool::held_wills::RELEASE_TIMEOUT;
-use crate::pool::{Lease, ProxyProtocol, Settings as PoolSettings, Slot, Transport, Upstream};
+use crate::pool::{Lease, ProxyProtocol, Settings as PoolSettings, Slot, Transport, WsUpstream};
 use crate::relay::connection::Connection;
-use crate::relay::context::Context;
+use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
 use crate::relay::forward::stream::Stream;
 use crate::relay::reactor::socket::Socket;
 use crate::relay::reactor::waker::Elapsed;
-use crate::tls::{Outbound, TlsFacts};
+use crate::tls::{OutboundTls, TlsFacts};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -24,10 +24,12 @@ use tidegate_tier::event::ConnectFailure;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::{DISCONNECT, Decoded, FirstReply, decode_first_reply};
 use tidegate_wire::proxy_protocol::{Header, TlsInfo, Tlvs, encode_v1, encode_v2};
-use tidegate_wire::websocket::{AnswerError, DEFAULT_PATH, Upgrade, UpgradeRequest, read_answer};
+use tidegate_wire::websocket::{
+    DEFAULT_PATH, Upgrade, UpgradeRequest, UpgradeResponseError, read_response,
+};
 use tokio::time::Instant;
 
-pub(crate) enum Verdict {
+pub(crate) enum BrokerVerdict {
     Accepted,
     /// Refused with this code, as any other broker would do.
     Refused(u8),
@@ -41,16 +43,16 @@ pub(crate) enum KeepAlive {
 }
 
 /// A broker's answer; `reply` is forwarded to the client.
-pub(crate) struct Answer {
-    pub(crate) verdict: Verdict,
+pub(crate) struct BrokerAnswer {
+    pub(crate) verdict: BrokerVerdict,
     pub(crate) reply: Vec<u8>,
     pub(crate) keep_alive: KeepAlive,
-    /// The part of the time that the broker had nothing to answer.
+    /// Time spent waiting for the release of a held will, which does not count as the broker's latency.
     pub(crate) waited: Duration,
 }
 
 /// Why one attempt failed, and the CONNACK if there was one.
-pub(crate) struct Failure {
+pub(crate) struct AttemptFailure {
     pub(crate) kind: ConnectFailure,
     pub(crate) reply: Vec<u8>,
     /// The broker closed at once and would do so again.
@@ -62,9 +64,9 @@ pub(crate) struct Failure {
 }
 
 /// A broker that closes within this time has rejected the CONNECT and not crashed: reading one takes microseconds.
-const AT_ONCE: Duration = Duration::from_millis(100);
+const REJECTION_TIME_MAX: Duration = Duration::from_millis(100);
 
-impl From<ConnectFailure> for Failure {
+impl From<ConnectFailure> for AttemptFailure {
     fn from(kind: ConnectFailure) -> Self {
         Self { kind, reply: Vec::new(), is_final: false, is_refusal: false, is_stranded: false }
     }
@@ -72,7 +74,7 @@ impl From<ConnectFailure> for Failure {
 
 pub(crate) struct Attempt<'a> {
     pub(crate) connection: &'a Arc<Connection>,
-    pub(crate) context: &'a Context,
+    pub(crate) context: &'a ListenerContext,
     pub(crate) pool: &'a PoolSettings,
     /// `None` on a `tcp` listener.
     pub(crate) connect_info: Option<&'a ConnectInfo>,
@@ -80,19 +82,19 @@ pub(crate) struct Attempt<'a> {
     pub(crate) early: &'a [u8],
     pub(crate) peer: SocketAddr,
     pub(crate) local: Option<SocketAddr>,
-    pub(crate) told: &'a [u8],
+    pub(crate) proxy_tlvs: &'a [u8],
     pub(crate) tls: Option<&'a TlsFacts>,
     pub(crate) upgrade: Option<&'a Upgrade>,
 }
 
-/// A broker that has got a CONNECT and has not answered. One that is only slow would accept the client later, and publish its will at the end
-/// of the connection. So a client that is given up says goodbye.
-struct Unanswered<'a> {
+/// Sends a DISCONNECT on drop if the broker has not answered the CONNECT. Otherwise a broker that is only slow would accept the client
+/// later, and publish its will when the connection ends.
+struct DisconnectGuard<'a> {
     stream: &'a mut Stream,
     is_armed: bool,
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for DisconnectGuard<'_> {
     fn drop(&mut self) {
         if self.is_armed {
             let _gone =
@@ -103,14 +105,14 @@ impl Drop for Unanswered<'_> {
 
 impl Attempt<'_> {
     /// The first bytes for the broker after the PROXY header.
-    pub(crate) fn first(&self) -> &[u8] {
+    pub(crate) fn first_bytes(&self) -> &[u8] {
         self.connect_info.map_or(self.early, |connect_info| connect_info.bytes.as_slice())
     }
 
     /// Connects from the least used source address of the pool, and from the next one if its ports are used up.
     async fn dial(&self, endpoint: EndpointId, lease: &mut Option<Lease>) -> io::Result<Socket> {
         let mut from: Vec<_> =
-            local::towards(&self.pool.source_addresses, endpoint.addr()).collect();
+            local::for_broker(&self.pool.source_addresses, endpoint.addr()).collect();
         loop {
             if !from.is_empty() {
                 *lease = self.context.pool.lease(endpoint, from.iter().copied());
@@ -130,14 +132,16 @@ impl Attempt<'_> {
         endpoint: EndpointId,
         deadline: Instant,
         lease: &mut Option<Lease>,
-    ) -> Result<Stream, Failure> {
-        let (started, patience) = (Instant::now(), self.pool.connect_timeout);
+    ) -> Result<Stream, AttemptFailure> {
+        let (started, timeout) = (Instant::now(), self.pool.connect_timeout);
         let dial = self.dial(endpoint, lease);
-        let by = deadline.min(started + patience);
+        let by = deadline.min(started + timeout);
         match self.connection.waker.timeout_at(by, dial).await {
             Ok(Ok(socket)) => Ok(Stream::plain(socket)),
             Ok(Err(error)) => Err(dial_failure(&error).into()),
-            Err(_elapsed) => Err(slow(ConnectFailure::DialTimeout, patience, started).into()),
+            Err(_elapsed) => {
+                Err(timeout_failure(ConnectFailure::DialTimeout, timeout, started).into())
+            }
         }
     }
 
@@ -148,7 +152,7 @@ impl Attempt<'_> {
         endpoint: EndpointId,
         slot: &mut Slot,
         deadline: Instant,
-    ) -> Result<(Stream, Answer, Option<Lease>), Failure> {
+    ) -> Result<(Stream, BrokerAnswer, Option<Lease>), AttemptFailure> {
         let pool = self.pool;
         let started = Instant::now();
         let waker = &self.connection.waker;
@@ -158,19 +162,20 @@ impl Attempt<'_> {
         let mut early = Vec::new();
         if let Some(outbound) = &self.context.outbound {
             // Boxed because connections to brokers without TLS would be as large.
-            early = Box::pin(self.shake_hands(&mut stream, endpoint, outbound, deadline)).await?;
+            early = Box::pin(self.tls_handshake(&mut stream, endpoint, outbound, deadline)).await?;
         }
-        if let Transport::Ws(towards) = &pool.transport {
-            let asking = Box::pin(self.ask_for_frames(&mut stream, endpoint, towards, early));
+        if let Transport::Ws(upstream) = &pool.transport {
+            let upgrading =
+                Box::pin(self.upgrade_to_websocket(&mut stream, endpoint, upstream, early));
             let by = deadline.min(Instant::now() + pool.connack_timeout);
-            early = match waker.timeout_at(by, asking).await {
-                Ok(asked) => asked?,
+            early = match waker.timeout_at(by, upgrading).await {
+                Ok(upgraded) => upgraded?,
                 Err(_elapsed) => return Err(ConnectFailure::ConnackTimeout.into()),
             };
         }
         let waited = self.release_will().await;
         let dialled_at = Instant::now();
-        let asked_at = self.context.outbound.as_ref().map_or(started, |_| dialled_at);
+        let waiting_since = self.context.outbound.as_ref().map_or(started, |_| dialled_at);
         let answer_by = deadline.min(dialled_at + pool.connack_timeout);
         let exchange = async {
             // With TLS or WebSocket it has been sent already.
@@ -179,38 +184,41 @@ impl Attempt<'_> {
                 _ => Vec::new(),
             };
             let is_armed = self.connect_info.is_some();
-            let mut unanswered = Unanswered { stream: &mut stream, is_armed };
-            let sent = send(unanswered.stream, &header, self.first()).await;
+            let mut unanswered = DisconnectGuard { stream: &mut stream, is_armed };
+            let sent = send(unanswered.stream, &header, self.first_bytes()).await;
             let Some(connect_info) = self.connect_info else {
                 sent.map_err(|_error| ConnectFailure::Refused)?;
-                let answer = Answer {
-                    verdict: Verdict::Accepted,
+                let answer = BrokerAnswer {
+                    verdict: BrokerVerdict::Accepted,
                     reply: early,
                     keep_alive: KeepAlive::Unknown,
                     waited,
                 };
-                return Result::<_, Failure>::Ok(answer);
+                return Result::<_, AttemptFailure>::Ok(answer);
             };
             sent.map_err(|_error| ConnectFailure::ClosedBeforeConnack)?;
             let answer = read_reply(unanswered.stream, connect_info, early, self).await;
             unanswered.is_armed = false;
             let answer = answer?;
-            Ok(Answer { waited, ..answer })
+            Ok(BrokerAnswer { waited, ..answer })
         };
-        let answer = self.patiently(exchange, slot, answer_by).await?;
+        let answer = self.wait_for_answer(exchange, slot, answer_by).await?;
         match answer {
             Ok(Ok(answer)) => Ok((stream, answer, lease)),
             Ok(Err(failure)) => {
                 let is_final = failure.kind == ConnectFailure::ClosedBeforeConnack
-                    && dialled_at.elapsed() < AT_ONCE;
+                    && dialled_at.elapsed() < REJECTION_TIME_MAX;
                 let is_refusal = is_final
                     && failure.is_refusal
                     && self.was_read(&stream, dialled_at, round_trip).await;
-                Err(Failure { is_final, is_refusal, ..failure })
+                Err(AttemptFailure { is_final, is_refusal, ..failure })
             }
-            Err(_elapsed) => {
-                Err(slow(ConnectFailure::ConnackTimeout, pool.connack_timeout, asked_at).into())
-            }
+            Err(_elapsed) => Err(timeout_failure(
+                ConnectFailure::ConnackTimeout,
+                pool.connack_timeout,
+                waiting_since,
+            )
+            .into()),
         }
     }
 
@@ -232,25 +240,28 @@ impl Attempt<'_> {
     }
 
     /// Waits until `answer_by`, or until the endpoint turns out to answer no client while others do.
-    async fn patiently<T>(
+    async fn wait_for_answer<T>(
         &self,
         exchange: impl Future<Output = T>,
         slot: &mut Slot,
         answer_by: Instant,
-    ) -> Result<Result<T, Elapsed>, Failure> {
+    ) -> Result<Result<T, Elapsed>, AttemptFailure> {
         let mut exchange = pin!(exchange);
-        let mut look_at = Instant::now() + Slot::BUSY_TIMEOUT;
+        let mut check_at = Instant::now() + Slot::BUSY_TIMEOUT;
         loop {
-            let by = look_at.min(answer_by);
+            let by = check_at.min(answer_by);
             let waker = &self.connection.waker;
             let answer = waker.timeout_at(by, exchange.as_mut()).await;
             if answer.is_ok() || by == answer_by {
                 return Ok(answer);
             }
             if slot.leave_if_stranded() {
-                return Err(Failure { is_stranded: true, ..ConnectFailure::ConnackTimeout.into() });
+                return Err(AttemptFailure {
+                    is_stranded: true,
+                    ..ConnectFailure::ConnackTimeout.into()
+                });
             }
-            look_at = Instant::now() + Slot::LOOK_AGAIN;
+            check_at = Instant::now() + Slot::STRANDED_POLL_INTERVAL;
         }
     }
 
@@ -261,30 +272,30 @@ impl Attempt<'_> {
             // A full broker closes before TLS or the WebSocket upgrade.
             return true;
         }
-        let answered_by = sent_at + (round_trip * 2).min(AT_ONCE);
+        let answered_by = sent_at + (round_trip * 2).min(REJECTION_TIME_MAX);
         self.connection.waker.sleep_until(answered_by).await;
         stream.failure().is_none()
     }
 
-    /// The PROXY header is for whatever accepts the connection, so it goes before TLS and unencrypted. The broker has `connack_timeout` for
-    /// each flight, without the time that tidegate waits for a permit.
-    async fn shake_hands(
+    /// The TLS handshake with the broker. The PROXY header is for whatever accepts the connection, so it goes first, unencrypted. The
+    /// broker has `connack_timeout` for each flight, without the time that tidegate waits for a permit.
+    async fn tls_handshake(
         &self,
         stream: &mut Stream,
         endpoint: EndpointId,
-        outbound: &Outbound,
+        outbound: &OutboundTls,
         deadline: Instant,
-    ) -> Result<Vec<u8>, Failure> {
-        stream.keep(self.proxy_header());
-        let (waker, patience) = (&self.connection.waker, self.pool.connack_timeout);
-        let shaking = async {
+    ) -> Result<Vec<u8>, AttemptFailure> {
+        stream.enqueue(self.proxy_header());
+        let (waker, timeout) = (&self.connection.waker, self.pool.connack_timeout);
+        let handshaking = async {
             let tls = outbound.begin(endpoint.addr())?;
-            handshake::towards_broker(stream, tls, &self.context.handshakes, waker, patience).await
+            handshake::with_broker(stream, tls, &self.context.handshakes, waker, timeout).await
         };
-        let Ok(shaken) = waker.timeout_at(deadline, shaking).await else {
+        let Ok(result) = waker.timeout_at(deadline, handshaking).await else {
             return Err(ConnectFailure::Local.into());
         };
-        shaken.map_err(|error| {
+        result.map_err(|error| {
             let kind = match error {
                 HandshakeError::Silent => ConnectFailure::ConnackTimeout,
                 _ => ConnectFailure::TlsFailed,
@@ -295,18 +306,18 @@ impl Attempt<'_> {
         })
     }
 
-    /// Upgrades the connection to a WebSocket. `said` is what the broker has sent so far. Returns the payload that came right after its
+    /// Upgrades the connection to a WebSocket. `received` is what the broker has sent so far. Returns the payload that came right after its
     /// response.
-    async fn ask_for_frames(
+    async fn upgrade_to_websocket(
         &self,
         stream: &mut Stream,
         endpoint: EndpointId,
-        towards: &Upstream,
-        mut said: Vec<u8>,
-    ) -> Result<Vec<u8>, Failure> {
+        upstream: &WsUpstream,
+        mut received: Vec<u8>,
+    ) -> Result<Vec<u8>, AttemptFailure> {
         let mut key = [0; 16];
         getrandom::fill(&mut key).map_err(|_error| ConnectFailure::Local)?;
-        let request = self.wish(endpoint, towards).request(key);
+        let request = self.upgrade_request(endpoint, upstream).request(key);
         let header = match self.context.outbound {
             None => self.proxy_header(),
             Some(_) => Vec::new(),
@@ -314,37 +325,41 @@ impl Attempt<'_> {
         let closed = |_error| ConnectFailure::ClosedBeforeConnack;
         send(stream, &header, &request).await.map_err(closed)?;
         let length = loop {
-            match read_answer(&said, key) {
+            match read_response(&received, key) {
                 Ok(Some(length)) => break length,
                 Ok(None) => {}
-                Err(AnswerError::Status(status)) => {
+                Err(UpgradeResponseError::Status(status)) => {
                     return Err(ConnectFailure::UpgradeRefused(status).into());
                 }
-                Err(AnswerError::Stranger) => {
-                    let first = said.first().copied().unwrap_or_default();
+                Err(UpgradeResponseError::NotWebSocket) => {
+                    let first = received.first().copied().unwrap_or_default();
                     return Err(ConnectFailure::NotMqtt(first).into());
                 }
             }
-            if stream.read_into(&mut said).await.map_err(closed)? == 0 {
+            if stream.read_into(&mut received).await.map_err(closed)? == 0 {
                 return Err(ConnectFailure::ClosedBeforeConnack.into());
             }
         };
-        stream.frame(Framing::of_broker().map_err(|_error| ConnectFailure::Local)?);
-        let behind = stream.open_early(said.split_off(length));
-        Ok(behind.map_err(closed)?)
+        stream.set_framing(Framing::of_broker().map_err(|_error| ConnectFailure::Local)?);
+        let leftover = stream.open_early(received.split_off(length));
+        Ok(leftover.map_err(closed)?)
     }
 
-    fn wish<'w>(&'w self, endpoint: EndpointId, towards: &'w Upstream) -> UpgradeRequest<'w> {
+    fn upgrade_request<'w>(
+        &'w self,
+        endpoint: EndpointId,
+        upstream: &'w WsUpstream,
+    ) -> UpgradeRequest<'w> {
         let target = self.upgrade.map_or(DEFAULT_PATH, |upgrade| &upgrade.target);
-        let told = Tlvs::parse(self.told).unwrap_or_default();
+        let tlvs = Tlvs::parse(self.proxy_tlvs).unwrap_or_default();
         UpgradeRequest {
             target,
-            path: towards.path.as_deref(),
+            path: upstream.path.as_deref(),
             protocol: self.upgrade.map_or("mqtt", |upgrade| upgrade.protocol),
             kept: self.upgrade.map_or("", |upgrade| &upgrade.kept),
             host: endpoint.addr(),
             client: Some(self.peer),
-            is_sealed: self.tls.is_some() || told.ended_tls().is_some(),
+            is_tls: self.tls.is_some() || tlvs.terminated_tls().is_some(),
         }
     }
 
@@ -355,9 +370,9 @@ impl Attempt<'_> {
         else {
             return Vec::new();
         };
-        let told = Tlvs::parse(self.told).unwrap_or_default();
+        let incoming = Tlvs::parse(self.proxy_tlvs).unwrap_or_default();
         // If a balancer terminated the client's TLS, the handshake here was the balancer's own.
-        let tls = self.tls.filter(|_| told.ended_tls().is_none());
+        let tls = self.tls.filter(|_| incoming.terminated_tls().is_none());
         let tls = tls.map(|facts| TlsInfo {
             version: facts.version,
             cipher: facts.cipher,
@@ -368,7 +383,7 @@ impl Attempt<'_> {
             resumed: facts.resumed,
             verified: facts.client_certificate,
         });
-        let header = Header { source: self.peer, destination: local, tls, passed_on: told };
+        let header = Header { source: self.peer, destination: local, tls, forwarded: incoming };
         match self.pool.proxy_protocol {
             ProxyProtocol::V1 => encode_v1(&header),
             _ => encode_v2(&header),
@@ -377,8 +392,8 @@ impl Attempt<'_> {
 }
 
 /// A timeout counts against the endpoint only if it had at least half of its time before the client's deadline.
-fn slow(failure: ConnectFailure, patience: Duration, since: Instant) -> ConnectFailure {
-    if since.elapsed() * 2 >= patience { failure } else { ConnectFailure::Local }
+fn timeout_failure(failure: ConnectFailure, timeout: Duration, since: Instant) -> ConnectFailure {
+    if since.elapsed() * 2 >= timeout { failure } else { ConnectFailure::Local }
 }
 
 /// Only failures that the endpoint can cause count against it.
@@ -414,12 +429,12 @@ async fn read_reply(
     connect_info: &ConnectInfo,
     mut reply: Vec<u8>,
     attempt: &Attempt<'_>,
-) -> Result<Answer, Failure> {
+) -> Result<BrokerAnswer, AttemptFailure> {
     let bytes_max = attempt.context.settings.preface_bytes_max;
     loop {
         match stream.read_into(&mut reply).await {
             Ok(0) => {
-                return Err(Failure {
+                return Err(AttemptFailure {
                     is_refusal: reply.is_empty(),
                     ..ConnectFailure::ClosedBeforeConnack.into()
                 });
@@ -432,22 +447,26 @@ async fn read_reply(
                 Ok(Decoded::Incomplete { .. }) => continue,
                 // Enhanced authentication (MQTT 5.0 §4.12) continues between client and broker.
                 Ok(Decoded::Complete { value: FirstReply::Auth, .. }) => {
-                    (Verdict::Accepted, KeepAlive::Unknown)
+                    (BrokerVerdict::Accepted, KeepAlive::Unknown)
                 }
                 Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
                     let keep_alive = KeepAlive::Server(connack.properties.server_keep_alive());
                     if connack.is_unavailable() {
                         let kind = ConnectFailure::ConnackUnavailable(connack.code);
-                        return Err(Failure { reply, ..kind.into() });
+                        return Err(AttemptFailure { reply, ..kind.into() });
                     }
                     if let Some(client_id) = connack.properties.assigned_client_identifier() {
                         let mut details = attempt.connection.details();
-                        details.name(client_id);
+                        details.set_client_id(client_id);
                         details.is_name_assigned = true;
                     }
                     let accepted = connack.is_accepted();
                     (
-                        if accepted { Verdict::Accepted } else { Verdict::Refused(connack.code) },
+                        if accepted {
+                            BrokerVerdict::Accepted
+                        } else {
+                            BrokerVerdict::Refused(connack.code)
+                        },
                         keep_alive,
                     )
                 }
@@ -456,7 +475,7 @@ async fn read_reply(
                     return Err(ConnectFailure::NotMqtt(first).into());
                 }
             };
-        return Ok(Answer { verdict, reply, keep_alive, waited: Duration::ZERO });
+        return Ok(BrokerAnswer { verdict, reply, keep_alive, waited: Duration::ZERO });
     }
 }
 
@@ -465,7 +484,7 @@ mod tests {
     use crate::relay::connect::attempt::*;
 
     #[test]
-    fn our_own_shortage_is_not_the_endpoints_fault() {
+    fn a_local_shortage_is_not_the_endpoints_fault() {
         for (errno, expected) in [
             (rustix::io::Errno::ADDRNOTAVAIL, ConnectFailure::Local),
             (rustix::io::Errno::MFILE, ConnectFailure::Local),

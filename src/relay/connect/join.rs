@@ -1,19 +1,19 @@
 //! Joins a client to a broker. The client gets one CONNACK, however many brokers were tried.
 
-use super::attempt::{Answer, Attempt, KeepAlive, Verdict};
-use super::pending_client::{ConnectInfo, PendingClient, Refusal};
-use super::search::{Found, Search};
+use super::attempt::{Attempt, BrokerAnswer, BrokerVerdict, KeepAlive};
+use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
+use super::search::{BrokerSearch, FoundBroker};
 use crate::close_reason::CloseReason;
-use crate::pool::fallback::Outcome;
+use crate::pool::fallback::BrokerOutcome;
 use crate::relay::connection::Connection;
-use crate::relay::context::Context;
-use crate::relay::forward::Joined;
+use crate::relay::context::ListenerContext;
+use crate::relay::forward::JoinedStreams;
 use crate::relay::forward::direction::DisconnectHint;
 use crate::relay::forward::goodbye::Boundaries;
 use crate::relay::forward::idle;
-use crate::relay::forward::packets::Packets;
+use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::stream::Stream;
-use crate::relay::guard::{End, Guard};
+use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -24,19 +24,22 @@ use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt;
 use tokio::time::Instant;
 
-/// How often a client without a broker is tried again in a pool that has a fallback.
-const TRIES_AGAIN: Duration = Duration::from_millis(250);
+/// Time between searches for a client without a broker, in a pool that has a fallback.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) async fn join(arrival: &mut PendingClient, guard: &mut Guard) -> Result<Found, Refusal> {
+pub(crate) async fn join(
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+) -> Result<FoundBroker, JoinRefusal> {
     let started = Instant::now();
     let context = Arc::clone(&guard.context);
     let connection = Arc::clone(&guard.connection);
-    let PendingClient {
-        stream, peer, local, pool, told, tls, connect_info, upgrade, behind, ..
-    } = arrival;
+    let (peer, local) = (client.peer, client.local);
+    let PendingClient { stream, pool, proxy_tlvs, tls, connect_info, upgrade, leftover, .. } =
+        client;
     let mut early = Vec::new();
     if connect_info.is_none() {
-        std::mem::swap(&mut early, behind);
+        std::mem::swap(&mut early, leftover);
     }
     let attempt = Attempt {
         connection: &connection,
@@ -44,43 +47,43 @@ pub(crate) async fn join(arrival: &mut PendingClient, guard: &mut Guard) -> Resu
         pool,
         connect_info: connect_info.as_ref(),
         early: &early,
-        peer: *peer,
-        local: *local,
-        told,
+        peer,
+        local,
+        proxy_tlvs,
         tls: tls.as_ref(),
         upgrade: upgrade.as_deref(),
     };
-    let (ended, waits) = (AtomicBool::new(false), AtomicBool::new(true));
-    let connect_bytes = connect_info.as_ref().map(|connect_info| connect_info.bytes.capacity());
-    let asking = context.fallback.as_ref().map(|_| context.pool.fallback().ask());
+    let (ended, is_queued) = (AtomicBool::new(false), AtomicBool::new(true));
+    let connect_bytes = connect_info.as_ref().map(|info| info.bytes.capacity());
+    let request = context.fallback.as_ref().map(|_| context.pool.fallback().begin_request());
     let sleep = |span| connection.waker.sleep_until(Instant::now() + span);
-    let mut search = Search::new(&context, &attempt);
+    let mut search = BrokerSearch::new(&context, &attempt);
     let served = async {
         let client_id = || connection.details().client_id.clone();
-        let let_in = context.pool.let_in(peer.ip(), client_id, sleep).await;
-        let_in.map_err(|error| Refusal::from(End::with(CloseReason::Overloaded, error)))?;
-        waits.store(false, Relaxed);
+        let admitted = context.pool.admit(peer.ip(), client_id, sleep).await;
+        admitted.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
+        is_queued.store(false, Relaxed);
         serve(&mut search, (&context, &connection), started, &ended).await
     };
     let outcome = tokio::select! {
         // The broker's answer first: a client that sent CONNECT and DISCONNECT at once and closed is served.
         biased;
         outcome = served => outcome,
-        () = client_gone(stream, behind, connect_bytes, (guard, &ended, &waits)) => {
+        () = client_gone(stream, leftover, connect_bytes, (guard, &ended, &is_queued)) => {
             search.abandon();
             Err(CloseReason::ClientGone.into())
         }
-        () = context.pool.fallback().begins(sleep), if context.fallback.is_some() => {
+        () = context.pool.fallback().wait_until_on(sleep), if context.fallback.is_some() => {
             search.abandon();
             Err(CloseReason::NoEndpoint.into())
         }
     };
-    if let Some(asking) = asking {
-        asking.end(fate(&outcome, search.suspect()));
+    if let Some(request) = request {
+        request.end(fallback_outcome(&outcome, search.suspect()));
     }
     let code = search.last_code();
     // If all brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
-    let hears_us = attempt.connect_info.filter(|_| !search.is_refused_in_silence());
+    let reply_to = attempt.connect_info.filter(|_| !search.all_closed_without_reply());
     {
         let mut details = guard.connection.details();
         let attempts = u16::try_from(search.attempts()).unwrap_or(u16::MAX);
@@ -89,46 +92,49 @@ pub(crate) async fn join(arrival: &mut PendingClient, guard: &mut Guard) -> Resu
     }
     if outcome.is_err() && attempt.connect_info.is_none() && context.fallback.is_some() {
         // For a broker of the other pool.
-        behind.extend_from_slice(&early);
+        leftover.extend_from_slice(&early);
     }
     let found = outcome.map_err(|refusal| {
         guard.connection.details().connack = code;
-        match hears_us {
-            Some(connect_info) => with_last_word(refusal, connect_info),
+        match reply_to {
+            Some(connect_info) => with_reply(refusal, connect_info),
             None => refusal,
         }
     })?;
-    answered(found, &attempt, guard, started)
+    handle_answer(found, &attempt, guard, started)
 }
 
-/// Looks for a broker; in a pool with a fallback until one is back, or the other pool takes over.
+/// Searches for a broker. In a pool with a fallback, retries until a broker is back or the fallback takes over.
 async fn serve(
-    search: &mut Search<'_>,
-    (context, connection): (&Context, &Connection),
+    search: &mut BrokerSearch<'_>,
+    (context, connection): (&ListenerContext, &Connection),
     started: Instant,
     ended: &AtomicBool,
-) -> Result<Found, Refusal> {
+) -> Result<FoundBroker, JoinRefusal> {
     loop {
         let outcome = search.run(ended).await;
-        let is_worth_it = context.fallback.is_some()
+        let should_retry = context.fallback.is_some()
             && outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason))
             && search.suspect().is_none()
             && !ended.load(Relaxed)
             && started.elapsed() < context.settings.join_timeout;
-        if !is_worth_it {
+        if !should_retry {
             return outcome;
         }
-        connection.waker.sleep_until(Instant::now() + TRIES_AGAIN).await;
+        connection.waker.sleep_until(Instant::now() + RETRY_INTERVAL).await;
         search.start_over();
     }
 }
 
-/// What a pool with a fallback has to know.
-fn fate(outcome: &Result<Found, Refusal>, suspect: Option<ClientKey>) -> Outcome {
+/// The outcome to report to a pool with a fallback.
+fn fallback_outcome(
+    outcome: &Result<FoundBroker, JoinRefusal>,
+    suspect: Option<ClientKey>,
+) -> BrokerOutcome {
     match outcome {
-        Ok(_) => Outcome::Served,
-        Err(refusal) if is_an_outage(refusal.end.reason) => Outcome::Failed(suspect),
-        Err(_) => Outcome::Left,
+        Ok(_) => BrokerOutcome::Served,
+        Err(refusal) if is_an_outage(refusal.end.reason) => BrokerOutcome::Failed(suspect),
+        Err(_) => BrokerOutcome::Left,
     }
 }
 
@@ -136,62 +142,63 @@ const fn is_an_outage(reason: CloseReason) -> bool {
     matches!(reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed)
 }
 
-fn answered(
-    mut found: Found,
+fn handle_answer(
+    mut found: FoundBroker,
     attempt: &Attempt<'_>,
-    guard: &mut Guard,
+    guard: &mut ConnectionGuard,
     started: Instant,
-) -> Result<Found, Refusal> {
-    guard.answered(&found.slot, found.endpoint, started.elapsed());
+) -> Result<FoundBroker, JoinRefusal> {
+    guard.record_answer(&found.slot, found.endpoint, started.elapsed());
     let connect_info = attempt.connect_info;
-    if let Some(connect_info) = connect_info.filter(|connect_info| connect_info.tells_keep_alive) {
-        let told = mqtt::tell_keep_alive(&found.answer.reply, connect_info.keep_alive_s);
-        found.answer.reply = told.unwrap_or(found.answer.reply);
+    if let Some(connect_info) = connect_info.filter(|connect_info| connect_info.reports_keep_alive)
+    {
+        let patched = mqtt::add_keep_alive(&found.answer.reply, connect_info.keep_alive_s);
+        found.answer.reply = patched.unwrap_or(found.answer.reply);
     }
-    if let Some(connect_info) = connect_info.filter(|connect_info| connect_info.tells_client_id) {
-        let told = mqtt::tell_client_id(&found.answer.reply, &connect_info.bytes);
-        found.answer.reply = told.unwrap_or(found.answer.reply);
+    if let Some(connect_info) = connect_info.filter(|connect_info| connect_info.reports_client_id) {
+        let patched = mqtt::add_client_id(&found.answer.reply, &connect_info.bytes);
+        found.answer.reply = patched.unwrap_or(found.answer.reply);
     }
     match found.answer.verdict {
-        Verdict::Accepted => {
+        BrokerVerdict::Accepted => {
             guard.connection.details().connack = None;
-            guard.joined();
+            guard.record_join();
             let tallies = &guard.context.tallies;
             tallies.observe_join(started.elapsed());
-            guard.count_from_client(attempt.first().len());
+            guard.count_from_client(attempt.first_bytes().len());
             guard.count_to_client(found.answer.reply.len());
             Ok(found)
         }
-        // Slot and socket are released before the client gets its refusal: it is no connection of the broker.
-        Verdict::Refused(code) => {
+        // Slot and socket are released before the client gets its refusal: it must not count as a connection of the broker.
+        BrokerVerdict::Refused(code) => {
             guard.connection.details().connack = Some(code);
-            Err(Refusal { end: CloseReason::ConnectRefused.into(), word: found.answer.reply })
+            Err(JoinRefusal { end: CloseReason::ConnectRefused.into(), reply: found.answer.reply })
         }
     }
 }
 
 /// Prefers the broker's refusal. Without one the client gets "server unavailable" or "server busy".
-fn with_last_word(mut refusal: Refusal, connect_info: &ConnectInfo) -> Refusal {
-    if refusal.word.is_empty() && refusal.end.reason != CloseReason::ClientGone {
+fn with_reply(mut refusal: JoinRefusal, connect_info: &ConnectInfo) -> JoinRefusal {
+    if refusal.reply.is_empty() && refusal.end.reason != CloseReason::ClientGone {
         let ours = match refusal.end.reason {
-            CloseReason::Overloaded => mqtt::Refusal::ServerBusy,
-            _ => mqtt::Refusal::ServerUnavailable,
+            CloseReason::Overloaded => mqtt::ConnackRefusal::ServerBusy,
+            _ => mqtt::ConnackRefusal::ServerUnavailable,
         };
-        let word = ours.connack(connect_info.version, connect_info.packet_bytes_max);
-        refusal.word = word.unwrap_or_default().to_vec();
+        let reply = ours.connack(connect_info.version, connect_info.packet_bytes_max);
+        refusal.reply = reply.unwrap_or_default().to_vec();
     }
     refusal
 }
 
 /// Prepares both sides for forwarding. The CONNACK has been sent or is buffered.
 pub(crate) async fn establish(
-    arrival: PendingClient,
-    found: Found,
-    guard: &Guard,
-) -> Result<Joined, End> {
-    let PendingClient { stream: mut client, connect_info, mut behind, .. } = arrival;
-    let Found { slot, stream: mut broker, answer, .. } = found;
-    let Answer { reply, keep_alive, .. } = answer;
+    pending: PendingClient,
+    found: FoundBroker,
+    guard: &ConnectionGuard,
+) -> Result<JoinedStreams, ConnectionEnd> {
+    let PendingClient { stream: mut client, connect_info, mut leftover, .. } = pending;
+    let FoundBroker { slot, stream: mut broker, answer, .. } = found;
+    let BrokerAnswer { reply, keep_alive, .. } = answer;
     let settings = &guard.context.settings;
     let idle = match (&connect_info, keep_alive) {
         (Some(connect_info), KeepAlive::Server(seconds)) => {
@@ -200,10 +207,10 @@ pub(crate) async fn establish(
         // The CONNACK with its keep-alive is still to come, or there is none.
         (Some(_), KeepAlive::Unknown) | (None, _) => idle::plain(settings),
     };
-    let mut packets = Packets::of(guard);
+    let mut packets = PacketLimiter::of(guard);
     if let Some(packets) = &mut packets {
-        let pass = packets.judge(&behind, guard);
-        behind.truncate(pass);
+        let allowed = packets.check(&leftover, guard);
+        leftover.truncate(allowed);
     }
     let mut boundaries = Boundaries::default();
     if connect_info.is_some() {
@@ -214,52 +221,61 @@ pub(crate) async fn establish(
         boundaries = Boundaries::of(&details);
     }
     if let Boundaries { client: Some(client), broker: Some(broker) } = &mut boundaries {
-        client.pass(&behind);
+        client.pass(&leftover);
         broker.pass(&reply);
     }
-    guard.count_from_client(behind.len());
-    let is_owed = !behind.is_empty();
-    let tail = DisconnectHint::of(&behind);
-    if is_owed {
+    guard.count_from_client(leftover.len());
+    let awaits_reply = !leftover.is_empty();
+    let disconnect_hint = DisconnectHint::of(&leftover);
+    if awaits_reply {
         // If the broker has closed, the next read reports it.
-        let _gone = with_scratch(|scratch| broker.poll_send_copy(&behind, &mut scratch.sealed));
+        let _gone = with_scratch(|scratch| broker.poll_send_copy(&leftover, &mut scratch.sealed));
     }
-    drop(behind);
+    drop(leftover);
     if !reply.is_empty() {
         // These are the first bytes for the client after the handshake, whose last flight may go out with them.
         poll_fn(|_| {
             Poll::Ready(with_scratch(|scratch| client.poll_send_copy(&reply, &mut scratch.sealed)))
         })
         .await
-        .map_err(|error| End::with(CloseReason::ClientError, error))?;
+        .map_err(|error| ConnectionEnd::with(CloseReason::ClientError, error))?;
     }
-    Ok(Joined { client, broker, slot, idle, is_owed, tail, packets, boundaries })
+    Ok(JoinedStreams {
+        client,
+        broker,
+        slot,
+        idle,
+        awaits_reply,
+        disconnect_hint,
+        packets,
+        boundaries,
+    })
 }
 
 /// Limit of what a client may send between its CONNECT and the CONNACK. Beyond that it is not read, so its end is not detected.
-const BEHIND_BYTES_MAX: usize = 64 * 1024;
+const LEFTOVER_BYTES_MAX: usize = 64 * 1024;
 
 /// Reads what the client sends after its CONNECT, in order to detect its end. Returns when the socket has failed. An orderly end is only
-/// noted: it closes one direction, and the client may still want the answer (RFC 9293 §3.6). But a client that closes while it `waits` for
-/// admission, and has sent nothing after its CONNECT, has given up and must not use up another client's turn. Cancel-safe.
+/// recorded: it closes one direction, and the client may still want the answer (RFC 9293 §3.6). But a client that closes while it is queued
+/// for admission, and has sent nothing after its CONNECT, has given up and must not use up another client's turn. Cancel-safe.
 ///
 /// A `tcp` client is not read: in a protocol in which the server sends first, it may have closed its sending side for good.
 async fn client_gone(
     stream: &mut Stream,
-    behind: &mut Vec<u8>,
+    leftover: &mut Vec<u8>,
     connect_bytes: Option<usize>,
-    (guard, ended, waits): (&mut Guard, &AtomicBool, &AtomicBool),
+    (guard, ended, is_queued): (&mut ConnectionGuard, &AtomicBool, &AtomicBool),
 ) {
     while let Some(connect_bytes) = connect_bytes
-        && behind.len() < BEHIND_BYTES_MAX
+        && leftover.len() < LEFTOVER_BYTES_MAX
     {
-        match stream.read_into(behind).await {
-            Ok(0) if behind.is_empty() && waits.load(Relaxed) => return,
+        match stream.read_into(leftover).await {
+            Ok(0) if leftover.is_empty() && is_queued.load(Relaxed) => return,
             Ok(0) => {
                 ended.store(true, Relaxed);
                 break;
             }
-            Ok(_) => guard.charge_arrival(connect_bytes + behind.capacity()),
+            Ok(_) => guard.charge_setup(connect_bytes + leftover.capacity()),
             Err(_) => return,
         }
     }
@@ -272,12 +288,12 @@ mod tests {
     use tidegate_wire::mqtt::Version;
 
     #[test]
-    fn a_refused_mqtt_client_hears_the_broker_or_us_as_far_as_it_takes_it() {
+    fn a_refused_client_gets_the_brokers_connack_or_else_ours_if_it_fits() {
         let gone = CloseReason::ClientGone;
         let busy = CloseReason::Overloaded;
         let failed = CloseReason::ConnectFailed;
         let theirs = &b"\x20\x03\0\x97\0"[..];
-        for (reason, version, bytes_max, word, expected) in [
+        for (reason, version, bytes_max, reply, expected) in [
             (failed, Version::V5, None, theirs, theirs),
             (failed, Version::V5, None, b"", b"\x20\x03\0\x88\0"),
             (busy, Version::V5, None, b"", b"\x20\x03\0\x89\0"),
@@ -286,17 +302,17 @@ mod tests {
             (failed, Version::V311, None, b"", b"\x20\x02\0\x03"),
             (gone, Version::V311, None, b"", b""),
         ] {
-            let refusal = Refusal { end: reason.into(), word: word.to_vec() };
+            let refusal = JoinRefusal { end: reason.into(), reply: reply.to_vec() };
             let connect_info = ConnectInfo {
                 bytes: Vec::new(),
                 version,
                 keep_alive_s: 60,
-                tells_keep_alive: false,
-                tells_client_id: false,
+                reports_keep_alive: false,
+                reports_client_id: false,
                 packet_bytes_max: bytes_max,
                 route_key: None,
             };
-            assert_eq!(with_last_word(refusal, &connect_info).word, expected);
+            assert_eq!(with_reply(refusal, &connect_info).reply, expected);
         }
     }
 }

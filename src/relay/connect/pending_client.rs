@@ -3,12 +3,12 @@
 use crate::close_reason::CloseReason;
 use crate::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use crate::relay::forward::stream::Stream;
-use crate::relay::guard::{End, Guard};
+use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
 use crate::relay::reactor::socket::Socket;
 use crate::tls::TlsFacts;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use tidegate_wire::mqtt::{Connect, Decoded, Subject, Version, decode_connect};
+use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::websocket::Upgrade;
 
 #[derive(Debug)]
@@ -22,16 +22,16 @@ pub(crate) struct PendingClient {
     /// new settings require.
     pub(crate) pool: Arc<PoolSettings>,
     /// Extensions of the balancer's PROXY header, for the broker.
-    pub(crate) told: Box<[u8]>,
+    pub(crate) proxy_tlvs: Box<[u8]>,
     /// Set after the TLS handshake.
     pub(crate) tls: Option<TlsFacts>,
     /// The subject of its certificate, if `mqtt.rewrite` needs it.
-    pub(crate) subject: Option<Box<Subject>>,
+    pub(crate) subject: Option<Box<SubjectFields>>,
     pub(crate) upgrade: Option<Box<Upgrade>>,
     /// Set after the CONNECT; never on a `tcp` listener.
     pub(crate) connect_info: Option<ConnectInfo>,
-    /// What came after that, for the broker.
-    pub(crate) behind: Vec<u8>,
+    /// Bytes received beyond the stages parsed so far; after the last stage they go to the broker.
+    pub(crate) leftover: Vec<u8>,
 }
 
 /// A CONNECT to replay, and what is known about it.
@@ -41,9 +41,9 @@ pub(crate) struct ConnectInfo {
     pub(crate) version: Version,
     pub(crate) keep_alive_s: u16,
     /// The keep-alive was changed here, so the CONNACK must contain it.
-    pub(crate) tells_keep_alive: bool,
+    pub(crate) reports_keep_alive: bool,
     /// The client sent no client id, so the CONNACK must contain the one that it was given here.
-    pub(crate) tells_client_id: bool,
+    pub(crate) reports_client_id: bool,
     /// The client's Maximum Packet Size, if it sent one.
     pub(crate) packet_bytes_max: Option<u32>,
     /// What affinity hashes, if the pool needs it.
@@ -52,41 +52,45 @@ pub(crate) struct ConnectInfo {
 
 /// Why a client is not joined to a broker, and the reply for it.
 #[derive(Debug)]
-pub(crate) struct Refusal {
-    pub(crate) end: End,
+pub(crate) struct JoinRefusal {
+    pub(crate) end: ConnectionEnd,
     /// A reply in the client's protocol; may be empty.
-    pub(crate) word: Vec<u8>,
+    pub(crate) reply: Vec<u8>,
 }
 
-impl<E: Into<End>> From<E> for Refusal {
+impl<E: Into<ConnectionEnd>> From<E> for JoinRefusal {
     fn from(end: E) -> Self {
-        Self { end: end.into(), word: Vec::new() }
+        Self { end: end.into(), reply: Vec::new() }
     }
 }
 
 impl PendingClient {
-    pub(crate) fn new(guard: &Guard, socket: TcpStream, peer: SocketAddr) -> Result<Self, End> {
-        let failed = |error| End::with(CloseReason::Internal, error);
+    pub(crate) fn new(
+        guard: &ConnectionGuard,
+        socket: TcpStream,
+        peer: SocketAddr,
+    ) -> Result<Self, ConnectionEnd> {
+        let failed = |error| ConnectionEnd::with(CloseReason::Internal, error);
         let socket = Socket::accepted(socket, Arc::clone(&guard.connection)).map_err(failed)?;
         let stream = Stream::plain(socket);
-        let mut arrival = Self {
+        let mut client = Self {
             stream,
             peer,
             local: None,
             pool: guard.context.pool.settings(),
-            told: Box::default(),
+            proxy_tlvs: Box::default(),
             tls: None,
             subject: None,
             upgrade: None,
             connect_info: None,
-            behind: Vec::new(),
+            leftover: Vec::new(),
         };
-        arrival.ask_for_local()?;
-        Ok(arrival)
+        client.fetch_local_addr()?;
+        Ok(client)
     }
 
-    /// Another pool is to serve the client.
-    pub(crate) fn go_to(&mut self, pool: &Pool) -> Result<(), End> {
+    /// Moves the client to another pool.
+    pub(crate) fn switch_pool(&mut self, pool: &Pool) -> Result<(), ConnectionEnd> {
         self.pool = pool.settings();
         if let Some(connect_info) = &mut self.connect_info {
             let connect = decode_connect(&connect_info.bytes, connect_info.bytes.len());
@@ -94,13 +98,13 @@ impl PendingClient {
             connect_info.route_key =
                 connect.and_then(|connect| route_key(self.pool.affinity, &connect));
         }
-        self.ask_for_local()
+        self.fetch_local_addr()
     }
 
     /// Only the PROXY header needs the address; otherwise this saves a system call.
-    fn ask_for_local(&mut self) -> Result<(), End> {
+    fn fetch_local_addr(&mut self) -> Result<(), ConnectionEnd> {
         if self.pool.proxy_protocol != ProxyProtocol::Off && self.local.is_none() {
-            let gone = |error| End::with(CloseReason::ClientGone, error);
+            let gone = |error| ConnectionEnd::with(CloseReason::ClientGone, error);
             self.local = Some(self.stream.local_addr().map_err(gone)?);
         }
         Ok(())

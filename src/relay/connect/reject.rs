@@ -1,6 +1,6 @@
 //! Closes a refused client in such a way that it can read the reply.
 
-use crate::relay::forward::stream::{Read, Stream};
+use crate::relay::forward::stream::{ReadOutcome, Stream};
 use crate::relay::reactor::waker::Waker;
 use std::future::poll_fn;
 use std::time::Duration;
@@ -15,13 +15,13 @@ const DISCARDED_BYTES_MAX: usize = 256 * 1024;
 
 /// Sends the reply, which may be empty, and `close_notify` with TLS, and waits for the client to close. Closing a socket with unread input
 /// makes the kernel send a reset, which can overtake the reply.
-pub(crate) async fn in_order(mut stream: Stream, word: &[u8], waker: &Waker) {
+pub(crate) async fn close_gracefully(mut stream: Stream, reply: &[u8], waker: &Waker) {
     let until = Instant::now() + TIMEOUT;
-    let _elapsed = waker.timeout_at(until, say_and_wait(&mut stream, word, waker)).await;
+    let _elapsed = waker.timeout_at(until, send_and_wait(&mut stream, reply, waker)).await;
 }
 
-async fn say_and_wait(stream: &mut Stream, word: &[u8], waker: &Waker) {
-    if !word.is_empty() && stream.send_all(word).await.is_err() {
+async fn send_and_wait(stream: &mut Stream, reply: &[u8], waker: &Waker) {
+    if !reply.is_empty() && stream.send_all(reply).await.is_err() {
         return;
     }
     if poll_fn(|_| stream.poll_shutdown()).await.is_err() {
@@ -32,9 +32,9 @@ async fn say_and_wait(stream: &mut Stream, word: &[u8], waker: &Waker) {
         let read = poll_fn(|_| {
             with_scratch(|scratch| {
                 stream.poll_read(&mut scratch.inbound).map_ok(|read| match read {
-                    Read::Data(data) => Some(data.bytes().len()),
-                    Read::Nothing => Some(0),
-                    Read::End => None,
+                    ReadOutcome::Data(data) => Some(data.bytes().len()),
+                    ReadOutcome::Nothing => Some(0),
+                    ReadOutcome::End => None,
                 })
             })
         });
@@ -42,7 +42,7 @@ async fn say_and_wait(stream: &mut Stream, word: &[u8], waker: &Waker) {
             Ok(Some(length)) => {
                 discarded += length.max(1);
                 // Let other connections run, however much this client sends.
-                waker.give_way().await;
+                waker.yield_now().await;
             }
             Ok(None) | Err(_) => return,
         }

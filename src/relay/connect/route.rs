@@ -1,14 +1,17 @@
-//! Selects the pool of a client: by the listener's rules, by the server name of TLS that is passed through, and another one while nobody in
-//! the pool takes clients.
+//! Selects the pool of a client: by the listener's rules, by the server name of TLS that is passed through, and its fallback while no
+//! endpoint of the pool accepts clients.
 
 use super::pending_client::PendingClient;
 use crate::close_reason::CloseReason;
-use crate::relay::context::Context;
-use crate::relay::guard::{End, Guard};
+use crate::relay::context::ListenerContext;
+use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
 use std::sync::Arc;
 
 /// Applies the rules. `false`: none matches.
-pub(crate) fn by_rules(arrival: &mut PendingClient, guard: &mut Guard) -> Result<bool, End> {
+pub(crate) fn by_rules(
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+) -> Result<bool, ConnectionEnd> {
     if guard.context.rules.is_empty() {
         return Ok(false);
     }
@@ -16,26 +19,29 @@ pub(crate) fn by_rules(arrival: &mut PendingClient, guard: &mut Guard) -> Result
         let details = guard.connection.details();
         guard.context.by_rules(&details.facts(guard.connection.peer)).map(Arc::clone)
     };
-    context.map_or(Ok(false), |context| go_to(context, arrival, guard))
+    context.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 
 /// Without a rule, a server name may select the pool.
 pub(crate) fn by_server_name(
     name: &str,
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
-) -> Result<bool, End> {
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+) -> Result<bool, ConnectionEnd> {
     let routes = guard.context.routes.as_ref();
     let context = routes.and_then(|routes| routes.find(name)?.as_ref()).map(Arc::clone);
-    context.map_or(Ok(false), |context| go_to(context, arrival, guard))
+    context.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 
-/// Goes on to the fallback of a pool that takes nobody. `false`: the client stays, also if nobody would take it there.
-pub(crate) fn fall_back(arrival: &mut PendingClient, guard: &mut Guard) -> Result<bool, End> {
+/// Switches to the fallback of a pool that accepts no clients. `false`: the client stays, also if the fallback would not accept it.
+pub(crate) fn fall_back(
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+) -> Result<bool, ConnectionEnd> {
     let fallback = guard.context.pool.fallback();
     let next = guard.context.fallback.as_ref().filter(|_| fallback.is_on() && fallback.is_ready());
     let next = next.map(Arc::clone);
-    next.map_or(Ok(false), |context| go_to(context, arrival, guard))
+    next.map_or(Ok(false), |context| switch_pool(context, client, guard))
 }
 
 /// Whether another pool may take a client that this one did not.
@@ -43,12 +49,12 @@ pub(crate) const fn may_fall_back(reason: CloseReason) -> bool {
     matches!(reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed | CloseReason::Overloaded)
 }
 
-fn go_to(
-    context: Arc<Context>,
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
-) -> Result<bool, End> {
-    arrival.go_to(&context.pool)?;
+fn switch_pool(
+    context: Arc<ListenerContext>,
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+) -> Result<bool, ConnectionEnd> {
+    client.switch_pool(&context.pool)?;
     guard.context = context;
     Ok(true)
 }

@@ -1,46 +1,46 @@
 //! Tries one endpoint after the other until one answers, or until the deadline or the limit of attempts.
 
-use super::attempt::{Answer, Attempt, Failure};
-use super::pending_client::Refusal;
+use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
+use super::pending_client::JoinRefusal;
 use crate::close_reason::CloseReason;
 use crate::pool::{PickError, PickRequest, Slot, Suspicion};
-use crate::relay::connection::Tried;
-use crate::relay::context::Context;
+use crate::relay::connection::FailedAttempt;
+use crate::relay::context::ListenerContext;
 use crate::relay::forward::stream::Stream;
-use crate::relay::guard::End;
+use crate::relay::guard::ConnectionEnd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};
-use tidegate_tier::health::outlier::PATIENCE_PARTS;
+use tidegate_tier::health::outlier::CONNACK_TIMEOUT_DIVISOR;
 use tokio::time::Instant;
 
-pub(crate) struct Found {
+pub(crate) struct FoundBroker {
     pub(crate) slot: Slot,
     pub(crate) endpoint: EndpointId,
     pub(crate) stream: Stream,
-    pub(crate) answer: Answer,
+    pub(crate) answer: BrokerAnswer,
 }
 
-pub(crate) struct Search<'a> {
-    context: &'a Context,
+pub(crate) struct BrokerSearch<'a> {
+    context: &'a ListenerContext,
     attempt: &'a Attempt<'a>,
     deadline: Instant,
     attempts: u32,
-    /// Attempts that count towards the limit, see [`Search::counts`].
+    /// Attempts that count towards the limit, see [`Self::counts`].
     counted: u32,
     /// Attempts that the broker refused by closing after the CONNECT.
     refusals: u32,
     /// Pauses between attempts.
-    breaths: u32,
+    backoffs: u32,
     round: Round,
     /// A broker may have received the CONNECT, or was so slow that the client may have reconnected elsewhere.
-    was_heard: bool,
+    may_have_arrived: bool,
     /// Failures, oldest first.
-    tried: Vec<Tried>,
+    tried: Vec<FailedAttempt>,
     /// The last CONNACK of a broker that could not serve the client. The client gets it if no other broker is found.
     last_reply: Vec<u8>,
-    trying: Option<(Slot, Instant)>,
+    current: Option<(Slot, Instant)>,
     /// Endpoints that are not tried again.
     excluded_for_good: Vec<EndpointId>,
     /// Why the pool had no endpoint.
@@ -51,8 +51,8 @@ pub(crate) struct Search<'a> {
 #[derive(Default)]
 struct Round {
     excluded: Vec<EndpointId>,
-    /// All endpoints in good standing have failed: try the last resorts before those again.
-    takes_anybody: bool,
+    /// All eligible endpoints have failed: try the last resorts before retrying those.
+    allows_last_resort: bool,
     /// Busy brokers since the last pause.
     busy: u32,
     /// Failures that count against their endpoint only if another one accepts the client. With `true` the endpoint had answered no client
@@ -60,8 +60,8 @@ struct Round {
     suspicions: Vec<(Suspicion, bool)>,
 }
 
-impl<'a> Search<'a> {
-    pub(crate) fn new(context: &'a Context, attempt: &'a Attempt<'a>) -> Self {
+impl<'a> BrokerSearch<'a> {
+    pub(crate) fn new(context: &'a ListenerContext, attempt: &'a Attempt<'a>) -> Self {
         Self {
             context,
             attempt,
@@ -69,12 +69,12 @@ impl<'a> Search<'a> {
             attempts: 0,
             counted: 0,
             refusals: 0,
-            breaths: 0,
+            backoffs: 0,
             round: Round::default(),
-            was_heard: false,
+            may_have_arrived: false,
             tried: Vec::new(),
             last_reply: Vec::new(),
-            trying: None,
+            current: None,
             excluded_for_good: Vec::new(),
             pick_error: None,
         }
@@ -89,16 +89,16 @@ impl<'a> Search<'a> {
     }
 
     /// The endpoints that failed the client, or the last of them if there were many.
-    pub(crate) fn take_tried(&mut self) -> Option<Box<[Tried]>> {
-        const SHOWN: usize = 8;
+    pub(crate) fn take_tried(&mut self) -> Option<Box<[FailedAttempt]>> {
+        const KEPT_MAX: usize = 8;
         let tried = std::mem::take(&mut self.tried);
-        let last = tried.get(tried.len().saturating_sub(SHOWN)..)?;
+        let last = tried.get(tried.len().saturating_sub(KEPT_MAX)..)?;
         (!last.is_empty()).then(|| last.into())
     }
 
     /// The client, if it may be the reason that no broker has accepted it.
     pub(crate) fn suspect(&self) -> Option<ClientKey> {
-        let may_be = |tried: &Tried| {
+        let may_be = |tried: &FailedAttempt| {
             tried.failure.may_be_the_clients_fault()
                 && tried.failure != ConnectFailure::ConnackTimeout
         };
@@ -118,19 +118,19 @@ impl<'a> Search<'a> {
     }
 
     /// Whether every broker refused the CONNECT by closing without a reply.
-    pub(crate) const fn is_refused_in_silence(&self) -> bool {
+    pub(crate) const fn all_closed_without_reply(&self) -> bool {
         self.attempts > 0 && self.refusals == self.attempts
     }
 
     /// Tries endpoints until one answers. `ended`: the client has closed its sending side. It then gets the result of one attempt and no
     /// second one, because it may be gone. A refused TCP connection does not count as an attempt here.
-    pub(crate) async fn run(&mut self, ended: &AtomicBool) -> Result<Found, Refusal> {
+    pub(crate) async fn run(&mut self, ended: &AtomicBool) -> Result<FoundBroker, JoinRefusal> {
         self.deadline = Instant::now() + self.context.settings.join_timeout;
         let route_key =
             self.attempt.connect_info.and_then(|connect_info| connect_info.route_key.as_deref());
         let attempts_max = self.attempt.pool.attempts_max;
         while self.counted < attempts_max && Instant::now() < self.deadline {
-            if ended.load(Relaxed) && (self.was_heard || self.breaths > 0) {
+            if ended.load(Relaxed) && (self.may_have_arrived || self.backoffs > 0) {
                 self.give_up();
                 return Err(CloseReason::ClientGone.into());
             }
@@ -142,15 +142,15 @@ impl<'a> Search<'a> {
                 excluded: &self.round.excluded,
                 source: self.attempt.peer.ip(),
                 route_key,
-                takes_anybody: self.round.takes_anybody,
+                allows_last_resort: self.round.allows_last_resort,
             };
             let waker = &self.attempt.connection.waker;
             let sleep_until = |at| waker.sleep_until(at);
             let pool = &self.context.pool;
             let picked = match pool.pick_until(&request, self.deadline, sleep_until).await {
                 Ok(picked) => picked,
-                Err(_) if !self.round.takes_anybody && !self.round.excluded.is_empty() => {
-                    self.round.takes_anybody = true;
+                Err(_) if !self.round.allows_last_resort && !self.round.excluded.is_empty() => {
+                    self.round.allows_last_resort = true;
                     continue;
                 }
                 Err(error) if self.round.excluded.len() == self.excluded_for_good.len() => {
@@ -180,14 +180,14 @@ impl<'a> Search<'a> {
         }))
     }
 
-    async fn try_one(&mut self, (slot, endpoint): (Slot, EndpointId)) -> Option<Found> {
+    async fn try_one(&mut self, (slot, endpoint): (Slot, EndpointId)) -> Option<FoundBroker> {
         self.attempts += 1;
         if self.attempts > 1 {
             self.context.tallies.retries.add(1);
         }
-        let (slot, _) = self.trying.insert((slot, Instant::now()));
+        let (slot, _) = self.current.insert((slot, Instant::now()));
         let answer = self.attempt.run(endpoint, slot, self.deadline).await;
-        let Some((mut slot, since)) = self.trying.take() else {
+        let Some((mut slot, since)) = self.current.take() else {
             unreachable!("only this function takes it");
         };
         match answer {
@@ -199,16 +199,16 @@ impl<'a> Search<'a> {
                 for (suspicion, _) in self.round.suspicions.drain(..) {
                     suspicion.confirm();
                 }
-                Some(Found { slot, endpoint, stream, answer })
+                Some(FoundBroker { slot, endpoint, stream, answer })
             }
-            Err(Failure { kind, reply, is_final, is_refusal, is_stranded }) => {
+            Err(AttemptFailure { kind, reply, is_final, is_refusal, is_stranded }) => {
                 self.refusals += u32::from(is_refusal);
-                // A client that is taken away from a silent endpoint keeps its attempts and its second chance.
+                // A client that is moved off an unresponsive endpoint keeps its attempts and its second chance.
                 self.counted += u32::from(!is_stranded && self.counts(kind));
-                self.was_heard |= !is_stranded && kind != ConnectFailure::Refused;
+                self.may_have_arrived |= !is_stranded && kind != ConnectFailure::Refused;
                 self.round.busy += u32::from(kind.is_busy());
                 if !is_stranded {
-                    self.context.pool.strained(endpoint, kind);
+                    self.context.pool.record_overload(endpoint, kind);
                 }
                 let is_silent = kind == ConnectFailure::ConnackTimeout
                     && !slot.has_accepted_since(since.into_std());
@@ -227,25 +227,27 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn refusal(&mut self, reason: CloseReason) -> Refusal {
+    fn refusal(&mut self, reason: CloseReason) -> JoinRefusal {
         let end = match self.tried.last() {
-            Some(Tried { endpoint, failure }) if reason == CloseReason::ConnectFailed => {
-                End::with(reason, format!("{endpoint}: {}", failure.label()))
+            Some(FailedAttempt { endpoint, failure }) if reason == CloseReason::ConnectFailed => {
+                ConnectionEnd::with(reason, format!("{endpoint}: {}", failure.label()))
             }
             _ => match self.pick_error.take() {
-                Some(why) if reason == CloseReason::NoEndpoint => End::with(reason, why),
+                Some(error) if reason == CloseReason::NoEndpoint => {
+                    ConnectionEnd::with(reason, error)
+                }
                 _ => reason.into(),
             },
         };
-        Refusal { end, word: std::mem::take(&mut self.last_reply) }
+        JoinRefusal { end, reply: std::mem::take(&mut self.last_reply) }
     }
 
     /// Pauses before endpoints are tried again: half a second longer each time, two seconds at most. A broker needs about that long to
     /// restart, and a refused client would come back sooner.
     async fn backoff(&mut self) {
-        self.breaths = (self.breaths + 1).min(4);
+        self.backoffs = (self.backoffs + 1).min(4);
         self.round.busy = 0;
-        let again = Instant::now() + Duration::from_millis(500) * self.breaths;
+        let again = Instant::now() + Duration::from_millis(500) * self.backoffs;
         let waker = &self.attempt.connection.waker;
         waker.sleep_until(again.min(self.deadline)).await;
     }
@@ -254,12 +256,12 @@ impl<'a> Search<'a> {
     /// fails, the dead ones have the fewest connections and are tried first. Busy brokers do not count either, but `attempts_max` of them
     /// cause a pause. The deadline limits both.
     const fn counts(&self, kind: ConnectFailure) -> bool {
-        let is_free = matches!(kind, ConnectFailure::Refused) && self.breaths == 0;
+        let is_free = matches!(kind, ConnectFailure::Refused) && self.backoffs == 0;
         !is_free && !kind.is_busy()
     }
 
     fn blame(&mut self, slot: Slot, kind: ConnectFailure, is_silent: bool) {
-        self.tried.push(Tried { endpoint: slot.endpoint(), failure: kind });
+        self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure: kind });
         let Some(suspicion) = slot.suspected(kind) else {
             return;
         };
@@ -274,10 +276,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The client closed during an attempt. Clients that are less patient than tidegate must not hide a broker that hangs.
+    /// The client closed during an attempt. Clients with shorter timeouts than tidegate's must not hide a broker that hangs.
     pub(crate) fn abandon(&mut self) {
-        if let Some((slot, since)) = self.trying.take()
-            && since.elapsed() * PATIENCE_PARTS >= self.attempt.pool.connack_timeout
+        if let Some((slot, since)) = self.current.take()
+            && since.elapsed() * CONNACK_TIMEOUT_DIVISOR >= self.attempt.pool.connack_timeout
             && !slot.has_accepted_since(since.into_std())
         {
             self.blame(slot, ConnectFailure::ConnackTimeout, true);

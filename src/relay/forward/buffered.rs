@@ -58,92 +58,98 @@ impl BufferBudget {
 
 /// What is buffered for one connection at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Load {
+pub(crate) struct BufferedBytes {
     pub(crate) bytes: u32,
     /// Bytes that the slow side still has to read, or if there are none, to send. A change means that it has made progress.
-    pub(crate) mark: u32,
+    pub(crate) pending: u32,
 }
 
-impl Load {
-    pub(crate) fn new(bytes: usize, mark: usize) -> Self {
+impl BufferedBytes {
+    pub(crate) fn new(bytes: usize, pending: usize) -> Self {
         let short = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
-        Self { bytes: short(bytes), mark: short(mark) }
+        Self { bytes: short(bytes), pending: short(pending) }
     }
 }
 
-/// The same as it was last counted.
+/// The buffered bytes of a connection as last charged to the budget.
 #[derive(Debug, Default)]
-pub(crate) struct Charge {
+pub(crate) struct BufferCharge {
     /// The connection's position in its worker's queue.
-    turn: u64,
-    load: Load,
+    sequence: u64,
+    buffered: BufferedBytes,
     /// The tick of the slow side's last progress.
     since: u32,
 }
 
-impl Charge {
-    pub(crate) const fn load(&self) -> Load {
-        self.load
+impl BufferCharge {
+    pub(crate) const fn buffered(&self) -> BufferedBytes {
+        self.buffered
     }
 
     /// Since when the slow side has made no progress; `None` if nothing is buffered.
     pub(crate) fn slow_since(&self) -> Option<u32> {
-        (self.load.bytes > 0).then_some(self.since)
+        (self.buffered.bytes > 0).then_some(self.since)
     }
 }
 
 /// The connections of one worker with buffered data.
 #[derive(Debug)]
-pub(crate) struct Slow {
+pub(crate) struct SlowQueue {
     budget: Arc<BufferBudget>,
-    /// Key and bytes of each connection by turn: the one without progress for longest is first.
+    /// Key and bytes of each connection by sequence number: the one without progress for longest is first.
     queue: BTreeMap<u64, (u32, u32)>,
     own: usize,
-    turn: u64,
-    to_look_at: u64,
+    sequence: u64,
+    next_check: u64,
 }
 
 /// Slow connections that are checked per tick: 4096 a second, at a microsecond each.
-const LOOKS_PER_TICK: usize = 1024;
+const CHECKS_PER_TICK: usize = 1024;
 
-impl Slow {
+impl SlowQueue {
     pub(crate) const fn new(budget: Arc<BufferBudget>) -> Self {
-        Self { budget, queue: BTreeMap::new(), own: 0, turn: 0, to_look_at: 0 }
+        Self { budget, queue: BTreeMap::new(), own: 0, sequence: 0, next_check: 0 }
     }
 
     /// Updates what is buffered for connection `key`. With progress it moves to the end of the queue, without bytes it leaves it. A
     /// connection that is being closed stays out.
-    pub(crate) fn charge(&mut self, key: u32, charge: &mut Charge, load: Load, now: u32) {
-        let before = match self.queue.remove(&charge.turn) {
+    pub(crate) fn charge(
+        &mut self,
+        key: u32,
+        charge: &mut BufferCharge,
+        buffered: BufferedBytes,
+        now: u32,
+    ) {
+        let before = match self.queue.remove(&charge.sequence) {
             Some((_, before)) => before,
-            None if charge.load.bytes == 0 => 0,
+            None if charge.buffered.bytes == 0 => 0,
             None => return,
         };
-        self.budget.change(before, load.bytes);
-        self.own = self.own - before as usize + load.bytes as usize;
-        let moved = before == 0 || load.mark != charge.load.mark;
-        charge.load = load;
-        if load.bytes == 0 {
+        self.budget.change(before, buffered.bytes);
+        self.own = self.own - before as usize + buffered.bytes as usize;
+        let moved = before == 0 || buffered.pending != charge.buffered.pending;
+        charge.buffered = buffered;
+        if buffered.bytes == 0 {
             return;
         }
         if moved {
-            self.turn += 1;
-            charge.turn = self.turn;
+            self.sequence += 1;
+            charge.sequence = self.sequence;
             charge.since = now;
         }
-        self.queue.insert(charge.turn, (key, load.bytes));
+        self.queue.insert(charge.sequence, (key, buffered.bytes));
     }
 
     /// The next connections to check, a limited number in turn.
-    pub(crate) fn next_to_look_at(&mut self) -> Vec<u32> {
+    pub(crate) fn next_to_check(&mut self) -> Vec<u32> {
         let mut keys = Vec::new();
         let mut last = None;
-        for (turn, (key, _)) in self.queue.range(self.to_look_at..).take(LOOKS_PER_TICK) {
+        for (sequence, (key, _)) in self.queue.range(self.next_check..).take(CHECKS_PER_TICK) {
             keys.push(*key);
-            last = Some(*turn);
+            last = Some(*sequence);
         }
-        self.to_look_at = match last {
-            Some(turn) if keys.len() == LOOKS_PER_TICK => turn + 1,
+        self.next_check = match last {
+            Some(sequence) if keys.len() == CHECKS_PER_TICK => sequence + 1,
             _ => 0,
         };
         keys
@@ -151,7 +157,7 @@ impl Slow {
 
     /// If the instance exceeds `buffers_max` and this worker its share, removes the connection that has been slow for longest. Its bytes no
     /// longer count, because it will be closed.
-    pub(crate) fn pop_over(&mut self) -> Option<u32> {
+    pub(crate) fn pop_over_budget(&mut self) -> Option<u32> {
         let (max, workers) = (self.budget.max(), self.budget.workers);
         if self.budget.held() <= max || self.own <= max / workers {
             return None;
@@ -167,30 +173,30 @@ impl Slow {
 mod tests {
     use crate::relay::forward::buffered::*;
 
-    fn scene(max: usize, workers: usize) -> (Arc<BufferBudget>, Slow) {
+    fn fixture(max: usize, workers: usize) -> (Arc<BufferBudget>, SlowQueue) {
         let budget = Arc::new(BufferBudget::new(max, workers));
-        (Arc::clone(&budget), Slow::new(budget))
+        (Arc::clone(&budget), SlowQueue::new(budget))
     }
 
-    const fn load(bytes: u32, mark: u32) -> Load {
-        Load { bytes, mark }
+    const fn buffered(bytes: u32, pending: u32) -> BufferedBytes {
+        BufferedBytes { bytes, pending }
     }
 
-    const NOTHING: Load = load(0, 0);
+    const NOTHING: BufferedBytes = buffered(0, 0);
 
     #[test]
-    fn over_the_limit_the_longest_slow_goes_first() {
-        let (budget, mut slow) = scene(100, 1);
-        let mut held = [Charge::default(), Charge::default(), Charge::default()];
+    fn over_the_limit_the_connection_stalled_longest_is_shed_first() {
+        let (budget, mut slow) = fixture(100, 1);
+        let mut held = [BufferCharge::default(), BufferCharge::default(), BufferCharge::default()];
         for (key, held) in (0..).zip(&mut held) {
-            slow.charge(key, held, load(40, 40), 0);
+            slow.charge(key, held, buffered(40, 40), 0);
         }
         assert_eq!(budget.held(), 120);
-        assert_eq!(slow.pop_over(), Some(0));
-        assert_eq!(slow.pop_over(), None);
+        assert_eq!(slow.pop_over_budget(), Some(0));
+        assert_eq!(slow.pop_over_budget(), None);
         assert_eq!(budget.held(), 80);
         // A removed connection is neither subtracted twice nor counted again.
-        slow.charge(0, &mut held[0], load(70, 70), 0);
+        slow.charge(0, &mut held[0], buffered(70, 70), 0);
         slow.charge(0, &mut held[0], NOTHING, 0);
         assert_eq!(budget.held(), 80);
         slow.charge(1, &mut held[1], NOTHING, 0);
@@ -200,35 +206,35 @@ mod tests {
     }
 
     #[test]
-    fn whose_peer_takes_some_goes_to_the_end() {
-        let (_, mut slow) = scene(100, 1);
-        let (mut taking, mut stuck) = (Charge::default(), Charge::default());
-        slow.charge(1, &mut taking, load(60, 60), 0);
-        slow.charge(2, &mut stuck, load(10, 10), 0);
+    fn a_connection_with_progress_moves_to_the_end_of_the_queue() {
+        let (_, mut slow) = fixture(100, 1);
+        let (mut taking, mut stuck) = (BufferCharge::default(), BufferCharge::default());
+        slow.charge(1, &mut taking, buffered(60, 60), 0);
+        slow.charge(2, &mut stuck, buffered(10, 10), 0);
         // The same memory, fewer bytes to send.
-        slow.charge(1, &mut taking, load(60, 20), 0);
-        slow.charge(3, &mut Charge::default(), load(40, 40), 0);
-        assert_eq!(slow.pop_over(), Some(2));
-        assert_eq!(slow.pop_over(), None);
+        slow.charge(1, &mut taking, buffered(60, 20), 0);
+        slow.charge(3, &mut BufferCharge::default(), buffered(40, 40), 0);
+        assert_eq!(slow.pop_over_budget(), Some(2));
+        assert_eq!(slow.pop_over_budget(), None);
     }
 
     #[test]
-    fn workers_share_the_limit_and_who_is_over_its_share_sheds() {
-        let (budget, mut one) = scene(100, 2);
-        let mut other = Slow::new(Arc::clone(&budget));
-        let (mut a, mut b) = (Charge::default(), Charge::default());
-        one.charge(1, &mut a, load(90, 90), 0);
-        other.charge(9, &mut b, load(20, 20), 0);
-        assert_eq!(other.pop_over(), None);
-        assert_eq!(one.pop_over(), Some(1));
+    fn only_a_worker_over_its_share_of_the_limit_sheds() {
+        let (budget, mut one) = fixture(100, 2);
+        let mut other = SlowQueue::new(Arc::clone(&budget));
+        let (mut a, mut b) = (BufferCharge::default(), BufferCharge::default());
+        one.charge(1, &mut a, buffered(90, 90), 0);
+        other.charge(9, &mut b, buffered(20, 20), 0);
+        assert_eq!(other.pop_over_budget(), None);
+        assert_eq!(one.pop_over_budget(), Some(1));
         assert_eq!(budget.held(), 20);
     }
 
     #[test]
     fn pipes_are_few_and_none_when_half_of_the_limit_is_in_use() {
-        let (budget, mut slow) = scene(64 << 20, 1);
+        let (budget, mut slow) = fixture(64 << 20, 1);
         assert_eq!(budget.pipes(), pipe::WORKER_PIPES_MAX);
-        slow.charge(1, &mut Charge::default(), load(32 << 20, 1), 0);
+        slow.charge(1, &mut BufferCharge::default(), buffered(32 << 20, 1), 0);
         assert_eq!(budget.pipes(), 0);
         assert_eq!(BufferBudget::new(64 << 20, 8).pipes(), 8);
         assert_eq!(BufferBudget::new(64 << 20, 500).pipes(), 1);

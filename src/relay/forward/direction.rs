@@ -3,38 +3,38 @@
 //! A message costs one read and one write: no other system call, timer, allocation or lock. For back-pressure the source is read only when
 //! the sink has taken everything.
 
-use super::goodbye::Farewell;
-use super::packets::Packets;
-use super::pipe::{self, Moved};
-use super::stream::{Read, Stream};
+use super::goodbye::BrokerGoodbye;
+use super::packets::PacketLimiter;
+use super::pipe::{self, SpliceOutcome};
+use super::stream::{ReadOutcome, Stream};
 use crate::close_reason::CloseReason;
-use crate::relay::guard::Guard;
+use crate::relay::guard::ConnectionGuard;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::task::{Poll, ready};
-use tidegate_wire::buffers::{Inbound, Scratch, with_scratch};
+use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
 use tidegate_wire::mqtt::guard::Framer;
 
 /// A poll ends after this many bytes, so that a bulk transfer leaves time for other connections. The last read or pipe may exceed it. A
 /// small read counts as a full one.
-const BYTES_PER_POLL: usize = 8 * Inbound::READ_BYTES;
+const BYTES_PER_POLL: usize = 8 * ReadBuffers::READ_BYTES;
 
 /// Full reads in a row that make a bulk transfer. From then on the kernel moves the bytes, if both sides are plain.
 const BULK_AFTER: u8 = 4;
 
-pub(crate) struct Around<'a> {
-    pub(crate) guard: &'a Guard,
-    pub(crate) packets: Option<&'a mut Packets>,
+pub(crate) struct ForwardEnv<'a> {
+    pub(crate) guard: &'a ConnectionGuard,
+    pub(crate) packets: Option<&'a mut PacketLimiter>,
 }
 
 /// How far this direction has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Done {
+enum State {
     #[default]
     Open,
     /// The source has ended; the sink does not know yet.
-    Read,
+    SourceEnded,
     /// Ended by tidegate; the source may continue to send.
     Cut,
     /// The sink takes no more. Further input is read and dropped: otherwise the kernel would answer it with a reset, which could overtake
@@ -44,7 +44,7 @@ enum Done {
 }
 
 #[derive(Debug)]
-pub(crate) enum Flow {
+pub(crate) enum DirectionEvent {
     /// The source has ended, and the sink has been informed if that was possible.
     Over,
     /// The source has failed after everything before was read. Poll again to inform the sink.
@@ -55,13 +55,13 @@ pub(crate) enum Flow {
 
 #[derive(Debug)]
 pub(crate) struct Direction {
-    done: Done,
+    state: State,
     /// Full reads in a row, up to [`BULK_AFTER`].
-    full: u8,
+    full_reads: u8,
     /// How the client's last read ended.
-    tail: DisconnectHint,
+    disconnect_hint: DisconnectHint,
     /// There has been a full read.
-    carried_much: bool,
+    had_full_read: bool,
     moved: bool,
     /// The position in the source's packets, see [`super::goodbye`].
     position: Framer,
@@ -70,26 +70,26 @@ pub(crate) struct Direction {
 /// Decides whether the sink is informed that the source has ended. If both sockets are closed right after, that has the same effect and
 /// costs less.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ending {
+pub(crate) struct EndConditions {
     pub(crate) other_is_over: bool,
     /// The protocol ends when either side closes, and nothing is buffered for the source.
     pub(crate) may_close: bool,
     /// The source probably waits for an answer.
-    pub(crate) is_owed: bool,
-    /// What was planned for the broker, see [`Direction::farewell`].
-    pub(crate) farewell: Farewell,
+    pub(crate) awaits_reply: bool,
+    /// What was planned for the broker, see [`Direction::goodbye`].
+    pub(crate) goodbye: BrokerGoodbye,
 }
 
 impl Direction {
     /// Starts after bytes that have been forwarded already.
-    pub(crate) fn behind(tail: DisconnectHint, position: Option<Framer>) -> Self {
+    pub(crate) fn new(disconnect_hint: DisconnectHint, position: Option<Framer>) -> Self {
         Self {
-            done: Done::Open,
-            full: 0,
-            tail,
-            carried_much: false,
+            state: State::Open,
+            full_reads: 0,
+            disconnect_hint,
+            had_full_read: false,
             moved: false,
-            position: position.unwrap_or_else(Framer::blind),
+            position: position.unwrap_or_else(Framer::untracked),
         }
     }
 
@@ -108,39 +108,39 @@ impl Direction {
     }
 
     /// Whether the last packet was a DISCONNECT, as far as that is known.
-    pub(crate) fn said_disconnect(&self) -> bool {
+    pub(crate) fn ended_with_disconnect(&self) -> bool {
         const DISCONNECT_TYPE: u8 = 14;
-        self.tail == DisconnectHint::Disconnect
+        self.disconnect_hint == DisconnectHint::Disconnect
             || self.position.packet_type() == DISCONNECT_TYPE && self.position.is_between()
     }
 
-    /// What the sink hears now if `planned` was planned. Inside a packet and after a DISCONNECT, only the end makes sense.
-    pub(crate) fn farewell(&self, planned: Farewell) -> Farewell {
-        let is_plain = planned == Farewell::End;
-        if is_plain || self.said_disconnect() || !self.is_between_packets() {
-            return Farewell::End;
+    /// The goodbye that the sink can get now, given the `planned` one. Inside a packet and after a DISCONNECT, only the end makes sense.
+    pub(crate) fn goodbye(&self, planned: BrokerGoodbye) -> BrokerGoodbye {
+        let is_plain = planned == BrokerGoodbye::End;
+        if is_plain || self.ended_with_disconnect() || !self.is_between_packets() {
+            return BrokerGoodbye::End;
         }
         planned
     }
 
     /// Whether the source has ended or is no longer forwarded.
     pub(crate) fn has_ended(&self) -> bool {
-        self.done != Done::Open
+        self.state != State::Open
     }
 
     /// Stops forwarding the source, and ends the sink's stream.
     pub(crate) fn cut_off(&mut self) {
-        if self.done == Done::Open {
-            self.done = Done::Cut;
+        if self.state == State::Open {
+            self.state = State::Cut;
         }
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.done == Done::Over
+        self.state == State::Over
     }
 
-    pub(crate) const fn tail(&self) -> DisconnectHint {
-        self.tail
+    pub(crate) const fn disconnect_hint(&self) -> DisconnectHint {
+        self.disconnect_hint
     }
 
     /// Whether bytes were forwarded since the last call.
@@ -150,81 +150,85 @@ impl Direction {
 
     pub(crate) fn poll(
         &mut self,
-        way: Way,
+        path: RelayPath,
         streams: (&mut Stream, &mut Stream),
-        ending: Ending,
-        mut around: Around<'_>,
-    ) -> Poll<Flow> {
+        conditions: EndConditions,
+        mut env: ForwardEnv<'_>,
+    ) -> Poll<DirectionEvent> {
         let (source, sink) = streams;
         let mut moved = 0;
         loop {
-            let step = match self.done {
-                Done::Over => return Poll::Ready(Flow::Over),
-                Done::Discarding => self.poll_discard(source),
-                Done::Read | Done::Cut => self.poll_pass_end(sink, ending),
-                Done::Open => self.poll_move(way, (source, sink), &mut around),
+            let step = match self.state {
+                State::Over => return Poll::Ready(DirectionEvent::Over),
+                State::Discarding => self.poll_discard(source),
+                State::SourceEnded | State::Cut => self.poll_forward_end(sink, conditions),
+                State::Open => self.poll_move(path, (source, sink), &mut env),
             };
             match ready!(step) {
-                Ok(length) => moved += length.max(Inbound::READ_BYTES),
-                Err(flow) => return Poll::Ready(flow),
+                Ok(length) => moved += length.max(ReadBuffers::READ_BYTES),
+                Err(event) => return Poll::Ready(event),
             }
             if moved >= BYTES_PER_POLL {
                 // Continue after all other ready connections.
-                around.guard.connection.call();
+                env.guard.connection.schedule();
                 return Poll::Pending;
             }
         }
     }
 
-    fn poll_pass_end(&mut self, sink: &mut Stream, ending: Ending) -> Poll<Result<usize, Flow>> {
-        match self.farewell(ending.farewell) {
-            Farewell::End => {}
-            Farewell::Disconnect => {
-                let said = ready!(sink.poll_flush()).and_then(|()| {
+    fn poll_forward_end(
+        &mut self,
+        sink: &mut Stream,
+        conditions: EndConditions,
+    ) -> Poll<Result<usize, DirectionEvent>> {
+        match self.goodbye(conditions.goodbye) {
+            BrokerGoodbye::End => {}
+            BrokerGoodbye::Disconnect => {
+                let sent = ready!(sink.poll_flush()).and_then(|()| {
                     with_scratch(|scratch| sink.poll_send_copy(DISCONNECT, &mut scratch.sealed))
                 });
-                self.tail = DisconnectHint::Disconnect;
-                if let Err(error) = said {
-                    self.done = Done::Over;
-                    return Poll::Ready(Err(Flow::SinkFailed(error)));
+                self.disconnect_hint = DisconnectHint::Disconnect;
+                if let Err(error) = sent {
+                    self.state = State::Over;
+                    return Poll::Ready(Err(DirectionEvent::SinkFailed(error)));
                 }
             }
-            Farewell::Hold(_) => {
+            BrokerGoodbye::Hold(_) => {
                 let flushed = ready!(sink.poll_flush());
-                self.done = Done::Over;
-                return Poll::Ready(flushed.map(|()| 0).map_err(Flow::SinkFailed));
+                self.state = State::Over;
+                return Poll::Ready(flushed.map(|()| 0).map_err(DirectionEvent::SinkFailed));
             }
         }
-        let nobody_waits =
-            self.tail == DisconnectHint::Disconnect || !ending.is_owed && !self.moved;
-        let close_follows = ending.other_is_over || ending.may_close && nobody_waits;
-        let told = if close_follows && !sink.says_goodbye() {
+        let no_reply_due = self.disconnect_hint == DisconnectHint::Disconnect
+            || !conditions.awaits_reply && !self.moved;
+        let close_follows = conditions.other_is_over || conditions.may_close && no_reply_due;
+        let closed = if close_follows && !sink.has_close_message() {
             sink.poll_flush()
         } else {
             sink.poll_shutdown()
         };
-        self.done = match ready!(told) {
-            Ok(()) if self.done == Done::Cut => Done::Discarding,
-            Ok(()) => Done::Over,
+        self.state = match ready!(closed) {
+            Ok(()) if self.state == State::Cut => State::Discarding,
+            Ok(()) => State::Over,
             Err(error) => {
-                self.done = Done::Over;
-                return Poll::Ready(Err(Flow::SinkFailed(error)));
+                self.state = State::Over;
+                return Poll::Ready(Err(DirectionEvent::SinkFailed(error)));
             }
         };
         Poll::Ready(Ok(0))
     }
 
-    fn poll_discard(&mut self, source: &mut Stream) -> Poll<Result<usize, Flow>> {
+    fn poll_discard(&mut self, source: &mut Stream) -> Poll<Result<usize, DirectionEvent>> {
         let read = with_scratch(|scratch| {
             let read = ready!(source.poll_read(&mut scratch.inbound));
             Poll::Ready(match read {
-                Ok(Read::Data(data)) => Some(data.bytes().len()),
-                Ok(Read::Nothing) => Some(0),
-                Ok(Read::End) | Err(_) => None,
+                Ok(ReadOutcome::Data(data)) => Some(data.bytes().len()),
+                Ok(ReadOutcome::Nothing) => Some(0),
+                Ok(ReadOutcome::End) | Err(_) => None,
             })
         });
         Poll::Ready(Ok(ready!(read).unwrap_or_else(|| {
-            self.done = Done::Over;
+            self.state = State::Over;
             0
         })))
     }
@@ -232,133 +236,135 @@ impl Direction {
     /// Flushes the sink, then forwards one read of the source or one pipe.
     fn poll_move(
         &mut self,
-        way: Way,
+        path: RelayPath,
         streams: (&mut Stream, &mut Stream),
-        around: &mut Around<'_>,
-    ) -> Poll<Result<usize, Flow>> {
+        env: &mut ForwardEnv<'_>,
+    ) -> Poll<Result<usize, DirectionEvent>> {
         let (source, sink) = streams;
         if let Err(error) = ready!(sink.poll_flush()) {
             return Poll::Ready(Err(self.sink_failed(error)));
         }
-        if way == Way::ToBroker
-            && let Some(packets) = &mut around.packets
+        if path == RelayPath::ToBroker
+            && let Some(packets) = &mut env.packets
         {
             if packets.breach().is_some() {
-                self.done = Done::Cut;
+                self.state = State::Cut;
                 return Poll::Ready(Ok(0));
             }
             if packets.holds_back() {
                 // After a close only what the kernel has buffered is left, so forward it now: the client may have reconnected already.
-                if !source.has_left() {
+                if !source.peer_has_closed() {
                     return Poll::Pending;
                 }
             }
         }
-        Poll::Ready(match ready!(self.poll_step(way, source, sink, around)) {
+        Poll::Ready(match ready!(self.poll_step(path, source, sink, env)) {
             Step::Bytes(length) => {
-                match way {
-                    Way::ToBroker => around.guard.moved_from_client(length),
-                    Way::ToClient => around.guard.moved_to_client(length),
+                match path {
+                    RelayPath::ToBroker => env.guard.moved_from_client(length),
+                    RelayPath::ToClient => env.guard.moved_to_client(length),
                 }
                 self.moved = true;
                 Ok(length)
             }
             Step::Nothing => Ok(0),
             Step::End => {
-                self.done = Done::Read;
+                self.state = State::SourceEnded;
                 Ok(0)
             }
             Step::SourceFailed(error) => {
-                self.done = if source.is_broken() { Done::Cut } else { Done::Read };
-                Err(Flow::SourceFailed(error))
+                self.state = if source.is_broken() { State::Cut } else { State::SourceEnded };
+                Err(DirectionEvent::SourceFailed(error))
             }
             Step::SinkFailed(error) => Err(self.sink_failed(error)),
         })
     }
 
-    fn sink_failed(&mut self, error: io::Error) -> Flow {
-        self.done = Done::Discarding;
-        Flow::SinkFailed(error)
+    fn sink_failed(&mut self, error: io::Error) -> DirectionEvent {
+        self.state = State::Discarding;
+        DirectionEvent::SinkFailed(error)
     }
 
     fn poll_step(
         &mut self,
-        way: Way,
+        path: RelayPath,
         source: &mut Stream,
         sink: &mut Stream,
-        around: &mut Around<'_>,
+        env: &mut ForwardEnv<'_>,
     ) -> Poll<Step> {
-        if self.full == BULK_AFTER
-            && let unseen = self.unseen(way, around)
-            && unseen >= Inbound::READ_BYTES
+        if self.full_reads == BULK_AFTER
+            && let spliceable = self.spliceable(path, env)
+            && spliceable >= ReadBuffers::READ_BYTES
             && let (Some(from), Some(_)) = (source.plain_socket(), sink.plain_socket())
         {
-            let pipes = around.guard.context.registry.buffers().pipes();
-            let spliced = sink.poll_splice(from, pipes, unseen);
+            let pipes = env.guard.context.registry.buffers().pipes();
+            let spliced = sink.poll_splice(from, pipes, spliceable);
             match &spliced {
                 // Wait for the source; it will probably send much again.
                 Poll::Pending => {}
-                Poll::Ready(Ok(Moved::Bytes(length))) if *length >= Inbound::READ_BYTES => {}
+                Poll::Ready(Ok(SpliceOutcome::Bytes(length)))
+                    if *length >= ReadBuffers::READ_BYTES => {}
                 // Little data, or no pipe: the next full read makes it a bulk transfer again.
-                Poll::Ready(_) => self.full = BULK_AFTER - 1,
+                Poll::Ready(_) => self.full_reads = BULK_AFTER - 1,
             }
             match ready!(spliced) {
-                Ok(Moved::Bytes(length)) => {
+                Ok(SpliceOutcome::Bytes(length)) => {
                     self.position.skip(length);
-                    if let Some(packets) = &mut around.packets
-                        && way == Way::ToBroker
+                    if let Some(packets) = &mut env.packets
+                        && path == RelayPath::ToBroker
                     {
-                        packets.skip(length, around.guard);
+                        packets.skip(length, env.guard);
                     }
                     return Poll::Ready(Step::Bytes(length));
                 }
-                Ok(Moved::Unknown) => {}
+                Ok(SpliceOutcome::Unknown) => {}
                 Err(error) => return Poll::Ready(Step::SourceFailed(error)),
             }
         }
         let step =
-            ready!(with_scratch(|scratch| { self.copy(way, (source, sink), around, scratch) }));
+            ready!(with_scratch(|scratch| { self.copy(path, (source, sink), env, scratch) }));
         // A read only counts as full if the sink has taken all of it: a slow one needs no pipe.
-        let full = matches!(step, Step::Bytes(length) if length >= Inbound::READ_BYTES);
-        if full && !std::mem::replace(&mut self.carried_much, true) {
-            let bytes = around.guard.context.settings.socket_buffer;
+        let full = matches!(step, Step::Bytes(length) if length >= ReadBuffers::READ_BYTES);
+        if full && !std::mem::replace(&mut self.had_full_read, true) {
+            let bytes = env.guard.context.settings.socket_buffer;
             source.bound_kernel_buffers(bytes);
             sink.bound_kernel_buffers(bytes);
         }
-        self.full = if full && sink.unsent() == 0 { (self.full + 1).min(BULK_AFTER) } else { 0 };
+        self.full_reads =
+            if full && sink.unsent() == 0 { (self.full_reads + 1).min(BULK_AFTER) } else { 0 };
         Poll::Ready(step)
     }
 
-    /// Bytes that can be forwarded without a look at them.
-    fn unseen(&self, way: Way, around: &Around<'_>) -> usize {
-        let unchecked = around.packets.as_ref().filter(|_| way == Way::ToBroker);
-        let unchecked = unchecked.map_or(pipe::CAPACITY, |packets| packets.unseen());
+    /// Bytes that can be forwarded without inspection.
+    fn spliceable(&self, path: RelayPath, env: &ForwardEnv<'_>) -> usize {
+        let unchecked = env.packets.as_ref().filter(|_| path == RelayPath::ToBroker);
+        let unchecked = unchecked.map_or(pipe::CAPACITY, |packets| packets.spliceable());
         let rest = if self.is_followed() { self.position.body_left() } else { u32::MAX };
         unchecked.min(rest as usize)
     }
 
     fn copy(
         &mut self,
-        way: Way,
+        path: RelayPath,
         streams: (&mut Stream, &mut Stream),
-        around: &mut Around<'_>,
+        env: &mut ForwardEnv<'_>,
         scratch: &mut Scratch,
     ) -> Poll<Step> {
         let (source, sink) = streams;
         Poll::Ready(match ready!(source.poll_read(&mut scratch.inbound)) {
-            Ok(Read::Data(mut data)) => {
-                if let Some(packets) = &mut around.packets
-                    && way == Way::ToBroker
+            Ok(ReadOutcome::Data(mut data)) => {
+                if let Some(packets) = &mut env.packets
+                    && path == RelayPath::ToBroker
                 {
-                    let pass = packets.judge(data.bytes(), around.guard);
-                    data = data.first(pass);
-                    if pass == 0 {
+                    let allowed = packets.check(data.bytes(), env.guard);
+                    data = data.first(allowed);
+                    if allowed == 0 {
                         return Poll::Ready(Step::Nothing);
                     }
                 }
                 self.position.pass(data.bytes());
-                if way == Way::ToBroker {
-                    self.tail = DisconnectHint::of(data.bytes());
+                if path == RelayPath::ToBroker {
+                    self.disconnect_hint = DisconnectHint::of(data.bytes());
                 }
                 let length = data.bytes().len();
                 match sink.poll_send(data, &mut scratch.sealed) {
@@ -366,8 +372,8 @@ impl Direction {
                     Err(error) => Step::SinkFailed(error),
                 }
             }
-            Ok(Read::Nothing) => Step::Nothing,
-            Ok(Read::End) => Step::End,
+            Ok(ReadOutcome::Nothing) => Step::Nothing,
+            Ok(ReadOutcome::End) => Step::End,
             Err(error) => Step::SourceFailed(error),
         })
     }
@@ -383,12 +389,12 @@ enum Step {
 
 /// Which side is the source and which is the sink, and the close reasons that follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum RelayPath {
     ToBroker,
     ToClient,
 }
 
-impl Way {
+impl RelayPath {
     pub(crate) const fn source_failed(self) -> CloseReason {
         match self {
             Self::ToBroker => CloseReason::ClientError,

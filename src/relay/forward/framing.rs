@@ -1,14 +1,16 @@
 //! The WebSocket frames of one side, with close frames, pings and metrics.
 
-use super::position::InFrames;
+use super::position::FramingPosition;
 use crate::close_reason::CloseReason;
 use crate::metrics::ListenerTallies;
-use crate::relay::context::Context;
+use crate::relay::context::ListenerContext;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use tidegate_wire::buffers::Payload;
-use tidegate_wire::websocket::{CloseCode, Frames, HEADER_BYTES_MAX, Heard, Opened, Violation};
+use tidegate_wire::websocket::{
+    CloseCode, FrameViolation, Frames, HEADER_BYTES_MAX, OpenedFrames, PeerCloseState,
+};
 
 #[derive(Debug)]
 pub(crate) struct Framing {
@@ -20,12 +22,12 @@ pub(crate) struct Framing {
     /// This side was sent a close frame before it closed or failed.
     closed_first: bool,
     /// The violation has been reported.
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// Whether a side has ended by its frames, though its socket is open.
 #[derive(Debug)]
-pub(crate) enum Ended {
+pub(crate) enum FramingEnd {
     No,
     /// Ended now, with an error if it violated the protocol.
     Now(io::Result<()>),
@@ -34,7 +36,7 @@ pub(crate) enum Ended {
 }
 
 impl Framing {
-    pub(crate) fn of_client(context: &Context) -> Self {
+    pub(crate) fn of_client(context: &ListenerContext) -> Self {
         let ws = context.settings.ws.as_ref();
         let message_bytes_max = ws.map_or(u64::MAX, |ws| ws.message_bytes_max);
         Self::new(Frames::server(message_bytes_max), Some(Arc::clone(&context.tallies)))
@@ -49,7 +51,7 @@ impl Framing {
     }
 
     const fn new(frames: Frames, tallies: Option<Arc<ListenerTallies>>) -> Self {
-        Self { frames, tallies, code: CloseCode::NORMAL, closed_first: false, is_told: false }
+        Self { frames, tallies, code: CloseCode::NORMAL, closed_first: false, is_reported: false }
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -57,54 +59,54 @@ impl Framing {
     }
 
     /// The position within frames; `None` when a side has closed.
-    pub(crate) fn position(&self) -> Option<InFrames> {
-        Some(InFrames { frames: self.frames.position()?.clone(), boundary: None })
+    pub(crate) fn position(&self) -> Option<FramingPosition> {
+        Some(FramingPosition { frames: self.frames.position()?.clone(), boundary: None })
     }
 
     /// Continues where another process stopped.
-    pub(crate) fn resume(mut self, position: Option<InFrames>) -> Self {
-        if let Some(InFrames { frames, .. }) = position {
+    pub(crate) fn resume(mut self, position: Option<FramingPosition>) -> Self {
+        if let Some(FramingPosition { frames, .. }) = position {
             self.frames.resume(frames);
         }
         self
     }
 
-    /// Decodes received frames. Returns the range of the payload, and the answers to control frames.
+    /// Decodes received frames. Returns the range of the payload, and the replies to control frames.
     pub(crate) fn open(&mut self, data: &mut [u8]) -> (Range<usize>, Vec<u8>) {
-        let mut answers = Vec::new();
-        let Opened { plain, frames, pings } = self.frames.open(data, &mut answers);
+        let mut replies = Vec::new();
+        let OpenedFrames { plain, frames, pings } = self.frames.open(data, &mut replies);
         if let Some(tallies) = &self.tallies {
             tallies.ws_frames.add(frames.into());
             tallies.ws_pings_received.add(pings.into());
         }
-        (plain, answers)
+        (plain, replies)
     }
 
     /// Whether this side has ended. A violation is reported once.
-    pub(crate) fn take_end(&mut self) -> Ended {
-        match self.frames.heard() {
-            Heard::Open => Ended::No,
-            Heard::Closed(_) => Ended::Now(Ok(())),
-            Heard::Failed(_) if self.is_told => Ended::Before,
-            Heard::Failed(violation) => {
-                self.is_told = true;
-                Ended::Now(Err(broken(violation)))
+    pub(crate) fn take_end(&mut self) -> FramingEnd {
+        match self.frames.peer_state() {
+            PeerCloseState::Open => FramingEnd::No,
+            PeerCloseState::Closed(_) => FramingEnd::Now(Ok(())),
+            PeerCloseState::Failed(_) if self.is_reported => FramingEnd::Before,
+            PeerCloseState::Failed(violation) => {
+                self.is_reported = true;
+                FramingEnd::Now(Err(violation_error(violation)))
             }
         }
     }
 
     /// Whether it has violated the protocol.
     pub(crate) const fn is_broken(&self) -> bool {
-        matches!(self.frames.heard(), Heard::Failed(_))
+        matches!(self.frames.peer_state(), PeerCloseState::Failed(_))
     }
 
-    pub(crate) const fn said_close(&self) -> bool {
-        self.frames.said_close()
+    pub(crate) const fn sent_close(&self) -> bool {
+        self.frames.close_sent()
     }
 
     /// Adds a frame header; `None` after a close frame, when nothing more may be sent.
     pub(crate) fn wrap<'b>(&mut self, mut payload: Payload<'b>) -> Option<&'b [u8]> {
-        if self.frames.said_close() {
+        if self.frames.close_sent() {
             return None;
         }
         let header = self.frames.wrap(payload.bytes_mut());
@@ -114,12 +116,12 @@ impl Framing {
     /// The same for bytes without room for a header in front.
     pub(crate) fn wrap_copy(&mut self, data: &[u8]) -> Vec<u8> {
         let mut buffer = [&[0; HEADER_BYTES_MAX], data].concat();
-        let payload = Payload::behind(&mut buffer, HEADER_BYTES_MAX);
+        let payload = Payload::starting_at(&mut buffer, HEADER_BYTES_MAX);
         self.wrap(payload).map(<[u8]>::to_vec).unwrap_or_default()
     }
 
     /// Chooses the close code for a reason.
-    pub(crate) const fn leave_for(&mut self, reason: CloseReason) {
+    pub(crate) const fn set_close_reason(&mut self, reason: CloseReason) {
         self.code = match reason {
             CloseReason::Drained | CloseReason::Emptied | CloseReason::Levelled => {
                 CloseCode::RESTART
@@ -137,7 +139,7 @@ impl Framing {
     /// Returns the close frame. Empty if called again.
     pub(crate) fn close(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
-        if self.frames.said_close() {
+        if self.frames.close_sent() {
             return out;
         }
         self.closed_first = true;
@@ -147,23 +149,23 @@ impl Framing {
 
     /// The close code: the other side's if that closed first.
     pub(crate) fn close_code(&self) -> Option<CloseCode> {
-        match self.frames.heard() {
-            // Whatever the answer to it was.
+        match self.frames.peer_state() {
+            // tidegate closed first: its code counts, whatever the peer replied.
             _ if self.closed_first => Some(self.code),
-            Heard::Closed(code) => code,
-            Heard::Failed(violation) => Some(violation.code()),
-            Heard::Open => None,
+            PeerCloseState::Closed(code) => code,
+            PeerCloseState::Failed(violation) => Some(violation.code()),
+            PeerCloseState::Open => None,
         }
     }
 
     /// Returns a ping; `None` if nothing has come since the last one.
     pub(crate) fn ping(&mut self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
-        let was_heard = self.frames.ping(&mut out);
+        let is_alive = self.frames.ping(&mut out);
         if let Some(tallies) = &self.tallies {
             tallies.ws_pings_sent.add(u64::from(!out.is_empty()));
         }
-        was_heard.then_some(out)
+        is_alive.then_some(out)
     }
 
     pub(crate) const fn held(&self) -> usize {
@@ -171,6 +173,6 @@ impl Framing {
     }
 }
 
-fn broken(violation: Violation) -> io::Error {
+fn violation_error(violation: FrameViolation) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, violation)
 }

@@ -11,33 +11,33 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub(crate) struct IdleWatch {
     due: BTreeSet<(u32, u32)>,
-    /// By key: the tick of the next check, and the patience in ticks. Both are 0 if the connection is not watched.
+    /// By key: the tick of the next check, and the timeout in ticks. Both are 0 if the connection is not watched.
     watched: Vec<(u32, u32)>,
 }
 
-/// A patience that never ends.
-pub(crate) const FOR_EVER: u32 = u32::MAX;
+/// A timeout that never expires.
+pub(crate) const NO_TIMEOUT: u32 = u32::MAX;
 
-/// A patience that is over at once, even for an active connection.
-pub(crate) const NO_QUIET: u32 = 0;
+/// A timeout that expires at once, even for an active connection.
+pub(crate) const ZERO_TIMEOUT: u32 = 0;
 
 /// A connection that is due for its check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Look {
+pub(crate) struct DueCheck {
     pub(crate) key: u32,
     /// Idle ticks after which it is closed.
-    pub(crate) patience: u32,
+    pub(crate) timeout: u32,
 }
 
 impl IdleWatch {
-    /// Sets the next check of `key` to tick `at`, with this patience.
-    pub(crate) fn watch(&mut self, key: u32, patience: u32, at: u32) {
+    /// Sets the next check of `key` to tick `at`, with this timeout.
+    pub(crate) fn watch(&mut self, key: u32, timeout: u32, at: u32) {
         self.forget(key);
-        let place = key as usize;
-        if self.watched.len() <= place {
-            self.watched.resize(place + 1, (0, 0));
+        let index = key as usize;
+        if self.watched.len() <= index {
+            self.watched.resize(index + 1, (0, 0));
         }
-        self.watched[place] = (at, patience);
+        self.watched[index] = (at, timeout);
         self.due.insert((at, key));
     }
 
@@ -48,47 +48,47 @@ impl IdleWatch {
         }
     }
 
-    /// The patience for `key` in ticks; `None` if no idle time closes it.
-    pub(crate) fn patience(&self, key: u32) -> Option<u32> {
-        let (_, patience) = self.watched.get(key as usize)?;
-        (*patience != 0 && *patience != FOR_EVER).then_some(*patience)
+    /// The timeout for `key` in ticks; `None` if no idle time closes it.
+    pub(crate) fn timeout(&self, key: u32) -> Option<u32> {
+        let (_, timeout) = self.watched.get(key as usize)?;
+        (*timeout != 0 && *timeout != NO_TIMEOUT).then_some(*timeout)
     }
 
-    /// Moves the check of `key` so that its patience begins at tick `until` or later.
-    pub(crate) fn excuse(&mut self, key: u32, until: u32) {
-        let Some(patience) = self.patience(key) else {
+    /// Moves the check of `key` so that its timeout starts at tick `until` or later.
+    pub(crate) fn postpone(&mut self, key: u32, until: u32) {
+        let Some(timeout) = self.timeout(key) else {
             return;
         };
-        let at = until.saturating_add(patience);
+        let at = until.saturating_add(timeout);
         if self.watched[key as usize].0 < at {
-            self.watch(key, patience, at);
+            self.watch(key, timeout, at);
         }
     }
 
     /// Removes and returns the next connection that is due at `now`.
-    pub(crate) fn pop(&mut self, now: u32) -> Option<Look> {
+    pub(crate) fn pop(&mut self, now: u32) -> Option<DueCheck> {
         let (at, key) = *self.due.first()?;
         if at > now {
             return None;
         }
         self.due.pop_first();
-        let (_, patience) = std::mem::take(self.watched.get_mut(key as usize)?);
-        Some(Look { key, patience })
+        let (_, timeout) = std::mem::take(self.watched.get_mut(key as usize)?);
+        Some(DueCheck { key, timeout })
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Idle {
+pub(crate) struct IdleTimeouts {
     /// Idle time after which it is closed.
     pub(crate) patience: Option<Duration>,
     /// Idle time after which TCP keepalive probes both sides. It is closed if one does not answer.
     pub(crate) ask_after: Option<Duration>,
 }
 
-impl Idle {
-    pub(crate) fn first_look(&self) -> Option<Duration> {
+impl IdleTimeouts {
+    pub(crate) fn first_check(&self) -> Option<Duration> {
         match (self.patience, self.ask_after) {
-            (Some(patience), Some(ask_after)) => Some(patience.min(ask_after)),
+            (Some(timeout), Some(probe_after)) => Some(timeout.min(probe_after)),
             (one, other) => one.or(other),
         }
     }
@@ -112,37 +112,37 @@ pub(crate) fn mqtt(
     settings: &Settings,
     client_keep_alive_s: u16,
     server_keep_alive_s: Option<u16>,
-) -> Idle {
-    let promised = match server_keep_alive_s.unwrap_or(client_keep_alive_s) {
+) -> IdleTimeouts {
+    let limit = match server_keep_alive_s.unwrap_or(client_keep_alive_s) {
         // §3.1.2.10: zero turns the keep-alive off.
         0 => None,
         seconds => {
-            let patience =
+            let timeout =
                 Duration::from_secs(u64::from(seconds)).mul_f64(settings.keep_alive_factor);
-            Some(patience + settings.keep_alive_slack)
+            Some(timeout + settings.keep_alive_slack)
         }
     };
     // Without TCP keepalive, time is the only criterion.
     if settings.idle == IdleRule::Strict || settings.tcp_keepalive.is_zero() {
-        let patience = promised.or_else(|| idle_timeout(settings));
-        return Idle { patience, ask_after: ask_after(settings, patience) };
+        let timeout = limit.or_else(|| idle_timeout(settings));
+        return IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) };
     }
-    Idle { patience: None, ask_after: ask_after(settings, promised) }
+    IdleTimeouts { patience: None, ask_after: probe_after(settings, limit) }
 }
 
 /// The rule for all other connections.
-pub(crate) fn plain(settings: &Settings) -> Idle {
-    let patience = idle_timeout(settings);
-    Idle { patience, ask_after: ask_after(settings, patience) }
+pub(crate) fn plain(settings: &Settings) -> IdleTimeouts {
+    let timeout = idle_timeout(settings);
+    IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) }
 }
 
 fn idle_timeout(settings: &Settings) -> Option<Duration> {
     (!settings.idle_timeout.is_zero()).then_some(settings.idle_timeout)
 }
 
-fn ask_after(settings: &Settings, patience: Option<Duration>) -> Option<Duration> {
+fn probe_after(settings: &Settings, timeout: Option<Duration>) -> Option<Duration> {
     let keepalive = (!settings.tcp_keepalive.is_zero()).then_some(settings.tcp_keepalive)?;
-    Some(patience.map_or(keepalive, |patience| patience.min(keepalive)))
+    Some(timeout.map_or(keepalive, |timeout| timeout.min(keepalive)))
 }
 
 #[cfg(test)]
@@ -150,22 +150,22 @@ mod tests {
     use crate::relay::forward::idle::*;
 
     #[test]
-    fn connections_are_due_in_the_order_of_their_patience() {
+    fn connections_are_due_in_the_order_of_their_checks() {
         let mut idle = IdleWatch::default();
         idle.watch(7, 30, 40);
         idle.watch(2, 5, 15);
         idle.watch(3, 5, 15);
         assert_eq!(idle.pop(14), None);
-        let look = |key, patience| Some(Look { key, patience });
-        assert_eq!(idle.pop(15), look(2, 5));
-        assert_eq!(idle.pop(15), look(3, 5));
+        let check = |key, timeout| Some(DueCheck { key, timeout });
+        assert_eq!(idle.pop(15), check(2, 5));
+        assert_eq!(idle.pop(15), check(3, 5));
         assert_eq!(idle.pop(39), None);
-        assert_eq!(idle.pop(99), look(7, 30));
+        assert_eq!(idle.pop(99), check(7, 30));
         assert_eq!(idle.pop(99), None);
     }
 
     #[test]
-    fn who_is_forgotten_or_watched_anew_is_not_due_any_more() {
+    fn forgetting_or_watching_again_cancels_the_earlier_check() {
         let mut idle = IdleWatch::default();
         idle.watch(1, 5, 5);
         idle.watch(2, 5, 5);
@@ -174,18 +174,18 @@ mod tests {
         idle.forget(999);
         idle.watch(2, 50, 50);
         assert_eq!(idle.pop(49), None);
-        assert_eq!(idle.pop(50), Some(Look { key: 2, patience: 50 }));
+        assert_eq!(idle.pop(50), Some(DueCheck { key: 2, timeout: 50 }));
         assert!(idle.due.is_empty());
     }
 
     #[test]
-    fn the_quiet_of_who_is_not_read_counts_from_when_it_is() {
+    fn the_idle_time_of_a_paused_client_counts_from_the_end_of_the_pause() {
         let mut idle = IdleWatch::default();
         idle.watch(1, 30, 35);
-        idle.watch(2, FOR_EVER, 35);
+        idle.watch(2, NO_TIMEOUT, 35);
         for key in [1, 2, 3] {
-            idle.excuse(key, 20);
-            idle.excuse(key, 1);
+            idle.postpone(key, 20);
+            idle.postpone(key, 1);
         }
         assert_eq!(idle.pop(49).unwrap().key, 2);
         assert_eq!(idle.pop(49), None);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strict_rule_ends_by_the_keep_alive_and_the_brokers_word_wins() {
+    fn the_strict_rule_closes_by_the_keep_alive_and_prefers_the_brokers() {
         let strict = Settings {
             idle: IdleRule::Strict,
             keep_alive_slack: Duration::from_secs(10),
@@ -222,16 +222,16 @@ mod tests {
     }
 
     #[test]
-    fn the_probing_rule_ends_nobody_and_asks_by_the_keep_alive() {
+    fn the_probe_rule_has_no_timeout_and_probes_by_the_keep_alive() {
         let probe = Settings::default();
         assert_eq!(probe.idle, IdleRule::Probe);
-        for (keep_alive, ask_after) in [(10, 25), (60, 60), (0, 60), (u16::MAX, 60)] {
+        for (keep_alive, probe_after) in [(10, 25), (60, 60), (0, 60), (u16::MAX, 60)] {
             let idle = mqtt(&probe, keep_alive, None);
-            assert_eq!((idle.patience, idle.ask_after), (None, Some(seconds(ask_after))));
-            assert_eq!(idle.first_look(), Some(seconds(ask_after)));
+            assert_eq!((idle.patience, idle.ask_after), (None, Some(seconds(probe_after))));
+            assert_eq!(idle.first_check(), Some(seconds(probe_after)));
         }
         // Other protocols have no keep-alive, so the configured time applies.
         assert_eq!(plain(&probe).patience, Some(probe.idle_timeout));
-        assert_eq!(plain(&probe).first_look(), Some(seconds(60)));
+        assert_eq!(plain(&probe).first_check(), Some(seconds(60)));
     }
 }

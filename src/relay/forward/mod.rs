@@ -17,20 +17,20 @@ pub(super) mod stream;
 
 use super::admission::Admission;
 use super::connection::Connection;
-use super::guard::Guard;
-use super::guard::{End, panicked};
+use super::guard::ConnectionGuard;
+use super::guard::{ConnectionEnd, panicked};
 use super::migration::{MigratedConnection, Sockets};
-use super::reactor::event_loop::Clock;
+use super::reactor::event_loop::WorkerClock;
 use crate::close_reason::CloseReason;
 use crate::pool::Slot;
-use buffered::Load;
+use buffered::BufferedBytes;
 use direction::DisconnectHint;
-use direction::Way;
-use direction::{Around, Direction, Ending, Flow};
-use goodbye::{Boundaries, Farewell, reason_code};
-use idle::Idle;
-use packets::Packets;
-use position::Position;
+use direction::RelayPath;
+use direction::{Direction, DirectionEvent, EndConditions, ForwardEnv};
+use goodbye::{Boundaries, BrokerGoodbye, reason_code};
+use idle::IdleTimeouts;
+use packets::PacketLimiter;
+use position::RelayPosition;
 use std::io;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -40,29 +40,29 @@ use stream::Stream;
 use tidegate_wire::mqtt::guard::Breach;
 
 /// After a failure: time for the other side to read what is left and to close. In a drain: time for the client to notice the end.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 
-/// Time for the other members to learn whose will is held, before the client is told to leave: it may be back within a millisecond.
-const NOTICE: Duration = Duration::from_millis(250);
+/// Time for the other members to learn that the will is held, before the client is notified: it may be back within a millisecond.
+const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 
 /// If a client has sent no more than this in all, its broker's socket is closed as soon as the client has ended, because so much is sent at
 /// once. More may still be in the kernel, which discards it if the broker sends something to the closed socket.
-const SAID_AT_ONCE_MAX: u64 = 8 * 1024;
+const SENT_AT_ONCE_MAX: u64 = 8 * 1024;
 
-/// Replaces [`LAST_WORDS`] while the other side still reads slowly.
-const LAST_WORDS_SLOWLY: Duration = Duration::from_secs(5);
+/// Replaces [`LINGER`] while the other side still reads slowly.
+const LINGER_SLOW: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct Joined {
+pub(super) struct JoinedStreams {
     pub(super) client: Stream,
     /// What came right after the CONNECT has been sent or is buffered in it.
     pub(super) broker: Stream,
     pub(super) slot: Slot,
-    pub(super) idle: Idle,
+    pub(super) idle: IdleTimeouts,
     /// The client has sent something after its CONNECT, or on a `tcp` listener before the join.
-    pub(super) is_owed: bool,
-    pub(super) tail: DisconnectHint,
-    pub(super) packets: Option<Box<Packets>>,
+    pub(super) awaits_reply: bool,
+    pub(super) disconnect_hint: DisconnectHint,
+    pub(super) packets: Option<Box<PacketLimiter>>,
     pub(super) boundaries: Boundaries,
 }
 
@@ -74,26 +74,26 @@ pub(super) struct Relay {
     broker: Stream,
     up: Direction,
     down: Direction,
-    packets: Option<Box<Packets>>,
+    packets: Option<Box<PacketLimiter>>,
     slot: Option<Slot>,
     /// The reason if a side closed in order before anything failed.
     first_end: Option<CloseReason>,
     /// Idle seconds before TCP keepalive probes both sides, if it is enabled.
     keep_alive_s: Option<u16>,
-    watch: Watch,
+    watch: DeadPeerWatch,
     /// The client has sent something since it last received anything. It may wait for an answer even if it has closed its sending side.
-    is_owed: bool,
+    awaits_reply: bool,
     /// Something has failed, and the connection will end within seconds.
-    winding_up: bool,
+    is_lingering: bool,
     /// The client has been notified that the connection ends, and has until this tick to close.
     leave_by: Option<NonZeroU32>,
-    farewell: Farewell,
+    goodbye: BrokerGoodbye,
     /// Last field: dropping it counts and logs the end.
-    guard: Guard,
+    guard: ConnectionGuard,
 }
 
 impl Relay {
-    pub(super) fn new(joined: Joined, guard: Guard) -> Self {
+    pub(super) fn new(joined: JoinedStreams, guard: ConnectionGuard) -> Self {
         guard.watch(&joined.idle);
         let ws = guard.context.settings.ws.as_ref();
         if let Some(interval) = ws.and_then(|ws| ws.ping_interval) {
@@ -102,17 +102,17 @@ impl Relay {
         Self {
             client: joined.client,
             broker: joined.broker,
-            up: Direction::behind(joined.tail, joined.boundaries.client),
-            down: Direction::behind(DisconnectHint::default(), joined.boundaries.broker),
+            up: Direction::new(joined.disconnect_hint, joined.boundaries.client),
+            down: Direction::new(DisconnectHint::default(), joined.boundaries.broker),
             packets: joined.packets,
             slot: Some(joined.slot),
             first_end: None,
             keep_alive_s: joined.idle.tcp_keep_alive_s(),
-            watch: Watch::Nobody,
-            is_owed: joined.is_owed,
-            winding_up: false,
+            watch: DeadPeerWatch::Off,
+            awaits_reply: joined.awaits_reply,
+            is_lingering: false,
             leave_by: None,
-            farewell: Farewell::default(),
+            goodbye: BrokerGoodbye::default(),
             guard,
         }
     }
@@ -130,15 +130,15 @@ impl Relay {
     ///
     /// `admitted`: the limits that the connection counts towards, for another process.
     pub(super) fn poll(&mut self, admitted: Option<&impl Admission>) -> Poll<()> {
-        if self.guard.connection.is_called() && self.pass(admitted) {
+        if self.guard.connection.has_requests() && self.try_migrate(admitted) {
             return Poll::Ready(());
         }
         let Poll::Ready(end) = self.poll_end() else {
             // The poll may have sent what kept the connection here.
-            let has_gone = self.guard.connection.is_called() && self.pass(admitted);
-            return if has_gone { Poll::Ready(()) } else { Poll::Pending };
+            let has_migrated = self.guard.connection.has_requests() && self.try_migrate(admitted);
+            return if has_migrated { Poll::Ready(()) } else { Poll::Pending };
         };
-        self.part_with_broker(admitted);
+        self.close_or_hold_broker(admitted);
         if let Some(code) = self.client.close_code() {
             self.guard.connection.details().close_code = Some(code);
         }
@@ -147,10 +147,10 @@ impl Relay {
     }
 
     /// Moves to another process if that was requested and nothing is buffered. `true`: it is over here.
-    fn pass(&mut self, admitted: Option<&impl Admission>) -> bool {
+    fn try_migrate(&mut self, admitted: Option<&impl Admission>) -> bool {
         let connection = &self.guard.connection;
         let is_ending = self.up.has_ended() || self.down.has_ended() || self.guard.has_end();
-        if !connection.is_to_pass()
+        if !connection.should_migrate()
             || is_ending
             || self.client.unsent() > 0
             || self.broker.unsent() > 0
@@ -158,125 +158,129 @@ impl Relay {
             return false;
         }
         if !self.client.can_move() || !self.broker.can_move() {
-            connection.stay();
+            connection.cancel_migration();
             return false;
         }
         let broker = self.down.position();
-        let mut position = Position {
+        let mut position = RelayPosition {
             packets: self.packets.as_deref().map(|packets| packets.position(broker)),
             client: self.client.position(),
             broker: self.broker.position(),
             boundaries: Boundaries { client: self.up.position(), broker },
         };
         if let Some(framed) = &mut position.client
-            && connection.details().speaks_mqtt_5()
+            && connection.details().is_mqtt_5()
         {
             framed.boundary = broker;
         }
-        if !position.is_between() && !self.guard.context.registry.passes_positions() {
+        if !position.is_between() && !self.guard.context.registry.supports_positions() {
             return false;
         }
         let (client, broker) = (self.client.socket(), self.broker.socket());
-        let (Ok(client_copy), Ok(broker_copy)) = (client.copy(), broker.copy()) else {
+        let (Ok(client_copy), Ok(broker_copy)) = (client.duplicate(), broker.duplicate()) else {
             return false;
         };
         let Some(slot) = self.slot.take() else {
             return false;
         };
-        let (tail, is_owed) = (self.up.tail(), self.is_owed);
-        let mut state = self.guard.state(position, tail, is_owed, self.keep_alive_s);
+        let (disconnect_hint, awaits_reply) = (self.up.disconnect_hint(), self.awaits_reply);
+        let mut state =
+            self.guard.state(position, disconnect_hint, awaits_reply, self.keep_alive_s);
         state.counts_for = admitted.map(Admission::counts_for).unwrap_or_default();
         let migrated = MigratedConnection {
             state,
             sockets: Sockets { client: client_copy, broker: broker_copy },
             slot,
-            counted: Some(self.guard.context.registry.count_one()),
+            counted: Some(self.guard.context.registry.count_migrating()),
         };
-        if let Some(back) = self.guard.pass(migrated) {
+        if let Some(back) = self.guard.migrate(migrated) {
             self.slot = Some(back.slot);
             return false;
         }
-        client.forget();
-        broker.forget();
-        self.cancel_farewell();
+        client.unwatch();
+        broker.unwatch();
+        self.cancel_goodbye();
         true
     }
 
-    fn poll_end(&mut self) -> Poll<End> {
-        if self.guard.connection.is_called()
-            && let Some(end) = self.listen()
+    fn poll_end(&mut self) -> Poll<ConnectionEnd> {
+        if self.guard.connection.has_requests()
+            && let Some(end) = self.handle_requests()
         {
             return Poll::Ready(end);
         }
-        for way in [Way::ToBroker, Way::ToClient] {
-            if way == Way::ToClient && self.client.was_told_the_end() {
+        for path in [RelayPath::ToBroker, RelayPath::ToClient] {
+            if path == RelayPath::ToClient && self.client.sent_close_frame() {
                 // The server closes TCP after the close frames, and the client waits for that (RFC 6455 §7.1.1).
                 self.down.cut_off();
             }
-            if self.drive(way) == Drive::NobodyIsThere {
+            if self.drive(path) == DriveOutcome::ClientGone {
                 return Poll::Ready(self.conclude());
             }
         }
         if self.leave_by.is_some() {
-            if self.may_tell_client()
+            if self.may_notify_client()
                 && let Some(reason) = self.guard.connection.order()
             {
-                self.tell_client(reason_code(reason));
+                self.send_disconnect(reason_code(reason));
                 self.down.cut_off();
-                self.drive(Way::ToClient);
+                self.drive(RelayPath::ToClient);
             }
-            if self.up.is_over() && matches!(self.up.farewell(self.farewell), Farewell::Hold(_)) {
+            if self.up.is_over() && matches!(self.up.goodbye(self.goodbye), BrokerGoodbye::Hold(_))
+            {
                 return Poll::Ready(self.conclude());
             }
         }
-        let load = self.load();
-        self.guard.charge(load);
-        if load.bytes == 0 && self.watch == Watch::Us {
-            self.have_kernel_watch();
+        let buffered = self.buffered();
+        self.guard.charge(buffered);
+        if buffered.bytes == 0 && self.watch == DeadPeerWatch::Userspace {
+            self.enable_keep_alive();
         }
         if self.up.is_over() && self.down.is_over() {
             return Poll::Ready(self.conclude());
         }
-        if self.all_is_said() {
-            self.say_goodbye();
+        if self.is_finished() {
+            self.send_close();
             return Poll::Ready(self.conclude());
         }
-        if self.guard.has_end() && !self.winding_up && self.leave_by.is_none() {
-            self.winding_up = true;
-            let patience = match load.bytes {
+        if self.guard.has_end() && !self.is_lingering && self.leave_by.is_none() {
+            self.is_lingering = true;
+            let timeout = match buffered.bytes {
                 // The client closed in order, and its broker still has to read what it sent.
                 _ if self.client_has_left() => self.guard.context.settings.half_closed_timeout,
-                0 => LAST_WORDS,
-                _ => LAST_WORDS_SLOWLY,
+                0 => LINGER,
+                _ => LINGER_SLOW,
             };
-            self.guard.watch_quiet(patience);
+            self.guard.close_when_idle(timeout);
         }
         Poll::Pending
     }
 
-    fn drive(&mut self, way: Way) -> Drive {
+    fn drive(&mut self, path: RelayPath) -> DriveOutcome {
         loop {
-            let polled = self.poll_lane(way);
-            if !self.winding_up
+            let polled = self.poll_direction(path);
+            if !self.is_lingering
                 && let Some(breach) = self.breach()
             {
-                self.turn_out(breach);
+                self.close_for_breach(breach);
             }
             match polled {
-                Poll::Pending | Poll::Ready(Flow::Over) => return Drive::Waits,
-                Poll::Ready(Flow::SinkFailed(error)) => self.note(way.sink_failed(), error),
-                Poll::Ready(Flow::SourceFailed(error)) => {
-                    self.note(way.source_failed(), error);
-                    if way == Way::ToBroker && self.client.is_broken() {
+                Poll::Pending | Poll::Ready(DirectionEvent::Over) => return DriveOutcome::Pending,
+                Poll::Ready(DirectionEvent::SinkFailed(error)) => {
+                    self.record_failure(path.sink_failed(), error);
+                }
+                Poll::Ready(DirectionEvent::SourceFailed(error)) => {
+                    self.record_failure(path.source_failed(), error);
+                    if path == RelayPath::ToBroker && self.client.is_broken() {
                         // It was sent the reason, and has a moment to read it.
-                        self.winding_up = true;
-                        self.guard.watch_until(LAST_WORDS);
-                    } else if way == Way::ToBroker
+                        self.is_lingering = true;
+                        self.guard.close_after(LINGER);
+                    } else if path == RelayPath::ToBroker
                         && self.broker.unsent() == 0
-                        && self.said_little()
+                        && self.sent_little()
                     {
                         // The client is gone, and the broker has everything that it sent.
-                        return Drive::NobodyIsThere;
+                        return DriveOutcome::ClientGone;
                     }
                 }
             }
@@ -284,85 +288,88 @@ impl Relay {
     }
 
     /// The client has violated a packet rule. It is sent the reason and has a moment to read it; its broker only sees a close.
-    fn turn_out(&mut self, breach: Breach) {
-        self.guard.end_with(End::with(CloseReason::PacketRefused, breach.label()));
-        self.client.leave_for(CloseReason::PacketRefused);
-        self.tell_client(Some(breach.reason_code()));
+    fn close_for_breach(&mut self, breach: Breach) {
+        self.guard.end_with(ConnectionEnd::with(CloseReason::PacketRefused, breach.label()));
+        self.client.set_close_reason(CloseReason::PacketRefused);
+        self.send_disconnect(Some(breach.reason_code()));
         self.up.cut_off();
         self.down.cut_off();
-        self.winding_up = true;
-        self.guard.watch_until(LAST_WORDS);
+        self.is_lingering = true;
+        self.guard.close_after(LINGER);
         // Both sides still have to be informed.
-        self.guard.connection.call();
+        self.guard.connection.schedule();
     }
 
-    fn poll_lane(&mut self, way: Way) -> Poll<Flow> {
+    fn poll_direction(&mut self, path: RelayPath) -> Poll<DirectionEvent> {
         let is_mqtt = self.guard.context.parse_mqtt;
-        let ending = match way {
-            Way::ToBroker => Ending {
+        let conditions = match path {
+            RelayPath::ToBroker => EndConditions {
                 other_is_over: self.down.is_over(),
-                may_close: is_mqtt && self.client.unsent() == 0 && self.said_little(),
-                is_owed: self.is_owed,
-                farewell: self.farewell,
+                may_close: is_mqtt && self.client.unsent() == 0 && self.sent_little(),
+                awaits_reply: self.awaits_reply,
+                goodbye: self.goodbye,
             },
             // A broker that has closed waits for no answer.
-            Way::ToClient => Ending {
-                other_is_over: self.up.is_over() || is_mqtt && self.said_goodbye(),
+            RelayPath::ToClient => EndConditions {
+                other_is_over: self.up.is_over() || is_mqtt && self.disconnect_sent(),
                 may_close: false,
-                is_owed: true,
-                farewell: Farewell::End,
+                awaits_reply: true,
+                goodbye: BrokerGoodbye::End,
             },
         };
-        let (direction, streams) = match way {
-            Way::ToBroker => (&mut self.up, (&mut self.client, &mut self.broker)),
-            Way::ToClient => (&mut self.down, (&mut self.broker, &mut self.client)),
+        let (direction, streams) = match path {
+            RelayPath::ToBroker => (&mut self.up, (&mut self.client, &mut self.broker)),
+            RelayPath::ToClient => (&mut self.down, (&mut self.broker, &mut self.client)),
         };
         let had_ended = direction.has_ended();
-        let around = Around { guard: &self.guard, packets: self.packets.as_deref_mut() };
-        let polled = direction.poll(way, streams, ending, around);
+        let env = ForwardEnv { guard: &self.guard, packets: self.packets.as_deref_mut() };
+        let polled = direction.poll(path, streams, conditions, env);
         if direction.take_moved() {
-            self.is_owed = way == Way::ToBroker;
+            self.awaits_reply = path == RelayPath::ToBroker;
         }
-        let direction = match way {
-            Way::ToBroker => &self.up,
-            Way::ToClient => &self.down,
+        let direction = match path {
+            RelayPath::ToBroker => &self.up,
+            RelayPath::ToClient => &self.down,
         };
         if !had_ended && direction.has_ended() {
-            let failed = matches!(polled, Poll::Ready(Flow::SourceFailed(_) | Flow::SinkFailed(_)));
+            let failed = matches!(
+                polled,
+                Poll::Ready(DirectionEvent::SourceFailed(_) | DirectionEvent::SinkFailed(_))
+            );
             if !failed {
-                self.ended_in_order(way);
+                self.ended_in_order(path);
             }
             if is_mqtt {
                 let is_first = matches!(self.first_end, None | Some(CloseReason::EndpointClosed));
-                if way == Way::ToClient && is_first && !self.guard.has_end() {
+                if path == RelayPath::ToClient && is_first && !self.guard.has_end() {
                     self.guard.closed_by_broker();
                 }
                 // An MQTT connection ends when either side closes. A client that has closed will reconnect soon, while an unreachable
                 // broker may hold this connection until a timeout. A broker that has closed no longer serves the client, even if that takes
                 // long to notice.
-                self.give_up_slot();
+                self.release_slot();
             }
         }
         polled
     }
 
     /// The connection no longer counts at its broker, unless it is going to be held.
-    fn give_up_slot(&mut self) {
-        if !matches!(self.farewell, Farewell::Hold(_)) {
+    fn release_slot(&mut self) {
+        if !matches!(self.goodbye, BrokerGoodbye::Hold(_)) {
             self.slot = None;
         }
     }
 
-    fn ended_in_order(&mut self, way: Way) {
+    fn ended_in_order(&mut self, path: RelayPath) {
         if self.first_end.is_some() || self.guard.has_end() || self.breach().is_some() {
             return;
         }
         // A broker closes after a DISCONNECT, often before the client does.
-        let by_client =
-            way == Way::ToBroker || self.is_mqtt() && self.up.tail() != DisconnectHint::Anything;
+        let by_client = path == RelayPath::ToBroker
+            || self.is_mqtt() && self.up.disconnect_hint() != DisconnectHint::Anything;
         self.first_end =
             Some(if by_client { CloseReason::ClientClosed } else { CloseReason::EndpointClosed });
-        self.guard.watch_quiet(self.guard.context.settings.half_closed_timeout);
+        self.guard.close_when_idle(self.guard.context.settings.half_closed_timeout);
     }
 
     fn is_mqtt(&self) -> bool {
@@ -371,12 +378,12 @@ impl Relay {
 
     /// Whether one side has closed, no answer is expected and nothing is buffered. Then both sockets can be closed. Nothing is unread
     /// either, or the directions would not be waiting, so both sides see an orderly end.
-    fn all_is_said(&self) -> bool {
-        let one_has_closed = self.up.has_ended() && (self.said_goodbye() || !self.is_owed)
-            || self.down.has_ended() && self.said_goodbye();
-        let all_has_left = self.client.unsent() == 0 && self.broker.unsent() == 0;
-        let is_told = self.client.is_broken() || self.breach().is_some();
-        one_has_closed && self.is_mqtt() && all_has_left && self.said_little() && !is_told
+    fn is_finished(&self) -> bool {
+        let one_has_closed = self.up.has_ended() && (self.disconnect_sent() || !self.awaits_reply)
+            || self.down.has_ended() && self.disconnect_sent();
+        let is_flushed = self.client.unsent() == 0 && self.broker.unsent() == 0;
+        let has_violated = self.client.is_broken() || self.breach().is_some();
+        one_has_closed && self.is_mqtt() && is_flushed && self.sent_little() && !has_violated
     }
 
     fn breach(&self) -> Option<Breach> {
@@ -387,39 +394,40 @@ impl Relay {
         self.first_end == Some(CloseReason::ClientClosed) && !self.down.is_over()
     }
 
-    fn said_little(&self) -> bool {
-        self.guard.connection.from_client.get() <= SAID_AT_ONCE_MAX
+    fn sent_little(&self) -> bool {
+        self.guard.connection.from_client.get() <= SENT_AT_ONCE_MAX
     }
 
-    /// Whether the client can be told now that the connection ends: it has taken all that its broker has sent, and no packet is incomplete.
-    fn may_tell_client(&self) -> bool {
+    /// Whether the client can be notified now that the connection ends: it has taken all that its broker has sent, and no packet is
+    /// incomplete.
+    fn may_notify_client(&self) -> bool {
         let now = self.guard.context.clock.now();
-        let is_time = self.leave_by.is_some_and(|by| now + Clock::ticks(LAST_WORDS) >= by.get());
+        let is_time = self.leave_by.is_some_and(|by| now + WorkerClock::ticks(LINGER) >= by.get());
         let is_between = !self.down.is_followed() || self.down.is_between_packets();
         // The event loop is expected to poll again if there is more to read.
-        let has_all = self.client.unsent() == 0 && !self.guard.connection.is_expected();
+        let has_all = self.client.unsent() == 0 && !self.guard.connection.is_scheduled();
         !self.down.has_ended() && is_time && is_between && has_all
     }
 
     /// Sends the client `close_notify` or a close frame, as far as its socket takes it now. Without `close_notify` the end would look like
     /// an attack.
-    fn say_goodbye(&mut self) {
-        if self.client.says_goodbye() {
+    fn send_close(&mut self) {
+        if self.client.has_close_message() {
             let _best_effort = self.client.poll_shutdown();
         }
     }
 
     /// Handles requests from other threads: orders, pings and checks. Returns the end if there is one.
-    fn listen(&mut self) -> Option<End> {
+    fn handle_requests(&mut self) -> Option<ConnectionEnd> {
         if let Some(reason) = self.guard.connection.order() {
-            self.client.leave_for(reason);
+            self.client.set_close_reason(reason);
             if reason.is_planned() && self.has_time_to_leave(reason) {
                 return None;
             }
-            self.tell_client(reason_code(reason));
-            self.say_goodbye();
+            self.send_disconnect(reason_code(reason));
+            self.send_close();
             return Some(match reason {
-                CloseReason::IdleTimeout if self.winding_up => self.conclude(),
+                CloseReason::IdleTimeout if self.is_lingering => self.conclude(),
                 CloseReason::IdleTimeout if self.first_end.is_some() => {
                     CloseReason::HalfClosedTimeout.into()
                 }
@@ -427,19 +435,19 @@ impl Relay {
             });
         }
         // While the broker is slow or the client has sent too much, the client's answers are not read.
-        let is_heard = self.broker.unsent() == 0 && !self.is_unheard();
-        let is_asked = self.guard.connection.take_ping() && is_heard;
-        if is_asked && !self.client.ping().unwrap_or(false) {
+        let is_reading = self.broker.unsent() == 0 && !self.is_paused();
+        let is_ping_due = self.guard.connection.take_ping() && is_reading;
+        if is_ping_due && !self.client.ping().unwrap_or(false) {
             let silent = "no answer to a ping";
-            return Some(End::with(CloseReason::ClientError, silent));
+            return Some(ConnectionEnd::with(CloseReason::ClientError, silent));
         }
-        if !self.guard.connection.take_look() {
+        if !self.guard.connection.take_check() {
             return None;
         }
-        if self.watch == Watch::Nobody {
-            self.have_kernel_watch();
+        if self.watch == DeadPeerWatch::Off {
+            self.enable_keep_alive();
         }
-        self.look_for_hidden_ends()
+        self.check_stalled_sides()
     }
 
     /// Gives the client time to leave. Until it does, what it sends still reaches its broker; closing the socket at once would discard
@@ -452,21 +460,23 @@ impl Relay {
         if !self.guard.has_end() {
             self.first_end.get_or_insert(reason);
         }
-        self.plan_farewell();
+        self.plan_goodbye();
         if self.is_mqtt() {
-            self.give_up_slot();
+            self.release_slot();
         }
-        let (first_look, told_at) = match self.farewell {
-            Farewell::Hold(_) => (NOTICE, now.saturating_add(Clock::ticks(NOTICE))),
-            _ => (LAST_WORDS, now),
+        let (first_check, notify_at) = match self.goodbye {
+            BrokerGoodbye::Hold(_) => {
+                (WILL_PROPAGATION, now.saturating_add(WorkerClock::ticks(WILL_PROPAGATION)))
+            }
+            _ => (LINGER, now),
         };
-        self.leave_by = NonZeroU32::new(told_at.saturating_add(Clock::ticks(LAST_WORDS)));
-        self.guard.watch_until(first_look);
+        self.leave_by = NonZeroU32::new(notify_at.saturating_add(WorkerClock::ticks(LINGER)));
+        self.guard.close_after(first_check);
         true
     }
 
-    fn have_kernel_watch(&mut self) {
-        self.watch = Watch::Kernel;
+    fn enable_keep_alive(&mut self) {
+        self.watch = DeadPeerWatch::Kernel;
         if let Some(idle) = self.keep_alive_s {
             self.client.keep_alive(idle);
             self.broker.keep_alive(idle);
@@ -475,7 +485,7 @@ impl Relay {
 
     /// While one side takes nothing, the other one is not read, so a reset would go unnoticed. A side that has read nothing for
     /// `slow_timeout` is closed, whatever it sends.
-    fn look_for_hidden_ends(&mut self) -> Option<End> {
+    fn check_stalled_sides(&mut self) -> Option<ConnectionEnd> {
         let sides = [
             (&self.client, &self.up, &self.broker, CloseReason::ClientError),
             (&self.broker, &self.down, &self.client, CloseReason::EndpointError),
@@ -487,80 +497,80 @@ impl Relay {
         for (reason, error) in failed.into_iter().flatten() {
             // Forward what this side sent before, as far as the other one takes it: even after an orderly close, a client's kernel sends a
             // reset as soon as the broker sends something.
-            self.note(reason, error);
+            self.record_failure(reason, error);
             if self.is_mqtt() {
                 self.slot = None;
             }
         }
         for stream in [&self.client, &self.broker] {
             if stream.unsent() > 0 {
-                stream.look_for_room();
-                self.watch = Watch::Us;
+                stream.retry_write();
+                self.watch = DeadPeerWatch::Userspace;
             }
         }
-        let patience = self.guard.context.settings.slow_timeout;
-        let is_unread = self.is_unheard() && self.client.unsent() + self.broker.unsent() == 0;
-        (!patience.is_zero() && !is_unread && self.guard.is_slow_for(patience))
+        let timeout = self.guard.context.settings.slow_timeout;
+        let is_unread = self.is_paused() && self.client.unsent() + self.broker.unsent() == 0;
+        (!timeout.is_zero() && !is_unread && self.guard.is_slow_for(timeout))
             .then(|| CloseReason::SlowConsumer.into())
     }
 
     /// The client has sent too much and has not been read since.
-    fn is_unheard(&self) -> bool {
+    fn is_paused(&self) -> bool {
         let packets = self.packets.as_ref();
-        packets.is_some_and(|packets| packets.is_unheard())
+        packets.is_some_and(|packets| packets.is_paused())
     }
 
     /// Records a failure as the reason, unless a side closed in order before: the reset that can follow is part of that, because something
     /// was sent to a closed socket.
-    fn note(&mut self, reason: CloseReason, error: io::Error) {
+    fn record_failure(&mut self, reason: CloseReason, error: io::Error) {
         if reason == CloseReason::EndpointError {
-            self.client.leave_for(reason);
+            self.client.set_close_reason(reason);
         }
         if self.first_end.is_none() && !self.guard.has_end() {
-            self.guard.end_with(End::with(reason, error));
+            self.guard.end_with(ConnectionEnd::with(reason, error));
         } else if !self.guard.has_end() {
             self.guard.end_with(self.first_end.unwrap_or(reason).into());
         }
     }
 
-    fn conclude(&mut self) -> End {
-        let noted = self.guard.take_end();
+    fn conclude(&mut self) -> ConnectionEnd {
+        let recorded = self.guard.take_end();
         match self.first_end {
             Some(reason) => reason.into(),
-            None => noted.unwrap_or_else(|| CloseReason::ClientClosed.into()),
+            None => recorded.unwrap_or_else(|| CloseReason::ClientClosed.into()),
         }
     }
 
     /// What is buffered. The client's side decides about progress first, so that a client that sends but does not read counts as slow.
-    fn load(&self) -> Load {
+    fn buffered(&self) -> BufferedBytes {
         let bytes = self.client.held() + self.broker.held();
         if bytes == 0 {
-            return Load::default();
+            return BufferedBytes::default();
         }
         let marks = [
             self.client.unsent(),
             self.broker.unsent(),
             // Do not wait for half a record of a client that is not read.
-            if self.is_unheard() { 0 } else { self.client.incomplete() },
+            if self.is_paused() { 0 } else { self.client.incomplete() },
         ];
         let mark = marks.into_iter().find(|mark| *mark > 0).unwrap_or(0);
-        Load::new(bytes, mark)
+        BufferedBytes::new(bytes, mark)
     }
 }
 
 /// What detects a peer that is gone without closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Watch {
+enum DeadPeerWatch {
     /// Nothing yet: most connections are too short to be worth the system calls.
-    Nobody,
+    Off,
     /// The kernel's timeouts.
     Kernel,
     /// tidegate, by what a slow peer reads. The kernel's timeouts know less about that.
-    Us,
+    Userspace,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Drive {
-    Waits,
-    NobodyIsThere,
+enum DriveOutcome {
+    Pending,
+    ClientGone,
 }

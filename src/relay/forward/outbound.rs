@@ -1,24 +1,24 @@
 //! What a socket has not taken yet: one bounded buffer that exists only while the peer is slow, or a pipe during a bulk transfer.
 
-use super::pipe::{Moved, Pipe};
+use super::pipe::{Pipe, SpliceOutcome};
 use crate::relay::reactor::socket::Socket;
 use std::io;
 use std::task::{Poll, ready};
-use tidegate_wire::buffers::room;
+use tidegate_wire::buffers::ensure_slice;
 
 /// The size of a pointer, because idle connections have two.
 #[derive(Debug)]
-pub(crate) struct Outbound(Option<Box<Kept>>);
+pub(crate) struct SendBuffer(Option<Box<Storage>>);
 
 #[derive(Debug)]
-enum Kept {
+enum Storage {
     /// The unsent rest of one read.
     Rest { bytes: Vec<u8>, sent: usize },
     /// Bytes that stay in the kernel.
     Pipe(Pipe),
 }
 
-impl Outbound {
+impl SendBuffer {
     pub(crate) const fn empty() -> Self {
         Self(None)
     }
@@ -28,26 +28,26 @@ impl Outbound {
         if bytes.is_empty() {
             return Self(None);
         }
-        Self(Some(Box::new(Kept::Rest { bytes, sent: 0 })))
+        Self(Some(Box::new(Storage::Rest { bytes, sent: 0 })))
     }
 
     /// Adds bytes to send last. Not after a pipe, because its content is unknown.
-    pub(crate) fn append(&mut self, behind: Vec<u8>) {
+    pub(crate) fn append(&mut self, more: Vec<u8>) {
         match self.0.as_deref_mut() {
-            Some(Kept::Rest { bytes, .. }) => bytes.extend_from_slice(&behind),
-            Some(Kept::Pipe(_)) | None => *self = Self::starting_with(behind),
+            Some(Storage::Rest { bytes, .. }) => bytes.extend_from_slice(&more),
+            Some(Storage::Pipe(_)) | None => *self = Self::starting_with(more),
         }
     }
 
     /// Moves the unsent bytes to `into`, to be sent with others, and returns their number.
     pub(crate) fn take_unsent(&mut self, into: &mut Vec<u8>) -> usize {
         match self.0.take().as_deref() {
-            Some(Kept::Rest { bytes, sent }) => {
+            Some(Storage::Rest { bytes, sent }) => {
                 let unsent = &bytes[*sent..];
-                room(into, 0, unsent.len()).copy_from_slice(unsent);
+                ensure_slice(into, 0, unsent.len()).copy_from_slice(unsent);
                 unsent.len()
             }
-            Some(Kept::Pipe(_)) | None => 0,
+            Some(Storage::Pipe(_)) | None => 0,
         }
     }
 
@@ -55,16 +55,16 @@ impl Outbound {
     pub(crate) fn held(&self) -> usize {
         match self.0.as_deref() {
             None => 0,
-            Some(Kept::Rest { bytes, .. }) => bytes.capacity(),
-            Some(Kept::Pipe(pipe)) => pipe.inside(),
+            Some(Storage::Rest { bytes, .. }) => bytes.capacity(),
+            Some(Storage::Pipe(pipe)) => pipe.buffered(),
         }
     }
 
     pub(crate) fn unsent(&self) -> usize {
         match self.0.as_deref() {
             None => 0,
-            Some(Kept::Rest { bytes, sent }) => bytes.len() - sent,
-            Some(Kept::Pipe(pipe)) => pipe.inside(),
+            Some(Storage::Rest { bytes, sent }) => bytes.len() - sent,
+            Some(Storage::Pipe(pipe)) => pipe.buffered(),
         }
     }
 
@@ -72,13 +72,13 @@ impl Outbound {
     pub(crate) fn poll_flush(&mut self, socket: &Socket) -> Poll<io::Result<()>> {
         match self.0.as_deref_mut() {
             None => {}
-            Some(Kept::Rest { bytes, sent }) => {
+            Some(Storage::Rest { bytes, sent }) => {
                 while *sent < bytes.len() {
                     *sent += ready!(socket.poll_write(&bytes[*sent..]))?;
                 }
                 self.0 = None;
             }
-            Some(Kept::Pipe(pipe)) => ready!(pipe.poll_drain(socket))?,
+            Some(Storage::Pipe(pipe)) => ready!(pipe.poll_drain(socket))?,
         }
         Poll::Ready(Ok(()))
     }
@@ -100,7 +100,7 @@ impl Outbound {
 
     /// Sends what the socket takes now, so that it shares a segment with what follows.
     pub(crate) fn try_send_corked(&mut self, socket: &Socket) -> io::Result<()> {
-        if let Some(Kept::Rest { bytes, sent }) = self.0.as_deref_mut()
+        if let Some(Storage::Rest { bytes, sent }) = self.0.as_deref_mut()
             && let Poll::Ready(taken) = socket.poll_write_corked(&bytes[*sent..])
         {
             *sent += taken?;
@@ -117,21 +117,21 @@ impl Outbound {
         source: &Socket,
         pipes: usize,
         bytes_max: usize,
-    ) -> Poll<io::Result<Moved>> {
+    ) -> Poll<io::Result<SpliceOutcome>> {
         debug_assert_eq!(self.unsent(), 0);
-        let mut kept = match self.0.take() {
-            Some(kept) => kept,
+        let mut storage = match self.0.take() {
+            Some(storage) => storage,
             None => match Pipe::lend(pipes) {
-                Some(pipe) => Box::new(Kept::Pipe(pipe)),
-                None => return Poll::Ready(Ok(Moved::Unknown)),
+                Some(pipe) => Box::new(Storage::Pipe(pipe)),
+                None => return Poll::Ready(Ok(SpliceOutcome::Unknown)),
             },
         };
-        let Kept::Pipe(pipe) = &mut *kept else {
-            return Poll::Ready(Ok(Moved::Unknown));
+        let Storage::Pipe(pipe) = &mut *storage else {
+            return Poll::Ready(Ok(SpliceOutcome::Unknown));
         };
         let moved = ready!(pipe.poll_fill(source, bytes_max))?;
-        if moved != Moved::Unknown {
-            self.0 = Some(kept);
+        if moved != SpliceOutcome::Unknown {
+            self.0 = Some(storage);
         }
         Poll::Ready(Ok(moved))
     }
@@ -147,32 +147,32 @@ mod tests {
     fn pair() -> (Socket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        (Socket::alone(listener.accept().unwrap().0), far)
+        (Socket::standalone(listener.accept().unwrap().0), far)
     }
 
     #[test]
-    fn a_pipe_moves_what_is_there_until_the_end_and_is_given_back_in_between() {
+    fn a_pipe_forwards_until_the_end_and_is_released_while_the_source_is_idle() {
         let (source, mut sender) = pair();
         let (target, mut receiver) = pair();
-        let mut outbound = Outbound::empty();
+        let mut buffer = SendBuffer::empty();
         for round in 0..3_u8 {
             let sent = vec![round; 100_000];
             sender.write_all(&sent).unwrap();
             let mut moved = 0;
             while moved < sent.len() {
-                let Poll::Ready(spliced) = outbound.poll_splice(&source, 1, usize::MAX) else {
-                    assert!(outbound.0.is_none(), "an idle direction has no pipe");
-                    source.hear();
+                let Poll::Ready(spliced) = buffer.poll_splice(&source, 1, usize::MAX) else {
+                    assert!(buffer.0.is_none(), "an idle direction has no pipe");
+                    source.fetch_events();
                     continue;
                 };
-                let Moved::Bytes(length) = spliced.unwrap() else {
+                let SpliceOutcome::Bytes(length) = spliced.unwrap() else {
                     panic!("there is a pipe, and the source has not ended");
                 };
-                assert_eq!(outbound.held(), length);
-                while outbound.poll_flush(&target).is_pending() {
-                    target.hear();
+                assert_eq!(buffer.held(), length);
+                while buffer.poll_flush(&target).is_pending() {
+                    target.fetch_events();
                 }
-                assert_eq!(outbound.held(), 0);
+                assert_eq!(buffer.held(), 0);
                 moved += length;
             }
             let mut got = vec![9; sent.len()];
@@ -181,11 +181,11 @@ mod tests {
         }
         drop(sender);
         let end = loop {
-            match outbound.poll_splice(&source, 1, usize::MAX) {
+            match buffer.poll_splice(&source, 1, usize::MAX) {
                 Poll::Ready(end) => break end.unwrap(),
-                Poll::Pending => source.hear(),
+                Poll::Pending => source.fetch_events(),
             }
         };
-        assert_eq!(end, Moved::Unknown, "a read tells that it is the end");
+        assert_eq!(end, SpliceOutcome::Unknown, "a read tells that it is the end");
     }
 }

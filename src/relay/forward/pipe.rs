@@ -25,41 +25,41 @@ pub(crate) const PIPES_MAX: usize = 64;
 pub(crate) const WORKER_PIPES_MAX: usize = 16;
 
 #[derive(Default)]
-struct Stock {
-    waiting: Vec<(OwnedFd, OwnedFd)>,
+struct PipeCache {
+    free: Vec<(OwnedFd, OwnedFd)>,
     lent: usize,
-    refused: Refused,
+    refused: PipeRefusal,
 }
 
 /// Whether the system refuses pipes.
 #[derive(Clone, Copy, Default)]
-enum Refused {
+enum PipeRefusal {
     #[default]
     Never,
     /// It has none left; try again later.
     Since(Instant),
     /// It does not support splicing.
-    ForEver,
+    Permanent,
 }
 
-const ASK_AGAIN: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-impl Refused {
+impl PipeRefusal {
     fn holds(self) -> bool {
         match self {
             Self::Never => false,
-            Self::Since(since) => since.elapsed() < ASK_AGAIN,
-            Self::ForEver => true,
+            Self::Since(since) => since.elapsed() < RETRY_AFTER,
+            Self::Permanent => true,
         }
     }
 }
 
 thread_local! {
-    static STOCK: RefCell<Stock> = RefCell::default();
+    static CACHE: RefCell<PipeCache> = RefCell::default();
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moved {
+pub(crate) enum SpliceOutcome {
     /// Number of bytes, never 0.
     Bytes(usize),
     /// Nothing to splice. Only a read shows why: the end, urgent data, or no free pipe.
@@ -71,52 +71,52 @@ pub(crate) enum Moved {
 pub(crate) struct Pipe {
     /// `None` only during the drop.
     ends: Option<(OwnedFd, OwnedFd)>,
-    inside: usize,
+    buffered: usize,
 }
 
 impl Pipe {
     /// `None`: all are lent, or the system refuses more.
     pub(crate) fn lend(max: usize) -> Option<Self> {
-        STOCK.with_borrow_mut(|stock| {
-            if stock.lent >= max {
+        CACHE.with_borrow_mut(|cache| {
+            if cache.lent >= max {
                 return None;
             }
-            let ends = match stock.waiting.pop() {
+            let ends = match cache.free.pop() {
                 Some(ends) => ends,
-                None if stock.refused.holds() => return None,
+                None if cache.refused.holds() => return None,
                 None => match open() {
                     Ok(ends) => ends,
                     Err(error) => {
-                        stock.refused = if is_for_ever(error) {
-                            Refused::ForEver
+                        cache.refused = if is_permanent(error) {
+                            PipeRefusal::Permanent
                         } else {
-                            Refused::Since(Instant::now())
+                            PipeRefusal::Since(Instant::now())
                         };
                         return None;
                     }
                 },
             };
-            stock.lent += 1;
-            Some(Self { ends: Some(ends), inside: 0 })
+            cache.lent += 1;
+            Some(Self { ends: Some(ends), buffered: 0 })
         })
     }
 
     /// Bytes that the target has not taken yet.
-    pub(crate) const fn inside(&self) -> usize {
-        self.inside
+    pub(crate) const fn buffered(&self) -> usize {
+        self.buffered
     }
 
     pub(crate) fn poll_drain(&mut self, target: &Socket) -> Poll<io::Result<()>> {
         let Some((read_end, _)) = &self.ends else {
             return Poll::Ready(Ok(()));
         };
-        while self.inside > 0 {
+        while self.buffered > 0 {
             let moved = target
-                .poll_sink(|target| splice(read_end, None, target, None, self.inside, flags()));
+                .poll_sink(|target| splice(read_end, None, target, None, self.buffered, flags()));
             match ready!(moved)? {
                 // Never observed, but the loop must end.
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                moved => self.inside -= moved,
+                moved => self.buffered -= moved,
             }
         }
         Poll::Ready(Ok(()))
@@ -127,8 +127,8 @@ impl Pipe {
         &mut self,
         source: &Socket,
         bytes_max: usize,
-    ) -> Poll<io::Result<Moved>> {
-        debug_assert_eq!(self.inside, 0, "a full pipe and an empty source look the same");
+    ) -> Poll<io::Result<SpliceOutcome>> {
+        debug_assert_eq!(self.buffered, 0, "a full pipe and an empty source look the same");
         let Some((_, write_end)) = &self.ends else {
             return Poll::Pending;
         };
@@ -136,47 +136,47 @@ impl Pipe {
             let length = bytes_max.min(CAPACITY);
             match splice(from, None, write_end, None, length, flags()) {
                 // The end, or something that only a read can take.
-                Ok(0) => Ok(Moved::Unknown),
-                Err(Errno::AGAIN) if source.is_unsure() => Ok(Moved::Unknown),
-                Ok(moved) => Ok(Moved::Bytes(moved)),
-                Err(error) if is_for_ever(error) => {
-                    refuse();
-                    Ok(Moved::Unknown)
+                Ok(0) => Ok(SpliceOutcome::Unknown),
+                Err(Errno::AGAIN) if source.is_unsure() => Ok(SpliceOutcome::Unknown),
+                Ok(moved) => Ok(SpliceOutcome::Bytes(moved)),
+                Err(error) if is_permanent(error) => {
+                    disable();
+                    Ok(SpliceOutcome::Unknown)
                 }
                 Err(error) => Err(error),
             }
         }))?;
-        if let Moved::Bytes(length) = moved {
-            self.inside = length;
+        if let SpliceOutcome::Bytes(length) = moved {
+            self.buffered = length;
         }
         Poll::Ready(Ok(moved))
     }
 }
 
 /// Stops using pipes on this thread.
-fn refuse() {
-    STOCK.with_borrow_mut(|stock| {
-        stock.refused = Refused::ForEver;
-        stock.waiting.clear();
+fn disable() {
+    CACHE.with_borrow_mut(|cache| {
+        cache.refused = PipeRefusal::Permanent;
+        cache.free.clear();
     });
 }
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        // The thread may be ending, with its stock gone.
-        let _gone = STOCK.try_with(|stock| {
-            let mut stock = stock.borrow_mut();
-            stock.lent = stock.lent.saturating_sub(1);
+        // The thread may be ending, and its cache may be gone.
+        let _gone = CACHE.try_with(|cache| {
+            let mut cache = cache.borrow_mut();
+            cache.lent = cache.lent.saturating_sub(1);
             // With bytes left from a broken connection, the pipe is closed.
-            if self.inside == 0 && !matches!(stock.refused, Refused::ForEver) {
-                stock.waiting.extend(self.ends.take());
+            if self.buffered == 0 && !matches!(cache.refused, PipeRefusal::Permanent) {
+                cache.free.extend(self.ends.take());
             }
         });
     }
 }
 
 /// A sandbox or kernel without support; all other errors are temporary.
-const fn is_for_ever(error: Errno) -> bool {
+const fn is_permanent(error: Errno) -> bool {
     matches!(error, Errno::NOSYS | Errno::PERM | Errno::ACCESS | Errno::INVAL | Errno::OPNOTSUPP)
 }
 
@@ -195,7 +195,7 @@ mod tests {
     use crate::relay::forward::pipe::*;
 
     #[test]
-    fn a_worker_has_a_few_and_an_empty_one_is_lent_again() {
+    fn a_worker_lends_a_limited_number_of_pipes_and_reuses_empty_ones() {
         std::thread::spawn(|| {
             let mut all: Vec<_> = std::iter::from_fn(|| Pipe::lend(5)).collect();
             assert_eq!(all.len(), 5);
@@ -205,13 +205,13 @@ mod tests {
             assert!(Pipe::lend(5).is_none());
             // A pipe with bytes inside is not reused.
             let mut last = all.pop().unwrap();
-            last.inside = 1;
+            last.buffered = 1;
             drop(last);
-            assert_eq!(STOCK.with_borrow(|stock| stock.waiting.len()), 0);
+            assert_eq!(CACHE.with_borrow(|cache| cache.free.len()), 0);
             drop((all, again));
-            assert_eq!(STOCK.with_borrow(|stock| stock.lent), 0);
-            assert_eq!(STOCK.with_borrow(|stock| stock.waiting.len()), 4);
-            refuse();
+            assert_eq!(CACHE.with_borrow(|cache| cache.lent), 0);
+            assert_eq!(CACHE.with_borrow(|cache| cache.free.len()), 4);
+            disable();
             assert!(Pipe::lend(5).is_none());
         })
         .join()

@@ -1,42 +1,41 @@
-//! The position of a connection within WebSocket frames and packets. With it another process can
-//! continue in the middle of one.
+//! The position of a connection within WebSocket frames and packets. It lets another process continue in the middle of one.
 
 use super::goodbye::Boundaries;
 use serde::{Deserialize, Serialize};
 use tidegate_wire::mqtt::guard::{self, Framer};
 use tidegate_wire::websocket;
 
-/// Version of the layout of `Position` and everything in it; change it with the layout. Processes with different versions only move
+/// Version of the layout of `RelayPosition` and everything in it; change it with the layout. Processes with different versions only move
 /// connections between packets and frames.
 pub const POSITION_LAYOUT: u32 = 1;
 
 /// The position on both sides, see the module.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Position {
-    pub(crate) packets: Option<InPackets>,
-    pub(crate) client: Option<InFrames>,
-    pub(crate) broker: Option<InFrames>,
-    /// Earlier releases only have [`InPackets::broker`] and [`InFrames::boundary`].
+pub(crate) struct RelayPosition {
+    pub(crate) packets: Option<LimiterPosition>,
+    pub(crate) client: Option<FramingPosition>,
+    pub(crate) broker: Option<FramingPosition>,
+    /// Earlier releases only have [`LimiterPosition::broker`] and [`FramingPosition::boundary`].
     pub(crate) boundaries: Boundaries,
 }
 
 /// For a client with packet limits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct InPackets {
-    pub(crate) client: guard::Position,
+pub(crate) struct LimiterPosition {
+    pub(crate) client: guard::GuardPosition,
     /// The position in what the client is sent.
     pub(crate) broker: Framer,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct InFrames {
-    pub(crate) frames: websocket::Position,
-    /// For an MQTT 5.0 client: the same.
+pub(crate) struct FramingPosition {
+    pub(crate) frames: websocket::FramePosition,
+    /// For an MQTT 5.0 client: the position in the packets that it is sent.
     pub(crate) boundary: Option<Framer>,
 }
 
-impl Position {
+impl RelayPosition {
     /// Whether no packet or frame is incomplete.
     pub(crate) fn is_between(&self) -> bool {
         let packets = self.packets.as_ref();
@@ -44,25 +43,25 @@ impl Position {
         let mut followed = [client, broker].into_iter().flatten();
         let mut sides = [&self.client, &self.broker].into_iter().flatten();
         packets.is_none_or(|packets| packets.client.is_between() && packets.broker.is_between())
-            && sides.all(InFrames::is_between)
+            && sides.all(FramingPosition::is_between)
             && followed.all(|framer| framer.is_between())
     }
 
-    /// Where both sides are within their packets. `is_between`: at the end of one, as an earlier release says.
+    /// Where both sides are within their packets. `is_between`: at the end of one, as reported by an earlier release.
     pub(crate) fn boundaries(&self, is_between: bool) -> Boundaries {
         let begin = is_between.then(Framer::begin);
         let Boundaries { client, broker } = self.boundaries;
         let limited = self.packets.as_ref();
         let framed = self.client.as_ref().and_then(|frames| frames.boundary);
         Boundaries {
-            // An earlier release does not say whether the client has a will.
+            // An earlier release does not report whether the client has a will.
             client,
             broker: broker.or(framed).or_else(|| Some(limited?.broker)).or(begin),
         }
     }
 }
 
-impl InFrames {
+impl FramingPosition {
     /// Whether the client can take a DISCONNECT.
     pub(crate) const fn has_goodbyes(&self) -> bool {
         self.boundary.is_some()

@@ -1,12 +1,12 @@
 //! One side of a connection, client or broker: its socket, unsent bytes, and TLS and WebSocket if it uses them.
 
-use super::framing::{Ended, Framing};
-use super::outbound::Outbound;
-use super::pipe::Moved;
-use super::position::InFrames;
+use super::framing::{Framing, FramingEnd};
+use super::outbound::SendBuffer;
+use super::pipe::SpliceOutcome;
+use super::position::FramingPosition;
 use crate::close_reason::CloseReason;
 use crate::relay::kernel::{
-    PeerClose, acknowledge, bound_kernel_buffers, forget_user_timeout, keep_alive,
+    PeerClose, acknowledge, bound_kernel_buffers, clear_user_timeout, keep_alive,
 };
 use crate::relay::reactor::socket::Socket;
 use crate::tls::TlsState;
@@ -16,16 +16,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::task::{Poll, ready};
 use std::time::Duration;
-use tidegate_wire::buffers::{Inbound, Payload, with_scratch};
+use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
 use tidegate_wire::websocket::CloseCode;
 use tokio::time::Instant;
 
 #[derive(Debug)]
 pub(crate) struct Stream {
     socket: Socket,
-    out: Outbound,
+    out: SendBuffer,
     /// One pointer for both layers, because most connections have neither.
-    cover: TransportLayers,
+    transport: TransportLayers,
 }
 
 /// The layers between the application's bytes and the socket.
@@ -55,7 +55,7 @@ impl TransportLayers {
 }
 
 #[derive(Debug)]
-pub(crate) enum Read<'s> {
+pub(crate) enum ReadOutcome<'s> {
     /// Application bytes, never empty.
     Data(Payload<'s>),
     /// No application bytes, but for example a ticket or half a record.
@@ -66,8 +66,8 @@ pub(crate) enum Read<'s> {
 
 /// The result of one read before frames are decoded.
 #[derive(Clone, Copy, Debug)]
-enum Came {
-    /// Number of bytes in [`Inbound::plain`].
+enum RawRead {
+    /// Number of bytes in [`ReadBuffers::plain`].
     Bytes(usize),
     Nothing,
     End,
@@ -75,34 +75,34 @@ enum Came {
 
 impl Stream {
     pub(crate) const fn plain(socket: Socket) -> Self {
-        Self { socket, out: Outbound::empty(), cover: TransportLayers(None) }
+        Self { socket, out: SendBuffer::empty(), transport: TransportLayers(None) }
     }
 
-    pub(crate) fn frame(&mut self, framing: Framing) {
-        self.cover.layers().framing = Some(Box::new(framing));
+    pub(crate) fn set_framing(&mut self, framing: Framing) {
+        self.transport.layers().framing = Some(Box::new(framing));
     }
 
-    /// Decodes frames that were received before [`Self::frame`].
+    /// Decodes frames that were received before [`Self::set_framing`].
     pub(crate) fn open_early(&mut self, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-        if let Some(framing) = self.cover.framing() {
-            let (plain, answers) = framing.open(&mut bytes);
+        if let Some(framing) = self.transport.framing() {
+            let (plain, replies) = framing.open(&mut bytes);
             bytes.truncate(plain.end);
             bytes.drain(..plain.start);
-            self.say(&answers)?;
+            self.send_control(&replies)?;
         }
         Ok(bytes)
     }
 
     pub(crate) fn framing(&self) -> Option<&Framing> {
-        self.cover.0.as_ref()?.framing.as_deref()
+        self.transport.0.as_ref()?.framing.as_deref()
     }
 
     fn tls(&self) -> Option<&TlsState> {
-        self.cover.0.as_ref()?.tls.as_deref()
+        self.transport.0.as_ref()?.tls.as_deref()
     }
 
-    pub(crate) fn secure(&mut self, tls: Box<TlsState>) {
-        self.cover.layers().tls = Some(tls);
+    pub(crate) fn set_tls(&mut self, tls: Box<TlsState>) {
+        self.transport.layers().tls = Some(tls);
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -111,7 +111,7 @@ impl Stream {
 
     /// The socket, if it has neither TLS nor frames.
     pub(crate) const fn plain_socket(&self) -> Option<&Socket> {
-        match self.cover.0 {
+        match self.transport.0 {
             None => Some(&self.socket),
             Some(_) => None,
         }
@@ -127,57 +127,67 @@ impl Stream {
         self.tls().is_none() && self.framing().is_none_or(Framing::is_open)
     }
 
-    pub(crate) fn position(&self) -> Option<InFrames> {
+    pub(crate) fn position(&self) -> Option<FramingPosition> {
         self.framing()?.position()
     }
 
-    pub(crate) fn poll_read<'s>(&mut self, inbound: &'s mut Inbound) -> Poll<io::Result<Read<'s>>> {
+    pub(crate) fn poll_read<'s>(
+        &mut self,
+        inbound: &'s mut ReadBuffers,
+    ) -> Poll<io::Result<ReadOutcome<'s>>> {
         if self.framing().is_some() {
             return self.poll_read_frames(inbound);
         }
         Poll::Ready(Ok(match ready!(self.poll_open(inbound))? {
-            Came::Bytes(length) => Read::Data(inbound.payload(0..length)),
-            Came::Nothing => Read::Nothing,
-            Came::End => Read::End,
+            RawRead::Bytes(length) => ReadOutcome::Data(inbound.payload(0..length)),
+            RawRead::Nothing => ReadOutcome::Nothing,
+            RawRead::End => ReadOutcome::End,
         }))
     }
 
-    fn poll_read_frames<'s>(&mut self, inbound: &'s mut Inbound) -> Poll<io::Result<Read<'s>>> {
+    fn poll_read_frames<'s>(
+        &mut self,
+        inbound: &'s mut ReadBuffers,
+    ) -> Poll<io::Result<ReadOutcome<'s>>> {
         /// Limit for a peer that sends but does not read: a read's worth of messages and of answers to pings.
-        const UNHEARD_BYTES_MAX: usize = 3 * Inbound::READ_BYTES;
-        match self.cover.framing().map(Framing::take_end) {
-            None | Some(Ended::No) => {}
-            Some(Ended::Now(end)) => return Poll::Ready(end.map(|()| Read::End)),
+        const UNSENT_BYTES_MAX: usize = 3 * ReadBuffers::READ_BYTES;
+        match self.transport.framing().map(Framing::take_end) {
+            None | Some(FramingEnd::No) => {}
+            Some(FramingEnd::Now(end)) => return Poll::Ready(end.map(|()| ReadOutcome::End)),
             // Further input is dropped: otherwise the kernel would answer it with a reset, which could overtake the close frame.
-            Some(Ended::Before) => {
-                let came = ready!(self.poll_open(inbound))?;
-                let is_end = matches!(came, Came::End);
-                return Poll::Ready(Ok(if is_end { Read::End } else { Read::Nothing }));
+            Some(FramingEnd::Before) => {
+                let read = ready!(self.poll_open(inbound))?;
+                let is_end = matches!(read, RawRead::End);
+                return Poll::Ready(Ok(if is_end {
+                    ReadOutcome::End
+                } else {
+                    ReadOutcome::Nothing
+                }));
             }
         }
-        if self.out.unsent() > UNHEARD_BYTES_MAX {
+        if self.out.unsent() > UNSENT_BYTES_MAX {
             ready!(self.out.poll_flush(&self.socket))?;
         }
         let length = match ready!(self.poll_open(inbound))? {
-            Came::Bytes(length) => length,
-            Came::Nothing => return Poll::Ready(Ok(Read::Nothing)),
-            Came::End => return Poll::Ready(Ok(Read::End)),
+            RawRead::Bytes(length) => length,
+            RawRead::Nothing => return Poll::Ready(Ok(ReadOutcome::Nothing)),
+            RawRead::End => return Poll::Ready(Ok(ReadOutcome::End)),
         };
-        let Some(framing) = self.cover.framing() else {
-            return Poll::Ready(Ok(Read::Nothing));
+        let Some(framing) = self.transport.framing() else {
+            return Poll::Ready(Ok(ReadOutcome::Nothing));
         };
-        let (plain, answers) = framing.open(&mut inbound.plain()[..length]);
-        let end = if plain.is_empty() { framing.take_end() } else { Ended::No };
-        self.say(&answers)?;
+        let (plain, replies) = framing.open(&mut inbound.plain()[..length]);
+        let end = if plain.is_empty() { framing.take_end() } else { FramingEnd::No };
+        self.send_control(&replies)?;
         Poll::Ready(match end {
-            _ if !plain.is_empty() => Ok(Read::Data(inbound.payload(plain))),
-            Ended::Now(end) => end.map(|()| Read::End),
-            Ended::No | Ended::Before => Ok(Read::Nothing),
+            _ if !plain.is_empty() => Ok(ReadOutcome::Data(inbound.payload(plain))),
+            FramingEnd::Now(end) => end.map(|()| ReadOutcome::End),
+            FramingEnd::No | FramingEnd::Before => Ok(ReadOutcome::Nothing),
         })
     }
 
     /// Sends control messages of TLS or WebSocket, and buffers what the socket does not take.
-    fn say(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn send_control(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
         }
@@ -189,7 +199,7 @@ impl Stream {
 
     /// Encrypts the bytes if the stream uses TLS.
     fn sealed(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        let Some(tls) = self.cover.tls() else {
+        let Some(tls) = self.transport.tls() else {
             return Ok(bytes.to_vec());
         };
         let mut sealed = Vec::new();
@@ -200,7 +210,7 @@ impl Stream {
 
     /// The bytes that send `data` later, after everything that was sealed before. Nothing else may be sent in between.
     pub(crate) fn seal_for_later(&mut self, data: &[u8]) -> io::Result<Vec<u8>> {
-        match self.cover.framing() {
+        match self.transport.framing() {
             None => self.sealed(data),
             Some(framing) => {
                 let framed = framing.wrap_copy(data);
@@ -211,55 +221,55 @@ impl Stream {
 
     /// The same for the closing messages of WebSocket and TLS.
     pub(crate) fn seal_end(&mut self) -> io::Result<Vec<u8>> {
-        let closing = self.cover.framing().map_or_else(Vec::new, Framing::close);
+        let closing = self.transport.framing().map_or_else(Vec::new, Framing::close);
         let mut end = if closing.is_empty() { closing } else { self.sealed(&closing)? };
-        if let Some(tls) = self.cover.tls() {
-            tls.say_goodbye(&mut end);
+        if let Some(tls) = self.transport.tls() {
+            tls.send_close_notify(&mut end);
         }
         Ok(end)
     }
 
-    /// Reads the socket once and decrypts into [`Inbound::plain`].
-    fn poll_open(&mut self, inbound: &mut Inbound) -> Poll<io::Result<Came>> {
-        let Self { socket, out, cover } = self;
-        let Some(tls) = cover.tls() else {
-            let room = &mut inbound.plain()[..Inbound::READ_BYTES];
-            let length = ready!(socket.poll_read(room))?;
+    /// Reads the socket once and decrypts into [`ReadBuffers::plain`].
+    fn poll_open(&mut self, inbound: &mut ReadBuffers) -> Poll<io::Result<RawRead>> {
+        let Self { socket, out, transport } = self;
+        let Some(tls) = transport.tls() else {
+            let buffer = &mut inbound.plain()[..ReadBuffers::READ_BYTES];
+            let length = ready!(socket.poll_read(buffer))?;
             return Poll::Ready(Ok(match length {
-                0 => Came::End,
-                _ => Came::Bytes(length),
+                0 => RawRead::End,
+                _ => RawRead::Bytes(length),
             }));
         };
         if tls.peer_closed() {
-            return Poll::Ready(Ok(Came::End));
+            return Poll::Ready(Ok(RawRead::End));
         }
         if let Some(error) = tls.take_failure() {
             return Poll::Ready(Err(error.into()));
         }
-        let length = ready!(socket.poll_read(tls.room(inbound)))?;
+        let length = ready!(socket.poll_read(tls.read_buffer(inbound)))?;
         if length == 0 {
             // Without `close_notify`: many MQTT clients just close the socket.
-            return Poll::Ready(Ok(Came::End));
+            return Poll::Ready(Ok(RawRead::End));
         }
-        let mut answers = Vec::new();
-        let opened = tls.open(inbound, length, &mut answers);
-        if !answers.is_empty() {
+        let mut replies = Vec::new();
+        let opened = tls.open(inbound, length, &mut replies);
+        if !replies.is_empty() {
             // An alert. It is sent now or with the next write.
-            out.append(answers);
+            out.append(replies);
             let _pending = out.poll_flush(socket)?;
         }
         let opened = opened?;
         Poll::Ready(Ok(match opened.plain {
-            0 if opened.closed => Came::End,
-            0 => Came::Nothing,
-            length => Came::Bytes(length),
+            0 if opened.closed => RawRead::End,
+            0 => RawRead::Nothing,
+            length => RawRead::Bytes(length),
         }))
     }
 
     /// Sends `data` after a TLS ticket that may be waiting for it, and buffers what the socket does not take. Except for the first time,
     /// call it only after a ready [`Self::poll_flush`], so that at most one call's data is buffered.
     pub(crate) fn poll_send(&mut self, data: Payload<'_>, sealed: &mut Vec<u8>) -> io::Result<()> {
-        match self.cover.framing() {
+        match self.transport.framing() {
             None => self.poll_send_wrapped(data.bytes(), sealed),
             Some(framing) => match framing.wrap(data) {
                 Some(framed) => self.poll_send_wrapped(framed, sealed),
@@ -270,13 +280,13 @@ impl Stream {
 
     /// The same for bytes without room for a header in front.
     pub(crate) fn poll_send_copy(&mut self, data: &[u8], sealed: &mut Vec<u8>) -> io::Result<()> {
-        match self.cover.framing() {
+        match self.transport.framing() {
             None => self.poll_send_wrapped(data, sealed),
             Some(framing) => {
                 let framed = framing.wrap_copy(data);
                 // The answer to a ping may still be buffered; after a close frame there is nothing to send.
                 if self.out.unsent() > 0 || framed.is_empty() {
-                    return self.say(&framed);
+                    return self.send_control(&framed);
                 }
                 self.poll_send_wrapped(&framed, sealed)
             }
@@ -284,8 +294,8 @@ impl Stream {
     }
 
     fn poll_send_wrapped(&mut self, data: &[u8], sealed: &mut Vec<u8>) -> io::Result<()> {
-        let Self { socket, out, cover } = self;
-        match cover.tls() {
+        let Self { socket, out, transport } = self;
+        match transport.tls() {
             None => out.poll_send(socket, data),
             Some(tls) => {
                 let kept = out.take_unsent(sealed);
@@ -296,7 +306,7 @@ impl Stream {
     }
 
     /// Buffers bytes without encryption, to be sent with the next ones or by [`Self::poll_flush`].
-    pub(crate) fn keep(&mut self, bytes: Vec<u8>) {
+    pub(crate) fn enqueue(&mut self, bytes: Vec<u8>) {
         self.out.append(bytes);
     }
 
@@ -305,13 +315,13 @@ impl Stream {
         self.out.poll_flush(&self.socket)
     }
 
-    /// See [`Outbound::poll_splice`]. Only for a plain stream.
+    /// See [`SendBuffer::poll_splice`]. Only for a plain stream.
     pub(crate) fn poll_splice(
         &mut self,
         source: &Socket,
         pipes: usize,
         bytes_max: usize,
-    ) -> Poll<io::Result<Moved>> {
+    ) -> Poll<io::Result<SpliceOutcome>> {
         self.out.poll_splice(source, pipes, bytes_max)
     }
 
@@ -331,15 +341,15 @@ impl Stream {
         Poll::Ready(socket.shut_down())
     }
 
-    pub(crate) fn keep_alive(&self, quiet_s: u16) {
+    pub(crate) fn keep_alive(&self, idle_s: u16) {
         // If the socket is closed, the next read reports it.
-        let _failed = keep_alive(&self.socket, Duration::from_secs(quiet_s.into()));
+        let _failed = keep_alive(&self.socket, Duration::from_secs(idle_s.into()));
     }
 
     /// The socket's error, if it has failed while it is not being read. An orderly end is no failure. `POLLHUP` is no sign of one either:
     /// it is also set when both directions were closed and there is still something to read.
     pub(crate) fn failure(&self) -> Option<io::Error> {
-        if !self.signs().contains(PollFlags::ERR) {
+        if !self.pending_events().contains(PollFlags::ERR) {
             return None;
         }
         let error = self.socket.take_error();
@@ -347,13 +357,13 @@ impl Stream {
     }
 
     /// Whether the other side has closed or failed while it is not being read. What it sent before can still be read.
-    pub(crate) fn has_left(&self) -> bool {
+    pub(crate) fn peer_has_closed(&self) -> bool {
         let gone = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
-        self.signs().intersects(gone)
+        self.pending_events().intersects(gone)
     }
 
     /// Unread ends and errors, as the kernel reports them.
-    fn signs(&self) -> PollFlags {
+    fn pending_events(&self) -> PollFlags {
         let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
         let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
         found.map_or(PollFlags::empty(), |_| polled[0].revents())
@@ -365,18 +375,18 @@ impl Stream {
         let _failed = bound_kernel_buffers(&self.socket, bytes);
     }
 
-    /// Whether the other side has closed while it waited to be accepted, and not right after it had sent what it had to say. It costs a
-    /// system call only if an end was reported.
-    pub(crate) fn left_the_queue(&self, accepted: Instant) -> bool {
-        /// Who closes only the sending side does so at once, and still wants an answer.
-        const PATIENCE_MIN: Duration = Duration::from_millis(200);
+    /// Whether the other side has closed while it waited to be accepted, and not right after sending its data. It costs a system call only
+    /// if an end was reported.
+    pub(crate) fn closed_in_backlog(&self, accepted: Instant) -> bool {
+        /// A client that only half-closes does so at once, and still expects a reply.
+        const WAIT_MIN: Duration = Duration::from_millis(200);
         let close = self.socket.is_unsure().then(|| PeerClose::of(&self.socket));
-        let Some(Ok(Some(PeerClose { is_reset, since_sent, since_heard }))) = close else {
+        let Some(Ok(Some(PeerClose { is_reset, since_sent, since_received }))) = close else {
             return false;
         };
         let queued = since_sent.saturating_sub(accepted.elapsed());
-        let waited = since_sent.saturating_sub(since_heard);
-        is_reset || queued.min(waited) >= PATIENCE_MIN
+        let waited = since_sent.saturating_sub(since_received);
+        is_reset || queued.min(waited) >= WAIT_MIN
     }
 
     pub(crate) fn acknowledge(&self) {
@@ -385,9 +395,9 @@ impl Stream {
 
     /// Makes the next flush try to write although the kernel has reported no room. It does so only when a half or a third of its buffer is
     /// free, which takes minutes on a slow line, but it takes bytes as soon as there is any room.
-    pub(crate) fn look_for_room(&self) {
-        self.socket.may_write();
-        let _failed = forget_user_timeout(&self.socket);
+    pub(crate) fn retry_write(&self) {
+        self.socket.set_writable();
+        let _failed = clear_user_timeout(&self.socket);
     }
 
     /// Buffered memory in bytes: what the socket has not taken, and incomplete records and frames.
@@ -397,9 +407,9 @@ impl Stream {
     }
 
     /// Sets the reason for the close frame, if there is one.
-    pub(crate) fn leave_for(&mut self, reason: CloseReason) {
-        if let Some(framing) = self.cover.framing() {
-            framing.leave_for(reason);
+    pub(crate) fn set_close_reason(&mut self, reason: CloseReason) {
+        if let Some(framing) = self.transport.framing() {
+            framing.set_close_reason(reason);
         }
     }
 
@@ -413,13 +423,13 @@ impl Stream {
         if self.out.unsent() > 0 {
             return Ok(true);
         }
-        let Some(framing) = self.cover.framing() else {
+        let Some(framing) = self.transport.framing() else {
             return Ok(true);
         };
         let Some(ping) = framing.ping() else {
             return Ok(false);
         };
-        self.say(&ping)?;
+        self.send_control(&ping)?;
         Ok(true)
     }
 
@@ -429,8 +439,8 @@ impl Stream {
     }
 
     /// Whether it was sent a close frame, after which nothing more may be sent.
-    pub(crate) fn was_told_the_end(&self) -> bool {
-        self.framing().is_some_and(Framing::said_close)
+    pub(crate) fn sent_close_frame(&self) -> bool {
+        self.framing().is_some_and(Framing::sent_close)
     }
 
     pub(crate) fn unsent(&self) -> usize {
@@ -443,26 +453,26 @@ impl Stream {
     }
 
     /// Whether its protocol has a closing message of its own: `close_notify` or a close frame.
-    pub(crate) const fn says_goodbye(&self) -> bool {
-        self.cover.0.is_some()
+    pub(crate) const fn has_close_message(&self) -> bool {
+        self.transport.0.is_some()
     }
 
     /// Appends one read to `into`; returns 0 at the end of the stream. Cancel-safe.
     pub(crate) async fn read_into(&mut self, into: &mut Vec<u8>) -> io::Result<usize> {
         /// Reads without application bytes before other connections are polled.
-        const IN_VAIN: usize = 8;
+        const EMPTY_READS_MAX: usize = 8;
         poll_fn(|task| {
             with_scratch(|scratch| {
-                for _ in 0..IN_VAIN {
+                for _ in 0..EMPTY_READS_MAX {
                     match ready!(self.poll_read(&mut scratch.inbound))? {
-                        Read::Data(data) => {
+                        ReadOutcome::Data(data) => {
                             into.extend_from_slice(data.bytes());
                             return Poll::Ready(Ok(data.bytes().len()));
                         }
                         // For example session tickets. A broker with Nagle's algorithm sends the CONNACK after them only when they are
                         // acknowledged, which the kernel would do after 40 ms.
-                        Read::Nothing => self.acknowledge(),
-                        Read::End => return Poll::Ready(Ok(0)),
+                        ReadOutcome::Nothing => self.acknowledge(),
+                        ReadOutcome::End => return Poll::Ready(Ok(0)),
                     }
                 }
                 task.waker().wake_by_ref();

@@ -1,8 +1,8 @@
 //! Tasks that the event loop runs beside the connections, such as accepting new ones.
 
-use super::readiness::Readiness;
+use super::readiness::SocketReadiness;
 use super::waker::Waker;
-use super::{Reactor, Side, Token};
+use super::{EventToken, Reactor, Side};
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -11,45 +11,51 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Keys of tasks begin here; a worker has fewer connections.
-const KEYS: u32 = 1 << 31;
+const FIRST_KEY: u32 = 1 << 31;
 
 /// What a task uses to wait.
 #[derive(Debug)]
 pub struct Background {
     waker: Waker,
-    readiness: Readiness,
+    readiness: SocketReadiness,
 }
 
 impl Background {
     pub(crate) fn new(reactor: Arc<Reactor>, index: usize) -> Self {
         let index = u32::try_from(index).expect("a task per listener");
-        Self { waker: Waker { reactor, key: KEYS + index }, readiness: Readiness::default() }
+        Self {
+            waker: Waker { reactor, key: FIRST_KEY + index },
+            readiness: SocketReadiness::default(),
+        }
     }
 
     /// The index of the task with this key; `None` for a connection's key.
     pub(crate) fn index(key: u32) -> Option<usize> {
-        key.checked_sub(KEYS).map(|index| index as usize)
+        key.checked_sub(FIRST_KEY).map(|index| index as usize)
     }
 
-    pub(crate) const fn readiness(&self) -> &Readiness {
+    pub(crate) const fn readiness(&self) -> &SocketReadiness {
         &self.readiness
     }
 
     /// Polls the task whenever `socket` is readable. A task can watch only one.
     pub fn watch(&self, socket: impl AsFd) -> io::Result<()> {
-        let token =
-            Token { key: self.waker.key, side: Side::Client, number: self.readiness.renew(false) };
+        let token = EventToken {
+            key: self.waker.key,
+            side: Side::Client,
+            number: self.readiness.renew(false),
+        };
         self.waker.reactor.watch(socket, token)
     }
 
     /// Stops watching. Closing the socket does the same, unless another process has it, too.
-    pub fn forget(&self, socket: impl AsFd) {
-        self.waker.reactor.forget(socket);
+    pub fn unwatch(&self, socket: impl AsFd) {
+        self.waker.reactor.unwatch(socket);
     }
 
     /// Waits until everything else that is ready has been polled.
-    pub async fn give_way(&self) {
-        self.waker.give_way().await;
+    pub async fn yield_now(&self) {
+        self.waker.yield_now().await;
     }
 
     /// Waits for this time.
@@ -60,10 +66,10 @@ impl Background {
 
 impl Wake for Background {
     fn wake(self: Arc<Self>) {
-        self.waker.call();
+        self.waker.wake();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.waker.call();
+        self.waker.wake();
     }
 }

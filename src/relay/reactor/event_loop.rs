@@ -1,15 +1,15 @@
 //! The event loop of one worker: polls connections when something changes for them, runs the tasks that accept new ones, and advances the
 //! worker's clock.
 //!
-//! Each turn first polls joined connections and then those that have no broker yet or that end, because a handshake costs a hundred times as
-//! much as a message. When thousands come or go at once, these are polled over many turns, so that messages wait for a few of them.
-//! There is no async runtime here on purpose: its registration would take 256 bytes per socket and a tenth of the cost of
-//! forwarding a message (docs/design.md).
+//! Each turn first polls joined connections and then those that are being set up or closed, because a handshake costs a hundred times as
+//! much as a message. When thousands come or go at once, these are polled over many turns, so that messages wait for a few of them. There
+//! is no async runtime here on purpose: its registration would take 256 bytes per socket and a tenth of the cost of forwarding a message
+//! (docs/design.md).
 
 use super::background::Background;
-use super::{Reactor, read};
+use super::{Reactor, decode_event};
 use crate::relay::admission::Admission;
-use crate::relay::inbox::{self, Accepted, Inbox, Work};
+use crate::relay::inbox::{self, AcceptedConnection, Work, WorkerInbox};
 use crate::relay::session::Session;
 use rustix::event::epoll::{Event, EventFlags};
 use std::io;
@@ -25,10 +25,10 @@ use tokio_util::sync::CancellationToken;
 const EVENTS: usize = 256;
 
 /// Turns in a row with all events in use, after which timeouts are processed anyway: a quarter of a million events.
-const FULL_LOOKS_MAX: u32 = 1024;
+const FULL_TURNS_MAX: u32 = 1024;
 
-/// How long connections that come and go may take in a turn with few messages. In one with many, they may take as long as those.
-const LATER_MIN: Duration = Duration::from_micros(500);
+/// Time for deferred connections in a turn with few messages. In a turn with many, they get as much time as the messages took.
+const DEFERRED_TIME_MIN: Duration = Duration::from_micros(500);
 
 /// Events of a socket that ends.
 const ENDS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR);
@@ -36,11 +36,11 @@ const ENDS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFla
 /// The event loop with its connections. Dropping it ends them.
 pub struct EventLoop<P> {
     reactor: Arc<Reactor>,
-    inbox: Arc<Inbox<P>>,
+    inbox: Arc<WorkerInbox<P>>,
     /// Indexed by the key of the registry. Boxed, so that growing moves only pointers.
     sessions: Vec<Option<Box<Session<P>>>>,
     tasks: Vec<Task>,
-    clock: Clock,
+    clock: WorkerClock,
     now: Instant,
     next_tick: Instant,
     /// Idle connections were left for the next turn.
@@ -48,12 +48,12 @@ pub struct EventLoop<P> {
     /// This tick came late and is postponed by one turn.
     was_late: bool,
     /// Turns in a row with all events in use.
-    full_looks: u32,
+    full_turns: u32,
     events: Events,
-    /// Asked for a poll themselves. Empty between turns, like `events`; kept to reuse its memory.
-    called: Vec<u32>,
-    /// Come or go, and are polled last, in this order. What one turn has no time for stays for the next.
-    later: Vec<u32>,
+    /// Keys that requested a poll themselves. Empty between turns, like `events`; kept to reuse its memory.
+    scheduled: Vec<u32>,
+    /// Keys of connections that are being set up or closed. They are polled last, in this order; the rest stays for the next turn.
+    deferred: Vec<u32>,
 }
 
 struct Events(Vec<Event>);
@@ -61,12 +61,12 @@ struct Events(Vec<Event>);
 struct Task {
     shared: Arc<Background>,
     /// `None` when it has ended.
-    future: Option<inbox::Task>,
+    future: Option<inbox::LocalTask>,
 }
 
 impl<P: Admission + 'static> EventLoop<P> {
     /// Starts without connections and tasks: the inbox brings both.
-    pub fn new(inbox: Arc<Inbox<P>>, clock: Clock) -> Self {
+    pub fn new(inbox: Arc<WorkerInbox<P>>, clock: WorkerClock) -> Self {
         let now = Instant::now();
         Self {
             reactor: Arc::clone(inbox.registry().reactor()),
@@ -75,18 +75,18 @@ impl<P: Admission + 'static> EventLoop<P> {
             tasks: Vec::new(),
             clock,
             now,
-            next_tick: now + Clock::TICK,
+            next_tick: now + WorkerClock::TICK,
             has_due: false,
             was_late: false,
-            full_looks: 0,
+            full_turns: 0,
             events: Events(Vec::with_capacity(EVENTS)),
-            called: Vec::new(),
-            later: Vec::new(),
+            scheduled: Vec::new(),
+            deferred: Vec::new(),
         }
     }
 
     /// Runs a task beside the connections. It may take the index of one that has ended, whose late wake-ups only cause an extra poll.
-    fn run_beside(&mut self, make: impl FnOnce(Arc<Background>) -> inbox::Task) {
+    fn spawn(&mut self, make: impl FnOnce(Arc<Background>) -> inbox::LocalTask) {
         let ended = self.tasks.iter().position(|task| task.future.is_none());
         let index = ended.unwrap_or(self.tasks.len());
         let shared = Arc::new(Background::new(Arc::clone(&self.reactor), index));
@@ -94,7 +94,7 @@ impl<P: Admission + 'static> EventLoop<P> {
         Arc::clone(&shared).wake();
         let task = Task { shared, future };
         match self.tasks.get_mut(index) {
-            Some(place) => *place = task,
+            Some(slot) => *slot = task,
             None => self.tasks.push(task),
         }
     }
@@ -103,7 +103,7 @@ impl<P: Admission + 'static> EventLoop<P> {
     pub fn run(&mut self, stop: &CancellationToken) -> io::Result<()> {
         let stopped = stop.clone().cancelled_owned();
         // The loop below checks for the stop; this task only wakes it.
-        self.run_beside(|_| Box::pin(stopped));
+        self.spawn(|_| Box::pin(stopped));
         while !stop.is_cancelled() {
             self.turn()?;
         }
@@ -112,29 +112,29 @@ impl<P: Admission + 'static> EventLoop<P> {
 
     fn turn(&mut self) -> io::Result<()> {
         let until = if self.has_due { self.now } else { self.next_tick };
-        let mut patience = self.reactor.park(self.now, until);
-        if !self.inbox.is_empty() || !self.later.is_empty() {
-            patience = Duration::ZERO;
+        let mut timeout = self.reactor.park(self.now, until);
+        if !self.inbox.is_empty() || !self.deferred.is_empty() {
+            timeout = Duration::ZERO;
         }
-        self.reactor.wait(&mut self.events.0, patience)?;
+        self.reactor.wait(&mut self.events.0, timeout)?;
         self.now = Instant::now();
-        self.reactor.unpark(&mut self.called);
+        self.reactor.unpark(&mut self.scheduled);
         // After a pause there are more events than fit into one turn. All of them are processed before any timeout.
         let is_all = self.events.0.len() < EVENTS;
-        self.full_looks = if is_all { 0 } else { self.full_looks + 1 };
-        let time_counts = is_all || self.full_looks > FULL_LOOKS_MAX;
+        self.full_turns = if is_all { 0 } else { self.full_turns + 1 };
+        let time_counts = is_all || self.full_turns > FULL_TURNS_MAX;
         if time_counts {
-            self.reactor.take_alarms(self.now, &mut self.called);
+            self.reactor.take_due_timers(self.now, &mut self.scheduled);
         }
         self.poll_ready();
         if time_counts {
             self.tick();
         }
-        self.poll_called();
-        self.poll_later();
+        self.poll_scheduled();
+        self.poll_deferred();
         while let Some(work) = self.inbox.pop() {
             match work {
-                Work::Serve(Accepted { context, socket, client, admitted }) => {
+                Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
                     self.begin(Session::new(context, socket, client, admitted));
                 }
                 Work::Adopt(adopted) => match Session::adopt(*adopted) {
@@ -143,7 +143,7 @@ impl<P: Admission + 'static> EventLoop<P> {
                         tracing::warn!(%error, "cannot take over a connection from another process");
                     }
                 },
-                Work::Run(make) => self.run_beside(make),
+                Work::Run(make) => self.spawn(make),
             }
         }
         Ok(())
@@ -151,70 +151,70 @@ impl<P: Admission + 'static> EventLoop<P> {
 
     fn poll_ready(&mut self) {
         let events = std::mem::take(&mut self.events.0);
-        for (token, said) in events.iter().filter_map(read) {
+        for (token, flags) in events.iter().filter_map(decode_event) {
             let key = token.key;
             if let Some(task) = Background::index(key).and_then(|index| self.tasks.get(index)) {
-                task.shared.readiness().hear(token.number, said);
+                task.shared.readiness().on_event(token.number, flags);
             } else if let Some(session) = self.session(key)
                 && let Some(connection) = session.connection()
             {
-                connection.readiness(token.side).hear(token.number, said);
-                if connection.is_expected() {
+                connection.readiness(token.side).on_event(token.number, flags);
+                if connection.is_scheduled() {
                     // It has yielded and is polled below. An extra poll here would delay connections with messages.
                     continue;
                 }
-                // A few ends are no reason to wait: the last messages of these clients are among the events.
-                let may_wait = said.intersects(ENDS) && self.now.elapsed() > LATER_MIN;
+                // Ends are only deferred in a long turn: the last messages of these clients are among the events.
+                let may_wait = flags.intersects(ENDS) && self.now.elapsed() > DEFERRED_TIME_MIN;
                 if session.is_joined() && !may_wait {
                     self.poll(key);
                     continue;
                 }
-                connection.expect();
+                connection.mark_scheduled();
             }
-            self.later.push(key);
+            self.deferred.push(key);
         }
         self.events.0 = events;
     }
 
-    /// Accepting, handshakes and long transfers interrupt themselves, and go on in every turn.
-    fn poll_called(&mut self) {
-        let mut called = std::mem::take(&mut self.called);
-        for key in called.drain(..) {
+    /// Accepting, handshakes and long transfers yield, and continue in every turn.
+    fn poll_scheduled(&mut self) {
+        let mut scheduled = std::mem::take(&mut self.scheduled);
+        for key in scheduled.drain(..) {
             let connection = self.session(key).and_then(Session::connection);
-            if connection.is_some_and(|connection| connection.is_told()) {
-                // Orders to close can be for thousands.
-                self.later.push(key);
+            if connection.is_some_and(|connection| connection.has_close_order()) {
+                // Deferred, because thousands may be ordered to close at once.
+                self.deferred.push(key);
             } else {
-                self.poll_awaited(key);
+                self.poll_woken(key);
             }
         }
-        self.called = called;
+        self.scheduled = scheduled;
     }
 
-    fn poll_later(&mut self) {
-        if self.later.is_empty() {
+    fn poll_deferred(&mut self) {
+        if self.deferred.is_empty() {
             return;
         }
-        let mut later = std::mem::take(&mut self.later);
+        let mut deferred = std::mem::take(&mut self.deferred);
         let (began, mut polled) = (Instant::now(), 0);
-        let most = (began - self.now).max(LATER_MIN);
-        for key in &later {
-            self.poll_awaited(*key);
+        let budget = (began - self.now).max(DEFERRED_TIME_MIN);
+        for key in &deferred {
+            self.poll_woken(*key);
             polled += 1;
-            if polled < later.len() && began.elapsed() > most {
+            if polled < deferred.len() && began.elapsed() > budget {
                 break;
             }
         }
-        later.drain(..polled);
-        self.later = later;
+        deferred.drain(..polled);
+        self.deferred = deferred;
     }
 
-    fn poll_awaited(&mut self, key: u32) {
+    fn poll_woken(&mut self, key: u32) {
         if let Some(index) = Background::index(key) {
             self.poll_task(index);
         } else if let Some(connection) = self.session(key).and_then(Session::connection) {
             // If the connection has ended and another one has its key, that gets an extra poll.
-            connection.answer();
+            connection.clear_scheduled();
             self.poll(key);
         }
     }
@@ -230,24 +230,24 @@ impl<P: Admission + 'static> EventLoop<P> {
         let registry = self.inbox.registry();
         if self.now >= self.next_tick {
             let late = self.now - self.next_tick;
-            if late > Clock::TICK && !std::mem::replace(&mut self.was_late, true) {
+            if late > WorkerClock::TICK && !std::mem::replace(&mut self.was_late, true) {
                 self.next_tick = self.now;
                 return;
             }
             self.was_late = false;
-            self.next_tick = self.now.max(self.next_tick + Clock::TICK);
+            self.next_tick = self.now.max(self.next_tick + WorkerClock::TICK);
             self.clock.advance();
-            registry.look_at_slow();
+            registry.check_slow();
         }
         self.has_due = !registry.close_idle(self.clock.now());
     }
 
     fn begin(&mut self, (key, session): (u32, Session<P>)) {
-        let place = key as usize;
-        if self.sessions.len() <= place {
-            self.sessions.resize_with(place + 1, || None);
+        let index = key as usize;
+        if self.sessions.len() <= index {
+            self.sessions.resize_with(index + 1, || None);
         }
-        self.sessions[place] = Some(Box::new(session));
+        self.sessions[index] = Some(Box::new(session));
         self.poll(key);
     }
 
@@ -263,20 +263,20 @@ impl<P: Admission + 'static> EventLoop<P> {
     }
 
     fn poll_one(&mut self, key: u32) {
-        let Some(place) = self.sessions.get_mut(key as usize) else {
+        let Some(slot) = self.sessions.get_mut(key as usize) else {
             return;
         };
-        let Some(session) = place else {
+        let Some(session) = slot else {
             return;
         };
         // A panic in one connection ends only that one.
         let polled = catch_unwind(AssertUnwindSafe(|| session.poll()));
         match polled {
             Ok(poll) if poll.is_pending() => {}
-            Ok(_ready) => *place = None,
+            Ok(_ready) => *slot = None,
             Err(_panic) => {
                 session.fail();
-                *place = None;
+                *slot = None;
             }
         }
     }
@@ -297,9 +297,9 @@ impl<P: Admission + 'static> EventLoop<P> {
 
 /// Ticks since the worker started. Activity is recorded in ticks, so that a message needs no clock read and no timer.
 #[derive(Clone, Debug, Default)]
-pub struct Clock(Arc<AtomicU32>);
+pub struct WorkerClock(Arc<AtomicU32>);
 
-impl Clock {
+impl WorkerClock {
     /// One tick, the resolution of idle timeouts.
     pub const TICK: Duration = Duration::from_millis(250);
 

@@ -2,10 +2,10 @@
 //!
 //! Its operations take no waker, because the event loop polls a connection for every event of its sockets.
 
-use super::readiness::Readiness;
-use super::{Side, Token};
+use super::readiness::SocketReadiness;
+use super::{EventToken, Side};
 use crate::faults;
-use crate::faults::Call;
+use crate::faults::SystemCall;
 use crate::local;
 use crate::relay::connection::Connection;
 use rustix::io::Errno;
@@ -46,7 +46,7 @@ impl Socket {
         if let Some(from) = from {
             local::connect_from(&fd, from)?;
         }
-        if let Some(errno) = faults::error(Call::Connect) {
+        if let Some(errno) = faults::error(SystemCall::Connect) {
             return Err(errno.into());
         }
         match rustix::net::connect(&fd, &addr) {
@@ -66,7 +66,7 @@ impl Socket {
         can_write: bool,
     ) -> io::Result<Self> {
         let number = connection.readiness(side).renew(can_write);
-        let token = Token { key: connection.waker.key, side, number };
+        let token = EventToken { key: connection.waker.key, side, number };
         connection.waker.reactor.watch(&socket, token)?;
         Ok(Self { stream: socket, connection, side })
     }
@@ -80,13 +80,13 @@ impl Socket {
         Self::watched(TcpStream::from(socket), connection, side, true)
     }
 
-    pub(crate) fn copy(&self) -> io::Result<OwnedFd> {
+    pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.stream.as_fd().try_clone_to_owned()
     }
 
     /// Stops events for this socket. Closing it is not enough while another process has it, too.
-    pub(crate) fn forget(&self) {
-        self.connection.waker.reactor.forget(&self.stream);
+    pub(crate) fn unwatch(&self) {
+        self.connection.waker.reactor.unwatch(&self.stream);
     }
 
     fn poll_connected(&self) -> Poll<io::Result<()>> {
@@ -103,7 +103,7 @@ impl Socket {
         })
     }
 
-    fn readiness(&self) -> &Readiness {
+    fn readiness(&self) -> &SocketReadiness {
         self.connection.readiness(self.side)
     }
 
@@ -111,22 +111,22 @@ impl Socket {
         self.readiness().is_unsure()
     }
 
-    pub(crate) fn may_write(&self) {
-        self.readiness().may_write();
+    pub(crate) fn set_writable(&self) {
+        self.readiness().set_writable();
     }
 
     /// One read; 0 is the end of the stream.
-    pub(crate) fn poll_read(&self, room: &mut [u8]) -> Poll<io::Result<usize>> {
-        let wanted = faults::part_of(room.len());
-        let room = &mut room[..wanted];
+    pub(crate) fn poll_read(&self, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let wanted = faults::part_of(buffer.len());
+        let buffer = &mut buffer[..wanted];
         let read = ready!(self.poll_source(|socket| {
-            let (length, _) = rustix::net::recv(socket, &mut *room, RecvFlags::empty())?;
+            let (length, _) = rustix::net::recv(socket, &mut *buffer, RecvFlags::empty())?;
             Ok(length)
         }));
         if let Ok(length) = read
             && length < wanted
         {
-            self.readiness().less_to_read();
+            self.readiness().on_short_read();
         }
         Poll::Ready(read)
     }
@@ -151,11 +151,11 @@ impl Socket {
         if let Ok(length) = wrote
             && length < data.len()
         {
-            self.readiness().no_room();
+            self.readiness().clear_writable();
             if wanted < data.len() {
                 // Fault injection has cut the write short: there is room, so the kernel will report no event.
-                self.readiness().may_write();
-                self.connection.call();
+                self.readiness().set_writable();
+                self.connection.schedule();
             }
         }
         Poll::Ready(wrote)
@@ -172,7 +172,7 @@ impl Socket {
         }
         match self.attempt(take) {
             Err(Errno::AGAIN) => {
-                readiness.nothing_to_read();
+                readiness.clear_readable();
                 Poll::Pending
             }
             taken => Poll::Ready(Ok(taken?)),
@@ -190,7 +190,7 @@ impl Socket {
         }
         match self.attempt(give) {
             Err(Errno::AGAIN) => {
-                readiness.no_room();
+                readiness.clear_writable();
                 Poll::Pending
             }
             given => Poll::Ready(Ok(given?)),
@@ -201,7 +201,7 @@ impl Socket {
         &self,
         mut call: impl FnMut(BorrowedFd<'_>) -> rustix::io::Result<T>,
     ) -> rustix::io::Result<T> {
-        if let Some(errno) = faults::error(Call::Transfer) {
+        if let Some(errno) = faults::error(SystemCall::Transfer) {
             return Err(errno);
         }
         rustix::io::retry_on_intr(|| call(self.stream.as_fd()))
@@ -234,26 +234,26 @@ impl AsFd for Socket {
 #[cfg(test)]
 impl Socket {
     /// A socket on its own reactor, without an event loop.
-    pub(crate) fn alone(socket: TcpStream) -> Self {
+    pub(crate) fn standalone(socket: TcpStream) -> Self {
         use super::Reactor;
-        use super::event_loop::Clock;
-        use crate::relay::connection::Origin;
+        use super::event_loop::WorkerClock;
+        use crate::relay::connection::ConnectionOrigin;
         socket.set_nonblocking(true).unwrap();
         let peer = socket.peer_addr().unwrap();
-        let origin = Arc::new(Origin::default());
+        let origin = Arc::new(ConnectionOrigin::default());
         let reactor = Arc::new(Reactor::new().unwrap());
         let now = tokio::time::Instant::now().into_std();
         let waker = super::waker::Waker { reactor, key: 0 };
-        let connection = Connection::new(waker, origin, peer, now, &Clock::default());
+        let connection = Connection::new(waker, origin, peer, now, &WorkerClock::default());
         Self::accepted(socket, Arc::new(connection)).unwrap()
     }
 
     /// Fetches events, as the event loop would do.
-    pub(crate) fn hear(&self) {
+    pub(crate) fn fetch_events(&self) {
         let mut events = Vec::with_capacity(1);
         self.connection.waker.reactor.wait(&mut events, std::time::Duration::ZERO).unwrap();
-        for (token, said) in events.iter().filter_map(super::read) {
-            self.readiness().hear(token.number, said);
+        for (token, flags) in events.iter().filter_map(super::decode_event) {
+            self.readiness().on_event(token.number, flags);
         }
     }
 }

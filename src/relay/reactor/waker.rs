@@ -21,8 +21,8 @@ pub(crate) struct Elapsed;
 
 impl Waker {
     /// Requests a poll in the next turn. Can be called from any thread.
-    pub(crate) fn call(&self) {
-        self.reactor.call(self.key);
+    pub(crate) fn wake(&self) {
+        self.reactor.schedule(self.key);
     }
 
     pub(crate) async fn timeout_at<F: Future>(
@@ -31,7 +31,7 @@ impl Waker {
         future: F,
     ) -> Result<F::Output, Elapsed> {
         let mut future = pin!(future);
-        let mut alarm = None;
+        let mut timer = None;
         poll_fn(|task| {
             if let Poll::Ready(output) = future.as_mut().poll(task) {
                 return Poll::Ready(Ok(output));
@@ -39,7 +39,7 @@ impl Waker {
             if Instant::now() >= deadline {
                 return Poll::Ready(Err(Elapsed));
             }
-            alarm.get_or_insert_with(|| Alarm::set(self, deadline));
+            timer.get_or_insert_with(|| Timer::set(self, deadline));
             Poll::Pending
         })
         .await
@@ -50,18 +50,18 @@ impl Waker {
     }
 
     /// Requests a poll at `until`. Dropping the result cancels it.
-    pub(crate) fn pause(&self, until: Instant) -> Alarm {
-        Alarm::set(self.clone(), until)
+    pub(crate) fn pause(&self, until: Instant) -> Timer {
+        Timer::set(self.clone(), until)
     }
 
     /// Waits until everything else that is ready has been polled.
-    pub(crate) async fn give_way(&self) {
-        let mut has = false;
+    pub(crate) async fn yield_now(&self) {
+        let mut has_yielded = false;
         poll_fn(|_| {
-            if std::mem::replace(&mut has, true) {
+            if std::mem::replace(&mut has_yielded, true) {
                 return Poll::Ready(());
             }
-            self.call();
+            self.wake();
             Poll::Pending
         })
         .await;
@@ -70,15 +70,15 @@ impl Waker {
 
 /// A poll at a given time. Dropping it cancels that.
 #[derive(Debug)]
-pub(crate) struct Alarm<W: Borrow<Waker> = Waker> {
+pub(crate) struct Timer<W: Borrow<Waker> = Waker> {
     waker: W,
     at: Instant,
 }
 
-impl<W: Borrow<Waker>> Alarm<W> {
+impl<W: Borrow<Waker>> Timer<W> {
     fn set(waker: W, at: Instant) -> Self {
         let Waker { reactor, key }: &Waker = waker.borrow();
-        reactor.set_alarm(at, *key);
+        reactor.set_timer(at, *key);
         Self { waker, at }
     }
 
@@ -87,9 +87,9 @@ impl<W: Borrow<Waker>> Alarm<W> {
     }
 }
 
-impl<W: Borrow<Waker>> Drop for Alarm<W> {
+impl<W: Borrow<Waker>> Drop for Timer<W> {
     fn drop(&mut self) {
         let Waker { reactor, key }: &Waker = self.waker.borrow();
-        reactor.drop_alarm(self.at, *key);
+        reactor.cancel_timer(self.at, *key);
     }
 }

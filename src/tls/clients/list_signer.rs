@@ -62,16 +62,16 @@ mod tests {
     #[test]
     fn a_list_is_verified_once_with_each_key() {
         let signer = ListSigner::unknown(b"list".to_vec());
-        let mut looks = Vec::new();
+        let mut verified_keys = Vec::new();
         for key in [b"a", b"b", b"a", b"c", b"b", b"c", b"a"] {
-            let is_it = signer.is(key, |list| {
+            let is_signer = signer.is(key, |list| {
                 assert_eq!(list, b"list");
-                looks.push(key);
+                verified_keys.push(key);
                 key == b"c"
             });
-            assert_eq!(is_it, key == b"c");
+            assert_eq!(is_signer, key == b"c");
         }
-        assert_eq!(looks, [b"a", b"b", b"c"]);
+        assert_eq!(verified_keys, [b"a", b"b", b"c"]);
         assert_eq!(signer.get(), Some(&b"c"[..]));
     }
 }

@@ -1,47 +1,47 @@
 //! How a listener verifies its clients: the CAs for each server name, and the certificates that these have revoked.
 
-use super::files::Files;
-use super::files::facts::Facts;
-use super::files::report::{FileReport, Report};
-use super::policy::Policy;
+use super::files::TlsFiles;
+use super::files::facts::CertificateFacts;
+use super::files::report::{FileReport, TlsReport};
+use super::policy::TlsPolicy;
 use super::settings::{ClientAuth, ServerSettings};
 use authorities::CaFile;
-use crl::Judged;
+use crl::CrlContext;
 use revocation::Revocation;
 use std::path::Path;
 use std::sync::Arc;
 use trust::ClientTrust;
 
 #[derive(Debug)]
-pub(super) struct Clients {
+pub(super) struct ClientVerification {
     /// The first is for server names without CAs of their own. The others are identified by the file of their CAs.
     pub(super) trusts: Vec<(Option<Box<Path>>, ClientTrust)>,
     pub(super) revocation: Revocation,
 }
 
-/// The current state, while files are read again.
+/// The verification that is in use while files are read again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Former<'a> {
-    pub(super) clients: &'a Clients,
+pub(super) struct FormerVerification<'a> {
+    pub(super) clients: &'a ClientVerification,
     /// Whether it replaces what cannot be used. Otherwise it only shows what is missing.
-    pub(super) is_spare: bool,
+    pub(super) keeps_last_good: bool,
 }
 
-impl<'a> Former<'a> {
-    fn spare(self) -> Option<&'a Clients> {
-        self.is_spare.then_some(self.clients)
+impl<'a> FormerVerification<'a> {
+    fn last_good(self) -> Option<&'a ClientVerification> {
+        self.keeps_last_good.then_some(self.clients)
     }
 }
 
-impl Clients {
-    /// Reads all files. `None`: mistakes have been noted.
+impl ClientVerification {
+    /// Reads all files. `None`: mistakes have been reported.
     pub(super) fn read(
         listener: &str,
         settings: &ServerSettings,
-        files: &Files<'_>,
-        policy: &Policy,
-        former: Option<Former<'_>>,
-        report: &mut Report,
+        files: &TlsFiles<'_>,
+        policy: &TlsPolicy,
+        former: Option<FormerVerification<'_>>,
+        report: &mut TlsReport,
     ) -> Option<Self> {
         let mut names = vec![None];
         for pair in &settings.pairs {
@@ -50,26 +50,26 @@ impl Clients {
                 names.push(own);
             }
         }
-        let is_asked = settings.clients.auth != ClientAuth::Off;
-        let places = names.iter().map(|own| ca_file(settings, *own));
-        let places: Vec<_> = places.map(|place| place.filter(|_| is_asked)).collect();
-        let read = |(own, place): (Option<&Path>, &Option<CaFile<'_>>)| match place {
+        let is_requested = settings.clients.auth != ClientAuth::Off;
+        let ca_files = names.iter().map(|own| ca_file(settings, *own));
+        let ca_files: Vec<_> = ca_files.map(|ca| ca.filter(|_| is_requested)).collect();
+        let read = |(own, ca): (Option<&Path>, &Option<CaFile<'_>>)| match ca {
             None => Some(Arc::default()),
-            Some(place) => {
-                let spare = || Some(Arc::clone(&former?.spare()?.trust(own)?.authorities));
-                place.read(files, report).or_else(spare)
+            Some(ca) => {
+                let last_good = || Some(Arc::clone(&former?.last_good()?.trust(own)?.authorities));
+                ca.read(files, report).or_else(last_good)
             }
         };
         // Read all of them, so that every mistake is reported.
-        let authorities: Vec<_> = names.iter().copied().zip(&places).map(read).collect();
+        let authorities: Vec<_> = names.iter().copied().zip(&ca_files).map(read).collect();
         let revocation = revocation(settings, &authorities, files, policy, former, report)?;
         let authorities = authorities.into_iter().collect::<Option<Vec<_>>>()?;
-        let trusts = places.iter().zip(authorities).map(|(place, authorities)| {
-            let Some(place) = place else {
-                return ClientTrust::in_everybody(listener);
+        let trusts = ca_files.iter().zip(authorities).map(|(ca, authorities)| {
+            let Some(ca) = ca else {
+                return ClientTrust::accept_all(listener);
             };
             let provider = &policy.provider;
-            let read = (place, authorities);
+            let read = (ca, authorities);
             ClientTrust::new(listener, read, &revocation, &settings.clients, provider, report)
         });
         let trusts: Vec<_> = trusts.collect();
@@ -113,30 +113,30 @@ fn ca_file<'a>(settings: &'a ServerSettings, own: Option<&'a Path>) -> Option<Ca
 /// The lists of all CAs. They are read together, because any list may belong to any server name.
 fn revocation(
     settings: &ServerSettings,
-    authorities: &[Option<Arc<[Facts]>>],
-    files: &Files<'_>,
-    policy: &Policy,
-    former: Option<Former<'_>>,
-    report: &mut Report,
+    authorities: &[Option<Arc<[CertificateFacts]>>],
+    files: &TlsFiles<'_>,
+    policy: &TlsPolicy,
+    former: Option<FormerVerification<'_>>,
+    report: &mut TlsReport,
 ) -> Option<Revocation> {
     let clients = &settings.clients;
     if clients.auth == ClientAuth::Off {
         return Some(Revocation::default());
     }
     let known = authorities.iter().flatten();
-    let judged = Judged {
+    let context = CrlContext {
         settings: clients,
         authorities: known.flat_map(|authorities| authorities.iter()).collect(),
         algorithms: policy.provider.signature_verification_algorithms,
     };
-    let spare = former.and_then(Former::spare);
-    let spare = spare.map(|spare| &spare.revocation);
-    let mut read = Revocation::read(&judged, spare, files, report)?;
+    let last_good = former.and_then(FormerVerification::last_good);
+    let last_good = last_good.map(|last_good| &last_good.revocation);
+    let mut read = Revocation::read(&context, last_good, files, report)?;
     let Some(former) = former else {
         return Some(read);
     };
-    let mut is_whole = true;
-    for facts in judged.authorities {
+    let mut is_complete = true;
+    for facts in context.authorities {
         let key = &facts.public_key;
         if read.signed_by(key).next().is_some() {
             continue;
@@ -147,7 +147,7 @@ fn revocation(
             continue;
         };
         // A file that now has another CA's list instead is as wrong as an empty one.
-        is_whole = false;
+        is_complete = false;
         read.keep(&former.clients.revocation, key);
         let mut file = FileReport { key: "crl".to_owned(), path: &lost.path, report };
         let message = format_args!(
@@ -157,7 +157,7 @@ fn revocation(
         );
         file.mistake::<()>(None, message);
     }
-    (is_whole || former.is_spare).then_some(read)
+    (is_complete || former.keeps_last_good).then_some(read)
 }
 
 pub(super) mod authorities;

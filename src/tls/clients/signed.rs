@@ -5,17 +5,17 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::SignatureVerificationAlgorithm;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Signed<'a> {
-    said: &'a [u8],
+pub(crate) struct SignedData<'a> {
+    content: &'a [u8],
     algorithm: &'a [u8],
     signature: &'a [u8],
 }
 
-impl<'a> Signed<'a> {
+impl<'a> SignedData<'a> {
     pub(crate) fn read(der: &'a [u8]) -> Option<Self> {
-        let (said, rest) = der::first(der::contents(der))?;
+        let (content, rest) = der::first(der::contents(der))?;
         let (algorithm, signature) = der::first(rest)?;
-        Some(Self { said, algorithm: der::contents(algorithm), signature: bits(signature)? })
+        Some(Self { content, algorithm: der::contents(algorithm), signature: bits(signature)? })
     }
 
     /// Whether the algorithm of the signature is supported.
@@ -31,7 +31,7 @@ impl<'a> Signed<'a> {
         let mut candidates = self.candidates(algorithms);
         candidates.any(|algorithm| {
             algorithm.public_key_alg_id().as_ref() == kind
-                && algorithm.verify_signature(key, self.said, self.signature).is_ok()
+                && algorithm.verify_signature(key, self.content, self.signature).is_ok()
         })
     }
 
@@ -67,17 +67,17 @@ mod tests {
     fn a_signature_is_by_one_key_and_over_every_byte() {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
         let [ours, others] = ["a", "a"].map(|name| certificate(name, 1_800_000_000, 1_900_000_000));
-        let signed = Signed::read(&ours.der).unwrap();
+        let signed = SignedData::read(&ours.der).unwrap();
         assert!(signed.is_known(&algorithms));
         assert!(signed.is_by(&ours.public_key, &algorithms));
         assert!(!signed.is_by(&others.public_key, &algorithms));
         let mut der = ours.der.to_vec();
         let middle = der.len() / 2;
         der[middle] ^= 1;
-        let changed = Signed::read(&der);
+        let changed = SignedData::read(&der);
         assert!(!changed.is_some_and(|changed| changed.is_by(&ours.public_key, &algorithms)));
         for other in [&b""[..], b"\x30\x00", &der[..20]] {
-            assert!(Signed::read(other).is_none());
+            assert!(SignedData::read(other).is_none());
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::tls::files::facts::key_id_of;
 use crate::tls::testing::{
-    Ca, Folder, IN_2027, Odd, params, pem, with_client_ca, without_extensions,
+    Ca, CrlOptions, IN_2027, MemoryFolder, params, pem, with_client_ca, without_extensions,
 };
 use rcgen::{
     BasicConstraints, CrlDistributionPoint, CrlScope, DnValue, IsCa, KeyIdMethod, KeyPair,
@@ -31,7 +31,7 @@ impl Ca {
 
     /// A list without an authority key identifier, as OpenSSL writes them.
     fn list_without_key_id(&self, year: i32, serials: &[u64]) -> String {
-        let list = der_of(&self.odd_list(year, serials, &Odd::default()));
+        let list = der_of(&self.list_with(year, serials, &CrlOptions::default()));
         pem("X509 CRL", &without_extensions(&list, self.issuer.key()))
     }
 }
@@ -41,17 +41,17 @@ fn der_of(list: &str) -> Vec<u8> {
 }
 
 /// A listener that requests client certificates.
-struct Rig {
-    folder: Folder,
+struct Fixture {
+    folder: MemoryFolder,
     settings: ServerSettings,
-    clients: Option<Clients>,
-    report: Report,
+    clients: Option<ClientVerification>,
+    report: TlsReport,
 }
 
-impl Rig {
+impl Fixture {
     /// With these lists, each in a file that is named by its number.
     fn new(bundle: &[&Ca], lists: &[String]) -> Self {
-        let mut folder = Folder::default();
+        let mut folder = MemoryFolder::default();
         folder.write("ca.crt", &bundle.iter().map(|ca| ca.pem()).collect::<String>());
         let mut settings = with_client_ca("ca.crt", ClientAuth::Required);
         for (index, list) in lists.iter().enumerate() {
@@ -59,33 +59,35 @@ impl Rig {
             folder.write(&name, list);
             settings.clients.crl.push(name.into());
         }
-        let mut rig = Self { folder, settings, clients: None, report: Report::default() };
-        rig.read();
-        rig
+        let mut fixture = Self { folder, settings, clients: None, report: TlsReport::default() };
+        fixture.read();
+        fixture
     }
 
     /// As after a change of files.
     fn read(&mut self) {
         let now = UNIX_EPOCH + Duration::from_secs(IN_2027);
-        self.report = Report::at(now);
-        let policy = Policy::new(&self.settings);
+        self.report = TlsReport::at(now);
+        let policy = TlsPolicy::new(&self.settings);
         let before = self.clients.take();
-        let former = before.as_ref().map(|clients| Former { clients, is_spare: true });
+        let former =
+            before.as_ref().map(|clients| FormerVerification { clients, keeps_last_good: true });
         let files = self.folder.files();
         let report = &mut self.report;
-        self.clients = Clients::read("x", &self.settings, &files, &policy, former, report);
+        self.clients =
+            ClientVerification::read("x", &self.settings, &files, &policy, former, report);
     }
 
-    fn judge(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
+    fn verify(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
         let (own, intermediates) = chain.split_first().unwrap();
         let trust = self.clients.as_ref().unwrap().trust(None).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(IN_2027));
-        let judged = trust.verifier.verify_client_cert(own, intermediates, now);
-        judged.map(drop).map_err(|error| format!("{error:?}"))
+        let verified = trust.verifier.verify_client_cert(own, intermediates, now);
+        verified.map(drop).map_err(|error| format!("{error:?}"))
     }
 
-    fn lets_in(&self, client: &CertificateDer<'static>) -> bool {
-        self.judge(std::slice::from_ref(client)).is_ok()
+    fn accepts(&self, client: &CertificateDer<'static>) -> bool {
+        self.verify(std::slice::from_ref(client)).is_ok()
     }
 
     fn mistakes(&self) -> Vec<String> {
@@ -102,15 +104,15 @@ impl Rig {
 #[test]
 fn a_list_with_a_wrong_signature_is_a_mistake_and_the_former_one_stays() {
     let [ours, forger] = ["devices", "devices"].map(Ca::new);
-    let mut rig = Rig::new(&[&ours], &[ours.list(&[7])]);
+    let mut fixture = Fixture::new(&[&ours], &[ours.list(&[7])]);
     let [revoked, good] = [7, 8].map(|serial| ours.client(serial));
-    let odd = Odd { key_id: Some(ours.key_id.clone()), ..Odd::default() };
-    let mut written = forger.odd_list(2027, &[], &odd);
+    let options = CrlOptions { key_id: Some(ours.key_id.clone()), ..CrlOptions::default() };
+    let mut written = forger.list_with(2027, &[], &options);
     for _ in 0..2 {
-        rig.folder.write("0.crl", &written);
-        rig.read();
-        assert!(!rig.lets_in(&revoked) && rig.lets_in(&good));
-        let mistakes = rig.mistakes();
+        fixture.folder.write("0.crl", &written);
+        fixture.read();
+        assert!(!fixture.accepts(&revoked) && fixture.accepts(&good));
+        let mistakes = fixture.mistakes();
         assert!(mistakes[0].starts_with("crl: 0.crl"), "{mistakes:?}");
         // With its own key identifier it is the list of another CA, and ours has none.
         written = forger.list(&[]);
@@ -120,13 +122,13 @@ fn a_list_with_a_wrong_signature_is_a_mistake_and_the_former_one_stays() {
 #[test]
 fn a_broken_list_keeps_no_other_from_being_renewed() {
     let [a, b] = ["a", "b"].map(Ca::new);
-    let mut rig = Rig::new(&[&a, &b], &[a.list(&[7]), b.list(&[7])]);
-    rig.folder.write("0.crl", "half of i");
-    rig.folder.write("1.crl", &b.list(&[7, 8]));
-    rig.read();
-    assert!(!rig.lets_in(&a.client(7)) && rig.lets_in(&a.client(8)));
-    assert!(!rig.lets_in(&b.client(8)) && rig.lets_in(&b.client(9)));
-    assert_eq!(rig.mistakes().len(), 1);
+    let mut fixture = Fixture::new(&[&a, &b], &[a.list(&[7]), b.list(&[7])]);
+    fixture.folder.write("0.crl", "half of i");
+    fixture.folder.write("1.crl", &b.list(&[7, 8]));
+    fixture.read();
+    assert!(!fixture.accepts(&a.client(7)) && fixture.accepts(&a.client(8)));
+    assert!(!fixture.accepts(&b.client(8)) && fixture.accepts(&b.client(9)));
+    assert_eq!(fixture.mistakes().len(), 1);
 }
 
 #[test]
@@ -134,41 +136,42 @@ fn a_renewed_ca_of_the_same_name_has_lists_of_its_own() {
     let [old, new] = ["devices", "devices"].map(Ca::new);
     for lists in [vec![old.list(&[7])], vec![new.list(&[8])], vec![old.list(&[7]), new.list(&[8])]]
     {
-        let rig = Rig::new(&[&old, &new], &lists);
-        assert_eq!(rig.warnings(), "", "none takes the place of another");
-        assert!(rig.lets_in(&old.client(8)) && rig.lets_in(&new.client(7)));
-        let revoked = [old.client(7), new.client(8)].map(|client| !rig.lets_in(&client));
+        let fixture = Fixture::new(&[&old, &new], &lists);
+        assert_eq!(fixture.warnings(), "", "none takes the place of another");
+        assert!(fixture.accepts(&old.client(8)) && fixture.accepts(&new.client(7)));
+        let revoked = [old.client(7), new.client(8)].map(|client| !fixture.accepts(&client));
         let count = revoked.into_iter().filter(|revoked| *revoked).count();
         assert_eq!(count, lists.len());
     }
     // The old CA is gone, and its list is still there.
-    let rig = Rig::new(&[&new], &[old.list(&[7])]);
-    assert!(rig.lets_in(&new.client(7)));
-    assert!(rig.warnings().contains("another CN=devices"), "{}", rig.warnings());
+    let fixture = Fixture::new(&[&new], &[old.list(&[7])]);
+    assert!(fixture.accepts(&new.client(7)));
+    assert!(fixture.warnings().contains("another CN=devices"), "{}", fixture.warnings());
 }
 
 #[test]
-fn of_two_lists_by_one_ca_the_newer_counts_wherever_it_stands() {
+fn the_newer_list_of_a_ca_counts_in_either_order() {
     let ca = Ca::new("devices");
-    let list = |year, serial| ca.odd_list(year, &[serial], &Odd::default());
+    let list = |year, serial| ca.list_with(year, &[serial], &CrlOptions::default());
     let [old, new] = [list(2025, 7), list(2026, 8)];
     for text in [format!("{old}{new}"), format!("{new}{old}")] {
-        let rig = Rig::new(&[&ca], &[text]);
-        assert_eq!(rig.clients.as_ref().unwrap().revocation.count(), 1);
-        assert!(rig.lets_in(&ca.client(7)) && !rig.lets_in(&ca.client(8)));
-        assert!(rig.warnings().contains("by the same CA"));
+        let fixture = Fixture::new(&[&ca], &[text]);
+        assert_eq!(fixture.clients.as_ref().unwrap().revocation.count(), 1);
+        assert!(fixture.accepts(&ca.client(7)) && !fixture.accepts(&ca.client(8)));
+        assert!(fixture.warnings().contains("by the same CA"));
     }
 }
 
 #[test]
-fn who_is_revoked_is_refused_wherever_the_list_is_to_be_found() {
+fn a_revoked_client_is_refused_whatever_the_distribution_point() {
     let ca = Ca::new("devices");
     for scope in [None, Some(CrlScope::UserCertsOnly)] {
-        let odd = Odd { uri: Some("http://new.example/b.crl"), scope, ..Odd::default() };
-        let parts = [ca.odd_list(2026, &[7], &odd), ca.list(&[8])];
-        let rig = Rig::new(&[&ca], &parts);
-        assert!(rig.judge(&[ca.client(7)]).unwrap_err().contains("Revoked"));
-        assert!(!rig.lets_in(&ca.client(8)) && rig.lets_in(&ca.client(9)));
+        let options =
+            CrlOptions { uri: Some("http://new.example/b.crl"), scope, ..CrlOptions::default() };
+        let parts = [ca.list_with(2026, &[7], &options), ca.list(&[8])];
+        let fixture = Fixture::new(&[&ca], &parts);
+        assert!(fixture.verify(&[ca.client(7)]).unwrap_err().contains("Revoked"));
+        assert!(!fixture.accepts(&ca.client(8)) && fixture.accepts(&ca.client(9)));
     }
 }
 
@@ -177,61 +180,63 @@ fn a_revoked_intermediate_in_the_bundle_is_no_ca_any_more() {
     let root = Ca::new("root");
     let [good, revoked] = [1, 2].map(|serial| Ca::until(2040, "inter", Some((&root, serial))));
     let below = Ca::until(2040, "below", Some((&revoked, 1)));
-    let rig = Rig::new(&[&root, &good, &revoked, &below], &[root.list(&[2])]);
-    let warnings = rig.warnings();
+    let fixture = Fixture::new(&[&root, &good, &revoked, &below], &[root.list(&[2])]);
+    let warnings = fixture.warnings();
     assert!(warnings.contains("CN=inter is revoked"), "{warnings}");
     assert!(warnings.contains("CN=below is revoked"), "{warnings}");
-    assert!(rig.lets_in(&good.client(1)));
+    assert!(fixture.accepts(&good.client(1)));
     for ca in [&revoked, &below] {
-        assert!(!rig.lets_in(&ca.client(1)));
+        assert!(!fixture.accepts(&ca.client(1)));
         let chain = [ca, &revoked].map(|ca| ca.certificate.der().clone());
         let chain = [&[ca.client(1)][..], &chain].concat();
-        assert!(rig.judge(&chain).unwrap_err().contains("Revoked"));
+        assert!(fixture.verify(&chain).unwrap_err().contains("Revoked"));
     }
 }
 
 #[test]
-fn the_list_of_an_intermediate_is_verified_when_a_client_brings_it() {
+fn the_list_of_an_intermediate_is_verified_when_a_client_sends_the_intermediate() {
     let root = Ca::new("root");
     let [ours, twin] = [1, 2].map(|serial| Ca::until(2040, "inter", Some((&root, serial))));
-    let rig = Rig::new(&[&root], &[ours.list(&[7])]);
-    assert!(rig.warnings().contains("not in client_ca"));
+    let fixture = Fixture::new(&[&root], &[ours.list(&[7])]);
+    assert!(fixture.warnings().contains("not in client_ca"));
     for _ in 0..2 {
-        rig.judge(&twin.chain(7)).unwrap();
-        rig.judge(&ours.chain(8)).unwrap();
-        rig.judge(&ours.chain(7)).unwrap_err();
+        fixture.verify(&twin.chain(7)).unwrap();
+        fixture.verify(&ours.chain(8)).unwrap();
+        fixture.verify(&ours.chain(7)).unwrap_err();
     }
 }
 
 #[test]
-fn who_is_revoked_is_refused_under_each_certificate_of_an_intermediates_key() {
+fn a_revoked_client_is_refused_under_a_reissued_intermediate() {
     let root = Ca::new("root");
     let inter = Ca::until(2040, "inter", Some((&root, 1)));
     let mut params = params("inter");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_identifier_method = KeyIdMethod::PreSpecified(b"another tool".to_vec());
     let reissued = params.signed_by(inter.issuer.key(), &root.issuer).unwrap();
-    let odd = Odd { key_id: Some(params.key_identifier_method), ..Odd::default() };
-    for list in [inter.list(&[7]), inter.odd_list(2026, &[7], &odd)] {
+    let options =
+        CrlOptions { key_id: Some(params.key_identifier_method), ..CrlOptions::default() };
+    for list in [inter.list(&[7]), inter.list_with(2026, &[7], &options)] {
         for certificate in [&inter.certificate, &reissued] {
-            let rig = Rig::new(&[&root], std::slice::from_ref(&list));
-            let bring = |serial| [inter.client(serial), certificate.der().clone()];
-            rig.judge(&bring(8)).unwrap();
-            assert!(rig.judge(&bring(7)).unwrap_err().contains("Revoked"));
+            let fixture = Fixture::new(&[&root], std::slice::from_ref(&list));
+            let chain = |serial| [inter.client(serial), certificate.der().clone()];
+            fixture.verify(&chain(8)).unwrap();
+            assert!(fixture.verify(&chain(7)).unwrap_err().contains("Revoked"));
         }
     }
 }
 
 #[test]
-fn a_list_that_an_intermediate_has_not_signed_though_it_says_so_lets_nobody_in() {
+fn a_forged_list_of_an_intermediate_refuses_its_clients() {
     let root = Ca::new("root");
     let [ours, twin] = [1, 2].map(|serial| Ca::until(2040, "inter", Some((&root, serial))));
     let key_id = key_id_of(ours.certificate.der()).unwrap();
-    let odd = Odd { key_id: Some(KeyIdMethod::PreSpecified(key_id)), ..Odd::default() };
-    let forged = twin.odd_list(2027, &[], &odd);
-    let rig = Rig::new(&[&root], &[ours.list(&[7]), forged]);
+    let options =
+        CrlOptions { key_id: Some(KeyIdMethod::PreSpecified(key_id)), ..CrlOptions::default() };
+    let forged = twin.list_with(2027, &[], &options);
+    let fixture = Fixture::new(&[&root], &[ours.list(&[7]), forged]);
     for _ in 0..2 {
-        let error = rig.judge(&ours.chain(7)).unwrap_err();
+        let error = fixture.verify(&ours.chain(7)).unwrap_err();
         assert!(error.contains("InvalidCrlSignature"), "{error}");
     }
 }
@@ -241,83 +246,83 @@ fn intermediates_of_one_name_need_no_key_id_in_their_lists() {
     let root = Ca::new("root");
     let [old, new] = [1, 2].map(|serial| Ca::until(2040, "inter", Some((&root, serial))));
     let lists = [old.list_without_key_id(2025, &[7]), new.list_without_key_id(2026, &[8])];
-    let rig = Rig::new(&[&root], &lists);
+    let fixture = Fixture::new(&[&root], &lists);
     for _ in 0..2 {
-        rig.judge(&old.chain(8)).unwrap();
-        assert!(rig.judge(&old.chain(7)).unwrap_err().contains("Revoked"));
-        rig.judge(&new.chain(7)).unwrap();
-        assert!(rig.judge(&new.chain(8)).unwrap_err().contains("Revoked"));
+        fixture.verify(&old.chain(8)).unwrap();
+        assert!(fixture.verify(&old.chain(7)).unwrap_err().contains("Revoked"));
+        fixture.verify(&new.chain(7)).unwrap();
+        assert!(fixture.verify(&new.chain(8)).unwrap_err().contains("Revoked"));
     }
     // The old CA has revoked nothing.
-    let rig = Rig::new(&[&root], &lists[1..]);
-    rig.judge(&old.chain(8)).unwrap();
+    let fixture = Fixture::new(&[&root], &lists[1..]);
+    fixture.verify(&old.chain(8)).unwrap();
 }
 
 #[test]
-fn of_two_lists_by_one_intermediate_the_newer_counts_wherever_it_stands() {
+fn the_newer_list_of_an_intermediate_counts_in_either_order() {
     let root = Ca::new("root");
     let inter = Ca::until(2040, "inter", Some((&root, 1)));
     let [old, new] = [(2025, 7), (2026, 8)].map(|(year, serial)| {
-        let with_key_id = inter.odd_list(year, &[serial], &Odd::default());
+        let with_key_id = inter.list_with(year, &[serial], &CrlOptions::default());
         [inter.list_without_key_id(year, &[serial]), with_key_id]
     });
     for (old, new) in old.iter().zip(&new) {
         for text in [format!("{old}{new}"), format!("{new}{old}")] {
-            let rig = Rig::new(&[&root], &[text]);
-            rig.judge(&inter.chain(7)).unwrap();
-            assert!(rig.judge(&inter.chain(8)).unwrap_err().contains("Revoked"));
+            let fixture = Fixture::new(&[&root], &[text]);
+            fixture.verify(&inter.chain(7)).unwrap();
+            assert!(fixture.verify(&inter.chain(8)).unwrap_err().contains("Revoked"));
         }
     }
 }
 
 #[test]
-fn of_a_chain_no_more_is_looked_at_than_six_intermediates() {
+fn at_most_six_intermediates_of_a_chain_are_used() {
     let root = Ca::new("root");
     let inter = Ca::until(2040, "inter", Some((&root, 1)));
-    let rig = Rig::new(&[&root], &[]);
-    let strange = Ca::new("strange").certificate.der().clone();
+    let fixture = Fixture::new(&[&root], &[]);
+    let unrelated = Ca::new("strange").certificate.der().clone();
     for (before, is_found) in [(5, true), (6, false)] {
-        let mut chain = vec![strange.clone(); before + 1];
+        let mut chain = vec![unrelated.clone(); before + 1];
         chain[0] = inter.client(1);
         chain.push(inter.certificate.der().clone());
-        assert_eq!(rig.judge(&chain).is_ok(), is_found);
+        assert_eq!(fixture.verify(&chain).is_ok(), is_found);
     }
 }
 
 #[test]
-fn a_chain_of_namesakes_is_no_maze() {
+fn intermediates_of_one_name_do_not_exhaust_path_building() {
     let root = Ca::new("root");
     let [old, new] = [1, 2].map(|serial| Ca::until(2040, "inter", Some((&root, serial))));
-    let rig = Rig::new(&[&root], &[]);
+    let fixture = Fixture::new(&[&root], &[]);
     for ca in [&old, &new] {
         let both = [&old, &new].map(|ca| ca.certificate.der().clone());
-        rig.judge(&[&[ca.client(1)][..], &both].concat()).unwrap();
+        fixture.verify(&[&[ca.client(1)][..], &both].concat()).unwrap();
     }
     // Each may have signed any other, and the CA any of them: webpki gives up after a hundred signatures.
     let maze: Vec<_> = (0..6).map(|_| Ca::new("root")).collect();
     let mut chain = vec![maze[0].client(1)];
     chain.extend(maze[1..].iter().map(|ca| ca.certificate.der().clone()));
     chain.push(old.certificate.der().clone());
-    let error = rig.judge(&chain).unwrap_err();
+    let error = fixture.verify(&chain).unwrap_err();
     assert!(error.contains("BadSignature"), "{error}");
 }
 
 #[test]
 fn clients_of_an_expired_ca_are_refused_until_it_is_renewed() {
     let [old, new] = [2026, 2040].map(|year| Ca::until(year, "devices", None));
-    let rig = Rig::new(&[&old, &new], &[]);
-    assert!(rig.warnings().contains("its clients are refused"));
-    let error = rig.judge(&[old.client(1)]).unwrap_err();
+    let fixture = Fixture::new(&[&old, &new], &[]);
+    assert!(fixture.warnings().contains("its clients are refused"));
+    let error = fixture.verify(&[old.client(1)]).unwrap_err();
     assert!(error.contains("AuthorityExpired"), "{error}");
-    assert!(rig.lets_in(&new.client(1)));
+    assert!(fixture.accepts(&new.client(1)));
     // The same key, signed anew.
     let mut params = params("devices");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let renewed = params.self_signed(old.issuer.key()).unwrap();
-    let mut rig = Rig::new(&[&old], &[]);
-    rig.folder.write("ca.crt", &(old.pem() + &renewed.pem()));
-    rig.read();
-    assert!(rig.lets_in(&old.client(1)));
+    let mut fixture = Fixture::new(&[&old], &[]);
+    fixture.folder.write("ca.crt", &(old.pem() + &renewed.pem()));
+    fixture.read();
+    assert!(fixture.accepts(&old.client(1)));
 }
 
 #[test]
@@ -328,39 +333,39 @@ fn a_list_that_cannot_be_used_is_named_with_its_file_and_line() {
     // `cRLNumber` becomes `deltaCRLIndicator`.
     let number = der.windows(5).position(|id| id == [6, 3, 0x55, 0x1d, 20]);
     der[number.unwrap() + 4] = 27;
-    let rig = Rig::new(&[&ca], &[list, format!("\n{}", pem("X509 CRL", &der))]);
-    assert!(rig.clients.is_none());
-    let mistakes = rig.mistakes();
+    let fixture = Fixture::new(&[&ca], &[list, format!("\n{}", pem("X509 CRL", &der))]);
+    assert!(fixture.clients.is_none());
+    let mistakes = fixture.mistakes();
     let expected = "crl[1]: 1.crl, line 2: only what has changed since another list";
     assert!(mistakes[0].starts_with(expected), "{mistakes:?}");
 }
 
 #[test]
-fn the_list_of_another_names_ca_is_no_strangers() {
+fn the_list_of_another_server_names_ca_causes_no_warning() {
     let [ours, others] = ["ours", "others"].map(Ca::new);
-    let mut rig = Rig::new(&[&ours], &[ours.list(&[7]), others.list(&[7])]);
-    assert!(rig.warnings().contains("not in client_ca"));
-    rig.folder.write("others.crt", &others.pem());
-    let mut pair = rig.settings.pairs[0].clone();
+    let mut fixture = Fixture::new(&[&ours], &[ours.list(&[7]), others.list(&[7])]);
+    assert!(fixture.warnings().contains("not in client_ca"));
+    fixture.folder.write("others.crt", &others.pem());
+    let mut pair = fixture.settings.pairs[0].clone();
     pair.client_ca = Some("others.crt".into());
-    rig.settings.pairs.push(pair);
-    rig.read();
-    assert_eq!(rig.warnings(), "");
+    fixture.settings.pairs.push(pair);
+    fixture.read();
+    assert_eq!(fixture.warnings(), "");
 }
 
 #[test]
-fn a_list_may_be_as_long_as_the_fleet_is_large() {
+fn a_list_is_read_with_the_larger_size_limit() {
     let ca = Ca::new("devices");
-    let rig = Rig::new(&[&ca], &[ca.list(&[7])]);
+    let fixture = Fixture::new(&[&ca], &[ca.list(&[7])]);
     let short = |path: &Path| match path.extension() {
         Some(extension) if extension == "crl" => Err(std::io::ErrorKind::FileTooLarge.into()),
-        _ => Ok(rig.folder.text(path.to_str().unwrap()).into()),
+        _ => Ok(fixture.folder.text(path.to_str().unwrap()).into()),
     };
-    let long = |path: &Path| Ok(rig.folder.text(path.to_str().unwrap()).into());
-    let files = Files::new(short, long, |_| Ok(Vec::new()));
-    let policy = Policy::new(&rig.settings);
-    let mut report = Report::default();
-    let read = Clients::read("x", &rig.settings, &files, &policy, None, &mut report);
+    let long = |path: &Path| Ok(fixture.folder.text(path.to_str().unwrap()).into());
+    let files = TlsFiles::new(short, long, |_| Ok(Vec::new()));
+    let policy = TlsPolicy::new(&fixture.settings);
+    let mut report = TlsReport::default();
+    let read = ClientVerification::read("x", &fixture.settings, &files, &policy, None, &mut report);
     assert_eq!(read.unwrap().revocation.count(), 1);
 }
 
@@ -371,16 +376,16 @@ fn spellings() -> [DnValue; 3] {
 }
 
 #[test]
-fn a_list_is_its_cas_by_the_signature_whatever_it_calls_that() {
+fn a_list_is_matched_to_its_ca_by_signature_and_not_by_name() {
     let ca = Ca::new("Device CA");
     let names = spellings().into_iter().chain(["Former name".into()]);
     for name in names {
-        let called = ca.called(name.clone());
+        let called = ca.renamed(name.clone());
         for list in [called.list(&[7]), called.list_without_key_id(2026, &[7])] {
-            let rig = Rig::new(&[&ca], &[list]);
-            assert!(!rig.lets_in(&ca.client(7)), "{name:?}");
-            assert!(rig.lets_in(&ca.client(8)), "{name:?}");
-            assert_eq!(rig.warnings(), "");
+            let fixture = Fixture::new(&[&ca], &[list]);
+            assert!(!fixture.accepts(&ca.client(7)), "{name:?}");
+            assert!(fixture.accepts(&ca.client(8)), "{name:?}");
+            assert_eq!(fixture.warnings(), "");
         }
     }
 }
@@ -388,52 +393,52 @@ fn a_list_is_its_cas_by_the_signature_whatever_it_calls_that() {
 #[test]
 fn a_ca_of_two_names_has_a_list_for_each() {
     let ca = Ca::new("New CA");
-    let former = ca.called("Old CA");
+    let former = ca.renamed("Old CA");
     for years in [[2025, 2026], [2026, 2025]] {
         let lists = [
-            ca.odd_list(years[0], &[7], &Odd::default()),
-            former.odd_list(years[1], &[8], &Odd::default()),
+            ca.list_with(years[0], &[7], &CrlOptions::default()),
+            former.list_with(years[1], &[8], &CrlOptions::default()),
         ];
-        let rig = Rig::new(&[&ca], &lists);
-        assert!(!rig.lets_in(&ca.client(7)) && rig.lets_in(&ca.client(8)));
+        let fixture = Fixture::new(&[&ca], &lists);
+        assert!(!fixture.accepts(&ca.client(7)) && fixture.accepts(&ca.client(8)));
         // Without a list of its own name, that of the other name counts.
-        let rig = Rig::new(&[&ca], &lists[1..]);
-        assert!(rig.lets_in(&ca.client(7)) && !rig.lets_in(&ca.client(8)));
+        let fixture = Fixture::new(&[&ca], &lists[1..]);
+        assert!(fixture.accepts(&ca.client(7)) && !fixture.accepts(&ca.client(8)));
     }
 }
 
 #[test]
-fn a_client_is_let_in_however_its_certificate_spells_its_issuer() {
+fn a_client_is_accepted_however_its_certificate_spells_its_issuer() {
     let root = Ca::new("Device CA");
-    let stranger = Ca::new("Device CA");
+    let other_ca = Ca::new("Device CA");
     for name in spellings() {
-        let inter = Ca::until(2040, "Device CA", Some((&root.called(name.clone()), 3)));
-        let below = inter.called(name.clone());
-        let rig = Rig::new(&[&root], &[root.list(&[7]), inter.list(&[7])]);
-        let direct = root.called(name.clone());
-        assert!(rig.lets_in(&direct.client(8)), "{name:?}");
-        let error = rig.judge(&[direct.client(7)]).unwrap_err();
+        let inter = Ca::until(2040, "Device CA", Some((&root.renamed(name.clone()), 3)));
+        let below = inter.renamed(name.clone());
+        let fixture = Fixture::new(&[&root], &[root.list(&[7]), inter.list(&[7])]);
+        let direct = root.renamed(name.clone());
+        assert!(fixture.accepts(&direct.client(8)), "{name:?}");
+        let error = fixture.verify(&[direct.client(7)]).unwrap_err();
         assert!(error.contains("Revoked"), "{error}");
-        rig.judge(&below.chain(8)).unwrap();
-        let error = rig.judge(&below.chain(7)).unwrap_err();
+        fixture.verify(&below.chain(8)).unwrap();
+        let error = fixture.verify(&below.chain(7)).unwrap_err();
         assert!(error.contains("Revoked"), "{error}");
-        assert!(!rig.lets_in(&stranger.called(name).client(8)));
+        assert!(!fixture.accepts(&other_ca.renamed(name).client(8)));
     }
 }
 
 #[test]
-fn a_name_in_another_spelling_than_was_signed_is_nobodys() {
+fn a_name_respelt_after_signing_fails_the_signature() {
     let ca = Ca::new("Device CA");
-    let signed = ca.called("device ca").client(8);
+    let signed = ca.renamed("device ca").client(8);
     let mut forged = signed.to_vec();
     // The subject, by which a broker may grant other rights.
     let at = forged.windows(8).position(|bytes| bytes == b"\x0c\x06device");
     let at = at.unwrap() + 2;
     forged[at..at + 6].copy_from_slice(b"DEVICE");
-    let rig = Rig::new(&[&ca], &[]);
-    assert!(rig.lets_in(&signed));
+    let fixture = Fixture::new(&[&ca], &[]);
+    assert!(fixture.accepts(&signed));
     for chain in [vec![forged.clone().into()], vec![forged.into(), signed]] {
-        let error = rig.judge(&chain).unwrap_err();
+        let error = fixture.verify(&chain).unwrap_err();
         assert!(error.contains("BadSignature"), "{error}");
     }
 }

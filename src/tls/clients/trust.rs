@@ -1,10 +1,10 @@
 //! Which client certificates a listener accepts.
 
 use super::authorities::CaFile;
-use super::revocation::{Revocation, Rules};
+use super::revocation::{Revocation, RevocationRules};
 use super::verifier::ClientVerifier;
-use crate::tls::files::facts::Facts;
-use crate::tls::files::report::Report;
+use crate::tls::files::facts::CertificateFacts;
+use crate::tls::files::report::TlsReport;
 use crate::tls::settings::{ClientAuth, ClientSettings, CrlExpired};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
@@ -13,15 +13,15 @@ use rustls::server::danger::ClientCertVerifier;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tidegate_wire::tls::rewritten_sni::VerifierOfRewritten;
+use tidegate_wire::tls::rewritten_sni::RestoringVerifier;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClientTrust {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) fingerprint: Fingerprint,
     /// Its CAs as they were read; none if no certificate is requested.
-    pub(crate) authorities: Arc<[Facts]>,
-    pub(crate) lapse: SessionExpiry,
+    pub(crate) authorities: Arc<[CertificateFacts]>,
+    pub(crate) expiry: SessionExpiry,
 }
 
 /// When a session is no longer enough and the client is verified again, in seconds since the epoch.
@@ -43,42 +43,42 @@ pub(crate) struct Fingerprint([u8; 32]);
 impl ClientTrust {
     /// The same for a `ClientHello` with a rewritten server name.
     pub(crate) fn accept_invalid_sni(&self) -> Self {
-        Self { verifier: Arc::new(VerifierOfRewritten(Arc::clone(&self.verifier))), ..self.clone() }
+        Self { verifier: Arc::new(RestoringVerifier(Arc::clone(&self.verifier))), ..self.clone() }
     }
 
     /// Accepts all clients and requests no certificate.
-    pub(crate) fn in_everybody(listener: &str) -> Self {
+    pub(crate) fn accept_all(listener: &str) -> Self {
         Self {
             verifier: WebPkiClientVerifier::no_client_auth(),
             fingerprint: Fingerprint::of_listener(listener),
             authorities: Arc::default(),
-            lapse: SessionExpiry::default(),
+            expiry: SessionExpiry::default(),
         }
     }
 
-    /// Accepts the clients of these CAs. CAs that are left out have been noted.
+    /// Accepts the clients of these CAs. CAs that are left out have been reported.
     pub(crate) fn new(
         listener: &str,
-        (ca, authorities): (&CaFile<'_>, Arc<[Facts]>),
+        (ca, authorities): (&CaFile<'_>, Arc<[CertificateFacts]>),
         revocation: &Revocation,
         settings: &ClientSettings,
         provider: &CryptoProvider,
-        report: &mut Report,
+        report: &mut TlsReport,
     ) -> Self {
-        let rules = Rules {
+        let rules = RevocationRules {
             crl_expired: settings.crl_expired,
             algorithms: provider.signature_verification_algorithms,
         };
-        let in_force = ca.in_force(&authorities, revocation, &rules.algorithms, report);
+        let trusted = ca.trusted(&authorities, revocation, &rules.algorithms, report);
         let refuses = settings.crl_expired == CrlExpired::Refuse;
         Self {
-            fingerprint: Fingerprint::of(listener, settings.auth, &in_force, revocation),
-            lapse: SessionExpiry {
+            fingerprint: Fingerprint::of(listener, settings.auth, &trusted, revocation),
+            expiry: SessionExpiry {
                 good_until: revocation.good_until().filter(|_| refuses),
-                authorities: ends(&in_force).into(),
+                authorities: ends(&trusted).into(),
             },
             verifier: Arc::new(ClientVerifier::new(
-                in_force.into_iter(),
+                trusted.into_iter(),
                 revocation.clone(),
                 rules,
                 settings.auth == ClientAuth::Optional,
@@ -95,7 +95,7 @@ impl ClientTrust {
 }
 
 /// The latest expiry under each name, because a renewed CA is there twice.
-fn ends(authorities: &[&Facts]) -> BTreeMap<Vec<u8>, i64> {
+fn ends(authorities: &[&CertificateFacts]) -> BTreeMap<Vec<u8>, i64> {
     let mut ends = BTreeMap::new();
     for facts in authorities {
         let end = facts.validity.map_or(i64::MAX, |(_, end)| end);
@@ -118,7 +118,7 @@ impl Fingerprint {
     fn of(
         listener: &str,
         auth: ClientAuth,
-        authorities: &[&Facts],
+        authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
         let authorities: BTreeSet<&[u8]> =

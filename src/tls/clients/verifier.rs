@@ -6,10 +6,10 @@
 //! rustls' own verifier does not expose the path, and without it two CAs of one name, and their lists, cannot be told apart.
 
 use super::crl::Issuer;
-use super::revocation::{Revocation, Rules};
-use crate::tls::anchors::{Anchors, Shown};
-use crate::tls::files::facts::Facts;
-use crate::tls::files::validity::moment;
+use super::revocation::{Revocation, RevocationRules};
+use crate::tls::anchors::{Anchors, PeerChain};
+use crate::tls::files::facts::CertificateFacts;
+use crate::tls::files::validity::unix_time;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -27,7 +27,7 @@ const INTERMEDIATES_MAX: usize = 6;
 
 /// Most intermediates of one name: a CA and its successor. webpki tries them in every order, before the client has proved that it has a
 /// key. Six would be 1957 paths, and as much work as 20 handshakes.
-const NAMESAKES_MAX: usize = 2;
+const SAME_NAME_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
@@ -36,7 +36,7 @@ pub(crate) struct ClientVerifier {
     ends: Vec<Option<UnixTime>>,
     names: Vec<DistinguishedName>,
     revocation: Revocation,
-    rules: Rules,
+    rules: RevocationRules,
     /// Clients without a certificate are accepted.
     is_optional: bool,
 }
@@ -48,12 +48,12 @@ struct AuthorityExpired;
 
 impl ClientVerifier {
     pub(crate) fn new<'a>(
-        authorities: impl Iterator<Item = &'a Facts>,
+        authorities: impl Iterator<Item = &'a CertificateFacts>,
         revocation: Revocation,
-        rules: Rules,
+        rules: RevocationRules,
         is_optional: bool,
     ) -> Self {
-        let end = |facts: &Facts| Some(moment(facts.validity?.1));
+        let end = |facts: &CertificateFacts| Some(unix_time(facts.validity?.1));
         let usable = authorities.filter_map(|facts| Some((facts.anchor().ok()?, end(facts))));
         let (anchors, ends) = usable.unzip();
         let anchors = Anchors::new(anchors);
@@ -63,26 +63,27 @@ impl ClientVerifier {
     }
 
     /// Checks a path that webpki has verified.
-    fn look(
+    fn check_path(
         &self,
         path: &VerifiedPath<'_>,
         now: UnixTime,
-        is_late: &Cell<bool>,
+        is_ca_expired: &Cell<bool>,
     ) -> Result<(), Error> {
         let at = self.anchors.position(path.anchor());
         let end = at.and_then(|at| *self.ends.get(at)?);
         if let Some(not_after) = end.filter(|end| *end < now) {
-            is_late.set(true);
+            is_ca_expired.set(true);
             return Err(Error::CertExpired { time: now, not_after });
         }
         let mut certificate = &**path.end_entity();
         for issuer in path.intermediate_certificates() {
-            let by = || Issuer { key: issuer.subject_public_key_info(), brought: Some(issuer) };
-            self.revocation.judge(certificate, by, &self.rules, now)?;
+            let by =
+                || Issuer { key: issuer.subject_public_key_info(), intermediate: Some(issuer) };
+            self.revocation.check(certificate, by, &self.rules, now)?;
             certificate = issuer;
         }
-        let by = || Issuer { key: spki_for_anchor(path.anchor()), brought: None };
-        self.revocation.judge(certificate, by, &self.rules, now)
+        let by = || Issuer { key: spki_for_anchor(path.anchor()), intermediate: None };
+        self.revocation.check(certificate, by, &self.rules, now)
     }
 }
 
@@ -101,16 +102,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let is_late = Cell::new(false);
-        let look = |path: &VerifiedPath<'_>| self.look(path, now, &is_late);
-        let shown = Shown {
+        let is_ca_expired = Cell::new(false);
+        let check_path = |path: &VerifiedPath<'_>| self.check_path(path, now, &is_ca_expired);
+        let chain = PeerChain {
             end_entity,
             intermediates: intermediates.get(..INTERMEDIATES_MAX).unwrap_or(intermediates),
         };
         let algorithms = &self.rules.algorithms;
-        let verified = self.anchors.verify(shown, algorithms, |shown, anchors, algorithms| {
-            let certificate = EndEntityCert::try_from(shown.end_entity)?;
-            let intermediates = few_of_each_name(shown.intermediates);
+        let verified = self.anchors.verify(chain, algorithms, |chain, anchors, algorithms| {
+            let certificate = EndEntityCert::try_from(chain.end_entity)?;
+            let intermediates = few_of_each_name(chain.intermediates);
             let verified = certificate.verify_for_usage(
                 algorithms,
                 &anchors.roots,
@@ -118,16 +119,16 @@ impl ClientCertVerifier for ClientVerifier {
                 now,
                 KeyUsage::client_auth(),
                 None,
-                Some(&look),
+                Some(&check_path),
             );
             verified.map(drop)
         });
         match verified {
             Ok(()) => Ok(ClientCertVerified::assertion()),
-            Err(Error::CertExpired { .. }) if is_late.get() => {
+            Err(Error::CertExpired { .. }) if is_ca_expired.get() => {
                 Err(CertificateError::Other(OtherError(Arc::new(AuthorityExpired))).into())
             }
-            Err(error) => Err(refusal(error)),
+            Err(error) => Err(to_rustls_error(error)),
         }
     }
 
@@ -154,7 +155,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// At most [`NAMESAKES_MAX`] certificates of each name, which limits the number of paths.
+/// At most [`SAME_NAME_MAX`] certificates of each name, which limits the number of paths.
 fn few_of_each_name<'a>(intermediates: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
     let mut names = Vec::new();
     let mut is_one_of_few = |der: &&CertificateDer<'_>| {
@@ -163,16 +164,16 @@ fn few_of_each_name<'a>(intermediates: &'a [CertificateDer<'_>]) -> Vec<Certific
             return true;
         };
         let name = certificate.subject().to_vec();
-        let namesakes = names.iter().filter(|other| **other == name).count();
+        let same_name = names.iter().filter(|other| **other == name).count();
         names.push(name);
-        namesakes < NAMESAKES_MAX
+        same_name < SAME_NAME_MAX
     };
     let few = intermediates.iter().filter(|der| is_one_of_few(der));
     few.map(|der| CertificateDer::from(der.as_ref())).collect()
 }
 
 /// Converts an error to that of rustls, which decides on the alert.
-fn refusal(error: Error) -> rustls::Error {
+fn to_rustls_error(error: Error) -> rustls::Error {
     let reason = match error {
         Error::BadDer | Error::BadDerTime | Error::TrailingData(_) => CertificateError::BadEncoding,
         Error::CertNotValidYet { time, not_before } => {

@@ -3,9 +3,9 @@
 //! A pair is either two files whose names [`pair_names`](super::pair_names) knows, in the folder itself or up to two folders below, or one
 //! file with both. Certificates and keys that belong to no pair are reported. Server names come from the certificates, not from file names.
 
-use super::Files;
-use super::pair_names::{Names, is_key, is_of_no_server, may_hold_both};
-use super::report::{FileReport, Report};
+use super::TlsFiles;
+use super::pair_names::{FolderListing, is_key, is_of_no_server, may_hold_both};
+use super::report::{FileReport, TlsReport};
 use crate::tls::settings::{PairSettings, ServerSettings};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -19,15 +19,15 @@ pub(crate) const KEY: &str = "cert_dir";
 const DEPTH_MAX: usize = 2;
 
 /// Certificate and key.
-type Pair = (PathBuf, PathBuf);
+type PairPaths = (PathBuf, PathBuf);
 
-/// All pairs of the folder, sorted, with the name `default` first. `None`: the folder cannot be read or has no pair, which has been noted.
-/// Half of a pair is left out, unless the pair is `known`: then the other half is being written.
+/// All pairs of the folder, sorted, with the name `default` first. `None`: the folder cannot be read or has no pair, which has been
+/// reported. Half of a pair is left out, unless the pair is `known`: then the other half is being written.
 pub(crate) fn pairs<'k>(
     folder: &Path,
-    files: &Files<'_>,
+    files: &TlsFiles<'_>,
     known: &'k [PairSettings],
-    report: &mut Report,
+    report: &mut TlsReport,
 ) -> Option<Vec<PairSettings>> {
     let mut file = FileReport { key: KEY.to_owned(), path: folder, report };
     let entries = match files.list(folder) {
@@ -35,14 +35,14 @@ pub(crate) fn pairs<'k>(
         Err(error) => return file.mistake(None, format_args!("cannot read the folder: {error}")),
     };
     let by_files = |pair: &'k PairSettings| [(&*pair.cert, pair), (&*pair.key, pair)];
-    let search = Search { files, known: known.iter().flat_map(by_files).collect() };
-    let mut pairs = search.folder(folder, &entries, 0, &mut file);
+    let scan = FolderScan { files, known: known.iter().flat_map(by_files).collect() };
+    let mut pairs = scan.folder(folder, &entries, 0, &mut file);
     if pairs.is_empty() {
         let advice = "no certificate with a key in it: NAME.crt and NAME.key, NAME/tls.crt and NAME/tls.key, \
                       NAME/fullchain.pem and NAME/privkey.pem, or NAME.pem with both";
         return file.mistake(None, advice);
     }
-    let is_default = |(cert, _): &Pair| {
+    let is_default = |(cert, _): &PairPaths| {
         let relative = cert.strip_prefix(folder).unwrap_or(cert);
         let first = relative.iter().next().map(Path::new);
         first.and_then(Path::file_stem) == Some("default".as_ref())
@@ -51,7 +51,8 @@ pub(crate) fn pairs<'k>(
     pairs.dedup();
     // Clients that send no server name get the first pair, so layouts that earlier releases ignored come last.
     pairs.sort_by_key(|pair| (!is_default(pair), !is_plain_in(folder, pair)));
-    let pair = |(cert, key)| PairSettings { place: KEY.to_owned(), cert, key, client_ca: None };
+    let pair =
+        |(cert, key)| PairSettings { config_key: KEY.to_owned(), cert, key, client_ca: None };
     Some(pairs.into_iter().map(pair).collect())
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn is_plain(settings: &ServerSettings, pair: &PairSettings) -> bool {
 }
 
 /// `NAME.crt`, `.cer` or `.pem` in the folder itself; one folder below, `tls.crt` with `tls.key` or `fullchain.pem` with `privkey.pem`.
-fn is_plain_in(folder: &Path, (cert, key): &Pair) -> bool {
+fn is_plain_in(folder: &Path, (cert, key): &PairPaths) -> bool {
     let within = |path: &Path| path.strip_prefix(folder).ok().map(Path::to_path_buf);
     let (Some(cert), Some(key)) = (within(cert), within(key)) else {
         return false;
@@ -80,22 +81,22 @@ fn is_plain_in(folder: &Path, (cert, key): &Pair) -> bool {
 }
 
 /// The private keys in `cert_dir`, to check their permissions.
-pub fn keys_in_folder(settings: &ServerSettings, files: &Files<'_>) -> Vec<PathBuf> {
+pub fn keys_in_folder(settings: &ServerSettings, files: &TlsFiles<'_>) -> Vec<PathBuf> {
     let found = settings.cert_dir.as_deref();
     // Mistakes in the folder are reported where the certificates are read.
-    let found = found.and_then(|folder| pairs(folder, files, &[], &mut Report::default()));
+    let found = found.and_then(|folder| pairs(folder, files, &[], &mut TlsReport::default()));
     found.into_iter().flatten().map(|pair| pair.key).collect()
 }
 
-struct Search<'a, 'f> {
-    files: &'a Files<'f>,
+struct FolderScan<'a, 'f> {
+    files: &'a TlsFiles<'f>,
     /// By each of their two files.
     known: HashMap<&'a Path, &'a PairSettings>,
 }
 
 /// The content of a file that belongs to no pair by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rest {
+enum UnpairedFile {
     Both,
     Key,
     /// The certificate of a server or a client.
@@ -106,7 +107,7 @@ enum Rest {
     Nothing,
 }
 
-impl Rest {
+impl UnpairedFile {
     const fn describe(self) -> &'static str {
         match self {
             Self::Key => "has no certificate beside it",
@@ -118,16 +119,16 @@ impl Rest {
     }
 }
 
-impl Search<'_, '_> {
+impl FolderScan<'_, '_> {
     fn folder(
         &self,
         folder: &Path,
         entries: &[PathBuf],
         depth: usize,
         file: &mut FileReport<'_>,
-    ) -> Vec<Pair> {
+    ) -> Vec<PairPaths> {
         let names = entries.iter().filter_map(|path| path.file_name()?.to_str());
-        let names = Names::new(names);
+        let names = FolderListing::new(names);
         let taken = names.pairs();
         let pairs = taken.iter();
         let pairs = pairs.map(|(cert, key)| (folder.join(cert), folder.join(key)));
@@ -151,19 +152,19 @@ impl Search<'_, '_> {
                 pairs.push((pair.cert.clone(), pair.key.clone()));
                 continue;
             }
-            match self.rest(&path, name) {
-                Rest::Both => pairs.push((path.clone(), path)),
-                Rest::Nothing => {}
-                rest => left_out.push((path, rest)),
+            match self.classify(&path, name) {
+                UnpairedFile::Both => pairs.push((path.clone(), path)),
+                UnpairedFile::Nothing => {}
+                kind => left_out.push((path, kind)),
             }
         }
         if depth == 0 || !pairs.is_empty() {
-            for (path, rest) in left_out {
-                let (name, why) = (path.display(), rest.describe());
+            for (path, kind) in left_out {
+                let (name, why) = (path.display(), kind.describe());
                 file.warning(None, format_args!("{name} {why} and is left out"));
             }
         } else if let Some((_, first)) = left_out.first() {
-            let what = if left_out.iter().all(|(_, rest)| rest == first) {
+            let what = if left_out.iter().all(|(_, kind)| kind == first) {
                 "half of a pair"
             } else {
                 "certificates and keys that are no pair by their names,"
@@ -181,7 +182,7 @@ impl Search<'_, '_> {
         name: &str,
         depth: usize,
         file: &mut FileReport<'_>,
-    ) -> Option<Vec<Pair>> {
+    ) -> Option<Vec<PairPaths>> {
         if may_hold_both(name) || is_key(name) {
             return None;
         }
@@ -201,28 +202,28 @@ impl Search<'_, '_> {
         }
     }
 
-    fn rest(&self, path: &Path, name: &str) -> Rest {
+    fn classify(&self, path: &Path, name: &str) -> UnpairedFile {
         if is_key(name) {
-            return Rest::Key;
+            return UnpairedFile::Key;
         }
         let is_well_named = may_hold_both(name);
         let Ok(content) = self.files.read(path) else {
-            return if is_well_named { Rest::Unreadable } else { Rest::Nothing };
+            return if is_well_named { UnpairedFile::Unreadable } else { UnpairedFile::Nothing };
         };
         let has = |mark: &[u8]| content.windows(mark.len()).any(|bytes| bytes == mark);
         match (has(b"BEGIN CERTIFICATE-----"), has(b"PRIVATE KEY-----")) {
-            (false, false) => Rest::Nothing,
-            (true, false) if is_an_authoritys(&content) => Rest::Nothing,
-            _ if !is_well_named => Rest::OddName,
-            (true, true) => Rest::Both,
-            (true, false) => Rest::Certificate,
-            (false, true) => Rest::Key,
+            (false, false) => UnpairedFile::Nothing,
+            (true, false) if is_ca_certificate(&content) => UnpairedFile::Nothing,
+            _ if !is_well_named => UnpairedFile::OddName,
+            (true, true) => UnpairedFile::Both,
+            (true, false) => UnpairedFile::Certificate,
+            (false, true) => UnpairedFile::Key,
         }
     }
 }
 
 /// Whether the first certificate is a CA's, which belongs to no server.
-fn is_an_authoritys(content: &[u8]) -> bool {
+fn is_ca_certificate(content: &[u8]) -> bool {
     let Ok(der) = CertificateDer::from_pem_slice(content) else {
         return false;
     };
@@ -232,14 +233,14 @@ fn is_an_authoritys(content: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::tls::files::cert_dir::*;
-    use crate::tls::testing::{Ca, Folder, pair};
+    use crate::tls::testing::{Ca, MemoryFolder, pair};
 
     const KEY: &str = "-----BEGIN PRIVATE KEY-----";
 
-    fn found(names: &[&str]) -> (Vec<String>, Report) {
+    fn found(names: &[&str]) -> (Vec<String>, TlsReport) {
         let both = format!("{}{KEY}", pair().cert.pem());
         let authority = Ca::new("issuer").pem();
-        let mut folder = Folder::default();
+        let mut folder = MemoryFolder::default();
         for name in names {
             // A mark before the name gives the content, if the name does not.
             let (name, content) = match name.split_at(1) {
@@ -251,7 +252,7 @@ mod tests {
             };
             folder.write(&format!("certs/{name}"), content);
         }
-        let mut report = Report::default();
+        let mut report = TlsReport::default();
         let pairs = pairs(Path::new("certs"), &folder.files(), &[], &mut report);
         let shown = |pair: PairSettings| {
             let path = |path: PathBuf| path.strip_prefix("certs").unwrap().display().to_string();
@@ -261,7 +262,7 @@ mod tests {
         (pairs.collect(), report)
     }
 
-    fn warnings(report: &Report) -> Vec<&str> {
+    fn warnings(report: &TlsReport) -> Vec<&str> {
         let warnings = report.warnings.iter();
         warnings.map(|warning| warning.message.as_str()).collect()
     }
@@ -326,11 +327,11 @@ mod tests {
             "h-directory/h.example/h.example.crt h-directory/h.example/h.example.key",
         ];
         assert_eq!(pairs, expected);
-        assert_eq!(report, Report::default());
+        assert_eq!(report, TlsReport::default());
     }
 
     #[test]
-    fn what_is_half_there_is_named() {
+    fn half_of_a_pair_is_reported() {
         let (pairs, report) = found(&["a.key", "b.crt", "c/tls.key", "d.crt", "d.key"]);
         assert_eq!(pairs, ["d.crt d.key"]);
         let expected = [
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_a_certificate_or_a_key_under_another_name_is_named() {
+    fn certificates_and_keys_with_unexpected_names_are_reported() {
         let (pairs, report) = found(&[
             "a.crt",
             "a.key",
@@ -370,11 +371,11 @@ mod tests {
 
     #[test]
     fn half_of_a_known_pair_is_being_written_and_stays() {
-        let mut folder = Folder::default();
+        let mut folder = MemoryFolder::default();
         folder.write("certs/a.crt", "new");
         folder.write("certs/b/privkey.pem", KEY);
         let known = |cert: &str, key: &str| PairSettings {
-            place: super::KEY.to_owned(),
+            config_key: super::KEY.to_owned(),
             cert: cert.into(),
             key: key.into(),
             client_ca: None,
@@ -384,10 +385,10 @@ mod tests {
             known("certs/b/fullchain.pem", "certs/b/privkey.pem"),
             known("certs/gone.crt", "certs/gone.key"),
         ];
-        let mut report = Report::default();
+        let mut report = TlsReport::default();
         let pairs = pairs(Path::new("certs"), &folder.files(), &known, &mut report);
         assert_eq!(pairs.unwrap(), known[..2]);
-        assert_eq!(report, Report::default());
+        assert_eq!(report, TlsReport::default());
     }
 
     fn sorted(mut messages: Vec<&str>) -> Vec<&str> {

@@ -11,7 +11,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::x509::X509Version;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct CertificateFacts {
     /// The line where its section begins.
     pub(crate) line: usize,
     pub(crate) der: CertificateDer<'static>,
@@ -19,12 +19,12 @@ pub(crate) struct Facts {
     pub(crate) name: String,
     /// The host names that it is for, including wildcards: the subject alternative names, or else the common name.
     pub(crate) names: Vec<String>,
-    /// When it becomes valid and expires, in seconds since the epoch. `None`: see `unread`.
+    /// When it becomes valid and expires, in seconds since the epoch. `None`: see `parse_error`.
     pub(crate) validity: Option<(i64, i64)>,
     /// Why it could not be read in full, although rustls accepts it.
-    pub(crate) unread: Option<String>,
+    pub(crate) parse_error: Option<String>,
     /// X.509 v1 or v2, without extensions and thus without host names.
-    pub(crate) is_old: bool,
+    pub(crate) is_before_v3: bool,
     /// Subject and issuer are canonical, for comparison.
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
@@ -38,12 +38,12 @@ pub(crate) struct Facts {
     pub(crate) key_kind: Option<KeyKind>,
 }
 
-impl Facts {
+impl CertificateFacts {
     pub(crate) fn read(line: usize, der: Vec<u8>) -> Result<Self, String> {
         match read_in_full(line, &der) {
             Ok(facts) => Ok(facts),
             // It may be malformed where rustls never looks, such as in the dates of a root.
-            Err(error) => taken_by_rustls(line, der, &error).ok_or(error),
+            Err(error) => accepted_by_rustls(line, der, &error).ok_or(error),
         }
     }
 
@@ -53,7 +53,7 @@ impl Facts {
     }
 }
 
-fn read_in_full(line: usize, der: &[u8]) -> Result<Facts, String> {
+fn read_in_full(line: usize, der: &[u8]) -> Result<CertificateFacts, String> {
     let (rest, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|error| error.to_string())?;
     if !rest.is_empty() {
@@ -68,14 +68,14 @@ fn read_in_full(line: usize, der: &[u8]) -> Result<Facts, String> {
     };
     let validity = certificate.validity();
     let public_key = certificate.public_key().raw.to_vec();
-    Ok(Facts {
+    Ok(CertificateFacts {
         line,
         der: CertificateDer::from(der.to_vec()),
         name,
         names,
         validity: Some((validity.not_before.timestamp(), validity.not_after.timestamp())),
-        unread: None,
-        is_old: certificate.version() != X509Version::V3,
+        parse_error: None,
+        is_before_v3: certificate.version() != X509Version::V3,
         subject: canonical(der::contents(certificate.subject().as_raw())),
         issuer: canonical(der::contents(certificate.issuer().as_raw())),
         serial: certificate.raw_serial().to_vec(),
@@ -107,7 +107,7 @@ pub(crate) fn end_and_issuer_of(der: &[u8]) -> Option<(i64, Vec<u8>)> {
     Some((end, canonical(der::contents(issuer))))
 }
 
-/// See [`Facts::key_id`].
+/// See [`CertificateFacts::key_id`].
 pub(crate) fn key_id_of(der: &[u8]) -> Option<Vec<u8>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     key_id(&certificate)
@@ -121,16 +121,16 @@ fn key_id(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     })
 }
 
-fn taken_by_rustls(line: usize, der: Vec<u8>, error: &str) -> Option<Facts> {
+fn accepted_by_rustls(line: usize, der: Vec<u8>, error: &str) -> Option<CertificateFacts> {
     let der = CertificateDer::from(der);
     let public_key = ParsedCertificate::try_from(&der).ok()?.subject_public_key_info().to_vec();
-    Some(Facts {
+    Some(CertificateFacts {
         line,
         name: "a certificate without a readable name".to_owned(),
         names: Vec::new(),
         validity: None,
-        unread: Some(error.to_owned()),
-        is_old: false,
+        parse_error: Some(error.to_owned()),
+        is_before_v3: false,
         subject: Vec::new(),
         issuer: Vec::new(),
         serial: Vec::new(),
@@ -147,24 +147,24 @@ mod tests {
     use crate::tls::testing::certificate;
 
     #[test]
-    fn a_certificate_with_dates_that_are_none_is_taken_with_a_word() {
+    fn a_certificate_with_invalid_dates_is_accepted_with_a_parse_error() {
         let good = certificate("device", 1_798_761_600, 1_830_297_599);
         let mut der = good.der.to_vec();
         let date = b"270101000000Z";
         let at = der.windows(date.len()).position(|window| window == date).unwrap();
         der[at] = b'x';
-        let facts = Facts::read(7, der).unwrap();
-        assert!(facts.unread.is_some() && facts.validity.is_none());
+        let facts = CertificateFacts::read(7, der).unwrap();
+        assert!(facts.parse_error.is_some() && facts.validity.is_none());
         assert_eq!((facts.line, &facts.public_key), (7, &good.public_key));
     }
 
     #[test]
-    fn what_is_no_certificate_is_refused() {
+    fn a_damaged_certificate_is_refused() {
         let mut der = certificate("device", 1_798_761_600, 1_830_297_599).der.to_vec();
         for damaged in [&b""[..], b"\x30\x00", &der[..der.len() - 1]] {
-            assert!(Facts::read(1, damaged.to_vec()).is_err());
+            assert!(CertificateFacts::read(1, damaged.to_vec()).is_err());
         }
         der.push(0);
-        assert!(Facts::read(1, der).unwrap_err().contains("1 bytes too many"));
+        assert!(CertificateFacts::read(1, der).unwrap_err().contains("1 bytes too many"));
     }
 }

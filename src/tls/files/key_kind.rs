@@ -96,7 +96,7 @@ impl KeyKind {
         }
     }
 
-    pub(crate) fn refusal(&self) -> String {
+    pub(crate) fn unusable_reason(&self) -> String {
         match self {
             Self::Rsa(bits) if bits < RSA_BITS.start() => {
                 format!("too weak: {self}, below {}", RSA_BITS.start())
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_that_is_not_usable_says_why() {
+    fn an_unusable_kind_has_a_reason() {
         let other = |id: &str| KeyKind::Other(id.to_owned());
         for (kind, expected) in [
             (KeyKind::Rsa(1024), "too weak: RSA of 1024 bits, below 2048"),
@@ -186,7 +186,7 @@ mod tests {
             (other("1.2.840.113549.1.1.10"), "a kind of key that is not supported (RSA-PSS)"),
         ] {
             assert!(!kind.is_usable(), "{kind}");
-            assert_eq!(kind.refusal(), expected);
+            assert_eq!(kind.unusable_reason(), expected);
         }
         // The provider decides on unknown kinds.
         assert!(KeyKind::Rsa(2048).is_usable() && other("1.2.3").is_usable());

@@ -18,21 +18,21 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Reads files and folders, and remembers which ones.
-pub struct Files<'a> {
-    read: Box<Read<'a>>,
-    read_long: Box<Read<'a>>,
-    list: Box<List<'a>>,
+pub struct TlsFiles<'a> {
+    read: Box<ReadFn<'a>>,
+    read_long: Box<ReadFn<'a>>,
+    list: Box<ListFn<'a>>,
     systems_cas: Option<PathBuf>,
-    asked: RefCell<Asked>,
+    digests: RefCell<FileDigests>,
 }
 
 /// Files and folders that were read, with a digest of their content. `None`: it could not be read.
-pub(super) type Asked = BTreeMap<PathBuf, Option<u64>>;
+pub(super) type FileDigests = BTreeMap<PathBuf, Option<u64>>;
 
-type Read<'a> = dyn Fn(&Path) -> io::Result<Vec<u8>> + 'a;
-type List<'a> = dyn Fn(&Path) -> io::Result<Vec<PathBuf>> + 'a;
+type ReadFn<'a> = dyn Fn(&Path) -> io::Result<Vec<u8>> + 'a;
+type ListFn<'a> = dyn Fn(&Path) -> io::Result<Vec<PathBuf>> + 'a;
 
-impl<'a> Files<'a> {
+impl<'a> TlsFiles<'a> {
     /// `read` returns a file, or an error if it is implausibly large, `read_long` also larger ones, `list` the paths in a folder.
     pub fn new(
         read: impl Fn(&Path) -> io::Result<Vec<u8>> + 'a,
@@ -44,7 +44,7 @@ impl<'a> Files<'a> {
             read_long: Box::new(read_long),
             list: Box::new(list),
             systems_cas: None,
-            asked: RefCell::default(),
+            digests: RefCell::default(),
         }
     }
 
@@ -60,18 +60,18 @@ impl<'a> Files<'a> {
     }
 
     pub(super) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.ask(&self.read, path)
+        self.read_and_record(&self.read, path)
     }
 
     /// For files that grow with the number of clients.
     pub(super) fn read_long(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.ask(&self.read_long, path)
+        self.read_and_record(&self.read_long, path)
     }
 
-    fn ask(&self, read: &Read<'a>, path: &Path) -> io::Result<Vec<u8>> {
+    fn read_and_record(&self, read: &ReadFn<'a>, path: &Path) -> io::Result<Vec<u8>> {
         let content = read(path);
         let digest = content.as_deref().ok().map(xxh3_64);
-        self.asked.borrow_mut().insert(path.to_owned(), digest);
+        self.digests.borrow_mut().insert(path.to_owned(), digest);
         content
     }
 
@@ -86,12 +86,12 @@ impl<'a> Files<'a> {
             let names = names.map(|path| path.as_os_str().as_encoded_bytes());
             xxh3_64(&names.collect::<Vec<_>>().join(&0))
         });
-        self.asked.borrow_mut().insert(folder.to_owned(), digest);
+        self.digests.borrow_mut().insert(folder.to_owned(), digest);
         listed
     }
 
     /// All files and folders that were requested, whether they exist or not. If one of them changes, the files have to be read again.
-    pub(super) fn take_asked(&self) -> Asked {
-        self.asked.take()
+    pub(super) fn take_digests(&self) -> FileDigests {
+        self.digests.take()
     }
 }

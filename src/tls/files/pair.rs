@@ -1,64 +1,64 @@
 //! A certificate with its chain and its private key.
 
-use super::Files;
-use super::facts::Facts;
+use super::TlsFiles;
+use super::facts::CertificateFacts;
 use super::key_kind::KeyKind;
-use super::pem_file::{Content, PemFile, Wanted, decode};
-use super::report::{FileReport, Report};
+use super::pem_file::{ExpectedContent, PemFile, SectionContent, decode};
+use super::report::{FileReport, TlsReport};
 use super::validity;
 use crate::tls::settings::PairSettings;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use std::sync::Arc;
-use tidegate_wire::pem::Section;
+use tidegate_wire::pem::PemSection;
 
-pub(crate) const A_CERTIFICATE: Wanted = Wanted {
+pub(crate) const A_CERTIFICATE: ExpectedContent = ExpectedContent {
     what: "the server's certificate, followed by its intermediates,",
     begins: "-----BEGIN CERTIFICATE-----",
     from_der: "x509",
     from_pkcs12: "-nokeys",
-    decides_who_is_let_in: false,
+    is_trust_anchor: false,
     is_long: false,
 };
 
-const A_KEY: Wanted = Wanted {
+const A_KEY: ExpectedContent = ExpectedContent {
     what: "the private key",
     begins: "-----BEGIN PRIVATE KEY-----",
     from_der: "pkey",
     from_pkcs12: "-nocerts -nodes",
-    decides_who_is_let_in: false,
+    is_trust_anchor: false,
     is_long: false,
 };
 
 #[derive(Debug)]
-pub(crate) struct Pair {
+pub(crate) struct CertificatePair {
     pub(crate) certified: Arc<CertifiedKey>,
     /// Leaf first; never empty.
-    pub(crate) chain: Vec<Facts>,
+    pub(crate) chain: Vec<CertificateFacts>,
     pub(crate) settings: PairSettings,
 }
 
 /// A private key that the provider supports, and its line.
-struct Key {
+struct LoadedKey {
     signing: Arc<dyn SigningKey>,
     line: usize,
 }
 
-impl Pair {
-    /// Reads both files, even if one of them has mistakes. `None`: mistakes have been noted.
+impl CertificatePair {
+    /// Reads both files, even if one of them has mistakes. `None`: mistakes have been reported.
     pub(crate) fn read(
         settings: &PairSettings,
-        files: &Files<'_>,
+        files: &TlsFiles<'_>,
         provider: &CryptoProvider,
-        report: &mut Report,
+        report: &mut TlsReport,
     ) -> Option<Self> {
         let cert = PemFile::read(files, &A_CERTIFICATE, &mut of_cert(settings, report));
         let key = PemFile::read(files, &A_KEY, &mut of_key(settings, report));
         if let (Some(cert), Some(key)) = (&cert, &key)
             && are_swapped(cert, key)
         {
-            let found = cert.listed(Content::is_key);
+            let found = cert.listed(SectionContent::is_key);
             let message = format_args!(
                 "a private key ({found}), and {} holds a certificate; cert and key are swapped",
                 settings.key.display()
@@ -77,31 +77,31 @@ impl Pair {
         })
     }
 
-    pub(crate) fn leaf(&self) -> &Facts {
+    pub(crate) fn leaf(&self) -> &CertificateFacts {
         self.chain.first().expect("a chain is never empty")
     }
 }
 
-fn of_cert<'r>(settings: &'r PairSettings, report: &'r mut Report) -> FileReport<'r> {
+fn of_cert<'r>(settings: &'r PairSettings, report: &'r mut TlsReport) -> FileReport<'r> {
     FileReport { key: settings.key_of("cert"), path: &settings.cert, report }
 }
 
-fn of_key<'r>(settings: &'r PairSettings, report: &'r mut Report) -> FileReport<'r> {
+fn of_key<'r>(settings: &'r PairSettings, report: &'r mut TlsReport) -> FileReport<'r> {
     FileReport { key: settings.key_of("key"), path: &settings.key, report }
 }
 
 fn are_swapped(cert: &PemFile, key: &PemFile) -> bool {
-    cert.has(Content::is_key)
-        && !cert.has(Content::is_certificate)
-        && key.has(Content::is_certificate)
-        && !key.has(Content::is_key)
+    cert.has(SectionContent::is_key)
+        && !cert.has(SectionContent::is_certificate)
+        && key.has(SectionContent::is_certificate)
+        && !key.has(SectionContent::is_key)
 }
 
-fn chain(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Facts>> {
+fn chain(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<CertificateFacts>> {
     let certificates = pem.certificates(file)?;
     if certificates.is_empty() {
         let found = pem.listed(|_| true);
-        let advice = if pem.has(Content::is_key) {
+        let advice = if pem.has(SectionContent::is_key) {
             "; the certificate is another file"
         } else if pem.sections.iter().any(|(_, section)| section.label.ends_with("REQUEST")) {
             "; the CA answers a request with the certificate, which belongs here"
@@ -111,9 +111,9 @@ fn chain(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Facts>> {
         return file.mistake(None, format_args!("no certificate in it, but {found}{advice}"));
     }
     // Files with a key and certificates are common, and can be configured for both.
-    pem.name_left_out(|content| content.is_certificate() || content.is_key(), file);
+    pem.warn_of_unused(|content| content.is_certificate() || content.is_key(), file);
     let leaf = &certificates[0];
-    if leaf.is_old {
+    if leaf.is_before_v3 {
         let advice = "clients that want v3 (rustls, webpki) refuse it; sign it with extensions: openssl x509 -req -extfile";
         file.warning(Some(leaf.line), format_args!("{} is X.509 v1; {advice}", leaf.name));
     }
@@ -121,7 +121,7 @@ fn chain(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Facts>> {
         let [certificate, issuer] = pair else {
             continue;
         };
-        let are_known = certificate.unread.is_none() && issuer.unread.is_none();
+        let are_known = certificate.parse_error.is_none() && issuer.parse_error.is_none();
         if are_known && certificate.issuer != issuer.subject {
             let message = format_args!(
                 "{} did not sign {} before it; each certificate is signed by the one behind it",
@@ -130,13 +130,17 @@ fn chain(pem: &PemFile, file: &mut FileReport<'_>) -> Option<Vec<Facts>> {
             file.warning(Some(issuer.line), message);
         }
     }
-    validity::judge(&certificates, "", file);
+    validity::check(&certificates, "", file);
     let noun = if certificates.len() == 1 { "certificate" } else { "certificates" };
     file.note(format_args!("{} {noun}: {}", certificates.len(), validity::listed(&certificates)));
     Some(certificates)
 }
 
-fn private_key(pem: &PemFile, provider: &CryptoProvider, file: &mut FileReport<'_>) -> Option<Key> {
+fn private_key(
+    pem: &PemFile,
+    provider: &CryptoProvider,
+    file: &mut FileReport<'_>,
+) -> Option<LoadedKey> {
     let mut keys = pem.sections.iter().filter(|(content, _)| content.is_key());
     let Some((content, section)) = keys.next() else {
         let found = pem.listed(|_| true);
@@ -146,13 +150,15 @@ fn private_key(pem: &PemFile, provider: &CryptoProvider, file: &mut FileReport<'
         let message = format_args!("a second private key ({}) is not used", second.label);
         file.warning(Some(second.line), message);
     }
-    pem.name_left_out(
-        |content| content.is_certificate() || content.is_key() || content == Content::Parameters,
+    pem.warn_of_unused(
+        |content| {
+            content.is_certificate() || content.is_key() || content == SectionContent::Parameters
+        },
         file,
     );
     let path = file.path.display();
     match content {
-        Content::EncryptedKey => {
+        SectionContent::EncryptedKey => {
             let message = format_args!(
                 "encrypted ({}), and tidegate cannot ask for the passphrase; write the key without one: \
                  openssl pkey -in {path} -out {path}.plain",
@@ -160,7 +166,7 @@ fn private_key(pem: &PemFile, provider: &CryptoProvider, file: &mut FileReport<'
             );
             file.mistake(Some(section.line), message)
         }
-        Content::ForeignKey => {
+        SectionContent::ForeignKey => {
             let message = format_args!(
                 "a kind of key that is not supported ({}); {USABLE_KEYS}",
                 section.label
@@ -173,7 +179,11 @@ fn private_key(pem: &PemFile, provider: &CryptoProvider, file: &mut FileReport<'
 
 const USABLE_KEYS: &str = "write RSA of 2048 to 8192 bits, EC on P-256, P-384 or P-521, or Ed25519, as PKCS#8, PKCS#1 or SEC1";
 
-fn load(section: &Section, provider: &CryptoProvider, file: &mut FileReport<'_>) -> Option<Key> {
+fn load(
+    section: &PemSection,
+    provider: &CryptoProvider,
+    file: &mut FileReport<'_>,
+) -> Option<LoadedKey> {
     let der = decode(section, file)?;
     let kind = KeyKind::of_private(&der);
     let key = match section.label.as_str() {
@@ -186,11 +196,11 @@ fn load(section: &Section, provider: &CryptoProvider, file: &mut FileReport<'_>)
         if let Some(kind) = &kind {
             file.note(format_args!("a private key, {kind}"));
         }
-        return Some(Key { signing, line });
+        return Some(LoadedKey { signing, line });
     }
     let label = &section.label;
     let message = match kind {
-        Some(kind) if !kind.is_usable() => format!("{}; {USABLE_KEYS}", kind.refusal()),
+        Some(kind) if !kind.is_usable() => format!("{}; {USABLE_KEYS}", kind.unusable_reason()),
         Some(kind) => format!(
             "the key ({kind}) is damaged, or no {label}; openssl pkey -in FILE writes it anew"
         ),
@@ -202,15 +212,15 @@ fn load(section: &Section, provider: &CryptoProvider, file: &mut FileReport<'_>)
 /// Checks that the key belongs to the first certificate. If not, the message names the certificate that it belongs to.
 fn check_pair(
     settings: &PairSettings,
-    chain: &[Facts],
-    key: &Key,
-    report: &mut Report,
+    chain: &[CertificateFacts],
+    key: &LoadedKey,
+    report: &mut TlsReport,
 ) -> Option<()> {
     // A key that does not reveal its public half is accepted.
     let Some(public) = key.signing.public_key() else {
         return Some(());
     };
-    let fits = |facts: &Facts| facts.public_key == public.as_ref();
+    let fits = |facts: &CertificateFacts| facts.public_key == public.as_ref();
     match chain.iter().position(fits) {
         Some(0) => Some(()),
         Some(index) => {

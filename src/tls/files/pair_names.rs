@@ -16,12 +16,12 @@ const CERTIFICATE_WORDS: [&str; 4] = ["fullchain", "cert", "certificate", "chain
 const ACME_SH_CHAIN: &str = "fullchain.cer";
 
 /// The names of the files in a folder, without hidden ones.
-pub(crate) struct Names<'a> {
+pub(crate) struct FolderListing<'a> {
     pub(crate) all: BTreeSet<&'a str>,
     has_one_key: bool,
 }
 
-impl<'a> Names<'a> {
+impl<'a> FolderListing<'a> {
     pub(crate) fn new(all: impl Iterator<Item = &'a str>) -> Self {
         // Kubernetes keeps the files of a mounted secret in hidden folders.
         let all: BTreeSet<_> = all.filter(|name| !name.starts_with('.')).collect();
@@ -144,7 +144,7 @@ mod tests {
             ("localhost+1.pem", "localhost+1-key.pem", ""),
         ] {
             let all = [certificate, key].into_iter().chain(others.split(' '));
-            let names = Names::new(all);
+            let names = FolderListing::new(all);
             assert_eq!(names.certificate_of(key), Some(certificate), "{key}");
             assert!(names.has_key(certificate) || certificate == ACME_SH_CHAIN);
             assert_eq!(names.certificate_of(certificate), None);
@@ -152,8 +152,9 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_a_key_has_no_certificate() {
-        let names = Names::new("monkey.pem privkey-17.pem fullchain.pem cert.pem x.key".split(' '));
+    fn a_name_that_only_resembles_a_key_has_no_certificate() {
+        let names =
+            FolderListing::new("monkey.pem privkey-17.pem fullchain.pem cert.pem x.key".split(' '));
         for name in &names.all {
             assert_eq!(names.certificate_of(name), None, "{name}");
             assert!(!names.has_key(name), "{name}");

@@ -1,17 +1,17 @@
 //! One file of a listener: its PEM sections by their content, or advice if it has another format.
 
-use super::Files;
-use super::facts::Facts;
+use super::TlsFiles;
+use super::facts::CertificateFacts;
 use super::report::{FileReport, shortened};
 use rustls::pki_types::pem::{PemObject as _, SectionKind};
 use std::path::Path;
 use tidegate_wire::pem;
-use tidegate_wire::pem::Section;
+use tidegate_wire::pem::PemSection;
 use x509_parser::asn1_rs::{Any, Class, FromDer as _, Tag};
 
 /// The content of a section, by its label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum SectionContent {
     Certificate,
     /// X.509 followed by OpenSSL's own trust settings.
     TrustedCertificate,
@@ -30,8 +30,8 @@ pub(crate) enum Content {
     Other,
 }
 
-impl Content {
-    fn of(section: &Section) -> Self {
+impl SectionContent {
+    fn of(section: &PemSection) -> Self {
         match section.label.as_str() {
             // SSLeay wrote the second one.
             "CERTIFICATE" | "X509 CERTIFICATE" => Self::Certificate,
@@ -60,53 +60,53 @@ impl Content {
 
 #[derive(Debug)]
 pub(crate) struct PemFile {
-    pub(crate) sections: Vec<(Content, Section)>,
-    decides_who_is_let_in: bool,
+    pub(crate) sections: Vec<(SectionContent, PemSection)>,
+    is_trust_anchor: bool,
 }
 
 impl PemFile {
-    /// Reads a file. `None`: it is not valid PEM, which has been noted. `wanted` describes the expected content.
+    /// Reads a file. `None`: it is not valid PEM, which has been reported. `expected` describes the content.
     pub(crate) fn read(
-        files: &Files<'_>,
-        wanted: &Wanted,
+        files: &TlsFiles<'_>,
+        expected: &ExpectedContent,
         file: &mut FileReport<'_>,
     ) -> Option<Self> {
         let content =
-            if wanted.is_long { files.read_long(file.path) } else { files.read(file.path) };
+            if expected.is_long { files.read_long(file.path) } else { files.read(file.path) };
         let content = match content {
             Ok(content) => content,
             Err(error) => return file.mistake(None, format_args!("cannot read it: {error}")),
         };
         let text = pem::read(&content);
-        for oddity in &text.oddities {
-            file.warning(Some(oddity.line), oddity.kind);
+        for warning in &text.warnings {
+            file.warning(Some(warning.line), warning.kind);
         }
         let has_boundaries = content.windows(5).any(|bytes| bytes == b"-----");
         if !has_boundaries || (text.sections.is_empty() && text.faults.is_empty()) {
-            let advice = Shape::of(&content).advice(wanted, file.path);
+            let advice = NonPemFormat::of(&content).advice(expected, file.path);
             return file.mistake(None, advice);
         }
         for fault in &text.faults {
             file.mistake::<()>(Some(fault.line), fault);
         }
         let sections = text.sections.into_iter();
-        let sections = sections.map(|section| (Content::of(&section), section)).collect();
+        let sections = sections.map(|section| (SectionContent::of(&section), section)).collect();
         text.faults
             .is_empty()
-            .then_some(Self { sections, decides_who_is_let_in: wanted.decides_who_is_let_in })
+            .then_some(Self { sections, is_trust_anchor: expected.is_trust_anchor })
     }
 
-    /// All certificates. `None`: one of them is invalid or cannot be extracted, which has been noted.
-    pub(crate) fn certificates(&self, file: &mut FileReport<'_>) -> Option<Vec<Facts>> {
+    /// All certificates. `None`: one of them is invalid or cannot be extracted, which has been reported.
+    pub(crate) fn certificates(&self, file: &mut FileReport<'_>) -> Option<Vec<CertificateFacts>> {
         let mut certificates = Vec::new();
         let mut all_good = true;
         for (content, section) in &self.sections {
             let facts = match content {
-                Content::Certificate => certificate(section, file),
-                Content::TrustedCertificate => {
-                    trusted_certificate(section, self.decides_who_is_let_in, file)
+                SectionContent::Certificate => certificate(section, file),
+                SectionContent::TrustedCertificate => {
+                    trusted_certificate(section, self.is_trust_anchor, file)
                 }
-                Content::Pkcs7 => {
+                SectionContent::Pkcs7 => {
                     let path = file.path.display();
                     let message = format_args!(
                         "certificates in an envelope ({}); take them out: openssl pkcs7 -in {path} -print_certs -out {path}.pem",
@@ -123,13 +123,15 @@ impl PemFile {
     }
 
     /// Warns of sections that are not used, except the `expected` ones and parameters of keys.
-    pub(crate) fn name_left_out(
+    pub(crate) fn warn_of_unused(
         &self,
-        expected: impl Fn(Content) -> bool,
+        expected: impl Fn(SectionContent) -> bool,
         file: &mut FileReport<'_>,
     ) {
         for (content, section) in &self.sections {
-            if !expected(*content) && !matches!(content, Content::Parameters | Content::Pkcs7) {
+            if !expected(*content)
+                && !matches!(content, SectionContent::Parameters | SectionContent::Pkcs7)
+            {
                 let consequence = match section.label.as_str() {
                     "X509 CRL" => ", so the certificates that it revokes are accepted",
                     _ => "",
@@ -140,20 +142,20 @@ impl PemFile {
         }
     }
 
-    pub(crate) fn has(&self, is: fn(Content) -> bool) -> bool {
+    pub(crate) fn has(&self, is: fn(SectionContent) -> bool) -> bool {
         self.sections.iter().any(|(content, _)| is(*content))
     }
 
     /// Labels and lines of the first sections with this content: `PRIVATE KEY of line 1, ...`.
-    pub(crate) fn listed(&self, is: impl Fn(Content) -> bool) -> String {
+    pub(crate) fn listed(&self, is: impl Fn(SectionContent) -> bool) -> String {
         let of_sort = self.sections.iter().filter(|(content, _)| is(*content));
         shortened(of_sort.map(|(_, section)| format!("{} of line {}", section.label, section.line)))
     }
 }
 
-pub(crate) fn decode(section: &Section, file: &mut FileReport<'_>) -> Option<Vec<u8>> {
+pub(crate) fn decode(section: &PemSection, file: &mut FileReport<'_>) -> Option<Vec<u8>> {
     // rustls' decoder needs text. With the label of a key, its run time does not depend on the content.
-    let is_key = Content::of(section).is_key();
+    let is_key = SectionContent::of(section).is_key();
     let label = if is_key { "PRIVATE KEY" } else { "CERTIFICATE" };
     let text = section.canonical(label);
     match <(SectionKind, Vec<u8>)>::from_pem_slice(text.as_bytes()) {
@@ -165,16 +167,21 @@ pub(crate) fn decode(section: &Section, file: &mut FileReport<'_>) -> Option<Vec
     }
 }
 
-fn certificate(section: &Section, file: &mut FileReport<'_>) -> Option<Facts> {
+fn certificate(section: &PemSection, file: &mut FileReport<'_>) -> Option<CertificateFacts> {
     let der = decode(section, file)?;
     facts(section, der, file)
 }
 
-fn facts(section: &Section, der: Vec<u8>, file: &mut FileReport<'_>) -> Option<Facts> {
-    match Facts::read(section.line, der) {
+fn facts(
+    section: &PemSection,
+    der: Vec<u8>,
+    file: &mut FileReport<'_>,
+) -> Option<CertificateFacts> {
+    match CertificateFacts::read(section.line, der) {
         Ok(facts) => {
-            if let Some(unread) = &facts.unread {
-                let message = format_args!("taken, though it cannot be read in full: {unread}");
+            if let Some(parse_error) = &facts.parse_error {
+                let message =
+                    format_args!("taken, though it cannot be read in full: {parse_error}");
                 file.warning(Some(section.line), message);
             }
             Some(facts)
@@ -189,10 +196,10 @@ fn facts(section: &Section, der: Vec<u8>, file: &mut FileReport<'_>) -> Option<F
 /// OpenSSL writes its own settings after the certificate (`X509_CERT_AUX`): trusted uses, `[0]` rejected uses, a name, and so on. A CA
 /// whose uses are restricted there would be unrestricted here, so it is refused. For the server's own certificate they do not matter.
 fn trusted_certificate(
-    section: &Section,
-    decides_who_is_let_in: bool,
+    section: &PemSection,
+    is_trust_anchor: bool,
     file: &mut FileReport<'_>,
-) -> Option<Facts> {
+) -> Option<CertificateFacts> {
     let mut der = decode(section, file)?;
     let Ok((settings, _)) = Any::from_der(&der) else {
         return facts(section, der, file);
@@ -204,7 +211,7 @@ fn trusted_certificate(
         }),
         Err(_) => !settings.is_empty(),
     };
-    if restricts && decides_who_is_let_in {
+    if restricts && is_trust_anchor {
         let message = format_args!(
             "{} with OpenSSL settings that trust this CA only for some uses, which tidegate does not support; \
              `openssl x509` prints the certificate without them",
@@ -217,7 +224,7 @@ fn trusted_certificate(
 }
 
 /// The expected content of a file.
-pub(crate) struct Wanted {
+pub(crate) struct ExpectedContent {
     /// The content in words: `a certificate`.
     pub(crate) what: &'static str,
     /// The first line of its section.
@@ -227,14 +234,14 @@ pub(crate) struct Wanted {
     /// The OpenSSL options that extract it from PKCS#12.
     pub(crate) from_pkcs12: &'static str,
     /// Other certificates are verified against it, so its restrictions must not be lost.
-    pub(crate) decides_who_is_let_in: bool,
+    pub(crate) is_trust_anchor: bool,
     /// It grows with the number of clients.
     pub(crate) is_long: bool,
 }
 
 /// The format of a file without a PEM section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
+enum NonPemFormat {
     Empty,
     Utf16,
     Der,
@@ -243,7 +250,7 @@ enum Shape {
     Unknown,
 }
 
-impl Shape {
+impl NonPemFormat {
     fn of(content: &[u8]) -> Self {
         if content.iter().all(u8::is_ascii_whitespace) {
             return Self::Empty;
@@ -268,14 +275,14 @@ impl Shape {
         }
     }
 
-    fn advice(self, wanted: &Wanted, path: &Path) -> String {
+    fn advice(self, expected: &ExpectedContent, path: &Path) -> String {
         let path = path.display();
-        let Wanted { what, begins, .. } = wanted;
+        let ExpectedContent { what, begins, .. } = expected;
         match self {
             Self::Empty => format!("the file is empty; write {what} into it"),
             Self::Utf16 => "UTF-16 text, as some editors and PowerShell write it; save it as UTF-8 or ASCII".to_owned(),
-            Self::Der => format!("DER and not PEM; make PEM of it: openssl {} -inform DER -in {path} -out {path}.pem", wanted.from_der),
-            Self::Pkcs12 => format!("PKCS#12 and not PEM; take it out: openssl pkcs12 -in {path} {} -out {path}.pem", wanted.from_pkcs12),
+            Self::Der => format!("DER and not PEM; make PEM of it: openssl {} -inform DER -in {path} -out {path}.pem", expected.from_der),
+            Self::Pkcs12 => format!("PKCS#12 and not PEM; take it out: openssl pkcs12 -in {path} {} -out {path}.pem", expected.from_pkcs12),
             Self::JavaKeystore => "a Java keystore and not PEM; make PKCS#12 of it with keytool -importkeystore, and PEM of that with openssl pkcs12".to_owned(),
             Self::Unknown => format!("no PEM section in it; {what} begins with {begins}"),
         }

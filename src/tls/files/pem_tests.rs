@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use std::collections::BTreeSet;
-use tidegate_wire::pem::{FaultKind, Pem, read};
+use tidegate_wire::pem::{Pem, PemFaultKind, read};
 
 const A: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
 const B: &str = "-----BEGIN CERTIFICATE-----\nBBBB\nCCCC\n-----END CERTIFICATE-----\n";
@@ -14,12 +14,12 @@ fn check(text: &str, sections: &[(&str, usize)], named: &[&str]) {
         pem.sections.iter().map(|section| (section.body.as_str(), section.line)).collect();
     assert_eq!(found, sections, "{text}");
     let faults = pem.faults.iter().map(|fault| format!("{}: {fault}", fault.line));
-    let oddities = pem.oddities.iter().map(|oddity| format!("{}: {}", oddity.line, oddity.kind));
-    assert_eq!(faults.chain(oddities).collect::<Vec<_>>(), named, "{text}");
+    let warnings = pem.warnings.iter().map(|warning| format!("{}: {}", warning.line, warning.kind));
+    assert_eq!(faults.chain(warnings).collect::<Vec<_>>(), named, "{text}");
 }
 
 #[test]
-fn clean_sections_are_taken_whatever_stands_around_them() {
+fn clean_sections_are_read_whatever_surrounds_them() {
     check("", &[], &[]);
     check(&[A, B].concat(), &[("AAAA", 1), ("BBBBCCCC", 4)], &[]);
     let both = &[("AAAA", 1), ("BBBBCCCC", 4)];
@@ -39,7 +39,7 @@ fn a_byte_order_mark_in_front_of_any_file_of_a_bundle_hides_nothing() {
 }
 
 #[test]
-fn indented_sections_are_taken_and_named() {
+fn indented_sections_are_read_with_a_warning() {
     let indented = format!("  {}\n", A.trim_end().replace('\n', "\n  "));
     let named = "1: the section is indented; tidegate reads it, but other programs ignore it";
     check(&(indented + B), &[("AAAA", 1), ("BBBBCCCC", 4)], &[named]);
@@ -56,7 +56,7 @@ fn a_missing_line_feed_between_two_files_is_a_fault_and_not_a_lost_section() {
 }
 
 #[test]
-fn damage_is_named_by_its_line_and_by_the_section_that_it_costs() {
+fn damage_is_reported_with_its_line_and_section() {
     let cases = [
         (
             A.replace("-----END CERTIFICATE-----\n", ""),
@@ -98,7 +98,7 @@ fn damage_is_named_by_its_line_and_by_the_section_that_it_costs() {
 }
 
 #[test]
-fn what_was_meant_as_a_boundary_is_not_taken_for_text() {
+fn a_damaged_boundary_is_a_fault() {
     for line in [
         "----BEGIN CERTIFICATE----",
         "—BEGIN CERTIFICATE—",
@@ -114,7 +114,7 @@ fn what_was_meant_as_a_boundary_is_not_taken_for_text() {
         "-----END CERTIFICATE",
     ] {
         let faults = read(line.as_bytes()).faults;
-        let is_boundary = |kind: &FaultKind| matches!(kind, FaultKind::Boundary(_));
+        let is_boundary = |kind: &PemFaultKind| matches!(kind, PemFaultKind::Boundary(_));
         assert!(faults.len() == 1 && is_boundary(&faults[0].kind), "{line}: {faults:?}");
     }
     for line in ["BEGIN CERTIFICATE", "-- BEGIN of our CAs --", "the END", "-----", "--BEGIN--"] {
@@ -129,13 +129,13 @@ fn a_key_that_is_written_on_one_line_is_not_shown() {
         let line =
             format!("-----BEGIN PRIVATE KEY-----{between}{key}{between}-----END PRIVATE KEY-----");
         let faults = read(line.as_bytes()).faults;
-        let said = faults.iter().map(ToString::to_string).collect::<String>();
-        assert!(said.contains("BEGIN PRIVATE KEY-----") && said.contains("..."), "{said}");
+        let message = faults.iter().map(ToString::to_string).collect::<String>();
+        assert!(message.contains("BEGIN PRIVATE KEY-----") && message.contains("..."), "{message}");
         let leaks = key
             .as_bytes()
             .windows(12)
-            .any(|part| said.contains(std::str::from_utf8(part).unwrap()));
-        assert!(!leaks, "{said}");
+            .any(|part| message.contains(std::str::from_utf8(part).unwrap()));
+        assert!(!leaks, "{message}");
     }
 }
 
@@ -154,7 +154,7 @@ fn sections_that_are_left_out_are_named() {
 }
 
 #[test]
-fn headers_are_no_part_of_the_body_and_say_that_it_is_encrypted() {
+fn headers_are_not_in_the_body_and_mark_encryption() {
     let headers = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,2E1F\n\n";
     for (headers, encrypted) in [(headers, true), ("Comment: mine\n\n", false)] {
         let pem = read(A.replace("AAAA", &format!("{headers}AAAA")).as_bytes());
@@ -164,7 +164,7 @@ fn headers_are_no_part_of_the_body_and_say_that_it_is_encrypted() {
 }
 
 #[test]
-fn a_binary_file_is_few_faults() {
+fn a_binary_file_yields_few_faults() {
     let content: Vec<u8> = (0..200_000_u32).map(|at| (at * 7919 % 251) as u8).collect();
     let faults = read(&content).faults;
     assert!((1..10).contains(&faults.len()), "{}", faults.len());
@@ -198,7 +198,7 @@ proptest! {
         let named: BTreeSet<_> = faults
             .flatten()
             .chain(pem.sections.iter().map(|section| section.line))
-            .chain(pem.oddities.iter().map(|oddity| oddity.line))
+            .chain(pem.warnings.iter().map(|oddity| oddity.line))
             .collect();
         let unix = text.replace("\r\n", "\n");
         for (index, line) in unix.split(['\n', '\r']).enumerate() {
@@ -207,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_taken_is_taken_again_from_its_own_form(text in pieces()) {
+    fn sections_round_trip_in_canonical_form(text in pieces()) {
         let pem = read(text.as_bytes());
         let again: String = pem.sections.iter().map(|section| section.canonical(&section.label)).collect();
         let again = read(again.as_bytes());
@@ -215,7 +215,7 @@ proptest! {
             pem.sections.iter().map(|section| (section.label.clone(), section.body.clone())).collect()
         };
         prop_assert_eq!(content(&again), content(&pem));
-        prop_assert!(again.faults.is_empty() && again.oddities.is_empty());
+        prop_assert!(again.faults.is_empty() && again.warnings.is_empty());
     }
 
     #[test]

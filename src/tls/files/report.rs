@@ -9,7 +9,7 @@ const FINDINGS_MAX: usize = 20;
 
 /// A mistake, warning or note, and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct TlsFinding {
     /// The configuration key of the file in the TLS table: `cert`, `certificates[1].key`.
     pub key: String,
     /// The file.
@@ -22,18 +22,18 @@ pub struct Finding {
 
 /// All findings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct TlsReport {
     /// Why files cannot be used.
-    pub mistakes: Vec<Finding>,
+    pub mistakes: Vec<TlsFinding>,
     /// What works but is probably not intended.
-    pub warnings: Vec<Finding>,
+    pub warnings: Vec<TlsFinding>,
     /// What was read from each file.
-    pub notes: Vec<Finding>,
+    pub notes: Vec<TlsFinding>,
     /// The time at which certificates have to be valid, in seconds since the epoch. `None`: validity is not checked.
     pub(crate) now: Option<i64>,
 }
 
-impl Report {
+impl TlsReport {
     /// An empty report that checks the validity of certificates at this time.
     pub(crate) fn at(now: SystemTime) -> Self {
         let seconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -50,7 +50,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for TlsFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match self.line {
@@ -63,11 +63,11 @@ impl fmt::Display for Finding {
 pub(crate) struct FileReport<'a> {
     pub(crate) key: String,
     pub(crate) path: &'a Path,
-    pub(crate) report: &'a mut Report,
+    pub(crate) report: &'a mut TlsReport,
 }
 
 impl FileReport<'_> {
-    /// Notes a mistake. Always returns `None`, so that a reader can end with it.
+    /// Records a mistake. Always returns `None`, so that a reader can end with it.
     pub(crate) fn mistake<T>(
         &mut self,
         line: Option<usize>,
@@ -88,8 +88,8 @@ impl FileReport<'_> {
         self.report.notes.push(finding);
     }
 
-    fn finding(&self, line: Option<usize>, message: impl fmt::Display) -> Finding {
-        Finding {
+    fn finding(&self, line: Option<usize>, message: impl fmt::Display) -> TlsFinding {
+        TlsFinding {
             key: self.key.clone(),
             path: self.path.to_owned(),
             line,
@@ -109,8 +109,8 @@ pub(crate) fn shortened(mut items: impl Iterator<Item = String>) -> String {
 }
 
 /// Adds a finding. After [`FINDINGS_MAX`] of one file, one more says that the others are not shown.
-fn push(findings: &mut Vec<Finding>, mut finding: Finding) {
-    let is_of_file = |other: &&Finding| other.key == finding.key && other.path == finding.path;
+fn push(findings: &mut Vec<TlsFinding>, mut finding: TlsFinding) {
+    let is_of_file = |other: &&TlsFinding| other.key == finding.key && other.path == finding.path;
     let of_file = findings.iter().filter(is_of_file);
     match of_file.count() {
         0..FINDINGS_MAX => findings.push(finding),
@@ -128,8 +128,8 @@ mod tests {
     use crate::tls::files::report::*;
 
     #[test]
-    fn a_file_full_of_mistakes_is_a_page_of_them() {
-        let mut report = Report::default();
+    fn the_mistakes_of_one_file_are_limited() {
+        let mut report = TlsReport::default();
         for key in ["cert", "key"] {
             let mut file =
                 FileReport { key: key.to_owned(), path: Path::new("a.pem"), report: &mut report };

@@ -1,6 +1,6 @@
 //! The validity of certificates, in messages.
 
-use super::facts::Facts;
+use super::facts::CertificateFacts;
 use super::report::{FileReport, shortened};
 use rustls::pki_types::UnixTime;
 use std::time::Duration;
@@ -14,8 +14,12 @@ const SOON_SECONDS_MAX: i64 = 14 * DAY_SECONDS;
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 
-/// Warns of certificates that are not valid yet, expired, or expire soon. `when_over`: the consequence for expired ones.
-pub(crate) fn judge(certificates: &[Facts], when_over: &str, file: &mut FileReport<'_>) {
+/// Warns of certificates that are not valid yet, expired, or expire soon. `consequence` is appended for expired ones.
+pub(crate) fn check(
+    certificates: &[CertificateFacts],
+    consequence: &str,
+    file: &mut FileReport<'_>,
+) {
     let Some(now) = file.report.now else {
         return;
     };
@@ -24,17 +28,17 @@ pub(crate) fn judge(certificates: &[Facts], when_over: &str, file: &mut FileRepo
         let Some((begin, end)) = facts.validity else {
             continue;
         };
-        let Some(said) = finding((begin, end), now) else {
+        let Some(text) = finding((begin, end), now) else {
             continue;
         };
-        let when_over = if now > end { when_over } else { "" };
-        let said = said + when_over;
-        let message = format_args!("certificate {} of {count} ({}) {said}", index + 1, facts.name);
+        let consequence = if now > end { consequence } else { "" };
+        let text = text + consequence;
+        let message = format_args!("certificate {} of {count} ({}) {text}", index + 1, facts.name);
         file.warning(Some(facts.line), message);
     }
 }
 
-/// What to say of a certificate with these dates: it is not valid, or expires soon.
+/// The warning for a certificate with these dates, if it is not valid or expires soon.
 pub(crate) fn finding((begin, end): (i64, i64), now: i64) -> Option<String> {
     if now < begin {
         Some(format!("is not valid before {}, in {}", date(begin), days(begin - now)))
@@ -52,11 +56,11 @@ fn soon(begin: i64, end: i64) -> i64 {
 }
 
 /// `CN=mqtt.example until 2027-03-01, ...`
-pub(crate) fn listed(certificates: &[Facts]) -> String {
+pub(crate) fn listed(certificates: &[CertificateFacts]) -> String {
     shortened(certificates.iter().map(|facts| format!("{} until {}", facts.name, end(facts))))
 }
 
-pub(crate) fn end(facts: &Facts) -> String {
+pub(crate) fn end(facts: &CertificateFacts) -> String {
     match facts.validity {
         Some((_, end)) => date(end),
         None => "an unknown date".to_owned(),
@@ -64,7 +68,7 @@ pub(crate) fn end(facts: &Facts) -> String {
 }
 
 /// Seconds since the epoch as rustls has them.
-pub(crate) fn moment(seconds: i64) -> UnixTime {
+pub(crate) fn unix_time(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
 }
 
@@ -86,34 +90,34 @@ fn days(seconds: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::tls::Report;
+    use crate::tls::TlsReport;
     use crate::tls::files::validity::*;
     use crate::tls::testing::certificate;
     use std::path::Path;
     use std::time::UNIX_EPOCH;
 
     /// The warning for a certificate that is valid for the whole of 2027.
-    fn said_at(seconds: i64) -> Option<String> {
+    fn warning_at(seconds: i64) -> Option<String> {
         let seconds = u64::try_from(seconds).unwrap();
-        let mut report = Report::at(UNIX_EPOCH + Duration::from_secs(seconds));
+        let mut report = TlsReport::at(UNIX_EPOCH + Duration::from_secs(seconds));
         let mut file = FileReport {
             key: "cert".to_owned(),
             path: Path::new("server.crt"),
             report: &mut report,
         };
         let facts = certificate("a", BEGIN, END);
-        judge(&[facts.clone(), facts], "", &mut file);
+        check(&[facts.clone(), facts], "", &mut file);
         let [first, second] = report.warnings.try_into().ok()?;
         assert!(second.message.starts_with("certificate 2 of 2 (CN=a) "));
-        let said = first.message.strip_prefix("certificate 1 of 2 (CN=a) ");
-        Some(said.unwrap().to_owned())
+        let text = first.message.strip_prefix("certificate 1 of 2 (CN=a) ");
+        Some(text.unwrap().to_owned())
     }
 
     const BEGIN: i64 = 1_798_761_600;
     const END: i64 = 1_830_297_599;
 
     #[test]
-    fn what_is_said_of_a_certificate_follows_its_days() {
+    fn the_warning_depends_on_the_validity_period() {
         for (now, expected) in [
             (BEGIN - 3 * DAY_SECONDS, Some("is not valid before 2027-01-01, in 3 days")),
             (BEGIN - 1, Some("is not valid before 2027-01-01, in less than a day")),
@@ -125,7 +129,7 @@ mod tests {
             (END + 1, Some("expired on 2027-12-31, less than a day ago")),
             (END + 40 * DAY_SECONDS, Some("expired on 2027-12-31, 40 days ago")),
         ] {
-            assert_eq!(said_at(now).as_deref(), expected, "{now}");
+            assert_eq!(warning_at(now).as_deref(), expected, "{now}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! Verifies the certificates of brokers.
 
-use crate::tls::anchors::{Anchors, Shown};
-use crate::tls::files::facts::Facts;
-use crate::tls::files::validity::moment;
+use crate::tls::anchors::{Anchors, PeerChain};
+use crate::tls::files::facts::CertificateFacts;
+use crate::tls::files::validity::unix_time;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -15,12 +15,12 @@ use webpki::RawPublicKeyEntity;
 /// Accepts certificates that a CA has signed, and those in `ca` themselves. A certificate that was made in one step (`openssl req -x509`)
 /// claims to be a CA, and strictly speaking cannot identify a server.
 #[derive(Debug)]
-pub(crate) struct Brokers {
+pub(crate) struct BrokerVerifier {
     /// `false`: accepts any certificate. Signatures are not verified either, because an unverified key proves nothing.
     pub(crate) verify: bool,
     pub(crate) anchors: Anchors,
     /// The certificates in `ca`.
-    pub(crate) known: Vec<Facts>,
+    pub(crate) known: Vec<CertificateFacts>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -29,29 +29,29 @@ pub(crate) struct Brokers {
 #[error("{0}")]
 struct Unfit(&'static str);
 
-impl Brokers {
-    fn known(&self, certificate: &CertificateDer<'_>) -> Option<&Facts> {
+impl BrokerVerifier {
+    fn known(&self, certificate: &CertificateDer<'_>) -> Option<&CertificateFacts> {
         self.known.iter().find(|facts| facts.der == *certificate)
     }
 
     /// A certificate that is in `ca` itself has to be valid now, and for the server name if it has any names.
-    fn judge(
+    fn verify_known(
         certificate: &CertificateDer<'_>,
-        facts: &Facts,
+        facts: &CertificateFacts,
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !facts.is_old {
+        if !facts.is_before_v3 {
             match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
                 Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                     presented,
                     ..
                 })) if presented.is_empty() => {}
-                judged => judged?,
+                result => result?,
             }
         }
         let validity = facts.validity.ok_or(CertificateError::BadEncoding)?;
-        let (time, not_before, not_after) = (now, moment(validity.0), moment(validity.1));
+        let (time, not_before, not_after) = (now, unix_time(validity.0), unix_time(validity.1));
         if time < not_before {
             return Err(CertificateError::NotValidYetContext { time, not_before }.into());
         }
@@ -62,7 +62,7 @@ impl Brokers {
     }
 
     /// Verifies signatures where rustls' functions cannot: for X.509 v1 in `ca`, and where none counts. `None`: those have to do it.
-    fn judge_signature(
+    fn verify_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -71,7 +71,7 @@ impl Brokers {
         if !self.verify {
             return Some(Ok(HandshakeSignatureValid::assertion()));
         }
-        let facts = self.known(certificate).filter(|facts| facts.is_old)?;
+        let facts = self.known(certificate).filter(|facts| facts.is_before_v3)?;
         let key = SubjectPublicKeyInfoDer::from(&*facts.public_key);
         let mut schemes = self.algorithms.mapping.iter();
         let scheme = schemes.find(|(scheme, _)| *scheme == signed.scheme);
@@ -95,7 +95,7 @@ fn describe(error: Error) -> Error {
         return error;
     };
     let variant = format!("{other:?}");
-    let words = if variant.contains("CaUsedAsEndEntity") {
+    let explanation = if variant.contains("CaUsedAsEndEntity") {
         "the broker's certificate is a CA's (basicConstraints CA:TRUE); put it into `ca` itself, or sign one without"
     } else if variant.contains("UnsupportedCertVersion") {
         "the broker's certificate is X.509 v1, which says no names of hosts; put it into `ca` itself, or sign one with a subjectAltName \
@@ -103,10 +103,10 @@ fn describe(error: Error) -> Error {
     } else {
         return error;
     };
-    Error::Other(OtherError(Arc::new(Unfit(words))))
+    Error::Other(OtherError(Arc::new(Unfit(explanation))))
 }
 
-impl ServerCertVerifier for Brokers {
+impl ServerCertVerifier for BrokerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -119,14 +119,14 @@ impl ServerCertVerifier for Brokers {
             return Ok(ServerCertVerified::assertion());
         }
         if let Some(facts) = self.known(end_entity) {
-            return Self::judge(end_entity, facts, server_name, now);
+            return Self::verify_known(end_entity, facts, server_name, now);
         }
-        let shown = Shown { end_entity, intermediates };
-        let signed = self.anchors.verify(shown, &self.algorithms, |shown, anchors, algorithms| {
+        let chain = PeerChain { end_entity, intermediates };
+        let signed = self.anchors.verify(chain, &self.algorithms, |chain, anchors, algorithms| {
             verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(shown.end_entity)?,
+                &ParsedCertificate::try_from(chain.end_entity)?,
                 anchors,
-                shown.intermediates,
+                chain.intermediates,
                 now,
                 algorithms,
             )
@@ -142,7 +142,7 @@ impl ServerCertVerifier for Brokers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge_signature(message, cert, dss)
+        self.verify_signature(message, cert, dss)
             .unwrap_or_else(|| verify_tls12_signature(message, cert, dss, &self.algorithms))
     }
 
@@ -152,7 +152,7 @@ impl ServerCertVerifier for Brokers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge_signature(message, cert, dss)
+        self.verify_signature(message, cert, dss)
             .unwrap_or_else(|| verify_tls13_signature(message, cert, dss, &self.algorithms))
     }
 

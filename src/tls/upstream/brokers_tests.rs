@@ -1,9 +1,9 @@
 //! Which broker certificates are accepted: signed by a CA, in `ca` themselves, or any.
 
-use crate::tls::testing::{Ca, Folder, IN_2027, connect, pem, without_extensions};
+use crate::tls::testing::{Ca, IN_2027, MemoryFolder, connect, pem, without_extensions};
 use crate::tls::upstream::brokers::*;
 use crate::tls::upstream::verifier;
-use crate::tls::{OutboundSettings, Report};
+use crate::tls::{OutboundSettings, TlsReport};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::PrivateKeyDer;
@@ -27,13 +27,13 @@ fn self_signed(names: &[&str], key: &KeyPair) -> Certificate {
 }
 
 /// The certificate as X.509 v1.
-fn old(certificate: &Certificate, key: &KeyPair) -> CertificateDer<'static> {
+fn as_v1(certificate: &Certificate, key: &KeyPair) -> CertificateDer<'static> {
     without_extensions(certificate.der(), key).into()
 }
 
 /// The verifier with this `ca`. `None`: it accepts any certificate.
-fn towards(ca: Option<&str>) -> Arc<Brokers> {
-    let mut folder = Folder::default();
+fn towards(ca: Option<&str>) -> Arc<BrokerVerifier> {
+    let mut folder = MemoryFolder::default();
     folder.write("ca.crt", ca.unwrap_or_default());
     let settings = OutboundSettings {
         ca: ca.map(|_| "ca.crt".into()),
@@ -42,24 +42,24 @@ fn towards(ca: Option<&str>) -> Arc<Brokers> {
         verify: ca.is_some(),
     };
     let provider = aws_lc_rs::default_provider();
-    verifier(&settings, &folder.files(), &provider, &mut Report::default()).unwrap()
+    verifier(&settings, &folder.files(), &provider, &mut TlsReport::default()).unwrap()
 }
 
-fn judge(
-    verifier: &Brokers,
+fn verify(
+    verifier: &BrokerVerifier,
     certificate: &CertificateDer<'_>,
     name: &'static str,
     seconds: u64,
 ) -> Result<(), String> {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
     let name = ServerName::try_from(name).unwrap();
-    let judged = verifier.verify_server_cert(certificate, &[], &name, &[], now);
-    judged.map(drop).map_err(|error| error.to_string())
+    let result = verifier.verify_server_cert(certificate, &[], &name, &[], now);
+    result.map(drop).map_err(|error| error.to_string())
 }
 
 /// A whole handshake with a broker that has this certificate and this key.
-fn shakes_hands(
-    verifier: &Arc<Brokers>,
+fn handshake(
+    verifier: &Arc<BrokerVerifier>,
     certificate: &CertificateDer<'static>,
     key: &KeyPair,
 ) -> Result<(), Error> {
@@ -78,7 +78,7 @@ fn shakes_hands(
             .with_protocol_versions(&[version])
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::<Brokers>::clone(verifier))
+            .with_custom_certificate_verifier(Arc::<BrokerVerifier>::clone(verifier))
             .with_no_client_auth();
         connect(&client.into(), &server)?;
     }
@@ -87,17 +87,17 @@ fn shakes_hands(
 
 #[test]
 fn a_broker_whose_own_certificate_is_in_ca_is_verified_by_name_and_date() {
-    let [known, stranger] =
+    let [known, unknown] =
         [(); 2].map(|()| self_signed(&["broker.test"], &KeyPair::generate().unwrap()));
     let verifier = towards(Some(&known.pem()));
-    judge(&verifier, known.der(), "broker.test", IN_2027).unwrap();
+    verify(&verifier, known.der(), "broker.test", IN_2027).unwrap();
     for (certificate, name, now, expected) in [
         (&known, "other.test", IN_2027, "not valid for name"),
         (&known, "broker.test", 1_700_000_000, "not valid yet"),
         (&known, "broker.test", 2_900_000_000, "expired"),
-        (&stranger, "broker.test", IN_2027, "put it into `ca` itself"),
+        (&unknown, "broker.test", IN_2027, "put it into `ca` itself"),
     ] {
-        let error = judge(&verifier, certificate.der(), name, now).unwrap_err();
+        let error = verify(&verifier, certificate.der(), name, now).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -106,38 +106,38 @@ fn a_broker_whose_own_certificate_is_in_ca_is_verified_by_name_and_date() {
 fn a_certificate_that_is_in_ca_needs_neither_names_nor_extensions() {
     let [key, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
     let nameless = self_signed(&[], &key);
-    let certificates = [nameless.der().clone(), old(&nameless, &key)];
+    let certificates = [nameless.der().clone(), as_v1(&nameless, &key)];
     for certificate in certificates {
         let verifier = towards(Some(&pem("CERTIFICATE", &certificate)));
-        judge(&verifier, &certificate, "broker.test", IN_2027).unwrap();
-        shakes_hands(&verifier, &certificate, &key).unwrap();
+        verify(&verifier, &certificate, "broker.test", IN_2027).unwrap();
+        handshake(&verifier, &certificate, &key).unwrap();
         // A certificate without its key does not identify the broker.
-        let error = shakes_hands(&verifier, &certificate, &other).unwrap_err();
+        let error = handshake(&verifier, &certificate, &other).unwrap_err();
         assert!(error.to_string().contains("Signature"), "{error}");
     }
 }
 
 #[test]
-fn any_certificate_is_taken_where_none_is_verified() {
+fn any_certificate_is_accepted_without_verify() {
     let key = KeyPair::generate().unwrap();
     let certificate = self_signed(&[], &key);
     let verifier = towards(None);
-    for certificate in [certificate.der().clone(), old(&certificate, &key)] {
-        shakes_hands(&verifier, &certificate, &key).unwrap();
+    for certificate in [certificate.der().clone(), as_v1(&certificate, &key)] {
+        handshake(&verifier, &certificate, &key).unwrap();
     }
 }
 
 #[test]
-fn a_broker_is_known_by_its_ca_however_its_certificate_spells_that() {
+fn a_broker_is_accepted_however_its_certificate_spells_its_issuer() {
     let ca = Ca::new("Broker CA");
     let verifier = towards(Some(&ca.pem()));
     let own_key = KeyPair::generate().unwrap();
-    let issuer = ca.called("BROKER  ca").issuer;
+    let issuer = ca.renamed("BROKER  ca").issuer;
     let certificate = params(&["broker.test"]).signed_by(&own_key, &issuer).unwrap();
-    judge(&verifier, certificate.der(), "broker.test", IN_2027).unwrap();
-    let error = judge(&verifier, certificate.der(), "other.test", IN_2027).unwrap_err();
+    verify(&verifier, certificate.der(), "broker.test", IN_2027).unwrap();
+    let error = verify(&verifier, certificate.der(), "other.test", IN_2027).unwrap_err();
     assert!(error.contains("not valid for name"), "{error}");
-    let old = old(&certificate, ca.issuer.key());
-    let error = judge(&verifier, &old, "broker.test", IN_2027).unwrap_err();
+    let as_v1 = as_v1(&certificate, ca.issuer.key());
+    let error = verify(&verifier, &as_v1, "broker.test", IN_2027).unwrap_err();
     assert!(error.contains("X.509 v1"), "{error}");
 }

@@ -3,14 +3,14 @@
 pub(super) mod brokers;
 
 use super::anchors::Anchors;
-use super::files::facts::Facts;
-use super::files::pair::{A_CERTIFICATE, Pair};
-use super::files::pem_file::{PemFile, Wanted};
-use super::files::report::{FileReport, Finding, Report};
-use super::files::{Asked, Files};
+use super::files::facts::CertificateFacts;
+use super::files::pair::{A_CERTIFICATE, CertificatePair};
+use super::files::pem_file::{ExpectedContent, PemFile};
+use super::files::report::{FileReport, TlsFinding, TlsReport};
+use super::files::{FileDigests, TlsFiles};
 use super::settings::PairSettings;
 use arc_swap::ArcSwap;
-use brokers::Brokers;
+use brokers::BrokerVerifier;
 use parking_lot::Mutex;
 use rustls::client::{ClientConfig, Resumption};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -37,9 +37,9 @@ pub struct OutboundSettings {
     pub verify: bool,
 }
 
-const BROKERS_CAS: Wanted = Wanted {
+const BROKERS_CAS: ExpectedContent = ExpectedContent {
     what: "the certificates of the CAs that sign the brokers' certificates",
-    decides_who_is_let_in: true,
+    is_trust_anchor: true,
     ..A_CERTIFICATE
 };
 
@@ -56,37 +56,38 @@ const REMEMBERED_MAX: usize = 1024;
 
 /// The TLS configuration for the brokers of one pool. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Outbound {
+pub struct OutboundTls {
     settings: OutboundSettings,
-    current: Arc<ArcSwap<Loaded>>,
-    names: Arc<ArcSwap<Names>>,
+    current: Arc<ArcSwap<LoadedFiles>>,
+    names: Arc<ArcSwap<BrokerNames>>,
 }
 
 /// The names that brokers were resolved from, by address.
-pub type Names = HashMap<SocketAddr, String>;
+pub type BrokerNames = HashMap<SocketAddr, String>;
 
 #[derive(Debug)]
-struct Loaded {
+struct LoadedFiles {
     config: Arc<ClientConfig>,
-    asked: Asked,
+    digests: FileDigests,
     /// The configuration per broker, each with its own sessions, because brokers do not share them.
     remembered: Mutex<HashMap<SocketAddr, Arc<ClientConfig>>>,
 }
 
-impl PartialEq for Outbound {
+impl PartialEq for OutboundTls {
     fn eq(&self, other: &Self) -> bool {
-        self.settings == other.settings && self.current.load().asked == other.current.load().asked
+        self.settings == other.settings
+            && self.current.load().digests == other.current.load().digests
     }
 }
 
-impl Outbound {
-    /// Reads all files. Mistakes are noted in the report.
+impl OutboundTls {
+    /// Reads all files. Mistakes are reported in the report.
     pub fn load(
         settings: &OutboundSettings,
-        files: &Files<'_>,
-        report: &mut Report,
+        files: &TlsFiles<'_>,
+        report: &mut TlsReport,
     ) -> Option<Self> {
-        let loaded = Loaded::read(settings, files, report)?;
+        let loaded = LoadedFiles::read(settings, files, report)?;
         Some(Self {
             settings: settings.clone(),
             current: Arc::new(ArcSwap::from_pointee(loaded)),
@@ -101,16 +102,16 @@ impl Outbound {
 
     /// The files that it was read from.
     pub fn files(&self) -> Vec<PathBuf> {
-        self.current.load().asked.keys().cloned().collect()
+        self.current.load().digests.keys().cloned().collect()
     }
 
     /// Reads the files again and uses them if they have changed, which is returned. After an error everything stays as it was.
-    pub fn renew(&self, files: &Files<'_>) -> Result<bool, Vec<Finding>> {
-        let mut report = Report::default();
-        let Some(loaded) = Loaded::read(&self.settings, files, &mut report) else {
+    pub fn renew(&self, files: &TlsFiles<'_>) -> Result<bool, Vec<TlsFinding>> {
+        let mut report = TlsReport::default();
+        let Some(loaded) = LoadedFiles::read(&self.settings, files, &mut report) else {
             return Err(report.mistakes);
         };
-        let differs = loaded.asked != self.current.load().asked;
+        let differs = loaded.digests != self.current.load().digests;
         if differs {
             self.current.store(Arc::new(loaded));
         }
@@ -118,7 +119,7 @@ impl Outbound {
     }
 
     /// Where to publish the names of brokers, as long as this configuration is in use.
-    pub fn names(&self) -> Weak<ArcSwap<Names>> {
+    pub fn names(&self) -> Weak<ArcSwap<BrokerNames>> {
         Arc::downgrade(&self.names)
     }
 
@@ -134,15 +135,22 @@ impl Outbound {
     /// Begins a handshake with this broker.
     pub fn begin(&self, broker: SocketAddr) -> Result<TlsState, TlsError> {
         let (config, name) = self.towards(broker);
-        TlsState::towards(config, name)
+        TlsState::client(config, name)
     }
 }
 
-impl Loaded {
-    fn read(settings: &OutboundSettings, files: &Files<'_>, report: &mut Report) -> Option<Self> {
+impl LoadedFiles {
+    fn read(
+        settings: &OutboundSettings,
+        files: &TlsFiles<'_>,
+        report: &mut TlsReport,
+    ) -> Option<Self> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let verifier = verifier(settings, files, &provider, report);
-        let pair = settings.pair.as_ref().map(|pair| Pair::read(pair, files, &provider, report));
+        let pair = settings
+            .pair
+            .as_ref()
+            .map(|pair| CertificatePair::read(pair, files, &provider, report));
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .expect("the provider has suites for TLS 1.2 and 1.3")
@@ -157,7 +165,7 @@ impl Loaded {
         };
         Some(Self {
             config: Arc::new(config),
-            asked: files.take_asked(),
+            digests: files.take_digests(),
             remembered: Mutex::default(),
         })
     }
@@ -180,16 +188,16 @@ impl Loaded {
 
 pub(super) fn verifier(
     settings: &OutboundSettings,
-    files: &Files<'_>,
+    files: &TlsFiles<'_>,
     provider: &CryptoProvider,
-    report: &mut Report,
-) -> Option<Arc<Brokers>> {
+    report: &mut TlsReport,
+) -> Option<Arc<BrokerVerifier>> {
     let (anchors, known) = match &settings.ca {
         _ if !settings.verify => (Vec::new(), Vec::new()),
         Some(path) => anchors_in(path, files, report)?,
         None => (systems_anchors(files, report)?, Vec::new()),
     };
-    Some(Arc::new(Brokers {
+    Some(Arc::new(BrokerVerifier {
         verify: settings.verify,
         anchors: Anchors::new(anchors),
         known,
@@ -200,9 +208,9 @@ pub(super) fn verifier(
 /// The CAs in a file, and the certificates themselves.
 fn anchors_in(
     path: &Path,
-    files: &Files<'_>,
-    report: &mut Report,
-) -> Option<(Vec<TrustAnchor<'static>>, Vec<Facts>)> {
+    files: &TlsFiles<'_>,
+    report: &mut TlsReport,
+) -> Option<(Vec<TrustAnchor<'static>>, Vec<CertificateFacts>)> {
     let mut file = FileReport { key: "ca".to_owned(), path, report };
     let pem = PemFile::read(files, &BROKERS_CAS, &mut file)?;
     let known = pem.certificates(&mut file)?;
@@ -224,7 +232,10 @@ fn anchors_in(
 }
 
 /// Operators did not choose the content of this bundle, so unreadable certificates in it are skipped.
-fn systems_anchors(files: &Files<'_>, report: &mut Report) -> Option<Vec<TrustAnchor<'static>>> {
+fn systems_anchors(
+    files: &TlsFiles<'_>,
+    report: &mut TlsReport,
+) -> Option<Vec<TrustAnchor<'static>>> {
     let mut usual = SYSTEMS_CAS.iter().map(Path::new);
     let usual = usual.find_map(|path| files.read(path).ok());
     // The environment adds to the system's CAs, so brokers that were trusted without it stay trusted.
@@ -243,17 +254,17 @@ fn systems_anchors(files: &Files<'_>, report: &mut Report) -> Option<Vec<TrustAn
 
 #[cfg(test)]
 mod tests {
-    use crate::tls::testing::{Ca, Folder};
+    use crate::tls::testing::{Ca, MemoryFolder};
     use crate::tls::upstream::*;
 
     #[test]
     fn the_systems_cas_are_found_where_it_keeps_them() {
         let settings = OutboundSettings { ca: None, server_name: None, pair: None, verify: true };
-        let mut folder = Folder::default();
-        let load = |folder: &Folder, named: Option<&str>| {
+        let mut folder = MemoryFolder::default();
+        let load = |folder: &MemoryFolder, named: Option<&str>| {
             let files = folder.files().with_systems_cas(named.map(PathBuf::from));
-            let mut report = Report::default();
-            let loaded = Outbound::load(&settings, &files, &mut report);
+            let mut report = TlsReport::default();
+            let loaded = OutboundTls::load(&settings, &files, &mut report);
             let mut mistakes = report.mistakes.iter().map(ToString::to_string);
             (loaded.map(|loaded| loaded.files()), mistakes.next())
         };
@@ -263,7 +274,7 @@ mod tests {
         assert!(load(&folder, None).0.is_some());
         // The CAs from the environment are trusted in addition, and a missing file is not an error.
         assert!(load(&folder, Some("/own.pem")).0.is_some());
-        let mut bare = Folder::default();
+        let mut bare = MemoryFolder::default();
         assert!(load(&bare, Some("/own.pem")).0.is_none());
         bare.write("/own.pem", &Ca::new("own").pem());
         assert!(load(&bare, Some("/own.pem")).0.is_some());

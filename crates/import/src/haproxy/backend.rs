@@ -1,4 +1,4 @@
-//! Servers and how they are chosen, as a pool.
+//! Converts the servers of a backend and their balancing to a pool.
 
 use super::condition;
 use super::global::Global;
@@ -6,12 +6,12 @@ use super::health;
 use super::parameters::Parameters;
 use super::proxy::Proxy;
 use super::requests;
-use super::section::Line;
+use super::section::HaproxyLine;
 use crate::certificates::pair;
-use crate::model::{Endpoint, Pool};
-use crate::note::{Notes, Place};
+use crate::model::{DraftEndpoint, DraftPool};
+use crate::note::{ImportNotes, SourcePos};
 use crate::time;
-use crate::value::Table;
+use crate::value::TomlTable;
 
 /// Parameters of servers that need no counterpart.
 const NOT_NEEDED: [(&str, &str); 6] = [
@@ -26,71 +26,71 @@ const NOT_NEEDED: [(&str, &str); 6] = [
 const NO_AFFINITY: &str = "affinity can use the client id, the user name or the address";
 
 /// A `server` line with the defaults of its section.
-pub(super) struct Server<'a, 's> {
+pub(super) struct ServerLine<'a, 's> {
     pub(super) proxy: &'a Proxy<'s>,
-    line: &'s Line,
+    line: &'s HaproxyLine,
     pub(super) parameters: Parameters,
 }
 
-/// The pool of a section. `listen_port` is that of servers without one.
-pub(super) fn pool(proxy: &Proxy<'_>, global: &Global<'_>, listen_port: Option<u16>) -> Pool {
+/// The pool of a section. `listen_port` is the default for servers without a port.
+pub(super) fn pool(proxy: &Proxy<'_>, global: &Global<'_>, listen_port: Option<u16>) -> DraftPool {
     let section = proxy.section;
-    let mut pool = Pool {
-        place: section.place,
+    let mut pool = DraftPool {
+        pos: section.pos,
         origin: format!("{} {}", section.kind, section.name),
         name: section.name.clone(),
-        ..Pool::default()
+        ..DraftPool::default()
     };
     if section.kind == "backend" {
         pool.notes.extend(proxy.notes.clone());
         requests::of_backend(proxy, &mut pool.notes);
     }
-    let mut common: Option<Table> = None;
+    let mut common: Option<TomlTable> = None;
     let mut defaults = Parameters::default();
     for line in proxy.all(&["default-server"]) {
         defaults.read(line.from(1));
     }
     for line in proxy.servers() {
         let mut parameters = defaults.clone();
-        parameters.read(line.from(3 + template(line)));
-        let server = Server { proxy, line, parameters };
+        parameters.read(line.from(3 + template_offset(line)));
+        let server = ServerLine { proxy, line, parameters };
         add_server(&mut pool, &server, listen_port);
         let settings = settings(&server, global, &mut pool.notes);
         if *common.get_or_insert_with(|| settings.clone()) != settings {
             let text =
                 "differs from the first server; a pool has the same settings for all brokers";
-            pool.notes.todo(line.place, line.word(1), text);
+            pool.notes.todo(line.pos, line.word(1), text);
         }
     }
     pool.settings = common.unwrap_or_default();
     simplify(&mut pool);
     policy(&mut pool, proxy);
-    if let Some((place, milliseconds)) = proxy.timeout("connect") {
+    if let Some((pos, milliseconds)) = proxy.timeout("connect") {
         pool.settings.set_time("connect_timeout", Some(milliseconds));
         if pool.settings.get("connect_timeout") != Some(&time::format(milliseconds).into()) {
-            pool.notes.explain(place, "timeout connect", "the nearest possible value");
+            pool.notes.explain(pos, "timeout connect", "the nearest possible value");
         }
     }
     pool
 }
 
 /// `server-template` has a number in front of its address.
-fn template(line: &Line) -> usize {
+fn template_offset(line: &HaproxyLine) -> usize {
     usize::from(line.word(0) == "server-template")
 }
 
-fn add_server(pool: &mut Pool, server: &Server<'_, '_>, listen_port: Option<u16>) {
-    let Server { line, parameters, .. } = server;
-    let (name, place) = (line.word(1), line.place);
+fn add_server(pool: &mut DraftPool, server: &ServerLine<'_, '_>, listen_port: Option<u16>) {
+    let ServerLine { line, parameters, .. } = server;
+    let (name, pos) = (line.word(1), line.pos);
     if parameters.has("disabled") || parameters.get("weight") == Some("0") {
         let text = "left out, because it gets no clients; add it to endpoints when it should";
-        return pool.notes.todo(place, name, text);
+        return pool.notes.todo(pos, name, text);
     }
-    let address = match server_address(line.word(2 + template(line)), listen_port) {
+    let address = match server_address(line.word(2 + template_offset(line)), listen_port) {
         Ok(address) => address,
-        Err(why) => return pool.notes.todo(place, name, why),
+        Err(why) => return pool.notes.todo(pos, name, why),
     };
-    if template(line) == 1 {
+    if template_offset(line) == 1 {
         let is_service = address.starts_with('_');
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
         let url =
@@ -99,7 +99,7 @@ fn add_server(pool: &mut Pool, server: &Server<'_, '_>, listen_port: Option<u16>
         return;
     }
     let number = |name| parameters.get(name)?.parse::<u64>().ok().filter(|number| *number > 0);
-    pool.endpoints.push(Endpoint {
+    pool.endpoints.push(DraftEndpoint {
         address,
         weight: number("weight"),
         max_connections: number("maxconn"),
@@ -131,10 +131,14 @@ fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, &'stat
     Ok(if bare.contains(':') { format!("[{bare}]:{port}") } else { format!("{bare}:{port}") })
 }
 
-/// What a server has in common with the others of its pool, usually.
-fn settings(server: &Server<'_, '_>, global: &Global<'_>, notes: &mut Notes) -> Table {
-    let Server { proxy, line, parameters } = server;
-    let mut settings = Table::default();
+/// The pool settings that follow from one server. They are usually the same for all servers.
+fn settings(
+    server: &ServerLine<'_, '_>,
+    global: &Global<'_>,
+    notes: &mut ImportNotes,
+) -> TomlTable {
+    let ServerLine { proxy, line, parameters } = server;
+    let mut settings = TomlTable::default();
     let has = |name: &str| parameters.has(name);
     if ["send-proxy-v2", "send-proxy-v2-ssl", "send-proxy-v2-ssl-cn"].into_iter().any(has) {
         settings.set("proxy_protocol", "v2");
@@ -142,7 +146,7 @@ fn settings(server: &Server<'_, '_>, global: &Global<'_>, notes: &mut Notes) -> 
         settings.set("proxy_protocol", "v1");
     }
     if has("ssl") {
-        settings.set("tls", tls(parameters, global, line.place, notes));
+        settings.set("tls", tls(parameters, global, line.pos, notes));
     }
     let source = parameters.get("source").or_else(|| proxy.value("source"));
     let address = source.map(|source| source.rsplit_once(':').map_or(source, |(host, _)| host));
@@ -150,25 +154,30 @@ fn settings(server: &Server<'_, '_>, global: &Global<'_>, notes: &mut Notes) -> 
     settings.set_some("source_addresses", address.map(|address| vec![address]));
     if has("usesrc") {
         let text = "brokers see the clients' addresses by proxy_protocol instead";
-        notes.todo(line.place, "usesrc", text);
+        notes.todo(line.pos, "usesrc", text);
     }
     let limit = parameters.get("error-limit").and_then(|count| count.parse::<u64>().ok());
     settings.set_some("outlier.failures", limit.map(|count| count.clamp(1, 1000)));
     for (name, text) in NOT_NEEDED.into_iter().filter(|(name, _)| has(name)) {
-        notes.explain(line.place, name, text);
+        notes.explain(line.pos, name, text);
     }
     health::settings(&mut settings, server, notes);
     settings
 }
 
 /// TLS to the servers, which HAProxy verifies by default.
-fn tls(parameters: &Parameters, global: &Global<'_>, place: Place, notes: &mut Notes) -> Table {
-    let mut tls = Table::default();
-    let is_trusted = match parameters.get("verify") {
+fn tls(
+    parameters: &Parameters,
+    global: &Global<'_>,
+    pos: SourcePos,
+    notes: &mut ImportNotes,
+) -> TomlTable {
+    let mut tls = TomlTable::default();
+    let skips_verification = match parameters.get("verify") {
         Some(verify) => verify == "none",
         None => global.value("ssl-server-verify") == "none",
     };
-    if is_trusted {
+    if skips_verification {
         tls.set("verify", false);
     } else if let Some(authority) = parameters.get("ca-file").filter(|path| !path.starts_with('@'))
     {
@@ -178,7 +187,7 @@ fn tls(parameters: &Parameters, global: &Global<'_>, place: Place, notes: &mut N
     if let Some(name) = name.or_else(|| parameters.get("verifyhost")) {
         tls.set("server_name", name);
     } else if parameters.has("sni") {
-        notes.todo(place, "sni", "brokers get one server name for all clients: tls.server_name");
+        notes.todo(pos, "sni", "brokers get one server name for all clients: tls.server_name");
     }
     if let Some(certificate) = parameters.get("crt") {
         let path = global.certificate(certificate);
@@ -187,8 +196,8 @@ fn tls(parameters: &Parameters, global: &Global<'_>, place: Place, notes: &mut N
     tls
 }
 
-/// Leaves out weights that are all the same, and moves such limits to the pool.
-fn simplify(pool: &mut Pool) {
+/// Omits the weights if all are equal, and moves equal connection limits to the pool.
+fn simplify(pool: &mut DraftPool) {
     let Some(first) = pool.endpoints.first().cloned() else {
         return;
     };
@@ -203,18 +212,18 @@ fn simplify(pool: &mut Pool) {
 }
 
 /// `balance` and `stick`.
-fn policy(pool: &mut Pool, proxy: &Proxy<'_>) {
+fn policy(pool: &mut DraftPool, proxy: &Proxy<'_>) {
     for line in proxy.all(&["stick"]) {
         let (expression, _) = condition::expression(line.from(2));
         match affinity(&expression) {
             Some(affinity) => pool.settings.set("affinity", affinity),
-            None => pool.notes.todo(line.place, "stick", NO_AFFINITY),
+            None => pool.notes.todo(line.pos, "stick", NO_AFFINITY),
         }
     }
     let Some(line) = proxy.get("balance") else {
         if pool.endpoints.len() + pool.names.len() > 1 {
             let text = "not set, so HAProxy takes the servers in turn; here, the one with the fewest connections is next, unless policy = \"round-robin\"";
-            pool.notes.explain(proxy.section.place, "balance", text);
+            pool.notes.explain(proxy.section.pos, "balance", text);
         }
         return;
     };
@@ -230,19 +239,19 @@ fn policy(pool: &mut Pool, proxy: &Proxy<'_>) {
             match affinity(&resolved) {
                 Some("source") => "source-hash",
                 Some(affinity) => return pool.settings.set("affinity", affinity),
-                None => return pool.notes.todo(line.place, "balance hash", NO_AFFINITY),
+                None => return pool.notes.todo(line.pos, "balance hash", NO_AFFINITY),
             }
         }
         _ => {
             let text =
                 "has no counterpart; the broker with the fewest connections gets the next client";
-            return pool.notes.todo(line.place, algorithm, text);
+            return pool.notes.todo(line.pos, algorithm, text);
         }
     };
     pool.settings.set("policy", policy);
 }
 
-/// What identifies a client by a sample expression.
+/// The value of `affinity` for a sample expression.
 fn affinity(expression: &str) -> Option<&'static str> {
     match condition::mqtt_field(expression) {
         Some("client_id") => Some("client-id"),
@@ -259,7 +268,7 @@ fn variable(expression: &str, proxy: &Proxy<'_>) -> Option<String> {
         let at = line.words.iter().position(|word| *word == action)?;
         Some(condition::expression(line.from(at + 1)).0)
     });
-    // It may be set in the frontend, whose name for it often says enough.
+    // The frontend may set the variable. Its name often shows what it holds.
     found.or_else(|| {
         let name = name.to_ascii_lowercase().replace(['_', '-', '.'], "");
         name.contains("clientid").then(|| "mqtt_field_value(connect,client_identifier)".to_owned())

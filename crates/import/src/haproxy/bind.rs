@@ -3,29 +3,29 @@
 use super::Port;
 use super::global::Global;
 use super::parameters::Parameters;
-use super::section::Line;
+use super::section::HaproxyLine;
 use crate::certificates::{self, pair};
-use crate::model::{Listener, Protocol, each_port};
-use crate::note::Notes;
-use crate::sources::Files;
-use crate::value::{Table, Value};
+use crate::model::{DraftListener, DraftProtocol, each_port};
+use crate::note::ImportNotes;
+use crate::sources::FileAccess;
+use crate::value::{TomlTable, TomlValue};
 
 /// The listening sockets of one line.
 pub(super) struct Bind<'s> {
-    pub(super) line: &'s Line,
+    pub(super) line: &'s HaproxyLine,
     pub(super) addresses: Vec<String>,
     pub(super) parameters: Parameters,
 }
 
 impl<'s> Bind<'s> {
-    pub(super) fn read(line: &'s Line, notes: &mut Notes) -> Self {
+    pub(super) fn read(line: &'s HaproxyLine, notes: &mut ImportNotes) -> Self {
         let mut parameters = Parameters::default();
         parameters.read(line.from(2));
         let mut addresses = Vec::new();
         for text in line.word(1).split(',') {
             match address(text, parameters.has("v6only")) {
                 Ok(found) => addresses.extend(found),
-                Err(why) => notes.todo(line.place, text, why),
+                Err(why) => notes.todo(line.pos, text, why),
             }
         }
         Self { line, addresses, parameters }
@@ -65,43 +65,54 @@ fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, &'static str> {
 }
 
 /// The keys of `tls`.
-pub(super) fn tls(port: Port<'_, '_>, listener: &mut Listener, files: &dyn Files) -> Table {
-    let (bind, global) = (port.bind, &port.parts.global);
+pub(super) fn tls(
+    port: Port<'_, '_>,
+    listener: &mut DraftListener,
+    files: &dyn FileAccess,
+) -> TomlTable {
+    let (bind, global) = (port.bind, &port.context.global);
     let notes = &mut listener.notes;
-    let mut tls = Table::default();
+    let mut tls = TomlTable::default();
     certificate(&mut tls, port, files, notes);
-    clients(&mut tls, bind, global, notes);
+    client_auth(&mut tls, bind, global, notes);
     let parameters = &bind.parameters;
     let own_or_default = |name: &str| {
-        let own = parameters.get(name).map(|own| (bind.line.place, own));
+        let own = parameters.get(name).map(|own| (bind.line.pos, own));
         let default = global.get(&format!("ssl-default-bind-{name}"));
-        own.or_else(|| default.map(|line| (line.place, line.word(1))))
+        own.or_else(|| default.map(|line| (line.pos, line.word(1))))
     };
     let (ciphers, suites) = (own_or_default("ciphers"), own_or_default("ciphersuites"));
     certificates::ciphers(&mut tls, notes, ciphers, suites);
-    if let Some((place, curves)) = own_or_default("curves") {
-        certificates::groups(&mut tls, notes, place, curves);
+    if let Some((pos, curves)) = own_or_default("curves") {
+        certificates::groups(&mut tls, notes, pos, curves);
     }
     versions(&mut tls, bind, global, notes);
     if parameters.has("prefer-client-ciphers") {
         tls.set("cipher_order", "client");
     }
-    match parameters.get("alpn").filter(|_| listener.protocol != Protocol::MqttWs) {
+    match parameters.get("alpn").filter(|_| listener.protocol != DraftProtocol::MqttWs) {
         Some(names) => tls.set("alpn", names.split(',').collect::<Vec<_>>()),
         // The default refuses clients that only offer another protocol, and HAProxy serves them.
-        None if listener.protocol == Protocol::Mqtt => tls.set("alpn", Vec::<Value>::new()),
+        None if listener.protocol == DraftProtocol::Mqtt => {
+            tls.set("alpn", Vec::<TomlValue>::new());
+        }
         None => {}
     }
     if parameters.has("strict-sni") {
         let text = "a client with an unknown server name gets the first certificate";
-        notes.explain(bind.line.place, "strict-sni", text);
+        notes.explain(bind.line.pos, "strict-sni", text);
     }
     tls
 }
 
-fn certificate(tls: &mut Table, port: Port<'_, '_>, files: &dyn Files, notes: &mut Notes) {
-    let (bind, global) = (port.bind, &port.parts.global);
-    let mut pairs: Vec<Table> = Vec::new();
+fn certificate(
+    tls: &mut TomlTable,
+    port: Port<'_, '_>,
+    files: &dyn FileAccess,
+    notes: &mut ImportNotes,
+) {
+    let (bind, global) = (port.bind, &port.context.global);
+    let mut pairs: Vec<TomlTable> = Vec::new();
     for path in bind.parameters.all("default-crt").chain(bind.parameters.all("crt")) {
         let path = global.certificate(path);
         let name = path.rsplit('/').next().unwrap_or_default();
@@ -118,16 +129,16 @@ fn certificate(tls: &mut Table, port: Port<'_, '_>, files: &dyn Files, notes: &m
             Ok(text) => {
                 let lines = text.lines().map(str::trim);
                 let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-                pairs.extend(lines.map(|line| listed(line, port, files, notes)));
+                pairs.extend(lines.map(|line| crt_list_entry(line, port, files, notes)));
             }
             Err(why) => {
                 let text = format!("{list}: {why}; write its certificates into tls.certificates");
-                notes.todo(bind.line.place, "crt-list", text);
+                notes.todo(bind.line.pos, "crt-list", text);
                 tls.set("certificates", vec![file(list, files)]);
             }
         }
     }
-    // With a CA of its own, the first one can only stand in the list.
+    // If the first certificate has its own CA, it must stay in the list.
     if pairs.first().is_some_and(|first| !first.has("client_ca")) {
         tls.extend(pairs.remove(0));
     }
@@ -136,15 +147,20 @@ fn certificate(tls: &mut Table, port: Port<'_, '_>, files: &dyn Files, notes: &m
     }
 }
 
-/// A file with both, or with its key in another one beside it.
-fn file(path: &str, files: &dyn Files) -> Table {
+/// A file with certificate and key, or with the key in `PATH.key`.
+fn file(path: &str, files: &dyn FileAccess) -> TomlTable {
     let beside = format!("{path}.key");
     pair(path, if files.exists(&beside) { &beside } else { path })
 }
 
 /// A line of a crt-list: a file, parameters in brackets, and server names.
-fn listed(line: &str, port: Port<'_, '_>, files: &dyn Files, notes: &mut Notes) -> Table {
-    let global = &port.parts.global;
+fn crt_list_entry(
+    line: &str,
+    port: Port<'_, '_>,
+    files: &dyn FileAccess,
+    notes: &mut ImportNotes,
+) -> TomlTable {
+    let global = &port.context.global;
     let (path, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let mut certificate = file(&global.certificate(path), files);
     let rest = rest.trim();
@@ -157,12 +173,12 @@ fn listed(line: &str, port: Port<'_, '_>, files: &dyn Files, notes: &mut Notes) 
     certificate.set_some("client_ca", authority.map(|path| global.authority(path)));
     if !names.trim().is_empty() {
         let text = "clients get a certificate by the names in it, not by those in the list";
-        notes.explain(port.bind.line.place, "crt-list", text);
+        notes.explain(port.bind.line.pos, "crt-list", text);
     }
     certificate
 }
 
-fn clients(tls: &mut Table, bind: &Bind<'_>, global: &Global<'_>, notes: &mut Notes) {
+fn client_auth(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes: &mut ImportNotes) {
     let parameters = &bind.parameters;
     let verify = parameters.get("verify");
     if !matches!(verify, Some("required" | "optional")) {
@@ -177,22 +193,24 @@ fn clients(tls: &mut Table, bind: &Bind<'_>, global: &Global<'_>, notes: &mut No
     for name in ["ca-ignore-err", "crt-ignore-err"] {
         if parameters.has(name) {
             let text = "clients whose certificate cannot be verified are refused, whatever is wrong with it";
-            notes.todo(bind.line.place, name, text);
+            notes.todo(bind.line.pos, name, text);
         }
     }
 }
 
-fn versions(tls: &mut Table, bind: &Bind<'_>, global: &Global<'_>, notes: &mut Notes) {
+fn versions(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes: &mut ImportNotes) {
     let mut defaults = Parameters::default();
     let options = global.get("ssl-default-bind-options");
     defaults.read(options.map(|line| line.from(1)).unwrap_or_default());
-    let own = bind.parameters.get("ssl-min-ver").map(|version| (bind.line.place, version));
-    let default = options.and_then(|line| Some((line.place, defaults.get("ssl-min-ver")?)));
+    let own = bind.parameters.get("ssl-min-ver").map(|version| (bind.line.pos, version));
+    let default = options.and_then(|line| Some((line.pos, defaults.get("ssl-min-ver")?)));
     let is_forced = bind.parameters.has("force-tlsv13") || defaults.has("force-tlsv13");
     match own.or(default) {
         _ if is_forced => tls.set("min_version", "1.3"),
         Some((_, "TLSv1.3")) => tls.set("min_version", "1.3"),
-        Some((place, "SSLv3" | "TLSv1.0" | "TLSv1.1")) => certificates::old_version(notes, place),
+        Some((pos, "SSLv3" | "TLSv1.0" | "TLSv1.1")) => {
+            certificates::report_old_versions(notes, pos);
+        }
         _ => {}
     }
 }

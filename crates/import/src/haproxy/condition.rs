@@ -1,32 +1,32 @@
 //! ACLs and the conditions that are made of them (HAProxy's manual, section 7).
 
-use crate::access::{Addresses, network_of_line};
-use crate::sources::Files;
+use crate::access::{AddressMatch, network_of_line};
+use crate::sources::FileAccess;
 use std::collections::HashMap;
 
 const PATTERNS_MAX: usize = 10_000;
 
-/// What is tested, as far as tidegate has a use for it.
+/// The test of an ACL, as far as tidegate can use it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Test {
+pub(super) enum AclTest {
     Always(bool),
-    Source(Addresses),
-    /// The server name of a `ClientHello` that is passed on.
-    PassedName(Vec<String>),
+    Source(AddressMatch),
+    /// The server name in the `ClientHello` of TLS passthrough.
+    PassthroughSni(Vec<String>),
     /// A field by its key in `rules`: `client_id`, `username`, `cn`, `sni`.
-    Field(&'static str, Texts),
+    Field(&'static str, Globs),
     /// TLS at all, or enough data to decide about it.
     Tls,
-    /// TLS that ends at this port.
-    EndedTls,
+    /// TLS is terminated at this port.
+    TerminatedTls,
     ValidMqtt,
-    /// Connections of a source above a number, at once or in the period of its table.
+    /// A source has more than `count` connections, concurrently or within the period of its stick table.
     Above {
         counter: Counter,
         table: Option<String>,
         count: u64,
     },
-    /// Fewer usable servers in a backend.
+    /// A backend has fewer than `count` usable servers.
     ServersBelow {
         backend: String,
         count: u64,
@@ -34,15 +34,15 @@ pub(super) enum Test {
     Percent(u64),
     Port(Vec<u16>),
     WebSocket,
-    Path(Texts),
+    Path(Globs),
     Other(String),
 }
 
 /// Patterns with `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Texts {
+pub(super) struct Globs {
     pub(super) patterns: Vec<String>,
-    /// `-i`: `A` is `a` for `HAProxy`, and never for tidegate.
+    /// `-i`: HAProxy ignores case, which tidegate never does.
     pub(super) ignores_case: bool,
 }
 
@@ -52,30 +52,34 @@ pub(super) enum Counter {
     Current,
 }
 
-/// One of several tests, or none of them.
+/// Holds if any of the tests matches or, if negated, if none does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Term {
     pub(super) is_negated: bool,
-    pub(super) tests: Vec<Test>,
+    pub(super) tests: Vec<AclTest>,
 }
 
 /// Joins tests of one kind: ACLs with the same name are often one list in several lines.
-fn joined(tests: Vec<Test>) -> Vec<Test> {
-    let mut joined: Vec<Test> = Vec::new();
+fn joined(tests: Vec<AclTest>) -> Vec<AclTest> {
+    let mut joined: Vec<AclTest> = Vec::new();
     for test in tests {
         let is_done = joined.iter_mut().any(|known| match (known, &test) {
-            (Test::Source(known), Test::Source(more)) if !known.is_negated && !more.is_negated => {
+            (AclTest::Source(known), AclTest::Source(more))
+                if !known.is_negated && !more.is_negated =>
+            {
                 known.networks.extend(&more.networks);
                 known.files.extend(more.files.iter().cloned());
                 true
             }
-            (Test::Field(key, known), Test::Field(same, more)) if key == same => known.add(more),
-            (Test::Path(known), Test::Path(more)) => known.add(more),
-            (Test::PassedName(known), Test::PassedName(more)) => {
+            (AclTest::Field(key, known), AclTest::Field(same, more)) if key == same => {
+                known.add(more)
+            }
+            (AclTest::Path(known), AclTest::Path(more)) => known.add(more),
+            (AclTest::PassthroughSni(known), AclTest::PassthroughSni(more)) => {
                 known.extend(more.iter().cloned());
                 true
             }
-            (Test::Port(known), Test::Port(more)) => {
+            (AclTest::Port(known), AclTest::Port(more)) => {
                 known.extend(more);
                 true
             }
@@ -88,8 +92,8 @@ fn joined(tests: Vec<Test>) -> Vec<Test> {
     joined
 }
 
-impl Texts {
-    /// `false` if the others are compared in another way.
+impl Globs {
+    /// Appends the patterns of `more`. Returns `false` if they differ in case sensitivity.
     fn add(&mut self, more: &Self) -> bool {
         let is_same = self.ignores_case == more.ignores_case;
         if is_same {
@@ -99,14 +103,14 @@ impl Texts {
     }
 }
 
-/// Any of these, each with all of its terms.
+/// Alternatives (OR), each of which needs all of its terms (AND).
 pub(super) type Condition = Vec<Vec<Term>>;
 
-/// ACLs by name; those of one name are alternatives.
-pub(super) type Acls = HashMap<String, Vec<Test>>;
+/// ACLs by name. ACLs with the same name are alternatives.
+pub(super) type Acls = HashMap<String, Vec<AclTest>>;
 
 /// Reads what follows `if` or `unless`. Without either, it always holds.
-pub(super) fn condition(words: &[String], acls: &Acls, files: &dyn Files) -> Condition {
+pub(super) fn condition(words: &[String], acls: &Acls, files: &dyn FileAccess) -> Condition {
     let always = || vec![Vec::new()];
     let Some(at) = words.iter().position(|word| word == "if" || word == "unless") else {
         return always();
@@ -156,19 +160,22 @@ fn negated(condition: Condition) -> Condition {
     if condition.iter().all(|terms| terms.len() == 1) {
         return vec![condition.into_iter().flatten().map(flip).collect()];
     }
-    let other = Test::Other("a combination of conditions".to_owned());
+    let other = AclTest::Other("a combination of conditions".to_owned());
     vec![vec![Term { is_negated: false, tests: vec![other] }]]
 }
 
-fn predefined(name: &str) -> Test {
+fn predefined(name: &str) -> AclTest {
     match name {
-        "TRUE" | "WAIT_END" | "REQ_CONTENT" => Test::Always(true),
-        "FALSE" => Test::Always(false),
+        "TRUE" | "WAIT_END" | "REQ_CONTENT" => AclTest::Always(true),
+        "FALSE" => AclTest::Always(false),
         "LOCALHOST" => {
             let networks = ["127.0.0.0/8", "::1"].into_iter().filter_map(|text| text.parse().ok());
-            Test::Source(Addresses { networks: networks.collect(), ..Addresses::default() })
+            AclTest::Source(AddressMatch {
+                networks: networks.collect(),
+                ..AddressMatch::default()
+            })
         }
-        name => Test::Other(name.to_owned()),
+        name => AclTest::Other(name.to_owned()),
     }
 }
 
@@ -180,8 +187,8 @@ pub(super) fn expression(words: &[String]) -> (String, &[String]) {
         text.push_str(word);
         rest = after;
         let is_open = text.matches('(').count() > text.matches(')').count();
-        let goes_on = rest.first().is_some_and(|next| next.starts_with(','));
-        if !is_open && !text.ends_with(',') && !goes_on {
+        let continues = rest.first().is_some_and(|next| next.starts_with(','));
+        if !is_open && !text.ends_with(',') && !continues {
             break;
         }
     }
@@ -224,8 +231,8 @@ impl Patterns {
         patterns
     }
 
-    /// As patterns with `*`; `None` if that would be other ones, or only some of them.
-    fn globs(&self, suffix: &str, files: &dyn Files) -> Option<Texts> {
+    /// Converts to patterns with `*`. `None` if the result would be inexact or incomplete.
+    fn globs(&self, suffix: &str, files: &dyn FileAccess) -> Option<Globs> {
         let mut texts = self.texts.clone();
         for file in &self.files {
             let text = files.read(file).ok()?;
@@ -239,7 +246,7 @@ impl Patterns {
         let has_letters =
             texts.iter().any(|text| text.bytes().any(|byte| byte.is_ascii_alphabetic()));
         let glob = |text: String| match self.method.as_deref().unwrap_or(suffix) {
-            // Wildcards here, and nothing special there.
+            // These are wildcards in tidegate, but literal in HAProxy.
             _ if text.contains(['*', '?']) => None,
             "" | "str" => Some(text),
             "beg" => Some(format!("{text}*")),
@@ -248,7 +255,7 @@ impl Patterns {
             _ => None,
         };
         let patterns = texts.into_iter().map(glob).collect::<Option<_>>()?;
-        Some(Texts { patterns, ignores_case: self.ignores_case && has_letters })
+        Some(Globs { patterns, ignores_case: self.ignores_case && has_letters })
     }
 
     /// The number that a count has to exceed: `gt 5`, `ge 6`.
@@ -275,17 +282,17 @@ impl Patterns {
 }
 
 /// The definition of an ACL without its name, or the words between braces.
-pub(super) fn test(words: &[String], files: &dyn Files) -> Test {
+pub(super) fn test(words: &[String], files: &dyn FileAccess) -> AclTest {
     let (text, rest) = expression(words);
-    known(&text, Patterns::read(rest), files).unwrap_or(Test::Other(text))
+    known_test(&text, Patterns::read(rest), files).unwrap_or(AclTest::Other(text))
 }
 
-fn known(text: &str, mut patterns: Patterns, files: &dyn Files) -> Option<Test> {
+fn known_test(text: &str, mut patterns: Patterns, files: &dyn FileAccess) -> Option<AclTest> {
     let (fetch, converters) = first_part(text);
     let (name, argument) = fetch.split_once('(').unwrap_or((fetch, ""));
     let argument = argument.trim_end_matches(')');
     if text.contains("mqtt_is_valid") {
-        return Some(Test::ValidMqtt);
+        return Some(AclTest::ValidMqtt);
     }
     let field = mqtt_field(converters);
     let after = match field {
@@ -300,12 +307,12 @@ fn known(text: &str, mut patterns: Patterns, files: &dyn Files) -> Option<Test> 
         _ => return None,
     }
     if let Some(key) = field {
-        return Some(Test::Field(key, patterns.globs("", files)?));
+        return Some(AclTest::Field(key, patterns.globs("", files)?));
     }
     if let Some(counter) = counter(name) {
         let is_table = |part: &&str| part.parse::<u8>().is_err() && !part.is_empty();
         let table = argument.split(',').rfind(is_table).map(|table| table.trim().to_owned());
-        return Some(Test::Above { counter, table, count: patterns.above()? });
+        return Some(AclTest::Above { counter, table, count: patterns.above()? });
     }
     // `hdr_beg(host)` is another way to write `hdr(host) -m beg`.
     let suffixes = ["beg", "end", "sub", "reg", "dom", "dir"];
@@ -313,23 +320,23 @@ fn known(text: &str, mut patterns: Patterns, files: &dyn Files) -> Option<Test> 
     let (name, suffix) = split.unwrap_or((name, ""));
     let globs = || patterns.globs(suffix, files);
     Some(match name {
-        "src" if converters.is_empty() => Test::Source(source(&patterns)?),
-        "req.ssl_sni" | "req_ssl_sni" => Test::PassedName(globs()?.patterns),
+        "src" if converters.is_empty() => AclTest::Source(source(&patterns)?),
+        "req.ssl_sni" | "req_ssl_sni" => AclTest::PassthroughSni(globs()?.patterns),
         // Case never matters in server names.
-        "ssl_fc_sni" => Test::Field("sni", Texts { ignores_case: false, ..globs()? }),
-        "ssl_c_s_dn" if argument == "CN" => Test::Field("cn", globs()?),
-        "req.ssl_hello_type" | "req_ssl_hello_type" | "req.ssl_ver" | "req_ssl_ver" => Test::Tls,
-        "ssl_fc" => Test::EndedTls,
-        "nbsrv" => Test::ServersBelow { backend: argument.to_owned(), count: patterns.below()? },
-        "rand" => Test::Percent(percent(argument, &patterns)?),
-        "dst_port" => Test::Port(ports(&patterns)?),
-        "path" | "url" => Test::Path(globs()?),
+        "ssl_fc_sni" => AclTest::Field("sni", Globs { ignores_case: false, ..globs()? }),
+        "ssl_c_s_dn" if argument == "CN" => AclTest::Field("cn", globs()?),
+        "req.ssl_hello_type" | "req_ssl_hello_type" | "req.ssl_ver" | "req_ssl_ver" => AclTest::Tls,
+        "ssl_fc" => AclTest::TerminatedTls,
+        "nbsrv" => AclTest::ServersBelow { backend: argument.to_owned(), count: patterns.below()? },
+        "rand" => AclTest::Percent(percent(argument, &patterns)?),
+        "dst_port" => AclTest::Port(ports(&patterns)?),
+        "path" | "url" => AclTest::Path(globs()?),
         "hdr" | "req.hdr" | "req.fhdr" => match &*argument.to_ascii_lowercase() {
-            "upgrade" | "connection" => Test::WebSocket,
+            "upgrade" | "connection" => AclTest::WebSocket,
             _ => return None,
         },
-        "always_true" => Test::Always(true),
-        "always_false" => Test::Always(false),
+        "always_true" => AclTest::Always(true),
+        "always_false" => AclTest::Always(false),
         _ => return None,
     })
 }
@@ -373,9 +380,9 @@ fn counter(name: &str) -> Option<Counter> {
     }
 }
 
-fn source(patterns: &Patterns) -> Option<Addresses> {
+fn source(patterns: &Patterns) -> Option<AddressMatch> {
     let networks = patterns.texts.iter().map(|text| network_of_line(text));
-    Some(Addresses {
+    Some(AddressMatch {
         networks: networks.collect::<Option<_>>()?,
         files: patterns.files.clone(),
         is_negated: false,
@@ -397,7 +404,7 @@ fn percent(argument: &str, patterns: &Patterns) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sources::tests::Folder;
+    use crate::sources::tests::FakeFolder;
 
     fn words(text: &str) -> Vec<String> {
         text.split_whitespace().map(str::to_owned).collect()
@@ -407,51 +414,64 @@ mod tests {
     fn tests_are_known_in_all_their_spellings() {
         let names =
             |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-        let texts = |texts| Texts { patterns: names(texts), ignores_case: false };
-        let any_case = |texts| Texts { patterns: names(texts), ignores_case: true };
+        let texts = |texts| Globs { patterns: names(texts), ignores_case: false };
+        let any_case = |texts| Globs { patterns: names(texts), ignores_case: true };
         let client_id = "req.payload(0,0),mqtt_field_value(connect,client_identifier)";
         for (text, expected) in [
-            ("req.payload(0,0), mqtt_is_valid", Test::ValidMqtt),
+            ("req.payload(0,0), mqtt_is_valid", AclTest::ValidMqtt),
             (
                 "req.payload(0,0), mqtt_field_value(connect, client_identifier) -m beg canary-",
-                Test::Field("client_id", texts(&["canary-*"])),
+                AclTest::Field("client_id", texts(&["canary-*"])),
             ),
             (
                 "req_ssl_sni -i a.example b.example",
-                Test::PassedName(names(&["a.example", "b.example"])),
+                AclTest::PassthroughSni(names(&["a.example", "b.example"])),
             ),
-            ("ssl_fc_sni_end .example", Test::Field("sni", texts(&["*.example"]))),
+            ("ssl_fc_sni_end .example", AclTest::Field("sni", texts(&["*.example"]))),
             (
                 "sc_conn_rate(0,limits) ge 11",
-                Test::Above { counter: Counter::Rate, table: Some("limits".to_owned()), count: 10 },
+                AclTest::Above {
+                    counter: Counter::Rate,
+                    table: Some("limits".to_owned()),
+                    count: 10,
+                },
             ),
-            ("sc1_conn_cur gt 5", Test::Above { counter: Counter::Current, table: None, count: 5 }),
-            ("nbsrv(emqx) lt 1", Test::ServersBelow { backend: "emqx".to_owned(), count: 1 }),
-            ("nbsrv(emqx) eq 0", Test::ServersBelow { backend: "emqx".to_owned(), count: 1 }),
-            ("rand(200) lt 20", Test::Percent(10)),
-            ("path_beg /mqtt", Test::Path(texts(&["/mqtt*"]))),
-            ("src_get_gpc0 gt 0", Test::Other("src_get_gpc0".to_owned())),
-            ("req.ssl_sni -m reg ^a", Test::Other("req.ssl_sni".to_owned())),
-            (&format!("{client_id} -m str -i root"), Test::Field("client_id", any_case(&["root"]))),
+            (
+                "sc1_conn_cur gt 5",
+                AclTest::Above { counter: Counter::Current, table: None, count: 5 },
+            ),
+            ("nbsrv(emqx) lt 1", AclTest::ServersBelow { backend: "emqx".to_owned(), count: 1 }),
+            ("nbsrv(emqx) eq 0", AclTest::ServersBelow { backend: "emqx".to_owned(), count: 1 }),
+            ("rand(200) lt 20", AclTest::Percent(10)),
+            ("path_beg /mqtt", AclTest::Path(texts(&["/mqtt*"]))),
+            ("src_get_gpc0 gt 0", AclTest::Other("src_get_gpc0".to_owned())),
+            ("req.ssl_sni -m reg ^a", AclTest::Other("req.ssl_sni".to_owned())),
+            (
+                &format!("{client_id} -m str -i root"),
+                AclTest::Field("client_id", any_case(&["root"])),
+            ),
             (
                 &format!("{client_id},lower -m beg root"),
-                Test::Field("client_id", any_case(&["root*"])),
+                AclTest::Field("client_id", any_case(&["root*"])),
             ),
-            (&format!("{client_id} -i 007"), Test::Field("client_id", texts(&["007"]))),
-            // A rule with these would be another one.
-            (&format!("{client_id} -m sub a*b"), Test::Other(client_id.to_owned())),
-            (&format!("{client_id} -m found"), Test::Other(client_id.to_owned())),
-            (&format!("{client_id},field(1,-) a"), Test::Other(format!("{client_id},field(1,-)"))),
-            ("ssl_fc_sni -i North.example", Test::Field("sni", texts(&["North.example"]))),
+            (&format!("{client_id} -i 007"), AclTest::Field("client_id", texts(&["007"]))),
+            // These cannot be converted without changing the rule.
+            (&format!("{client_id} -m sub a*b"), AclTest::Other(client_id.to_owned())),
+            (&format!("{client_id} -m found"), AclTest::Other(client_id.to_owned())),
+            (
+                &format!("{client_id},field(1,-) a"),
+                AclTest::Other(format!("{client_id},field(1,-)")),
+            ),
+            ("ssl_fc_sni -i North.example", AclTest::Field("sni", texts(&["North.example"]))),
         ] {
-            assert_eq!(test(&words(text), &Folder(&[])), expected, "{text}");
+            assert_eq!(test(&words(text), &FakeFolder(&[])), expected, "{text}");
         }
     }
 
     #[test]
     fn conditions_are_alternatives_of_terms() {
-        let ports = vec![Test::Port(vec![1]), Test::Port(vec![2])];
-        let acls: Acls = [("a", vec![Test::Tls]), ("b", vec![Test::WebSocket]), ("c", ports)]
+        let ports = vec![AclTest::Port(vec![1]), AclTest::Port(vec![2])];
+        let acls: Acls = [("a", vec![AclTest::Tls]), ("b", vec![AclTest::WebSocket]), ("c", ports)]
             .map(|(name, tests)| (name.to_owned(), tests))
             .into();
         let show = |text: &str| {
@@ -461,7 +481,7 @@ mod tests {
                 };
                 terms.iter().map(term).collect::<Vec<_>>().join(" ")
             };
-            let condition = condition(&words(text), &acls, &Folder(&[]));
+            let condition = condition(&words(text), &acls, &FakeFolder(&[]));
             condition.into_iter().map(terms).collect::<Vec<_>>().join(" | ")
         };
         for (text, expected) in [

@@ -1,21 +1,21 @@
-//! Conditions in single facts, to find the rule that is exactly the same one, and to say what is lost otherwise.
+//! Splits conditions into single facts, to find an exactly equivalent rule or to report what is not converted.
 
-use super::condition::{Counter, Term, Test};
-use crate::access::Addresses;
+use super::condition::{AclTest, Counter, Term};
+use crate::access::AddressMatch;
 use std::fmt;
 use std::slice::from_ref;
 
-/// Most alternatives that a condition is divided into.
+/// Maximum number of alternatives that a condition is split into.
 const ALTERNATIVES_MAX: usize = 100;
 
-/// Patterns and names of a test that a comment shows.
+/// Number of patterns or names of a test that a comment shows.
 const TEXTS_SHOWN: usize = 3;
 
 /// A test that has to succeed, or to fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fact {
     pub(super) is_negated: bool,
-    pub(super) test: Test,
+    pub(super) test: AclTest,
 }
 
 impl Fact {
@@ -24,7 +24,7 @@ impl Fact {
     }
 }
 
-/// For a comment: what `clients are served if` goes on with.
+/// Completes `clients are served now if` in a comment.
 impl fmt::Display for Fact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let not = if self.is_negated { "not " } else { "" };
@@ -33,27 +33,27 @@ impl fmt::Display for Fact {
             _ => texts.join(", "),
         };
         match &self.test {
-            Test::Source(addresses) => {
+            AclTest::Source(addresses) => {
                 let not = if addresses.is_negated == self.is_negated { "" } else { "not " };
-                let addresses = Addresses { is_negated: false, ..addresses.clone() };
+                let addresses = AddressMatch { is_negated: false, ..addresses.clone() };
                 write!(f, "address is {not}{addresses}")
             }
-            Test::PassedName(names) => write!(f, "server name is {not}{}", shown(names)),
-            Test::Field(key, texts) => write!(f, "{key} is {not}{}", shown(&texts.patterns)),
-            Test::Path(texts) => write!(f, "path is {not}{}", shown(&texts.patterns)),
-            Test::Tls | Test::EndedTls => write!(f, "protocol is {not}TLS"),
-            Test::ValidMqtt => write!(f, "protocol is {not}MQTT"),
-            Test::WebSocket => write!(f, "protocol is {not}WebSocket"),
-            Test::Above { counter: Counter::Rate, count, .. } => {
+            AclTest::PassthroughSni(names) => write!(f, "server name is {not}{}", shown(names)),
+            AclTest::Field(key, texts) => write!(f, "{key} is {not}{}", shown(&texts.patterns)),
+            AclTest::Path(texts) => write!(f, "path is {not}{}", shown(&texts.patterns)),
+            AclTest::Tls | AclTest::TerminatedTls => write!(f, "protocol is {not}TLS"),
+            AclTest::ValidMqtt => write!(f, "protocol is {not}MQTT"),
+            AclTest::WebSocket => write!(f, "protocol is {not}WebSocket"),
+            AclTest::Above { counter: Counter::Rate, count, .. } => {
                 write!(f, "conn_rate is {not}above {count}")
             }
-            Test::Above { count, .. } => write!(f, "conn_cur is {not}above {count}"),
-            Test::ServersBelow { backend, .. } => write!(f, "{backend} is {not}without servers"),
-            Test::Percent(share) => write!(f, "rand is {not}below {share} %"),
-            Test::Port(ports) => write!(f, "port is {not}{ports:?}"),
-            Test::Always(holds) => write!(f, "{not}{holds}"),
-            Test::Other(name) if self.is_negated => write!(f, "{name} does not match"),
-            Test::Other(name) => write!(f, "{name} matches"),
+            AclTest::Above { count, .. } => write!(f, "conn_cur is {not}above {count}"),
+            AclTest::ServersBelow { backend, .. } => write!(f, "{backend} is {not}without servers"),
+            AclTest::Percent(share) => write!(f, "rand is {not}below {share} %"),
+            AclTest::Port(ports) => write!(f, "port is {not}{ports:?}"),
+            AclTest::Always(holds) => write!(f, "{not}{holds}"),
+            AclTest::Other(name) if self.is_negated => write!(f, "{name} does not match"),
+            AclTest::Other(name) => write!(f, "{name} matches"),
         }
     }
 }
@@ -62,7 +62,7 @@ impl fmt::Display for Fact {
 pub(super) fn facts(terms: &[Term]) -> Option<Vec<Vec<Fact>>> {
     let mut all = vec![Vec::new()];
     for term in terms {
-        let fact = |test: &Test| Fact { is_negated: term.is_negated, test: test.clone() };
+        let fact = |test: &AclTest| Fact { is_negated: term.is_negated, test: test.clone() };
         let own: Vec<_> = term.tests.iter().map(fact).collect();
         if term.is_negated {
             // None of them holds.

@@ -2,35 +2,40 @@
 
 use super::bind::{self, Bind};
 use super::proxy::Proxy;
-use super::{Parts, Port, choice, health, requests, web};
+use super::{ImportContext, Port, choice, health, requests, web};
 use crate::access;
-use crate::model::{Config, Listener, Protocol, port_of};
-use crate::note::Notes;
-use crate::protocol::{self, Clues, NO_IDLE_TIMEOUT};
+use crate::model::{DraftConfig, DraftListener, DraftProtocol, port_of};
+use crate::note::ImportNotes;
+use crate::protocol::{self, NO_IDLE_TIMEOUT, ProtocolHints};
 use std::collections::BTreeSet;
 
-pub(super) fn listeners(proxy: &Proxy<'_>, parts: &Parts<'_, '_>, config: &mut Config<'_>) {
+pub(super) fn listeners(
+    proxy: &Proxy<'_>,
+    context: &ImportContext<'_, '_>,
+    config: &mut DraftConfig<'_>,
+) {
     let mut notes = proxy.notes.clone();
     let binds = proxy.all(&["bind"]).map(|line| Bind::read(line, &mut notes));
     let binds: Vec<_> = binds.collect();
     let addresses = binds.iter().flat_map(|bind| &bind.addresses);
     let numbers: BTreeSet<_> = addresses.map(|address| port_of(address)).collect();
     let has_ports = numbers.len() > 1;
-    // Most comments are about the section, and the first listener has them.
-    let mut said = Notes::default();
+    // Most comments are about the section, so only its first listener gets them.
+    let mut reported = ImportNotes::default();
     for bind in &binds {
         for address in &bind.addresses {
-            let Some(mut listener) = listener(Port { parts, proxy, bind, address }, config) else {
+            let Some(mut listener) = listener(Port { context, proxy, bind, address }, config)
+            else {
                 return;
             };
             listener.name = name(proxy, bind, address, has_ports);
             listener.notes.extend(std::mem::take(&mut notes));
-            listener.notes.split_off(|note, place| said.has(note, place));
-            said.extend(listener.notes.clone());
+            listener.notes.split_off(|note, pos| reported.has(note, pos));
+            reported.extend(listener.notes.clone());
             config.add_listener(listener);
         }
     }
-    config.aside(notes);
+    config.add_comments(notes);
 }
 
 fn name(proxy: &Proxy<'_>, bind: &Bind<'_>, address: &str, has_ports: bool) -> String {
@@ -46,28 +51,28 @@ fn name(proxy: &Proxy<'_>, bind: &Bind<'_>, address: &str, has_ports: bool) -> S
 }
 
 /// `None`: the section has no MQTT.
-fn listener(port: Port<'_, '_>, config: &mut Config<'_>) -> Option<Listener> {
+fn listener(port: Port<'_, '_>, config: &mut DraftConfig<'_>) -> Option<DraftListener> {
     let Port { proxy, bind, address, .. } = port;
     let requests = requests::read(port, config.sources.files());
-    let mut listener = Listener {
-        place: bind.line.place,
+    let mut listener = DraftListener {
+        pos: bind.line.pos,
         origin: format!("{} {}", proxy.section.kind, proxy.section.name),
         bind: address.to_owned(),
         settings: requests.settings,
         notes: requests.notes,
-        ..Listener::default()
+        ..DraftListener::default()
     };
     if proxy.is_http() {
         web::choose(&mut listener, port, config)?;
     } else {
         choice::choose(&mut listener, port, config);
         let probes_mqtt = config.pool(&listener.pool).is_some_and(health::probes_mqtt);
-        let clues = Clues {
+        let hints = ProtocolHints {
             reads_connect: requests.reads_connect || probes_mqtt,
             name: &proxy.section.name,
-            ends_tls: bind.has_tls(),
+            terminates_tls: bind.has_tls(),
         };
-        protocol::set(&mut listener, address, &clues, config);
+        protocol::set(&mut listener, address, &hints, config);
     }
     complete(&mut listener, port, config);
     access::apply(&requests.access, &proxy.section.name, &mut listener, config);
@@ -75,9 +80,9 @@ fn listener(port: Port<'_, '_>, config: &mut Config<'_>) -> Option<Listener> {
 }
 
 /// TLS, PROXY protocol, limits and time-outs, which do not depend on the brokers.
-fn complete(listener: &mut Listener, port: Port<'_, '_>, config: &mut Config<'_>) {
+fn complete(listener: &mut DraftListener, port: Port<'_, '_>, config: &mut DraftConfig<'_>) {
     let Port { proxy, bind, .. } = port;
-    let reads = matches!(listener.protocol, Protocol::Mqtt | Protocol::MqttWs);
+    let reads = matches!(listener.protocol, DraftProtocol::Mqtt | DraftProtocol::MqttWs);
     if !reads {
         listener.settings.remove("preface_timeout");
     }
@@ -98,7 +103,7 @@ fn complete(listener: &mut Listener, port: Port<'_, '_>, config: &mut Config<'_>
         listener.settings.set("max_connections", most);
         if own.is_none() && (proxy.all(&["bind"]).count() > 1 || bind.addresses.len() > 1) {
             let text = "HAProxy counts the clients of all ports of this section together; here, each listener has the limit";
-            listener.notes.explain(proxy.section.place, "maxconn", text);
+            listener.notes.explain(proxy.section.pos, "maxconn", text);
         }
     }
     let backlog = bind.parameters.get("backlog").or_else(|| proxy.value("backlog"));
@@ -107,13 +112,13 @@ fn complete(listener: &mut Listener, port: Port<'_, '_>, config: &mut Config<'_>
     for name in ["interface", "namespace", "transparent"] {
         if bind.parameters.has(name) {
             let text = "has no counterpart; bind an address of this host instead";
-            listener.notes.todo(listener.place, name, text);
+            listener.notes.todo(listener.pos, name, text);
         }
     }
     if reads {
         for name in ["client", "server", "tunnel"] {
-            if let Some((place, _)) = proxy.timeout(name) {
-                config.notes.explain(place, &format!("timeout {name}"), NO_IDLE_TIMEOUT);
+            if let Some((pos, _)) = proxy.timeout(name) {
+                config.notes.explain(pos, &format!("timeout {name}"), NO_IDLE_TIMEOUT);
             }
         }
         return;

@@ -1,16 +1,16 @@
 //! The sections `global` and `resolvers`.
 
-use super::section::{Line, Section};
-use crate::model::Config;
+use super::section::{HaproxyLine, HaproxySection};
+use crate::model::DraftConfig;
 use crate::sources::join;
 use std::collections::HashMap;
 
-/// Defaults of `bind` and `server` lines that stand in `global`, by their keywords.
+/// Defaults of `bind` and `server` lines from `global`, by keyword.
 #[derive(Default)]
-pub(super) struct Global<'s>(HashMap<&'s str, &'s Line>);
+pub(super) struct Global<'s>(HashMap<&'s str, &'s HaproxyLine>);
 
 impl<'s> Global<'s> {
-    pub(super) fn get(&self, keyword: &str) -> Option<&'s Line> {
+    pub(super) fn get(&self, keyword: &str) -> Option<&'s HaproxyLine> {
         self.0.get(keyword).copied()
     }
 
@@ -28,7 +28,7 @@ impl<'s> Global<'s> {
         join(self.value("ca-base"), path)
     }
 
-    pub(super) fn read(&mut self, section: &'s Section, config: &mut Config<'_>) {
+    pub(super) fn read(&mut self, section: &'s HaproxySection, config: &mut DraftConfig<'_>) {
         for line in &section.lines {
             let keyword = line.word(0);
             let number = line.word(1).parse::<u64>().ok().filter(|number| *number > 0);
@@ -51,20 +51,20 @@ impl<'s> Global<'s> {
                 }
                 ("lua-load" | "lua-load-per-thread", _) => {
                     let text = "there are no scripts; what it does is lost";
-                    config.notes.todo(line.place, keyword, text);
+                    config.notes.todo(line.pos, keyword, text);
                 }
                 ("stats", _) => {
                     let text = "the statistics and commands are at admin.bind (docs/commands.md)";
-                    config.notes.explain(line.place, "stats", text);
+                    config.notes.explain(line.pos, "stats", text);
                 }
-                _ => config.left_out.count(line.place, keyword),
+                _ => config.left_out.count(line.pos, keyword),
             }
         }
     }
 }
 
 /// `[dns]`, if a server uses this section.
-pub(super) fn resolvers(section: &Section, config: &mut Config<'_>) {
+pub(super) fn resolvers(section: &HaproxySection, config: &mut DraftConfig<'_>) {
     let mut servers = Vec::new();
     for line in &section.lines {
         match line.word(0) {
@@ -73,7 +73,7 @@ pub(super) fn resolvers(section: &Section, config: &mut Config<'_>) {
                 let address = address.rsplit_once('@').map_or(address, |(_, address)| address);
                 servers.push(address.to_owned());
             }
-            keyword => config.left_out.count(line.place, keyword),
+            keyword => config.left_out.count(line.pos, keyword),
         }
     }
     if !servers.is_empty() {

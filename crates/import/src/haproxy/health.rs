@@ -1,12 +1,12 @@
 //! Health checks of servers.
 
-use super::backend::Server;
+use super::backend::ServerLine;
 use super::proxy::Proxy;
-use super::section::Line;
-use crate::model::Pool;
-use crate::note::Notes;
+use super::section::HaproxyLine;
+use crate::model::DraftPool;
+use crate::note::ImportNotes;
 use crate::time;
-use crate::value::Table;
+use crate::value::TomlTable;
 use tidegate_wire::mqtt::Version;
 use tidegate_wire::mqtt::connect::decode_connect;
 use tidegate_wire::reader::Decoded;
@@ -16,14 +16,18 @@ const CHECKS: [&str; 2] = ["tcp-check", "http-check"];
 /// Longest CONNECT of a check.
 const CONNECT_BYTES_MAX: usize = 65_536;
 
-/// Whether brokers are asked for a CONNACK.
-pub(super) fn probes_mqtt(pool: &Pool) -> bool {
+/// Whether the probe sends a CONNECT.
+pub(super) fn probes_mqtt(pool: &DraftPool) -> bool {
     pool.settings.get("health.probe") == Some(&"mqtt".into())
 }
 
 /// Sets the keys of `health`. Without `check`, HAProxy does not probe a server, and tidegate does it with its defaults.
-pub(super) fn settings(settings: &mut Table, server: &Server<'_, '_>, notes: &mut Notes) {
-    let Server { proxy, parameters, .. } = server;
+pub(super) fn settings(
+    settings: &mut TomlTable,
+    server: &ServerLine<'_, '_>,
+    notes: &mut ImportNotes,
+) {
+    let ServerLine { proxy, parameters, .. } = server;
     if !parameters.has("check") {
         return;
     }
@@ -38,13 +42,13 @@ pub(super) fn settings(settings: &mut Table, server: &Server<'_, '_>, notes: &mu
     }
 }
 
-fn probe(settings: &mut Table, server: &Server<'_, '_>, notes: &mut Notes) {
-    let Server { proxy, parameters, .. } = server;
+fn probe(settings: &mut TomlTable, server: &ServerLine<'_, '_>, notes: &mut ImportNotes) {
+    let ServerLine { proxy, parameters, .. } = server;
     let option = proxy.check.map_or("", |line| line.word(1));
     if parameters.has("port") && option != "httpchk" {
         let text =
             "only the http probe can use another port: the port of the broker itself is probed";
-        notes.explain(proxy.section.place, "check port", text);
+        notes.explain(proxy.section.pos, "check port", text);
     }
     let Some(line) = proxy.check else {
         return;
@@ -55,19 +59,24 @@ fn probe(settings: &mut Table, server: &Server<'_, '_>, notes: &mut Notes) {
             let mut checks = proxy.all(&CHECKS);
             if !tcp(settings, proxy) && checks.any(|line| line.word(1) != "connect") {
                 let text = "not a CONNECT of MQTT: brokers are probed by a TCP connection; health.probe = \"mqtt\" sends a CONNECT";
-                notes.todo(line.place, "tcp-check", text);
+                notes.todo(line.pos, "tcp-check", text);
             }
         }
         option => {
             let text = "no check of an MQTT broker: they are probed by a TCP connection";
-            notes.todo(line.place, option, text);
+            notes.todo(line.pos, option, text);
         }
     }
 }
 
 /// `option httpchk` and `http-check`.
-fn http(settings: &mut Table, server: &Server<'_, '_>, option: &Line, notes: &mut Notes) {
-    let Server { proxy, parameters, .. } = server;
+fn http(
+    settings: &mut TomlTable,
+    server: &ServerLine<'_, '_>,
+    option: &HaproxyLine,
+    notes: &mut ImportNotes,
+) {
+    let ServerLine { proxy, parameters, .. } = server;
     settings.set("health.probe", "http");
     let port = parameters.get("port").and_then(|port| port.parse::<u64>().ok());
     // 0 is the port of the broker itself.
@@ -93,27 +102,27 @@ fn http(settings: &mut Table, server: &Server<'_, '_>, option: &Line, notes: &mu
                 }
                 _ => {
                     let text = "only one status can be expected: health.expected_status";
-                    notes.todo(line.place, "http-check expect", text);
+                    notes.todo(line.pos, "http-check expect", text);
                 }
             },
             _ => {}
         }
     }
     settings.set("health.path", if path.is_empty() { "/" } else { path });
-    // A broker that answers 404 is down for HAProxy, whatever it says at another path.
+    // A broker that answers 404 is down for HAProxy, whatever it returns at another path.
     settings.set("health.fallback_path", "");
     settings.set_some("health.expected_status", status);
     if status.is_none() && !proxy.all(&CHECKS).any(|line| line.word(1) == "expect") {
         let text = "HAProxy takes every status from 200 to 399; here, only 200 means up, unless health.expected_status has another";
-        notes.explain(option.place, "httpchk", text);
+        notes.explain(option.pos, "httpchk", text);
     }
     if !["", "GET", "HEAD", "OPTIONS"].contains(&method) {
-        notes.todo(option.place, method, "the probe sends GET");
+        notes.todo(option.pos, method, "the probe sends GET");
     }
 }
 
 /// `tcp-check send-binary` with a CONNECT. `false` if it sends something else, or nothing.
-fn tcp(settings: &mut Table, proxy: &Proxy<'_>) -> bool {
+fn tcp(settings: &mut TomlTable, proxy: &Proxy<'_>) -> bool {
     let mut bytes = Vec::new();
     for line in proxy.all(&CHECKS).filter(|line| line.word(1) == "send-binary") {
         let digits: Vec<u8> =

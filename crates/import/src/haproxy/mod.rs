@@ -17,25 +17,25 @@ mod section;
 mod web;
 mod words;
 
-use crate::model::{Config, port_of};
-use crate::note::Notes;
+use crate::model::{DraftConfig, port_of};
+use crate::note::ImportNotes;
 use crate::sources::ImportError;
 use bind::Bind;
 use global::Global;
 use proxy::Proxy;
-use section::{Line, Sections};
+use section::{HaproxyLine, HaproxySections};
 use std::collections::HashMap;
 
-/// What all sections are converted with.
-struct Parts<'a, 's> {
+/// Data that the conversion of every section needs.
+struct ImportContext<'a, 's> {
     global: Global<'s>,
     /// Sections with servers. A frontend may have the same name.
     backends: HashMap<&'s str, &'a Proxy<'s>>,
     /// `stick-table` lines by the name of their section.
-    tables: HashMap<&'s str, &'s Line>,
+    tables: HashMap<&'s str, &'s HaproxyLine>,
 }
 
-impl<'a, 's> Parts<'a, 's> {
+impl<'a, 's> ImportContext<'a, 's> {
     fn backend(&self, name: &str) -> Option<&'a Proxy<'s>> {
         self.backends.get(name).copied().filter(|proxy| !proxy.is_disabled())
     }
@@ -44,7 +44,7 @@ impl<'a, 's> Parts<'a, 's> {
 /// An address that a section listens on.
 #[derive(Clone, Copy)]
 struct Port<'a, 's> {
-    parts: &'a Parts<'a, 's>,
+    context: &'a ImportContext<'a, 's>,
     proxy: &'a Proxy<'s>,
     bind: &'a Bind<'s>,
     address: &'a str,
@@ -56,9 +56,9 @@ impl Port<'_, '_> {
     }
 
     /// Adds the pool of a backend, once. `None` if there is no such backend or no server in it.
-    fn pool(&self, name: &str, config: &mut Config<'_>) -> Option<String> {
-        let backend = self.parts.backend(name)?;
-        let mut pool = backend::pool(backend, &self.parts.global, self.number());
+    fn pool(&self, name: &str, config: &mut DraftConfig<'_>) -> Option<String> {
+        let backend = self.context.backend(name)?;
+        let mut pool = backend::pool(backend, &self.context.global, self.number());
         if self.proxy.is_http() {
             pool.settings.set("transport", "ws");
         }
@@ -67,16 +67,19 @@ impl Port<'_, '_> {
 }
 
 /// Converts all files together, as `haproxy -f` reads them.
-pub(crate) fn import(config: &mut Config<'_>, files: &[(u32, String)]) -> Result<(), ImportError> {
+pub(crate) fn import(
+    config: &mut DraftConfig<'_>,
+    files: &[(u32, String)],
+) -> Result<(), ImportError> {
     let sections = section::read(files, &config.sources, &mut config.notes)?;
-    let global = others(&sections, config);
+    let global = read_other_sections(&sections, config);
     let kinds = ["frontend", "backend", "listen"];
     let proxies = sections.0.iter().filter(|section| kinds.contains(&&*section.kind));
     let proxies: Vec<_> = proxies.map(|section| Proxy::read(section, &sections, config)).collect();
     let backends = proxies.iter().filter(|proxy| proxy.section.kind != "frontend");
     let tables =
         proxies.iter().filter_map(|proxy| Some((&*proxy.section.name, proxy.get("stick-table")?)));
-    let parts = Parts {
+    let context = ImportContext {
         global,
         backends: backends.map(|proxy| (&*proxy.section.name, proxy)).collect(),
         tables: tables.collect(),
@@ -84,23 +87,26 @@ pub(crate) fn import(config: &mut Config<'_>, files: &[(u32, String)]) -> Result
     for proxy in proxies.iter().filter(|proxy| proxy.get("bind").is_some()) {
         if proxy.is_disabled() {
             let section = proxy.section;
-            config.explain(section.place, &section.name, "disabled: not converted");
+            config.explain(section.pos, &section.name, "disabled: not converted");
         } else {
-            frontend::listeners(proxy, &parts, config);
+            frontend::listeners(proxy, &context, config);
         }
     }
-    unused(&proxies, config);
-    // Comments about inherited lines stand once at the top, and not at each table.
-    let mut inherited = Notes::default();
+    report_unused_backends(&proxies, config);
+    // Comments about inherited lines appear once at the top, not at each table.
+    let mut inherited = ImportNotes::default();
     for notes in config.all_notes() {
-        inherited.extend(notes.split_off(|_, place| sections.is_default(place)));
+        inherited.extend(notes.split_off(|_, pos| sections.is_default(pos)));
     }
     config.notes.extend(inherited);
     Ok(())
 }
 
-/// All sections that are neither for clients nor for servers.
-fn others<'s>(sections: &'s Sections, config: &mut Config<'_>) -> Global<'s> {
+/// Reads the sections other than `defaults`, `frontend`, `backend` and `listen`.
+fn read_other_sections<'s>(
+    sections: &'s HaproxySections,
+    config: &mut DraftConfig<'_>,
+) -> Global<'s> {
     let mut global = Global::default();
     let uses_resolvers = sections.0.iter().flat_map(|section| &section.lines).any(|line| {
         line.word(0).contains("server") && line.words.iter().any(|word| word == "resolvers")
@@ -111,12 +117,12 @@ fn others<'s>(sections: &'s Sections, config: &mut Config<'_>) -> Global<'s> {
             "resolvers" if uses_resolvers => global::resolvers(section, config),
             "peers" => {
                 let text = "the instances share their counts with a [cluster] table (docs/tier.md)";
-                config.notes.explain(section.place, "peers", text);
+                config.notes.explain(section.pos, "peers", text);
             }
             "defaults" | "frontend" | "backend" | "listen" => {}
             kind => {
-                for place in section.lines.iter().map(|line| line.place).chain([section.place]) {
-                    config.left_out.count(place, kind);
+                for pos in section.lines.iter().map(|line| line.pos).chain([section.pos]) {
+                    config.left_out.count(pos, kind);
                 }
             }
         }
@@ -124,16 +130,16 @@ fn others<'s>(sections: &'s Sections, config: &mut Config<'_>) -> Global<'s> {
     global
 }
 
-/// Names the backends that became no pool.
-fn unused(proxies: &[Proxy<'_>], config: &mut Config<'_>) {
-    let mut notes = Notes::default();
+/// Reports the backends that were not converted to a pool.
+fn report_unused_backends(proxies: &[Proxy<'_>], config: &mut DraftConfig<'_>) {
+    let mut notes = ImportNotes::default();
     for proxy in proxies.iter().filter(|proxy| proxy.get("bind").is_none()) {
         let section = proxy.section;
         let has_servers = proxy.servers().next().is_some();
         if has_servers && !proxy.is_http() && !config.has_pool_of(&section.name) {
             let text = "no listener above uses this backend, so it is left out";
-            notes.explain(section.place, &section.name, text);
+            notes.explain(section.pos, &section.name, text);
         }
     }
-    config.aside(notes);
+    config.add_comments(notes);
 }

@@ -5,12 +5,13 @@
 pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
-    /// Adds those of a line. Of two with the same name, the last one holds.
+    /// Adds those of a line. Of two with the same name, the last one wins.
     pub(super) fn read(&mut self, words: &[String]) {
         let mut words = words.iter().map(String::as_str);
         while let Some(name) = words.next() {
             let value = match name {
-                // Those with a value, of both kinds of lines, in HAProxy 2.0 to 3.2. The number of `accept-netscaler-cip` names no parameter.
+                // Parameters of both kinds of lines with a value, in HAProxy 2.0 to 3.2. The number after `accept-netscaler-cip` matches
+                // none.
                 "addr" | "agent-addr" | "agent-inter" | "agent-port" | "agent-send" | "alpn"
                 | "backlog" | "ca-file" | "ca-ignore-err" | "ca-sign-file" | "ca-sign-pass"
                 | "ca-verify-file" | "cc" | "check-alpn" | "check-proto" | "check-reuse-pool"

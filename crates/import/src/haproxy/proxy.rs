@@ -1,9 +1,9 @@
 //! `frontend`, `backend` and `listen` sections with what they inherit, sorted by purpose.
 
 use super::condition::{self, Acls};
-use super::section::{Line, Section, Sections};
-use crate::model::Config;
-use crate::note::{Notes, Place};
+use super::section::{HaproxyLine, HaproxySection, HaproxySections};
+use crate::model::DraftConfig;
+use crate::note::{ImportNotes, SourcePos};
 use crate::time;
 use std::collections::HashMap;
 
@@ -48,18 +48,22 @@ const NOT_NEEDED: [&str; 35] = [
 
 /// A section that accepts clients, has servers, or both.
 pub(super) struct Proxy<'s> {
-    pub(super) section: &'s Section,
-    /// Its own lines behind those that it inherits, by their keywords.
-    lines: HashMap<&'s str, Vec<&'s Line>>,
+    pub(super) section: &'s HaproxySection,
+    /// Its lines by keyword: first the inherited ones, then its own.
+    lines: HashMap<&'s str, Vec<&'s HaproxyLine>>,
     pub(super) acls: Acls,
     /// The option that chooses a health check.
-    pub(super) check: Option<&'s Line>,
-    pub(super) notes: Notes,
+    pub(super) check: Option<&'s HaproxyLine>,
+    pub(super) notes: ImportNotes,
 }
 
 impl<'s> Proxy<'s> {
-    pub(super) fn read(section: &'s Section, all: &'s Sections, config: &mut Config<'_>) -> Self {
-        let (lines, acls, notes) = (HashMap::new(), Acls::new(), Notes::default());
+    pub(super) fn read(
+        section: &'s HaproxySection,
+        all: &'s HaproxySections,
+        config: &mut DraftConfig<'_>,
+    ) -> Self {
+        let (lines, acls, notes) = (HashMap::new(), Acls::new(), ImportNotes::default());
         let mut proxy = Self { section, lines, acls, check: None, notes };
         for line in all.lines(section) {
             proxy.lines.entry(line.word(0)).or_default().push(line);
@@ -68,9 +72,9 @@ impl<'s> Proxy<'s> {
         proxy
     }
 
-    fn line(&mut self, line: &'s Line, config: &mut Config<'_>) {
+    fn line(&mut self, line: &'s HaproxyLine, config: &mut DraftConfig<'_>) {
         match line.word(0) {
-            // They are converted where their meaning is.
+            // Other modules convert these.
             "mode" | "disabled" | "bind" | "tcp-request" | "http-request" | "redirect"
             | "use_backend" | "default_backend" | "server" | "server-template"
             | "default-server" | "balance" | "stick" | "stick-table" | "tcp-check"
@@ -86,43 +90,43 @@ impl<'s> Proxy<'s> {
             }
             "rate-limit" => {
                 let text = "pools.NAME.admission limits new connections, over the whole tier (docs/storms-and-bans.md)";
-                self.notes.todo(line.place, "rate-limit", text);
+                self.notes.todo(line.pos, "rate-limit", text);
             }
             keyword if NOT_NEEDED.contains(&keyword) || ["no", "stats"].contains(&keyword) => {
-                config.left_out.count(line.place, keyword);
+                config.left_out.count(line.pos, keyword);
             }
-            keyword => self.notes.todo(line.place, keyword, "has no counterpart"),
+            keyword => self.notes.todo(line.pos, keyword, "has no counterpart"),
         }
     }
 
-    fn check_timeout(&mut self, line: &Line, config: &mut Config<'_>) {
+    fn check_timeout(&mut self, line: &HaproxyLine, config: &mut DraftConfig<'_>) {
         let name = line.word(1);
         if !["connect", "client", "server", "tunnel", "check"].contains(&name) {
-            config.left_out.count(line.place, &format!("timeout {name}"));
+            config.left_out.count(line.pos, &format!("timeout {name}"));
         } else if time::haproxy(line.word(2)).is_none() {
-            self.notes.todo(line.place, name, "the time cannot be read");
+            self.notes.todo(line.pos, name, "the time cannot be read");
         }
     }
 
-    fn option(&mut self, line: &'s Line, config: &mut Config<'_>) {
+    fn option(&mut self, line: &'s HaproxyLine, config: &mut DraftConfig<'_>) {
         match line.word(1) {
             "tcp-check" | "httpchk" | "mysql-check" | "pgsql-check" | "redis-check" | "smtpchk"
             | "ldap-check" | "ssl-hello-chk" => self.check = Some(line),
-            "transparent" => self.notes.todo(line.place, "transparent", "has no counterpart"),
-            name => config.left_out.count(line.place, &format!("option {name}")),
+            "transparent" => self.notes.todo(line.pos, "transparent", "has no counterpart"),
+            name => config.left_out.count(line.pos, &format!("option {name}")),
         }
     }
 
     /// The lines with these keywords, in their order.
-    pub(super) fn all(&self, keywords: &[&str]) -> impl Iterator<Item = &'s Line> + use<'s> {
+    pub(super) fn all(&self, keywords: &[&str]) -> impl Iterator<Item = &'s HaproxyLine> + use<'s> {
         let found = keywords.iter().filter_map(|keyword| self.lines.get(keyword));
         let mut found: Vec<_> = found.flatten().copied().collect();
-        found.sort_by_key(|line| line.place);
+        found.sort_by_key(|line| line.pos);
         found.into_iter()
     }
 
-    /// The last one with this keyword, which holds.
-    pub(super) fn get(&self, keyword: &str) -> Option<&'s Line> {
+    /// The last line with this keyword, which overrides earlier ones.
+    pub(super) fn get(&self, keyword: &str) -> Option<&'s HaproxyLine> {
         self.lines.get(keyword)?.last().copied()
     }
 
@@ -139,24 +143,24 @@ impl<'s> Proxy<'s> {
         self.get("disabled").is_some()
     }
 
-    pub(super) fn servers(&self) -> impl Iterator<Item = &'s Line> + use<'s> {
+    pub(super) fn servers(&self) -> impl Iterator<Item = &'s HaproxyLine> + use<'s> {
         self.all(&["server", "server-template"])
     }
 
     /// `tcp-request`, `http-request` and `redirect`.
-    pub(super) fn requests(&self) -> impl Iterator<Item = &'s Line> + use<'s> {
+    pub(super) fn requests(&self) -> impl Iterator<Item = &'s HaproxyLine> + use<'s> {
         self.all(&["tcp-request", "http-request", "redirect"])
     }
 
-    /// For clients that no `use_backend` concerns.
+    /// The backend for clients that match no `use_backend`.
     pub(super) fn default_backend(&self) -> Option<&'s str> {
         let own = || self.servers().next().map(|_| &*self.section.name);
         self.value("default_backend").or_else(own)
     }
 
     /// A time-out in milliseconds.
-    pub(super) fn timeout(&self, name: &str) -> Option<(Place, u64)> {
+    pub(super) fn timeout(&self, name: &str) -> Option<(SourcePos, u64)> {
         let all = self.all(&["timeout"]).filter(|line| line.word(1) == name);
-        all.filter_map(|line| Some((line.place, time::haproxy(line.word(2))?))).last()
+        all.filter_map(|line| Some((line.pos, time::haproxy(line.word(2))?))).last()
     }
 }

@@ -2,20 +2,20 @@
 
 use super::words;
 use crate::format;
-use crate::note::{Notes, Place};
-use crate::sources::{ImportError, Sources};
+use crate::note::{ImportNotes, SourcePos};
+use crate::sources::{ImportError, InputFiles};
 use std::collections::HashMap;
 
-/// Lines that sections inherit, over all sections. More is no configuration of a person or a generator.
+/// Maximum number of inherited lines, over all sections. No real configuration has more.
 const INHERITED_MAX: usize = 5_000_000;
 
 #[derive(Clone, Debug)]
-pub(super) struct Line {
-    pub(super) place: Place,
+pub(super) struct HaproxyLine {
+    pub(super) pos: SourcePos,
     pub(super) words: Vec<String>,
 }
 
-impl Line {
+impl HaproxyLine {
     /// Empty if there is none.
     pub(super) fn word(&self, index: usize) -> &str {
         self.words.get(index).map_or("", String::as_str)
@@ -27,22 +27,22 @@ impl Line {
 }
 
 #[derive(Debug)]
-pub(super) struct Section {
-    pub(super) place: Place,
+pub(super) struct HaproxySection {
+    pub(super) pos: SourcePos,
     /// `frontend`
     pub(super) kind: String,
     pub(super) name: String,
-    /// Position of the section with its defaults.
+    /// Index of the `defaults` section that it inherits from.
     defaults: Option<usize>,
-    pub(super) lines: Vec<Line>,
+    pub(super) lines: Vec<HaproxyLine>,
 }
 
 #[derive(Default)]
-pub(super) struct Sections(pub(super) Vec<Section>);
+pub(super) struct HaproxySections(pub(super) Vec<HaproxySection>);
 
-impl Sections {
+impl HaproxySections {
     /// The lines that apply to a section: those of its defaults first, so that its own prevail.
-    pub(super) fn lines<'s>(&'s self, section: &'s Section) -> Vec<&'s Line> {
+    pub(super) fn lines<'s>(&'s self, section: &'s HaproxySection) -> Vec<&'s HaproxyLine> {
         let mut chain = vec![&section.lines];
         let mut next = section.defaults;
         while let Some(defaults) = next.and_then(|index| self.0.get(index)) {
@@ -53,33 +53,33 @@ impl Sections {
     }
 
     /// Whether a line is in a `defaults` section.
-    pub(super) fn is_default(&self, place: Place) -> bool {
-        let after = self.0.partition_point(|section| section.place <= place);
+    pub(super) fn is_default(&self, pos: SourcePos) -> bool {
+        let after = self.0.partition_point(|section| section.pos <= pos);
         let section = after.checked_sub(1).and_then(|index| self.0.get(index));
         section.is_some_and(|section| section.kind == "defaults")
     }
 
-    fn check_size(&self, sources: &Sources<'_>) -> Result<(), ImportError> {
+    fn check_size(&self, sources: &InputFiles<'_>) -> Result<(), ImportError> {
         let defaults = self.0.iter().filter_map(|section| self.0.get(section.defaults?));
         let inherited = defaults.map(|defaults| defaults.lines.len());
         if inherited.fold(0, usize::saturating_add) <= INHERITED_MAX {
             return Ok(());
         }
         let path = sources.name(0).to_owned();
-        Err(ImportError::TooMuch { path, limit: format!("{INHERITED_MAX} inherited lines") })
+        Err(ImportError::LimitExceeded { path, limit: format!("{INHERITED_MAX} inherited lines") })
     }
 }
 
 /// Reads the files one after the other, as one.
 pub(super) fn read(
     files: &[(u32, String)],
-    sources: &Sources<'_>,
-    notes: &mut Notes,
-) -> Result<Sections, ImportError> {
+    sources: &InputFiles<'_>,
+    notes: &mut ImportNotes,
+) -> Result<HaproxySections, ImportError> {
     let mut reader = Reader {
         sources,
         notes,
-        sections: Sections::default(),
+        sections: HaproxySections::default(),
         variables: HashMap::new(),
         defaults: HashMap::new(),
         branches: Vec::new(),
@@ -87,15 +87,15 @@ pub(super) fn read(
     for (file, text) in files {
         let mut joined = String::new();
         for (index, line) in text.lines().enumerate() {
-            let place = Place { file: *file, line: u32::try_from(index + 1).unwrap_or(u32::MAX) };
-            // Not in HAProxy's manual, but in files of people who expect it.
+            let pos = SourcePos { file: *file, line: u32::try_from(index + 1).unwrap_or(u32::MAX) };
+            // Line continuation is not in HAProxy's manual, but some files use it.
             if let Some(begun) = line.trim_end().strip_suffix(" \\") {
                 joined.push_str(begun);
                 joined.push(' ');
                 continue;
             }
             joined.push_str(line);
-            reader.line(place, &std::mem::take(&mut joined))?;
+            reader.line(pos, &std::mem::take(&mut joined))?;
         }
     }
     reader.sections.check_size(sources)?;
@@ -103,9 +103,9 @@ pub(super) fn read(
 }
 
 struct Reader<'a> {
-    sources: &'a Sources<'a>,
-    notes: &'a mut Notes,
-    sections: Sections,
+    sources: &'a InputFiles<'a>,
+    notes: &'a mut ImportNotes,
+    sections: HaproxySections,
     /// Set by `setenv` and `presetenv`; `None` by `unsetenv`.
     variables: HashMap<String, Option<String>>,
     /// `defaults` sections by name, and the last one, which sections without `from` use.
@@ -126,25 +126,25 @@ impl Reader<'_> {
         own.unwrap_or_else(|| self.sources.files().variable(name))
     }
 
-    fn line(&mut self, place: Place, line: &str) -> Result<(), ImportError> {
+    fn line(&mut self, pos: SourcePos, line: &str) -> Result<(), ImportError> {
         let words = words::split(line, &|name| self.variable(name));
-        let words = words.map_err(|what| self.sources.syntax(place, what))?;
+        let words = words.map_err(|what| self.sources.syntax(pos, what))?;
         let Some(first) = words.first().map(String::as_str) else {
             return Ok(());
         };
         for name in words.iter().filter_map(|word| unset(word)) {
             let text = "not set here: addresses and paths get its value when tidegate starts, and numbers are left out";
-            self.notes.todo(place, name, text);
+            self.notes.todo(pos, name, text);
         }
         if first.starts_with('.') {
-            self.condition(place, &words);
+            self.condition(pos, &words);
             return Ok(());
         }
         if !self.branches.iter().all(|branch| branch.is_active) {
             return Ok(());
         }
         match first {
-            _ if format::of_section(first).is_some() => self.section(place, &words),
+            _ if format::of_section(first).is_some() => self.section(pos, &words),
             "setenv" | "presetenv" => {
                 if let [_, name, value, ..] = &*words
                     && (first == "setenv" || self.variable(name).is_none())
@@ -158,46 +158,46 @@ impl Reader<'_> {
             }
             _ => {
                 if let Some(section) = self.sections.0.last_mut() {
-                    section.lines.push(Line { place, words });
+                    section.lines.push(HaproxyLine { pos, words });
                 } else {
                     let text = "before the first section; HAProxy does not read it either";
-                    self.notes.todo(place, first, text);
+                    self.notes.todo(pos, first, text);
                 }
             }
         }
         Ok(())
     }
 
-    fn section(&mut self, place: Place, words: &[String]) {
+    fn section(&mut self, pos: SourcePos, words: &[String]) {
         let word = |index: usize| words.get(index).cloned().unwrap_or_default();
         let kind = word(0);
         let name = if word(1) == "from" { String::new() } else { word(1) };
         let from = words.iter().position(|word| word == "from").map(|at| word(at + 1));
         let is_proxy = ["defaults", "frontend", "backend", "listen"].contains(&&*kind);
-        // A new defaults section begins from nothing.
+        // A new defaults section inherits nothing.
         let inherits = is_proxy && (from.is_some() || kind != "defaults");
         let defaults = self.defaults.get(&from).copied().filter(|_| inherits);
         if let (Some(from), None, true) = (&from, defaults, inherits) {
-            self.notes.todo(place, from, "there is no defaults section with this name");
+            self.notes.todo(pos, from, "there is no defaults section with this name");
         }
         if kind == "defaults" {
             let index = self.sections.0.len();
             self.defaults.extend([(None, index), (Some(name.clone()), index)]);
         }
-        self.sections.0.push(Section { place, kind, name, defaults, lines: Vec::new() });
+        self.sections.0.push(HaproxySection { pos, kind, name, defaults, lines: Vec::new() });
     }
 
     /// `.if`, `.elif`, `.else` and `.endif`. The others (`.notice` and the like) print something.
-    fn condition(&mut self, place: Place, words: &[String]) {
+    fn condition(&mut self, pos: SourcePos, words: &[String]) {
         let first = words.first().map_or("", String::as_str);
         match first {
             ".if" => {
-                let is_active = self.holds(place, words);
+                let is_active = self.holds(pos, words);
                 self.branches.push(Branch { is_active, was_active: is_active });
             }
             ".elif" | ".else" => {
                 if let Some(Branch { was_active, .. }) = self.branches.pop() {
-                    let is_active = !was_active && (first == ".else" || self.holds(place, words));
+                    let is_active = !was_active && (first == ".else" || self.holds(pos, words));
                     self.branches.push(Branch { is_active, was_active: was_active || is_active });
                 }
             }
@@ -208,11 +208,11 @@ impl Reader<'_> {
         }
     }
 
-    fn holds(&mut self, place: Place, words: &[String]) -> bool {
+    fn holds(&mut self, pos: SourcePos, words: &[String]) -> bool {
         let condition = words.get(1..).unwrap_or_default().join(" ");
         holds(&condition, &|name| self.variable(name).is_some()).unwrap_or_else(|| {
             let text = "the condition is taken to hold; delete what does not apply";
-            self.notes.todo(place, words.first().map_or("", String::as_str), text);
+            self.notes.todo(pos, words.first().map_or("", String::as_str), text);
             true
         })
     }
@@ -227,7 +227,7 @@ fn unset(word: &str) -> Option<&str> {
 
 /// Whether a condition holds; `None` if it depends on more than variables. The program is taken to be a current HAProxy with all features.
 fn holds(text: &str, is_set: &dyn Fn(&str) -> bool) -> Option<bool> {
-    /// Each operator is a call.
+    /// Limits the recursion: each operator is one call.
     const OPERATORS_MAX: usize = 100;
     let text = text.trim();
     if text.matches(['!', '|', '&']).nth(OPERATORS_MAX).is_some() {

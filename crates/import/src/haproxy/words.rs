@@ -62,7 +62,7 @@ fn escaped(chars: &mut Peekable<CharIndices<'_>>) -> String {
             }
             char::from_u32(code).map(String::from).unwrap_or_default()
         }
-        // Others mean themselves, which includes expressions that need their backslash.
+        // These stand for themselves. All others keep their backslash, which regular expressions need.
         ' ' | '#' | '\\' | '"' | '\'' | '$' => c.to_string(),
         c => format!("\\{c}"),
     }

@@ -1,16 +1,16 @@
 //! The `http` block: MQTT over WebSocket is converted, and other web traffic is left to NGINX.
 
 use super::listen;
-use super::scope::Scope;
+use super::scope::BlockScope;
 use super::tree::Directive;
 use super::upstream;
-use super::variable::Target;
+use super::variable::ProxyTarget;
 use crate::certificates::pair;
-use crate::model::{Config, Listener, Pool, Protocol};
-use crate::note::{Notes, Place};
+use crate::model::{DraftConfig, DraftListener, DraftPool, DraftProtocol};
+use crate::note::{ImportNotes, SourcePos};
 use crate::protocol::{self, WEBSOCKET_PORTS};
 
-/// Directives that are converted where their meaning is.
+/// Directives that are converted elsewhere.
 const CONVERTED: [&str; 14] = [
     "allow",
     "deny",
@@ -28,7 +28,7 @@ const CONVERTED: [&str; 14] = [
     "upstream",
 ];
 
-/// How directives begin that keep no client out. All others are named, because any module may decide who gets in.
+/// Prefixes of directives that never reject a client. All others are reported, because any module may control access.
 const NOT_NEEDED: [&str; 62] = [
     "absolute_redirect",
     "access_log",
@@ -102,13 +102,13 @@ fn is_needed(name: &str) -> bool {
     !NOT_NEEDED.iter().any(|beginning| name.starts_with(beginning))
 }
 
-pub(super) fn import(block: &[Directive], scope: &Scope<'_>, config: &mut Config<'_>) {
+pub(super) fn import(block: &[Directive], scope: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
     for directive in block {
         match &*directive.name {
             "server" => server(directive, scope, config),
             // Servers inherit those that are needed.
             name if is_converted(name) || is_needed(name) => {}
-            name => config.left_out.count(directive.place, name),
+            name => config.left_out.count(directive.pos, name),
         }
     }
 }
@@ -116,62 +116,69 @@ pub(super) fn import(block: &[Directive], scope: &Scope<'_>, config: &mut Config
 struct Location<'t> {
     path: String,
     /// `=`: other locations are for all paths that begin like this.
-    is_whole: bool,
-    scope: Scope<'t>,
-    pool: Pool,
+    is_exact: bool,
+    scope: BlockScope<'t>,
+    pool: DraftPool,
     /// The upstream.
     source: String,
 }
 
-fn server(server: &Directive, outer: &Scope<'_>, config: &mut Config<'_>) {
+fn server(server: &Directive, outer: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
     let scope = outer.within(&server.block);
-    let mut notes = Notes::default();
+    let mut notes = ImportNotes::default();
     let locations: Vec<_> =
         server.block.iter().filter(|directive| directive.name == "location").collect();
     let mut found =
         locations.iter().filter_map(|location| websocket(location, &scope, config, &mut notes));
     let first = found.next();
     let more = found.count();
-    let Some(place) = first else {
+    let Some(location) = first else {
         let text = "HTTP without MQTT over WebSocket: not converted; leave it to NGINX";
-        notes.explain(server.place, "server", text);
-        return config.aside(notes);
+        notes.explain(server.pos, "server", text);
+        return config.add_comments(notes);
     };
-    conditions(&place.scope, config, &mut notes);
+    report_conditions(&location.scope, config, &mut notes);
     if more > 0 {
         let text = "a listener has one path; write another listener for the others";
-        notes.todo(server.place, "location", text);
+        notes.todo(server.pos, "location", text);
     }
     if locations.len() > 1 + more {
         let text = "has other locations, too: NGINX has to keep this port and forward the WebSocket to tidegate on another one (docs/behind-a-balancer.md)";
-        notes.todo(server.place, "server", text);
+        notes.todo(server.pos, "server", text);
     }
-    let pool = config.add_pool(&format!("http {}", place.source), place.pool.clone());
+    let pool = config.add_pool(&format!("http {}", location.source), location.pool.clone());
     for directive in scope.all(&["listen"]) {
         let has_tls = listen::has_tls(directive, &scope);
         let default_port = if has_tls { 443 } else { 80 };
         let addresses = match listen::addresses(directive, Some(default_port)) {
             Ok(addresses) => addresses,
             Err(why) => {
-                notes.todo(directive.place, "listen", why);
+                notes.todo(directive.pos, "listen", why);
                 continue;
             }
         };
         for address in addresses {
+            let mut listener = DraftListener {
+                protocol: DraftProtocol::MqttWs,
+                pool: pool.clone(),
+                ..DraftListener::default()
+            };
+            set_path(&mut listener, &location, directive.pos);
             let mut listener =
-                Listener { protocol: Protocol::MqttWs, pool: pool.clone(), ..Listener::default() };
-            set_path(&mut listener, &place, directive.place);
-            let mut listener =
-                listen::listener(listener, directive, &address, &place.scope, config);
+                listen::listener(listener, directive, &address, &location.scope, config);
             listener.notes.extend(std::mem::take(&mut notes));
             add(config, listener);
         }
     }
-    config.aside(notes);
+    config.add_comments(notes);
 }
 
-/// Names what decided about the clients of a location, also around it.
-fn conditions(scope: &Scope<'_>, config: &mut Config<'_>, notes: &mut Notes) {
+/// Reports directives that may restrict access to a location, including inherited ones.
+fn report_conditions(
+    scope: &BlockScope<'_>,
+    config: &mut DraftConfig<'_>,
+    notes: &mut ImportNotes,
+) {
     for directive in scope.each() {
         let name = &*directive.name;
         // `auth_basic off`, `satisfy all`
@@ -181,9 +188,9 @@ fn conditions(scope: &Scope<'_>, config: &mut Config<'_>, notes: &mut Notes) {
         }
         if is_needed(name) && has_effect {
             let text = "has no counterpart on a WebSocket listener: clients that it keeps out are served now";
-            notes.todo(directive.place, name, text);
+            notes.todo(directive.pos, name, text);
         } else {
-            config.left_out.count(directive.place, name);
+            config.left_out.count(directive.pos, name);
         }
     }
 }
@@ -191,18 +198,18 @@ fn conditions(scope: &Scope<'_>, config: &mut Config<'_>, notes: &mut Notes) {
 /// A location that forwards MQTT over WebSocket.
 fn websocket<'t>(
     location: &'t Directive,
-    outer: &Scope<'t>,
-    config: &mut Config<'_>,
-    notes: &mut Notes,
+    outer: &BlockScope<'t>,
+    config: &mut DraftConfig<'_>,
+    notes: &mut ImportNotes,
 ) -> Option<Location<'t>> {
     let scope = outer.within(&location.block);
     let pass = location.block.iter().find(|directive| directive.name == "proxy_pass")?;
     let (scheme, rest) = pass.argument(0).split_once("://")?;
     let (target, uri) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let Target::One(target) = scope.variables.target(target, notes) else {
+    let ProxyTarget::One(target) = scope.variables.target(target, notes) else {
         return None;
     };
-    let mut pool = upstream::pool(&target, pass.place, &scope, &mut config.left_out).ok()?;
+    let mut pool = upstream::pool(&target, pass.pos, &scope, &mut config.left_out).ok()?;
     let path = location.arguments.last().map_or("/", String::as_str);
     // `~ /mqtt` is a regular expression, and no path.
     let is_expression = location.argument(0).starts_with('~');
@@ -221,27 +228,27 @@ fn websocket<'t>(
     if uri.len() > 1 && uri != path {
         pool.settings.set("ws.path", uri);
     }
-    let is_whole = location.argument(0) == "=";
+    let is_exact = location.argument(0) == "=";
     let path = if is_expression { format!("~ {path}") } else { path.to_owned() };
-    Some(Location { path, is_whole, scope, pool, source: target })
+    Some(Location { path, is_exact, scope, pool, source: target })
 }
 
-/// `ws.path`, which is one path.
-fn set_path(listener: &mut Listener, location: &Location<'_>, place: Place) {
+/// Sets `ws.path`, which holds a single path.
+fn set_path(listener: &mut DraftListener, location: &Location<'_>, pos: SourcePos) {
     let path = &location.path;
     let what = format!("location {path}");
     if path == "/" || !path.starts_with('/') {
         let text = "tidegate only has the path /mqtt, unless ws.path has another";
-        return listener.notes.todo(place, &what, text);
+        return listener.notes.todo(pos, &what, text);
     }
     listener.settings.set("ws.path", path.as_str());
-    if !location.is_whole {
-        listener.notes.explain(place, &what, protocol::prefix(path));
+    if !location.is_exact {
+        listener.notes.explain(pos, &what, protocol::path_prefix_note(path));
     }
 }
 
 /// Adds a listener, or its certificate to the one with the same address: servers of NGINX share a port by their names.
-fn add(config: &mut Config<'_>, listener: Listener) {
+fn add(config: &mut DraftConfig<'_>, listener: DraftListener) {
     let Some(first) = config.listener_at(&listener.bind) else {
         return config.add_listener(listener);
     };

@@ -1,15 +1,15 @@
 //! `listen`, and what `stream` and `http` have in common for its clients.
 
-use super::scope::Scope;
+use super::scope::BlockScope;
 use super::tree::Directive;
-use crate::access::{self, Addresses, Rules, Verdict, network_of_line};
+use crate::access::{self, AccessRules, AccessVerdict, AddressMatch, network_of_line};
 use crate::certificates;
-use crate::model::{Config, Listener, Protocol, each_port};
-use crate::note::Notes;
-use crate::protocol::{self, Clues, NO_IDLE_TIMEOUT};
+use crate::model::{DraftConfig, DraftListener, DraftProtocol, each_port};
+use crate::note::ImportNotes;
+use crate::protocol::{self, NO_IDLE_TIMEOUT, ProtocolHints};
 use crate::sources::join;
 use crate::time;
-use crate::value::{Table, Value};
+use crate::value::{TomlTable, TomlValue};
 
 /// The sockets of a `listen` directive. `default_port` is that of an address without one.
 pub(super) fn addresses(
@@ -43,27 +43,28 @@ pub(super) fn addresses(
     each_port(&hosts, range.ok_or("not a port")?)
 }
 
-pub(super) fn has_tls(directive: &Directive, scope: &Scope<'_>) -> bool {
+pub(super) fn has_tls(directive: &Directive, scope: &BlockScope<'_>) -> bool {
     directive.has("ssl") || scope.is_on("ssl")
 }
 
 /// Completes the listener of a socket, which has its pools and, for WebSocket, its protocol.
 pub(super) fn listener(
-    mut listener: Listener,
+    mut listener: DraftListener,
     directive: &Directive,
     address: &str,
-    scope: &Scope<'_>,
-    config: &mut Config<'_>,
-) -> Listener {
+    scope: &BlockScope<'_>,
+    config: &mut DraftConfig<'_>,
+) -> DraftListener {
     let has_tls = has_tls(directive, scope);
-    let is_web = listener.protocol == Protocol::MqttWs;
-    listener.place = directive.place;
+    let is_web = listener.protocol == DraftProtocol::MqttWs;
+    listener.pos = directive.pos;
     listener.origin = format!("listen {}", directive.argument(0));
     address.clone_into(&mut listener.bind);
     if !is_web {
         let reads_connect = scope.is_on("mqtt_preread") || scope.is_on("mqtt");
-        let clues = Clues { reads_connect, ends_tls: has_tls, ..Clues::default() };
-        protocol::set(&mut listener, "listen", &clues, config);
+        let hints =
+            ProtocolHints { reads_connect, terminates_tls: has_tls, ..ProtocolHints::default() };
+        protocol::set(&mut listener, "listen", &hints, config);
     }
     listener.name = protocol::listener_name(listener.protocol, address, has_tls);
     if has_tls {
@@ -86,7 +87,7 @@ pub(super) fn listener(
 }
 
 /// Parameters of `listen`, and PROXY headers of balancers in front.
-fn socket(listener: &mut Listener, directive: &Directive, scope: &Scope<'_>) {
+fn socket(listener: &mut DraftListener, directive: &Directive, scope: &BlockScope<'_>) {
     if directive.has("proxy_protocol") {
         let from = trusted(scope);
         if from.is_empty() {
@@ -102,14 +103,14 @@ fn socket(listener: &mut Listener, directive: &Directive, scope: &Scope<'_>) {
 }
 
 /// `set_real_ip_from`
-fn trusted(scope: &Scope<'_>) -> Vec<String> {
+fn trusted(scope: &BlockScope<'_>) -> Vec<String> {
     let from = scope.all(&["set_real_ip_from"]);
     let addresses = from.iter().map(|directive| directive.argument(0));
     addresses.filter(|address| *address != "unix:").map(str::to_owned).collect()
 }
 
 /// `real_ip_header` of balancers in front.
-fn forwarded(listener: &mut Listener, scope: &Scope<'_>) {
+fn forwarded(listener: &mut DraftListener, scope: &BlockScope<'_>) {
     let from = trusted(scope);
     let header = scope.value("real_ip_header").unwrap_or("X-Real-IP").to_ascii_lowercase();
     if from.is_empty() || header == "proxy_protocol" {
@@ -121,18 +122,18 @@ fn forwarded(listener: &mut Listener, scope: &Scope<'_>) {
     }
 }
 
-fn timeouts(listener: &mut Listener, scope: &Scope<'_>, config: &mut Config<'_>) {
-    if listener.protocol != Protocol::Mqtt {
+fn timeouts(listener: &mut DraftListener, scope: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
+    if listener.protocol != DraftProtocol::Mqtt {
         return listener.settings.set_time("idle_timeout", scope.time("proxy_timeout"));
     }
     listener.settings.set_time("preface_timeout", scope.time("preread_timeout"));
     if let Some(directive) = scope.get("proxy_timeout") {
-        config.notes.explain(directive.place, "proxy_timeout", NO_IDLE_TIMEOUT);
+        config.notes.explain(directive.pos, "proxy_timeout", NO_IDLE_TIMEOUT);
     }
 }
 
 /// `limit_conn ZONE NUMBER`
-fn limits(listener: &mut Listener, scope: &Scope<'_>) {
+fn limits(listener: &mut DraftListener, scope: &BlockScope<'_>) {
     for limit in scope.all(&["limit_conn"]) {
         let zone = format!("zone={}:", limit.argument(0));
         let zones = scope.all(&["limit_conn_zone"]);
@@ -143,7 +144,7 @@ fn limits(listener: &mut Listener, scope: &Scope<'_>) {
             "$server_name" | "$server_addr" | "$server_port" => "max_connections",
             _ => {
                 let text = "only connections per address, and of a listener, can be limited";
-                listener.notes.todo(limit.place, "limit_conn", text);
+                listener.notes.todo(limit.pos, "limit_conn", text);
                 continue;
             }
         };
@@ -154,7 +155,7 @@ fn limits(listener: &mut Listener, scope: &Scope<'_>) {
 }
 
 /// `mqtt_set_connect` of NGINX Plus.
-fn connect(listener: &mut Listener, scope: &Scope<'_>) {
+fn connect(listener: &mut DraftListener, scope: &BlockScope<'_>) {
     for directive in scope.all(&["mqtt_set_connect"]) {
         let key = match directive.argument(0) {
             "clientid" => "client_id",
@@ -170,7 +171,7 @@ fn connect(listener: &mut Listener, scope: &Scope<'_>) {
             value if !value.contains('$') => value,
             _ => {
                 let text = "mqtt.rewrite has other variables: {cn}, {serial}, {sni}, {address} (docs/configuration.md)";
-                listener.notes.todo(directive.place, "mqtt_set_connect", text);
+                listener.notes.todo(directive.pos, "mqtt_set_connect", text);
                 continue;
             }
         };
@@ -178,16 +179,17 @@ fn connect(listener: &mut Listener, scope: &Scope<'_>) {
     }
 }
 
-/// `allow` and `deny`, of which the first that matches decides.
-fn rules(scope: &Scope<'_>) -> Rules {
-    let mut rules = Rules::new();
+/// `allow` and `deny`. The first match decides.
+fn rules(scope: &BlockScope<'_>) -> AccessRules {
+    let mut rules = AccessRules::new();
     for directive in scope.all(&["allow", "deny"]) {
-        let verdict = if directive.name == "allow" { Verdict::Accept } else { Verdict::Refuse };
+        let verdict =
+            if directive.name == "allow" { AccessVerdict::Accept } else { AccessVerdict::Refuse };
         let addresses = match directive.argument(0) {
-            "all" => Addresses::everyone(),
-            text => Addresses {
+            "all" => AddressMatch::everyone(),
+            text => AddressMatch {
                 networks: network_of_line(text).into_iter().collect(),
-                ..Addresses::default()
+                ..AddressMatch::default()
             },
         };
         rules.push((verdict, addresses));
@@ -196,24 +198,23 @@ fn rules(scope: &Scope<'_>) -> Rules {
 }
 
 /// The keys of `tls`.
-fn tls(scope: &Scope<'_>, listener: &mut Listener) -> Table {
+fn tls(scope: &BlockScope<'_>, listener: &mut DraftListener) -> TomlTable {
     let notes = &mut listener.notes;
-    let mut tls = Table::default();
+    let mut tls = TomlTable::default();
     certificate(&mut tls, scope, notes);
-    clients(&mut tls, scope, notes);
+    client_auth(&mut tls, scope, notes);
     if let Some(directive) = scope.get("ssl_protocols") {
         let old = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
         if old.iter().any(|version| directive.has(version)) {
-            certificates::old_version(notes, directive.place);
+            certificates::report_old_versions(notes, directive.pos);
         } else if directive.has("TLSv1.3") && !directive.has("TLSv1.2") {
             tls.set("min_version", "1.3");
         }
     }
-    let ciphers =
-        scope.get("ssl_ciphers").map(|directive| (directive.place, directive.argument(0)));
+    let ciphers = scope.get("ssl_ciphers").map(|directive| (directive.pos, directive.argument(0)));
     certificates::ciphers(&mut tls, notes, ciphers, None);
     if let Some(directive) = scope.get("ssl_ecdh_curve") {
-        certificates::groups(&mut tls, notes, directive.place, directive.argument(0));
+        certificates::groups(&mut tls, notes, directive.pos, directive.argument(0));
     }
     if scope.value("ssl_prefer_server_ciphers") == Some("off") {
         tls.set("cipher_order", "client");
@@ -221,10 +222,10 @@ fn tls(scope: &Scope<'_>, listener: &mut Listener) -> Table {
     tls.set_time("handshake_timeout", scope.time("ssl_handshake_timeout"));
     match scope.get("ssl_alpn") {
         // WebSocket needs HTTP/1.1, which is the default here.
-        _ if listener.protocol == Protocol::MqttWs => {}
+        _ if listener.protocol == DraftProtocol::MqttWs => {}
         Some(directive) => tls.set("alpn", directive.arguments.clone()),
         // The default refuses clients that only offer another protocol, and NGINX serves them.
-        None => tls.set("alpn", Vec::<Value>::new()),
+        None => tls.set("alpn", Vec::<TomlValue>::new()),
     }
     let without_passphrase = "keys have to be without a passphrase: openssl pkey -in OLD -out NEW";
     for (name, text) in [
@@ -234,18 +235,18 @@ fn tls(scope: &Scope<'_>, listener: &mut Listener) -> Table {
         ("ssl_engine", "has no counterpart"),
     ] {
         if let Some(directive) = scope.get(name) {
-            notes.todo(directive.place, name, text);
+            notes.todo(directive.pos, name, text);
         }
     }
     if !tls.has("cert") {
         let text = "there is no ssl_certificate for this server; write cert and key";
-        notes.todo(listener.place, "ssl", text);
+        notes.todo(listener.pos, "ssl", text);
     }
     tls
 }
 
 /// One pair, or one for each kind of key.
-fn certificate(tls: &mut Table, scope: &Scope<'_>, notes: &mut Notes) {
+fn certificate(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut ImportNotes) {
     let keys = scope.all(&["ssl_certificate_key"]);
     let mut more = Vec::new();
     for (index, directive) in scope.all(&["ssl_certificate"]).into_iter().enumerate() {
@@ -253,7 +254,7 @@ fn certificate(tls: &mut Table, scope: &Scope<'_>, notes: &mut Notes) {
         let paths = [directive.argument(0), key.argument(0)];
         if paths.iter().any(|path| path.contains('$') || path.starts_with("data:")) {
             let text = "a path with variables; cert_dir reads all certificates of a folder, and clients get the one for their server name";
-            notes.todo(directive.place, "ssl_certificate", text);
+            notes.todo(directive.pos, "ssl_certificate", text);
             continue;
         }
         let [certificate, key] = paths.map(|path| join(scope.folder, path));
@@ -267,7 +268,7 @@ fn certificate(tls: &mut Table, scope: &Scope<'_>, notes: &mut Notes) {
     tls.append("certificates", more);
 }
 
-fn clients(tls: &mut Table, scope: &Scope<'_>, notes: &mut Notes) {
+fn client_auth(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut ImportNotes) {
     let Some(directive) = scope.get("ssl_verify_client") else {
         return;
     };
@@ -278,14 +279,14 @@ fn clients(tls: &mut Table, scope: &Scope<'_>, notes: &mut Notes) {
     let authority = scope.path("ssl_client_certificate");
     match authority.or_else(|| scope.path("ssl_trusted_certificate")) {
         Some(authority) => tls.set("client_ca", authority),
-        None => notes.todo(directive.place, "ssl_verify_client", "there is no CA; write client_ca"),
+        None => notes.todo(directive.pos, "ssl_verify_client", "there is no CA; write client_ca"),
     }
     if verify != "on" {
         tls.set("client_auth", "optional");
     }
     if verify == "optional_no_ca" {
         let text = "clients with a certificate of another CA are refused";
-        notes.todo(directive.place, "optional_no_ca", text);
+        notes.todo(directive.pos, "optional_no_ca", text);
     }
     tls.set_some("crl", scope.path("ssl_crl"));
 }

@@ -11,14 +11,18 @@ mod tree;
 mod upstream;
 mod variable;
 
-use crate::model::Config;
+use crate::model::DraftConfig;
 use crate::sources::{ImportError, folder_of};
-use scope::Scope;
+use scope::BlockScope;
 use tree::Directive;
 use variable::Variables;
 
-/// Converts a file and what it includes. Parts without `stream` or `http` around them are taken for what they look like.
-pub(crate) fn import(config: &mut Config<'_>, file: u32, text: &str) -> Result<(), ImportError> {
+/// Converts a file and what it includes. For a fragment without `stream` or `http` around it, the kind is guessed from its content.
+pub(crate) fn import(
+    config: &mut DraftConfig<'_>,
+    file: u32,
+    text: &str,
+) -> Result<(), ImportError> {
     let main = config.sources.name(file).to_owned();
     let folder = folder_of(&main);
     let directives = tree::read(&main, file, text, &mut config.sources, &mut config.notes)?;
@@ -38,7 +42,7 @@ pub(crate) fn import(config: &mut Config<'_>, file: u32, text: &str) -> Result<(
             }
             "worker_processes" => match directive.argument(0).parse::<u64>() {
                 Ok(workers @ 1..) => config.global.set("instance.workers", workers.min(1024)),
-                _ => config.left_out.count(directive.place, "worker_processes"),
+                _ => config.left_out.count(directive.pos, "worker_processes"),
             },
             _ => leave_out(directive, config),
         }
@@ -46,19 +50,19 @@ pub(crate) fn import(config: &mut Config<'_>, file: u32, text: &str) -> Result<(
     Ok(())
 }
 
-fn import_block(block: &[Directive], is_http: bool, folder: &str, config: &mut Config<'_>) {
+fn import_block(block: &[Directive], is_http: bool, folder: &str, config: &mut DraftConfig<'_>) {
     let mut variables = Variables::default();
     variables.add(block);
     let upstreams = block.iter().filter(|directive| directive.name == "upstream");
     let upstreams = upstreams.map(|directive| (directive.argument(0), directive)).collect();
     let outside =
-        Scope { levels: Vec::new(), upstreams: &upstreams, variables: &variables, folder };
+        BlockScope { levels: Vec::new(), upstreams: &upstreams, variables: &variables, folder };
     let import = if is_http { http::import } else { stream::import };
     import(block, &outside.within(block), config);
 }
 
-fn leave_out(directive: &Directive, config: &mut Config<'_>) {
-    config.left_out.count(directive.place, &directive.name);
+fn leave_out(directive: &Directive, config: &mut DraftConfig<'_>) {
+    config.left_out.count(directive.pos, &directive.name);
     for inner in &directive.block {
         leave_out(inner, config);
     }

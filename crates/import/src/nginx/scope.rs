@@ -14,7 +14,7 @@ pub(super) type Upstreams<'t> = HashMap<&'t str, &'t Directive>;
 
 /// What applies to a block.
 #[derive(Clone)]
-pub(super) struct Scope<'t> {
+pub(super) struct BlockScope<'t> {
     /// From the innermost outwards.
     pub(super) levels: Vec<Level<'t>>,
     pub(super) upstreams: &'t Upstreams<'t>,
@@ -23,7 +23,7 @@ pub(super) struct Scope<'t> {
     pub(super) folder: &'t str,
 }
 
-impl<'t> Scope<'t> {
+impl<'t> BlockScope<'t> {
     pub(super) fn within(&self, block: &'t [Directive]) -> Self {
         let mut level: HashMap<&str, Vec<&Directive>> = HashMap::new();
         for directive in block {
@@ -39,7 +39,8 @@ impl<'t> Scope<'t> {
             let found = names.iter().filter_map(|name| level.get(name)).flatten();
             let mut found: Vec<_> = found.copied().collect();
             if !found.is_empty() {
-                // All are items of one block, so their addresses are in its order. Lines do not tell: `deny` and `allow` may share one.
+                // All are items of one block, so their addresses are in its order. Line numbers are not enough: `deny` and `allow` may
+                // share a line.
                 found.sort_by_key(|directive| std::ptr::from_ref(*directive));
                 return found;
             }
@@ -47,7 +48,7 @@ impl<'t> Scope<'t> {
         Vec::new()
     }
 
-    /// All that have an effect: of those with one name, the innermost ones. Those that decide on their own apply on every level.
+    /// All directives in effect: for each name, the innermost ones. `if`, `return` and `rewrite` apply on every level.
     pub(super) fn each(&self) -> Vec<&'t Directive> {
         let mut seen = HashSet::new();
         let mut found = Vec::new();
@@ -58,8 +59,8 @@ impl<'t> Scope<'t> {
                 }
             }
         }
-        // By name where several stand on a line.
-        found.sort_by(|one, other| (one.place, &one.name).cmp(&(other.place, &other.name)));
+        // Directives on the same line are sorted by name.
+        found.sort_by(|one, other| (one.pos, &one.name).cmp(&(other.pos, &other.name)));
         found
     }
 

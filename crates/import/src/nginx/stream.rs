@@ -2,13 +2,13 @@
 
 use super::choice;
 use super::listen;
-use super::scope::Scope;
+use super::scope::BlockScope;
 use super::tree::Directive;
-use super::variable::{Target, Variables};
-use crate::model::Config;
-use crate::note::{LeftOut, Notes};
+use super::variable::{ProxyTarget, Variables};
+use crate::model::DraftConfig;
+use crate::note::{ImportNotes, LeftOutLines};
 
-/// Directives that are converted where their meaning is.
+/// Directives that are converted elsewhere.
 const CONVERTED: [&str; 48] = [
     "upstream",
     "server",
@@ -100,8 +100,8 @@ const NOT_NEEDED: [&str; 36] = [
     "limit_conn_log_level",
 ];
 
-pub(super) fn import(block: &[Directive], scope: &Scope<'_>, config: &mut Config<'_>) {
-    rest(block, &mut config.left_out, &mut config.notes);
+pub(super) fn import(block: &[Directive], scope: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
+    report_unconverted(block, &mut config.left_out, &mut config.notes);
     if let Some(resolver) = scope.get("resolver") {
         let servers = resolver.arguments.iter().filter(|argument| !argument.contains('='));
         let servers: Vec<_> = servers.cloned().collect();
@@ -112,47 +112,52 @@ pub(super) fn import(block: &[Directive], scope: &Scope<'_>, config: &mut Config
     for directive in block.iter().filter(|directive| directive.name == "server") {
         server(directive, scope, config);
     }
-    // Names the upstreams that became no pool.
-    let mut notes = Notes::default();
+    // Reports the upstreams that were not converted to a pool.
+    let mut notes = ImportNotes::default();
     let upstreams = scope.upstreams.iter().filter(|(name, _)| !config.has_pool_of(name));
     let mut left: Vec<_> = upstreams.collect();
     left.sort_by_key(|(name, _)| **name);
     for (name, upstream) in left {
         let text = "no listener above uses this upstream, so it is left out";
-        notes.explain(upstream.place, name, text);
+        notes.explain(upstream.pos, name, text);
     }
-    config.aside(notes);
+    config.add_comments(notes);
 }
 
-/// Counts or names the directives that are not converted.
-fn rest(block: &[Directive], left_out: &mut LeftOut, notes: &mut Notes) {
+/// Counts or reports the directives that are not converted.
+fn report_unconverted(block: &[Directive], left_out: &mut LeftOutLines, notes: &mut ImportNotes) {
     for directive in block {
         let name = &*directive.name;
         if NOT_NEEDED.contains(&name) {
-            left_out.count(directive.place, name);
+            left_out.count(directive.pos, name);
         } else if !CONVERTED.contains(&name) {
-            notes.todo(directive.place, name, "has no counterpart");
+            notes.todo(directive.pos, name, "has no counterpart");
         }
     }
 }
 
-fn server(server: &Directive, outer: &Scope<'_>, config: &mut Config<'_>) {
-    let mut notes = Notes::default();
-    rest(&server.block, &mut config.left_out, &mut notes);
+fn server(server: &Directive, outer: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
+    let mut notes = ImportNotes::default();
+    report_unconverted(&server.block, &mut config.left_out, &mut notes);
     listeners(server, &outer.within(&server.block), config, &mut notes);
-    config.aside(notes);
+    config.add_comments(notes);
 }
 
 /// Comments about the server are left in `notes` if there is no listener for them.
-fn listeners(server: &Directive, scope: &Scope<'_>, config: &mut Config<'_>, notes: &mut Notes) {
+fn listeners(
+    server: &Directive,
+    scope: &BlockScope<'_>,
+    config: &mut DraftConfig<'_>,
+    notes: &mut ImportNotes,
+) {
     let Some(target) = scope.get("proxy_pass") else {
-        return notes.explain(server.place, "server", "has no proxy_pass: not converted");
+        return notes.explain(server.pos, "server", "has no proxy_pass: not converted");
     };
     let mut sockets = Vec::new();
     for directive in scope.all(&["listen"]) {
         match listen::addresses(directive, None) {
             Ok(found) => sockets.extend(found.into_iter().map(|address| (directive, address))),
-            Err(why) => notes.todo(directive.place, "listen", why),
+            Err(why) => notes.todo(directive.pos, "listen", why),
         }
     }
     if sockets.is_empty() {
@@ -161,9 +166,9 @@ fn listeners(server: &Directive, scope: &Scope<'_>, config: &mut Config<'_>, not
     let mut own = Variables::default();
     own.add(&server.block);
     let text = own.target(target.argument(0), notes);
-    let text = if let Target::One(text) = text { text } else { target.argument(0).to_owned() };
-    let target_of = scope.variables.target(&text, notes);
-    let Some(pools) = choice::choose(&target_of, target.place, scope, config, notes) else {
+    let text = if let ProxyTarget::One(text) = text { text } else { target.argument(0).to_owned() };
+    let resolved = scope.variables.target(&text, notes);
+    let Some(pools) = choice::choose(&resolved, target.pos, scope, config, notes) else {
         return;
     };
     for (directive, address) in sockets {

@@ -1,24 +1,25 @@
 //! Directives and blocks of nginx.conf, with the files that it includes.
 
-use crate::note::{Notes, Place};
-use crate::sources::{ImportError, Sources, folder_of, join};
+use crate::note::{ImportNotes, SourcePos};
+use crate::sources::{ImportError, InputFiles, folder_of, join};
 use std::iter::Peekable;
 use std::str::Chars;
 use tidegate_wire::mqtt::Pattern;
 
-/// Most blocks within each other; NGINX itself allows fewer.
+/// Maximum nesting depth of blocks; NGINX itself allows fewer.
 const DEPTH_MAX: usize = 32;
 
-/// Most files that include each other.
+/// Maximum nesting depth of includes.
 const INCLUDES_MAX: usize = 16;
 
-/// Included files that have nothing for a balancer of MQTT, and are rarely copied along.
-const BORING: [&str; 4] = ["mime.types", "_params", "modules-enabled/*.conf", "modules/*.conf"];
+/// Included files that are irrelevant for an MQTT load balancer, and are rarely copied along.
+const IGNORED_INCLUDES: [&str; 4] =
+    ["mime.types", "_params", "modules-enabled/*.conf", "modules/*.conf"];
 
 /// `name argument...;` or `name argument... { ... }`
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directive {
-    pub(super) place: Place,
+    pub(super) pos: SourcePos,
     pub(super) name: String,
     pub(super) arguments: Vec<String>,
     /// Empty without a block.
@@ -55,8 +56,8 @@ pub(super) fn read(
     main: &str,
     file: u32,
     text: &str,
-    sources: &mut Sources<'_>,
-    notes: &mut Notes,
+    sources: &mut InputFiles<'_>,
+    notes: &mut ImportNotes,
 ) -> Result<Vec<Directive>, ImportError> {
     let folder = folder_of(main).to_owned();
     let mut reader = Reader { folder, open: vec![main.to_owned()], sources, notes };
@@ -68,8 +69,8 @@ struct Reader<'a, 'f> {
     folder: String,
     /// Files that are being read, from the outermost.
     open: Vec<String>,
-    sources: &'a mut Sources<'f>,
-    notes: &'a mut Notes,
+    sources: &'a mut InputFiles<'f>,
+    notes: &'a mut ImportNotes,
 }
 
 impl Reader<'_, '_> {
@@ -78,18 +79,18 @@ impl Reader<'_, '_> {
         // Blocks that are open, with their directive; the first is the file.
         let mut blocks: Vec<(Directive, Vec<Directive>)> = vec![Default::default()];
         let mut words: Vec<String> = Vec::new();
-        let mut start = Place { file, line: 1 };
+        let mut start = SourcePos { file, line: 1 };
         loop {
             let token = tokens.next();
-            let place = Place { file, line: tokens.line };
-            let token = token.map_err(|what| self.sources.syntax(place, what))?;
+            let pos = SourcePos { file, line: tokens.line };
+            let token = token.map_err(|what| self.sources.syntax(pos, what))?;
             let Some(token) = token else { break };
             match token {
                 Token::Word(word) => {
                     if words.is_empty() {
                         let breaks = word.matches('\n').count();
                         let breaks = u32::try_from(breaks).unwrap_or_default();
-                        start = Place { line: place.line.saturating_sub(breaks), ..place };
+                        start = SourcePos { line: pos.line.saturating_sub(breaks), ..pos };
                     }
                     words.push(word);
                 }
@@ -125,7 +126,7 @@ impl Reader<'_, '_> {
                     }
                     let closed = blocks.pop().filter(|_| !blocks.is_empty());
                     let Some((mut directive, block)) = closed else {
-                        return Err(self.sources.syntax(place, "a } without {"));
+                        return Err(self.sources.syntax(pos, "a } without {"));
                     };
                     directive.block = block;
                     if let Some((_, outer)) = blocks.last_mut() {
@@ -139,26 +140,26 @@ impl Reader<'_, '_> {
         }
         match (blocks.pop(), &*blocks) {
             (Some((_, directives)), []) => Ok(directives),
-            (Some((open, _)), _) => Err(self.sources.syntax(open.place, "a { without }")),
+            (Some((open, _)), _) => Err(self.sources.syntax(open.pos, "a { without }")),
             (None, _) => Ok(Vec::new()),
         }
     }
 
     fn include(&mut self, directive: &Directive) -> Result<Vec<Directive>, ImportError> {
         let pattern = directive.argument(0);
-        let place = directive.place;
-        if BORING.iter().any(|ending| pattern.ends_with(ending)) {
+        let pos = directive.pos;
+        if IGNORED_INCLUDES.iter().any(|ending| pattern.ends_with(ending)) {
             return Ok(Vec::new());
         }
         let pattern = join(&self.folder, pattern);
         let mut found = Vec::new();
         for path in self.matching(&pattern) {
             if self.open.contains(&path) {
-                self.notes.todo(place, &path, "includes itself, and is read once");
+                self.notes.todo(pos, &path, "includes itself, and is read once");
                 continue;
             }
             if self.open.len() >= INCLUDES_MAX {
-                self.notes.todo(place, &path, "not read: too many files include each other");
+                self.notes.todo(pos, &path, "not read: too many files include each other");
                 continue;
             }
             match self.sources.read(&path) {
@@ -169,7 +170,7 @@ impl Reader<'_, '_> {
                 }
                 Err(ImportError::Unreadable { path, why }) => {
                     let text = format!("{path}: {why}; what it contains is missing here");
-                    self.notes.todo(place, "include", text);
+                    self.notes.todo(pos, "include", text);
                 }
                 Err(error) => return Err(error),
             }
@@ -194,10 +195,10 @@ impl Reader<'_, '_> {
     }
 }
 
-fn directive(place: Place, words: Vec<String>) -> Directive {
+fn directive(pos: SourcePos, words: Vec<String>) -> Directive {
     let mut words = words.into_iter();
     let name = words.next().unwrap_or_default();
-    Directive { place, name, arguments: words.collect(), block: Vec::new() }
+    Directive { pos, name, arguments: words.collect(), block: Vec::new() }
 }
 
 struct Tokens<'t> {

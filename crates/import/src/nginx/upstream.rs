@@ -1,24 +1,24 @@
 //! `upstream` blocks and the `proxy_` settings of a server, as a pool.
 
-use super::scope::Scope;
+use super::scope::BlockScope;
 use super::tree::Directive;
-use super::variable::{Key, Variables, key_of};
+use super::variable::{MapKey, Variables, key_of};
 use crate::certificates::pair;
-use crate::model::{Endpoint, Pool};
-use crate::note::{LeftOut, Notes, Place};
+use crate::model::{DraftEndpoint, DraftPool};
+use crate::note::{ImportNotes, LeftOutLines, SourcePos};
 use crate::time;
-use crate::value::Table;
+use crate::value::TomlTable;
 
 /// The pool for a target of `proxy_pass`: an upstream or a host with a port.
 pub(super) fn pool(
     target: &str,
-    place: Place,
-    scope: &Scope<'_>,
-    left_out: &mut LeftOut,
-) -> Result<Pool, &'static str> {
+    pos: SourcePos,
+    scope: &BlockScope<'_>,
+    left_out: &mut LeftOutLines,
+) -> Result<DraftPool, &'static str> {
     let mut pool = match scope.upstreams.get(target) {
         Some(upstream) => from_upstream(upstream, scope.variables, left_out),
-        None => from_host(target, place)?,
+        None => from_host(target, pos)?,
     };
     if pool.is_empty() {
         return Err("has no server that tidegate can use");
@@ -27,7 +27,7 @@ pub(super) fn pool(
     Ok(pool)
 }
 
-fn from_host(target: &str, place: Place) -> Result<Pool, &'static str> {
+fn from_host(target: &str, pos: SourcePos) -> Result<DraftPool, &'static str> {
     if target.starts_with("unix:") {
         return Err("a Unix socket; tidegate only connects by TCP");
     }
@@ -47,16 +47,16 @@ fn from_host(target: &str, place: Place) -> Result<Pool, &'static str> {
         _ if is_address || label == "localhost" => "brokers",
         _ => label,
     };
-    Ok(Pool {
-        place,
+    Ok(DraftPool {
+        pos,
         origin: "proxy_pass".to_owned(),
         name: name.to_owned(),
-        endpoints: vec![Endpoint { address: local(target), ..Endpoint::default() }],
-        ..Pool::default()
+        endpoints: vec![DraftEndpoint { address: local(target), ..DraftEndpoint::default() }],
+        ..DraftPool::default()
     })
 }
 
-/// A host name costs a look-up, and this one is known.
+/// Replaces `localhost` by its address, which saves a DNS lookup.
 fn local(address: &str) -> String {
     match address.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
@@ -64,10 +64,18 @@ fn local(address: &str) -> String {
     }
 }
 
-fn from_upstream(upstream: &Directive, variables: &Variables<'_>, left_out: &mut LeftOut) -> Pool {
+fn from_upstream(
+    upstream: &Directive,
+    variables: &Variables<'_>,
+    left_out: &mut LeftOutLines,
+) -> DraftPool {
     let name = upstream.argument(0).to_owned();
-    let mut pool =
-        Pool { place: upstream.place, origin: format!("upstream {name}"), name, ..Pool::default() };
+    let mut pool = DraftPool {
+        pos: upstream.pos,
+        origin: format!("upstream {name}"),
+        name,
+        ..DraftPool::default()
+    };
     let mut has_method = false;
     for directive in &upstream.block {
         has_method |=
@@ -80,31 +88,31 @@ fn from_upstream(upstream: &Directive, variables: &Variables<'_>, left_out: &mut
             "hash" => hash(&mut pool, directive, variables),
             "sticky" => {
                 let text = "affinity keeps clients on their broker: \"client-id\", \"username\" or \"source\"";
-                pool.notes.todo(directive.place, "sticky", text);
+                pool.notes.todo(directive.pos, "sticky", text);
             }
             "zone" | "keepalive" | "keepalive_timeout" | "keepalive_requests"
             | "keepalive_time" | "resolver" | "resolver_timeout" | "state" | "queue" | "ntlm" => {
-                left_out.count(directive.place, &directive.name);
+                left_out.count(directive.pos, &directive.name);
             }
-            other => pool.notes.todo(directive.place, other, "has no counterpart"),
+            other => pool.notes.todo(directive.pos, other, "has no counterpart"),
         }
     }
     if !has_method && pool.endpoints.len() + pool.names.len() > 1 {
         let text = "without a method, NGINX takes the servers in turn; here, the one with the fewest connections is next, unless policy = \"round-robin\"";
-        pool.notes.explain(upstream.place, "upstream", text);
+        pool.notes.explain(upstream.pos, "upstream", text);
     }
     pool
 }
 
-fn server(pool: &mut Pool, directive: &Directive) {
+fn server(pool: &mut DraftPool, directive: &Directive) {
     let address = directive.argument(0);
-    let place = directive.place;
+    let pos = directive.pos;
     if address.starts_with("unix:") {
-        return pool.notes.todo(place, "server", "a Unix socket; tidegate only connects by TCP");
+        return pool.notes.todo(pos, "server", "a Unix socket; tidegate only connects by TCP");
     }
     if directive.has("down") || directive.has("drain") {
         let text = "left out, because it gets no clients; add it to endpoints when it should";
-        return pool.notes.todo(place, address, text);
+        return pool.notes.todo(pos, address, text);
     }
     if let Some(service) = directive.parameter("service") {
         let (service, protocol) = service.split_once('.').unwrap_or((service, "_tcp"));
@@ -116,18 +124,18 @@ fn server(pool: &mut Pool, directive: &Directive) {
         if directive.parameter(name).is_some() {
             let text =
                 "not needed: outlier detection is always on, and also counts missing CONNACKs";
-            pool.notes.explain(place, name, text);
+            pool.notes.explain(pos, name, text);
         }
     }
     if directive.parameter("slow_start").is_some() {
         let text = "not needed: join_rate limits the new connections of a broker that comes back";
-        pool.notes.explain(place, "slow_start", text);
+        pool.notes.explain(pos, "slow_start", text);
     }
     let number = |name| directive.parameter(name)?.parse::<u64>().ok().filter(|number| *number > 0);
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.ends_with(':') && port.bytes().all(|byte| byte.is_ascii_digit())
     });
-    pool.endpoints.push(Endpoint {
+    pool.endpoints.push(DraftEndpoint {
         // The default of `http`; `stream` demands a port.
         address: if has_port { local(address) } else { format!("{address}:80") },
         weight: number("weight").filter(|weight| *weight != 1),
@@ -136,29 +144,29 @@ fn server(pool: &mut Pool, directive: &Directive) {
     });
 }
 
-fn hash(pool: &mut Pool, directive: &Directive, variables: &Variables<'_>) {
+fn hash(pool: &mut DraftPool, directive: &Directive, variables: &Variables<'_>) {
     let variable = directive.argument(0);
     let is_script = variables.get(variable).is_some_and(|found| found.name == "js_set");
     let letters = variable.to_ascii_lowercase().replace('_', "");
     match key_of(variable) {
-        Key::Field("address") => pool.settings.set("policy", "source-hash"),
-        Key::Field("client_id") => pool.settings.set("affinity", "client-id"),
-        Key::Field("username") => pool.settings.set("affinity", "username"),
+        MapKey::Field("address") => pool.settings.set("policy", "source-hash"),
+        MapKey::Field("client_id") => pool.settings.set("affinity", "client-id"),
+        MapKey::Field("username") => pool.settings.set("affinity", "username"),
         _ if is_script && letters.contains("clientid") => {
             pool.settings.set("affinity", "client-id");
             let text =
                 "taken for the client id because of its name; tidegate needs no script for it";
-            pool.notes.explain(directive.place, variable, text);
+            pool.notes.explain(directive.pos, variable, text);
         }
         _ => {
             let text = "affinity can use the client id, the user name or the address";
-            pool.notes.todo(directive.place, "hash", text);
+            pool.notes.todo(directive.pos, "hash", text);
         }
     }
 }
 
-/// `proxy_` directives that concern the way to the brokers.
-fn settings(pool: &mut Pool, scope: &Scope<'_>) {
+/// `proxy_` directives for the connections to the brokers.
+fn settings(pool: &mut DraftPool, scope: &BlockScope<'_>) {
     if scope.is_on("proxy_protocol") {
         pool.settings.set("proxy_protocol", "v1");
     }
@@ -167,7 +175,7 @@ fn settings(pool: &mut Pool, scope: &Scope<'_>) {
         let address = directive.argument(0);
         if address.starts_with('$') || directive.has("transparent") {
             let text = "brokers see the clients' addresses by proxy_protocol instead";
-            pool.notes.todo(directive.place, "proxy_bind", text);
+            pool.notes.todo(directive.pos, "proxy_bind", text);
         } else if address != "off" {
             let host =
                 if address.matches(':').count() == 1 { address.split(':').next() } else { None };
@@ -183,8 +191,8 @@ fn settings(pool: &mut Pool, scope: &Scope<'_>) {
 }
 
 /// TLS to the brokers. NGINX only verifies them on request.
-pub(super) fn tls(scope: &Scope<'_>, notes: &mut Notes) -> Table {
-    let mut tls = Table::default();
+pub(super) fn tls(scope: &BlockScope<'_>, notes: &mut ImportNotes) -> TomlTable {
+    let mut tls = TomlTable::default();
     if scope.is_on("proxy_ssl_verify") {
         tls.set_some("ca", scope.path("proxy_ssl_trusted_certificate"));
     } else {
@@ -193,7 +201,7 @@ pub(super) fn tls(scope: &Scope<'_>, notes: &mut Notes) -> Table {
     if let Some(directive) = scope.get("proxy_ssl_name") {
         if directive.argument(0).contains('$') {
             let text = "brokers get one server name for all clients: tls.server_name";
-            notes.todo(directive.place, "proxy_ssl_name", text);
+            notes.todo(directive.pos, "proxy_ssl_name", text);
         } else {
             tls.set("server_name", directive.argument(0));
         }
@@ -206,7 +214,7 @@ pub(super) fn tls(scope: &Scope<'_>, notes: &mut Notes) -> Table {
 }
 
 /// `health_check` of NGINX Plus.
-fn health(pool: &mut Pool, check: &Directive) {
+fn health(pool: &mut DraftPool, check: &Directive) {
     if check.has("mqtt") {
         pool.settings.set("health.probe", "mqtt");
     }
@@ -217,6 +225,6 @@ fn health(pool: &mut Pool, check: &Directive) {
     }
     if check.parameter("match").is_some() {
         let text = "health.probe = \"mqtt\" or \"http\" tests more than a TCP connection";
-        pool.notes.todo(check.place, "health_check match", text);
+        pool.notes.todo(check.pos, "health_check match", text);
     }
 }

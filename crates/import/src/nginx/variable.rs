@@ -1,38 +1,38 @@
 //! Variables that choose a pool: `map`, `geo`, `split_clients` and `set`.
 
 use super::tree::Directive;
-use crate::note::{Notes, Place};
+use crate::note::{ImportNotes, SourcePos};
 use std::collections::HashMap;
 
-/// Most variables that depend on each other.
+/// Maximum length of a chain of variables.
 const DEPTH_MAX: usize = 8;
 
-/// Most values that are looked at for one target: maps of maps multiply.
+/// Maximum number of values that are resolved for one target: nested maps multiply.
 const VALUES_MAX: usize = 100_000;
 
 /// Definitions by name, without the dollar sign.
 #[derive(Default)]
 pub(super) struct Variables<'t>(HashMap<&'t str, &'t Directive>);
 
-/// By what clients are told apart.
+/// The property of a client that selects a branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Key {
-    /// The server name of TLS that is passed on.
-    PassedName,
+pub(super) enum MapKey {
+    /// The server name in TLS passthrough.
+    PassthroughSni,
     /// A key of `rules`.
     Field(&'static str),
     Percent,
     Other(String),
 }
 
-/// Where clients go.
+/// The destination of `proxy_pass`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum ProxyTarget {
     /// An upstream, or a host with a port.
     One(String),
     Several {
-        place: Place,
-        key: Key,
+        pos: SourcePos,
+        key: MapKey,
         branches: Vec<(String, Self)>,
         default: Option<Box<Self>>,
     },
@@ -56,14 +56,20 @@ impl<'t> Variables<'t> {
         self.0.get(name.trim_start_matches('$')).copied()
     }
 
-    /// Where `proxy_pass` leads to.
-    pub(super) fn target(&self, text: &str, notes: &mut Notes) -> Target {
+    /// Resolves the argument of `proxy_pass`.
+    pub(super) fn target(&self, text: &str, notes: &mut ImportNotes) -> ProxyTarget {
         let mut values = 0;
         self.resolve(text, DEPTH_MAX, &mut values, notes)
     }
 
-    fn resolve(&self, text: &str, depth: usize, values: &mut usize, notes: &mut Notes) -> Target {
-        let one = || Target::One(text.to_owned());
+    fn resolve(
+        &self,
+        text: &str,
+        depth: usize,
+        values: &mut usize,
+        notes: &mut ImportNotes,
+    ) -> ProxyTarget {
+        let one = || ProxyTarget::One(text.to_owned());
         let Some((before, name, after)) = split(text) else {
             return one();
         };
@@ -77,16 +83,16 @@ impl<'t> Variables<'t> {
         let key = match &*definition.name {
             "map" => key_of(definition.argument(0)),
             "geo" if definition.arguments.len() > 1 => key_of(definition.argument(0)),
-            "geo" => Key::Field("address"),
+            "geo" => MapKey::Field("address"),
             "split_clients" => {
                 let by = definition.argument(0);
-                if key_of(by) != Key::Field("client_id") {
+                if key_of(by) != MapKey::Field("client_id") {
                     let text = format!(
                         "a share of the client ids, the same ones each time; NGINX divides by {by}"
                     );
-                    notes.explain(definition.place, "split_clients", text);
+                    notes.explain(definition.pos, "split_clients", text);
                 }
-                Key::Percent
+                MapKey::Percent
             }
             _ => return one(),
         };
@@ -98,17 +104,18 @@ impl<'t> Variables<'t> {
             }
             *values += 1;
             let target = self.resolve(&put(entry.argument(0)), depth - 1, values, notes);
-            let is_default = entry.name == "default" || (key == Key::Percent && entry.name == "*");
+            let is_default =
+                entry.name == "default" || (key == MapKey::Percent && entry.name == "*");
             if is_default {
                 default = Some(Box::new(target));
             } else if entry.name.starts_with('~') {
                 let text = "regular expressions are not supported; write the names";
-                notes.todo(entry.place, "map", text);
+                notes.todo(entry.pos, "map", text);
             } else {
                 branches.push((entry.name.clone(), target));
             }
         }
-        Target::Several { place: definition.place, key, branches, default }
+        ProxyTarget::Several { pos: definition.pos, key, branches, default }
     }
 }
 
@@ -124,15 +131,15 @@ fn split(text: &str) -> Option<(&str, &str, &str)> {
     Some((before, name, after))
 }
 
-/// What a variable of NGINX tells of a client.
-pub(super) fn key_of(variable: &str) -> Key {
+/// The property of a client that a variable of NGINX holds.
+pub(super) fn key_of(variable: &str) -> MapKey {
     match variable.trim_start_matches('$').trim_matches(['{', '}']) {
-        "ssl_preread_server_name" => Key::PassedName,
-        "ssl_server_name" => Key::Field("sni"),
-        "mqtt_preread_clientid" => Key::Field("client_id"),
-        "mqtt_preread_username" => Key::Field("username"),
-        "remote_addr" | "binary_remote_addr" | "realip_remote_addr" => Key::Field("address"),
-        other => Key::Other(format!("${other}")),
+        "ssl_preread_server_name" => MapKey::PassthroughSni,
+        "ssl_server_name" => MapKey::Field("sni"),
+        "mqtt_preread_clientid" => MapKey::Field("client_id"),
+        "mqtt_preread_username" => MapKey::Field("username"),
+        "remote_addr" | "binary_remote_addr" | "realip_remote_addr" => MapKey::Field("address"),
+        other => MapKey::Other(format!("${other}")),
     }
 }
 
@@ -162,10 +169,10 @@ mod tests {
         ];
         let mut variables = Variables::default();
         variables.add(&directives);
-        let one = |text: &str| Target::One(text.to_owned());
-        let several = Target::Several {
-            place: Place::default(),
-            key: Key::PassedName,
+        let one = |text: &str| ProxyTarget::One(text.to_owned());
+        let several = ProxyTarget::Several {
+            pos: SourcePos::default(),
+            key: MapKey::PassthroughSni,
             branches: vec![("a.example".to_owned(), one("one:1883"))],
             default: Some(Box::new(one("emqx.internal:1883"))),
         };
@@ -176,7 +183,7 @@ mod tests {
             ("$unknown", one("$unknown")),
             ("$pool:1883", several),
         ] {
-            assert_eq!(variables.target(text, &mut Notes::default()), expected, "{text}");
+            assert_eq!(variables.target(text, &mut ImportNotes::default()), expected, "{text}");
         }
     }
 }

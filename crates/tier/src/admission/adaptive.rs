@@ -20,11 +20,11 @@ const BUSY_MAX: f64 = 0.01;
 const LATE: Duration = Duration::from_millis(50);
 
 /// Weight of a slower answer in the usual latency, per second without load.
-const LEARNED: f64 = 0.02;
+const USUAL_LATENCY_GAIN: f64 = 0.02;
 
 /// The brokers' answers to all members within one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Answers {
+pub struct AnswerSummary {
     /// Accepted clients.
     pub accepted: u32,
     /// Clients refused because the broker was busy (CONNACK 0x89, 0x97, 3), or not answered in time.
@@ -32,12 +32,12 @@ pub struct Answers {
     /// From CONNECT to CONNACK, mean or median; `None` without an answer.
     pub latency: Option<Duration>,
     /// Clients had to wait because of the rate.
-    pub is_wanted: bool,
+    pub is_throttled: bool,
 }
 
 /// The adaptive rate.
 #[derive(Clone, Copy, Debug)]
-pub struct Adaptive {
+pub struct AdaptiveRate {
     per_second: f64,
     ceiling: f64,
     /// Growth per second. `None`: the capacity is still unknown, and the rate doubles.
@@ -46,7 +46,7 @@ pub struct Adaptive {
     usual: Option<f64>,
 }
 
-impl Adaptive {
+impl AdaptiveRate {
     /// `ceiling`: the highest rate per second. The initial rate is a twentieth of it.
     pub const fn new(ceiling: f64) -> Self {
         Self { per_second: ceiling * FLOOR, ceiling, step: None, usual: None }
@@ -80,39 +80,39 @@ impl Adaptive {
     }
 
     /// Evaluates one second.
-    pub fn tick(&mut self, answers: &Answers) {
+    pub fn tick(&mut self, answers: &AnswerSummary) {
         let accepted = f64::from(answers.accepted);
         let is_late = self.is_late(answers, accepted);
         let busy = f64::from(answers.busy);
         let is_busy = busy > BUSY_MAX * (accepted + busy);
         if is_late || is_busy {
-            self.decrease(accepted, answers.is_wanted);
+            self.decrease(accepted, answers.is_throttled);
             self.step = Some(self.per_second * INCREASE);
-        } else if answers.is_wanted {
+        } else if answers.is_throttled {
             self.per_second += self.step.unwrap_or(self.per_second);
         }
         self.bound();
     }
 
-    fn decrease(&mut self, accepted: f64, is_wanted: bool) {
+    fn decrease(&mut self, accepted: f64, is_throttled: bool) {
         // The brokers are working off their backlog.
         if accepted * DECREASE > self.per_second * 0.9 {
             return;
         }
-        let base = if is_wanted { accepted.min(self.per_second) } else { self.per_second };
+        let base = if is_throttled { accepted.min(self.per_second) } else { self.per_second };
         self.per_second = base * DECREASE;
     }
 
-    fn is_late(&mut self, answers: &Answers, accepted: f64) -> bool {
+    fn is_late(&mut self, answers: &AnswerSummary, accepted: f64) -> bool {
         let Some(latency) = answers.latency.map(|latency| latency.as_secs_f64()) else {
             return false;
         };
         let usual = self.usual.get_or_insert(latency);
-        let has_load = answers.is_wanted || accepted > self.per_second / 2.0;
+        let has_load = answers.is_throttled || accepted > self.per_second / 2.0;
         if latency < *usual {
             *usual = latency;
         } else if !has_load {
-            *usual += LEARNED * (latency - *usual);
+            *usual += USUAL_LATENCY_GAIN * (latency - *usual);
         }
         latency > 2.0 * *usual + LATE.as_secs_f64()
     }
@@ -136,7 +136,7 @@ mod tests {
             f64::from(self.count) * 200.0
         }
 
-        fn serve(&mut self, per_second: f64) -> Answers {
+        fn serve(&mut self, per_second: f64) -> AnswerSummary {
             let (mut accepted, mut waited) = (0, Duration::ZERO);
             for _ in 0..10_000 {
                 self.due += per_second / 10_000.0;
@@ -156,14 +156,19 @@ mod tests {
                     waited += Duration::from_millis(5) + Duration::from_secs_f64(ahead);
                 }
             }
-            Answers { accepted, busy: 0, latency: waited.checked_div(accepted), is_wanted: true }
+            AnswerSummary {
+                accepted,
+                busy: 0,
+                latency: waited.checked_div(accepted),
+                is_throttled: true,
+            }
         }
     }
 
     #[test]
     fn the_rate_settles_at_what_the_brokers_can_take_and_never_makes_them_hang() {
         let mut brokers = Brokers::default();
-        let mut rate = Adaptive::new(5000.0);
+        let mut rate = AdaptiveRate::new(5000.0);
         for (count, settled_after) in [(4, 5), (2, 1), (4, 50)] {
             brokers.count = count;
             for second in 0..300 {
@@ -178,12 +183,17 @@ mod tests {
         }
     }
 
-    fn answers(accepted: u32, busy: u32, latency_ms: u64, is_wanted: bool) -> Answers {
-        Answers { accepted, busy, latency: Some(Duration::from_millis(latency_ms)), is_wanted }
+    fn answers(accepted: u32, busy: u32, latency_ms: u64, is_throttled: bool) -> AnswerSummary {
+        AnswerSummary {
+            accepted,
+            busy,
+            latency: Some(Duration::from_millis(latency_ms)),
+            is_throttled,
+        }
     }
 
     #[test]
-    fn one_second_changes_the_rate_by_what_it_says() {
+    fn the_answers_of_one_second_adjust_the_rate() {
         for (second, expected) in [
             (answers(500, 0, 10, true), 510.0),
             (answers(100, 0, 10, false), 500.0),
@@ -197,7 +207,7 @@ mod tests {
             (answers(900, 0, 500, true), 500.0),
             (answers(0, 50, 10, true), 50.0),
         ] {
-            let mut rate = Adaptive::new(1000.0);
+            let mut rate = AdaptiveRate::new(1000.0);
             rate.step = Some(10.0);
             rate.tick(&answers(100, 0, 10, false));
             rate.per_second = 500.0;
@@ -208,8 +218,8 @@ mod tests {
     }
 
     #[test]
-    fn brokers_that_have_become_slower_without_load_are_believed_in_time() {
-        let mut rate = Adaptive::new(1000.0);
+    fn a_higher_latency_without_load_becomes_the_usual_one() {
+        let mut rate = AdaptiveRate::new(1000.0);
         rate.tick(&answers(1, 0, 10, false));
         for _ in 0..300 {
             rate.tick(&answers(1, 0, 100, false));

@@ -21,7 +21,7 @@ impl Brokers {
             }
             self.ready_at = at;
             self.waiting.pop_front();
-            admission_queue.answered(Some(at - since));
+            admission_queue.record_answer(Some(at - since));
         }
     }
 }
@@ -36,18 +36,18 @@ fn storm(budget: Budget, brokers_per_second: u32) -> (usize, Vec<Duration>) {
         waiting: VecDeque::new(),
     };
     let (mut waiting, mut refused) = (BTreeSet::new(), Vec::new());
-    let mut let_in = 0;
+    let mut admitted = 0;
     for client in 0..3000_u32 {
         let address = std::net::Ipv4Addr::from_bits(client << 8);
-        match admission_queue.ask(address.into(), None, start) {
-            Asked::Welcome => {
-                let_in += 1;
+        match admission_queue.request(address.into(), None, start) {
+            AdmissionDecision::Admitted => {
+                admitted += 1;
                 brokers.waiting.push_back(start);
             }
-            Asked::Waits { id, .. } => {
+            AdmissionDecision::Queued { id, .. } => {
                 waiting.insert(id);
             }
-            Asked::Refused => refused.push(Duration::ZERO),
+            AdmissionDecision::Refused => refused.push(Duration::ZERO),
         }
     }
     let mut now = start;
@@ -55,9 +55,9 @@ fn storm(budget: Budget, brokers_per_second: u32) -> (usize, Vec<Duration>) {
         now += STEP;
         let waited = now - start;
         let served = admission_queue.serve(now);
-        for id in served.called {
+        for id in served.admitted {
             waiting.remove(&id);
-            let_in += 1;
+            admitted += 1;
             brokers.waiting.push_back(now);
         }
         for id in served.late {
@@ -73,28 +73,28 @@ fn storm(budget: Budget, brokers_per_second: u32) -> (usize, Vec<Duration>) {
         }
     }
     refused.sort_unstable();
-    (let_in, refused)
+    (admitted, refused)
 }
 
 #[test]
-fn who_would_wait_for_too_long_hears_it_as_soon_as_that_is_known() {
+fn a_client_is_refused_as_soon_as_its_wait_is_known_to_be_too_long() {
     let fixed = Budget {
         per_second: 300,
         queue: 10_000,
         max_wait: Duration::from_secs(3),
         is_adaptive: false,
     };
-    let (let_in, refused) = storm(fixed, 1000);
-    assert!((850..=1300).contains(&let_in), "{let_in}");
+    let (admitted, refused) = storm(fixed, 1000);
+    assert!((850..=1300).contains(&admitted), "{admitted}");
     let at_once = refused.iter().filter(|waited| waited.is_zero()).count();
     assert!(at_once * 100 >= refused.len() * 95, "{at_once}");
     // The capacity of the brokers is unknown at first, and below the ceiling.
     let adaptive =
         Budget { per_second: 1000, max_wait: Duration::from_secs(10), is_adaptive: true, ..fixed };
-    let (let_in, refused) = storm(adaptive, 215);
-    assert!(let_in >= 1500, "{let_in}");
+    let (admitted, refused) = storm(adaptive, 215);
+    assert!(admitted >= 1500, "{admitted}");
     let median = refused[refused.len() / 2];
     assert!(median <= Duration::from_secs(6), "{median:?}");
-    let (let_in, _) = storm(adaptive, 1000);
-    assert!(let_in >= 2990, "{let_in}");
+    let (admitted, _) = storm(adaptive, 1000);
+    assert!(admitted >= 2990, "{admitted}");
 }

@@ -16,7 +16,7 @@ impl Demand {
         Self { per_second, at: now, tau }
     }
 
-    pub(super) fn note(&mut self, now: Instant) {
+    pub(super) fn record(&mut self, now: Instant) {
         self.per_second = self.at(now) + 1.0 / self.tau;
         self.at = self.at.max(now);
     }
@@ -63,16 +63,16 @@ mod tests {
         // The integral of the average over time is the number of requests.
         for gap in [Duration::ZERO, Duration::from_millis(1)] {
             let mut demand = Demand::new(0.0, TAU, start);
-            let (mut since, mut asked) = (start, 0.0);
+            let (mut since, mut integral) = (start, 0.0);
             for number in 0..600 {
                 let now = start + number * gap;
-                asked += demand.mean(since, now) * (now - since).as_secs_f64();
-                demand.note(now);
+                integral += demand.mean(since, now) * (now - since).as_secs_f64();
+                demand.record(now);
                 since = now;
             }
-            asked += demand.mean(since, end) * (end - since).as_secs_f64();
+            integral += demand.mean(since, end) * (end - since).as_secs_f64();
             let left = demand.at(end) * TAU.as_secs_f64();
-            assert!((asked + left - 600.0).abs() < 0.01, "{asked} and {left}");
+            assert!((integral + left - 600.0).abs() < 0.01, "{integral} and {left}");
         }
     }
 
@@ -81,7 +81,7 @@ mod tests {
         let start = Instant::now();
         let mut demand = Demand::new(0.0, TAU, start);
         for ms in 0..1000 {
-            demand.note(start + Duration::from_millis(ms));
+            demand.record(start + Duration::from_millis(ms));
         }
         let second = start + Duration::from_secs(1);
         assert!(demand.at(second) > 950.0, "{}", demand.at(second));

@@ -9,7 +9,7 @@
 const FAILING_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Failure {
+pub(crate) struct SourceFailure {
     /// First failure of its source.
     pub(crate) since_ms: u64,
     /// Older events do not count.
@@ -41,19 +41,19 @@ impl Evidence {
     }
 
     /// Whether many sources have failed and none has been accepted since.
-    pub(crate) fn refuses_everybody(&self, since_ms: u64) -> bool {
+    pub(crate) fn refuses_all(&self, since_ms: u64) -> bool {
         let was_accepted = self.accepted_ms.is_some_and(|at| at >= since_ms);
         !was_accepted && self.failing.len() > FAILING_MAX
     }
 
-    pub(crate) fn is_against(&self, failure: &Failure) -> bool {
+    pub(crate) fn blames_client(&self, failure: &SourceFailure) -> bool {
         // Connected clients are no evidence in TLS failures: the certificate may have expired since.
         if failure.is_login && failure.has_clients {
-            return !failure.was_served || !self.refuses_everybody(failure.since_ms);
+            return !failure.was_served || !self.refuses_all(failure.since_ms);
         }
         let accepted_since = |ms| self.accepted_ms.is_some_and(|at| at >= ms);
-        let is_well = failure.has_clients || accepted_since(failure.from_ms);
-        accepted_since(failure.since_ms) || is_well && self.failing.len() <= FAILING_MAX
+        let is_healthy = failure.has_clients || accepted_since(failure.from_ms);
+        accepted_since(failure.since_ms) || is_healthy && self.failing.len() <= FAILING_MAX
     }
 }
 
@@ -61,7 +61,7 @@ impl Evidence {
 mod tests {
     use crate::admission::evidence::*;
 
-    const LOGIN: Failure = Failure {
+    const LOGIN: SourceFailure = SourceFailure {
         since_ms: 60_000,
         from_ms: 10_000,
         is_login: true,
@@ -69,12 +69,12 @@ mod tests {
         was_served: false,
     };
 
-    const HANDSHAKE: Failure = Failure { is_login: false, ..LOGIN };
+    const HANDSHAKE: SourceFailure = SourceFailure { is_login: false, ..LOGIN };
 
     #[test]
-    fn who_fails_is_at_fault_when_others_get_in_or_are_connected() {
-        let connected = |failure| Failure { has_clients: true, ..failure };
-        let served = |failure| Failure { was_served: true, ..connected(failure) };
+    fn a_failing_client_is_at_fault_when_others_are_accepted_or_connected() {
+        let connected = |failure| SourceFailure { has_clients: true, ..failure };
+        let served = |failure| SourceFailure { was_served: true, ..connected(failure) };
         for (accepted_ms, failing, failure, expected) in [
             (None, 1, LOGIN, false),
             (None, 1, connected(LOGIN), true),
@@ -98,13 +98,13 @@ mod tests {
                 evidence.accepted(ms);
             }
             (1..=failing).for_each(|source| evidence.failed(source));
-            let judged = evidence.is_against(&failure);
-            assert_eq!(judged, expected, "{accepted_ms:?} {failing} {failure:?}");
+            let is_blamed = evidence.blames_client(&failure);
+            assert_eq!(is_blamed, expected, "{accepted_ms:?} {failing} {failure:?}");
         }
     }
 
     #[test]
-    fn however_many_fail_few_are_remembered() {
+    fn the_list_of_failing_sources_is_bounded() {
         let mut evidence = Evidence::default();
         (0..1000).for_each(|source| evidence.failed(source));
         assert_eq!(evidence.failing.len(), FAILING_MAX + 1);

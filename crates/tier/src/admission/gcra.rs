@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Admits one client, or returns how long to wait. `rate`: per second; without a positive number, none is admitted. `burst`: clients
 /// admitted at once, at least 1.
 ///
-/// Both may differ from call to call. A higher rate takes effect when the debt from the lower one is paid, or at once after [`relieve`].
+/// Both may differ from call to call. A higher rate takes effect when the debt from the lower one is paid, or at once after [`cap_debt`].
 pub(super) fn take(tat: &mut Instant, now: Instant, rate: f64, burst: f64) -> Result<(), Duration> {
     let interval = span(1.0 / rate).ok_or(Duration::MAX)?;
     let tolerance = span((burst - 1.0).max(0.0) / rate).unwrap_or(Duration::MAX);
@@ -22,7 +22,7 @@ pub(super) fn take(tat: &mut Instant, now: Instant, rate: f64, burst: f64) -> Re
 }
 
 /// After an increase of the rate: limits the debt to one burst at the new rate.
-pub(super) fn relieve(tat: &mut Instant, now: Instant, rate: f64, burst: f64) {
+pub(super) fn cap_debt(tat: &mut Instant, now: Instant, rate: f64, burst: f64) {
     let latest = span(burst.max(1.0) / rate).and_then(|owed| now.checked_add(owed));
     *tat = latest.map_or(*tat, |latest| latest.min(*tat));
 }
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn any_stretch_of_time_has_the_rate_and_one_burst() {
+    fn any_period_admits_the_rate_plus_one_burst() {
         for (rate, burst, seconds, expected) in [
             (100.0, 1.0, 10, 1000),
             (100.0, 20.0, 10, 1019),
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_as_long_as_told_is_let_in_and_a_nanosecond_before_is_not() {
+    fn the_returned_wait_is_exact_to_a_nanosecond() {
         let start = Instant::now();
         let mut tat = start;
         for _ in 0..4 {
@@ -75,23 +75,23 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_that_is_none_lets_nobody_in() {
+    fn an_invalid_rate_admits_no_client() {
         let start = Instant::now();
         for rate in [0.0, -1.0, f64::NAN, 1e-300] {
             let mut tat = start;
             assert_eq!(take(&mut tat, start, rate, 5.0), Err(Duration::MAX));
-            relieve(&mut tat, start, rate, 5.0);
+            cap_debt(&mut tat, start, rate, 5.0);
             assert_eq!(tat, start);
         }
     }
 
     #[test]
-    fn a_rate_that_rises_counts_at_once_for_who_is_relieved() {
+    fn a_higher_rate_applies_at_once_when_the_debt_is_capped() {
         let start = Instant::now();
         let mut tat = start;
         admitted(&mut tat, start, 1, 0.01, 1.0);
         assert!(take(&mut tat, start, 100.0, 1.0).unwrap_err() > 99_000 * MS);
-        relieve(&mut tat, start, 100.0, 1.0);
+        cap_debt(&mut tat, start, 100.0, 1.0);
         assert_eq!(take(&mut tat, start, 100.0, 1.0), Err(10 * MS));
     }
 }

@@ -1,14 +1,14 @@
 //! Remembers returning clients in 128 KiB: two Bloom filters (Bloom, 1970), one written, both read.
 //!
-//! At each turn, a new filter replaces the older one. An entry is therefore remembered for one to two turns, or less with more than
-//! [`ENTRIES_MAX`] entries per turn. Note a client when it disconnects too: its connection may have lasted for days before a broker failure
-//! brings it back.
+//! After each period, a new filter replaces the older one. An entry is therefore remembered for one to two periods, or less with more than
+//! [`ENTRIES_MAX`] entries per period. Insert a client when it disconnects too: its connection may have lasted for days before a broker
+//! failure brings it back.
 //!
 //! At most one new client in two hundred is taken for a known one; no known client is taken for a new one.
 
 use std::time::{Duration, Instant};
 
-/// Entries per turn: 16 bits each.
+/// Entries per period: 16 bits each.
 pub const ENTRIES_MAX: u32 = 32_768;
 
 const WORDS: usize = 8192;
@@ -55,32 +55,32 @@ impl Filter {
 
 /// The two filters.
 #[derive(Clone, Debug)]
-pub struct Known {
-    written: Filter,
-    before: Filter,
-    turn: Duration,
-    turned_at: Instant,
+pub struct KnownClients {
+    current: Filter,
+    previous: Filter,
+    period: Duration,
+    rotated_at: Instant,
 }
 
-impl Known {
-    /// `turn`: minimum time for which an entry is remembered, some minutes.
-    pub fn new(turn: Duration, now: Instant) -> Self {
-        Self { written: Filter::new(), before: Filter::new(), turn, turned_at: now }
+impl KnownClients {
+    /// `period`: minimum time for which an entry is remembered, some minutes.
+    pub fn new(period: Duration, now: Instant) -> Self {
+        Self { current: Filter::new(), previous: Filter::new(), period, rotated_at: now }
     }
 
     /// Remembers an address or client id, hashed by [`super::SourceKey`].
-    pub fn note(&mut self, hash: u64, now: Instant) {
-        let is_over = now.saturating_duration_since(self.turned_at) >= self.turn;
-        if is_over || self.written.entries >= ENTRIES_MAX {
-            self.before = std::mem::replace(&mut self.written, Filter::new());
-            self.turned_at = now;
+    pub fn insert(&mut self, hash: u64, now: Instant) {
+        let is_over = now.saturating_duration_since(self.rotated_at) >= self.period;
+        if is_over || self.current.entries >= ENTRIES_MAX {
+            self.previous = std::mem::replace(&mut self.current, Filter::new());
+            self.rotated_at = now;
         }
-        self.written.add(hash);
+        self.current.add(hash);
     }
 
-    /// Whether this hash was noted recently.
-    pub fn was_here(&self, hash: u64) -> bool {
-        self.written.has(hash) || self.before.has(hash)
+    /// Whether this hash was inserted recently.
+    pub fn contains(&self, hash: u64) -> bool {
+        self.current.has(hash) || self.previous.has(hash)
     }
 }
 
@@ -89,30 +89,30 @@ impl Known {
 mod tests {
     use super::*;
 
-    const TURN: Duration = Duration::from_secs(600);
+    const PERIOD: Duration = Duration::from_secs(600);
 
     #[test]
-    fn a_full_filter_knows_all_and_takes_less_than_one_stranger_in_a_hundred_for_known() {
+    fn a_full_filter_has_no_false_negatives_and_under_one_percent_false_positives() {
         let now = Instant::now();
-        let mut known = Known::new(TURN, now);
+        let mut known = KnownClients::new(PERIOD, now);
         let mut rng = fastrand::Rng::with_seed(1);
         let here: Vec<u64> = (0..2 * ENTRIES_MAX).map(|_| rng.u64(..)).collect();
         for hash in &here {
-            known.note(*hash, now);
+            known.insert(*hash, now);
         }
-        assert!(here.iter().all(|hash| known.was_here(*hash)));
-        let taken = (0..100_000).filter(|_| known.was_here(rng.u64(..))).count();
+        assert!(here.iter().all(|hash| known.contains(*hash)));
+        let taken = (0..100_000).filter(|_| known.contains(rng.u64(..))).count();
         assert!(taken < 1000, "{taken} of 100000");
     }
 
     #[test]
-    fn somebody_is_known_for_one_turn_at_least_and_two_at_most() {
+    fn a_client_is_remembered_for_one_to_two_periods() {
         let start = Instant::now();
-        let mut known = Known::new(TURN, start);
-        known.note(1, start + TURN / 2);
-        known.note(2, start + TURN * 5 / 4);
-        assert!(known.was_here(1) && known.was_here(2));
-        known.note(3, start + TURN * 9 / 4);
-        assert!(!known.was_here(1) && known.was_here(2));
+        let mut known = KnownClients::new(PERIOD, start);
+        known.insert(1, start + PERIOD / 2);
+        known.insert(2, start + PERIOD * 5 / 4);
+        assert!(known.contains(1) && known.contains(2));
+        known.insert(3, start + PERIOD * 9 / 4);
+        assert!(!known.contains(1) && known.contains(2));
     }
 }

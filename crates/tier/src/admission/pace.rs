@@ -1,28 +1,28 @@
 //! Measures each second how many clients the brokers of a pool can take. All members use the lowest rate that any of them finds.
 
-use super::{Adaptive, Answers};
+use super::{AdaptiveRate, AnswerSummary};
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Pace {
-    pub(super) rate: Adaptive,
-    answers: Answers,
+pub(super) struct AdmissionPacer {
+    pub(super) rate: AdaptiveRate,
+    answers: AnswerSummary,
     waited: Duration,
     since: Instant,
     /// This member sent clients to the brokers in the last second, so others may use its result.
-    is_asked: bool,
+    has_samples: bool,
 }
 
-impl Pace {
+impl AdmissionPacer {
     pub(super) fn new(ceiling: u32, now: Instant) -> Self {
         Self {
-            rate: Adaptive::new(ceiling.into()),
-            answers: Answers::default(),
+            rate: AdaptiveRate::new(ceiling.into()),
+            answers: AnswerSummary::default(),
             waited: Duration::ZERO,
             since: now,
-            is_asked: false,
+            has_samples: false,
         }
     }
 
@@ -31,12 +31,12 @@ impl Pace {
     }
 
     /// The rate to report to other members; 0: no clients were sent from here, or no limit was found yet.
-    pub(super) fn told(&self) -> f64 {
-        if self.is_asked && self.rate.is_settled() { self.per_second() } else { 0.0 }
+    pub(super) fn reported_rate(&self) -> f64 {
+        if self.has_samples && self.rate.is_settled() { self.per_second() } else { 0.0 }
     }
 
-    /// Notes the latency of an accepted client; `None`: the broker was busy or did not answer.
-    pub(super) fn note(&mut self, latency: Option<Duration>) {
+    /// Records the latency of an accepted client; `None`: the broker was busy or did not answer.
+    pub(super) fn record_answer(&mut self, latency: Option<Duration>) {
         match latency {
             Some(latency) => {
                 self.answers.accepted += 1;
@@ -46,9 +46,9 @@ impl Pace {
         }
     }
 
-    /// A client has to wait or is refused.
-    pub(super) const fn want(&mut self) {
-        self.answers.is_wanted = true;
+    /// Records that a client has to wait or is refused.
+    pub(super) const fn record_throttled(&mut self) {
+        self.answers.is_throttled = true;
     }
 
     /// `true`: a second is over. `part`: this member's part of all admissions; `allowed`: the lowest rate that another member reports.
@@ -60,20 +60,20 @@ impl Pace {
         let latency = self.waited.checked_div(answers.accepted);
         self.waited = Duration::ZERO;
         self.since = now;
-        self.is_asked = answers.accepted + answers.busy > 0;
-        let knows_less = !self.is_asked || !self.rate.is_settled();
+        self.has_samples = answers.accepted + answers.busy > 0;
+        let knows_less = !self.has_samples || !self.rate.is_settled();
         let is_less = |allowed: &f64| knows_less || *allowed < self.per_second();
         if let Some(allowed) = allowed.filter(is_less) {
             self.rate.follow(allowed);
         }
-        if self.is_asked {
+        if self.has_samples {
             // Extrapolates to all members, assuming that the others get the same answers.
             let of_tier = |count: u32| scaled(count, part);
-            self.rate.tick(&Answers {
+            self.rate.tick(&AnswerSummary {
                 accepted: of_tier(answers.accepted),
                 busy: of_tier(answers.busy),
                 latency,
-                is_wanted: answers.is_wanted,
+                is_throttled: answers.is_throttled,
             });
         }
         true
@@ -97,26 +97,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_go_by_the_least_that_one_of_them_finds_and_who_asks_nobody_has_no_say() {
+    fn members_use_the_lowest_rate_and_one_without_clients_reports_none() {
         let mut now = Instant::now();
-        let mut paces = [0, 1, 2].map(|_| Pace::new(1000, now));
+        let mut paces = [0, 1, 2].map(|_| AdmissionPacer::new(1000, now));
         for second in 0..30 {
             now += TICK;
-            let told = paces.each_ref().map(Pace::told);
+            let reported = paces.each_ref().map(AdmissionPacer::reported_rate);
             for (index, pace) in paces.iter_mut().enumerate() {
                 // The third member has no clients; the second finds the brokers busy once.
-                let asked = if index < 2 { 100 } else { 0 };
-                for _ in 0..asked {
-                    pace.note(Some(Duration::from_millis(5)));
+                let clients = if index < 2 { 100 } else { 0 };
+                for _ in 0..clients {
+                    pace.record_answer(Some(Duration::from_millis(5)));
                 }
                 if (index, second) == (1, 20) {
-                    (0..50).for_each(|_| pace.note(None));
+                    (0..50).for_each(|_| pace.record_answer(None));
                 }
-                let others = told.iter().enumerate();
-                let others = others.filter(|(other, told)| *other != index && **told > 0.0);
-                let allowed = others.map(|(_, told)| *told).min_by(f64::total_cmp);
-                if asked > 0 {
-                    pace.want();
+                let others = reported.iter().enumerate();
+                let others = others.filter(|(other, reported)| *other != index && **reported > 0.0);
+                let allowed = others.map(|(_, reported)| *reported).min_by(f64::total_cmp);
+                if clients > 0 {
+                    pace.record_throttled();
                 }
                 assert!(pace.tick(0.5, allowed, now));
             }
@@ -131,6 +131,6 @@ mod tests {
                 _ => {}
             }
         }
-        assert!(paces[2].told() < f64::EPSILON);
+        assert!(paces[2].reported_rate() < f64::EPSILON);
     }
 }

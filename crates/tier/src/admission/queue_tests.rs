@@ -8,19 +8,19 @@ use std::collections::VecDeque;
 
 #[derive(Default)]
 struct Model {
-    known: VecDeque<(u64, VecDeque<Waiting>)>,
-    strangers: VecDeque<(u64, VecDeque<Waiting>)>,
+    known: VecDeque<(u64, VecDeque<QueuedClient>)>,
+    new_clients: VecDeque<(u64, VecDeque<QueuedClient>)>,
     known_served: usize,
 }
 
 impl Model {
     fn len(&self) -> usize {
-        let lines = self.known.iter().chain(&self.strangers);
+        let lines = self.known.iter().chain(&self.new_clients);
         lines.map(|(_, line)| line.len()).sum()
     }
 
     fn remove(&mut self, id: u64) {
-        for lines in [&mut self.known, &mut self.strangers] {
+        for lines in [&mut self.known, &mut self.new_clients] {
             for (_, line) in lines.iter_mut() {
                 line.retain(|client| client.id != id);
             }
@@ -28,17 +28,17 @@ impl Model {
         }
     }
 
-    fn push(&mut self, client: Waiting, max: usize) -> Result<Option<u64>, Full> {
+    fn push(&mut self, client: QueuedClient, max: usize) -> Result<Option<u64>, QueueFull> {
         self.remove(client.id);
         let mut displaced = None;
         if self.len() >= max {
-            let longest = self.strangers.iter();
+            let longest = self.new_clients.iter();
             let longest = longest.max_by_key(|(prefix, line)| (line.len(), *prefix));
             let last = longest.and_then(|(_, line)| line.back());
-            displaced = Some(last.filter(|_| client.is_known).ok_or(Full)?.id);
+            displaced = Some(last.filter(|_| client.is_known).ok_or(QueueFull)?.id);
             self.remove(displaced.unwrap());
         }
-        let lines = if client.is_known { &mut self.known } else { &mut self.strangers };
+        let lines = if client.is_known { &mut self.known } else { &mut self.new_clients };
         match lines.iter_mut().find(|(prefix, _)| *prefix == client.prefix) {
             Some((_, line)) => line.push_back(client),
             None => lines.push_back((client.prefix, VecDeque::from([client]))),
@@ -49,7 +49,7 @@ impl Model {
     fn pop(&mut self, now: Instant, late: &mut Vec<u64>) -> Option<u64> {
         let order = [self.known_served < 9, self.known_served >= 9];
         for is_known in order {
-            let lines = if is_known { &mut self.known } else { &mut self.strangers };
+            let lines = if is_known { &mut self.known } else { &mut self.new_clients };
             while let Some((prefix, mut line)) = lines.pop_front() {
                 while let Some(client) = line.pop_front() {
                     if client.deadline <= now {
@@ -70,7 +70,7 @@ impl Model {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Push { id: u64, prefix: u64, is_known: bool, patience: u64 },
+    Push { id: u64, prefix: u64, is_known: bool, max_wait_s: u64 },
     Pop,
     Remove(u64),
 }
@@ -78,7 +78,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         5 => (0..60_u64, 0..6_u64, any::<bool>(), 1..200_u64).prop_map(
-            |(id, prefix, is_known, patience)| Step::Push { id, prefix, is_known, patience }
+            |(id, prefix, is_known, max_wait_s)| Step::Push { id, prefix, is_known, max_wait_s }
         ),
         3 => Just(Step::Pop),
         1 => (0..60_u64).prop_map(Step::Remove),
@@ -96,9 +96,9 @@ proptest! {
         for (tick, step) in (0..).zip(steps) {
             let now = start + Duration::from_secs(tick);
             match step {
-                Step::Push { id, prefix, is_known, patience } => {
-                    let deadline = now + Duration::from_secs(patience);
-                    let client = Waiting { id, prefix, is_known, deadline };
+                Step::Push { id, prefix, is_known, max_wait_s } => {
+                    let deadline = now + Duration::from_secs(max_wait_s);
+                    let client = QueuedClient { id, prefix, is_known, deadline };
                     prop_assert_eq!(queue.push(client), model.push(client, max));
                 }
                 Step::Pop => {
@@ -127,14 +127,14 @@ proptest! {
         let deadline = now + Duration::from_secs(1);
         let mut queue = FairQueue::new(300);
         for (id, (prefix, is_known)) in (0..).zip(waiting) {
-            queue.push(Waiting { id, prefix, is_known, deadline }).unwrap();
+            queue.push(QueuedClient { id, prefix, is_known, deadline }).unwrap();
         }
         for _ in 0..served {
             queue.pop(now, &mut Vec::new());
         }
         let expected = queue.expected_wait(prefix, is_known, 1.0).as_secs();
         let id = 999;
-        queue.push(Waiting { id, prefix, is_known, deadline }).unwrap();
+        queue.push(QueuedClient { id, prefix, is_known, deadline }).unwrap();
         let order = std::iter::from_fn(|| queue.pop(now, &mut Vec::new()));
         let waited = u64::try_from(order.take_while(|served| *served != id).count()).unwrap() + 1;
         // Each further turn of a new client brings nine known clients.
@@ -143,9 +143,9 @@ proptest! {
     }
 }
 
-fn client(id: u64, prefix: u64, is_known: bool) -> Waiting {
+fn client(id: u64, prefix: u64, is_known: bool) -> QueuedClient {
     let deadline = Instant::now() + Duration::from_secs(3600);
-    Waiting { id, prefix, is_known, deadline }
+    QueuedClient { id, prefix, is_known, deadline }
 }
 
 #[test]
@@ -167,12 +167,12 @@ fn a_prefix_with_9990_entries_delays_the_only_one_of_another_by_one_turn() {
 }
 
 #[test]
-fn strangers_get_a_tenth_beside_known_clients_and_lose_their_room_to_them() {
+fn new_clients_get_every_tenth_turn_and_are_displaced_by_known_ones() {
     let mut queue = FairQueue::new(1000);
     for id in 0..1000 {
         queue.push(client(id, id % 7, false)).unwrap();
     }
-    assert_eq!(queue.push(client(1000, 50, false)), Err(Full));
+    assert_eq!(queue.push(client(1000, 50, false)), Err(QueueFull));
     for id in 1000..1500 {
         let displaced = queue.push(client(id, 60, true)).unwrap();
         assert!(displaced.is_some_and(|id| id < 1000));
@@ -180,7 +180,7 @@ fn strangers_get_a_tenth_beside_known_clients_and_lose_their_room_to_them() {
     let now = Instant::now();
     let served: Vec<u64> = (0..500).filter_map(|_| queue.pop(now, &mut Vec::new())).collect();
     for ten in served.chunks(10) {
-        let strangers = ten.iter().filter(|id| **id < 1000).count();
-        assert_eq!(strangers, 1, "{ten:?}");
+        let new_clients = ten.iter().filter(|id| **id < 1000).count();
+        assert_eq!(new_clients, 1, "{ten:?}");
     }
 }

@@ -4,14 +4,14 @@
 //! loses nothing by that; an active one gets its burst again at worst. Sources that exceed their limit have times in the future, so a flood
 //! of new sources displaces only itself.
 //!
-//! In a tier, each member admits half of an equal part of the limit on its own. A source that asks for more is reported to the other
+//! In a tier, each member admits half of an equal part of the limit on its own. A source that requests more is reported to the other
 //! members. From then on all watch it and admit it as in [`super::share`], in proportion to its requests on each member. Together they then
 //! keep to the limit. Until the reports arrive they admit at most 1.5 times as much, plus one burst per member.
 
 use super::demand::Demand;
 use super::gcra;
 use super::shards::{SHARDS, Shards};
-use super::top_sources::{self, Elsewhere, TopSource};
+use super::top_sources::{self, PeerAmounts, TopSource};
 use std::time::{Duration, Instant};
 
 /// Sources in a table of the usual size, 1 MiB.
@@ -20,7 +20,7 @@ pub const SLOTS: usize = 65_536;
 /// Slots in which a source may be: two cache lines.
 const WAYS: usize = 8;
 
-/// Sources watched per shard: 512 in all, of which [`top_sources::HOT_MAX`] are reported.
+/// Sources watched per shard: 512 in all, of which [`top_sources::TOP_SOURCES_MAX`] are reported.
 const WATCHED_MAX: usize = 8;
 
 const TAU_MIN: Duration = Duration::from_millis(300);
@@ -33,7 +33,7 @@ const SETTLED_AFTER: Duration = Duration::from_millis(200);
 
 /// The limit of each source over the tier.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Limit {
+pub struct SourceRateLimit {
     /// Clients per second, a positive number.
     pub per_second: f64,
     /// Clients that one member admits at once, at least 1.
@@ -42,7 +42,7 @@ pub struct Limit {
     pub members: u32,
 }
 
-impl Limit {
+impl SourceRateLimit {
     /// The burst of one member: its part of what a second allows, or more for low limits, so that uneven arrivals are not refused.
     pub fn burst_of(per_second: f64, members: u32) -> f64 {
         const UNEVEN: f64 = 4.0;
@@ -51,7 +51,7 @@ impl Limit {
     }
 
     /// What a member admits without reporting the source: half of an equal part, or everything if it is alone.
-    fn untold(&self) -> f64 {
+    fn unreported_rate(&self) -> f64 {
         match self.members {
             0 | 1 => self.per_second,
             members => self.per_second / (2.0 * f64::from(members)),
@@ -68,62 +68,62 @@ struct Slot {
 
 const _: () = assert!(size_of::<Slot>() == 16);
 
-/// A source that exceeds [`Limit::untold`].
+/// A source that exceeds [`SourceRateLimit::unreported_rate`].
 #[derive(Debug)]
-struct Watched {
+struct WatchedSource {
     source: u64,
-    untold: f64,
+    unreported_rate: f64,
     demand: Demand,
-    asked_at: Instant,
-    told_at: Option<Instant>,
+    requested_at: Instant,
+    reported_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Shard {
     buckets: Box<[[Slot; WAYS]]>,
-    watched: Vec<Watched>,
-    elsewhere: Elsewhere,
+    watched: Vec<WatchedSource>,
+    elsewhere: PeerAmounts,
 }
 
 /// The table.
 #[derive(Debug)]
-pub struct Rates {
+pub struct SourceRates {
     began: Instant,
     shards: Shards<Shard>,
 }
 
-impl Rates {
-    /// Room for this many sources, usually [`SLOTS`], rounded up to a multiple of 512.
+impl SourceRates {
+    /// A table for this many sources, usually [`SLOTS`], rounded up to a multiple of 512.
     pub fn new(slots: usize, now: Instant) -> Self {
         let buckets = slots.div_ceil(SHARDS * WAYS).max(1);
         let shard = || Shard {
             buckets: vec![[Slot::default(); WAYS]; buckets].into_boxed_slice(),
             watched: Vec::new(),
-            elsewhere: Elsewhere::new(),
+            elsewhere: PeerAmounts::new(),
         };
         Self { began: now, shards: Shards::new(shard) }
     }
 
     /// Admits a client of this source, or returns how long to wait.
-    pub fn take(&self, source: u64, limit: &Limit, now: Instant) -> Result<(), Duration> {
-        self.judge(source, limit, now, true)
+    pub fn take(&self, source: u64, limit: &SourceRateLimit, now: Instant) -> Result<(), Duration> {
+        self.evaluate(source, limit, now, true)
     }
 
     /// Like [`Self::take`], without counting the client. Call that once the client has proved that it belongs to the source.
-    pub fn ask(&self, source: u64, limit: &Limit, now: Instant) -> bool {
-        self.judge(source, limit, now, false).is_ok()
+    pub fn check(&self, source: u64, limit: &SourceRateLimit, now: Instant) -> bool {
+        self.evaluate(source, limit, now, false).is_ok()
     }
 
-    fn judge(
+    fn evaluate(
         &self,
         source: u64,
-        limit: &Limit,
+        limit: &SourceRateLimit,
         now: Instant,
         counts: bool,
     ) -> Result<(), Duration> {
         let mut shard = self.shards.of(source);
         let (speed, since) = shard.speed(source, limit, now, counts);
-        let rate = limit.untold();
+        let rate = limit.unreported_rate();
         let slot = shard.slot(source);
         let mut tat = self.began + Duration::from_nanos(slot.tat_ns);
         if let Some(since) = since {
@@ -133,7 +133,7 @@ impl Rates {
             tat = now + owed.saturating_sub(seconds(passed * speed));
         }
         // The limit or the number of members may have changed.
-        gcra::relieve(&mut tat, now, rate, limit.burst);
+        gcra::cap_debt(&mut tat, now, rate, limit.burst);
         let mut next = tat;
         let taken = gcra::take(&mut next, now, rate, limit.burst);
         slot.tat_ns = self.nanos(if counts { next } else { tat });
@@ -150,40 +150,40 @@ impl Rates {
     }
 
     /// Sources to report to the other members, at least every 100 ms while there are any.
-    pub fn tell(&self, now: Instant) -> Vec<TopSource> {
-        let mut hot = Vec::new();
+    pub fn report(&self, now: Instant) -> Vec<TopSource> {
+        let mut top = Vec::new();
         for mut shard in self.shards.each() {
             shard.unwatch(now);
-            hot.extend(shard.watched.iter().map(|watched| TopSource {
+            top.extend(shard.watched.iter().map(|watched| TopSource {
                 source: watched.source,
                 amount: watched.demand.at(now),
             }));
         }
-        let hot = top_sources::largest(hot);
+        let top = top_sources::largest(top);
         for mut shard in self.shards.each() {
             for watched in &mut shard.watched {
-                let is_told = hot.iter().any(|hot| hot.source == watched.source);
-                watched.told_at = is_told.then(|| watched.told_at.unwrap_or(now));
+                let is_reported = top.iter().any(|top| top.source == watched.source);
+                watched.reported_at = is_reported.then(|| watched.reported_at.unwrap_or(now));
             }
         }
-        hot
+        top
     }
 
-    /// Replaces the other members' reports; sources that are missing are over.
-    pub fn hear(&self, told: impl IntoIterator<Item = TopSource>) {
-        for (mut shard, elsewhere) in self.shards.each().zip(top_sources::sum(told)) {
+    /// Replaces the other members' reports; sources missing from them are dropped.
+    pub fn apply_reports(&self, reports: impl IntoIterator<Item = TopSource>) {
+        for (mut shard, elsewhere) in self.shards.each().zip(top_sources::sum(reports)) {
             shard.elsewhere = elsewhere;
         }
     }
 }
 
 impl Shard {
-    /// A slot pays off its debt at the rate [`Limit::untold`]. For a reported source, time runs faster or slower, in proportion to its
-    /// share here. Returns that speed, and the last request, since when it applies.
+    /// A slot pays off its debt at the rate [`SourceRateLimit::unreported_rate`]. For a reported source, time runs faster or slower, in
+    /// proportion to its share here. Returns that speed, and the last request, since when it applies.
     fn speed(
         &mut self,
         source: u64,
-        limit: &Limit,
+        limit: &SourceRateLimit,
         now: Instant,
         counts: bool,
     ) -> (f64, Option<Instant>) {
@@ -191,29 +191,29 @@ impl Shard {
         let Some(watched) = watched.find(|watched| watched.source == source) else {
             return (1.0, None);
         };
-        watched.untold = limit.untold();
-        let asked_at = std::mem::replace(&mut watched.asked_at, now);
-        let own = watched.demand.mean(asked_at, now);
+        watched.unreported_rate = limit.unreported_rate();
+        let requested_at = std::mem::replace(&mut watched.requested_at, now);
+        let own = watched.demand.mean(requested_at, now);
         // A client that only claims a name must not use up its owner's share.
         if counts {
-            watched.demand.note(now);
+            watched.demand.record(now);
         }
         let is_settled = |at| now.saturating_duration_since(at) >= SETTLED_AFTER;
-        if !watched.told_at.is_some_and(is_settled) {
+        if !watched.reported_at.is_some_and(is_settled) {
             return (1.0, None);
         }
         let elsewhere = self.elsewhere.get(&source).copied().unwrap_or(0.0);
         let share = limit.per_second * own / (own + elsewhere);
         let least = if counts { SPEED_MIN } else { 1.0 };
-        ((share / limit.untold()).max(least), Some(asked_at))
+        ((share / limit.unreported_rate()).max(least), Some(requested_at))
     }
 
     /// The slot of a source: its own, or the one whose loss matters least.
     fn slot(&mut self, source: u64) -> &mut Slot {
         // The lowest bits select the shard.
         let buckets = self.buckets.len();
-        let place = usize::try_from(source >> 8).unwrap_or(usize::MAX) % buckets;
-        let bucket = &mut self.buckets[place];
+        let index = usize::try_from(source >> 8).unwrap_or(usize::MAX) % buckets;
+        let bucket = &mut self.buckets[index];
         let mut found = 0;
         for (way, slot) in bucket.iter().enumerate() {
             if slot.source == source {
@@ -231,19 +231,19 @@ impl Shard {
         slot
     }
 
-    fn watch(&mut self, source: u64, limit: &Limit, now: Instant) {
+    fn watch(&mut self, source: u64, limit: &SourceRateLimit, now: Instant) {
         let is_known = self.watched.iter().any(|watched| watched.source == source);
         if is_known || self.watched.len() >= WATCHED_MAX {
             return;
         }
-        let untold = limit.untold();
-        let between = seconds(1.0 / untold);
-        self.watched.push(Watched {
+        let unreported_rate = limit.unreported_rate();
+        let between = seconds(1.0 / unreported_rate);
+        self.watched.push(WatchedSource {
             source,
-            untold,
-            demand: Demand::new(untold, TAU_MIN.max(between), now),
-            asked_at: now,
-            told_at: None,
+            unreported_rate,
+            demand: Demand::new(unreported_rate, TAU_MIN.max(between), now),
+            requested_at: now,
+            reported_at: None,
         });
     }
 
@@ -252,7 +252,7 @@ impl Shard {
         watched.retain(|watched| {
             // If it is busy on other members, even a low rate here counts.
             let parts = if elsewhere.contains_key(&watched.source) { 20.0 } else { 2.0 };
-            watched.demand.at(now) >= watched.untold / parts
+            watched.demand.at(now) >= watched.unreported_rate / parts
         });
     }
 }

@@ -7,9 +7,9 @@ use super::{Prefixes, SourceKey};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-const TOLD_MAX: usize = 64;
+const REPORTED_MAX: usize = 64;
 
-/// Key of the hash that identifies a source between members. It need not be secret, because it does not select a place in a table.
+/// Key of the hash that identifies a source between members. It need not be secret, because it does not select a slot in a table.
 const KEY: SourceKey = SourceKey(0x7469_6465_6761_7465);
 
 /// One member's report about a source.
@@ -27,7 +27,7 @@ pub(crate) fn name(client: IpAddr, prefixes: Prefixes) -> u64 {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told {
+pub(crate) struct ReportedSource {
     /// Its key in this member's table.
     pub(crate) key: u64,
     pub(crate) name: u64,
@@ -36,43 +36,43 @@ pub(crate) struct Told {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Exchange {
-    pub(crate) told: Vec<Told>,
-    pub(crate) has_news: bool,
+pub(crate) struct ViolationExchange {
+    pub(crate) reported: Vec<ReportedSource>,
+    pub(crate) has_changed: bool,
     elsewhere: BTreeMap<u64, u16>,
 }
 
-impl Exchange {
+impl ViolationExchange {
     /// Violations of this kind counted by other members.
     pub(crate) fn elsewhere(&self, name: u64, kind: usize) -> u16 {
         let count = self.elsewhere.get(&(name | kind as u64));
         count.copied().unwrap_or(0)
     }
 
-    pub(crate) fn note(&mut self, key: u64, name: u64, count: u16) {
-        let new = Told { key, name, count };
-        if let Some(known) = self.told.iter_mut().find(|told| told.key == key) {
+    pub(crate) fn record(&mut self, key: u64, name: u64, count: u16) {
+        let new = ReportedSource { key, name, count };
+        if let Some(known) = self.reported.iter_mut().find(|entry| entry.key == key) {
             *known = new;
-        } else if self.told.len() < TOLD_MAX {
-            self.told.push(new);
+        } else if self.reported.len() < REPORTED_MAX {
+            self.reported.push(new);
         } else {
-            let least = self.told.iter_mut().min_by_key(|told| told.count);
+            let least = self.reported.iter_mut().min_by_key(|entry| entry.count);
             let Some(least) = least.filter(|least| least.count < count) else {
                 return;
             };
             *least = new;
         }
-        self.has_news = true;
+        self.has_changed = true;
     }
 
-    pub(crate) fn relieve(&mut self, key: u64) {
-        self.has_news |= self.told.iter().any(|told| told.key == key);
+    pub(crate) fn mark_changed(&mut self, key: u64) {
+        self.has_changed |= self.reported.iter().any(|entry| entry.key == key);
     }
 
-    /// Replaces the other members' reports; sources that are missing are over.
-    pub(crate) fn hear(&mut self, told: impl Iterator<Item = ReportedViolations>) {
+    /// Replaces the other members' reports; sources missing from them are dropped.
+    pub(crate) fn apply_reports(&mut self, reports: impl Iterator<Item = ReportedViolations>) {
         self.elsewhere.clear();
-        for ReportedViolations { source, count } in told {
+        for ReportedViolations { source, count } in reports {
             let sum = self.elsewhere.entry(source).or_default();
             *sum = sum.saturating_add(count);
         }
@@ -84,20 +84,20 @@ mod tests {
     use crate::admission::reported_violations::*;
 
     #[test]
-    fn those_with_most_offences_are_told() {
-        let mut exchange = Exchange::default();
+    fn the_sources_with_the_most_violations_are_reported() {
+        let mut exchange = ViolationExchange::default();
         for source in 0..1000 {
-            exchange.note(source, source << 3, 1);
+            exchange.record(source, source << 3, 1);
         }
-        assert_eq!(exchange.told.len(), TOLD_MAX);
-        for (source, count, is_told) in [(5000, 2, true), (5001, 1, false)] {
-            exchange.has_news = false;
-            exchange.note(source, source << 3, count);
-            let mut told = exchange.told.iter();
-            assert_eq!(told.any(|told| told.key == source), is_told);
-            assert_eq!(exchange.has_news, is_told);
+        assert_eq!(exchange.reported.len(), REPORTED_MAX);
+        for (source, count, is_reported) in [(5000, 2, true), (5001, 1, false)] {
+            exchange.has_changed = false;
+            exchange.record(source, source << 3, count);
+            let mut reported = exchange.reported.iter();
+            assert_eq!(reported.any(|entry| entry.key == source), is_reported);
+            assert_eq!(exchange.has_changed, is_reported);
         }
-        assert_eq!(exchange.told.len(), TOLD_MAX);
+        assert_eq!(exchange.reported.len(), REPORTED_MAX);
     }
 
     #[test]

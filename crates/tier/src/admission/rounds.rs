@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-/// A place in the queue: the prefix, and a growing number.
-pub(super) type Place = (u64, u64);
+/// A position in the queue: the prefix, and a growing number.
+pub(super) type QueuePosition = (u64, u64);
 
 #[derive(Clone, Copy, Debug)]
-struct Line {
+struct PrefixQueue {
     length: usize,
     /// Key in `turns`.
     turn: u64,
@@ -16,8 +16,8 @@ struct Line {
 /// The queue. Each operation takes logarithmic time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
-    entries: BTreeMap<Place, (u64, Instant)>,
-    lines: BTreeMap<u64, Line>,
+    entries: BTreeMap<QueuePosition, (u64, Instant)>,
+    queues: BTreeMap<u64, PrefixQueue>,
     /// Turn to prefix; the lowest is next.
     turns: BTreeMap<u64, u64>,
     turn_last: u64,
@@ -36,18 +36,18 @@ impl Rounds {
 
     /// How many clients are served before a new one of this prefix; at most one too many per other prefix.
     pub(super) fn ahead(&self, prefix: u64) -> usize {
-        let length = self.lines.get(&prefix).map_or(0, |line| line.length);
+        let length = self.queues.get(&prefix).map_or(0, |queue| queue.length);
         self.depths.up_to(length + 1)
     }
 
-    pub(super) fn push(&mut self, place: Place, id: u64, deadline: Instant) {
-        let (prefix, _) = place;
-        self.entries.insert(place, (id, deadline));
-        if !self.lines.contains_key(&prefix) {
+    pub(super) fn push(&mut self, position: QueuePosition, id: u64, deadline: Instant) {
+        let (prefix, _) = position;
+        self.entries.insert(position, (id, deadline));
+        if !self.queues.contains_key(&prefix) {
             self.turn_last += 1;
             let turn = self.turn_last;
             self.turns.insert(turn, prefix);
-            self.lines.insert(prefix, Line { length: 0, turn });
+            self.queues.insert(prefix, PrefixQueue { length: 0, turn });
         }
         self.resize(prefix, |length| length + 1);
     }
@@ -56,8 +56,8 @@ impl Rounds {
     pub(super) fn pop(&mut self, now: Instant, late: &mut Vec<u64>) -> Option<u64> {
         loop {
             let (_, &prefix) = self.turns.first_key_value()?;
-            let (&place, &(id, deadline)) = self.entries.range((prefix, 0)..).next()?;
-            self.remove(place);
+            let (&position, &(id, deadline)) = self.entries.range((prefix, 0)..).next()?;
+            self.remove(position);
             if now < deadline {
                 self.pass_turn(prefix);
                 return Some(id);
@@ -66,41 +66,41 @@ impl Rounds {
         }
     }
 
-    pub(super) fn remove(&mut self, place: Place) -> Option<u64> {
-        let (id, _) = self.entries.remove(&place)?;
-        self.resize(place.0, |length| length - 1);
+    pub(super) fn remove(&mut self, position: QueuePosition) -> Option<u64> {
+        let (id, _) = self.entries.remove(&position)?;
+        self.resize(position.0, |length| length - 1);
         Some(id)
     }
 
     /// The newest client of the prefix with the most entries.
-    pub(super) fn last_of_longest(&self) -> Option<Place> {
+    pub(super) fn last_of_longest(&self) -> Option<QueuePosition> {
         let (_, prefix) = self.lengths.last()?;
-        let mut line = self.entries.range((*prefix, 0)..=(*prefix, u64::MAX));
-        line.next_back().map(|(place, _)| *place)
+        let mut queue = self.entries.range((*prefix, 0)..=(*prefix, u64::MAX));
+        queue.next_back().map(|(position, _)| *position)
     }
 
     fn pass_turn(&mut self, prefix: u64) {
-        if let Some(line) = self.lines.get_mut(&prefix) {
-            self.turns.remove(&line.turn);
+        if let Some(queue) = self.queues.get_mut(&prefix) {
+            self.turns.remove(&queue.turn);
             self.turn_last += 1;
-            line.turn = self.turn_last;
-            self.turns.insert(line.turn, prefix);
+            queue.turn = self.turn_last;
+            self.turns.insert(queue.turn, prefix);
         }
     }
 
     fn resize(&mut self, prefix: u64, change: fn(usize) -> usize) {
-        let Some(line) = self.lines.get_mut(&prefix) else {
+        let Some(queue) = self.queues.get_mut(&prefix) else {
             return;
         };
-        let (before, after) = (line.length, change(line.length));
-        line.length = after;
+        let (before, after) = (queue.length, change(queue.length));
+        queue.length = after;
         self.depths.change(before.max(after), change);
         self.lengths.remove(&(before, prefix));
         if after > 0 {
             self.lengths.insert((after, prefix));
         } else {
-            self.turns.remove(&line.turn);
-            self.lines.remove(&prefix);
+            self.turns.remove(&queue.turn);
+            self.queues.remove(&prefix);
         }
     }
 }

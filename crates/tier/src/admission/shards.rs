@@ -12,13 +12,13 @@ impl<T> Shards<T> {
         Self(std::array::from_fn(|_| Mutex::new(part())))
     }
 
-    pub(super) fn place(hash: u64) -> usize {
+    pub(super) fn index(hash: u64) -> usize {
         let [lowest, ..] = hash.to_le_bytes();
         usize::from(lowest) % SHARDS
     }
 
     pub(super) fn of(&self, hash: u64) -> MutexGuard<'_, T> {
-        self.0[Self::place(hash)].lock()
+        self.0[Self::index(hash)].lock()
     }
 
     /// Locks the shards one after another, never two at once.

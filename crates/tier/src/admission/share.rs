@@ -11,8 +11,8 @@
 //! Bounds from the simulation in `share_tests.rs`: three members with a budget of 100 per second get 300 requests per second, split
 //! differently every three seconds. They admit 95 to 110 in every second, except:
 //! - A storm after a quiet period also gets each member's burst: with fifty members a fifth of a budget of 1000, once.
-//! - The share of a killed member is unused until [`SILENT_MAX`] has passed or [`Share::keep`] leaves it out. If it had 80 % of the demand,
-//!   the others admit 61 and 77 in the next two seconds.
+//! - The share of a killed member is unused until [`SILENT_MAX`] has passed or [`BudgetShare::retain_peers`] leaves it out. If it had 80 %
+//!   of the demand, the others admit 61 and 77 in the next two seconds.
 //! - A partitioned tier has the whole budget in each partition.
 
 use super::demand::{Demand, DemandReport};
@@ -35,14 +35,14 @@ pub const SILENT_MAX: Duration = Duration::from_millis(1500);
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     tag: MemberTag,
-    told: DemandReport,
+    report: DemandReport,
     /// When the report was true, on the own clock.
     at: Instant,
 }
 
 /// This instance's share.
 #[derive(Clone, Debug)]
-pub struct Share {
+pub struct BudgetShare {
     budget: f64,
     arrivals: Demand,
     waiting: u32,
@@ -54,20 +54,20 @@ pub struct Share {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Income {
+struct Refill {
     per_second: f64,
     /// Demand on the tier has reached the budget: other members need what is unused here.
     is_scarce: bool,
 }
 
-impl Income {
+impl Refill {
     /// Most tokens that can be saved up.
     fn burst(self) -> f64 {
         BURST.max(self.per_second * BURST_SPAN.as_secs_f64())
     }
 }
 
-impl Share {
+impl BudgetShare {
     /// `budget`: per second, for the whole tier.
     pub fn new(budget: f64, now: Instant) -> Self {
         Self {
@@ -94,32 +94,32 @@ impl Share {
     }
 
     /// Counts a request; call it once per client, whether it is admitted or not.
-    pub fn note(&mut self, now: Instant) {
+    pub fn record_request(&mut self, now: Instant) {
         self.fill(now);
-        self.arrivals.note(now);
+        self.arrivals.record(now);
     }
 
     /// Admits one client, or returns the expected wait.
     pub fn take(&mut self, now: Instant) -> Result<(), Duration> {
-        let income = self.fill(now);
+        let refill = self.fill(now);
         if self.tokens >= 1.0 {
             self.tokens -= 1.0;
             return Ok(());
         }
-        let wait = (1.0 - self.tokens) / income.per_second;
+        let wait = (1.0 - self.tokens) / refill.per_second;
         Err(Duration::try_from_secs_f64(wait).unwrap_or(Duration::MAX))
     }
 
-    /// Returns a part of an admitted client's cost.
-    pub fn give_back(&mut self, part: f64, now: Instant) {
+    /// Refunds a part of an admitted client's cost.
+    pub fn refund(&mut self, part: f64, now: Instant) {
         let burst = self.fill(now).burst();
         self.tokens = (self.tokens + part).min(burst);
     }
 
     /// The lowest capacity of the brokers that other members report.
     pub fn allowed_by_peers(&self) -> Option<f64> {
-        let told = self.peers.iter().map(|peer| peer.told.allows);
-        told.filter(|allows| *allows > 0.0).min_by(f64::total_cmp)
+        let capacities = self.peers.iter().map(|peer| peer.report.allows);
+        capacities.filter(|allows| *allows > 0.0).min_by(f64::total_cmp)
     }
 
     /// The budget of the tier, per second.
@@ -133,22 +133,28 @@ impl Share {
     }
 
     /// The report for the other members, due at least every 100 ms while it changes. Also drops silent members.
-    pub fn tell(&mut self, now: Instant) -> DemandReport {
+    pub fn report(&mut self, now: Instant) -> DemandReport {
         self.fill(now);
         self.peers.retain(|peer| now.saturating_duration_since(peer.at) <= SILENT_MAX);
         DemandReport { demand: self.demand(now), given: self.given, allows: 0.0 }
     }
 
     /// Applies a member's report, which was true `age` ago.
-    pub fn hear(&mut self, tag: MemberTag, told: DemandReport, age: Duration, now: Instant) {
+    pub fn apply_report(
+        &mut self,
+        tag: MemberTag,
+        report: DemandReport,
+        age: Duration,
+        now: Instant,
+    ) {
         let burst = self.fill(now).burst();
         let at = now.checked_sub(age).unwrap_or(now);
-        let told = DemandReport {
-            demand: sane(told.demand),
-            given: sane(told.given),
-            allows: sane(told.allows),
+        let report = DemandReport {
+            demand: sanitize(report.demand),
+            given: sanitize(report.given),
+            allows: sanitize(report.allows),
         };
-        let peer = Peer { tag, told, at };
+        let peer = Peer { tag, report, at };
         let Some(known) = self.peers.iter_mut().find(|peer| peer.tag == tag) else {
             self.peers.push(peer);
             return;
@@ -157,18 +163,18 @@ impl Share {
             return;
         }
         // `given` starts again at 0 when a member restarts.
-        let given = (told.given - known.told.given).max(0.0);
+        let given = (report.given - known.report.given).max(0.0);
         *known = peer;
         let own = self.demand(now);
-        let takers = own + self.asked_of_peers() - told.demand;
+        let takers = own + self.peer_demand() - report.demand;
         if own > 0.0 {
             let part = given * own / takers.max(own);
             self.tokens = (self.tokens + part).min(burst);
         }
     }
 
-    /// Removes all other members than these.
-    pub fn keep(&mut self, is_there: impl Fn(MemberTag) -> bool) {
+    /// Keeps only these members.
+    pub fn retain_peers(&mut self, is_there: impl Fn(MemberTag) -> bool) {
         self.peers.retain(|peer| is_there(peer.tag));
     }
 
@@ -176,40 +182,40 @@ impl Share {
         self.arrivals.at(now) + f64::from(self.waiting)
     }
 
-    fn asked_of_peers(&self) -> f64 {
-        self.peers.iter().map(|peer| peer.told.demand).sum()
+    fn peer_demand(&self) -> f64 {
+        self.peers.iter().map(|peer| peer.report.demand).sum()
     }
 
-    fn income(&self, own: f64) -> Income {
-        let all = own + self.asked_of_peers();
+    fn refill(&self, own: f64) -> Refill {
+        let all = own + self.peer_demand();
         let floor = self.budget * FLOOR;
         let spare = self.budget - all;
         let even = spare.max(floor);
         let part = if all > 0.0 { own / all } else { 0.0 };
-        Income {
+        Refill {
             per_second: (self.budget - even) * part + even / (self.peers.len() + 1) as f64,
             is_scarce: spare <= floor,
         }
     }
 
     /// Adds the tokens for the time since the last call.
-    fn fill(&mut self, now: Instant) -> Income {
-        let asked = self.arrivals.mean(self.filled_at, now);
-        let income = self.income(asked + f64::from(self.waiting));
+    fn fill(&mut self, now: Instant) -> Refill {
+        let arrival_rate = self.arrivals.mean(self.filled_at, now);
+        let refill = self.refill(arrival_rate + f64::from(self.waiting));
         let passed = now.saturating_duration_since(self.filled_at);
-        let tokens = self.tokens + income.per_second * passed.as_secs_f64();
-        self.tokens = tokens.min(income.burst());
-        if income.is_scarce {
+        let tokens = self.tokens + refill.per_second * passed.as_secs_f64();
+        self.tokens = tokens.min(refill.burst());
+        if refill.is_scarce {
             self.given += tokens - self.tokens;
         }
         self.filled_at = self.filled_at.max(now);
-        income
+        refill
     }
 }
 
 /// Members are trusted, but one NaN or infinity would spoil every sum.
-fn sane(told: f64) -> f64 {
-    if told.is_finite() { told.max(0.0) } else { 0.0 }
+fn sanitize(value: f64) -> f64 {
+    if value.is_finite() { value.max(0.0) } else { 0.0 }
 }
 
 #[cfg(test)]

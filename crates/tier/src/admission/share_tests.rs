@@ -6,11 +6,11 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-struct Letter {
+struct Message {
     due_ms: u64,
     from: usize,
     to: usize,
-    told: DemandReport,
+    report: DemandReport,
     sent: Instant,
 }
 
@@ -18,12 +18,12 @@ struct Tier {
     start: Instant,
     ms: u64,
     rng: fastrand::Rng,
-    members: Vec<Share>,
+    members: Vec<BudgetShare>,
     /// Members on different sides of a partition do not receive each other's reports.
     sides: Vec<u8>,
     is_alive: Vec<bool>,
-    tells_every_ms: u64,
-    letters: Vec<Letter>,
+    report_interval_ms: u64,
+    in_flight: Vec<Message>,
     admitted: Vec<u32>,
 }
 
@@ -38,11 +38,11 @@ impl Tier {
             start,
             ms: 0,
             rng: fastrand::Rng::with_seed(seed),
-            members: vec![Share::new(budget, start); members],
+            members: vec![BudgetShare::new(budget, start); members],
             sides: vec![0; members],
             is_alive: vec![true; members],
-            tells_every_ms: if members > 10 { 100 } else { 20 },
-            letters: Vec::new(),
+            report_interval_ms: if members > 10 { 100 } else { 20 },
+            in_flight: Vec::new(),
             admitted: vec![0; members],
         }
     }
@@ -57,27 +57,27 @@ impl Tier {
     }
 
     fn deliver(&mut self, now: Instant) {
-        let (due, later) = std::mem::take(&mut self.letters)
+        let (due, later) = std::mem::take(&mut self.in_flight)
             .into_iter()
-            .partition(|letter| letter.due_ms <= self.ms);
-        self.letters = later;
-        let due: Vec<Letter> = due;
-        for letter in due {
-            if self.sides[letter.from] == self.sides[letter.to] {
-                let age = now - letter.sent;
-                self.members[letter.to].hear(tag(letter.from), letter.told, age, now);
+            .partition(|message| message.due_ms <= self.ms);
+        self.in_flight = later;
+        let due: Vec<Message> = due;
+        for message in due {
+            if self.sides[message.from] == self.sides[message.to] {
+                let age = now - message.sent;
+                self.members[message.to].apply_report(tag(message.from), message.report, age, now);
             }
         }
     }
 
-    fn tell(&mut self, from: usize, now: Instant) {
-        let told = self.members[from].tell(now);
+    fn send_report(&mut self, from: usize, now: Instant) {
+        let report = self.members[from].report(now);
         for to in (0..self.members.len()).filter(|to| *to != from) {
-            self.letters.push(Letter {
+            self.in_flight.push(Message {
                 due_ms: self.ms + self.rng.u64(10..=50),
                 from,
                 to,
-                told,
+                report,
                 sent: now,
             });
         }
@@ -95,11 +95,11 @@ impl Tier {
                     continue;
                 }
                 let spread = 7 * u64::try_from(member).unwrap();
-                if (self.ms + spread).is_multiple_of(self.tells_every_ms) {
-                    self.tell(member, now);
+                if (self.ms + spread).is_multiple_of(self.report_interval_ms) {
+                    self.send_report(member, now);
                 }
                 for _ in 0..self.poisson(per_second / 1000.0) {
-                    self.members[member].note(now);
+                    self.members[member].record_request(now);
                     self.admitted[member] += u32::from(self.members[member].take(now).is_ok());
                 }
             }
@@ -130,7 +130,7 @@ fn split_of_fifty(second: usize) -> Vec<f64> {
 }
 
 #[test]
-fn three_members_let_in_their_budget_in_every_second_while_demand_moves() {
+fn three_members_admit_their_budget_in_every_second_while_demand_moves() {
     for seed in 0..10 {
         let mut tier = Tier::new(3, 100.0, seed);
         // The storm begins in a quiet tier, and each split at a random point within a second.
@@ -148,7 +148,7 @@ fn three_members_let_in_their_budget_in_every_second_while_demand_moves() {
 }
 
 #[test]
-fn fifty_members_do_too() {
+fn fifty_members_admit_their_budget_in_every_second_while_demand_moves() {
     let mut tier = Tier::new(50, 1000.0, 1);
     tier.run(1000, &[0.0; 50]);
     let storm = tier.run(1000, &split_of_fifty(0));
@@ -160,7 +160,7 @@ fn fifty_members_do_too() {
 }
 
 #[test]
-fn each_gets_in_proportion_to_what_is_asked_of_it() {
+fn shares_are_in_proportion_to_demand() {
     let mut tier = Tier::new(3, 100.0, 1);
     tier.run(1000, &split(0));
     tier.run(30_000, &split(0));
@@ -172,7 +172,7 @@ fn each_gets_in_proportion_to_what_is_asked_of_it() {
 }
 
 #[test]
-fn the_share_of_a_killed_member_is_lost_until_it_is_called_dead_and_a_new_one_gets_its_own() {
+fn the_share_of_a_killed_member_is_unused_until_it_expires_and_a_new_member_gets_one() {
     let mut tier = Tier::new(4, 100.0, 1);
     tier.is_alive[3] = false;
     tier.run(3000, &[240.0, 45.0, 15.0, 0.0]);
@@ -192,7 +192,7 @@ fn the_share_of_a_killed_member_is_lost_until_it_is_called_dead_and_a_new_one_ge
 }
 
 #[test]
-fn a_tier_in_two_parts_has_the_budget_twice_at_most_and_once_again_a_second_after() {
+fn a_partition_doubles_the_budget_at_most_until_a_second_after_it_heals() {
     let mut tier = Tier::new(3, 100.0, 1);
     tier.run(3000, &split(0));
     tier.sides = vec![0, 0, 1];
@@ -215,7 +215,7 @@ fn a_tier_in_two_parts_has_the_budget_twice_at_most_and_once_again_a_second_afte
 }
 
 #[test]
-fn who_waits_for_a_storm_to_pass_is_let_in_at_the_budget_wherever_it_waits() {
+fn waiting_clients_are_admitted_at_the_budget_on_whichever_member_they_wait() {
     let mut tier = Tier::new(3, 600.0, 1);
     tier.run(1000, &[0.0; 3]);
     let mut waiting = [4000_u32, 750, 250];
@@ -244,24 +244,24 @@ fn who_waits_for_a_storm_to_pass_is_let_in_at_the_budget_wherever_it_waits() {
 }
 
 #[test]
-fn a_first_client_is_let_in_at_once_while_others_are_stormed() {
+fn a_first_client_is_admitted_at_once_during_a_storm_on_other_members() {
     let mut tier = Tier::new(3, 100.0, 1);
     tier.run(5000, &[250.0, 250.0, 0.0]);
     let now = tier.start + Duration::from_millis(tier.ms);
-    tier.members[2].note(now);
+    tier.members[2].record_request(now);
     assert_eq!(tier.members[2].take(now), Ok(()));
 }
 
 #[test]
-fn what_no_member_would_say_counts_for_nothing() {
+fn invalid_numbers_in_a_report_count_as_zero() {
     let start = Instant::now();
     for demand in [f64::NAN, f64::INFINITY, -5.0] {
-        let mut share = Share::new(100.0, start);
+        let mut share = BudgetShare::new(100.0, start);
         let given = f64::NAN;
         for ms in [0, 1] {
             let now = start + ms * MS;
-            let told = DemandReport { demand, given, allows: 0.0 };
-            share.hear(tag(1), told, Duration::ZERO, now);
+            let report = DemandReport { demand, given, allows: 0.0 };
+            share.apply_report(tag(1), report, Duration::ZERO, now);
         }
         let now = start + MS;
         let waits = [(); 3].map(|()| share.take(now));

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_and_keys_tell_equal_bytes_apart() {
+    fn equal_bytes_hash_differently_by_kind_and_key() {
         let (key, other) = (SourceKey(7), SourceKey(70));
         assert_ne!(key.client_id(b"a"), key.username(b"a"));
         assert_ne!(key.username(b"a"), SourceKey(8).client_id(b"a"));

@@ -1,61 +1,61 @@
-//! A table of fixed size with eight places per row. Each place is held for a time, so that a flood of new sources displaces none.
+//! A table of fixed size with eight slots per row. Each slot is held for a time, so that a flood of new sources displaces none.
 
-const PLACES: usize = 8;
+const SLOTS_PER_ROW: usize = 8;
 
-/// A place in the table.
+/// A slot in the table.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Place<T> {
+pub struct SourceSlot<T> {
     /// The source that has it.
     pub key: u64,
     /// No other source can take it before this time.
     pub held_until_ms: u64,
     /// The stored value.
-    pub what: T,
+    pub value: T,
 }
 
-/// Places by key. The key determines the row.
+/// Slots by key. The key determines the row.
 #[derive(Clone, Debug)]
-pub struct SourceTable<T>(Box<[[Place<T>; PLACES]]>);
+pub struct SourceTable<T>(Box<[[SourceSlot<T>; SLOTS_PER_ROW]]>);
 
 impl<T: Copy + Default> SourceTable<T> {
     /// An empty table.
     pub fn new(rows: usize) -> Self {
-        Self(vec![[Place::default(); PLACES]; rows].into_boxed_slice())
+        Self(vec![[SourceSlot::default(); SLOTS_PER_ROW]; rows].into_boxed_slice())
     }
 
-    fn row(&mut self, key: u64) -> &mut [Place<T>; PLACES] {
+    fn row(&mut self, key: u64) -> &mut [SourceSlot<T>; SLOTS_PER_ROW] {
         let row = key % self.0.len() as u64;
         &mut self.0[usize::try_from(row).unwrap_or(0)]
     }
 
-    /// The place of a key, if it has one.
-    pub fn get(&mut self, key: u64) -> Option<&mut Place<T>> {
-        self.row(key).iter_mut().find(|place| place.key == key)
+    /// The slot of a key, if it has one.
+    pub fn get(&mut self, key: u64) -> Option<&mut SourceSlot<T>> {
+        self.row(key).iter_mut().find(|slot| slot.key == key)
     }
 
-    /// The place of a key: its own, or the one in its row that expires first, if that is not held beyond `by_ms`.
-    pub fn take(&mut self, key: u64, by_ms: u64) -> Option<&mut Place<T>> {
+    /// The slot of a key: its own, or the one in its row that expires first, if that is not held beyond `by_ms`.
+    pub fn take(&mut self, key: u64, by_ms: u64) -> Option<&mut SourceSlot<T>> {
         let row = self.row(key);
-        if let Some(own) = row.iter().position(|place| place.key == key) {
+        if let Some(own) = row.iter().position(|slot| slot.key == key) {
             return Some(&mut row[own]);
         }
-        let place = row.iter_mut().min_by_key(|place| place.held_until_ms)?;
-        if place.held_until_ms > by_ms {
+        let slot = row.iter_mut().min_by_key(|slot| slot.held_until_ms)?;
+        if slot.held_until_ms > by_ms {
             return None;
         }
-        *place = Place { key, ..Place::default() };
-        Some(place)
+        *slot = SourceSlot { key, ..SourceSlot::default() };
+        Some(slot)
     }
 
-    /// All places, including empty ones.
-    pub fn places(&self) -> impl Iterator<Item = &Place<T>> {
+    /// All slots, including empty ones.
+    pub fn slots(&self) -> impl Iterator<Item = &SourceSlot<T>> {
         self.0.iter().flatten()
     }
 
     /// Removes a key.
     pub fn free(&mut self, key: u64) {
-        if let Some(place) = self.get(key) {
-            *place = Place::default();
+        if let Some(slot) = self.get(key) {
+            *slot = SourceSlot::default();
         }
     }
 

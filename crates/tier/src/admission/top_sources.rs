@@ -7,7 +7,7 @@ use super::shards::{SHARDS, Shards};
 use std::collections::BTreeMap;
 
 /// Sources that a member reports at most.
-pub(super) const HOT_MAX: usize = 64;
+pub(super) const TOP_SOURCES_MAX: usize = 64;
 
 /// One member's report about a source.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -18,21 +18,21 @@ pub struct TopSource {
     pub amount: f64,
 }
 
-pub(super) type Elsewhere = BTreeMap<u64, f64>;
+pub(super) type PeerAmounts = BTreeMap<u64, f64>;
 
 /// Sums the reports of all other members, per shard.
-pub(super) fn sum(told: impl IntoIterator<Item = TopSource>) -> [Elsewhere; SHARDS] {
-    let mut parts = std::array::from_fn(|_| Elsewhere::new());
-    for hot in told {
-        let part = &mut parts[Shards::<Elsewhere>::place(hot.source)];
+pub(super) fn sum(reports: impl IntoIterator<Item = TopSource>) -> [PeerAmounts; SHARDS] {
+    let mut parts = std::array::from_fn(|_| PeerAmounts::new());
+    for report in reports {
+        let part = &mut parts[Shards::<PeerAmounts>::index(report.source)];
         // `max` turns NaN into zero.
-        *part.entry(hot.source).or_insert(0.0) += hot.amount.max(0.0);
+        *part.entry(report.source).or_insert(0.0) += report.amount.max(0.0);
     }
     parts
 }
 
-pub(super) fn largest(mut hot: Vec<TopSource>) -> Vec<TopSource> {
-    hot.sort_unstable_by(|one, other| other.amount.total_cmp(&one.amount));
-    hot.truncate(HOT_MAX);
-    hot
+pub(super) fn largest(mut sources: Vec<TopSource>) -> Vec<TopSource> {
+    sources.sort_unstable_by(|one, other| other.amount.total_cmp(&one.amount));
+    sources.truncate(TOP_SOURCES_MAX);
+    sources
 }

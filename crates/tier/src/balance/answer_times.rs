@@ -25,7 +25,7 @@ impl Default for AnswerTimes {
 
 impl AnswerTimes {
     /// Counts an answer.
-    pub fn note(&mut self, took: Duration) {
+    pub fn record(&mut self, took: Duration) {
         let count = &mut self.0[bucket(took)];
         *count = count.saturating_add(1);
     }
@@ -35,7 +35,7 @@ impl AnswerTimes {
     pub fn since(&self, earlier: &Self) -> Self {
         let mut new = *self;
         for (count, before) in new.0.iter_mut().zip(&earlier.0) {
-            // A broker that was dropped and found again has begun anew.
+            // A broker that was dropped and found again starts at zero.
             *count = count.checked_sub(*before).unwrap_or(*count);
         }
         new
@@ -76,11 +76,11 @@ fn bucket(took: Duration) -> usize {
 
 /// The middle of a bucket.
 fn middle(bucket: usize) -> Duration {
-    let Some(place) = bucket.checked_sub(1).and_then(|place| u32::try_from(place).ok()) else {
+    let Some(index) = bucket.checked_sub(1).and_then(|index| u32::try_from(index).ok()) else {
         return Duration::from_micros(1 << (FIRST - 1));
     };
-    let octave = 1_u64 << (place / PARTS + FIRST);
-    let eighths = u64::from(2 * (place % PARTS) + 1);
+    let octave = 1_u64 << (index / PARTS + FIRST);
+    let eighths = u64::from(2 * (index % PARTS) + 1);
     Duration::from_micros(octave + octave * eighths / 8)
 }
 
@@ -93,13 +93,13 @@ mod tests {
         let mut micros = 256_u64;
         while micros < 1 << LAST {
             let mut times = AnswerTimes::default();
-            times.note(Duration::from_micros(micros));
+            times.record(Duration::from_micros(micros));
             let found = times.quantile(0.5).unwrap().as_micros();
             assert!(found.abs_diff(micros.into()) * 8 <= u128::from(micros), "{micros}: {found}");
             micros += micros / 7;
         }
         for took in [Duration::ZERO, Duration::from_micros(255), Duration::from_secs(9 * 3600)] {
-            AnswerTimes::default().note(took);
+            AnswerTimes::default().record(took);
         }
     }
 
@@ -107,13 +107,13 @@ mod tests {
     fn quantiles_are_of_the_answers_since_another_time() {
         let mut times = AnswerTimes::default();
         assert_eq!(times.quantile(0.5), None);
-        times.note(Duration::from_secs(20));
+        times.record(Duration::from_secs(20));
         let earlier = times;
         for _ in 0..98 {
-            times.note(Duration::from_millis(2));
+            times.record(Duration::from_millis(2));
         }
-        times.note(Duration::from_secs(1));
-        times.note(Duration::from_secs(1));
+        times.record(Duration::from_secs(1));
+        times.record(Duration::from_secs(1));
         let new = times.since(&earlier);
         assert_eq!(new.count(), 100);
         let millis = |part| (new.quantile(part).unwrap().as_micros() + 500) / 1000;

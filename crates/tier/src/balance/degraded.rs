@@ -1,10 +1,10 @@
 //! Tests: endpoints that get only a part of their share.
 
 use super::tests::{
-    endpoint, from, index_of, join, judge_first, listing, own, picker_of, settings,
+    endpoint, from, index_of, join, listing, own, picker_of, set_first_eligibility, settings,
 };
 use super::{Eligibility, Listing, Picker, PickerSettings, Policy, SlotKey};
-use crate::health::slowness::Factor;
+use crate::health::slowness::ShareFactor;
 use std::time::{Duration, Instant};
 
 /// Dispatches `count` clients, each after a random connection ended. Returns how many went to each endpoint.
@@ -36,11 +36,14 @@ fn a_degraded_endpoint_gets_its_part_however_empty_it_is_and_comes_back_without_
         let mut picker = picker_of(3, uncapped, now);
         let mut live: Vec<_> = (0..3000).map(|_| join(&mut picker, now, &from(1)).key).collect();
         for (quarters, expected) in [(1, 250), (2, 500), (3, 750)] {
-            judge_first(&mut picker, Eligibility::Degraded(Factor::quarters(quarters)));
+            set_first_eligibility(
+                &mut picker,
+                Eligibility::Degraded(ShareFactor::quarters(quarters)),
+            );
             let went = churn(&mut picker, &mut live, 3000, &mut rng, &mut now);
             assert!(went[0].abs_diff(expected) <= 3, "{went:?} {policy:?}");
         }
-        judge_first(&mut picker, Eligibility::Open);
+        set_first_eligibility(&mut picker, Eligibility::Open);
         let went = churn(&mut picker, &mut live, 300, &mut rng, &mut now);
         assert!((90..=203).contains(&went[0]), "{went:?} {policy:?}");
         if policy == Policy::LeastConnections {
@@ -52,10 +55,10 @@ fn a_degraded_endpoint_gets_its_part_however_empty_it_is_and_comes_back_without_
 }
 
 #[test]
-fn a_degraded_endpoint_takes_everybody_when_nobody_else_does() {
+fn a_degraded_endpoint_takes_all_clients_when_no_other_does() {
     let now = Instant::now();
     let mut picker = picker_of(3, settings(), now);
-    judge_first(&mut picker, Eligibility::Degraded(Factor::quarters(1)));
+    set_first_eligibility(&mut picker, Eligibility::Degraded(ShareFactor::quarters(1)));
     let others = [endpoint(1), endpoint(2)];
     for _ in 0..20 {
         let request = super::PickRequest { excluded: &others, ..from(1) };
@@ -68,15 +71,15 @@ fn a_backup_gets_nothing_while_a_degraded_endpoint_takes_clients() {
     let mut rng = fastrand::Rng::with_seed(1);
     let uncapped = PickerSettings { join_rate: 0, ..settings() };
     let backup = Listing { priority: 1, ..listing(2) };
-    let degraded = Eligibility::Degraded(Factor::quarters(2));
+    let degraded = Eligibility::Degraded(ShareFactor::quarters(2));
     // Alone in its priority, it gets all of them; beside another one, exactly its part.
     for (other, expected) in [(Eligibility::Closed, 3000), (Eligibility::Open, 750)] {
         let mut now = Instant::now();
         let mut picker = picker_of(0, uncapped.clone(), now);
-        let listings = |standing| {
+        let listings = |eligibility| {
             [
-                Listing { standing, ..listing(0) },
-                Listing { standing: other, ..listing(1) },
+                Listing { eligibility, ..listing(0) },
+                Listing { eligibility: other, ..listing(1) },
                 backup.clone(),
             ]
         };
@@ -94,7 +97,7 @@ fn a_degraded_endpoint_still_gets_its_part_after_all_endpoints_were_full() {
     let now = Instant::now();
     let full_at = PickerSettings { max_connections: Some(4), join_rate: 0, ..settings() };
     let mut picker = picker_of(3, full_at, now);
-    judge_first(&mut picker, Eligibility::Degraded(Factor::quarters(2)));
+    set_first_eligibility(&mut picker, Eligibility::Degraded(ShareFactor::quarters(2)));
     let mut live = Vec::new();
     while let Ok(picked) = picker.pick(now, &from(1)) {
         picker.established(picked.key, now);

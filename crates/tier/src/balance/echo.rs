@@ -6,14 +6,14 @@
 //! bounded term (shape) keeps each instance's own connections distributed like the global ones, so that the death of an instance does not
 //! unbalance the rest.
 //!
-//! Names as in `docs/design.md`, "The echo policy": S, X, rho, U, amp, P, f, T, V. Without peers, rho, U and amp are 0 and f is 1. The echo, theta and shape terms
-//! vanish, and V orders by (own + 0.5) / weight: exact weighted least connections.
+//! Names as in `docs/design.md`, "The echo policy": S, X, rho, U, amp, P, f, T, V. Without peers, rho, U and amp are 0 and f is 1. The
+//! echo, theta and shape terms vanish, and V orders by (own + 0.5) / weight: exact weighted least connections.
 
-use super::history::{History, Look};
+use super::history::{DispatchHistory, PeerSample};
 use super::rate::{Rate, decay};
 use super::row::Row;
-use super::table::Table;
-use crate::members::counts::Counts;
+use super::table::RowTable;
+use crate::members::counts::ConnectionCounts;
 use crate::members::push_schedule;
 use std::sync::Arc;
 
@@ -39,12 +39,12 @@ const RATIO_MAX: f64 = 200.0;
 const RATE_MAX: f64 = 1e6;
 
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
+pub(super) struct EchoPeer {
     pub(super) id: Arc<str>,
     /// On the picker's clock.
     pub(super) taken_at: f64,
     pub(super) rate: f64,
-    pub(super) counts: Counts,
+    pub(super) counts: ConnectionCounts,
     pub(super) is_indirect: bool,
     pub(super) is_unresponsive: bool,
     /// In this instance's zone, so it prefers the same endpoints.
@@ -53,7 +53,7 @@ pub(super) struct Peer {
 
 #[derive(Debug, Default)]
 pub(super) struct Echo {
-    peers: Vec<Peer>,
+    peers: Vec<EchoPeer>,
     /// Live peers with a smaller id.
     rank: u32,
     /// Where the scan begins, so that each rank gives ties to another endpoint.
@@ -65,12 +65,12 @@ pub(super) struct Echo {
     pub(super) rates: f64,
     /// `None` after a change: the next pick rebuilds.
     rebuilt_at: Option<f64>,
-    looks: Vec<Look>,
+    samples: Vec<PeerSample>,
 }
 
 impl Echo {
     /// Applies the records of all live peers; a missing peer is gone. Sums everything only if members came or went.
-    pub(super) fn set_peers(&mut self, own_id: &str, mut peers: Vec<Peer>, rows: &mut [Row]) {
+    pub(super) fn set_peers(&mut self, own_id: &str, mut peers: Vec<EchoPeer>, rows: &mut [Row]) {
         // Keep the newest record of each member. One with our own id is from an earlier generation of this instance.
         peers.retain(|peer| *peer.id != *own_id);
         peers.sort_by(|a, b| a.id.cmp(&b.id).then(b.taken_at.total_cmp(&a.taken_at)));
@@ -81,14 +81,14 @@ impl Echo {
         let rank = peers.iter().filter(|peer| *peer.id < *own_id).count();
         self.rank = u32::try_from(rank).unwrap_or(0);
         let before = std::mem::replace(&mut self.peers, peers);
-        let same = |(old, new): (&Peer, &Peer)| old.id == new.id;
+        let same = |(old, new): (&EchoPeer, &EchoPeer)| old.id == new.id;
         if before.len() != self.peers.len() || !before.iter().zip(&self.peers).all(same) {
             self.sum(rows);
             return;
         }
         self.rebuilt_at = None;
         for (old, new) in before.iter().zip(&self.peers) {
-            if !old.counts.is(&new.counts) || old.is_unresponsive != new.is_unresponsive {
+            if !old.counts.ptr_eq(&new.counts) || old.is_unresponsive != new.is_unresponsive {
                 add(rows, old, -1.0);
                 add(rows, new, 1.0);
             }
@@ -96,7 +96,7 @@ impl Echo {
         self.settle(rows);
     }
 
-    pub(super) fn counts(&self) -> impl Iterator<Item = &Counts> {
+    pub(super) fn counts(&self) -> impl Iterator<Item = &ConnectionCounts> {
         self.peers.iter().map(|peer| &peer.counts)
     }
 
@@ -125,7 +125,7 @@ impl Echo {
     }
 
     fn settle(&mut self, rows: &mut [Row]) {
-        rows.iter_mut().for_each(Row::regate);
+        rows.iter_mut().for_each(Row::update_precedence);
         self.peers_sum = rows.iter().map(|row| row.peers).sum();
     }
 
@@ -133,8 +133,8 @@ impl Echo {
     pub(super) fn rebuild_if_due(
         &mut self,
         now: f64,
-        table: &mut Table,
-        history: &History,
+        table: &mut RowTable,
+        history: &DispatchHistory,
         rate: &Rate,
     ) -> bool {
         if self.rebuilt_at.is_some_and(|at| self.peers.is_empty() || now - at <= REBUILD_S) {
@@ -143,34 +143,39 @@ impl Echo {
         self.rebuilt_at = Some(now);
         self.unseen = 0.0;
         self.rates = 0.0;
-        self.looks.clear();
+        self.samples.clear();
         let members = self.peers.len() + 1;
         for peer in &self.peers {
             // Peers push changes: silence for longer than the push gap means that nothing changed.
-            let silence = push_schedule::silence(members, peer.rate).as_secs_f64();
+            let silence = push_schedule::push_delay_max(members, peer.rate).as_secs_f64();
             let silence = if peer.is_indirect { GOSSIP_SILENCE_S } else { silence };
             let silent_since = now - silence - PUSH_SLACK_S;
             let taken_at = peer.taken_at.max(silent_since).min(now);
-            // What its rate has become if it has been silent for long.
+            // The peer's rate decays during a long silence.
             let rate = peer.rate * decay(taken_at - peer.taken_at);
-            self.looks.push(Look::new(taken_at, rate));
+            self.samples.push(PeerSample::new(taken_at, rate));
             self.unseen += rate * (now - taken_at);
             self.rates += rate;
         }
-        self.looks.sort_unstable_by(Look::newest_first);
+        self.samples.sort_unstable_by(PeerSample::newest_first);
         let ratio = |peer, own| f64::min(RATIO_MAX, (peer + 0.5) / (own + 0.5));
-        self.rho = history.echo(now, rate, &mut self.looks, table.listed_mut(), ratio);
+        self.rho = history.echo(now, rate, &mut self.samples, table.listed_mut(), ratio);
         true
     }
 
     /// The eligible endpoint with the smallest V.
-    pub(super) fn choose(&self, table: &Table, tier: u32) -> Option<usize> {
-        self.least::<false>(table, tier, 1.0)
+    pub(super) fn choose(&self, table: &RowTable, precedence: u32) -> Option<usize> {
+        self.least::<false>(table, precedence, 1.0)
     }
 
     /// The same among the endpoints of the own zone, as if only its members were there. `part`: [`Self::near_part`].
-    pub(super) fn choose_near(&self, table: &Table, tier: u32, part: f64) -> Option<usize> {
-        self.least::<true>(table, tier, part)
+    pub(super) fn choose_near(
+        &self,
+        table: &RowTable,
+        precedence: u32,
+        part: f64,
+    ) -> Option<usize> {
+        self.least::<true>(table, precedence, part)
     }
 
     /// The echo on an endpoint: what the peers have probably dispatched there since their records.
@@ -180,7 +185,7 @@ impl Echo {
 
     /// The part of the peers' dispatches that those in this instance's zone make.
     pub(super) fn near_part(&self) -> f64 {
-        let rates = |is_near: fn(&Peer) -> bool| -> f64 {
+        let rates = |is_near: fn(&EchoPeer) -> bool| -> f64 {
             // As in the ratio: one whose rate is unknown is assumed to dispatch, too.
             self.peers.iter().filter(|peer| is_near(peer)).map(|peer| peer.rate + 0.5).sum()
         };
@@ -196,9 +201,14 @@ impl Echo {
 
     /// `NEAR` is a constant, so that a choice among all endpoints has no code for zones.
     #[inline]
-    fn least<const NEAR: bool>(&self, table: &Table, tier: u32, part: f64) -> Option<usize> {
+    fn least<const NEAR: bool>(
+        &self,
+        table: &RowTable,
+        precedence: u32,
+        part: f64,
+    ) -> Option<usize> {
         let rows = table.listed();
-        let takes = |row: &Row| row.takes(tier) && (!NEAR || row.is_near);
+        let takes = |row: &Row| row.takes(precedence) && (!NEAR || row.is_near);
         let scaled = |of_all: f64| if NEAR { part * of_all } else { of_all };
         let members = f64::from(if NEAR { self.near_members() } else { self.members() });
         let amp = (scaled(self.rho) + 1.0).min(members).min(scaled(self.unseen));
@@ -260,7 +270,7 @@ struct Best {
 }
 
 impl Best {
-    // A call, so that the others are compared without waiting for each other: few endpoints are better than all before them.
+    // Not inlined, so that the comparisons in the loop do not depend on each other: few endpoints are better than all before them.
     #[cold]
     #[inline(never)]
     fn replace(&mut self, index: usize, value: f64) {
@@ -274,7 +284,7 @@ const fn offset(rank: u64, members: u64, index: u64, endpoints: u64) -> u64 {
 }
 
 /// Adds a peer's counts to the rows, or subtracts them: whole numbers, so no rounding error is left.
-fn add(rows: &mut [Row], peer: &Peer, sign: f64) {
+fn add(rows: &mut [Row], peer: &EchoPeer, sign: f64) {
     // Records are sorted like the rows and mostly name the same endpoints: try the next row first.
     let mut next = 0;
     for (id, count) in peer.counts.iter() {
@@ -298,7 +308,7 @@ mod tests {
     use crate::balance::tests::{
         endpoint, from, index_of, join, listing, picker_of, record, settings, traffic,
     };
-    use crate::balance::{Picker, PickerSettings, Refusal};
+    use crate::balance::{PickRefusal, Picker, PickerSettings};
     use crate::members::peer::PeerCounts;
     use std::time::{Duration, Instant};
 
@@ -394,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_peer_takes_its_counts_along() {
+    fn the_counts_of_a_lost_peer_are_removed() {
         let now = Instant::now();
         let mut picker = uncapped(2, now);
         picker.set_peers("b", vec![record("a", now, 5.0, &[(0, 10)])]);
@@ -421,13 +431,13 @@ mod tests {
         let mut picker = picker_of(1, limited, now);
         let peer = PeerCounts { is_unresponsive: true, ..record("a", now, 0.0, &[(0, 10)]) };
         picker.set_peers("b", vec![peer]);
-        assert_eq!(picker.pick(now, &from(1)).unwrap_err(), Refusal::Full);
+        assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::Full);
         picker.set_peers("b", vec![]);
         assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
     }
 
     #[test]
-    fn foreign_rates_that_are_no_numbers_change_nothing() {
+    fn invalid_rates_of_peers_change_nothing() {
         for rate in [f64::NAN, f64::INFINITY, -5.0] {
             let now = Instant::now();
             let mut picker = uncapped(2, now);

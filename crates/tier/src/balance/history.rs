@@ -15,7 +15,7 @@ use super::row::Row;
 const DEPTH: usize = 1024;
 
 /// The row of a dispatch to an endpoint that is no longer listed.
-const NOWHERE: u32 = u32::MAX;
+const NO_ROW: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug)]
 struct Dispatch {
@@ -24,7 +24,7 @@ struct Dispatch {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look {
+pub(super) struct PeerSample {
     /// When the record was taken; not after now.
     at: f64,
     rate: f64,
@@ -34,27 +34,27 @@ pub(super) struct Look {
     weight: f64,
 }
 
-impl Look {
+impl PeerSample {
     pub(super) const fn new(at: f64, rate: f64) -> Self {
         Self { at, rate, later: 0, weight: 0.0 }
     }
 
-    /// Orders records newest first, as [`History::echo`] requires.
+    /// Orders records newest first, as [`DispatchHistory::echo`] requires.
     pub(super) fn newest_first(&self, other: &Self) -> std::cmp::Ordering {
         other.at.total_cmp(&self.at)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct DispatchHistory {
     ring: Vec<Dispatch>,
     newest: usize,
 }
 
-impl History {
+impl DispatchHistory {
     /// Stores a dispatch to a row. Allocates once, for the first dispatch.
-    pub(super) fn note(&mut self, now: f64, row: usize) {
-        let dispatch = Dispatch { at: now, row: u32::try_from(row).unwrap_or(NOWHERE) };
+    pub(super) fn record(&mut self, now: f64, row: usize) {
+        let dispatch = Dispatch { at: now, row: u32::try_from(row).unwrap_or(NO_ROW) };
         if self.ring.len() < DEPTH {
             self.ring.reserve_exact(DEPTH - self.ring.len());
             self.newest = self.ring.len();
@@ -67,15 +67,15 @@ impl History {
 
     /// Follows rows that moved: `origins[new]` is the former index of a row.
     pub(super) fn remap(&mut self, origins: &[Option<usize>]) {
-        let mut places = vec![NOWHERE; origins.len()];
-        for (place, origin) in origins.iter().enumerate() {
+        let mut new_indices = vec![NO_ROW; origins.len()];
+        for (new_index, origin) in origins.iter().enumerate() {
             let Some(origin) = *origin else { continue };
-            places.resize(places.len().max(origin + 1), NOWHERE);
-            places[origin] = u32::try_from(place).unwrap_or(NOWHERE);
+            new_indices.resize(new_indices.len().max(origin + 1), NO_ROW);
+            new_indices[origin] = u32::try_from(new_index).unwrap_or(NO_ROW);
         }
         for dispatch in &mut self.ring {
-            let place = places.get(dispatch.row as usize);
-            dispatch.row = place.copied().unwrap_or(NOWHERE);
+            let new_index = new_indices.get(dispatch.row as usize);
+            dispatch.row = new_index.copied().unwrap_or(NO_ROW);
         }
     }
 
@@ -85,16 +85,16 @@ impl History {
     }
 
     /// Writes the peers' estimated dispatches since their records into [`Row::echo_base`]: each dispatched as this instance did, scaled by
-    /// `ratio(the peer's rate, the own rate at that instant)`. Returns the sum of the ratios. `looks` must be sorted newest first.
+    /// `ratio(the peer's rate, the own rate at that instant)`. Returns the sum of the ratios. `samples` must be sorted newest first.
     pub(super) fn echo(
         &self,
         now: f64,
         rate: &Rate,
-        looks: &mut [Look],
+        samples: &mut [PeerSample],
         rows: &mut [Row],
         ratio: impl Fn(f64, f64) -> f64,
     ) -> f64 {
-        debug_assert!(looks.is_sorted_by(|a, b| a.at >= b.at));
+        debug_assert!(samples.is_sorted_by(|a, b| a.at >= b.at));
         for row in rows.iter_mut() {
             row.echo_base = 0.0;
             row.dispatched_base = row.dispatched;
@@ -104,25 +104,28 @@ impl History {
         // What the dispatches after a record contribute to the current rate.
         let (mut added, mut oldest) = (0.0, now);
         let mut dispatches = self.newest_first().peekable();
-        for look in looks.iter_mut() {
-            while let Some(dispatch) = dispatches.next_if(|dispatch| dispatch.at > look.at) {
+        for sample in samples.iter_mut() {
+            while let Some(dispatch) = dispatches.next_if(|dispatch| dispatch.at > sample.at) {
                 later += 1;
                 added += decay(now - dispatch.at);
                 oldest = dispatch.at;
             }
-            let own = (rate.at(now) - added).max(0.0) / decay(now - look.at);
-            let ratio = ratio(look.rate, own);
-            let stretch =
-                if later == DEPTH && oldest < now { (now - look.at) / (now - oldest) } else { 1.0 };
-            look.later = later;
-            look.weight = ratio * stretch;
-            weights += look.weight;
+            let own = (rate.at(now) - added).max(0.0) / decay(now - sample.at);
+            let ratio = ratio(sample.rate, own);
+            let stretch = if later == DEPTH && oldest < now {
+                (now - sample.at) / (now - oldest)
+            } else {
+                1.0
+            };
+            sample.later = later;
+            sample.weight = ratio * stretch;
+            weights += sample.weight;
             sum += ratio;
         }
         // From the newest on, each dispatch counts for the peers whose records are older.
-        let mut looks = looks.iter().peekable();
+        let mut samples = samples.iter().peekable();
         for (index, dispatch) in self.newest_first().take(later).enumerate() {
-            while let Some(passed) = looks.next_if(|look| look.later <= index) {
+            while let Some(passed) = samples.next_if(|sample| sample.later <= index) {
                 weights -= passed.weight;
             }
             if let Some(row) = rows.get_mut(dispatch.row as usize) {
@@ -138,7 +141,7 @@ mod tests {
     use super::*;
 
     struct Past {
-        history: History,
+        history: DispatchHistory,
         rate: Rate,
         rows: Vec<Row>,
     }
@@ -147,22 +150,27 @@ mod tests {
         /// Dispatches as (milliseconds, row).
         fn new(rows: usize, dispatches: impl IntoIterator<Item = (f64, usize)>) -> Self {
             let mut past = Self {
-                history: History::default(),
+                history: DispatchHistory::default(),
                 rate: Rate::default(),
                 rows: vec![Row::for_test(); rows],
             };
             for (at, row) in dispatches {
                 past.rate.count(at / 1e3);
-                past.history.note(at / 1e3, row);
+                past.history.record(at / 1e3, row);
                 past.rows[row].dispatched += 1.0;
             }
             past
         }
 
         fn echo(&mut self, now_ms: f64, taken_ms: f64) -> Vec<f64> {
-            let mut looks = [Look::new(taken_ms / 1e3, 1.0)];
-            let sum =
-                self.history.echo(now_ms / 1e3, &self.rate, &mut looks, &mut self.rows, |_, _| 1.0);
+            let mut samples = [PeerSample::new(taken_ms / 1e3, 1.0)];
+            let sum = self.history.echo(
+                now_ms / 1e3,
+                &self.rate,
+                &mut samples,
+                &mut self.rows,
+                |_, _| 1.0,
+            );
             assert!((sum - 1.0).abs() < 1e-12);
             self.rows.iter().map(|row| row.echo_base).collect()
         }
@@ -191,8 +199,9 @@ mod tests {
     fn each_peer_weighs_by_its_own_record_and_rate() {
         let mut past = Past::new(1, [(10.0, 0), (20.0, 0), (30.0, 0)]);
         // Since their records: one dispatch and a rate of 2, three dispatches and a rate of 5.
-        let mut looks = [Look::new(0.025, 2.0), Look::new(0.005, 5.0)];
-        let sum = past.history.echo(0.040, &past.rate, &mut looks, &mut past.rows, |peer, _| peer);
+        let mut samples = [PeerSample::new(0.025, 2.0), PeerSample::new(0.005, 5.0)];
+        let sum =
+            past.history.echo(0.040, &past.rate, &mut samples, &mut past.rows, |peer, _| peer);
         assert!((sum - 7.0).abs() < 1e-12);
         assert!((past.rows[0].echo_base - (2.0 + 15.0)).abs() < 1e-12);
     }
@@ -202,8 +211,8 @@ mod tests {
         let mut past = Past::new(1, (0..50).map(|step| (f64::from(step) * 2.0, 0)));
         let mut rate = Rate::default();
         (0..=25).for_each(|step| rate.count(f64::from(step) * 0.002));
-        let mut looks = [Look::new(0.051, 0.0)];
-        past.history.echo(0.099, &past.rate, &mut looks, &mut past.rows, |_, own| {
+        let mut samples = [PeerSample::new(0.051, 0.0)];
+        past.history.echo(0.099, &past.rate, &mut samples, &mut past.rows, |_, own| {
             assert!((own - rate.at(0.051)).abs() < 1e-6, "{own}");
             1.0
         });

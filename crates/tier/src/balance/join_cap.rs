@@ -54,12 +54,12 @@ impl JoinCap {
     }
 
     pub(super) fn refill(&mut self, now: f64, rows: &mut [Row]) {
-        self.refill_those(now, rows.iter_mut());
+        self.refill_rows(now, rows.iter_mut());
     }
 
     /// The same for some of the endpoints, which have a cap of their own.
     #[inline]
-    pub(super) fn refill_those<'r>(&mut self, now: f64, rows: impl Iterator<Item = &'r mut Row>) {
+    pub(super) fn refill_rows<'r>(&mut self, now: f64, rows: impl Iterator<Item = &'r mut Row>) {
         let passed = now - self.refilled_at;
         if passed < REFILL_STEP_S {
             return;
@@ -78,20 +78,20 @@ impl JoinCap {
     }
 
     /// Cancels the debt that all eligible endpoints have in common, so that one has a token again. False: one had a token already.
-    pub(super) fn forgive(rows: &mut [Row], tier: u32) -> bool {
-        Self::forgive_those(rows, |row| row.belongs(tier))
+    pub(super) fn cancel_debt(rows: &mut [Row], precedence: u32) -> bool {
+        Self::cancel_debt_of(rows, |row| row.belongs(precedence))
     }
 
     /// The same among some of the endpoints.
     #[inline]
-    pub(super) fn forgive_those(rows: &mut [Row], those: impl Fn(&Row) -> bool) -> bool {
-        let eligible = rows.iter().filter(|row| those(row));
+    pub(super) fn cancel_debt_of(rows: &mut [Row], is_included: impl Fn(&Row) -> bool) -> bool {
+        let eligible = rows.iter().filter(|row| is_included(row));
         let most = eligible.map(|row| row.tokens * row.weight_inverse);
         let most = most.fold(f64::NEG_INFINITY, f64::max);
         if most >= 1.0 || most.is_infinite() {
             return false;
         }
-        for row in rows.iter_mut().filter(|row| those(row)) {
+        for row in rows.iter_mut().filter(|row| is_included(row)) {
             row.tokens += (1.0 - most) * row.weight;
         }
         true

@@ -1,7 +1,8 @@
-//! Which connections have to move so that the endpoints of a pool are level again, for example after each of them was restarted in turn.
+//! Calculates which connections have to move so that the endpoints of a pool are level again, for example after each of them was restarted
+//! in turn.
 //!
-//! Every member closes its own part, which it computes from the counts that all members have. So nobody leads, and no connection is closed
-//! for two members.
+//! Every member closes its own part, which it computes from the counts that all members have. So there is no leader, and two members never
+//! close connections for the same excess.
 
 use super::rendezvous::{hash_key, hash_source, preferred};
 use super::{Affinity, float, whole};
@@ -18,7 +19,7 @@ pub struct EndpointLoad {
     pub tier: u64,
     /// Its share relative to the others.
     pub weight: u16,
-    /// Endpoints with the lowest value get all connections that they have room for.
+    /// Endpoints with the lowest value get all connections that they have capacity for.
     pub priority: u16,
     /// The most connections that it may have, over the tier.
     pub max: Option<u32>,
@@ -30,11 +31,11 @@ pub struct EndpointLoad {
     pub is_far: bool,
 }
 
-/// The place of a member among all that level.
+/// The position of a member among all members that level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rank {
     /// The number of members with a smaller name.
-    pub place: u32,
+    pub position: u32,
     /// The number of members.
     pub members: u32,
 }
@@ -58,10 +59,10 @@ fn shares(loads: &[EndpointLoad]) -> Vec<f64> {
     let mut shares = vec![0.0; loads.len()];
     let priorities: BTreeSet<u16> = loads.iter().filter(taking).map(|load| load.priority).collect();
     for priority in priorities {
-        let with_room = |(_, load): &(usize, &EndpointLoad)| {
+        let is_candidate = |(_, load): &(usize, &EndpointLoad)| {
             load.takes_clients && load.priority == priority && load.weight > 0
         };
-        let mut open: Vec<_> = loads.iter().enumerate().filter(with_room).collect();
+        let mut open: Vec<_> = loads.iter().enumerate().filter(is_candidate).collect();
         while !open.is_empty() {
             let weight: f64 = open.iter().map(|(_, load)| f64::from(load.weight)).sum();
             let per_weight = left / weight;
@@ -81,7 +82,7 @@ fn shares(loads: &[EndpointLoad]) -> Vec<f64> {
             open = others;
         }
     }
-    // There is no room for all of them, so they stay.
+    // The endpoints lack the capacity for all connections, so none moves.
     loads.iter().map(|load| float(load.tier)).collect()
 }
 
@@ -95,7 +96,7 @@ pub fn own_part(load: &EndpointLoad, excess: u64, rank: Rank, index: usize) -> u
     if load.tier == 0 || excess == 0 {
         return 0;
     }
-    // Of this many connections, which this member shares with others, so many are closed.
+    // `shared`: the connections of the near or far members, whichever this one belongs to. `excess` of them are closed.
     let far = load.far.min(load.tier);
     let (shared, excess) = if load.is_far {
         (far, excess.min(far))
@@ -106,13 +107,13 @@ pub fn own_part(load: &EndpointLoad, excess: u64, rank: Rank, index: usize) -> u
         return 0;
     }
     let members = rank.members.max(1);
-    let turn = (u64::from(rank.place) + index as u64) % u64::from(members);
+    let turn = (u64::from(rank.position) + index as u64) % u64::from(members);
     let rounding = (float(turn) + 0.5) / f64::from(members);
     let part = float(excess) * f64::from(load.own) / float(shared) + rounding;
     u32::try_from(whole(part)).unwrap_or(u32::MAX).min(load.own)
 }
 
-/// A client as affinity knows it.
+/// The fields of a client that affinity can hash.
 #[derive(Clone, Copy, Debug)]
 pub struct AffinityKey<'a> {
     /// Its address.
@@ -123,8 +124,8 @@ pub struct AffinityKey<'a> {
     pub user: Option<&'a str>,
 }
 
-/// The endpoint that `affinity` wants for a client, among those that take clients. `None`: any.
-pub fn wanted(
+/// The endpoint that `affinity` prefers for a client, among those that take clients. `None`: any.
+pub fn preferred_endpoint(
     affinity: Affinity,
     client: &AffinityKey<'_>,
     endpoints: &[(EndpointId, u16)],
@@ -164,7 +165,7 @@ mod tests {
         };
         let before = counts.to_vec();
         let mut closed = 0;
-        for (place, own) in (0..).zip(counts.iter_mut()) {
+        for (position, own) in (0..).zip(counts.iter_mut()) {
             let load = |endpoint| EndpointLoad {
                 own: own[endpoint],
                 tier: tier(&before, endpoint),
@@ -173,7 +174,8 @@ mod tests {
             let loads: Vec<_> = (0..endpoints).map(load).collect();
             let excess = excess(&loads, above, 0.0);
             for (index, count) in own.iter_mut().enumerate() {
-                let part = own_part(&loads[index], excess[index], Rank { place, members }, index);
+                let part =
+                    own_part(&loads[index], excess[index], Rank { position, members }, index);
                 *count -= part;
                 closed += part;
             }
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_count_and_an_endpoint_that_takes_nobody_has_no_share() {
+    fn weights_count_and_an_endpoint_that_takes_no_clients_has_no_share() {
         let load =
             |tier, weight, takes_clients| EndpointLoad { tier, weight, takes_clients, ..OPEN };
         let loads = [load(60, 1, true), load(60, 2, true), load(500, 1, false), load(0, 1, true)];
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_moves_who_would_come_back_to_the_same_endpoint() {
+    fn clients_that_would_return_to_the_same_endpoint_are_not_moved() {
         let load = |tier, priority, max| EndpointLoad { tier, priority, max, ..OPEN };
         assert_eq!(excess(&[load(100, 1, None), load(0, 2, None)], 0.0, 0.0), [0, 0], "a standby");
         assert_eq!(
@@ -233,13 +235,13 @@ mod tests {
         assert_eq!(excess(&loads, 0.0, 0.0), [5, 30, 0]);
         assert_eq!(excess(&loads, 0.3, 0.05), [0; 3]);
         // Two members of other zones have 10 each, one of this zone has 110.
-        let part = |own, is_far, place| {
+        let part = |own, is_far, position| {
             let load = EndpointLoad { own, is_far, ..loads[1] };
-            own_part(&load, 25, Rank { place, members: 3 }, 0)
+            own_part(&load, 25, Rank { position, members: 3 }, 0)
         };
         assert_eq!([part(10, true, 0), part(10, true, 1), part(110, false, 2)], [10, 10, 5]);
         let load = EndpointLoad { own: 110, ..loads[1] };
-        assert_eq!(own_part(&load, 15, Rank { place: 0, members: 3 }, 0), 0, "they suffice");
+        assert_eq!(own_part(&load, 15, Rank { position: 0, members: 3 }, 0), 0, "they suffice");
     }
 
     proptest! {
@@ -257,7 +259,7 @@ mod tests {
             let mean = f64::from(total) / endpoints;
             for endpoint in 0..counts[0].len() {
                 let tier: u32 = counts.iter().map(|own| own[endpoint]).sum();
-                // Where each member has few connections, the parts are a matter of rounding. What the full ones keep by it, the emptiest lacks.
+                // Where each member has few connections, rounding decides the parts. The emptiest endpoint lacks what the full ones keep.
                 let above = f64::from(tier) - mean;
                 prop_assert!(above <= 2.0 + members / 2.0, "{above} above {mean}");
             }

@@ -4,8 +4,8 @@
 //! are their last record *plus an echo*: every peer runs the same rule, so since its record it has dispatched about what this instance has,
 //! scaled by its rate. On a single instance the echo policy is weighted least connections.
 //!
-//! Reading order: `row`, `table` and `queue` (eligibility and room for unanswered CONNECTs); `echo`, the default policy, with `history` and
-//! `rate`; `zone`, which prefers near endpoints; `join_cap`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which
+//! Reading order: `row`, `table` and `queue` (eligibility and capacity for unanswered CONNECTs); `echo`, the default policy, with `history`
+//! and `rate`; `zone`, which prefers near endpoints; `join_cap`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which
 //! joins them. `level` is for connections that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
@@ -38,14 +38,14 @@ mod tests;
 mod zone;
 
 pub use answer_times::AnswerTimes;
-pub use picker::{PickContext, Picked, Picker};
+pub use picker::{Pick, PickContext, Picker};
 pub use queue::{Ticket, Turn};
 pub use row::SlotKey;
 pub use table::EndpointTraffic;
 pub use zone::ZoneSettings;
 
 use crate::endpoint::EndpointId;
-use crate::health::slowness::Factor;
+use crate::health::slowness::ShareFactor;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ pub enum Eligibility {
     /// On trial: gets one client at a time, and more if no other endpoint takes any.
     Trial,
     /// Yes, for a part of its share of new connections.
-    Degraded(Factor),
+    Degraded(ShareFactor),
     /// Yes.
     Open,
 }
@@ -146,7 +146,7 @@ pub struct Listing {
     /// Connections over the whole tier; `None` takes [`PickerSettings::max_connections`].
     pub max_connections: Option<u32>,
     /// The verdict.
-    pub standing: Eligibility,
+    pub eligibility: Eligibility,
 }
 
 /// What is known about the client when an endpoint is picked for it.
@@ -159,12 +159,12 @@ pub struct PickRequest<'a> {
     /// What affinity hashes (client id or user name). `None` or empty: the policy decides.
     pub route_key: Option<&'a [u8]>,
     /// Every good endpoint has failed for this client: try a last resort now, and the good ones again later.
-    pub takes_anybody: bool,
+    pub allows_last_resort: bool,
 }
 
 /// Why no endpoint was picked. With several causes, the greatest is reported: it ends soonest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refusal {
+pub enum PickRefusal {
     /// No endpoint takes connections.
     NoEndpoint,
     /// Only excluded endpoints take connections.
@@ -190,7 +190,7 @@ pub enum PickReason {
     RandomTwo,
     /// The hash of the client address.
     Hash,
-    /// The hash of the route key; the endpoint had room.
+    /// The hash of the route key; the endpoint had capacity.
     Affinity,
     /// The only eligible endpoint.
     OnlyOne,

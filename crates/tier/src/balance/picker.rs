@@ -2,21 +2,21 @@
 //!
 //! It is not thread safe and never blocks: `pool` holds it in a mutex for one pick, which allocates only to grow buffers that it reuses.
 
-use super::echo::{Echo, Peer};
-use super::history::History;
+use super::echo::{Echo, EchoPeer};
+use super::history::DispatchHistory;
 use super::join_cap::JoinCap;
 use super::queue::{Ticket, Turn};
 use super::rate::Rate;
 use super::row::{Row, SlotKey};
-use super::table::{EndpointTraffic, Survey, Table};
+use super::table::{EndpointTraffic, RowTable, Survey};
 use super::zone::OwnZone;
 use super::{
-    Affinity, Eligibility, Listing, PickReason, PickRequest, PickerSettings, Policy, Refusal,
+    Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
     random_two, rendezvous, round_robin,
 };
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
-use crate::members::counts::Counts;
+use crate::members::counts::ConnectionCounts;
 use crate::members::peer::PeerCounts;
 use std::time::{Duration, Instant};
 
@@ -24,22 +24,22 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct Picker {
     settings: PickerSettings,
-    rule: Rule,
+    strategy: Strategy,
     epoch: Instant,
-    table: Table,
+    table: RowTable,
     echo: Echo,
-    history: History,
+    history: DispatchHistory,
     rate: Rate,
     join_cap: JoinCap,
-    /// For [`Rule::OwnZone`], whose caps replace `join_cap`.
+    /// For [`Strategy::OwnZone`], whose caps replace `join_cap`.
     zone: Option<OwnZone>,
     peak: rendezvous::Peak,
     rng: fastrand::Rng,
 }
 
-/// What decides when affinity does not. One value, so that a pick without zones does not ask about them.
+/// What decides when affinity does not. One value, so that a pick without zones does not check for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rule {
+enum Strategy {
     LeastConnections,
     RoundRobin,
     RandomTwo,
@@ -47,7 +47,7 @@ enum Rule {
     OwnZone,
 }
 
-impl Rule {
+impl Strategy {
     const fn of(settings: &PickerSettings) -> Self {
         match (settings.policy, settings.affinity, &settings.zone) {
             (Policy::LeastConnections, Affinity::None, Some(_)) => Self::OwnZone,
@@ -61,7 +61,7 @@ impl Rule {
 
 /// A dispatch: counted on its endpoint until it fails or is released.
 #[derive(Clone, Copy, Debug)]
-pub struct Picked {
+pub struct Pick {
     /// Identifies the endpoint in later calls.
     pub key: SlotKey,
     /// Where to connect.
@@ -69,8 +69,8 @@ pub struct Picked {
     /// Why this endpoint.
     pub why: PickReason,
     /// The load when it was picked.
-    pub scene: PickContext,
-    /// The client waits for room until [`Picker::serve`] calls it. `None`: it may connect now and counts as pending.
+    pub context: PickContext,
+    /// The client waits for capacity until [`Picker::serve`] returns its ticket. `None`: it may connect now and counts as pending.
     pub ticket: Option<Ticket>,
 }
 
@@ -91,13 +91,13 @@ impl Picker {
     pub fn new(settings: PickerSettings, seed: u64, now: Instant) -> Self {
         let mut picker = Self {
             epoch: now,
-            table: Table::new(&settings),
-            rule: Rule::of(&settings),
+            table: RowTable::new(&settings),
+            strategy: Strategy::of(&settings),
             join_cap: JoinCap::new(0.0),
             zone: None,
             settings,
             echo: Echo::default(),
-            history: History::default(),
+            history: DispatchHistory::default(),
             rate: Rate::default(),
             peak: rendezvous::Peak::default(),
             rng: fastrand::Rng::with_seed(seed),
@@ -108,12 +108,12 @@ impl Picker {
 
     /// Applies new settings. The endpoints' own limits follow with the next [`Picker::set_endpoints`].
     pub fn configure(&mut self, settings: PickerSettings) {
-        let rule = Rule::of(&settings);
+        let strategy = Strategy::of(&settings);
         let has_other_caps = settings.join_rate != self.settings.join_rate
             || settings.zone != self.settings.zone
-            || rule != self.rule;
+            || strategy != self.strategy;
         self.table.configure(&settings);
-        (self.settings, self.rule) = (settings, rule);
+        (self.settings, self.strategy) = (settings, strategy);
         if has_other_caps {
             self.configure_caps();
         }
@@ -121,7 +121,7 @@ impl Picker {
 
     fn configure_caps(&mut self) {
         let join_rate = self.settings.join_rate;
-        let zone = self.settings.zone.as_ref().filter(|_| self.rule == Rule::OwnZone);
+        let zone = self.settings.zone.as_ref().filter(|_| self.strategy == Strategy::OwnZone);
         self.zone = zone.map(|zone| OwnZone::new(zone.above, join_rate));
         let join_rate = if self.zone.is_some() { 0 } else { join_rate };
         self.join_cap.configure(join_rate, self.table.listed_mut());
@@ -150,9 +150,9 @@ impl Picker {
 
     /// Applies the last records of all live peers. `own_id` is this member's id, which determines its rank.
     pub fn set_peers(&mut self, own_id: &str, peers: Vec<PeerCounts>) {
-        self.note_peak();
+        self.record_peak();
         let zone = self.settings.zone.as_ref();
-        let peers = peers.into_iter().map(|peer| Peer {
+        let peers = peers.into_iter().map(|peer| EchoPeer {
             is_near: zone.is_some_and(|zone| zone.has(peer.address)),
             taken_at: self.seconds(peer.taken_at),
             id: peer.id,
@@ -165,12 +165,12 @@ impl Picker {
         self.table.share_between(self.echo.members());
     }
 
-    /// Chooses an endpoint and counts the connection there. Room for another unanswered CONNECT does not affect the choice: see
-    /// [`Picked::ticket`].
+    /// Chooses an endpoint and counts the connection there. Capacity for another unanswered CONNECT does not affect the choice: see
+    /// [`Pick::ticket`].
     ///
     /// # Errors
-    /// The [`Refusal`] that ends soonest.
-    pub fn pick(&mut self, now: Instant, request: &PickRequest<'_>) -> Result<Picked, Refusal> {
+    /// The [`PickRefusal`] that ends soonest.
+    pub fn pick(&mut self, now: Instant, request: &PickRequest<'_>) -> Result<Pick, PickRefusal> {
         let now = self.seconds(now);
         if self.echo.rebuild_if_due(now, &mut self.table, &self.history, &self.rate) {
             let members = self.echo.members();
@@ -180,40 +180,40 @@ impl Picker {
         self.peak.turn(now);
         let chosen = self
             .table
-            .survey(request.excluded, request.takes_anybody)
+            .survey(request.excluded, request.allows_last_resort)
             .map(|survey| self.choose(request, survey));
         self.table.readmit(request.excluded);
-        let (index, why) = chosen?.ok_or(Refusal::NoEndpoint)?;
+        let (index, why) = chosen?.ok_or(PickRefusal::NoEndpoint)?;
         self.rate.count(now);
-        self.history.note(now, index);
-        self.note_peak();
-        let scene = self.scene(index);
+        self.history.record(now, index);
+        self.record_peak();
+        let context = self.context(index);
         let (row, ticket) = self.table.dispatch(index, now);
         let (key, endpoint) = (row.key, row.id);
-        let why = match row.standing {
+        let why = match row.eligibility {
             Eligibility::Unproven => PickReason::Unproven,
             Eligibility::Trial => PickReason::HalfOpen,
             Eligibility::LastResort => PickReason::LastResort,
             Eligibility::Open | Eligibility::Degraded(_) | Eligibility::Closed => why,
         };
         self.table.earn();
-        Ok(Picked { key, endpoint, why, scene, ticket })
+        Ok(Pick { key, endpoint, why, context, ticket })
     }
 
-    /// Clients that wait for room at their endpoint.
+    /// Clients that wait for capacity at their endpoint.
     pub const fn queued(&self) -> u32 {
         self.table.queued()
     }
 
-    /// Appends clients whose turn has come to `called`. Call it when room may be free, and every few milliseconds while clients wait.
-    pub fn serve(&mut self, now: Instant, called: &mut Vec<(Ticket, Turn)>) {
+    /// Appends clients whose turn has come to `ready`. Call it when capacity may be free, and every few milliseconds while clients wait.
+    pub fn serve(&mut self, now: Instant, ready: &mut Vec<(Ticket, Turn)>) {
         let now = self.seconds(now);
         self.join_cap.refill(now, self.table.listed_mut());
         self.refill_by_zone();
-        self.table.serve(now, called);
+        self.table.serve(now, ready);
     }
 
-    /// Removes a waiting client that gives up or has been called to choose again. True if it was the last one of a vanished endpoint.
+    /// Removes a waiting client that gives up or has to choose again. True if it was the last one of a vanished endpoint.
     pub fn leave(&mut self, key: SlotKey, ticket: Ticket) -> bool {
         self.table.leave(key, ticket)
     }
@@ -228,8 +228,8 @@ impl Picker {
         Some(released)
     }
 
-    fn note_peak(&mut self) {
-        self.peak.note(super::float(self.table.own_sum()) + self.echo.peers_sum);
+    fn record_peak(&mut self) {
+        self.peak.record(super::float(self.table.own_sum()) + self.echo.peers_sum);
     }
 
     #[expect(
@@ -237,28 +237,28 @@ impl Picker {
         clippy::cast_sign_loss,
         reason = "counts of connections"
     )]
-    fn scene(&self, index: usize) -> PickContext {
+    fn context(&self, index: usize) -> PickContext {
         let rows = self.table.listed();
         let sum = super::float(self.table.own_sum()) + self.echo.peers_sum;
         PickContext { there: rows[index].total() as u32, mean: (sum / rows.len() as f64) as f32 }
     }
 
     fn choose(&mut self, request: &PickRequest<'_>, survey: Survey) -> Option<(usize, PickReason)> {
-        let tier = survey.tier;
+        let precedence = survey.precedence;
         if survey.eligible == 1 {
-            JoinCap::forgive(self.table.listed_mut(), tier);
-            let index = self.table.listed().iter().position(|row| row.belongs(tier));
+            JoinCap::cancel_debt(self.table.listed_mut(), precedence);
+            let index = self.table.listed().iter().position(|row| row.belongs(precedence));
             return index.map(|index| (index, PickReason::OnlyOne));
         }
-        let chosen = self.choose_within_cap(request, tier);
+        let chosen = self.choose_within_cap(request, precedence);
         let is_paid = |(index, _): &(usize, _)| self.table.listed()[*index].tokens >= 1.0;
         if chosen.as_ref().is_some_and(is_paid) {
             return chosen;
         }
-        let is_beyond = JoinCap::forgive(self.table.listed_mut(), tier);
+        let is_beyond = JoinCap::cancel_debt(self.table.listed_mut(), precedence);
         let (index, why) = match chosen {
             Some(chosen) => chosen,
-            None => self.choose_within_cap(request, tier)?,
+            None => self.choose_within_cap(request, precedence)?,
         };
         let why = if is_beyond { PickReason::JoinCapped } else { why };
         Some((index, why))
@@ -267,47 +267,56 @@ impl Picker {
     fn choose_within_cap(
         &mut self,
         request: &PickRequest<'_>,
-        tier: u32,
+        precedence: u32,
     ) -> Option<(usize, PickReason)> {
         if let Some(key) = self.affinity_key(request) {
             let unseen = self.echo.unseen;
-            let sticky =
-                rendezvous::choose_bounded(self.table.listed(), tier, key, unseen, &self.peak);
+            let sticky = rendezvous::choose_bounded(
+                self.table.listed(),
+                precedence,
+                key,
+                unseen,
+                &self.peak,
+            );
             if let Some(index) = sticky {
                 return Some((index, PickReason::Affinity));
             }
-            let index = self.echo.choose(&self.table, tier)?;
+            let index = self.echo.choose(&self.table, precedence)?;
             return Some((index, PickReason::LeastConnections));
         }
-        let (index, why) = match self.rule {
-            Rule::LeastConnections => {
-                (self.echo.choose(&self.table, tier), PickReason::LeastConnections)
+        let (index, why) = match self.strategy {
+            Strategy::LeastConnections => {
+                (self.echo.choose(&self.table, precedence), PickReason::LeastConnections)
             }
-            Rule::OwnZone => self.choose_by_zone(tier),
-            Rule::RoundRobin => {
-                (round_robin::choose(self.table.listed_mut(), tier), PickReason::RoundRobin)
+            Strategy::OwnZone => self.choose_by_zone(precedence),
+            Strategy::RoundRobin => {
+                (round_robin::choose(self.table.listed_mut(), precedence), PickReason::RoundRobin)
             }
-            Rule::RandomTwo => (
-                random_two::choose(self.table.listed(), tier, &mut self.rng),
+            Strategy::RandomTwo => (
+                random_two::choose(self.table.listed(), precedence, &mut self.rng),
                 PickReason::RandomTwo,
             ),
-            Rule::SourceHash => {
+            Strategy::SourceHash => {
                 let key = rendezvous::hash_source(request.source);
-                (rendezvous::choose(self.table.listed(), tier, key, |_| true), PickReason::Hash)
+                (
+                    rendezvous::choose(self.table.listed(), precedence, key, |_| true),
+                    PickReason::Hash,
+                )
             }
         };
         index.map(|index| (index, why))
     }
 
     #[inline(never)]
-    fn choose_by_zone(&mut self, tier: u32) -> (Option<usize>, PickReason) {
+    fn choose_by_zone(&mut self, precedence: u32) -> (Option<usize>, PickReason) {
         self.refill_by_zone();
-        let near = self.zone.as_ref().and_then(|zone| zone.choose(&self.echo, &self.table, tier));
+        let near =
+            self.zone.as_ref().and_then(|zone| zone.choose(&self.echo, &self.table, precedence));
         if near.is_some() {
             return (near, PickReason::OwnZone);
         }
-        OwnZone::forgive_others(self.table.listed_mut(), tier);
-        (self.echo.choose(&self.table, tier), PickReason::LeastConnections)
+        OwnZone::cancel_far_debt(self.table.listed_mut(), precedence);
+        (self.echo.choose(&self.table, precedence), PickReason::LeastConnections)
     }
 
     fn refill_by_zone(&mut self) {
@@ -339,10 +348,10 @@ impl Picker {
         self.table.succeeded(key, now)
     }
 
-    /// Notes the latency of the client that is established next.
-    pub fn measured(&mut self, key: SlotKey, latency: Duration) {
-        self.table.row_mut(key).measured(latency.as_secs_f64());
-        self.table.ledger_mut(key).answer_times.note(latency);
+    /// Records the latency of the client that is established next.
+    pub fn record_latency(&mut self, key: SlotKey, latency: Duration) {
+        self.table.row_mut(key).record_latency(latency.as_secs_f64());
+        self.table.ledger_mut(key).answer_times.record(latency);
     }
 
     /// Whether at least one endpoint has few waiting clients. In a storm all have many, and how fast one answers is chance.
@@ -359,7 +368,7 @@ impl Picker {
     pub fn failed(&mut self, key: SlotKey, failure: ConnectFailure) -> bool {
         self.table.ledger_mut(key).failures_total[failure.index()] += 1;
         if failure != ConnectFailure::Local {
-            self.table.stumbled(key);
+            self.table.record_failure(key);
         }
         self.table.release(key, true)
     }
@@ -374,13 +383,13 @@ impl Picker {
     /// Another endpoint accepted the same client, so the suspected one was at fault.
     pub fn blame(&mut self, id: EndpointId) {
         if let Some(key) = self.table.key_of(id) {
-            self.table.stumbled(key);
+            self.table.record_failure(key);
         }
     }
 
     /// A connection ended, or was given up while `pending`. True if it was the last one of a vanished endpoint.
     pub fn release(&mut self, key: SlotKey, pending: bool) -> bool {
-        self.note_peak();
+        self.record_peak();
         self.table.release(key, pending)
     }
 
@@ -391,7 +400,7 @@ impl Picker {
 
     /// Whether the endpoint of a live connection is on trial after an ejection.
     pub fn is_on_trial(&self, key: SlotKey) -> bool {
-        self.table.row(key).standing == Eligibility::Trial
+        self.table.row(key).eligibility == Eligibility::Trial
     }
 
     /// Counts an ejection for [`EndpointTraffic::ejections_total`].
@@ -407,12 +416,12 @@ impl Picker {
     }
 
     /// Own connections per endpoint, for the record sent to peers.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> ConnectionCounts {
         self.table.all().iter().map(|row| (row.id, row.own)).collect()
     }
 
     /// The counts of each live peer, including endpoints that are not listed here.
-    pub fn peers_counts(&self) -> Vec<Counts> {
+    pub fn peers_counts(&self) -> Vec<ConnectionCounts> {
         self.echo.counts().cloned().collect()
     }
 

@@ -1,4 +1,4 @@
-//! Clients that wait for room at the endpoint chosen for them, first come, first served.
+//! Clients that wait for capacity at the endpoint chosen for them, first come, first served.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub(super) u64);
 
-/// What a called client has to do.
+/// What a client does when its turn comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
     /// Connect to its endpoint, where it now counts as pending.
@@ -16,14 +16,14 @@ pub enum Turn {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct TicketQueue {
     /// In order of arrival, which is the order of the tickets.
     tickets: VecDeque<Ticket>,
-    /// The endpoint is no longer in good standing: clients queued before have to choose again.
+    /// The endpoint was closed or became a last resort: clients queued before have to choose again.
     abandoned: bool,
 }
 
-impl Queue {
+impl TicketQueue {
     pub(super) fn len(&self) -> u32 {
         u32::try_from(self.tickets.len()).unwrap_or(u32::MAX)
     }
@@ -41,7 +41,7 @@ impl Queue {
         self.tickets.pop_front()
     }
 
-    /// False: it had been called before.
+    /// False: its turn had come already.
     pub(super) fn remove(&mut self, ticket: Ticket) -> bool {
         let at = self.tickets.binary_search(&ticket).ok();
         at.and_then(|at| self.tickets.remove(at)).is_some()
@@ -51,7 +51,7 @@ impl Queue {
         self.abandoned = !self.tickets.is_empty();
     }
 
-    /// True once after [`Queue::abandon`].
+    /// True once after [`TicketQueue::abandon`].
     pub(super) fn take_abandoned(&mut self) -> bool {
         std::mem::take(&mut self.abandoned)
     }

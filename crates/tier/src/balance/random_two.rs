@@ -3,13 +3,13 @@
 use super::row::Row;
 
 /// Two eligible endpoints by reservoir sampling, then the one with fewer connections per weight.
-pub(super) fn choose(rows: &[Row], tier: u32, rng: &mut fastrand::Rng) -> Option<usize> {
+pub(super) fn choose(rows: &[Row], precedence: u32, rng: &mut fastrand::Rng) -> Option<usize> {
     let mut sample = [0_usize; 2];
     let mut seen = 0_usize;
-    for (index, _) in rows.iter().enumerate().filter(|(_, row)| row.takes(tier)) {
-        let place = if seen < sample.len() { seen } else { rng.usize(..=seen) };
-        if let Some(place) = sample.get_mut(place) {
-            *place = index;
+    for (index, _) in rows.iter().enumerate().filter(|(_, row)| row.takes(precedence)) {
+        let slot = if seen < sample.len() { seen } else { rng.usize(..=seen) };
+        if let Some(slot) = sample.get_mut(slot) {
+            *slot = index;
         }
         seen += 1;
     }

@@ -32,7 +32,7 @@ pub(super) struct Peak {
 }
 
 impl Peak {
-    pub(super) const fn note(&mut self, connections: f64) {
+    pub(super) const fn record(&mut self, connections: f64) {
         self.most = self.most.max(connections);
     }
 
@@ -82,7 +82,7 @@ fn score(key: u64, endpoint: u64, weight: f64) -> f64 {
     weight / -uniform.ln()
 }
 
-/// The endpoint that a client with this key gets when all have room. Each endpoint comes with its weight.
+/// The endpoint that a client with this key gets when all have capacity. Each endpoint comes with its weight.
 pub(super) fn preferred(key: u64, endpoints: &[(EndpointId, u16)]) -> Option<EndpointId> {
     let scores = endpoints.iter().map(|(id, weight)| {
         let score = score(key, hash_endpoint(*id), f64::from(*weight));
@@ -95,7 +95,7 @@ pub(super) fn preferred(key: u64, endpoints: &[(EndpointId, u16)]) -> Option<End
 /// `unseen`: connections that the peers may have dispatched since their records (U of the echo policy).
 pub(super) fn choose_bounded(
     rows: &[Row],
-    tier: u32,
+    precedence: u32,
     key: u64,
     unseen: f64,
     peak: &Peak,
@@ -103,7 +103,7 @@ pub(super) fn choose_bounded(
     let mut weights = 0.0;
     let mut total = 0.0;
     let mut count = 0.0;
-    for row in rows.iter().filter(|row| row.takes(tier)) {
+    for row in rows.iter().filter(|row| row.takes(precedence)) {
         weights += row.weight;
         total += row.total();
         count += 1.0;
@@ -111,21 +111,22 @@ pub(super) fn choose_bounded(
     let total = (total + 1.0 + unseen).max(peak.get());
     let slack = if total < SMALL_BELOW * count { SLACK_SMALL } else { SLACK };
     let bound = (1.0 + slack) * total;
-    choose(rows, tier, key, |row| {
+    choose(rows, precedence, key, |row| {
         let part = row.weight / weights;
         row.total() + 1.0 + unseen * part <= (bound * part).ceil()
     })
 }
 
-/// The first endpoint in the key's order that has room.
+/// The first endpoint in the key's order that has capacity.
 pub(super) fn choose(
     rows: &[Row],
-    tier: u32,
+    precedence: u32,
     key: u64,
-    has_room: impl Fn(&Row) -> bool,
+    has_capacity: impl Fn(&Row) -> bool,
 ) -> Option<usize> {
     let mut best: Option<(usize, f64)> = None;
-    for (index, row) in rows.iter().enumerate().filter(|(_, row)| row.takes(tier) && has_room(row))
+    for (index, row) in
+        rows.iter().enumerate().filter(|(_, row)| row.takes(precedence) && has_capacity(row))
     {
         let score = score(key, row.hash, row.weight);
         if best.is_none_or(|(_, highest)| score > highest) {

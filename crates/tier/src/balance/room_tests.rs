@@ -1,10 +1,10 @@
-//! Tests: clients that wait for room at the endpoint chosen for them.
+//! Tests: clients that wait for capacity at the endpoint chosen for them.
 
 use super::tests::{
-    endpoint, from, index_of, judge_first, listing, own, picker_of, settings, spread,
+    endpoint, from, index_of, listing, own, picker_of, set_first_eligibility, settings, spread,
 };
 use super::{
-    Affinity, Eligibility, Listing, PickRequest, Picked, Picker, PickerSettings, Ticket, Turn,
+    Affinity, Eligibility, Listing, Pick, PickRequest, Picker, PickerSettings, Ticket, Turn,
 };
 use crate::event::ConnectFailure;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 struct Pending {
     since: Instant,
     answers_at: Option<Instant>,
-    picked: Picked,
+    picked: Pick,
 }
 
 /// Endpoints with individual latencies, and clients that arrive at once. Latency `None`: the broker never answers.
@@ -21,11 +21,11 @@ struct Storm {
     now: Instant,
     latencies: Vec<Option<Duration>>,
     pending: Vec<Pending>,
-    waiting: Vec<Picked>,
+    waiting: Vec<Pick>,
     chose_again: u32,
     /// Clients taken from an endpoint after they had sent their CONNECT.
     stranded: u32,
-    joined: Vec<Picked>,
+    joined: Vec<Pick>,
 }
 
 impl Storm {
@@ -43,21 +43,21 @@ impl Storm {
         }
     }
 
-    fn come(&mut self, clients: u32) {
+    fn arrive(&mut self, clients: u32) {
         for _ in 0..clients {
             let picked = self.picker.pick(self.now, &from(1)).unwrap();
-            self.place(picked);
+            self.track(picked);
         }
     }
 
-    fn place(&mut self, picked: Picked) {
+    fn track(&mut self, picked: Pick) {
         match picked.ticket {
             Some(_) => self.waiting.push(picked),
             None => self.connect(picked),
         }
     }
 
-    fn connect(&mut self, picked: Picked) {
+    fn connect(&mut self, picked: Pick) {
         let latency = self.latencies[index_of(picked.endpoint)];
         self.pending.push(Pending {
             since: self.now,
@@ -77,31 +77,31 @@ impl Storm {
                 self.joined.push(picked);
             }
             self.serve();
-            self.leave_the_silent();
+            self.move_stranded();
             self.picker.check_invariants();
         }
     }
 
     /// Like `pool::Slot::leave_if_stranded`, but at every step.
-    fn leave_the_silent(&mut self) {
+    fn move_stranded(&mut self) {
         let (now, picker) = (self.now, &mut self.picker);
         let is_stranded = |one: &mut Pending| {
-            let may_look = now - one.since >= Picker::BUSY_TIMEOUT;
-            may_look && picker.release_stranded(one.picked.key, now).is_some()
+            let may_check = now - one.since >= Picker::BUSY_TIMEOUT;
+            may_check && picker.release_stranded(one.picked.key, now).is_some()
         };
         let stranded: Vec<_> = self.pending.extract_if(.., is_stranded).collect();
         for Pending { picked, .. } in stranded {
             self.stranded += 1;
             let request = PickRequest { excluded: &[picked.endpoint], ..from(1) };
             let again = self.picker.pick(self.now, &request).unwrap();
-            self.place(again);
+            self.track(again);
         }
     }
 
     fn serve(&mut self) {
-        let mut called: Vec<(Ticket, Turn)> = Vec::new();
-        self.picker.serve(self.now, &mut called);
-        for (ticket, turn) in called {
+        let mut ready: Vec<(Ticket, Turn)> = Vec::new();
+        self.picker.serve(self.now, &mut ready);
+        for (ticket, turn) in ready {
             let at = self.waiting.iter().position(|one| one.ticket == Some(ticket));
             let picked = self.waiting.swap_remove(at.unwrap());
             if turn == Turn::Connect {
@@ -111,7 +111,7 @@ impl Storm {
             self.chose_again += 1;
             self.picker.leave(picked.key, ticket);
             let again = self.picker.pick(self.now, &from(1)).unwrap();
-            self.place(again);
+            self.track(again);
         }
     }
 }
@@ -126,7 +126,7 @@ fn a_storm_leaves_the_endpoints_level_whatever_their_latencies_are() {
                 PickerSettings { pending_max, pending_grows: pending_max == 64, ..settings() };
             let mut storm = Storm::new(&latencies.map(Some), settings);
             let clients = if pending_max == 64 { 1500 } else { 60 };
-            storm.come(clients);
+            storm.arrive(clients);
             assert!(spread(&own(&storm.picker)) <= 1, "{latencies:?}");
             storm.pass(Duration::from_secs(60));
             assert_eq!(storm.joined.len(), clients as usize, "all are in");
@@ -137,18 +137,18 @@ fn a_storm_leaves_the_endpoints_level_whatever_their_latencies_are() {
 }
 
 #[test]
-fn an_endpoint_that_takes_longer_the_more_it_has_gets_no_more_at_once() {
+fn the_pending_limit_does_not_grow_for_an_endpoint_that_slows_down_under_load() {
     for (latency_ms, grows) in [(2, true), (1000, false)] {
         let mut storm = Storm::new(&[Some(10)], settings());
         let now = storm.now;
         let first = storm.picker.pick(now, &from(1)).unwrap();
-        storm.picker.measured(first.key, Duration::from_millis(2));
+        storm.picker.record_latency(first.key, Duration::from_millis(2));
         storm.picker.established(first.key, now);
-        storm.come(1500);
+        storm.arrive(1500);
         for _ in 0..400 {
             let Pending { picked, .. } = storm.pending.swap_remove(0);
             let latency = Duration::from_millis(latency_ms);
-            storm.picker.measured(picked.key, latency);
+            storm.picker.record_latency(picked.key, latency);
             storm.picker.established(picked.key, now);
             storm.serve();
         }
@@ -158,34 +158,34 @@ fn an_endpoint_that_takes_longer_the_more_it_has_gets_no_more_at_once() {
 }
 
 #[test]
-fn clients_leave_an_endpoint_that_answers_nobody_while_others_answer() {
+fn clients_leave_a_silent_endpoint_while_others_answer() {
     let mut storm = Storm::new(&[Some(10), Some(10), Some(10)], settings());
-    storm.come(30);
+    storm.arrive(30);
     storm.pass(Duration::from_secs(1));
     storm.latencies[0] = None;
-    storm.come(600);
+    storm.arrive(600);
     storm.pass(Duration::from_millis(1200));
     assert!(storm.waiting.is_empty());
     let counts = own(&storm.picker);
     assert_eq!(counts[0], 10 + 16, "no more than it may have unanswered");
     assert!(counts[1].abs_diff(counts[2]) <= 1, "{counts:?}");
     // No other client is sent there until it has answered.
-    storm.come(30);
+    storm.arrive(30);
     assert_eq!(own(&storm.picker)[0], 26);
 }
 
 #[test]
 fn an_empty_endpoint_that_hangs_keeps_clients_from_the_others_for_a_moment_only() {
     let mut storm = Storm::new(&[Some(10), Some(10), Some(10)], settings());
-    storm.come(900);
+    storm.arrive(900);
     storm.pass(Duration::from_secs(1));
-    let at_first = |picked: &Picked| picked.endpoint == endpoint(0);
+    let at_first = |picked: &Pick| picked.endpoint == endpoint(0);
     for picked in storm.joined.extract_if(.., |picked| at_first(picked)) {
         storm.picker.release(picked.key, false);
     }
     // It is by far the emptiest, so the others have no CONNECT to answer.
     storm.latencies[0] = None;
-    storm.come(50);
+    storm.arrive(50);
     assert_eq!(own(&storm.picker)[0], 50);
     storm.pass(Duration::from_millis(1100));
     assert!(storm.waiting.is_empty());
@@ -193,27 +193,27 @@ fn an_empty_endpoint_that_hangs_keeps_clients_from_the_others_for_a_moment_only(
 }
 
 #[test]
-fn where_nobody_answers_everybody_waits() {
+fn all_clients_wait_when_no_endpoint_answers() {
     let mut storm = Storm::new(&[None, None, None], settings());
-    storm.come(300);
+    storm.arrive(300);
     storm.pass(Duration::from_secs(10));
     assert_eq!(storm.chose_again, 0);
     assert_eq!(own(&storm.picker), [100, 100, 100]);
 }
 
 #[test]
-fn who_waits_for_an_endpoint_that_is_closed_chooses_again() {
+fn clients_queued_for_a_closed_endpoint_choose_again() {
     let settings = PickerSettings { pending_max: 16, pending_grows: false, ..settings() };
     let mut storm = Storm::new(&[Some(50), Some(50), Some(50)], settings);
-    storm.come(300);
-    judge_first(&mut storm.picker, Eligibility::LastResort);
+    storm.arrive(300);
+    set_first_eligibility(&mut storm.picker, Eligibility::LastResort);
     storm.pass(Duration::from_secs(2));
     let counts = own(&storm.picker);
     assert_eq!(counts[0], 16);
     assert_eq!(counts.iter().sum::<u32>(), 300);
     assert!(counts[1].abs_diff(counts[2]) <= 1, "{counts:?}");
     // Clients also leave an endpoint that discovery no longer lists.
-    storm.come(300);
+    storm.arrive(300);
     storm.picker.set_endpoints(&[listing(0), listing(1)]);
     storm.pass(Duration::from_secs(2));
     assert!(storm.waiting.is_empty());
@@ -222,31 +222,31 @@ fn who_waits_for_an_endpoint_that_is_closed_chooses_again() {
 #[test]
 fn an_endpoint_on_trial_is_waited_for_and_not_passed_over() {
     let mut storm = Storm::new(&[Some(50), Some(50), Some(50)], settings());
-    judge_first(&mut storm.picker, Eligibility::Trial);
-    storm.come(300);
+    set_first_eligibility(&mut storm.picker, Eligibility::Trial);
+    storm.arrive(300);
     let on_trial = |storm: &Storm| {
         let pending = storm.pending.iter();
         pending.filter(|one| one.picked.endpoint == endpoint(0)).count()
     };
     assert_eq!(on_trial(&storm), 1, "one at a time");
     storm.pass(Duration::from_millis(60));
-    judge_first(&mut storm.picker, Eligibility::Open);
+    set_first_eligibility(&mut storm.picker, Eligibility::Open);
     storm.pass(Duration::from_secs(2));
     assert_eq!(own(&storm.picker), [100, 100, 100]);
 }
 
 #[test]
-fn a_newcomer_is_waited_for_as_long_as_its_join_rate_lets_it_take_them_soon() {
+fn clients_queue_for_a_new_endpoint_up_to_a_second_of_its_join_rate() {
     let settings = PickerSettings { join_rate: 100, ..settings() };
     let mut storm = Storm::new(&[Some(1), Some(1)], settings);
-    storm.come(1000);
+    storm.arrive(1000);
     storm.pass(Duration::from_secs(1));
     assert_eq!(own(&storm.picker), [500, 500], "no client waits when all endpoints are beyond it");
     storm.latencies.push(Some(Duration::from_millis(1)));
     let listings: Vec<Listing> = (0..3).map(listing).collect();
     storm.picker.set_endpoints(&listings);
     storm.pass(Duration::from_secs(1));
-    storm.come(120);
+    storm.arrive(120);
     let counts = own(&storm.picker);
     assert!((105..=112).contains(&counts[2]), "a second's worth: {counts:?}");
     storm.pass(Duration::from_millis(500));
@@ -256,19 +256,19 @@ fn a_newcomer_is_waited_for_as_long_as_its_join_rate_lets_it_take_them_soon() {
 }
 
 #[test]
-fn who_gives_up_waiting_leaves_no_count() {
+fn a_client_that_gives_up_waiting_leaves_no_count() {
     let now = Instant::now();
     let settings = PickerSettings { pending_max: 1, pending_grows: false, ..settings() };
     let mut picker = picker_of(1, settings, now);
-    let picks: Vec<Picked> = (0..4).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
+    let picks: Vec<Pick> = (0..4).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
     let ticket = |at: usize| picks[at].ticket.unwrap();
     picker.leave(picks[2].key, ticket(2));
-    let mut called = Vec::new();
-    picker.serve(now, &mut called);
-    assert!(called.is_empty());
+    let mut ready = Vec::new();
+    picker.serve(now, &mut ready);
+    assert!(ready.is_empty());
     picker.failed(picks[0].key, ConnectFailure::Refused);
-    picker.serve(now, &mut called);
-    assert_eq!(called, [(ticket(1), Turn::Connect)], "first come, first served");
+    picker.serve(now, &mut ready);
+    assert_eq!(ready, [(ticket(1), Turn::Connect)], "first come, first served");
     picker.release(picks[1].key, true);
     picker.leave(picks[3].key, ticket(3));
     assert_eq!((own(&picker), picker.queued()), (vec![0], 0));
@@ -281,12 +281,12 @@ fn clients_that_all_come_back_at_once_find_their_endpoints() {
     let settings = PickerSettings { affinity: Affinity::ClientId, join_rate: 0, ..settings() };
     let mut picker = picker_of(3, settings, now);
     let keys: Vec<String> = (0..60).map(|client| format!("client-{client}")).collect();
-    let mut come = |at: Instant| -> Vec<Picked> {
+    let mut arrive = |at: Instant| -> Vec<Pick> {
         let picks = keys.iter().map(|key| {
             let request = PickRequest { route_key: Some(key.as_bytes()), ..from(1) };
             picker.pick(at, &request).unwrap()
         });
-        let picks: Vec<Picked> = picks.collect();
+        let picks: Vec<Pick> = picks.collect();
         for picked in &picks {
             if picked.ticket.is_none() {
                 picker.established(picked.key, at);
@@ -300,41 +300,41 @@ fn clients_that_all_come_back_at_once_find_their_endpoints() {
         }
         picks
     };
-    come(now);
-    let settled = come(now + Duration::from_secs(10));
-    let back = come(now + Duration::from_secs(20));
+    arrive(now);
+    let settled = arrive(now + Duration::from_secs(10));
+    let back = arrive(now + Duration::from_secs(20));
     let home = settled.iter().zip(&back);
     let home = home.filter(|(before, after)| before.endpoint == after.endpoint);
     assert!(home.count() >= 55);
 }
 
 #[test]
-fn a_cluster_that_is_slow_for_once_is_not_given_up() {
+fn clients_do_not_go_to_a_backup_when_all_endpoints_are_briefly_slow() {
     let mut storm = Storm::new(&[Some(50), Some(50), Some(50)], settings());
-    let backup = |standing| Listing { priority: 7, standing, ..listing(3) };
-    for standing in [Eligibility::Open, Eligibility::LastResort] {
-        let listings: Vec<_> = (0..3).map(listing).chain([backup(standing)]).collect();
+    let backup = |eligibility| Listing { priority: 7, eligibility, ..listing(3) };
+    for eligibility in [Eligibility::Open, Eligibility::LastResort] {
+        let listings: Vec<_> = (0..3).map(listing).chain([backup(eligibility)]).collect();
         storm.picker.set_endpoints(&listings);
         for latency_ms in [50, 1500] {
             storm.latencies = vec![Some(Duration::from_millis(latency_ms)); 4];
-            storm.come(600);
+            storm.arrive(600);
             storm.pass(Duration::from_secs(3));
         }
-        assert_eq!((storm.chose_again, storm.stranded), (0, 0), "{standing:?}");
-        assert_eq!(own(&storm.picker)[3], 0, "{standing:?}");
+        assert_eq!((storm.chose_again, storm.stranded), (0, 0), "{eligibility:?}");
+        assert_eq!(own(&storm.picker)[3], 0, "{eligibility:?}");
     }
 }
 
 #[test]
-fn an_endpoint_that_becomes_slow_has_no_more_at_once_than_it_is_let() {
+fn an_endpoint_that_becomes_slow_falls_back_to_pending_max() {
     let mut storm = Storm::new(&[Some(10)], settings());
     let now = storm.now;
     for latency_ms in [2, 1000] {
         for _ in 0..200 {
-            storm.come(if latency_ms > 2 { 3 } else { 1 });
+            storm.arrive(if latency_ms > 2 { 3 } else { 1 });
             let Pending { picked, .. } = storm.pending.swap_remove(0);
             let latency = Duration::from_millis(latency_ms);
-            storm.picker.measured(picked.key, latency);
+            storm.picker.record_latency(picked.key, latency);
             storm.picker.established(picked.key, now);
             storm.serve();
         }

@@ -1,10 +1,10 @@
-//! One endpoint as the picker sees it: whether it is eligible, and whether it has room for another unanswered CONNECT.
+//! One endpoint as the picker sees it: whether it is eligible, and whether it has capacity for another unanswered CONNECT.
 //!
-//! The two are separate on purpose. Lack of room delays a client but never changes its endpoint: connections live for weeks, so an
+//! The two are separate on purpose. Lack of capacity delays a client but never changes its endpoint: connections live for weeks, so an
 //! imbalance left by a storm would last.
 
-use super::queue::Queue;
-use super::{Eligibility, Listing, PickerSettings, Refusal};
+use super::queue::TicketQueue;
+use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 
 /// Identifies a row while connections are counted on it, even if other rows come and go.
@@ -37,7 +37,7 @@ const SILENT_ON_TRIAL_S: f64 = 0.5;
 const KEEPS_UP_S: f64 = 0.1;
 
 /// Clients leave a silent endpoint one at a time, this many seconds apart, until another endpoint is known to answer.
-const SCOUT_AFTER_S: f64 = 0.2;
+const LEAVE_INTERVAL_S: f64 = 0.2;
 
 /// Further unanswered CONNECTs allowed with each answer while the endpoint keeps up: a storm reaches the brokers within two response times.
 const GROWS_BY: u32 = 3;
@@ -48,12 +48,12 @@ const LAST_RESORT_AFTER_S: f64 = 1.0;
 /// Time constant in seconds by which the longest pause fades. Only time with an unanswered CONNECT counts: an idle broker gets no faster.
 const PAUSE_FADES_S: f64 = 10.0;
 
-/// The level of an endpoint that is not eligible.
-pub(super) const NO_TIER: u32 = u32::MAX;
+/// The precedence of an endpoint that is not eligible.
+pub(super) const INELIGIBLE: u32 = u32::MAX;
 
-/// Levels: twice the priority, plus one of these. An endpoint that has had its part comes after the others of its priority, because they
-/// share what it does not get. Unproven ones and last resorts come after all priorities.
-const SATISFIED: u32 = 1;
+/// The precedence, lowest first, is twice the priority plus these offsets. An endpoint that has had its part comes after the others of its
+/// priority, because they share what it does not get. Unproven ones and last resorts come after all priorities.
+const CREDIT_SPENT: u32 = 1;
 const UNPROVEN: u32 = 1 << 17;
 pub(super) const LAST_RESORT: u32 = 1 << 18;
 
@@ -67,13 +67,13 @@ const UNEVEN: f64 = 2.0;
 
 /// Limits on unanswered CONNECTs that do not depend on the endpoint itself.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Limits {
+pub(super) struct PendingLimits {
     pub(super) pending_max: u32,
     /// `pending_max` is only the start: the limit rises with each answer while clients wait.
     pub(super) grows: bool,
     pub(super) head_start: u32,
     pub(super) connack_timeout_s: f64,
-    /// An endpoint in good standing exists, not counting those on trial.
+    /// An open or degraded endpoint exists.
     pub(super) has_proven: bool,
     /// A last resort exists that can be tried when no good endpoint answers.
     pub(super) has_last_resort: bool,
@@ -81,7 +81,7 @@ pub(super) struct Limits {
 
 /// The endpoints of the best priority, with which an endpoint is compared to see whether it alone is silent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Others {
+pub(super) struct ComparisonGroup {
     pub(super) answered_at: f64,
     /// One of them has no unanswered CONNECT.
     pub(super) has_idle: bool,
@@ -93,7 +93,7 @@ pub(super) struct Others {
 pub(super) struct Row {
     pub(super) id: EndpointId,
     pub(super) key: SlotKey,
-    pub(super) standing: Eligibility,
+    pub(super) eligibility: Eligibility,
     pub(super) weight: f64,
     pub(super) weight_inverse: f64,
     /// In this instance's zone, if it has one.
@@ -104,24 +104,24 @@ pub(super) struct Row {
     pub(super) own: u32,
     /// Unanswered, and part of `own`.
     pub(super) pending: u32,
-    /// Clients that wait for room here, also part of `own`.
-    pub(super) queue: Queue,
+    /// Clients that wait for capacity here, also part of `own`.
+    pub(super) queue: TicketQueue,
     /// When the current wait for an answer began, on the picker's clock.
-    asked_at: f64,
+    waiting_since: f64,
     answered_at: f64,
     /// The longest time, in seconds, that clients waited here without any answer. It fades; 0 before the first answer.
     pub(super) pause: f64,
     /// It does not answer while others do: clients are sent to those.
     silent: bool,
     /// It was silent and has not answered since.
-    is_doubtful: bool,
+    was_silent: bool,
     /// When a client last left it to find out whether an idle endpoint answers.
-    scouted_at: f64,
-    /// The level without temporary obstacles; [`NO_TIER`] if closed.
-    tier_when_open: u32,
+    last_left_at: f64,
+    /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
+    base_precedence: u32,
     /// All own dispatches. A float holds whole numbers exactly up to 2^53.
     pub(super) dispatched: f64,
-    /// Its next turn among endpoints that are level; see [`super::table::Table::last_turn`].
+    /// Its next turn among endpoints that are level; see [`super::table::RowTable::last_turn`].
     pub(super) next_turn: f64,
     /// Sum over the live peers' records: S.
     pub(super) peers: f64,
@@ -152,8 +152,8 @@ pub(super) struct Row {
     pub(super) part: Option<f64>,
     /// Dispatches it may get under `part`; every dispatch of the pool adds to it.
     credit: f64,
-    /// The current level. [`Row::regate`] updates it at every change, so that a pick only reads it.
-    pub(super) gate: u32,
+    /// The current precedence. [`Row::update_precedence`] updates it at every change, so that a pick only reads it.
+    pub(super) precedence: u32,
 }
 
 impl Row {
@@ -167,49 +167,49 @@ impl Row {
         self.total() + self.unresponsive
     }
 
-    /// Eligible at this level, and its next join cap token comes soon enough.
-    pub(super) fn takes(&self, tier: u32) -> bool {
-        self.gate == tier && self.tokens >= self.tokens_min
+    /// Eligible at this precedence, and its next join cap token comes soon enough.
+    pub(super) fn takes(&self, precedence: u32) -> bool {
+        self.precedence == precedence && self.tokens >= self.tokens_min
     }
 
-    /// Eligible at this level, whatever its tokens.
-    pub(super) const fn belongs(&self, tier: u32) -> bool {
-        self.gate == tier
+    /// Eligible at this precedence, whatever its tokens.
+    pub(super) const fn belongs(&self, precedence: u32) -> bool {
+        self.precedence == precedence
     }
 
     /// Call this whenever anything changes that eligibility depends on, except tokens and exclusions.
-    pub(super) fn regate(&mut self) {
-        self.gate = self.judge(&[]).unwrap_or(NO_TIER);
+    pub(super) fn update_precedence(&mut self) {
+        self.precedence = self.evaluate(&[]).unwrap_or(INELIGIBLE);
     }
 
-    pub(super) fn judge(&self, excluded: &[EndpointId]) -> Result<u32, Refusal> {
-        if self.tier_when_open == NO_TIER {
-            Err(Refusal::NoEndpoint)
+    pub(super) fn evaluate(&self, excluded: &[EndpointId]) -> Result<u32, PickRefusal> {
+        if self.base_precedence == INELIGIBLE {
+            Err(PickRefusal::NoEndpoint)
         } else if !excluded.is_empty() && excluded.contains(&self.id) {
-            Err(Refusal::Excluded)
+            Err(PickRefusal::Excluded)
         } else if self.total_reported() >= self.max_connections {
-            Err(Refusal::Full)
+            Err(PickRefusal::Full)
         } else if self.silent {
-            Err(Refusal::Pending)
+            Err(PickRefusal::Pending)
         } else if self.part.is_some() && self.credit < 1.0 {
-            Ok(SATISFIED | self.tier_when_open)
+            Ok(CREDIT_SPENT | self.base_precedence)
         } else {
-            Ok(self.tier_when_open)
+            Ok(self.base_precedence)
         }
     }
 
-    fn window(&self, now: f64, limits: &Limits) -> u32 {
+    fn window(&self, now: f64, limits: &PendingLimits) -> u32 {
         let moment = (SILENT_AFTER * self.pause).clamp(*MOMENT_S.start(), *MOMENT_S.end());
-        let is_quiet = match self.standing {
+        let is_quiet = match self.eligibility {
             // A last resort has to have answered recently, even if it is idle.
             Eligibility::LastResort => now - self.answered_at > moment,
-            _ => self.pending > 0 && now - self.asked_at > moment,
+            _ => self.pending > 0 && now - self.waiting_since > moment,
         };
-        if self.standing == Eligibility::Trial && limits.has_proven {
+        if self.eligibility == Eligibility::Trial && limits.has_proven {
             1
-        } else if self.standing == Eligibility::Trial
+        } else if self.eligibility == Eligibility::Trial
             || self.failure_streak > 0
-            || self.is_doubtful
+            || self.was_silent
             || is_quiet
         {
             limits.pending_max.min(PENDING_MAX_CAUTIOUS)
@@ -222,21 +222,21 @@ impl Row {
     }
 
     /// Whether the first of the waiting clients may be sent to it now. Each paid its token when the endpoint was chosen.
-    pub(super) fn has_room(&self, waiting: u32, now: f64, limits: &Limits) -> bool {
+    pub(super) fn has_capacity(&self, waiting: u32, now: f64, limits: &PendingLimits) -> bool {
         self.pending < self.window(now, limits) && self.tokens + f64::from(waiting) >= 1.0 - UNEVEN
     }
 
-    pub(super) fn asked(&mut self, now: f64) {
+    pub(super) fn add_pending(&mut self, now: f64) {
         if self.pending == 0 {
-            self.asked_at = now;
+            self.waiting_since = now;
         }
         self.pending += 1;
     }
 
-    pub(super) fn answered(&mut self, now: f64, limits: &Limits) {
-        let pause = (now - self.asked_at).max(0.0);
+    pub(super) fn record_answer(&mut self, now: f64, limits: &PendingLimits) {
+        let pause = (now - self.waiting_since).max(0.0);
         self.pause = pause.max(self.pause * (-pause / PAUSE_FADES_S).exp());
-        (self.asked_at, self.answered_at) = (now, now);
+        (self.waiting_since, self.answered_at) = (now, now);
         let more = self.more.unwrap_or(limits.head_start);
         self.more = if self.latency > 2.0 * self.quickest + KEEPS_UP_S {
             let has_more = self.pending.saturating_sub(limits.pending_max);
@@ -247,17 +247,17 @@ impl Row {
             Some(more.saturating_add(GROWS_BY))
         };
         self.failure_streak = 0;
-        (self.silent, self.is_doubtful) = (false, false);
-        self.unask();
+        (self.silent, self.was_silent) = (false, false);
+        self.remove_pending();
     }
 
-    /// Latency of the answer that is noted next. An endpoint that slows down under load gets no more clients at once.
-    pub(super) fn measured(&mut self, latency: f64) {
+    /// Latency of the answer that is recorded next. An endpoint that slows down under load gets no more clients at once.
+    pub(super) fn record_latency(&mut self, latency: f64) {
         self.latency = latency;
         self.quickest = self.quickest.min(latency);
     }
 
-    pub(super) fn unask(&mut self) {
+    pub(super) fn remove_pending(&mut self) {
         self.pending = self.pending.saturating_sub(1);
         // When no client waits for an answer, the next one tries the endpoint again.
         self.silent &= self.pending > 0;
@@ -265,8 +265,8 @@ impl Row {
 
     /// The configured priority, lowest first. `None`: closed, or a last resort.
     pub(super) const fn priority(&self) -> Option<u32> {
-        if self.tier_when_open < LAST_RESORT {
-            Some((self.tier_when_open % UNPROVEN) >> 1)
+        if self.base_precedence < LAST_RESORT {
+            Some((self.base_precedence % UNPROVEN) >> 1)
         } else {
             None
         }
@@ -274,38 +274,43 @@ impl Row {
 
     /// Endpoints of the same group share new clients. The lowest one gets them.
     pub(super) const fn group(&self) -> u32 {
-        self.gate >> 1
+        self.precedence >> 1
     }
 
-    pub(super) fn join(&self, others: &mut Others) {
+    pub(super) fn add_to(&self, others: &mut ComparisonGroup) {
         others.pause = others.pause.max(self.pause);
-        if self.gate < LAST_RESORT {
+        if self.precedence < LAST_RESORT {
             others.answered_at = others.answered_at.max(self.answered_at);
-            others.has_idle |= self.pending == 0 && self.gate < UNPROVEN;
+            others.has_idle |= self.pending == 0 && self.precedence < UNPROVEN;
         }
     }
 
     /// Whether it has stopped answering: its window is full, and clients have waited much longer than on any other endpoint lately. If no
     /// other endpoint answers or is idle, all brokers are slow and clients wait, unless a last resort is left to try.
-    pub(super) fn falls_silent(&self, now: f64, others: &Others, limits: &Limits) -> bool {
+    pub(super) fn falls_silent(
+        &self,
+        now: f64,
+        others: &ComparisonGroup,
+        limits: &PendingLimits,
+    ) -> bool {
         if self.pending < self.window(now, limits) {
             return false;
         }
         let most = limits.connack_timeout_s / 2.0;
-        let (least, unknown) = if self.standing == Eligibility::Trial {
+        let (least, unknown) = if self.eligibility == Eligibility::Trial {
             (SILENT_ON_TRIAL_MIN_S, SILENT_ON_TRIAL_S)
         } else {
             (SILENT_MIN_S, most)
         };
-        let patience = if self.pause > 0.0 { SILENT_AFTER * others.pause } else { unknown };
-        let patience = if others.answered_at > self.asked_at || others.has_idle {
-            patience.clamp(least, most.max(least))
+        let timeout = if self.pause > 0.0 { SILENT_AFTER * others.pause } else { unknown };
+        let timeout = if others.answered_at > self.waiting_since || others.has_idle {
+            timeout.clamp(least, most.max(least))
         } else if limits.has_last_resort {
             LAST_RESORT_AFTER_S
         } else {
             f64::INFINITY
         };
-        now - self.asked_at >= patience
+        now - self.waiting_since >= timeout
     }
 
     /// More unanswered CONNECTs than a hung endpoint may keep.
@@ -315,20 +320,22 @@ impl Row {
 
     /// Whether a client with an unanswered CONNECT may leave this silent endpoint. If another endpoint has answered since, all may.
     /// Otherwise one at a time leaves to find out whether an idle one answers.
-    pub(super) fn lets_go(&mut self, now: f64, others: &Others) -> bool {
-        if others.answered_at > self.asked_at {
+    pub(super) fn may_release(&mut self, now: f64, others: &ComparisonGroup) -> bool {
+        if others.answered_at > self.waiting_since {
             return true;
         }
-        let is_due = others.has_idle && now - self.scouted_at >= SCOUT_AFTER_S;
+        let is_due = others.has_idle && now - self.last_left_at >= LEAVE_INTERVAL_S;
         if is_due {
-            self.scouted_at = now;
+            self.last_left_at = now;
         }
         is_due
     }
 
     /// It serves clients, and has no more unanswered CONNECTs than a hung endpoint may keep.
     pub(super) fn is_calm(&self) -> bool {
-        self.gate < LAST_RESORT && self.queue.is_empty() && self.pending <= PENDING_MAX_CAUTIOUS
+        self.precedence < LAST_RESORT
+            && self.queue.is_empty()
+            && self.pending <= PENDING_MAX_CAUTIOUS
     }
 
     pub(super) const fn head_start(members: u32) -> u32 {
@@ -336,9 +343,9 @@ impl Row {
     }
 
     /// Sends clients to other endpoints until this one answers.
-    pub(super) fn pass_over(&mut self) {
-        (self.silent, self.is_doubtful) = (true, true);
-        self.regate();
+    pub(super) fn mark_silent(&mut self) {
+        (self.silent, self.was_silent) = (true, true);
+        self.update_precedence();
     }
 
     pub(super) const fn is_silent(&self) -> bool {
@@ -356,7 +363,7 @@ impl Row {
         if part >= CATCHING_UP && has_caught_up {
             (self.part, self.credit) = (None, 0.0);
         }
-        self.regate();
+        self.update_precedence();
     }
 
     /// Pays for a dispatch. An endpoint that gets more than its part, because no other takes clients, owes nothing.
@@ -364,10 +371,10 @@ impl Row {
         self.credit = (self.credit - 1.0).max(0.0);
     }
 
-    /// In good standing, and excluded for this client only.
+    /// Open, degraded or unproven, and excluded for this client only.
     pub(super) fn is_only_excluded(&self, excluded: &[EndpointId]) -> bool {
-        let is_good = self.standing.is_good() && self.standing != Eligibility::Trial;
-        is_good && self.judge(excluded) == Err(Refusal::Excluded)
+        let is_good = self.eligibility.is_good() && self.eligibility != Eligibility::Trial;
+        is_good && self.evaluate(excluded) == Err(PickRefusal::Excluded)
     }
 
     #[cfg(test)]
@@ -380,21 +387,21 @@ impl Row {
         Self {
             id,
             key,
-            standing: Eligibility::Closed,
+            eligibility: Eligibility::Closed,
             weight: 1.0,
             weight_inverse: 1.0,
             is_near: false,
             max_connections: f64::INFINITY,
             own: 0,
             pending: 0,
-            queue: Queue::default(),
-            asked_at: 0.0,
+            queue: TicketQueue::default(),
+            waiting_since: 0.0,
             answered_at: f64::NEG_INFINITY,
             pause: 0.0,
             silent: false,
-            is_doubtful: false,
-            scouted_at: f64::NEG_INFINITY,
-            tier_when_open: NO_TIER,
+            was_silent: false,
+            last_left_at: f64::NEG_INFINITY,
+            base_precedence: INELIGIBLE,
             dispatched: 0.0,
             next_turn: 0.0,
             peers: 0.0,
@@ -412,33 +419,33 @@ impl Row {
             quickest: f64::INFINITY,
             part: None,
             credit: 0.0,
-            gate: NO_TIER,
+            precedence: INELIGIBLE,
         }
     }
 
     pub(super) fn list(&mut self, listing: &Listing, settings: &PickerSettings) {
-        let was_good = self.standing.is_good();
+        let was_good = self.eligibility.is_good();
         self.weight = f64::from(listing.weight.max(1));
         self.weight_inverse = self.weight.recip();
         self.is_near = settings.zone.as_ref().is_some_and(|zone| zone.has(self.id.addr().ip()));
         let max = listing.max_connections.or(settings.max_connections);
         self.max_connections = max.map_or(f64::INFINITY, f64::from);
-        self.standing = listing.standing;
+        self.eligibility = listing.eligibility;
         let priority = u32::from(listing.priority) << 1;
-        self.tier_when_open = match listing.standing {
-            Eligibility::Closed => NO_TIER,
+        self.base_precedence = match listing.eligibility {
+            Eligibility::Closed => INELIGIBLE,
             Eligibility::LastResort => LAST_RESORT | priority,
             Eligibility::Unproven => UNPROVEN | priority,
             Eligibility::Trial | Eligibility::Degraded(_) | Eligibility::Open => priority,
         };
-        self.part = match (listing.standing, self.part) {
+        self.part = match (listing.eligibility, self.part) {
             (Eligibility::Degraded(factor), _) => Some(factor.share()),
             (Eligibility::Open, Some(_)) => Some(CATCHING_UP),
             _ => None,
         };
-        if self.standing == Eligibility::Closed || was_good && !self.standing.is_good() {
+        if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.queue.abandon();
         }
-        self.regate();
+        self.update_precedence();
     }
 }

@@ -1,7 +1,7 @@
 //! Random operations on a picker, compared with a plain list of the connections that it should count.
 
 use super::tests::{endpoint, from, listing, own, picker_of, record, settings, traffic};
-use super::{Eligibility, Listing, PickRequest, Picked, Picker, PickerSettings, Policy, Turn};
+use super::{Eligibility, Listing, Pick, PickRequest, Picker, PickerSettings, Policy, Turn};
 use crate::event::ConnectFailure;
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,8 @@ struct Shadow {
     now: Instant,
     rng: fastrand::Rng,
     /// Picked and not released, and whether it is pending.
-    live: Vec<(Picked, bool)>,
-    waiting: Vec<Picked>,
+    live: Vec<(Pick, bool)>,
+    waiting: Vec<Pick>,
 }
 
 impl Shadow {
@@ -37,7 +37,7 @@ impl Shadow {
                 self.picker.leave(picked.key, picked.ticket.unwrap());
             }
             0 => self.list(),
-            1 => self.hear(),
+            1 => self.receive_record(),
             2 | 3 if !self.live.is_empty() => {
                 let gone = self.rng.usize(..self.live.len());
                 let (picked, pending) = self.live.swap_remove(gone);
@@ -61,10 +61,10 @@ impl Shadow {
     }
 
     fn serve(&mut self) {
-        let mut called = Vec::new();
-        self.picker.serve(self.now, &mut called);
-        for (ticket, turn) in called {
-            let of_it = |picked: &Picked| picked.ticket == Some(ticket);
+        let mut ready = Vec::new();
+        self.picker.serve(self.now, &mut ready);
+        for (ticket, turn) in ready {
+            let of_it = |picked: &Pick| picked.ticket == Some(ticket);
             let at = self.waiting.iter().position(of_it).unwrap();
             let picked = self.waiting.swap_remove(at);
             match turn {
@@ -77,7 +77,7 @@ impl Shadow {
     }
 
     fn list(&mut self) {
-        let standings = [
+        let eligibilities = [
             Eligibility::Open,
             Eligibility::Closed,
             Eligibility::LastResort,
@@ -87,15 +87,15 @@ impl Shadow {
         let mut listings = Vec::new();
         for index in 0..ENDPOINTS {
             if self.rng.bool() {
-                let standing = standings[self.rng.usize(..standings.len())];
+                let eligibility = eligibilities[self.rng.usize(..eligibilities.len())];
                 let (priority, weight) = (self.rng.u16(0..2), self.rng.u16(0..4));
-                listings.push(Listing { weight, priority, standing, ..listing(index) });
+                listings.push(Listing { weight, priority, eligibility, ..listing(index) });
             }
         }
         self.picker.set_endpoints(&listings);
     }
 
-    fn hear(&mut self) {
+    fn receive_record(&mut self) {
         let counts: Vec<_> = (0..ENDPOINTS).map(|index| (index, self.rng.u32(0..50))).collect();
         let rate = self.rng.f64() * 500.0;
         let id = format!("peer-{}", self.rng.u8(0..3));

@@ -2,8 +2,8 @@
 //! among the listed rows is the index `b` of the echo policy: every instance with the same discovery answer computes the same.
 
 use super::queue::{Ticket, Turn};
-use super::row::{LAST_RESORT, Limits, NO_TIER, Others, Row, SlotKey};
-use super::{AnswerTimes, Eligibility, Listing, PickerSettings, Refusal};
+use super::row::{ComparisonGroup, INELIGIBLE, LAST_RESORT, PendingLimits, Row, SlotKey};
+use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
 use std::time::Instant;
@@ -29,7 +29,7 @@ pub struct EndpointTraffic {
     pub own: u32,
     /// The part of `own` that no broker has accepted yet.
     pub pending: u32,
-    /// The part of `pending` that waits for room and has not been sent to the endpoint yet.
+    /// The part of `pending` that waits for capacity and has not been sent to the endpoint yet.
     pub queued: u32,
     /// The peers' connections, by their last records.
     pub peers: u64,
@@ -49,14 +49,14 @@ pub struct EndpointTraffic {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Survey {
-    /// The best level with an eligible endpoint.
-    pub(super) tier: u32,
+    /// The best precedence with an eligible endpoint.
+    pub(super) precedence: u32,
     pub(super) eligible: u32,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Table {
-    limits: Limits,
+pub(super) struct RowTable {
+    limits: PendingLimits,
     /// The turn that the last client took, in clients per weight.
     last_turn: f64,
     rows: Vec<Row>,
@@ -73,9 +73,9 @@ pub(super) struct Table {
     queued: u32,
 }
 
-impl Table {
+impl RowTable {
     pub(super) fn new(settings: &PickerSettings) -> Self {
-        let limits = Limits { head_start: Row::head_start(1), ..Limits::default() };
+        let limits = PendingLimits { head_start: Row::head_start(1), ..PendingLimits::default() };
         let mut table = Self { limits, ..Self::default() };
         table.configure(settings);
         table
@@ -125,7 +125,7 @@ impl Table {
             for (row, listing) in self.listed_mut().iter_mut().zip(sorted) {
                 row.list(listing, settings);
             }
-            self.note_standings();
+            self.update_flags();
             return None;
         }
         let ids: Vec<EndpointId> = self.listed().iter().map(|row| row.id).collect();
@@ -153,7 +153,7 @@ impl Table {
             self.keep_if_used(row, &mut rows);
         }
         self.rows = rows;
-        self.note_standings();
+        self.update_flags();
         for (index, row) in self.rows.iter().enumerate() {
             self.row_of[row.key.0 as usize] = index;
         }
@@ -162,12 +162,12 @@ impl Table {
         Some(origins)
     }
 
-    fn note_standings(&mut self) {
+    fn update_flags(&mut self) {
         self.has_parts = self.listed().iter().any(|row| row.part.is_some());
         let proven =
-            |row: &Row| matches!(row.standing, Eligibility::Open | Eligibility::Degraded(_));
+            |row: &Row| matches!(row.eligibility, Eligibility::Open | Eligibility::Degraded(_));
         self.limits.has_proven = self.listed().iter().any(proven);
-        let last_resort = |row: &Row| row.standing == Eligibility::LastResort;
+        let last_resort = |row: &Row| row.eligibility == Eligibility::LastResort;
         self.limits.has_last_resort = self.listed().iter().any(last_resort);
     }
 
@@ -177,41 +177,41 @@ impl Table {
             self.free_key(row.key);
             return;
         }
-        row.standing = Eligibility::Closed;
+        row.eligibility = Eligibility::Closed;
         row.queue.abandon();
         (row.peers, row.unresponsive) = (0.0, 0.0);
         rows.push(row);
     }
 
-    /// Finds the eligible endpoints. Excluded rows stay closed until [`Table::readmit`].
+    /// Finds the eligible endpoints. Excluded rows stay closed until [`RowTable::readmit`].
     pub(super) fn survey(
         &mut self,
         excluded: &[EndpointId],
-        takes_anybody: bool,
-    ) -> Result<Survey, Refusal> {
+        allows_last_resort: bool,
+    ) -> Result<Survey, PickRefusal> {
         for id in excluded {
             if let Some(row) = self.find_listed(*id) {
-                row.gate = NO_TIER;
+                row.precedence = INELIGIBLE;
             }
         }
-        let mut survey = Survey { tier: NO_TIER, eligible: 0 };
+        let mut survey = Survey { precedence: INELIGIBLE, eligible: 0 };
         for row in self.listed() {
-            if row.gate < survey.tier {
-                survey = Survey { tier: row.gate, eligible: 1 };
+            if row.precedence < survey.precedence {
+                survey = Survey { precedence: row.precedence, eligible: 1 };
             } else {
-                survey.eligible += u32::from(row.gate == survey.tier);
+                survey.eligible += u32::from(row.precedence == survey.precedence);
             }
         }
-        if survey.tier == NO_TIER {
+        if survey.precedence == INELIGIBLE {
             return Err(self.refusal(excluded));
         }
         // A client that all good endpoints have failed tries them again before a last resort.
         let mut rows = self.listed().iter();
-        if survey.tier >= LAST_RESORT
-            && !takes_anybody
+        if survey.precedence >= LAST_RESORT
+            && !allows_last_resort
             && rows.any(|row| row.is_only_excluded(excluded))
         {
-            return Err(Refusal::Excluded);
+            return Err(PickRefusal::Excluded);
         }
         Ok(survey)
     }
@@ -219,7 +219,7 @@ impl Table {
     pub(super) fn readmit(&mut self, excluded: &[EndpointId]) {
         for id in excluded {
             if let Some(row) = self.find_listed(*id) {
-                row.regate();
+                row.update_precedence();
             }
         }
     }
@@ -229,19 +229,21 @@ impl Table {
         self.rows.get_mut(index)
     }
 
-    fn refusal(&self, excluded: &[EndpointId]) -> Refusal {
-        let refusals = || self.listed().iter().map(|row| row.judge(excluded));
+    fn refusal(&self, excluded: &[EndpointId]) -> PickRefusal {
+        let refusals = || self.listed().iter().map(|row| row.evaluate(excluded));
         let soonest = refusals().filter_map(Result::err).max();
-        match soonest.unwrap_or(Refusal::NoEndpoint) {
+        match soonest.unwrap_or(PickRefusal::NoEndpoint) {
             // The excluded endpoint does answer: try it again before waiting for a silent one.
-            Refusal::Pending if refusals().any(|refusal| refusal == Err(Refusal::Excluded)) => {
-                Refusal::Excluded
+            PickRefusal::Pending
+                if refusals().any(|refusal| refusal == Err(PickRefusal::Excluded)) =>
+            {
+                PickRefusal::Excluded
             }
             refusal => refusal,
         }
     }
 
-    pub(super) fn stumbled(&mut self, key: SlotKey) {
+    pub(super) fn record_failure(&mut self, key: SlotKey) {
         let row = self.row_mut(key);
         row.failure_streak = row.failure_streak.saturating_add(1);
     }
@@ -251,24 +253,24 @@ impl Table {
         let limits = self.limits;
         let row = self.row_mut(key);
         debug_assert!(row.pending > 0, "a connection is established once");
-        row.answered(now, &limits);
-        row.regate();
-        row.standing
+        row.record_answer(now, &limits);
+        row.update_precedence();
+        row.eligibility
     }
 
-    /// Counts a client on the chosen row. It queues there if the endpoint has no room or other clients wait.
+    /// Counts a client on the chosen row. It queues there if the endpoint has no capacity or other clients wait.
     pub(super) fn dispatch(&mut self, index: usize, now: f64) -> (&Row, Option<Ticket>) {
         let row = &mut self.rows[index];
         row.own += 1;
         row.dispatched += 1.0;
-        // One that is new or was away has no turns to make up for.
+        // An endpoint that is new or was ineligible does not catch up on missed turns.
         self.last_turn = row.next_turn.max(self.last_turn);
         row.next_turn = self.last_turn + row.weight_inverse;
         row.tokens -= 1.0;
         row.spend();
         self.own_sum += 1;
-        let ticket = if row.queue.is_empty() && row.has_room(1, now, &self.limits) {
-            row.asked(now);
+        let ticket = if row.queue.is_empty() && row.has_capacity(1, now, &self.limits) {
+            row.add_pending(now);
             self.ledgers[row.key.0 as usize].picks_total += 1;
             None
         } else {
@@ -278,56 +280,57 @@ impl Table {
             row.queue.push(ticket);
             Some(ticket)
         };
-        row.regate();
+        row.update_precedence();
         (row, ticket)
     }
 
-    pub(super) fn serve(&mut self, now: f64, called: &mut Vec<(Ticket, Turn)>) {
+    pub(super) fn serve(&mut self, now: f64, ready: &mut Vec<(Ticket, Turn)>) {
         if self.queued == 0 {
             return;
         }
-        self.pass_over_silent(now);
+        self.mark_silent_rows(now);
         for row in self.rows.iter_mut().filter(|row| !row.queue.is_empty()) {
             let leaves = row.queue.take_abandoned() || row.is_silent();
-            while leaves || row.has_room(row.queue.len(), now, &self.limits) {
+            while leaves || row.has_capacity(row.queue.len(), now, &self.limits) {
                 let Some(ticket) = row.queue.pop() else {
                     break;
                 };
                 self.queued -= 1;
                 if !leaves {
-                    row.asked(now);
+                    row.add_pending(now);
                     self.ledgers[row.key.0 as usize].picks_total += 1;
                 }
                 let turn = if leaves { Turn::ChooseAgain } else { Turn::Connect };
-                called.push((ticket, turn));
+                ready.push((ticket, turn));
             }
         }
     }
 
     /// Marks endpoints that do not answer while others do, so that their queued clients choose again.
-    fn pass_over_silent(&mut self, now: f64) {
+    fn mark_silent_rows(&mut self, now: f64) {
         let (others, limits) = (self.others(), self.limits);
         for row in self.listed_mut() {
-            let is_asked = !row.queue.is_empty() && !row.is_silent();
-            if is_asked && row.falls_silent(now, &others, &limits) {
-                row.pass_over();
+            let is_candidate = !row.queue.is_empty() && !row.is_silent();
+            if is_candidate && row.falls_silent(now, &others, &limits) {
+                row.mark_silent();
             }
         }
     }
 
-    fn others(&self) -> Others {
+    fn others(&self) -> ComparisonGroup {
         let priorities = self.listed().iter().filter_map(Row::priority);
         let best = priorities.min();
-        let mut others = Others { answered_at: f64::NEG_INFINITY, has_idle: false, pause: 0.0 };
+        let mut others =
+            ComparisonGroup { answered_at: f64::NEG_INFINITY, has_idle: false, pause: 0.0 };
         let rows = self.listed().iter();
         for row in rows.filter(|row| row.priority() == best) {
-            row.join(&mut others);
+            row.add_to(&mut others);
         }
         others
     }
 
     /// Takes a client from an endpoint that has not answered it, if that answers no client while others do. Some clients stay, to detect
-    /// when it recovers. Returns what [`Table::release`] does; `None`: the client keeps waiting.
+    /// when it recovers. Returns what [`RowTable::release`] does; `None`: the client keeps waiting.
     pub(super) fn release_stranded(&mut self, key: SlotKey, now: f64) -> Option<bool> {
         let index = self.row_of[key.0 as usize];
         if index >= self.listed || !self.rows[index].has_many_pending() {
@@ -336,13 +339,13 @@ impl Table {
         let (others, limits) = (self.others(), self.limits);
         let row = &mut self.rows[index];
         if !row.is_silent() && row.falls_silent(now, &others, &limits) {
-            row.pass_over();
+            row.mark_silent();
         }
-        let leaves = row.is_silent() && row.lets_go(now, &others);
+        let leaves = row.is_silent() && row.may_release(now, &others);
         leaves.then(|| self.release(key, true))
     }
 
-    /// Removes a client that waits for room or has been called to choose again. True if it was the last one of a vanished endpoint.
+    /// Removes a client that waits for capacity or has to choose again. True if it was the last one of a vanished endpoint.
     pub(super) fn leave(&mut self, key: SlotKey, ticket: Ticket) -> bool {
         let row = self.row_mut(key);
         row.tokens += 1.0;
@@ -358,17 +361,17 @@ impl Table {
         }
     }
 
-    // Apart, so that a pick without such endpoints does not prepare for it.
+    // Not inlined, so that a pick without such endpoints does not pay for its setup.
     #[inline(never)]
     fn earn_parts(&mut self) {
-        // The share is one of those that new clients are divided between: backups would make it smaller.
+        // Only endpoints that get new clients count for the share: backups would make it smaller.
         let best = self.listed().iter().map(Row::group).min();
         let eligible = || {
-            let rows = self.listed().iter().filter(|row| row.gate != NO_TIER);
+            let rows = self.listed().iter().filter(|row| row.precedence != INELIGIBLE);
             rows.filter(|row| Some(row.group()) == best)
         };
         let weights: f64 = eligible().map(|row| row.weight).sum();
-        // This instance sends most clients to its own zone, and the share there is one of those.
+        // This instance sends most clients to its own zone, so the share of a near endpoint is relative to the zone.
         let near: f64 = eligible().filter(|row| row.is_near).map(|row| row.weight).sum();
         if weights <= 0.0 {
             // All endpoints are full: there is nothing to have a part of, and nothing to divide by.
@@ -387,7 +390,7 @@ impl Table {
         let index = self.rows.iter().position(|row| row.id == id)?;
         let row = &mut self.rows[index];
         row.own += 1;
-        row.regate();
+        row.update_precedence();
         self.own_sum += u64::from(index < self.listed);
         Some(row.key)
     }
@@ -415,9 +418,9 @@ impl Table {
         debug_assert!(row.own >= u32::from(pending), "a connection ends once");
         row.own = row.own.saturating_sub(1);
         if pending {
-            row.unask();
+            row.remove_pending();
         }
-        row.regate();
+        row.update_precedence();
         let emptied = row.own == 0;
         if index < self.listed {
             self.own_sum = self.own_sum.saturating_sub(1);

@@ -1,8 +1,8 @@
 //! One picker alone: eligibility, limits, and each policy.
 
 use super::{
-    Affinity, Eligibility, EndpointTraffic, Listing, PickReason, PickRequest, Picked, Picker,
-    PickerSettings, Policy, Refusal, SlotKey,
+    Affinity, Eligibility, EndpointTraffic, Listing, Pick, PickReason, PickRefusal, PickRequest,
+    Picker, PickerSettings, Policy, SlotKey,
 };
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
@@ -20,8 +20,8 @@ pub(super) fn index_of(id: EndpointId) -> usize {
 }
 
 pub(super) fn listing(index: usize) -> Listing {
-    let standing = Eligibility::Open;
-    Listing { id: endpoint(index), weight: 1, priority: 0, max_connections: None, standing }
+    let eligibility = Eligibility::Open;
+    Listing { id: endpoint(index), weight: 1, priority: 0, max_connections: None, eligibility }
 }
 
 pub(super) fn settings() -> PickerSettings {
@@ -42,7 +42,7 @@ pub(super) fn from(last: u8) -> PickRequest<'static> {
         excluded: &[],
         source: IpAddr::V4(Ipv4Addr::new(192, 0, 2, last)),
         route_key: None,
-        takes_anybody: false,
+        allows_last_resort: false,
     }
 }
 
@@ -53,20 +53,21 @@ pub(super) fn picker_of(endpoints: usize, settings: PickerSettings, now: Instant
 }
 
 /// Lists three endpoints, the first of them with this verdict.
-pub(super) fn judge_first(picker: &mut Picker, first: Eligibility) {
-    let standings = [first, Eligibility::Open, Eligibility::Open].into_iter().enumerate();
-    let listings = standings.map(|(index, standing)| Listing { standing, ..listing(index) });
+pub(super) fn set_first_eligibility(picker: &mut Picker, first: Eligibility) {
+    let eligibilities = [first, Eligibility::Open, Eligibility::Open].into_iter().enumerate();
+    let listings =
+        eligibilities.map(|(index, eligibility)| Listing { eligibility, ..listing(index) });
     picker.set_endpoints(&listings.collect::<Vec<_>>());
 }
 
 /// A client comes and is accepted.
-pub(super) fn join(picker: &mut Picker, now: Instant, request: &PickRequest<'_>) -> Picked {
+pub(super) fn join(picker: &mut Picker, now: Instant, request: &PickRequest<'_>) -> Pick {
     let picked = picker.pick(now, request).unwrap();
     picker.established(picked.key, now);
     picked
 }
 
-/// What another member has told, with its connections by endpoint.
+/// Another member's record, with its connections by endpoint.
 pub(super) fn record(
     id: &str,
     taken_at: Instant,
@@ -157,8 +158,8 @@ fn outcome(
     picker: &mut Picker,
     now: Instant,
     request: &PickRequest<'_>,
-) -> Result<(usize, PickReason), Refusal> {
-    let Picked { endpoint, why, .. } = picker.pick(now, request)?;
+) -> Result<(usize, PickReason), PickRefusal> {
+    let Pick { endpoint, why, .. } = picker.pick(now, request)?;
     Ok((index_of(endpoint), why))
 }
 
@@ -170,7 +171,7 @@ fn the_lowest_priority_value_with_an_eligible_endpoint_is_used() {
         [Listing { priority: 20, ..listing(0) }, Listing { priority: 10, ..listing(1) }];
     picker.set_endpoints(&listings);
     assert_eq!(outcome(&mut picker, now, &from(1)), Ok((1, PickReason::OnlyOne)));
-    listings[1].standing = Eligibility::Closed;
+    listings[1].eligibility = Eligibility::Closed;
     picker.set_endpoints(&listings);
     assert_eq!(outcome(&mut picker, now, &from(1)), Ok((0, PickReason::OnlyOne)));
 }
@@ -180,40 +181,40 @@ fn unproven_endpoints_serve_when_nothing_proven_does() {
     let now = Instant::now();
     let mut picker = picker_of(0, settings(), now);
     let mut listings = [
-        Listing { standing: Eligibility::Unproven, ..listing(0) },
+        Listing { eligibility: Eligibility::Unproven, ..listing(0) },
         Listing { priority: 9, ..listing(1) },
     ];
     picker.set_endpoints(&listings);
     assert_eq!(outcome(&mut picker, now, &from(1)), Ok((1, PickReason::OnlyOne)));
-    listings[1].standing = Eligibility::Closed;
+    listings[1].eligibility = Eligibility::Closed;
     picker.set_endpoints(&listings);
     assert_eq!(outcome(&mut picker, now, &from(1)), Ok((0, PickReason::Unproven)));
 }
 
 #[test]
-fn a_last_resort_serves_when_nobody_better_is_there_and_not_while_one_is_busy() {
+fn a_last_resort_serves_when_no_better_endpoint_exists_and_not_while_one_is_busy() {
     let now = Instant::now();
     let settings = PickerSettings { pending_max: 2, pending_grows: false, ..settings() };
     let mut picker = picker_of(0, settings, now);
-    let bad = Listing { standing: Eligibility::LastResort, ..listing(0) };
-    let set_other = |picker: &mut Picker, standing| {
-        let other = Listing { standing, ..listing(1) };
+    let bad = Listing { eligibility: Eligibility::LastResort, ..listing(0) };
+    let set_other = |picker: &mut Picker, eligibility| {
+        let other = Listing { eligibility, ..listing(1) };
         picker.set_endpoints(&[bad.clone(), other]);
     };
     set_other(&mut picker, Eligibility::Unproven);
-    let held: Vec<Picked> = (0..3).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
+    let held: Vec<Pick> = (0..3).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
     assert!(held.iter().all(|picked| picked.endpoint == endpoint(1)));
     let waits = held.iter().map(|picked| picked.ticket.is_some());
     assert!(waits.eq([false, false, true]));
     let excluded = [endpoint(1)];
     let excluding = PickRequest { excluded: &excluded, ..from(1) };
-    assert_eq!(picker.pick(now, &excluding).unwrap_err(), Refusal::Excluded);
-    let takes_anybody = PickRequest { takes_anybody: true, ..excluding };
-    let picked = picker.pick(now, &takes_anybody).unwrap();
+    assert_eq!(picker.pick(now, &excluding).unwrap_err(), PickRefusal::Excluded);
+    let with_last_resort = PickRequest { allows_last_resort: true, ..excluding };
+    let picked = picker.pick(now, &with_last_resort).unwrap();
     assert_eq!(picked.endpoint, endpoint(0));
     picker.release(picked.key, true);
-    for standing in [Eligibility::Closed, Eligibility::LastResort] {
-        set_other(&mut picker, standing);
+    for eligibility in [Eligibility::Closed, Eligibility::LastResort] {
+        set_other(&mut picker, eligibility);
         let picked = picker.pick(now, &from(1)).unwrap();
         assert_eq!((picked.endpoint, picked.why), (endpoint(0), PickReason::LastResort));
         assert!(!Eligibility::LastResort.is_passed_by(held[0].why));
@@ -228,12 +229,12 @@ fn refusals_name_what_ends_soonest() {
     let mut picker = picker_of(1, limited, now);
     let excluded = [endpoint(0)];
     let excluding = PickRequest { excluded: &excluded, ..from(1) };
-    assert_eq!(picker.pick(now, &excluding).unwrap_err(), Refusal::Excluded);
+    assert_eq!(picker.pick(now, &excluding).unwrap_err(), PickRefusal::Excluded);
     let first = picker.pick(now, &from(1)).unwrap();
-    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), Refusal::Full);
+    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::Full);
     picker.failed(first.key, ConnectFailure::Refused);
-    picker.set_endpoints(&[Listing { standing: Eligibility::Closed, ..listing(0) }]);
-    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), Refusal::NoEndpoint);
+    picker.set_endpoints(&[Listing { eligibility: Eligibility::Closed, ..listing(0) }]);
+    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::NoEndpoint);
 }
 
 #[test]
@@ -242,14 +243,14 @@ fn limits_are_over_the_tier() {
     let mut picker = picker_of(1, PickerSettings { max_connections: Some(5), ..settings() }, now);
     picker.set_peers("a", vec![record("b", now, 0.0, &[(0, 4)])]);
     assert!(picker.pick(now, &from(1)).is_ok());
-    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), Refusal::Full);
+    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::Full);
 }
 
 #[test]
 fn pending_is_bounded_more_tightly_in_silence_after_a_failure_and_as_a_last_resort() {
     let now = Instant::now();
     let (at_once, later) = (Duration::ZERO, Duration::from_millis(150));
-    for (standing, failures, answers, after, expected) in [
+    for (eligibility, failures, answers, after, expected) in [
         (Eligibility::Open, 0, true, later, 448),
         (Eligibility::Open, 0, false, at_once, 448),
         (Eligibility::Open, 0, false, later, 16),
@@ -259,7 +260,7 @@ fn pending_is_bounded_more_tightly_in_silence_after_a_failure_and_as_a_last_reso
         (Eligibility::LastResort, 0, false, at_once, 16),
     ] {
         let mut picker = picker_of(0, settings(), now);
-        picker.set_endpoints(&[Listing { standing, ..listing(0) }]);
+        picker.set_endpoints(&[Listing { eligibility, ..listing(0) }]);
         for _ in 0..failures {
             let picked = picker.pick(now, &from(1)).unwrap();
             picker.failed(picked.key, ConnectFailure::Refused);
@@ -274,7 +275,7 @@ fn pending_is_bounded_more_tightly_in_silence_after_a_failure_and_as_a_last_reso
                 picker.pick(now, &from(1)).unwrap().ticket.is_none()
             })
             .count();
-        let what = format!("{standing:?}, answers: {answers}, {after:?}");
+        let what = format!("{eligibility:?}, answers: {answers}, {after:?}");
         assert_eq!(pending, expected, "{what}");
     }
 }
@@ -283,7 +284,7 @@ fn pending_is_bounded_more_tightly_in_silence_after_a_failure_and_as_a_last_reso
 fn endpoints_keep_their_connections_whatever_comes_and_goes() {
     let now = Instant::now();
     let mut picker = picker_of(3, settings(), now);
-    let picks: Vec<Picked> = (0..6).map(|_| join(&mut picker, now, &from(1))).collect();
+    let picks: Vec<Pick> = (0..6).map(|_| join(&mut picker, now, &from(1))).collect();
     // 0 vanishes, 3 is new, 1 and 2 change their index.
     picker.set_endpoints(&[listing(1), listing(2), listing(3)]);
     let counts =
@@ -354,7 +355,7 @@ fn source_hash_is_stable_and_a_lost_endpoint_moves_only_its_own() {
 }
 
 #[test]
-fn affinity_keeps_a_key_at_home_while_there_is_room_and_the_load_even() {
+fn affinity_keeps_a_key_on_its_endpoint_while_the_load_stays_even() {
     let now = Instant::now();
     let settings = PickerSettings { affinity: Affinity::ClientId, join_rate: 0, ..settings() };
     let mut picker = picker_of(4, settings, now);

@@ -1,7 +1,7 @@
-//! Endpoints of the own zone first, because traffic between zones is slower and clouds charge for it.
+//! Prefers endpoints of the own zone, because traffic between zones is slower and clouds charge for it.
 //!
-//! A client gets the best endpoint of this instance's zone, unless that already has its share of the tier's connections and `above`. Then the
-//! echo policy chooses among all. So the tier stays level within this bound, wherever the clients are.
+//! A client gets the best endpoint of this instance's zone, unless that already has its share of the tier's connections plus `above`. Then
+//! the echo policy chooses among all. So the tier stays level within this bound, wherever the clients are.
 //!
 //! The members do not dispatch alike any more: those of the own zone prefer the same endpoints, the others do not. So only the part of the
 //! echo that comes from near peers counts on near endpoints.
@@ -9,7 +9,7 @@
 use super::echo::Echo;
 use super::join_cap::JoinCap;
 use super::row::Row;
-use super::table::Table;
+use super::table::RowTable;
 use std::net::IpAddr;
 use tidegate_wire::network::Network;
 
@@ -29,10 +29,10 @@ impl ZoneSettings {
     }
 }
 
-/// The part of `join_rate` for members of other zones, which only send the clients that are too many in theirs.
+/// The part of `join_rate` for members of other zones, which only send the clients that overflow from theirs.
 const PART_OF_OTHERS: f64 = 0.25;
 
-/// What is kept for the choice by zone.
+/// The state of the choice by zone.
 #[derive(Debug)]
 pub(super) struct OwnZone {
     above: f64,
@@ -63,21 +63,21 @@ impl OwnZone {
         let near = echo.rates * echo.near_part();
         self.near.share_by_rate(own, near, echo.near_members());
         self.far.share_by_rate(own, echo.rates, echo.members());
-        self.near.refill_those(now, rows.iter_mut().filter(|row| row.is_near));
-        self.far.refill_those(now, rows.iter_mut().filter(|row| !row.is_near));
+        self.near.refill_rows(now, rows.iter_mut().filter(|row| row.is_near));
+        self.far.refill_rows(now, rows.iter_mut().filter(|row| !row.is_near));
     }
 
-    /// When there are too many clients in the zone, they are no reason to exceed the bound there: the others have to take them.
-    pub(super) fn forgive_others(rows: &mut [Row], tier: u32) {
-        JoinCap::forgive_those(rows, |row| !row.is_near && row.belongs(tier));
+    /// Cancels the common debt of far endpoints. They have to take the zone's overflow, so that near ones stay within the bound.
+    pub(super) fn cancel_far_debt(rows: &mut [Row], precedence: u32) {
+        JoinCap::cancel_debt_of(rows, |row| !row.is_near && row.belongs(precedence));
     }
 
-    /// The best near endpoint, if it has room below the bound.
-    pub(super) fn choose(&self, echo: &Echo, table: &Table, tier: u32) -> Option<usize> {
+    /// The best near endpoint, if it is within the bound.
+    pub(super) fn choose(&self, echo: &Echo, table: &RowTable, precedence: u32) -> Option<usize> {
         let part = echo.near_part();
-        let index = echo.choose_near(table, tier, part)?;
+        let index = echo.choose_near(table, precedence, part)?;
         let rows = table.listed();
-        let sharing = || rows.iter().filter(|row| row.belongs(tier));
+        let sharing = || rows.iter().filter(|row| row.belongs(precedence));
         let weights: f64 = sharing().map(|row| row.weight).sum();
         let all: f64 = sharing().map(|row| row.total() + echo.on(row)).sum();
         let row = &rows[index];
@@ -98,7 +98,7 @@ mod tests {
         Affinity, Eligibility, Listing, PickReason, PickRequest, Picker, PickerSettings, Policy,
         ZoneSettings,
     };
-    use crate::health::slowness::Factor;
+    use crate::health::slowness::ShareFactor;
     use std::time::{Duration, Instant};
 
     /// The first two endpoints are near.
@@ -134,11 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn weights_count_and_so_do_endpoints_that_take_nobody() {
+    fn shares_follow_weights_and_leave_out_endpoints_that_take_no_clients() {
         let now = Instant::now();
         let mut picker = picker_of(0, with_zone(), now);
         let heavy = Listing { weight: 3, ..listing(0) };
-        let closed = Listing { standing: Eligibility::Closed, ..listing(1) };
+        let closed = Listing { eligibility: Eligibility::Closed, ..listing(1) };
         let backup = Listing { priority: 1, ..listing(4) };
         picker.set_endpoints(&[heavy, closed, listing(2), backup]);
         for _ in 0..4 {
@@ -203,9 +203,9 @@ mod tests {
         for index in 2..5 {
             assert!((0..10_000).all(|_| picker.adopt(endpoint(index)).is_some()));
         }
-        let standing = Eligibility::Degraded(Factor::quarters(2));
+        let eligibility = Eligibility::Degraded(ShareFactor::quarters(2));
         let mut listings: Vec<_> = (0..5).map(listing).collect();
-        listings[0].standing = standing;
+        listings[0].eligibility = eligibility;
         picker.set_endpoints(&listings);
         for _ in 0..4 {
             now += Duration::from_millis(10);

@@ -4,7 +4,7 @@
 //! In -> (failures in a row) -> Ejected -> (time) -> Trial -> (success) In | (failure) Ejected, twice as long. An ejected endpoint is still
 //! tried as a last resort, and a success then ends the ejection.
 //!
-//! There is one [`Outlier`] per endpoint. Data about the whole pool is passed in as [`Circumstances`].
+//! There is one [`Outlier`] per endpoint. Data about the whole pool is passed in as [`OutlierContext`].
 
 use crate::backoff;
 use crate::event::{ClientKey, ConnectFailure};
@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// A client that disconnects after `connack_timeout` divided by this (1 s by default) has waited long enough to count against the broker.
-pub const PATIENCE_PARTS: u32 = 5;
+pub const CONNACK_TIMEOUT_DIVISOR: u32 = 5;
 
 /// `pools.NAME.outlier`: passive ejection.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -67,7 +67,7 @@ impl OutlierSettings {
 
 /// The phase of an endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Phase {
+pub enum OutlierPhase {
     /// Takes connections.
     #[default]
     In,
@@ -82,25 +82,25 @@ pub enum Phase {
 
 /// Data about the pool that a single endpoint does not have.
 #[derive(Clone, Copy, Debug)]
-pub struct Circumstances {
+pub struct OutlierContext {
     /// Failed attempts since the last success, as the picker counts them.
     pub failures_in_row: u32,
     /// The last success on any *other* endpoint.
     pub others_succeeded: Option<Instant>,
     /// The minimum time that an attempt has taken when it is reported as a time-out.
-    pub patience: Duration,
+    pub timeout_min: Duration,
     /// `ejected_share_max` allows another ejection, and another endpoint is eligible.
     pub may_eject: bool,
     /// The client whose attempt failed, if it is known.
     pub client: Option<ClientKey>,
     /// Most of the other members report the endpoint as down, so one failed client is enough.
-    pub is_doubted: bool,
+    pub is_down_for_peers: bool,
 }
 
 /// Outlier detection for one endpoint.
 #[derive(Clone, Debug, Default)]
 pub struct Outlier {
-    phase: Phase,
+    phase: OutlierPhase,
     /// Newest last; at most `failures`, and one for each client, because repeated failures of one client say more about that client than
     /// about the endpoint.
     failures: VecDeque<(Instant, Option<ClientKey>)>,
@@ -116,7 +116,7 @@ pub struct Outlier {
 
 impl Outlier {
     /// The current phase.
-    pub const fn phase(&self) -> Phase {
+    pub const fn phase(&self) -> OutlierPhase {
         self.phase
     }
 
@@ -138,7 +138,7 @@ impl Outlier {
     pub fn failed(
         &mut self,
         failure: ConnectFailure,
-        circumstances: &Circumstances,
+        context: &OutlierContext,
         settings: &OutlierSettings,
         now: Instant,
         rng: &mut fastrand::Rng,
@@ -146,37 +146,37 @@ impl Outlier {
         if failure == ConnectFailure::Local || !settings.enabled {
             return false;
         }
-        if matches!(self.phase, Phase::Ejected { .. }) {
+        if matches!(self.phase, OutlierPhase::Ejected { .. }) {
             // An attempt from before the ejection.
             return false;
         }
-        self.remember(circumstances, settings, now);
-        let enough = self.phase == Phase::Trial
-            || circumstances.is_doubted
+        self.record_failure(context, settings, now);
+        let enough = self.phase == OutlierPhase::Trial
+            || context.is_down_for_peers
             || (self.failures.len() >= settings.failures as usize
-                && circumstances.failures_in_row >= settings.failures);
-        if !enough || !circumstances.may_eject {
+                && context.failures_in_row >= settings.failures);
+        if !enough || !context.may_eject {
             return false;
         }
-        if failure.is_slowness() && !self.others_are_quicker(circumstances) {
+        if failure.is_slowness() && !self.others_are_quicker(context) {
             return false;
         }
         self.eject(failure, settings, now, rng);
         true
     }
 
-    fn remember(
+    fn record_failure(
         &mut self,
-        circumstances: &Circumstances,
+        context: &OutlierContext,
         settings: &OutlierSettings,
         now: Instant,
     ) {
-        let client = circumstances.client;
+        let client = context.client;
         self.failures.retain(|(_, known)| known.is_none() || *known != client);
         // The picker has counted a success since, so earlier failures are not part of this row. Its count may be ahead of the event queue,
         // but never far behind.
         while self.failures.len()
-            >= (circumstances.failures_in_row.min(settings.failures) as usize).max(1)
+            >= (context.failures_in_row.min(settings.failures) as usize).max(1)
         {
             self.failures.pop_front();
         }
@@ -188,13 +188,12 @@ impl Outlier {
     }
 
     /// Whether another endpoint replied while the first of these attempts waited. If none did, all are slow, and an ejection does not help.
-    fn others_are_quicker(&self, circumstances: &Circumstances) -> bool {
-        let (Some((first, _)), Some(success)) =
-            (self.failures.front(), circumstances.others_succeeded)
+    fn others_are_quicker(&self, context: &OutlierContext) -> bool {
+        let (Some((first, _)), Some(success)) = (self.failures.front(), context.others_succeeded)
         else {
             return false;
         };
-        success + circumstances.patience > *first
+        success + context.timeout_min > *first
     }
 
     fn eject(
@@ -204,30 +203,34 @@ impl Outlier {
         now: Instant,
         rng: &mut fastrand::Rng,
     ) {
-        self.forgive(settings, now);
+        self.decay_level(settings, now);
         let wait = backoff::doubled(settings.ejection, self.level, settings.ejection_max);
         self.ejection = backoff::jittered(wait, rng).min(settings.ejection_max);
-        self.why = if self.phase == Phase::Trial {
-            format!("failed on trial: {}", failure.advise())
+        self.why = if self.phase == OutlierPhase::Trial {
+            format!("failed on trial: {}", failure.with_hint())
         } else if (self.failures.len() as u64) < u64::from(settings.failures) {
             format!(
                 "most other members call it down, and clients fail here, too, last: {}",
-                failure.advise()
+                failure.with_hint()
             )
         } else {
-            format!("{} attempts failed in a row, last: {}", self.failures.len(), failure.advise())
+            format!(
+                "{} attempts failed in a row, last: {}",
+                self.failures.len(),
+                failure.with_hint()
+            )
         };
         self.level = self.level.saturating_add(1);
-        self.phase = Phase::Ejected { until: now + self.ejection };
+        self.phase = OutlierPhase::Ejected { until: now + self.ejection };
         self.failures.clear();
         self.readmitted = None;
         self.good_since = None;
     }
 
     /// Continues an ejection that began in another process.
-    pub fn go_on(&mut self, until: Instant, why: String) {
-        if self.phase == Phase::In {
-            self.phase = Phase::Ejected { until };
+    pub fn resume(&mut self, until: Instant, why: String) {
+        if self.phase == OutlierPhase::In {
+            self.phase = OutlierPhase::Ejected { until };
             self.why = why;
             self.level = 1;
         }
@@ -235,7 +238,7 @@ impl Outlier {
 
     /// Lowers the level for time without an ejection: by one for each `window`, or for each duration of the last ejection if that is
     /// longer.
-    fn forgive(&mut self, settings: &OutlierSettings, now: Instant) {
+    fn decay_level(&mut self, settings: &OutlierSettings, now: Instant) {
         let Some(since) = self.good_since else { return };
         let step = settings.window.max(self.ejection).max(Duration::from_millis(1));
         let steps = now.duration_since(since).as_millis() / step.as_millis().max(1);
@@ -245,8 +248,8 @@ impl Outlier {
     /// Begins the trial if the ejection is over. Returns true if it does.
     pub fn tick(&mut self, now: Instant) -> bool {
         match self.phase {
-            Phase::Ejected { until } if now >= until => {
-                self.phase = Phase::Trial;
+            OutlierPhase::Ejected { until } if now >= until => {
+                self.phase = OutlierPhase::Trial;
                 true
             }
             _ => false,
@@ -255,9 +258,9 @@ impl Outlier {
 
     /// Begins the trial early. Returns true if the endpoint was ejected.
     pub fn readmit(&mut self, because: &'static str) -> bool {
-        let ejected = matches!(self.phase, Phase::Ejected { .. });
+        let ejected = matches!(self.phase, OutlierPhase::Ejected { .. });
         if ejected {
-            self.phase = Phase::Trial;
+            self.phase = OutlierPhase::Trial;
             self.readmitted = Some(because);
         }
         ejected
@@ -266,10 +269,10 @@ impl Outlier {
     /// Records a success on trial, or as a last resort during the ejection. Returns true if the endpoint takes connections again because of
     /// it.
     pub fn trial_passed(&mut self, now: Instant) -> bool {
-        if self.phase == Phase::In {
+        if self.phase == OutlierPhase::In {
             return false;
         }
-        self.phase = Phase::In;
+        self.phase = OutlierPhase::In;
         self.failures.clear();
         self.good_since = Some(now);
         self.why.clear();
@@ -282,26 +285,26 @@ impl Outlier {
 mod tests {
     use crate::health::outlier::*;
 
-    struct Bench {
+    struct Fixture {
         outlier: Outlier,
         settings: OutlierSettings,
-        circumstances: Circumstances,
+        context: OutlierContext,
         rng: fastrand::Rng,
         start: Instant,
     }
 
-    impl Bench {
+    impl Fixture {
         fn new() -> Self {
             Self {
                 outlier: Outlier::default(),
                 settings: OutlierSettings { failures: 3, ..OutlierSettings::default() },
-                circumstances: Circumstances {
+                context: OutlierContext {
                     failures_in_row: 0,
                     others_succeeded: None,
-                    patience: Duration::from_secs(4),
+                    timeout_min: Duration::from_secs(4),
                     may_eject: true,
                     client: None,
-                    is_doubted: false,
+                    is_down_for_peers: false,
                 },
                 rng: fastrand::Rng::with_seed(1),
                 start: Instant::now(),
@@ -313,15 +316,17 @@ mod tests {
         }
 
         fn fail(&mut self, seconds: f64, failure: ConnectFailure) -> bool {
-            self.circumstances.failures_in_row += 1;
+            self.context.failures_in_row += 1;
             let now = self.at(seconds);
-            self.outlier.failed(failure, &self.circumstances, &self.settings, now, &mut self.rng)
+            self.outlier.failed(failure, &self.context, &self.settings, now, &mut self.rng)
         }
 
         fn eject(&mut self, seconds: f64) -> f64 {
             while !self.fail(seconds, ConnectFailure::Refused) {}
             match self.outlier.phase() {
-                Phase::Ejected { until } => until.duration_since(self.at(seconds)).as_secs_f64(),
+                OutlierPhase::Ejected { until } => {
+                    until.duration_since(self.at(seconds)).as_secs_f64()
+                }
                 phase => panic!("{phase:?}"),
             }
         }
@@ -335,49 +340,49 @@ mod tests {
             ConnectFailure::ConnackUnavailable(0x97),
             ConnectFailure::NotMqtt(b'H'),
         ] {
-            let mut bench = Bench::new();
-            assert!(!bench.fail(0.0, failure));
-            assert!(!bench.fail(0.1, failure));
-            assert!(bench.fail(0.2, failure), "{failure:?}");
+            let mut fixture = Fixture::new();
+            assert!(!fixture.fail(0.0, failure));
+            assert!(!fixture.fail(0.1, failure));
+            assert!(fixture.fail(0.2, failure), "{failure:?}");
         }
     }
 
     #[test]
-    fn one_client_ejects_nobody_however_often_it_comes() {
-        let mut bench = Bench::new();
+    fn repeated_failures_of_one_client_count_once() {
+        let mut fixture = Fixture::new();
         for round in 0..100 {
-            bench.circumstances.client = ClientKey::of(["a", "b"][round % 2]);
-            assert!(!bench.fail(0.0, ConnectFailure::Refused));
+            fixture.context.client = ClientKey::of(["a", "b"][round % 2]);
+            assert!(!fixture.fail(0.0, ConnectFailure::Refused));
         }
-        bench.circumstances.client = ClientKey::of("c");
-        assert!(bench.fail(0.0, ConnectFailure::Refused), "a third one");
+        fixture.context.client = ClientKey::of("c");
+        assert!(fixture.fail(0.0, ConnectFailure::Refused), "a third one");
     }
 
     #[test]
-    fn a_success_between_begins_a_new_row() {
-        let mut bench = Bench::new();
-        bench.fail(0.0, ConnectFailure::Refused);
-        bench.fail(0.1, ConnectFailure::Refused);
-        bench.circumstances.failures_in_row = 0;
-        assert!(!bench.fail(0.2, ConnectFailure::Refused));
-        assert!(!bench.fail(0.3, ConnectFailure::Refused));
-        assert!(bench.fail(0.4, ConnectFailure::Refused));
+    fn a_success_resets_the_consecutive_failures() {
+        let mut fixture = Fixture::new();
+        fixture.fail(0.0, ConnectFailure::Refused);
+        fixture.fail(0.1, ConnectFailure::Refused);
+        fixture.context.failures_in_row = 0;
+        assert!(!fixture.fail(0.2, ConnectFailure::Refused));
+        assert!(!fixture.fail(0.3, ConnectFailure::Refused));
+        assert!(fixture.fail(0.4, ConnectFailure::Refused));
     }
 
     #[test]
     fn a_success_behind_queued_failures_voids_them() {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for _ in 0..10 {
-            bench.circumstances.failures_in_row = 0;
-            assert!(!bench.fail(0.0, ConnectFailure::Refused));
+            fixture.context.failures_in_row = 0;
+            assert!(!fixture.fail(0.0, ConnectFailure::Refused));
         }
     }
 
     #[test]
     fn failures_older_than_the_window_do_not_count() {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for step in 0..20 {
-            assert!(!bench.fail(f64::from(step) * 20.0, ConnectFailure::Refused));
+            assert!(!fixture.fail(f64::from(step) * 20.0, ConnectFailure::Refused));
         }
     }
 
@@ -385,10 +390,10 @@ mod tests {
     fn local_trouble_never_counts_and_disabled_never_ejects() {
         for (failure, enabled) in [(ConnectFailure::Local, true), (ConnectFailure::Refused, false)]
         {
-            let mut bench = Bench::new();
-            bench.settings.enabled = enabled;
+            let mut fixture = Fixture::new();
+            fixture.settings.enabled = enabled;
             for _ in 0..100 {
-                assert!(!bench.fail(0.0, failure));
+                assert!(!fixture.fail(0.0, failure));
             }
         }
     }
@@ -398,57 +403,57 @@ mod tests {
         for (others, expected) in
             [(None, false), (Some(10.0), false), (Some(15.5), true), (Some(20.1), true)]
         {
-            let mut bench = Bench::new();
-            bench.circumstances.others_succeeded = others.map(|seconds| bench.at(seconds));
-            bench.fail(19.8, ConnectFailure::ConnackTimeout);
-            bench.fail(19.9, ConnectFailure::ConnackTimeout);
-            bench.circumstances.patience = Duration::from_secs(5);
-            assert_eq!(bench.fail(20.2, ConnectFailure::ConnackTimeout), expected, "{others:?}");
+            let mut fixture = Fixture::new();
+            fixture.context.others_succeeded = others.map(|seconds| fixture.at(seconds));
+            fixture.fail(19.8, ConnectFailure::ConnackTimeout);
+            fixture.fail(19.9, ConnectFailure::ConnackTimeout);
+            fixture.context.timeout_min = Duration::from_secs(5);
+            assert_eq!(fixture.fail(20.2, ConnectFailure::ConnackTimeout), expected, "{others:?}");
         }
     }
 
     #[test]
-    fn ejections_double_and_good_time_takes_it_back() {
-        let mut bench = Bench::new();
-        let first = bench.eject(0.0);
+    fn ejections_double_and_shrink_again_after_a_healthy_period() {
+        let mut fixture = Fixture::new();
+        let first = fixture.eject(0.0);
         assert!((4.0..=6.0).contains(&first), "{first}");
-        assert!(!bench.outlier.tick(bench.at(first - 0.1)));
-        assert!(bench.outlier.tick(bench.at(first)));
-        let second = bench.eject(10.0);
+        assert!(!fixture.outlier.tick(fixture.at(first - 0.1)));
+        assert!(fixture.outlier.tick(fixture.at(first)));
+        let second = fixture.eject(10.0);
         assert!((8.0..=12.0).contains(&second), "one failure on trial, twice as long: {second}");
-        assert!(bench.outlier.tick(bench.at(30.0)));
-        let now = bench.at(30.0);
-        assert!(bench.outlier.trial_passed(now));
-        let third = bench.eject(31.0);
+        assert!(fixture.outlier.tick(fixture.at(30.0)));
+        let now = fixture.at(30.0);
+        assert!(fixture.outlier.trial_passed(now));
+        let third = fixture.eject(31.0);
         assert!((16.0..=24.0).contains(&third), "no good time: {third}");
-        assert!(bench.outlier.tick(bench.at(100.0)));
-        let now = bench.at(100.0);
-        assert!(bench.outlier.trial_passed(now));
-        let last = bench.eject(1000.0);
+        assert!(fixture.outlier.tick(fixture.at(100.0)));
+        let now = fixture.at(100.0);
+        assert!(fixture.outlier.trial_passed(now));
+        let last = fixture.eject(1000.0);
         assert!((4.0..=6.0).contains(&last), "a long good time: {last}");
     }
 
     #[test]
     fn an_ejection_is_never_longer_than_the_maximum() {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for round in 0..20 {
             let seconds = f64::from(round) * 1000.0;
-            assert!(bench.eject(seconds) <= 300.0);
-            assert!(bench.outlier.tick(bench.at(seconds + 301.0)));
+            assert!(fixture.eject(seconds) <= 300.0);
+            assert!(fixture.outlier.tick(fixture.at(seconds + 301.0)));
         }
     }
 
     #[test]
     fn late_failures_do_not_prolong_an_ejection() {
-        let mut bench = Bench::new();
-        bench.eject(0.0);
-        let phase = bench.outlier.phase();
-        assert!(!bench.fail(1.0, ConnectFailure::Refused));
-        assert_eq!(bench.outlier.phase(), phase);
+        let mut fixture = Fixture::new();
+        fixture.eject(0.0);
+        let phase = fixture.outlier.phase();
+        assert!(!fixture.fail(1.0, ConnectFailure::Refused));
+        assert_eq!(fixture.outlier.phase(), phase);
     }
 
     #[test]
-    fn share_is_rounded_down_but_one_of_two() {
+    fn the_ejected_share_is_rounded_down_but_allows_one_of_two() {
         for (share, endpoints, expected) in [
             (0.5, 1, 0),
             (0.5, 2, 1),

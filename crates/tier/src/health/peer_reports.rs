@@ -40,7 +40,7 @@ impl PeerReports {
     }
 
     /// Events for what has changed. `snapshot` is the pool's own.
-    pub fn take(
+    pub fn update(
         &mut self,
         view: &ClusterView,
         orders: &OrdersView,
@@ -50,7 +50,7 @@ impl PeerReports {
         let verdicts = view.verdicts(&self.pool);
         if verdicts != self.verdicts {
             self.verdicts.clone_from(&verdicts);
-            events.push(PoolEvent::PeersSee(verdicts));
+            events.push(PoolEvent::PeerVerdicts(verdicts));
         }
         let drained = orders.drained(&self.pool);
         let changed = drained.symmetric_difference(&self.drained);
@@ -84,23 +84,23 @@ impl PeerReports {
         snapshot: &PoolSnapshot,
     ) -> Vec<PoolEvent> {
         let mut events = Vec::new();
-        for shown in &snapshot.endpoints {
-            let endpoint = shown.id();
+        for endpoint_view in &snapshot.endpoints {
+            let endpoint = endpoint_view.id();
             // A new endpoint, or one that has come back, has not received the verdict yet.
-            if probers.probes(endpoint) || shown.state == EndpointState::Unproven {
+            if probers.probes(endpoint) || endpoint_view.state == EndpointState::Unproven {
                 self.relayed.remove(&endpoint);
             }
-            if probers.probes(endpoint) || shown.state == EndpointState::Vanished {
+            if probers.probes(endpoint) || endpoint_view.state == EndpointState::Vanished {
                 continue;
             }
             let reported_health: Vec<ReportedHealth> = view
                 .reported_health(&self.pool, endpoint)
                 .filter(|(id, reported_health)| {
-                    let looks = !matches!(
+                    let has_result = !matches!(
                         reported_health,
                         ReportedHealth::Unproven | ReportedHealth::Vanished
                     );
-                    looks && probers.probed_by(endpoint, id)
+                    has_result && probers.probed_by(endpoint, id)
                 })
                 .map(|(_, reported_health)| reported_health)
                 .collect();
@@ -114,8 +114,8 @@ impl PeerReports {
             }
         }
         // Snapshots are sorted by id.
-        let place = |id| snapshot.endpoints.binary_search_by_key(&id, EndpointView::id);
-        self.relayed.retain(|endpoint, _| place(*endpoint).is_ok());
+        let position = |id| snapshot.endpoints.binary_search_by_key(&id, EndpointView::id);
+        self.relayed.retain(|endpoint, _| position(*endpoint).is_ok());
         events
     }
 }
@@ -168,9 +168,9 @@ mod tests {
     use std::time::Instant;
 
     /// A member, the number of endpoints that it knows, and its reports.
-    type Knows<'a> = (&'a str, u8, &'a [(u8, ReportedHealth)]);
+    type MemberSpec<'a> = (&'a str, u8, &'a [(u8, ReportedHealth)]);
 
-    fn tier(members: &[Knows<'_>]) -> ClusterView {
+    fn tier(members: &[MemberSpec<'_>]) -> ClusterView {
         let members = members.iter().map(|(id, known, reported_health)| {
             (*id, MemberState::Alive, facts(*known, 0, reported_health))
         });
@@ -189,24 +189,31 @@ mod tests {
     }
 
     #[test]
-    fn what_the_others_do_not_know_is_probed_here() {
-        let mut advice = shared();
-        advice.take(&tier(&[("a", 5, &[]), ("b", 5, &[])]), &OrdersView::default(), &snapshot(40));
-        let probers = advice.probers().unwrap();
+    fn endpoints_unknown_to_other_members_are_probed_here() {
+        let mut peer_reports = shared();
+        peer_reports.update(
+            &tier(&[("a", 5, &[]), ("b", 5, &[])]),
+            &OrdersView::default(),
+            &snapshot(40),
+        );
+        let probers = peer_reports.probers().unwrap();
         assert!((6..=40).all(|last| probers.probes(endpoint(last))));
         assert!(!(1..=5).all(|last| probers.probes(endpoint(last))));
     }
 
     #[test]
-    fn a_verdict_of_the_prober_comes_with_what_it_is() {
-        let mut advice = shared();
+    fn a_relayed_verdict_keeps_its_kind_and_names_its_source() {
+        let mut peer_reports = shared();
         let known = snapshot(40);
         let all =
             |reported_health| (1..=40).map(|last| (last, reported_health)).collect::<Vec<_>>();
-        let mut heard = |reported_health| {
+        let mut receive = |reported_health| {
             let reported_health = all(reported_health);
-            let events =
-                advice.take(&tier(&[("a", 40, &reported_health)]), &OrdersView::default(), &known);
+            let events = peer_reports.update(
+                &tier(&[("a", 40, &reported_health)]),
+                &OrdersView::default(),
+                &known,
+            );
             let mut results: Vec<_> = events
                 .into_iter()
                 .filter_map(|event| match event {
@@ -218,14 +225,18 @@ mod tests {
             results
         };
         let source = "according to the member that probes it";
-        assert_eq!(heard(ReportedHealth::Unproven), [], "a member without a result does not count");
-        assert_eq!(heard(ReportedHealth::Up), [ProbeResult::Up(Duration::ZERO)]);
-        assert_eq!(heard(ReportedHealth::Up), [], "once");
+        assert_eq!(
+            receive(ReportedHealth::Unproven),
+            [],
+            "a member without a result does not count"
+        );
+        assert_eq!(receive(ReportedHealth::Up), [ProbeResult::Up(Duration::ZERO)]);
+        assert_eq!(receive(ReportedHealth::Up), [], "once");
         let full = ProbeResult::Full(format!("full, {source}"));
-        assert_eq!(heard(ReportedHealth::Full), [full]);
+        assert_eq!(receive(ReportedHealth::Full), [full]);
         let evacuating = ProbeResult::Draining(format!("evacuating, {source}"));
-        assert_eq!(heard(ReportedHealth::Evacuating), [evacuating]);
-        assert_eq!(heard(ReportedHealth::Down), [ProbeResult::Down(format!("down, {source}"))]);
+        assert_eq!(receive(ReportedHealth::Evacuating), [evacuating]);
+        assert_eq!(receive(ReportedHealth::Down), [ProbeResult::Down(format!("down, {source}"))]);
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl ProberSet {
         // The id breaks ties, so that members with equal hashes agree on their order.
         let rank = |member| (xxh3_64_with_seed(str::as_bytes(member), key), member);
         let own_rank = rank(member);
-        let knows = |(_, list): &&(String, EndpointList)| list.place(endpoint).is_some();
+        let knows = |(_, list): &&(String, EndpointList)| list.position(endpoint).is_some();
         let others = self.others.iter().filter(knows).map(|(id, _)| id.as_str());
         let others: Vec<&str> = others.chain([self.own.as_str()]).collect();
         others.contains(&member)
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn members_agree_on_who_probes_whatever_the_order_of_their_lists() {
+    fn members_agree_on_the_probers_whatever_the_order_of_their_lists() {
         let live = members(9);
         let mut reversed = live.clone();
         reversed.reverse();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_an_endpoint_does_not_probe_it() {
+    fn a_member_does_not_probe_an_endpoint_that_it_does_not_know() {
         let few = EndpointList::new(endpoints(3).collect());
         let others = members(9).into_iter().skip(1).map(|id| (id, few.clone()));
         let set = ProberSet::new("lb-0".into(), others, 1);

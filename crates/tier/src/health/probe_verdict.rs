@@ -22,12 +22,12 @@ pub struct HealthState {
     verdict: ReportedHealth,
     why: String,
     latency: Option<Duration>,
-    good: u32,
-    bad: u32,
+    successes: u32,
+    failures: u32,
     /// It is down because it accepted connections and did not reply.
     silent: bool,
     /// Failures since the last one of that kind.
-    firm: u32,
+    failures_since_silent: u32,
 }
 
 impl HealthState {
@@ -49,7 +49,7 @@ impl HealthState {
 
     /// Whether it is down, and the last probe succeeded.
     pub const fn is_rising(&self) -> bool {
-        matches!(self.verdict, ReportedHealth::Down) && self.good > 0
+        matches!(self.verdict, ReportedHealth::Down) && self.successes > 0
     }
 
     /// Makes it up before `rise` probes have succeeded.
@@ -67,13 +67,19 @@ impl HealthState {
     pub fn probed(&mut self, result: ProbeResult, thresholds: Thresholds) -> bool {
         let before = self.verdict;
         match result {
-            ProbeResult::Up(latency) => self.good(latency, thresholds.rise),
-            ProbeResult::Draining(why) => self.answered(ReportedHealth::Evacuating, why),
-            ProbeResult::Full(why) => self.answered(ReportedHealth::Full, why),
-            ProbeResult::Down(why) => self.bad(ReportedHealth::Down, why, false, thresholds.fall),
-            ProbeResult::Silent(why) => self.bad(ReportedHealth::Down, why, true, thresholds.fall),
+            ProbeResult::Up(latency) => self.record_success(latency, thresholds.rise),
+            ProbeResult::Draining(why) => {
+                self.record_broker_report(ReportedHealth::Evacuating, why);
+            }
+            ProbeResult::Full(why) => self.record_broker_report(ReportedHealth::Full, why),
+            ProbeResult::Down(why) => {
+                self.record_failure(ReportedHealth::Down, why, false, thresholds.fall);
+            }
+            ProbeResult::Silent(why) => {
+                self.record_failure(ReportedHealth::Down, why, true, thresholds.fall);
+            }
             ProbeResult::PortOnly(why) => {
-                self.bad(ReportedHealth::PortOnly, why, false, thresholds.fall);
+                self.record_failure(ReportedHealth::PortOnly, why, false, thresholds.fall);
             }
         }
         self.verdict != before
@@ -87,19 +93,19 @@ impl HealthState {
         self.latency = None;
     }
 
-    fn good(&mut self, latency: Duration, rise: u32) {
-        self.bad = 0;
-        self.good = self.good.saturating_add(1);
+    fn record_success(&mut self, latency: Duration, rise: u32) {
+        self.failures = 0;
+        self.successes = self.successes.saturating_add(1);
         self.latency = Some(latency);
-        if !self.has_fallen() || self.good >= rise {
+        if !self.has_fallen() || self.successes >= rise {
             self.verdict = ReportedHealth::Up;
             self.why.clear();
         }
     }
 
-    fn answered(&mut self, verdict: ReportedHealth, why: String) {
-        self.bad = 0;
-        self.good = self.good.saturating_add(1);
+    fn record_broker_report(&mut self, verdict: ReportedHealth, why: String) {
+        self.failures = 0;
+        self.successes = self.successes.saturating_add(1);
         self.verdict = verdict;
         self.why = why;
     }
@@ -110,13 +116,16 @@ impl HealthState {
 
     /// `verdict` applies after `fall` failures in a row of any kind, so that a broker that dies is down equally fast if its API failed
     /// before.
-    fn bad(&mut self, verdict: ReportedHealth, why: String, silent: bool, fall: u32) {
-        self.good = 0;
-        self.firm = if silent { 0 } else { self.firm.saturating_add(1) };
-        self.silent =
-            silent || self.silent && self.verdict == ReportedHealth::Down && self.firm < fall;
-        self.bad = self.bad.saturating_add(1);
-        if self.verdict == ReportedHealth::Unproven || self.has_fallen() || self.bad >= fall {
+    fn record_failure(&mut self, verdict: ReportedHealth, why: String, silent: bool, fall: u32) {
+        self.successes = 0;
+        self.failures_since_silent =
+            if silent { 0 } else { self.failures_since_silent.saturating_add(1) };
+        self.silent = silent
+            || self.silent
+                && self.verdict == ReportedHealth::Down
+                && self.failures_since_silent < fall;
+        self.failures = self.failures.saturating_add(1);
+        if self.verdict == ReportedHealth::Unproven || self.has_fallen() || self.failures >= fall {
             self.verdict = verdict;
             self.why = why;
             self.latency = None;
@@ -174,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_broker_says_of_itself_counts_at_once_and_ends_with_the_next_success() {
+    fn a_brokers_own_report_counts_at_once_and_ends_with_the_next_success() {
         check("uduf", "UDUF");
         check("uffu", "UFFU");
         check("udxxx", "UDDDX");
@@ -182,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_port_alone_falls_as_slowly_and_dies_as_fast_as_a_healthy_one() {
+    fn port_only_results_count_towards_fall_like_other_failures() {
         check("p", "P");
         check("uppp", "UUUP");
         check("uppx", "UUUX");

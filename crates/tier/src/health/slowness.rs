@@ -33,20 +33,20 @@ const BUSY_SLACK: f64 = 0.1;
 const STEPS: [f64; 3] = [1.0, 1.6, 2.7];
 
 /// To regain a quarter, an endpoint must be better than the threshold by this factor.
-const CLEARLY: f64 = 1.25;
+const RECOVERY_MARGIN: f64 = 1.25;
 
 /// A load expires when this many reports are missing.
 const LOADS_MISSED: u32 = 3;
 
 /// The load that a broker reports, 0 or more. All brokers of a pool use the same unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Load {
+pub struct BrokerLoad {
     value: f64,
     /// As [`LATENCY_SLACK_MS`].
     slack: f64,
 }
 
-impl Load {
+impl BrokerLoad {
     /// Percent of CPU. Even a broker without clients uses some.
     pub const fn percent(value: f64) -> Self {
         Self { value, slack: 15.0 }
@@ -63,15 +63,15 @@ impl Load {
 /// It does not multiply the weight. Under least connections and with clients that stay for days, an endpoint with a quarter would then get
 /// none until the others have four times as many. Instead, each new connection counts `1 / share` times while the endpoint is degraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Factor(u8);
+pub struct ShareFactor(u8);
 
-impl Default for Factor {
+impl Default for ShareFactor {
     fn default() -> Self {
         Self::WHOLE
     }
 }
 
-impl Factor {
+impl ShareFactor {
     /// The whole share.
     pub const WHOLE: Self = Self(4);
 
@@ -99,9 +99,9 @@ impl Factor {
 
 /// The worst measure of an endpoint, with the median of its pool.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Why {
+pub enum SlownessCause {
     /// None, or no longer: its share increases again.
-    Well,
+    Healthy,
     /// Milliseconds from CONNECT to CONNACK.
     Slow(f64, f64),
     /// Lower bound of the share of clients that it refuses as busy, 0 to 1.
@@ -110,10 +110,10 @@ pub enum Why {
     Loaded(f64, f64),
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for SlownessCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Well => f.write_str("as good as the others"),
+            Self::Healthy => f.write_str("as good as the others"),
             Self::Slow(own, median) => {
                 write!(f, "CONNACK after {own:.0} ms, the median is {median:.0} ms")
             }
@@ -128,17 +128,17 @@ impl fmt::Display for Why {
 
 /// An endpoint whose factor has changed.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Judged {
+pub struct ShareChange {
     /// The endpoint.
     pub endpoint: EndpointId,
     /// Its new factor.
-    pub factor: Factor,
+    pub factor: ShareFactor,
     /// The reason.
-    pub why: Why,
+    pub why: SlownessCause,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Answers {
+struct AnswerStats {
     accepted: u32,
     busy: u32,
     /// Sum of the logarithms of milliseconds, so that a few clients with logins of several seconds do not make their broker slow.
@@ -146,14 +146,14 @@ struct Answers {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Record {
-    now: Answers,
-    before: Answers,
+struct EndpointRecord {
+    now: AnswerStats,
+    before: AnswerStats,
     /// With the time when it expires.
-    load: Option<(Load, Instant)>,
-    /// Its own factor. `told`, the published one, is relative to the best endpoint.
-    own: Factor,
-    told: Factor,
+    load: Option<(BrokerLoad, Instant)>,
+    /// Its own factor. `published` is relative to the best endpoint.
+    own: ShareFactor,
+    published: ShareFactor,
     stepped_at: Option<Instant>,
 }
 
@@ -162,7 +162,7 @@ struct Record {
 struct Measures {
     latency_ms: Option<f64>,
     busy: Option<f64>,
-    load: Option<Load>,
+    load: Option<BrokerLoad>,
 }
 
 impl Measures {
@@ -175,25 +175,28 @@ impl Measures {
     }
 
     /// The greatest excess over the tolerated value.
-    fn worst(&self, median: &Self) -> (f64, Why) {
+    fn worst(&self, median: &Self) -> (f64, SlownessCause) {
         let beyond = |own: f64, median: f64, slack: f64| own / (2.0 * median).max(median + slack);
         let latency = self.latency_ms.zip(median.latency_ms).map(|(own, median)| {
             let excess = beyond(own, median, LATENCY_SLACK_MS);
-            (excess, Why::Slow(own, median))
+            (excess, SlownessCause::Slow(own, median))
         });
         let load = self.load.zip(median.load).map(|(own, median)| {
             let excess = beyond(own.value, median.value, own.slack);
-            (excess, Why::Loaded(own.value, median.value))
+            (excess, SlownessCause::Loaded(own.value, median.value))
         });
         let busy = self.busy.zip(median.busy).map(|(own, median)| {
             // How many times fewer clients it accepts. Below the slack this drops to zero, because otherwise no endpoint could clearly
             // improve.
             let fewer = (1.0 - median) * (1.0 - BUSY_SLACK) / (1.0 - own);
             let excess = fewer.min((own - median) / BUSY_SLACK);
-            (excess, Why::Busy(own, median))
+            (excess, SlownessCause::Busy(own, median))
         });
         let known = [latency, load, busy].into_iter().flatten();
-        known.fold((0.0, Why::Well), |worst, one| if one.0 > worst.0 { one } else { worst })
+        known.fold(
+            (0.0, SlownessCause::Healthy),
+            |worst, one| if one.0 > worst.0 { one } else { worst },
+        )
     }
 }
 
@@ -208,17 +211,17 @@ fn median<T: Copy>(
     known.get(known.len().saturating_sub(1) / 2).copied()
 }
 
-impl Record {
+impl EndpointRecord {
     fn measures(&self, now: Instant) -> Measures {
         let accepted = self.now.accepted.saturating_add(self.before.accepted);
         let busy = self.now.busy.saturating_add(self.before.busy);
         let answers = accepted.saturating_add(busy);
-        let min = ANSWERS_MIN * u32::from(self.own.0) / u32::from(Factor::WHOLE.0);
+        let min = ANSWERS_MIN * u32::from(self.own.0) / u32::from(ShareFactor::WHOLE.0);
         let log_ms = (self.now.log_ms + self.before.log_ms) / f64::from(accepted);
         Measures {
             latency_ms: (accepted >= min).then(|| log_ms.exp()),
             busy: (answers >= min).then(|| share_at_least(busy, answers)),
-            load: self.load.filter(|(_, void)| now < *void).map(|load| load.0),
+            load: self.load.filter(|(_, expires_at)| now < *expires_at).map(|load| load.0),
         }
     }
 
@@ -228,21 +231,24 @@ impl Record {
             let waited = |at| now.saturating_duration_since(at) >= every;
             self.stepped_at.is_none_or(waited)
         };
-        if Factor::of(excess) < self.own {
+        if ShareFactor::of(excess) < self.own {
             if is_due(DOWN_EVERY) {
                 self.own.0 -= 1;
                 self.stepped_at = Some(now);
             }
-        } else if Factor::of(excess * CLEARLY) > self.own && is_due(UP_EVERY) {
+        } else if ShareFactor::of(excess * RECOVERY_MARGIN) > self.own && is_due(UP_EVERY) {
             self.own.0 += 1;
             self.stepped_at = Some(now);
         }
     }
 
-    fn says_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         let answers = [self.now, self.before];
         let is_silent = answers.iter().all(|span| span.accepted + span.busy == 0);
-        is_silent && self.load.is_none() && self.told == Factor::WHOLE && self.own == Factor::WHOLE
+        is_silent
+            && self.load.is_none()
+            && self.published == ShareFactor::WHOLE
+            && self.own == ShareFactor::WHOLE
     }
 }
 
@@ -253,16 +259,16 @@ fn share_at_least(some: u32, all: u32) -> f64 {
     (some + 2.0 - spread) / (all + 4.0)
 }
 
-/// The endpoints of one pool.
+/// Compares the endpoints of one pool and sets their shares.
 #[derive(Clone, Debug, Default)]
-pub struct Fitness {
-    records: BTreeMap<EndpointId, Record>,
+pub struct Slowness {
+    records: BTreeMap<EndpointId, EndpointRecord>,
     span_began: Option<Instant>,
 }
 
-impl Fitness {
-    /// Records a reply to a CONNECT: the time it took, or that the endpoint has no room for the client (CONNACK 0x88, 0x89 or 0x97).
-    pub fn note_answer(&mut self, endpoint: EndpointId, latency: Duration, is_busy: bool) {
+impl Slowness {
+    /// Records a reply to a CONNECT: the time it took, or that the endpoint has no capacity for the client (CONNACK 0x88, 0x89 or 0x97).
+    pub fn record_answer(&mut self, endpoint: EndpointId, latency: Duration, is_busy: bool) {
         let answers = &mut self.records.entry(endpoint).or_default().now;
         if is_busy {
             // How fast a broker refuses does not show how fast it works.
@@ -274,52 +280,58 @@ impl Fitness {
     }
 
     /// Records the load that a broker reports. The next report is due after `every`.
-    pub fn note_load(&mut self, endpoint: EndpointId, load: Load, every: Duration, now: Instant) {
+    pub fn record_load(
+        &mut self,
+        endpoint: EndpointId,
+        load: BrokerLoad,
+        every: Duration,
+        now: Instant,
+    ) {
         // Invalid values from a broker must not enter the formulas.
         if load.value.is_finite() && load.value >= 0.0 {
-            let void = now + every.saturating_mul(LOADS_MISSED);
-            self.records.entry(endpoint).or_default().load = Some((load, void));
+            let expires_at = now + every.saturating_mul(LOADS_MISSED);
+            self.records.entry(endpoint).or_default().load = Some((load, expires_at));
         }
     }
 
     /// Discards all loads.
-    pub fn forget_loads(&mut self) {
+    pub fn clear_loads(&mut self) {
         for record in self.records.values_mut() {
             record.load = None;
         }
     }
 
     /// Returns the endpoints whose factor has changed. Call it about once a second.
-    pub fn judge(&mut self, now: Instant) -> Vec<Judged> {
+    pub fn evaluate(&mut self, now: Instant) -> Vec<ShareChange> {
         let all: Vec<Measures> = self.records.values().map(|one| one.measures(now)).collect();
         let median = Measures::median(&all);
         let mut worst = Vec::with_capacity(all.len());
         for (record, measures) in self.records.values_mut().zip(&all) {
             let (excess, why) = measures.worst(&median);
             record.step(excess, now);
-            let is_well = Factor::of(excess) == Factor::WHOLE;
-            worst.push(if is_well { Why::Well } else { why });
+            let is_healthy = ShareFactor::of(excess) == ShareFactor::WHOLE;
+            worst.push(if is_healthy { SlownessCause::Healthy } else { why });
         }
         let best = self.records.values().map(|record| record.own).max();
-        let best = best.unwrap_or(Factor::WHOLE);
+        let best = best.unwrap_or(ShareFactor::WHOLE);
         let mut changed = Vec::new();
         for ((endpoint, record), why) in self.records.iter_mut().zip(worst) {
             let factor = record.own.relative_to(best);
-            if factor != record.told {
-                record.told = factor;
+            if factor != record.published {
+                record.published = factor;
                 let endpoint = *endpoint;
-                changed.push(Judged { endpoint, factor, why });
+                changed.push(ShareChange { endpoint, factor, why });
             }
         }
-        self.turn(now);
+        self.rotate(now);
         changed
     }
 
     /// Removes all data, and returns the endpoints with a reduced share.
     pub fn clear(&mut self) -> Vec<EndpointId> {
         let records = std::mem::take(&mut self.records).into_iter();
-        let lesser = records.filter(|(_, record)| record.told != Factor::WHOLE);
-        lesser.map(|(endpoint, _)| endpoint).collect()
+        let reduced = records.filter(|(_, record)| record.published != ShareFactor::WHOLE);
+        reduced.map(|(endpoint, _)| endpoint).collect()
     }
 
     /// Whether there is no data and no reduced share.
@@ -328,7 +340,7 @@ impl Fitness {
     }
 
     /// Begins the next period when it is due, and removes endpoints without data.
-    fn turn(&mut self, now: Instant) {
+    fn rotate(&mut self, now: Instant) {
         let began = *self.span_began.get_or_insert(now);
         if now.saturating_duration_since(began) < SPAN {
             return;
@@ -336,9 +348,9 @@ impl Fitness {
         self.span_began = Some(now);
         for record in self.records.values_mut() {
             record.before = std::mem::take(&mut record.now);
-            record.load = record.load.filter(|(_, void)| now < *void);
+            record.load = record.load.filter(|(_, expires_at)| now < *expires_at);
         }
-        self.records.retain(|_, record| !record.says_nothing());
+        self.records.retain(|_, record| !record.is_empty());
     }
 }
 

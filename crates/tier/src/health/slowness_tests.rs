@@ -14,20 +14,20 @@ fn endpoint(index: usize) -> EndpointId {
 /// The brokers' behaviour: milliseconds to a CONNACK, and the share of clients refused as busy.
 type Brokers<'a> = &'a [(f64, f64)];
 
-struct Pool {
-    fitness: Fitness,
-    factors: Vec<Factor>,
+struct Fixture {
+    slowness: Slowness,
+    factors: Vec<ShareFactor>,
     counted: Vec<f64>,
     now: Instant,
     rng: fastrand::Rng,
-    changes: Vec<Judged>,
+    changes: Vec<ShareChange>,
 }
 
-impl Pool {
+impl Fixture {
     fn new(endpoints: usize) -> Self {
         Self {
-            fitness: Fitness::default(),
-            factors: vec![Factor::WHOLE; endpoints],
+            slowness: Slowness::default(),
+            factors: vec![ShareFactor::WHOLE; endpoints],
             counted: vec![1000.0; endpoints],
             now: Instant::now(),
             rng: fastrand::Rng::with_seed(1),
@@ -35,15 +35,15 @@ impl Pool {
         }
     }
 
-    fn judge(&mut self) {
+    fn evaluate(&mut self) {
         self.now += SECOND;
-        for judged in self.fitness.judge(self.now) {
-            let index = usize::from(judged.endpoint.addr().port());
-            assert_ne!(self.factors[index], judged.factor, "only what changed");
-            self.factors[index] = judged.factor;
-            self.changes.push(judged);
+        for change in self.slowness.evaluate(self.now) {
+            let index = usize::from(change.endpoint.addr().port());
+            assert_ne!(self.factors[index], change.factor, "only what changed");
+            self.factors[index] = change.factor;
+            self.changes.push(change);
         }
-        assert!(self.factors.contains(&Factor::WHOLE), "{:?}", self.factors);
+        assert!(self.factors.contains(&ShareFactor::WHOLE), "{:?}", self.factors);
     }
 
     /// Connects clients at this rate; latencies vary by 30 %. Returns the number of clients for each endpoint.
@@ -59,9 +59,9 @@ impl Pool {
                 let latency_ms = latency_ms * (0.7 + 0.6 * self.rng.f64());
                 let latency = Duration::from_secs_f64(latency_ms / 1000.0);
                 let is_busy = self.rng.f64() < busy;
-                self.fitness.note_answer(endpoint(index), latency, is_busy);
+                self.slowness.record_answer(endpoint(index), latency, is_busy);
             }
-            self.judge();
+            self.evaluate();
         }
         given
     }
@@ -77,7 +77,7 @@ const GOOD: (f64, f64) = (30.0, 0.0);
 fn one_slow_of_three_gets_a_quarter_to_a_half_of_its_share_and_is_back_after_45_seconds() {
     for (latency_ms, quarters) in [(600.0, 2), (2000.0, 1)] {
         for per_second in [12, 100, 5000] {
-            let mut pool = Pool::new(3);
+            let mut pool = Fixture::new(3);
             assert_eq!(pool.run(30, per_second, &[GOOD; 3]), [10 * per_second; 3]);
             let slow = [GOOD, (latency_ms, 0.0), GOOD];
             pool.run(15, per_second, &slow);
@@ -96,7 +96,7 @@ fn one_slow_of_three_gets_a_quarter_to_a_half_of_its_share_and_is_back_after_45_
 
 #[test]
 fn a_pool_that_is_slow_or_busy_as_a_whole_changes_nothing() {
-    let mut pool = Pool::new(3);
+    let mut pool = Fixture::new(3);
     for brokers in [[GOOD; 3], [(3000.0, 0.0); 3], [GOOD; 3], [(30.0, 0.5); 3], [(30.0, 1.0); 3]] {
         pool.run(60, 300, &brokers);
     }
@@ -106,7 +106,7 @@ fn a_pool_that_is_slow_or_busy_as_a_whole_changes_nothing() {
 #[test]
 fn noise_of_30_percent_changes_nothing() {
     for per_second in [1, 10, 100] {
-        let mut pool = Pool::new(4);
+        let mut pool = Fixture::new(4);
         // The brokers differ this much as well.
         let brokers = [(700.0, 0.0), (1000.0, 0.03), (1300.0, 0.0), (1000.0, 0.0)];
         pool.run(3600, per_second, &brokers);
@@ -116,21 +116,21 @@ fn noise_of_30_percent_changes_nothing() {
 
 #[test]
 fn slower_by_a_fifth_of_a_second_is_not_slow() {
-    let mut pool = Pool::new(3);
+    let mut pool = Fixture::new(3);
     pool.run(60, 100, &[(10.0, 0.0), (200.0, 0.0), (50.0, 0.0)]);
     assert_eq!(pool.changes, []);
 }
 
 #[test]
 fn few_answers_decide_nothing() {
-    let mut pool = Pool::new(3);
+    let mut pool = Fixture::new(3);
     pool.run(600, 3, &[GOOD, (5000.0, 0.5), GOOD]);
     assert_eq!(pool.changes, []);
 }
 
 #[test]
-fn a_latency_at_the_limit_does_not_go_to_and_fro() {
-    let mut pool = Pool::new(3);
+fn a_latency_at_the_threshold_does_not_flap() {
+    let mut pool = Fixture::new(3);
     for _ in 0..100 {
         for latency_ms in [335.0, 365.0] {
             pool.run(7, 50, &[(100.0, 0.0), (latency_ms, 0.0), (100.0, 0.0)]);
@@ -140,9 +140,9 @@ fn a_latency_at_the_limit_does_not_go_to_and_fro() {
 }
 
 #[test]
-fn who_refuses_clients_as_busy_gets_fewer() {
+fn an_endpoint_that_refuses_clients_as_busy_gets_fewer() {
     for (busy, quarters) in [(0.05, 4), (0.3, 3), (0.55, 2), (1.0, 1)] {
-        let mut pool = Pool::new(3);
+        let mut pool = Fixture::new(3);
         pool.run(30, 300, &[GOOD, GOOD, (30.0, busy)]);
         assert_eq!(pool.quarters(), [4, 4, quarters], "{busy}");
         pool.run(45, 300, &[GOOD; 3]);
@@ -151,49 +151,49 @@ fn who_refuses_clients_as_busy_gets_fewer() {
 }
 
 #[test]
-fn a_load_counts_against_the_others_and_until_three_are_missed() {
-    let mut pool = Pool::new(3);
+fn a_load_is_compared_with_the_others_and_expires_after_three_missed_reports() {
+    let mut pool = Fixture::new(3);
     let every = 5 * SECOND;
     for second in 0..60 {
         if second % 5 == 0 {
             for (index, load) in [(0, 0.2), (1, 9.0), (2, 1.5)] {
                 let now = pool.now;
-                pool.fitness.note_load(endpoint(index), Load::number(load), every, now);
+                pool.slowness.record_load(endpoint(index), BrokerLoad::number(load), every, now);
             }
         }
-        pool.judge();
+        pool.evaluate();
     }
     assert_eq!(pool.quarters(), [4, 1, 4]);
-    let said = pool.changes.last().unwrap().why.to_string();
-    assert_eq!(said, "load 9.0, the median is 1.5");
+    let message = pool.changes.last().unwrap().why.to_string();
+    assert_eq!(message, "load 9.0, the median is 1.5");
     // The last load was reported five seconds ago.
     for _ in 0..9 {
-        pool.judge();
+        pool.evaluate();
     }
     assert_eq!(pool.quarters(), [4, 1, 4]);
     for _ in 0..31 {
-        pool.judge();
+        pool.evaluate();
     }
     assert_eq!(pool.quarters(), [4; 3]);
     for load in [f64::NAN, f64::INFINITY, -1.0] {
         let now = pool.now;
-        pool.fitness.note_load(endpoint(0), Load::number(load), every, now);
+        pool.slowness.record_load(endpoint(0), BrokerLoad::number(load), every, now);
     }
     pool.run(11, 0, &[GOOD; 3]);
-    assert!(pool.fitness.records.is_empty(), "records of removed endpoints are dropped");
+    assert!(pool.slowness.records.is_empty(), "records of removed endpoints are dropped");
 }
 
 #[test]
-fn where_each_has_its_own_trouble_the_best_has_its_whole_share() {
-    let mut pool = Pool::new(3);
+fn the_best_endpoint_keeps_its_whole_share_when_all_are_degraded() {
+    let mut pool = Fixture::new(3);
     let every = 1000 * SECOND;
     let now = pool.now;
     for (index, load) in [(0, 0.0), (1, 0.0), (2, 3.5)] {
-        pool.fitness.note_load(endpoint(index), Load::number(load), every, now);
+        pool.slowness.record_load(endpoint(index), BrokerLoad::number(load), every, now);
     }
     // Each has half of its share, except for the one that refuses nearly all.
     pool.run(60, 300, &[(600.0, 0.0), (30.0, 0.9), GOOD]);
-    let own: Vec<u8> = pool.fitness.records.values().map(|one| one.own.0).collect();
+    let own: Vec<u8> = pool.slowness.records.values().map(|one| one.own.0).collect();
     assert_eq!(own, [2, 1, 1]);
     assert_eq!(pool.quarters(), [4, 2, 2]);
 }
@@ -201,13 +201,18 @@ fn where_each_has_its_own_trouble_the_best_has_its_whole_share() {
 #[test]
 fn some_percent_of_cpu_more_than_the_others_are_no_load() {
     for (loads, quarters) in [([1.4, 1.6, 4.1], [4; 3]), ([20.0, 22.0, 90.0], [4, 4, 2])] {
-        let mut pool = Pool::new(3);
+        let mut pool = Fixture::new(3);
         let now = pool.now;
         for (index, load) in (0..).zip(loads) {
-            pool.fitness.note_load(endpoint(index), Load::percent(load), 1000 * SECOND, now);
+            pool.slowness.record_load(
+                endpoint(index),
+                BrokerLoad::percent(load),
+                1000 * SECOND,
+                now,
+            );
         }
         for _ in 0..30 {
-            pool.judge();
+            pool.evaluate();
         }
         assert_eq!(pool.quarters(), quarters, "{loads:?}");
     }

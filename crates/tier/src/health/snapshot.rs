@@ -3,7 +3,7 @@
 use crate::balance::Eligibility;
 use crate::endpoint::{EndpointId, Target};
 use crate::event::ConnectFailure;
-use crate::health::slowness::Factor;
+use crate::health::slowness::ShareFactor;
 use crate::members::peer::ReportedHealth;
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ pub struct EndpointView {
     /// The reason, for messages, without times, which [`EndpointView::explain`] adds. Empty when up.
     pub why: String,
     /// The last attempts of clients, if they failed, whatever the state is.
-    pub failing: Option<Failing>,
+    pub failing: Option<FailureStreak>,
     /// Drained by an operator, on this member or another.
     pub drain: bool,
     /// What this instance itself detects, which it reports to the other members.
@@ -46,7 +46,7 @@ pub struct EndpointView {
     /// Response time of the last successful probe.
     pub latency: Option<Duration>,
     /// Its share of new connections.
-    pub share: Factor,
+    pub share: ShareFactor,
 }
 
 impl EndpointView {
@@ -64,7 +64,7 @@ impl EndpointView {
             dead_since: None,
             last_resort: false,
             latency: None,
-            share: Factor::WHOLE,
+            share: ShareFactor::WHOLE,
         }
     }
 
@@ -74,7 +74,7 @@ impl EndpointView {
     }
 
     /// How the picker may use it.
-    pub const fn standing(&self) -> Eligibility {
+    pub const fn eligibility(&self) -> Eligibility {
         match self.state {
             _ if self.last_resort => Eligibility::LastResort,
             EndpointState::Up => Eligibility::Open,
@@ -91,7 +91,7 @@ impl EndpointView {
 
     /// Whether it serves clients, for readiness. An unproven endpoint does not count.
     pub const fn serves(&self) -> bool {
-        !matches!(self.standing(), Eligibility::Closed | Eligibility::Unproven)
+        !matches!(self.eligibility(), Eligibility::Closed | Eligibility::Unproven)
     }
 
     /// Why it is in its state, and for how long: "for 3 min: connect refused", "for another 32 s: ...". Empty for an endpoint that is up
@@ -114,7 +114,7 @@ impl EndpointView {
 
 /// Consecutive failures of clients on one endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failing {
+pub struct FailureStreak {
     /// Their minimum number.
     pub attempts: u32,
     /// When the first one occurred.
@@ -124,18 +124,18 @@ pub struct Failing {
 }
 
 /// This many in a row are no coincidence: a client that all brokers refuse gives up after about as many attempts.
-pub const FAILING: u32 = 5;
+pub const FAILURE_STREAK_MIN: u32 = 5;
 
-impl Failing {
+impl FailureStreak {
     /// Whether there are enough failures to blame more than one client.
     pub const fn is_certain(&self) -> bool {
-        self.attempts >= FAILING
+        self.attempts >= FAILURE_STREAK_MIN
     }
 }
 
-impl fmt::Display for Failing {
+impl fmt::Display for FailureStreak {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.attempts, self.last.advise()) {
+        match (self.attempts, self.last.with_hint()) {
             (1, last) => write!(f, "the only attempt failed: {last}"),
             (attempts, last) => {
                 write!(f, "{attempts} attempts or more failed in a row, last: {last}")
@@ -222,7 +222,7 @@ mod tests {
     use crate::health::snapshot::*;
 
     #[test]
-    fn an_explanation_says_for_how_long_and_never_what_is_over() {
+    fn an_explanation_gives_the_duration_and_omits_past_states() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let target = Target::plain(crate::fixtures::endpoint(1));
@@ -239,7 +239,7 @@ mod tests {
         view.state = EndpointState::Up;
         (view.until, view.why) = (None, String::new());
         assert_eq!(view.explain(at(300)), "");
-        view.failing = Some(Failing {
+        view.failing = Some(FailureStreak {
             attempts: 20,
             since: at(250),
             last: ConnectFailure::ConnackUnavailable(0x9c),

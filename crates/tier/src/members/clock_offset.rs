@@ -36,7 +36,7 @@ impl ClockOffset {
     }
 
     /// When, on our clock, the peer's clock showed `remote_us`; never later than `now`.
-    pub fn date(&self, remote_us: u64, now: Instant) -> Instant {
+    pub fn to_local(&self, remote_us: u64, now: Instant) -> Instant {
         let least = match (self.least_now, self.least_before) {
             (Some(one), Some(other)) => one.min(other),
             (Some(one), None) | (None, Some(one)) => one,
@@ -71,7 +71,7 @@ mod tests {
         offset.observe(SECOND_US, at(6 * SECOND_US + 900));
         offset.observe(2 * SECOND_US, at(7 * SECOND_US + 100));
         offset.observe(3 * SECOND_US, at(8 * SECOND_US + 80_000));
-        assert_eq!(offset.date(3 * SECOND_US, at(9 * SECOND_US)), at(8 * SECOND_US + 100));
+        assert_eq!(offset.to_local(3 * SECOND_US, at(9 * SECOND_US)), at(8 * SECOND_US + 100));
     }
 
     #[test]
@@ -83,7 +83,7 @@ mod tests {
         for second in 1..=61 {
             offset.observe(second * SECOND_US, at(second * SECOND_US + 5000));
         }
-        assert_eq!(offset.date(61 * SECOND_US, at(70 * SECOND_US)), at(61 * SECOND_US + 5000));
+        assert_eq!(offset.to_local(61 * SECOND_US, at(70 * SECOND_US)), at(61 * SECOND_US + 5000));
     }
 
     #[test]
@@ -91,9 +91,9 @@ mod tests {
         let epoch = Instant::now();
         let now = epoch + Duration::from_secs(1);
         let mut offset = ClockOffset::new(epoch, epoch);
-        assert_eq!(offset.date(7, now), now);
+        assert_eq!(offset.to_local(7, now), now);
         offset.observe(SECOND_US * 1000, now);
-        assert_eq!(offset.date(u64::MAX, now), now);
-        assert_eq!(offset.date(0, now), epoch);
+        assert_eq!(offset.to_local(u64::MAX, now), now);
+        assert_eq!(offset.to_local(0, now), epoch);
     }
 }

@@ -6,10 +6,10 @@
 //!
 //! Only complete updates contain endpoints. All others name the list by its hash and have one number per endpoint.
 
-use super::counts::{Counts, EndpointList, KnownLists};
+use super::counts::{ConnectionCounts, EndpointList, KnownLists};
 use super::peer::{PoolFacts, ReportedHealth, SourceUsage};
-use super::record::{Heartbeat, MemberUpdate, Phase, PoolRecord, Sections};
-use super::table::Question;
+use super::record::{ExtraSections, Heartbeat, MemberPhase, MemberUpdate, PoolRecord};
+use super::table::MemberQuery;
 use super::will_filter::WillFilter;
 use crate::admission::reported_violations::ReportedViolations;
 use crate::admission::{DemandReport, TopSource};
@@ -28,14 +28,14 @@ const UPDATE_BYTES_MAX: u64 = 64 * 1024;
 const RATE_MAX: f64 = 1e9;
 
 /// Sections of an update.
-const VITALS: u16 = 1;
+const HEARTBEAT: u16 = 1;
 
 const COMMIT: u16 = 2;
 
 /// Sections of a pool.
 const DEMAND: u16 = 1;
 
-const CROWD: u16 = 2;
+const SOURCE_USAGE: u16 = 2;
 
 const HANDSHAKES: u16 = 3;
 
@@ -54,7 +54,7 @@ pub enum DecodeError {
 
 /// A decoded update.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Decoded {
+pub struct DecodedUpdate {
     /// The update.
     pub update: MemberUpdate,
     /// A pool was left out, because its list of endpoints is unknown here.
@@ -80,7 +80,7 @@ struct WireUpdate {
     follows_us: Option<u64>,
     pools: Vec<WirePool>,
     orders: Vec<Order>,
-    extra: Sections,
+    extra: ExtraSections,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -96,7 +96,7 @@ struct WirePool {
     counts: Vec<u32>,
     /// Position and [`ReportedHealth`] of the endpoints that are not up.
     reported_health: Vec<(u16, u8)>,
-    extra: Sections,
+    extra: ExtraSections,
 }
 
 fn options() -> impl bincode::Options {
@@ -118,12 +118,12 @@ pub fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     options().deserialize(body).map_err(|_| DecodeError::Malformed)
 }
 
-/// `None` if the update is too large for a message. `named`: with the endpoints, for readers that do not have the lists.
-pub fn encode(update: &MemberUpdate, named: bool) -> Option<Vec<u8>> {
+/// `None` if the update is too large for a message. `with_endpoints`: includes the endpoints, for readers that do not have the lists.
+pub fn encode(update: &MemberUpdate, with_endpoints: bool) -> Option<Vec<u8>> {
     let pools = update.pools.iter();
     let mut extra = update.sections.clone();
     if let Some(heartbeat) = &update.heartbeat {
-        extra.push((VITALS, options().serialize(heartbeat).ok()?));
+        extra.push((HEARTBEAT, options().serialize(heartbeat).ok()?));
     }
     if !update.commit.is_empty() {
         extra.push((COMMIT, update.commit.clone().into_bytes()));
@@ -137,29 +137,32 @@ pub fn encode(update: &MemberUpdate, named: bool) -> Option<Vec<u8>> {
         complete: update.complete,
         sent_us: update.sent_us,
         follows_us: update.follows_us,
-        pools: pools.map(|(name, record)| pack_pool(name, record, update.sent_us, named)).collect(),
+        pools: pools
+            .map(|(name, record)| pack_pool(name, record, update.sent_us, with_endpoints))
+            .collect(),
         orders: update.orders.clone(),
         extra,
     })
 }
 
 /// Decodes an update. Its lists of endpoints are stored in `lists`. If it has only their hashes, they are looked up there.
-pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<Decoded, DecodeError> {
+pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<DecodedUpdate, DecodeError> {
     let wire: WireUpdate = unpack(bytes)?;
     if wire.id.is_empty() {
         return Err(DecodeError::Malformed);
     }
-    let told = wire.pools.len();
-    let mut pools = Vec::with_capacity(told);
+    let pool_count = wire.pools.len();
+    let mut pools = Vec::with_capacity(pool_count);
     for pool in wire.pools {
         pools.extend(unpack_pool(pool, wire.sent_us, lists)?);
     }
-    let lacks_list = pools.len() < told;
+    let lacks_list = pools.len() < pool_count;
     let mut sections = wire.extra;
-    let heartbeat = take(&mut sections, VITALS).map(|bytes| unpack_vitals(&bytes)).transpose()?;
+    let heartbeat =
+        take(&mut sections, HEARTBEAT).map(|bytes| unpack_heartbeat(&bytes)).transpose()?;
     let commit = take(&mut sections, COMMIT).map(String::from_utf8).transpose();
     // Each of them may occur once.
-    if sections.iter().any(|(id, _)| matches!(*id, VITALS | COMMIT)) {
+    if sections.iter().any(|(id, _)| matches!(*id, HEARTBEAT | COMMIT)) {
         return Err(DecodeError::Malformed);
     }
     let update = MemberUpdate {
@@ -169,10 +172,10 @@ pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<Decoded, DecodeErr
         release: wire.release,
         commit: commit.map_err(|_| DecodeError::Malformed)?.unwrap_or_default(),
         phase: match wire.phase {
-            0 => Phase::Serving,
-            2 => Phase::Gone,
+            0 => MemberPhase::Serving,
+            2 => MemberPhase::Gone,
             // Phases of later releases count as leaving.
-            _ => Phase::Leaving,
+            _ => MemberPhase::Leaving,
         },
         // A pool that was left out still exists.
         complete: wire.complete && !lacks_list,
@@ -183,25 +186,25 @@ pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<Decoded, DecodeErr
         heartbeat,
         sections,
     };
-    Ok(Decoded { update, lacks_list })
+    Ok(DecodedUpdate { update, lacks_list })
 }
 
 /// Encodes a query.
-pub fn encode_question(question: Question) -> Vec<u8> {
-    pack(&question).unwrap_or_default()
+pub fn encode_query(query: MemberQuery) -> Vec<u8> {
+    pack(&query).unwrap_or_default()
 }
 
 /// Decodes a query.
-pub fn decode_question(bytes: &[u8]) -> Result<Question, DecodeError> {
+pub fn decode_query(bytes: &[u8]) -> Result<MemberQuery, DecodeError> {
     unpack(bytes)
 }
 
-fn take(sections: &mut Sections, number: u16) -> Option<Vec<u8>> {
+fn take(sections: &mut ExtraSections, number: u16) -> Option<Vec<u8>> {
     let at = sections.iter().position(|(id, _)| *id == number)?;
     Some(sections.remove(at).1)
 }
 
-fn unpack_vitals(bytes: &[u8]) -> Result<Heartbeat, DecodeError> {
+fn unpack_heartbeat(bytes: &[u8]) -> Result<Heartbeat, DecodeError> {
     let mut heartbeat: Heartbeat =
         options().deserialize(bytes).map_err(|_| DecodeError::Malformed)?;
     // For the binary search.
@@ -209,12 +212,12 @@ fn unpack_vitals(bytes: &[u8]) -> Result<Heartbeat, DecodeError> {
     Ok(heartbeat)
 }
 
-fn pack_pool(name: &str, record: &PoolRecord, sent_us: u64, named: bool) -> WirePool {
+fn pack_pool(name: &str, record: &PoolRecord, sent_us: u64, with_endpoints: bool) -> WirePool {
     let facts = &record.facts;
     let list = facts.counts.list();
     #[expect(clippy::cast_possible_truncation, reason = "a rate needs no more than 7 digits")]
     let rate = facts.rate as f32;
-    let place = |endpoint| u16::try_from(list.place(endpoint)?).ok();
+    let position = |endpoint| u16::try_from(list.position(endpoint)?).ok();
     let reported_health = facts.reported_health.iter();
     WirePool {
         name: name.to_owned(),
@@ -222,21 +225,29 @@ fn pack_pool(name: &str, record: &PoolRecord, sent_us: u64, named: bool) -> Wire
         fingerprint: record.fingerprint,
         rate,
         list: list.hash(),
-        endpoints: named.then(|| WireList::from(list)),
+        endpoints: with_endpoints.then(|| WireList::from(list)),
         counts: facts.counts.numbers().to_vec(),
         reported_health: reported_health
             .filter_map(|(endpoint, reported_health)| {
-                Some((place(*endpoint)?, *reported_health as u8))
+                Some((position(*endpoint)?, *reported_health as u8))
             })
             .collect(),
         extra: {
-            let demand = facts.demand.map(|told| (DEMAND, pack_demand(told)));
-            let handshakes = facts.handshakes.map(|told| (HANDSHAKES, pack_demand(told)));
-            let crowd = Some(&facts.crowd).filter(|crowd| !crowd.is_empty());
-            let crowd = crowd.and_then(|crowd| Some((CROWD, pack_crowd(crowd)?)));
+            let demand = facts.demand.map(|report| (DEMAND, pack_demand(report)));
+            let handshakes = facts.handshakes.map(|report| (HANDSHAKES, pack_demand(report)));
+            let source_usage =
+                Some(&facts.source_usage).filter(|source_usage| !source_usage.is_empty());
+            let source_usage = source_usage
+                .and_then(|source_usage| Some((SOURCE_USAGE, pack_source_usage(source_usage)?)));
             let wills = (!facts.wills.is_empty()).then(|| (WILLS, facts.wills.to_bytes()));
             let others = record.sections.iter().cloned();
-            demand.into_iter().chain(handshakes).chain(crowd).chain(wills).chain(others).collect()
+            demand
+                .into_iter()
+                .chain(handshakes)
+                .chain(source_usage)
+                .chain(wills)
+                .chain(others)
+                .collect()
         },
     }
 }
@@ -258,7 +269,7 @@ fn unpack_pool(
             if list.hash() != pool.list {
                 return Err(DecodeError::Malformed);
             }
-            lists.remember(list)
+            lists.intern(list)
         }
         None => match lists.find(pool.list) {
             Some(list) => list.clone(),
@@ -266,8 +277,8 @@ fn unpack_pool(
         },
     };
     let mut reported_health = Vec::with_capacity(pool.reported_health.len());
-    for (place, code) in pool.reported_health {
-        let endpoint = list.ids().get(usize::from(place));
+    for (position, code) in pool.reported_health {
+        let endpoint = list.ids().get(usize::from(position));
         reported_health
             .push((*endpoint.ok_or(DecodeError::Malformed)?, ReportedHealth::from_code(code)));
     }
@@ -278,19 +289,20 @@ fn unpack_pool(
     let demand = take(&mut sections, DEMAND).map(|bytes| unpack_demand(&bytes)).transpose()?;
     let handshakes =
         take(&mut sections, HANDSHAKES).map(|bytes| unpack_demand(&bytes)).transpose()?;
-    let crowd = take(&mut sections, CROWD).map(|bytes| unpack_crowd(&bytes)).transpose()?;
+    let source_usage =
+        take(&mut sections, SOURCE_USAGE).map(|bytes| unpack_source_usage(&bytes)).transpose()?;
     let wills = take(&mut sections, WILLS)
         .map(|bytes| WillFilter::from_bytes(&bytes).ok_or(DecodeError::Malformed));
     let record = PoolRecord {
         version,
         fingerprint: pool.fingerprint,
         facts: PoolFacts {
-            counts: Counts::new(list, pool.counts).ok_or(DecodeError::Malformed)?,
+            counts: ConnectionCounts::new(list, pool.counts).ok_or(DecodeError::Malformed)?,
             rate,
             reported_health,
             demand,
             handshakes,
-            crowd: crowd.unwrap_or_default(),
+            source_usage: source_usage.unwrap_or_default(),
             wills: wills.transpose()?.unwrap_or_default(),
         },
         sections,
@@ -298,8 +310,8 @@ fn unpack_pool(
     Ok(Some((pool.name, record)))
 }
 
-fn pack_demand(told: DemandReport) -> Vec<u8> {
-    let DemandReport { demand, given, allows } = told;
+fn pack_demand(report: DemandReport) -> Vec<u8> {
+    let DemandReport { demand, given, allows } = report;
     [demand, given, allows].map(f64::to_le_bytes).concat()
 }
 
@@ -315,40 +327,48 @@ fn unpack_demand(bytes: &[u8]) -> Result<DemandReport, DecodeError> {
 }
 
 /// Source and amount; seven digits are enough.
-type WireHot = (u64, f32);
+type WireTopSource = (u64, f32);
 
 /// Whether clients are connected, and the violations by source.
-type WireOffending = (bool, Vec<ReportedViolations>);
+type WireViolations = (bool, Vec<ReportedViolations>);
 
-fn pack_crowd(crowd: &SourceUsage) -> Option<Vec<u8>> {
+fn pack_source_usage(source_usage: &SourceUsage) -> Option<Vec<u8>> {
     #[expect(clippy::cast_possible_truncation, reason = "an amount needs no more than 7 digits")]
-    let wire = |hot: &TopSource| (hot.source, hot.amount as f32);
-    let lists = [&crowd.comes, &crowd.holds];
-    let lists = lists.map(|list| list.iter().map(wire).collect::<Vec<WireHot>>());
+    let wire = |top_source: &TopSource| (top_source.source, top_source.amount as f32);
+    let lists = [&source_usage.connect_rate, &source_usage.connections];
+    let lists = lists.map(|list| list.iter().map(wire).collect::<Vec<WireTopSource>>());
     let mut bytes = options().serialize(&lists).ok()?;
-    if crowd.has_clients || !crowd.offends.is_empty() {
+    if source_usage.has_clients || !source_usage.violations.is_empty() {
         // Releases that do not know this part stop reading before it.
-        bytes.extend(options().serialize(&(crowd.has_clients, &crowd.offends)).ok()?);
+        bytes.extend(
+            options().serialize(&(source_usage.has_clients, &source_usage.violations)).ok()?,
+        );
     }
     Some(bytes)
 }
 
-fn unpack_crowd(mut bytes: &[u8]) -> Result<SourceUsage, DecodeError> {
-    let lists: Result<[Vec<WireHot>; 2], _> = options().deserialize_from(&mut bytes);
-    let [comes, holds] = lists.map_err(|_| DecodeError::Malformed)?;
+fn unpack_source_usage(mut bytes: &[u8]) -> Result<SourceUsage, DecodeError> {
+    let lists: Result<[Vec<WireTopSource>; 2], _> = options().deserialize_from(&mut bytes);
+    let [connect_rate, connections] = lists.map_err(|_| DecodeError::Malformed)?;
     // Earlier releases end here, and later ones may append more.
-    let (has_clients, offends): WireOffending = if bytes.is_empty() {
-        WireOffending::default()
+    let (has_clients, violations): WireViolations = if bytes.is_empty() {
+        WireViolations::default()
     } else {
         let more = options().deserialize_from(&mut bytes);
         more.map_err(|_| DecodeError::Malformed)?
     };
-    let read = |list: Vec<WireHot>| {
-        let hot = list.into_iter();
-        let hot = hot.map(|(source, amount)| TopSource { source, amount: f64::from(amount) });
-        hot.collect()
+    let read = |list: Vec<WireTopSource>| {
+        let top_sources = list.into_iter();
+        let top_sources =
+            top_sources.map(|(source, amount)| TopSource { source, amount: f64::from(amount) });
+        top_sources.collect()
     };
-    Ok(SourceUsage { comes: read(comes), holds: read(holds), has_clients, offends })
+    Ok(SourceUsage {
+        connect_rate: read(connect_rate),
+        connections: read(connections),
+        has_clients,
+        violations,
+    })
 }
 
 impl From<&EndpointList> for WireList {

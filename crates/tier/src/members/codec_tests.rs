@@ -2,7 +2,7 @@
 
 use crate::members::codec::*;
 use crate::members::record::{MemberTag, SinceLastHeard};
-use crate::orders::Word;
+use crate::orders::OrderContent;
 use proptest::prelude::*;
 
 fn endpoint(index: u16) -> EndpointId {
@@ -10,13 +10,13 @@ fn endpoint(index: u16) -> EndpointId {
     EndpointId(([10, 0, high, low], 1883).into())
 }
 
-fn crowd() -> SourceUsage {
-    let hot = |source| TopSource { source, amount: 7.5 };
+fn source_usage() -> SourceUsage {
+    let top_source = |source| TopSource { source, amount: 7.5 };
     SourceUsage {
-        comes: vec![hot(u64::MAX), hot(3)],
-        holds: vec![hot(5)],
+        connect_rate: vec![top_source(u64::MAX), top_source(3)],
+        connections: vec![top_source(5)],
         has_clients: true,
-        offends: vec![ReportedViolations { source: u64::MAX, count: 20 }],
+        violations: vec![ReportedViolations { source: u64::MAX, count: 20 }],
     }
 }
 
@@ -34,7 +34,11 @@ fn update(endpoints: u16) -> MemberUpdate {
         } else {
             WillFilter::default()
         },
-        crowd: if (4..50).contains(&endpoints) { crowd() } else { SourceUsage::default() },
+        source_usage: if (4..50).contains(&endpoints) {
+            source_usage()
+        } else {
+            SourceUsage::default()
+        },
         demand: (endpoints > 2).then_some(DemandReport {
             demand: 180.5,
             given: 3.25,
@@ -54,7 +58,7 @@ fn update(endpoints: u16) -> MemberUpdate {
         addr: ([10, 1, 0, 1], 7946).into(),
         release: "0.1.0".into(),
         commit: if (4..50).contains(&endpoints) { "0123456789ab".into() } else { String::new() },
-        phase: Phase::Leaving,
+        phase: MemberPhase::Leaving,
         complete: true,
         sent_us: 5_000_000,
         follows_us: Some(4_000_000),
@@ -62,7 +66,7 @@ fn update(endpoints: u16) -> MemberUpdate {
         orders: vec![Order {
             kind: 9,
             subject: "a later kind".into(),
-            word: Word {
+            word: OrderContent {
                 stamp_ms: 1_700_000_000_000,
                 by: "lb-2".into(),
                 on: true,
@@ -103,22 +107,22 @@ fn endpoints_are_named_once_and_then_by_their_list() {
     assert!(!unknown.update.complete, "what is not understood is not gone");
 
     let long = encode(&update, true).unwrap();
-    let told = decode(&long, &mut lists).unwrap();
-    assert_eq!(decode(&short, &mut lists), Ok(told));
+    let decoded = decode(&long, &mut lists).unwrap();
+    assert_eq!(decode(&short, &mut lists), Ok(decoded));
     assert!(long.len() <= 1168, "one datagram: {}", long.len());
     assert!(short.len() <= 500, "{}", short.len());
 }
 
 #[test]
-fn questions_survive_the_wire() {
-    for question in [Question::Orders, Question::Record(MemberTag(u32::MAX))] {
-        assert_eq!(decode_question(&encode_question(question)), Ok(question));
+fn queries_survive_the_wire() {
+    for query in [MemberQuery::Orders, MemberQuery::Record(MemberTag(u32::MAX))] {
+        assert_eq!(decode_query(&encode_query(query)), Ok(query));
     }
-    assert_eq!(decode_question(b"\x01nonsense"), Err(DecodeError::Malformed));
+    assert_eq!(decode_query(b"\x01nonsense"), Err(DecodeError::Malformed));
 }
 
 #[test]
-fn an_unknown_version_is_told_apart_and_trailing_bytes_are_refused() {
+fn an_unknown_version_is_recognised_and_trailing_bytes_are_refused() {
     let mut bytes = encode(&update(3), true).unwrap();
     bytes.push(0);
     assert_eq!(read(&bytes), Err(DecodeError::Malformed));
@@ -136,7 +140,7 @@ fn every_prefix_is_refused() {
 }
 
 #[test]
-fn lies_are_refused() {
+fn invalid_fields_are_refused() {
     let check = |spoil: fn(&mut WireUpdate)| {
         let mut wire: WireUpdate = unpack(&encode(&update(3), true).unwrap()).unwrap();
         spoil(&mut wire);
@@ -151,7 +155,7 @@ fn lies_are_refused() {
     check(|wire| wire.pools[0].counts.push(1));
     check(|wire| wire.pools[0].reported_health.push((1, 2)));
     check(|wire| wire.pools[0].reported_health.push((4, 2)));
-    check(|wire| wire.extra.push((VITALS, vec![1])));
+    check(|wire| wire.extra.push((HEARTBEAT, vec![1])));
 }
 
 #[test]
@@ -176,6 +180,6 @@ proptest! {
             let again = encode(&decoded.update, true).unwrap();
             prop_assert_eq!(decode(&again, &mut lists).unwrap().update, decoded.update);
         }
-        decode_question(&bytes).ok();
+        decode_query(&bytes).ok();
     }
 }

@@ -44,7 +44,7 @@ impl EndpointList {
     }
 
     /// The position of an endpoint.
-    pub fn place(&self, endpoint: EndpointId) -> Option<usize> {
+    pub fn position(&self, endpoint: EndpointId) -> Option<usize> {
         self.0.ids.binary_search(&endpoint).ok()
     }
 
@@ -67,12 +67,12 @@ impl PartialEq for EndpointList {
 
 /// A number of connections for each endpoint of a list. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Counts {
+pub struct ConnectionCounts {
     list: EndpointList,
     numbers: Arc<[u32]>,
 }
 
-impl Counts {
+impl ConnectionCounts {
     /// `None` if there are not as many numbers as endpoints.
     pub fn new(list: EndpointList, numbers: Vec<u32>) -> Option<Self> {
         (list.ids().len() == numbers.len()).then(|| Self { list, numbers: numbers.into() })
@@ -96,7 +96,7 @@ impl Counts {
 
     /// The number of one endpoint. `None`: it is not in the list.
     pub fn get(&self, endpoint: EndpointId) -> Option<u32> {
-        self.numbers.get(self.list.place(endpoint)?).copied()
+        self.numbers.get(self.list.position(endpoint)?).copied()
     }
 
     /// The sum of all numbers.
@@ -105,7 +105,7 @@ impl Counts {
     }
 
     /// Whether both share their data, so that nothing needs to be compared.
-    pub fn is(&self, other: &Self) -> bool {
+    pub fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.numbers, &other.numbers) && Arc::ptr_eq(&self.list.0, &other.list.0)
     }
 
@@ -117,7 +117,7 @@ impl Counts {
     }
 }
 
-impl FromIterator<(EndpointId, u32)> for Counts {
+impl FromIterator<(EndpointId, u32)> for ConnectionCounts {
     /// If an endpoint appears twice, its last number counts.
     fn from_iter<T: IntoIterator<Item = (EndpointId, u32)>>(entries: T) -> Self {
         let mut entries: Vec<_> = entries.into_iter().collect();
@@ -145,7 +145,7 @@ impl KnownLists {
     }
 
     /// Stores a list, or returns the equal one that is already stored.
-    pub fn remember(&mut self, list: EndpointList) -> EndpointList {
+    pub fn intern(&mut self, list: EndpointList) -> EndpointList {
         if let Some(known) = self.0.iter().find(|known| **known == list) {
             return known.clone();
         }
@@ -179,23 +179,23 @@ mod tests {
 
     #[test]
     fn counts_are_sorted_and_each_endpoint_has_one() {
-        let counts: Counts =
+        let counts: ConnectionCounts =
             [(endpoint(3), 1), (endpoint(1), 2), (endpoint(3), 4)].into_iter().collect();
         assert!(counts.iter().eq([(endpoint(1), 2), (endpoint(3), 4)]));
         assert_eq!((counts.get(endpoint(3)), counts.get(endpoint(2))), (Some(4), None));
         assert_eq!(counts.total(), 6);
-        assert_eq!(Counts::new(counts.list().clone(), vec![1]), None);
+        assert_eq!(ConnectionCounts::new(counts.list().clone(), vec![1]), None);
     }
 
     #[test]
-    fn lists_are_shared_and_forgotten_when_nobody_holds_them() {
+    fn lists_are_shared_and_dropped_when_unused() {
         let mut known = KnownLists::default();
         let list = || EndpointList::new(vec![endpoint(1)]);
         let hash = list().hash();
-        let held = known.remember(list());
-        assert!(Arc::ptr_eq(&held.0, &known.remember(list()).0));
+        let held = known.intern(list());
+        assert!(Arc::ptr_eq(&held.0, &known.intern(list()).0));
         drop(held);
-        let other = known.remember(EndpointList::new(vec![endpoint(2)]));
+        let other = known.intern(EndpointList::new(vec![endpoint(2)]));
         assert_eq!(known.find(hash), None);
         assert_eq!(known.find(other.hash()), Some(&other));
     }

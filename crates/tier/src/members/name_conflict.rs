@@ -7,19 +7,19 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// A live instance answers a heartbeat within this time.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A duplicate that is silent for this long has ended or was renamed.
-const TWIN_KEPT: Duration = Duration::from_secs(3);
+const DUPLICATE_KEPT: Duration = Duration::from_secs(3);
 
 /// Minimum time between two reports of one duplicate.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of duplicates that are remembered: a whole tier may have been given one name.
-const TWINS_MAX: usize = 16;
+const DUPLICATES_MAX: usize = 16;
 
-/// A second conflict within this time is no restart with a wrong clock.
-const OUTBID_APART: Duration = Duration::from_secs(60);
+/// A second conflict within this time was not caused by a restart with a wrong clock.
+const RAISE_GAP_MIN: Duration = Duration::from_secs(60);
 
 /// Another start of our name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +34,9 @@ pub struct OtherInstance {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameConflict {
     /// Nothing.
-    Held,
+    None,
     /// Send a heartbeat to this address, to see whether an instance answers.
-    Ask(SocketAddr),
+    Verify(SocketAddr),
     /// Restart with a generation above this one.
     RestartWithGeneration(u64),
     /// Report another live instance with our name.
@@ -46,10 +46,10 @@ pub enum NameConflict {
 #[derive(Clone, Copy, Debug)]
 struct Duplicate {
     other_instance: OtherInstance,
-    heard_at: Instant,
-    told_at: Instant,
+    received_at: Instant,
+    reported_at: Instant,
     /// It was received directly. Once it has ended, the name is free.
-    is_heard: bool,
+    is_direct: bool,
 }
 
 /// The known conflicts of one instance.
@@ -58,12 +58,12 @@ pub struct NameConflicts {
     /// A later start that only others have reported, and since when.
     other_instance: Option<(OtherInstance, Instant)>,
     duplicates: Vec<Duplicate>,
-    outbid_at: Option<Instant>,
+    raised_at: Option<Instant>,
 }
 
 impl NameConflicts {
     /// A message with our name arrived. `own` is this start. `directly`: the instance that it is about sent it.
-    pub fn heard(
+    pub fn receive(
         &mut self,
         own: OtherInstance,
         other: OtherInstance,
@@ -71,80 +71,86 @@ impl NameConflicts {
         now: Instant,
     ) -> NameConflict {
         if other.generation == own.generation {
-            return NameConflict::Held;
+            return NameConflict::None;
         }
         if other.addr == own.addr {
             // The same address is the same process, so it is an earlier start of this instance.
             return if other.generation > own.generation {
-                self.outbid(other, now)
+                self.raise_generation(other, now)
             } else {
-                NameConflict::Held
+                NameConflict::None
             };
         }
         if directly {
             self.other_instance = None;
-            return self.meet(other, true, now);
+            return self.record_duplicate(other, true, now);
         }
         if other.generation > own.generation
             && self.duplicates.iter().all(|duplicate| duplicate.other_instance != other)
         {
-            let asked = self.other_instance.filter(|(other_instance, _)| *other_instance == other);
-            self.other_instance = asked.or(Some((other, now)));
+            let pending =
+                self.other_instance.filter(|(other_instance, _)| *other_instance == other);
+            self.other_instance = pending.or(Some((other, now)));
         }
-        NameConflict::Ask(other.addr)
+        NameConflict::Verify(other.addr)
     }
 
     /// Applies the passing of time.
     pub fn tick(&mut self, now: Instant) -> NameConflict {
         let over = |since: Instant, span| now.saturating_duration_since(since) >= span;
-        let ends = |duplicate: &Duplicate| over(duplicate.heard_at, TWIN_KEPT);
-        if self.duplicates.iter().any(|duplicate| duplicate.is_heard && ends(duplicate)) {
+        let ends = |duplicate: &Duplicate| over(duplicate.received_at, DUPLICATE_KEPT);
+        if self.duplicates.iter().any(|duplicate| duplicate.is_direct && ends(duplicate)) {
             // Its generation has to be exceeded now, however often it comes and goes.
-            self.outbid_at = None;
+            self.raised_at = None;
         }
         self.duplicates.retain(|duplicate| !ends(duplicate));
         match self.other_instance {
-            Some((other_instance, since)) if over(since, ANSWER_MAX) => {
+            Some((other_instance, since)) if over(since, REPLY_TIMEOUT) => {
                 self.other_instance = None;
-                self.outbid(other_instance, now)
+                self.raise_generation(other_instance, now)
             }
-            _ => NameConflict::Held,
+            _ => NameConflict::None,
         }
     }
 
     /// If this happens again soon, the other instance is alive. It is not received here, or it advertises our address.
-    fn outbid(&mut self, other: OtherInstance, now: Instant) -> NameConflict {
+    fn raise_generation(&mut self, other: OtherInstance, now: Instant) -> NameConflict {
         let again =
-            self.outbid_at.is_some_and(|at| now.saturating_duration_since(at) < OUTBID_APART);
+            self.raised_at.is_some_and(|at| now.saturating_duration_since(at) < RAISE_GAP_MIN);
         if !again {
-            self.outbid_at = Some(now);
+            self.raised_at = Some(now);
             return NameConflict::RestartWithGeneration(other.generation);
         }
-        self.meet(other, false, now)
+        self.record_duplicate(other, false, now)
     }
 
     /// Duplicates are identified by address, because their generation may change.
-    fn meet(&mut self, other: OtherInstance, is_heard: bool, now: Instant) -> NameConflict {
+    fn record_duplicate(
+        &mut self,
+        other: OtherInstance,
+        is_direct: bool,
+        now: Instant,
+    ) -> NameConflict {
         let known = self
             .duplicates
             .iter_mut()
             .find(|duplicate| duplicate.other_instance.addr == other.addr);
         if let Some(duplicate) = known {
-            (duplicate.other_instance, duplicate.heard_at) = (other, now);
-            duplicate.is_heard |= is_heard;
-            if now.saturating_duration_since(duplicate.told_at) < TOLD_EVERY {
-                return NameConflict::Held;
+            (duplicate.other_instance, duplicate.received_at) = (other, now);
+            duplicate.is_direct |= is_direct;
+            if now.saturating_duration_since(duplicate.reported_at) < REPORT_INTERVAL {
+                return NameConflict::None;
             }
-            duplicate.told_at = now;
-        } else if self.duplicates.len() < TWINS_MAX {
+            duplicate.reported_at = now;
+        } else if self.duplicates.len() < DUPLICATES_MAX {
             self.duplicates.push(Duplicate {
                 other_instance: other,
-                heard_at: now,
-                told_at: now,
-                is_heard,
+                received_at: now,
+                reported_at: now,
+                is_direct,
             });
         } else {
-            return NameConflict::Held;
+            return NameConflict::None;
         }
         NameConflict::Duplicate(other)
     }
@@ -165,84 +171,96 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_under_our_name_is_a_twin_and_is_told_of_once() {
+    fn a_live_instance_with_our_name_is_a_duplicate_and_is_reported_once() {
         let now = Instant::now();
         let (own, other) = (start(5, 1), start(9, 2));
         let mut name_conflicts = NameConflicts::default();
-        assert_eq!(name_conflicts.heard(own, own, true, now), NameConflict::Held, "our echo");
-        assert_eq!(name_conflicts.heard(own, other, false, now), NameConflict::Ask(other.addr));
-        assert_eq!(name_conflicts.heard(own, other, true, now), NameConflict::Duplicate(other));
-        assert_eq!(name_conflicts.heard(own, other, true, now), NameConflict::Held);
-        assert_eq!(name_conflicts.tick(now + ANSWER_MAX), NameConflict::Held, "no bidding");
+        assert_eq!(name_conflicts.receive(own, own, true, now), NameConflict::None, "our echo");
+        assert_eq!(
+            name_conflicts.receive(own, other, false, now),
+            NameConflict::Verify(other.addr)
+        );
+        assert_eq!(name_conflicts.receive(own, other, true, now), NameConflict::Duplicate(other));
+        assert_eq!(name_conflicts.receive(own, other, true, now), NameConflict::None);
+        assert_eq!(name_conflicts.tick(now + REPLY_TIMEOUT), NameConflict::None, "no bidding");
         assert!(name_conflicts.duplicates().eq([other.addr]));
         let third = start(7, 3);
-        assert_eq!(name_conflicts.heard(own, third, true, now), NameConflict::Duplicate(third));
-        assert_eq!(name_conflicts.heard(own, other, true, now), NameConflict::Held, "in turn");
-        let later = now + TOLD_EVERY;
-        assert_eq!(name_conflicts.heard(own, other, true, later), NameConflict::Duplicate(other));
+        assert_eq!(name_conflicts.receive(own, third, true, now), NameConflict::Duplicate(third));
+        assert_eq!(name_conflicts.receive(own, other, true, now), NameConflict::None, "in turn");
+        let later = now + REPORT_INTERVAL;
+        assert_eq!(name_conflicts.receive(own, other, true, later), NameConflict::Duplicate(other));
         name_conflicts.tick(later);
         assert!(name_conflicts.duplicates().eq([other.addr]), "the third is gone");
-        name_conflicts.tick(later + TWIN_KEPT);
+        name_conflicts.tick(later + DUPLICATE_KEPT);
         assert_eq!(name_conflicts.duplicates().count(), 0);
     }
 
     #[test]
-    fn a_former_start_of_ours_is_outbid() {
+    fn the_generation_is_raised_above_a_former_start() {
         let now = Instant::now();
         let mut name_conflicts = NameConflicts::default();
         let former = start(9, 1);
-        let heard = name_conflicts.heard(start(5, 1), former, false, now);
-        assert_eq!(heard, NameConflict::RestartWithGeneration(9), "the same address");
+        let conflict = name_conflicts.receive(start(5, 1), former, false, now);
+        assert_eq!(conflict, NameConflict::RestartWithGeneration(9), "the same address");
 
         // At an address that this instance no longer has, so there is no answer.
         let own = start(5, 3);
         let mut name_conflicts = NameConflicts::default();
-        assert_eq!(name_conflicts.heard(own, former, false, now), NameConflict::Ask(former.addr));
-        let later = now + ANSWER_MAX / 2;
-        name_conflicts.heard(own, former, false, later);
-        assert_eq!(name_conflicts.tick(later), NameConflict::Held);
-        assert_eq!(name_conflicts.tick(now + ANSWER_MAX), NameConflict::RestartWithGeneration(9));
-        assert_eq!(name_conflicts.tick(now + ANSWER_MAX * 2), NameConflict::Held);
+        assert_eq!(
+            name_conflicts.receive(own, former, false, now),
+            NameConflict::Verify(former.addr)
+        );
+        let later = now + REPLY_TIMEOUT / 2;
+        name_conflicts.receive(own, former, false, later);
+        assert_eq!(name_conflicts.tick(later), NameConflict::None);
+        assert_eq!(
+            name_conflicts.tick(now + REPLY_TIMEOUT),
+            NameConflict::RestartWithGeneration(9)
+        );
+        assert_eq!(name_conflicts.tick(now + REPLY_TIMEOUT * 2), NameConflict::None);
     }
 
     #[test]
-    fn who_bids_again_is_a_twin_though_it_says_that_it_is_where_we_are() {
+    fn a_second_conflict_is_a_duplicate_even_with_our_own_address() {
         let now = Instant::now();
         let mut name_conflicts = NameConflicts::default();
-        let heard = name_conflicts.heard(start(5, 1), start(9, 1), false, now);
-        assert_eq!(heard, NameConflict::RestartWithGeneration(9));
-        let again = now + ANSWER_MAX;
+        let conflict = name_conflicts.receive(start(5, 1), start(9, 1), false, now);
+        assert_eq!(conflict, NameConflict::RestartWithGeneration(9));
+        let again = now + REPLY_TIMEOUT;
         let other = start(20, 1);
         assert_eq!(
-            name_conflicts.heard(start(10, 1), other, false, again),
+            name_conflicts.receive(start(10, 1), other, false, again),
             NameConflict::Duplicate(other)
         );
-        assert_eq!(name_conflicts.heard(start(10, 1), other, false, again), NameConflict::Held);
+        assert_eq!(name_conflicts.receive(start(10, 1), other, false, again), NameConflict::None);
     }
 
     #[test]
-    fn an_earlier_start_that_is_dead_is_nothing_to_us() {
+    fn an_earlier_start_that_is_dead_is_no_conflict() {
         let now = Instant::now();
         let mut name_conflicts = NameConflicts::default();
         let (own, dead) = (start(5, 1), start(4, 2));
-        assert_eq!(name_conflicts.heard(own, dead, false, now), NameConflict::Ask(dead.addr));
-        assert_eq!(name_conflicts.tick(now + ANSWER_MAX), NameConflict::Held);
+        assert_eq!(name_conflicts.receive(own, dead, false, now), NameConflict::Verify(dead.addr));
+        assert_eq!(name_conflicts.tick(now + REPLY_TIMEOUT), NameConflict::None);
     }
 
     #[test]
-    fn a_twin_that_comes_and_goes_leaves_the_name_each_time() {
+    fn the_name_is_taken_back_each_time_a_duplicate_ends() {
         let mut now = Instant::now();
         let mut own = start(5, 1);
         let mut name_conflicts = NameConflicts::default();
         for visit in 0..3 {
             let other = start(own.generation + 1, 2);
-            name_conflicts.heard(own, other, true, now);
+            name_conflicts.receive(own, other, true, now);
             assert_eq!(name_conflicts.duplicates().count(), 1);
-            now += TWIN_KEPT;
-            assert_eq!(name_conflicts.tick(now), NameConflict::Held);
+            now += DUPLICATE_KEPT;
+            assert_eq!(name_conflicts.tick(now), NameConflict::None);
             // The other members still have its record.
-            assert_eq!(name_conflicts.heard(own, other, false, now), NameConflict::Ask(other.addr));
-            now += ANSWER_MAX;
+            assert_eq!(
+                name_conflicts.receive(own, other, false, now),
+                NameConflict::Verify(other.addr)
+            );
+            now += REPLY_TIMEOUT;
             assert_eq!(
                 name_conflicts.tick(now),
                 NameConflict::RestartWithGeneration(other.generation),

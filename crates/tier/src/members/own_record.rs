@@ -3,7 +3,7 @@
 use crate::members::peer::PoolFacts;
 use crate::members::push_schedule::Push;
 use crate::members::record::{
-    Heartbeat, MemberTag, MemberUpdate, Phase, PoolRecord, SinceLastHeard,
+    Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
 };
 use crate::orders::Order;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,12 +31,12 @@ pub struct PoolReport {
 #[derive(Clone, Debug)]
 pub struct OwnRecord {
     id: Arc<str>,
-    /// Every message is this and its content. The stamp is that of the last one.
-    bare: MemberUpdate,
+    /// The fields that all messages share. The stamp is that of the last message.
+    template: MemberUpdate,
     epoch: Instant,
     records: BTreeMap<String, PoolRecord>,
     /// Stamp of the last message that contained news.
-    told_us: u64,
+    published_us: u64,
 }
 
 impl OwnRecord {
@@ -48,13 +48,13 @@ impl OwnRecord {
         generation: u64,
         epoch: Instant,
     ) -> Self {
-        let bare = MemberUpdate {
+        let template = MemberUpdate {
             id: id.to_string(),
             generation,
             addr,
             release,
             commit: String::new(),
-            phase: Phase::Serving,
+            phase: MemberPhase::Serving,
             complete: false,
             sent_us: 0,
             follows_us: None,
@@ -63,13 +63,13 @@ impl OwnRecord {
             heartbeat: None,
             sections: Vec::new(),
         };
-        Self { id, bare, epoch, records: BTreeMap::new(), told_us: 0 }
+        Self { id, template, epoch, records: BTreeMap::new(), published_us: 0 }
     }
 
     /// Sets the commit of the build.
     #[must_use]
     pub fn built_from(mut self, commit: String) -> Self {
-        self.bare.commit = commit;
+        self.template.commit = commit;
         self
     }
 
@@ -80,32 +80,32 @@ impl OwnRecord {
 
     /// The release of this binary, and its commit.
     pub fn build(&self) -> (&str, &str) {
-        (&self.bare.release, &self.bare.commit)
+        (&self.template.release, &self.template.commit)
     }
 
     /// The restart counter.
     pub const fn generation(&self) -> u64 {
-        self.bare.generation
+        self.template.generation
     }
 
     /// The address that peers send to.
     pub const fn addr(&self) -> SocketAddr {
-        self.bare.addr
+        self.template.addr
     }
 
     /// Sets a higher generation, because the tier knows one that is not below ours.
     pub const fn set_generation(&mut self, generation: u64) {
-        self.bare.generation = generation;
+        self.template.generation = generation;
     }
 
     /// Changes the advertised address.
     pub const fn set_addr(&mut self, addr: SocketAddr) {
-        self.bare.addr = addr;
+        self.template.addr = addr;
     }
 
     /// Enters a later phase; there is no way back.
-    pub fn set_phase(&mut self, phase: Phase) {
-        self.bare.phase = self.bare.phase.max(phase);
+    pub fn set_phase(&mut self, phase: MemberPhase) {
+        self.template.phase = self.template.phase.max(phase);
     }
 
     /// Names of the pools, with the fingerprints of their configuration.
@@ -117,8 +117,8 @@ impl OwnRecord {
     fn next_stamp(&mut self, now: Instant) -> u64 {
         let elapsed = u64::try_from(now.saturating_duration_since(self.epoch).as_micros())
             .unwrap_or(u64::MAX);
-        self.bare.sent_us = elapsed.max(self.bare.sent_us + 1);
-        self.bare.sent_us
+        self.template.sent_us = elapsed.max(self.template.sent_us + 1);
+        self.template.sent_us
     }
 
     /// The message of a push. `reports` are the current reports of all pools, `orders` are new ones. `None`: there is nothing new.
@@ -129,26 +129,27 @@ impl OwnRecord {
         orders: Vec<Order>,
         now: Instant,
     ) -> Option<MemberUpdate> {
-        let gone = self.bare.phase == Phase::Gone;
+        let gone = self.template.phase == MemberPhase::Gone;
         let reports = if gone { Vec::new() } else { reports };
         let refreshed = self.refresh(reports, now);
         let all = push == Push::All || refreshed.needs_all;
-        let before_us = self.told_us;
+        let before_us = self.published_us;
         if all || refreshed.has_news || !orders.is_empty() {
-            self.told_us = self.bare.sent_us;
+            self.published_us = self.template.sent_us;
         } else if push == Push::Changes && refreshed.changed.is_empty() {
             return None;
         }
-        let every = all || push == Push::Again;
-        let told = |(pool, _): &(&String, &PoolRecord)| every || refreshed.changed.contains(*pool);
-        let pools: Vec<_> = self.records.iter().filter(told).map(owned).collect();
+        let every = all || push == Push::Repeat;
+        let is_included =
+            |(pool, _): &(&String, &PoolRecord)| every || refreshed.changed.contains(*pool);
+        let pools: Vec<_> = self.records.iter().filter(is_included).map(owned).collect();
         let is_every = pools.len() == self.records.len();
         Some(MemberUpdate {
             complete: all,
             follows_us: Some(if is_every { 0 } else { before_us }),
             pools,
             orders,
-            ..self.bare.clone()
+            ..self.template.clone()
         })
     }
 
@@ -161,8 +162,8 @@ impl OwnRecord {
             let mut record = PoolRecord {
                 version,
                 fingerprint: report.fingerprint,
-                facts: tidied(report.facts),
-                sections: PoolRecord::tell_listeners(report.listeners),
+                facts: normalized(report.facts),
+                sections: PoolRecord::listeners_section(report.listeners),
             };
             let (mut has_news, mut is_faster) = (true, true);
             if let Some(old) = self.records.remove(&report.pool) {
@@ -187,34 +188,34 @@ impl OwnRecord {
     }
 
     /// The complete record, for a member that missed some of it.
-    pub fn whole(&mut self, now: Instant) -> MemberUpdate {
+    pub fn complete_record(&mut self, now: Instant) -> MemberUpdate {
         self.next_stamp(now);
         MemberUpdate {
             complete: true,
             follows_us: Some(0),
             pools: self.records.iter().map(owned).collect(),
-            ..self.bare.clone()
+            ..self.template.clone()
         }
     }
 
     /// Orders, for a member whose table differs.
     pub fn orders(&mut self, orders: &[Order], now: Instant) -> MemberUpdate {
         self.next_stamp(now);
-        MemberUpdate { orders: orders.to_vec(), ..self.bare.clone() }
+        MemberUpdate { orders: orders.to_vec(), ..self.template.clone() }
     }
 
-    /// A heartbeat. `orders` is the digest of the known orders, `heard` how long ago each other member was received.
-    pub fn beat(
+    /// A heartbeat. `orders` is the digest of the known orders, `silences` how long ago each other member was received.
+    pub fn heartbeat(
         &mut self,
         orders: u64,
-        heard: Vec<(MemberTag, SinceLastHeard)>,
+        silences: Vec<(MemberTag, SinceLastHeard)>,
         now: Instant,
     ) -> MemberUpdate {
         self.next_stamp(now);
         MemberUpdate {
-            heartbeat: Some(Heartbeat { told_us: self.told_us, orders, heard }),
+            heartbeat: Some(Heartbeat { told_us: self.published_us, orders, heard: silences }),
             commit: String::new(),
-            ..self.bare.clone()
+            ..self.template.clone()
         }
     }
 }
@@ -233,9 +234,9 @@ struct Refreshed {
 }
 
 /// Ensures what the codec and its readers rely on: health is sorted and only of counted endpoints, and the rate is a finite number.
-fn tidied(mut facts: PoolFacts) -> PoolFacts {
+fn normalized(mut facts: PoolFacts) -> PoolFacts {
     let list = facts.counts.list();
-    facts.reported_health.retain(|(endpoint, _)| list.place(*endpoint).is_some());
+    facts.reported_health.retain(|(endpoint, _)| list.position(*endpoint).is_some());
     facts.reported_health.sort_unstable();
     facts.reported_health.dedup_by_key(|(endpoint, _)| *endpoint);
     facts.rate = if facts.rate.is_finite() { facts.rate.clamp(0.0, RATE_MAX) } else { 0.0 };
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_told_and_what_is_known_is_not() {
+    fn only_changed_pools_are_pushed() {
         let now = Instant::now();
         let mut own_record = own_record(now);
         let mut push = |reports| own_record.push(Push::Changes, reports, Vec::new(), now);
@@ -288,24 +289,24 @@ mod tests {
     }
 
     #[test]
-    fn a_beat_names_the_last_news_and_an_answer_has_them() {
+    fn a_heartbeat_names_the_last_news_and_the_complete_record_contains_it() {
         let now = Instant::now();
         let mut own_record = own_record(now);
         let news = own_record.push(Push::All, vec![report("a", &[1])], Vec::new(), now);
-        let beat = own_record.beat(0, Vec::new(), now);
-        let told_us = beat.heartbeat.map(|heartbeat| heartbeat.told_us);
-        assert_eq!(told_us, news.as_ref().map(|update| update.sent_us));
-        let whole = own_record.whole(now);
-        assert_eq!(whole.pools, news.expect("news").pools);
-        assert!(Some(whole.sent_us) > told_us);
+        let message = own_record.heartbeat(0, Vec::new(), now);
+        let published_us = message.heartbeat.map(|heartbeat| heartbeat.told_us);
+        assert_eq!(published_us, news.as_ref().map(|update| update.sent_us));
+        let complete_record = own_record.complete_record(now);
+        assert_eq!(complete_record.pools, news.expect("news").pools);
+        assert!(Some(complete_record.sent_us) > published_us);
     }
 
     #[test]
-    fn who_has_left_counts_nothing() {
+    fn a_member_that_has_left_publishes_no_pools() {
         let now = Instant::now();
         let mut own_record = own_record(now);
         own_record.push(Push::All, vec![report("a", &[1])], Vec::new(), now);
-        own_record.set_phase(Phase::Gone);
+        own_record.set_phase(MemberPhase::Gone);
         let goodbye = own_record.push(Push::All, vec![report("a", &[1])], Vec::new(), now);
         assert_eq!(named(goodbye), (true, Vec::new()));
     }
@@ -319,7 +320,7 @@ mod tests {
             (endpoint(1), ReportedHealth::Full),
             (endpoint(9), ReportedHealth::Down),
         ];
-        let facts = tidied(facts);
+        let facts = normalized(facts);
         assert_eq!(facts.rate.to_bits(), 0.0f64.to_bits());
         assert_eq!(
             facts.reported_health,

@@ -3,7 +3,7 @@
 use crate::admission::reported_violations::ReportedViolations;
 use crate::admission::{DemandReport, TopSource};
 use crate::endpoint::EndpointId;
-use crate::members::counts::{Counts, EndpointList};
+use crate::members::counts::{ConnectionCounts, EndpointList};
 use crate::members::will_filter::WillFilter;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct PeerCounts {
     /// The peer's own dispatches per second (EWMA, tau 1 s).
     pub rate: f64,
     /// The peer's own connections per endpoint, pending and established.
-    pub counts: Counts,
+    pub counts: ConnectionCounts,
     /// The counts come from other members, so the lack of newer ones does not mean that nothing has changed.
     pub is_indirect: bool,
     /// It has probably died with its connections. They still count against limits, but not in the choice of an endpoint.
@@ -32,7 +32,7 @@ pub struct PeerCounts {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PoolFacts {
     /// Pending and established connections per endpoint. Known endpoints without connections are included.
-    pub counts: Counts,
+    pub counts: ConnectionCounts,
     /// Dispatches per second (EWMA, tau 1 s).
     pub rate: f64,
     /// Endpoints of `counts` that are not simply up, sorted. Without reports of other members, which would keep each other alive.
@@ -42,7 +42,7 @@ pub struct PoolFacts {
     /// The same for its budget for TLS handshakes.
     pub handshakes: Option<DemandReport>,
     /// Usage by the sources of its clients.
-    pub crowd: SourceUsage,
+    pub source_usage: SourceUsage,
     /// The clients whose wills the member holds after a planned close.
     pub wills: WillFilter,
 }
@@ -51,31 +51,31 @@ pub struct PoolFacts {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SourceUsage {
     /// Connects per second.
-    pub comes: Vec<TopSource>,
+    pub connect_rate: Vec<TopSource>,
     /// Connections.
-    pub holds: Vec<TopSource>,
+    pub connections: Vec<TopSource>,
     /// For automatic bans: this member has clients that brokers accepted.
     pub has_clients: bool,
     /// Violations, for all pools; sent with the member's first pool only.
-    pub offends: Vec<ReportedViolations>,
+    pub violations: Vec<ReportedViolations>,
 }
 
 impl SourceUsage {
     /// Whether there is nothing to report.
     pub const fn is_empty(&self) -> bool {
-        self.is_below_limits() && !self.has_clients && self.offends.is_empty()
+        self.is_below_limits() && !self.has_clients && self.violations.is_empty()
     }
 
     /// Whether no source is relevant for a limit over the whole tier.
     pub const fn is_below_limits(&self) -> bool {
-        self.comes.is_empty() && self.holds.is_empty()
+        self.connect_rate.is_empty() && self.connections.is_empty()
     }
 }
 
 impl PoolFacts {
     /// The health that the member observed. `None`: it does not know the endpoint.
     pub fn reported_health(&self, endpoint: EndpointId) -> Option<ReportedHealth> {
-        self.counts.list().place(endpoint)?;
+        self.counts.list().position(endpoint)?;
         let found = self.reported_health.binary_search_by_key(&endpoint, |(id, _)| *id);
         Some(found.map_or(ReportedHealth::Up, |at| self.reported_health[at].1))
     }

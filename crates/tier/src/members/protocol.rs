@@ -4,22 +4,22 @@
 //! second, with the members that were received and the stamp of the last news; and queries for what a heartbeat names and is missing here.
 //! Nothing is acknowledged.
 //!
-//! Reading order: [`MemberProtocol::hear`], `send_heartbeat_if_due`, `push`, then [`MemberTable`] and [`OwnRecord`].
+//! Reading order: [`MemberProtocol::receive`], `send_heartbeat_if_due`, `push`, then [`MemberTable`] and [`OwnRecord`].
 
 use crate::members::name_conflict::{NameConflict, NameConflicts, OtherInstance};
 use crate::members::own_record::{OwnRecord, PoolReport};
 use crate::members::push_schedule::{Push, PushSchedule};
-use crate::members::record::{MemberTag, MemberUpdate, Phase};
-use crate::members::table::{Applied, MemberTable, Origin, Outgoing, Question};
-use crate::members::timing::{BEAT, BEAT_IN_DOUBT, LEAD};
-use crate::members::view::{ClusterView, Stale};
+use crate::members::record::{MemberPhase, MemberTag, MemberUpdate};
+use crate::members::table::{ApplyOutcome, MemberQuery, MemberTable, Outgoing, UpdateOrigin};
+use crate::members::timing::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_IN_DOUBT, PUSH_DELAY};
+use crate::members::view::{ClusterView, Staleness};
 use crate::orders::book::OrderBook;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Orders per answer: they fit into one message, even with the longest reasons.
-const ORDERS_PER_ANSWER: usize = 128;
+/// Orders per reply: they fit into one message, even with the longest reasons.
+const ORDERS_PER_REPLY: usize = 128;
 
 /// A message between members.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,18 +27,18 @@ pub enum Message {
     /// The sender's news.
     Push(MemberUpdate),
     /// A heartbeat.
-    Beat(MemberUpdate),
+    Heartbeat(MemberUpdate),
     /// A record that the sender has, of itself or of another member.
-    Answer(MemberUpdate),
+    Reply(MemberUpdate),
     /// A query.
-    Ask(Question),
+    Query(MemberQuery),
 }
 
 /// One message to any number of members.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Envelope {
+pub struct AddressedMessage {
     /// The message.
-    pub words: Message,
+    pub message: Message,
     /// The receivers.
     pub to: Vec<SocketAddr>,
 }
@@ -56,7 +56,7 @@ pub struct Receipt {
 
 /// The time on two clocks.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct ClockReading {
     /// Monotonic.
     pub at: Instant,
     /// Unix milliseconds, by this instance's clock.
@@ -65,7 +65,7 @@ pub struct Now {
 
 /// An event to log or count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum ProtocolEvent {
     /// The tier knew a later start of this instance: its clock was set back before a restart.
     RestartWithGeneration,
     /// Another live instance has this one's name.
@@ -73,10 +73,10 @@ pub enum Note {
     /// Another instance with our name sent a datagram.
     OwnName,
     /// The table of members is full.
-    Refused,
+    TableFull,
 }
 
-/// See the module.
+/// One instance's side of the protocol between the members.
 #[derive(Clone, Debug)]
 pub struct MemberProtocol {
     table: MemberTable,
@@ -84,11 +84,11 @@ pub struct MemberProtocol {
     own_record: OwnRecord,
     schedule: PushSchedule,
     orders: OrderBook,
-    beaten_at: Instant,
-    beat_at: Instant,
-    stale: Stale,
-    messages: Vec<Envelope>,
-    notes: Vec<Note>,
+    last_heartbeat_at: Instant,
+    next_heartbeat_at: Instant,
+    stale: Staleness,
+    messages: Vec<AddressedMessage>,
+    events: Vec<ProtocolEvent>,
 }
 
 impl MemberProtocol {
@@ -100,11 +100,11 @@ impl MemberProtocol {
             own_record,
             schedule: PushSchedule::default(),
             orders,
-            beaten_at: now,
-            beat_at: now,
-            stale: Stale::Facts,
+            last_heartbeat_at: now,
+            next_heartbeat_at: now,
+            stale: Staleness::Facts,
             messages: Vec::new(),
-            notes: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -119,17 +119,17 @@ impl MemberProtocol {
     }
 
     /// What to send since the last call.
-    pub fn take_messages(&mut self) -> Vec<Envelope> {
+    pub fn take_messages(&mut self) -> Vec<AddressedMessage> {
         std::mem::take(&mut self.messages)
     }
 
     /// What to log and count since the last call.
-    pub fn take_notes(&mut self) -> Vec<Note> {
-        std::mem::take(&mut self.notes)
+    pub fn take_events(&mut self) -> Vec<ProtocolEvent> {
+        std::mem::take(&mut self.events)
     }
 
     /// How much has changed since the last call.
-    pub fn take_stale(&mut self) -> Stale {
+    pub fn take_stale(&mut self) -> Staleness {
         std::mem::take(&mut self.stale)
     }
 
@@ -146,7 +146,7 @@ impl MemberProtocol {
         [self.schedule.due(self.members()), self.table.next_expiry(now)]
             .into_iter()
             .flatten()
-            .fold(self.beat_due(now), Instant::min)
+            .fold(self.heartbeat_due(now), Instant::min)
     }
 
     // -- local changes
@@ -158,11 +158,11 @@ impl MemberProtocol {
 
     /// The same, found by checking at intervals: it does not wait for more changes.
     pub fn change_found(&mut self, now: Instant) {
-        self.schedule.change(now.checked_sub(LEAD).unwrap_or(now));
+        self.schedule.change(now.checked_sub(PUSH_DELAY).unwrap_or(now));
     }
 
     /// This instance is shutting down.
-    pub fn set_phase(&mut self, phase: Phase, now: Instant) {
+    pub fn set_phase(&mut self, phase: MemberPhase, now: Instant) {
         self.own_record.set_phase(phase);
         self.schedule.change_all(now);
     }
@@ -170,39 +170,41 @@ impl MemberProtocol {
     /// This instance has a new address.
     pub fn move_to(&mut self, addr: SocketAddr, now: Instant) {
         self.own_record.set_addr(addr);
-        self.beat_at = now;
+        self.next_heartbeat_at = now;
     }
 
     /// An unknown member may be at this address: it is sent a heartbeat.
-    pub fn greet(&mut self, addr: SocketAddr, now: Instant) {
+    pub fn contact(&mut self, addr: SocketAddr, now: Instant) {
         if addr != self.own_record.addr() && !self.table.is_member(addr) {
-            self.beat(vec![addr], now);
+            self.send_heartbeat(vec![addr], now);
         }
     }
 
     // -- receiving
 
     /// Applies a message from another member.
-    pub fn hear(&mut self, words: Message, receipt: Receipt, now: Now) {
-        match words {
-            Message::Push(update) | Message::Beat(update) => {
-                self.hear_update(update, Origin::Itself, receipt, now);
+    pub fn receive(&mut self, message: Message, receipt: Receipt, now: ClockReading) {
+        match message {
+            Message::Push(update) | Message::Heartbeat(update) => {
+                self.receive_update(update, UpdateOrigin::Itself, receipt, now);
             }
-            Message::Answer(update) => self.hear_update(update, Origin::Another, receipt, now),
-            Message::Ask(question) => self.answer(question, receipt.from, now.at),
+            Message::Reply(update) => {
+                self.receive_update(update, UpdateOrigin::Another, receipt, now);
+            }
+            Message::Query(query) => self.reply_to(query, receipt.from, now.at),
         }
         self.send_outgoing(now.at);
     }
 
-    fn hear_update(
+    fn receive_update(
         &mut self,
         mut update: MemberUpdate,
-        origin: Origin,
+        origin: UpdateOrigin,
         receipt: Receipt,
-        now: Now,
+        now: ClockReading,
     ) {
         if self.table.is_outdated(&update) {
-            return self.contradict(update, origin, receipt.from, now);
+            return self.receive_outdated(update, origin, receipt.from, now);
         }
         if *update.id != **self.own_record.id() {
             self.merge_orders(&mut update, now);
@@ -212,13 +214,13 @@ impl MemberProtocol {
         let orders = self.orders.view().digest;
         match self.table.apply(update, origin, now.at, orders) {
             // The view also contains when a member was last received. That wakes no reader.
-            Applied::Merged(news) => self.stale = self.stale.max(news).max(Stale::Counts),
-            Applied::Outdated => {}
-            Applied::Own => return self.hear_own_name(other, origin, now),
-            Applied::Refused => self.notes.push(Note::Refused),
+            ApplyOutcome::Merged(news) => self.stale = self.stale.max(news).max(Staleness::Counts),
+            ApplyOutcome::Outdated => {}
+            ApplyOutcome::Own => return self.receive_own_name(other, origin, now),
+            ApplyOutcome::Refused => self.events.push(ProtocolEvent::TableFull),
         }
-        if origin == Origin::Itself {
-            self.table.note_clock(tag, receipt.clock_ahead_ms);
+        if origin == UpdateOrigin::Itself {
+            self.table.record_clock(tag, receipt.clock_ahead_ms);
             self.orders.set_ahead(self.table.tier_ahead_ms());
             if receipt.lacks_list {
                 self.table.missed(tag, now.at);
@@ -226,77 +228,85 @@ impl MemberProtocol {
         }
     }
 
-    /// Handles an old start of a member: it is sent the newer one's record, and the newer one its record if both are alive. Its operators'
-    /// orders are valid all the same.
-    fn contradict(&mut self, mut update: MemberUpdate, origin: Origin, from: SocketAddr, now: Now) {
+    /// Handles a message from an old generation of a member. If both generations are alive, each gets the other's record; otherwise only
+    /// the old one does. The orders in the message are still valid.
+    fn receive_outdated(
+        &mut self,
+        mut update: MemberUpdate,
+        origin: UpdateOrigin,
+        from: SocketAddr,
+        now: ClockReading,
+    ) {
         self.merge_orders(&mut update, now);
-        let Some(heartbeat) = update.heartbeat.take().filter(|_| origin == Origin::Itself) else {
+        let Some(heartbeat) = update.heartbeat.take().filter(|_| origin == UpdateOrigin::Itself)
+        else {
             return;
         };
         if heartbeat.orders != self.orders.view().digest {
-            self.say(Message::Ask(Question::Orders), vec![from]);
+            self.send(Message::Query(MemberQuery::Orders), vec![from]);
         }
-        let Some((holder, elsewhere)) = self.table.holder(&update.id, update.addr, now.at) else {
+        let Some((holder, elsewhere)) = self.table.name_holder(&update.id, update.addr, now.at)
+        else {
             return;
         };
-        self.say(Message::Answer(holder), vec![from]);
+        self.send(Message::Reply(holder), vec![from]);
         if let Some(addr) = elsewhere {
-            self.say(Message::Answer(update.bare()), vec![addr]);
+            self.send(Message::Reply(update.without_content()), vec![addr]);
         }
     }
 
-    fn merge_orders(&mut self, update: &mut MemberUpdate, now: Now) {
+    fn merge_orders(&mut self, update: &mut MemberUpdate, now: ClockReading) {
         if self.orders.merge(std::mem::take(&mut update.orders), now.wall_ms) {
-            self.stale = Stale::Facts;
+            self.stale = Staleness::Facts;
         }
     }
 
-    fn hear_own_name(&mut self, other: OtherInstance, origin: Origin, now: Now) {
+    fn receive_own_name(&mut self, other: OtherInstance, origin: UpdateOrigin, now: ClockReading) {
         let own = OtherInstance {
             generation: self.own_record.generation(),
             addr: self.own_record.addr(),
         };
-        let directly = origin == Origin::Itself;
+        let directly = origin == UpdateOrigin::Itself;
         if directly && other != own {
-            self.notes.push(Note::OwnName);
+            self.events.push(ProtocolEvent::OwnName);
         }
-        let name_conflicts = self.name_conflicts.heard(own, other, directly, now.at);
-        self.obey(name_conflicts, now);
+        let conflict = self.name_conflicts.receive(own, other, directly, now.at);
+        self.apply_name_conflict(conflict, now);
     }
 
-    fn obey(&mut self, name_conflicts: NameConflict, now: Now) {
-        match name_conflicts {
-            NameConflict::Held => {}
-            NameConflict::Ask(addr) => self.beat(vec![addr], now.at),
+    fn apply_name_conflict(&mut self, conflict: NameConflict, now: ClockReading) {
+        match conflict {
+            NameConflict::None => {}
+            NameConflict::Verify(addr) => self.send_heartbeat(vec![addr], now.at),
             NameConflict::RestartWithGeneration(generation) => {
                 let by_clock = now.wall_ms.saturating_mul(1_000_000);
                 self.own_record.set_generation(by_clock.max(generation + 1));
                 self.schedule.change_all(now.at);
-                self.stale = Stale::Facts;
-                self.notes.push(Note::RestartWithGeneration);
+                self.stale = Staleness::Facts;
+                self.events.push(ProtocolEvent::RestartWithGeneration);
             }
             NameConflict::Duplicate(duplicate) => {
-                self.stale = Stale::Facts;
-                self.notes.push(Note::Duplicate(duplicate));
+                self.stale = Staleness::Facts;
+                self.events.push(ProtocolEvent::Duplicate(duplicate));
             }
         }
     }
 
-    fn answer(&mut self, question: Question, to: SocketAddr, now: Instant) {
-        match question {
-            Question::Record(tag) if tag == MemberTag::of(self.own_record.id()) => {
-                let whole = self.own_record.whole(now);
-                self.say(Message::Push(whole), vec![to]);
+    fn reply_to(&mut self, query: MemberQuery, to: SocketAddr, now: Instant) {
+        match query {
+            MemberQuery::Record(tag) if tag == MemberTag::of(self.own_record.id()) => {
+                let record = self.own_record.complete_record(now);
+                self.send(Message::Push(record), vec![to]);
             }
-            Question::Record(tag) => {
-                if let Some(update) = self.table.retell(tag) {
-                    self.say(Message::Answer(update), vec![to]);
+            MemberQuery::Record(tag) => {
+                if let Some(update) = self.table.stored_record(tag) {
+                    self.send(Message::Reply(update), vec![to]);
                 }
             }
-            Question::Orders => {
-                for part in self.orders.view().all.chunks(ORDERS_PER_ANSWER) {
-                    let answer = self.own_record.orders(part, now);
-                    self.say(Message::Answer(answer), vec![to]);
+            MemberQuery::Orders => {
+                for part in self.orders.view().all.chunks(ORDERS_PER_REPLY) {
+                    let reply = self.own_record.orders(part, now);
+                    self.send(Message::Reply(reply), vec![to]);
                 }
             }
         }
@@ -304,56 +314,56 @@ impl MemberProtocol {
 
     // -- sending
 
-    fn say(&mut self, words: Message, to: Vec<SocketAddr>) {
+    fn send(&mut self, message: Message, to: Vec<SocketAddr>) {
         if !to.is_empty() {
-            self.messages.push(Envelope { words, to });
+            self.messages.push(AddressedMessage { message, to });
         }
     }
 
     fn send_outgoing(&mut self, now: Instant) {
         for outgoing in self.table.take_outgoing() {
             match outgoing {
-                Outgoing::Beat(to) => self.beat(vec![to], now),
-                Outgoing::Ask(to, question) => self.say(Message::Ask(question), vec![to]),
+                Outgoing::Heartbeat(to) => self.send_heartbeat(vec![to], now),
+                Outgoing::Query(to, query) => self.send(Message::Query(query), vec![to]),
             }
         }
     }
 
-    fn beat_due(&self, now: Instant) -> Instant {
+    fn heartbeat_due(&self, now: Instant) -> Instant {
         if self.table.is_in_doubt(now) {
-            self.beat_at.min(self.beaten_at + BEAT_IN_DOUBT)
+            self.next_heartbeat_at.min(self.last_heartbeat_at + HEARTBEAT_INTERVAL_IN_DOUBT)
         } else {
-            self.beat_at
+            self.next_heartbeat_at
         }
     }
 
     /// If it is time, sends a heartbeat and updates which members are alive. Returns whether it was time.
-    pub fn send_heartbeat_if_due(&mut self, now: Now) -> bool {
-        if now.at < self.beat_due(now.at) {
+    pub fn send_heartbeat_if_due(&mut self, now: ClockReading) -> bool {
+        if now.at < self.heartbeat_due(now.at) {
             return false;
         }
-        self.beaten_at = now.at;
-        self.beat_at = now.at + until_next_beat(now.wall_ms);
+        self.last_heartbeat_at = now.at;
+        self.next_heartbeat_at = now.at + until_next_heartbeat(now.wall_ms);
         if self.table.expire(now.at) {
-            self.stale = Stale::Facts;
+            self.stale = Staleness::Facts;
             self.orders.set_ahead(self.table.tier_ahead_ms());
         }
-        let name_conflicts = self.name_conflicts.tick(now.at);
-        self.obey(name_conflicts, now);
+        let conflict = self.name_conflicts.tick(now.at);
+        self.apply_name_conflict(conflict, now);
         if self.orders.expire(now.wall_ms) {
-            self.stale = Stale::Facts;
+            self.stale = Staleness::Facts;
         }
-        let mut targets = self.table.beat_targets(now.at);
+        let mut targets = self.table.heartbeat_targets(now.at);
         targets.extend(self.name_conflicts.duplicates());
-        self.beat(targets, now.at);
+        self.send_heartbeat(targets, now.at);
         true
     }
 
-    fn beat(&mut self, to: Vec<SocketAddr>, now: Instant) {
+    fn send_heartbeat(&mut self, to: Vec<SocketAddr>, now: Instant) {
         if !to.is_empty() {
-            let heard = self.table.heard(now);
-            let beat = self.own_record.beat(self.orders.view().digest, heard, now);
-            self.say(Message::Beat(beat), to);
+            let silences = self.table.silences(now);
+            let heartbeat = self.own_record.heartbeat(self.orders.view().digest, silences, now);
+            self.send(Message::Heartbeat(heartbeat), to);
         }
     }
 
@@ -373,20 +383,20 @@ impl MemberProtocol {
         let Some(update) = self.own_record.push(push, reports, orders, now) else {
             return false;
         };
-        if push != Push::Again {
-            self.schedule.told();
+        if push != Push::Repeat {
+            self.schedule.mark_sent();
         }
         let targets = self.table.targets();
-        self.say(Message::Push(update), targets);
+        self.send(Message::Push(update), targets);
         true
     }
 }
 
 /// By the wall clock, so that all members send at the same time and are read together. If their clocks differ, only that is lost.
-fn until_next_beat(unix_ms: u64) -> Duration {
-    let beat_ms = u64::try_from(BEAT.as_millis()).unwrap_or(u64::MAX);
-    let rest = Duration::from_millis(beat_ms - unix_ms % beat_ms);
-    if rest < BEAT / 2 { rest + BEAT } else { rest }
+fn until_next_heartbeat(unix_ms: u64) -> Duration {
+    let interval_ms = u64::try_from(HEARTBEAT_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+    let rest = Duration::from_millis(interval_ms - unix_ms % interval_ms);
+    if rest < HEARTBEAT_INTERVAL / 2 { rest + HEARTBEAT_INTERVAL } else { rest }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! Half a burst misleads peers more than no news, hence the delay. Clients that connect some milliseconds apart are balanced exactly only
 //! if each one's record arrives before the next client, hence the bursts (docs/design.md, "Limits of the echo estimate").
 
-use crate::members::timing::{LEAD, REPEAT, gap};
+use crate::members::timing::{PUSH_DELAY, REPEAT_AFTER, gap};
 use std::time::{Duration, Instant};
 
 /// How many pushes a burst may take in advance.
@@ -15,9 +15,9 @@ const BURST_SHARE: u32 = 5;
 
 /// How long a member may hold back a change. Connections open and close, so `rate` dispatches per second are twice as many changes. Below
 /// one change per gap, no push waits for the gap.
-pub fn silence(members: usize, rate: f64) -> Duration {
+pub fn push_delay_max(members: usize, rate: f64) -> Duration {
     let gap = gap(members);
-    if 2.0 * rate * gap.as_secs_f64() < 1.0 { LEAD.max(gap / BURST_SHARE) } else { gap }
+    if 2.0 * rate * gap.as_secs_f64() < 1.0 { PUSH_DELAY.max(gap / BURST_SHARE) } else { gap }
 }
 
 /// The content of a push.
@@ -26,7 +26,7 @@ pub enum Push {
     /// What has changed since the last one.
     Changes,
     /// All records again, in case the last push was lost.
-    Again,
+    Repeat,
     /// All records, as a complete list.
     All,
 }
@@ -44,12 +44,12 @@ pub struct PushSchedule {
 }
 
 impl PushSchedule {
-    /// Notes a change.
+    /// Records a change.
     pub fn change(&mut self, now: Instant) {
         self.changed_at.get_or_insert(now);
     }
 
-    /// Notes a change that needs a complete push: a new generation, or leaving.
+    /// Records a change that needs a complete push: a new generation, or leaving.
     pub fn change_all(&mut self, now: Instant) {
         self.change(now);
         self.all = true;
@@ -59,11 +59,11 @@ impl PushSchedule {
     pub fn due(&self, members: usize) -> Option<Instant> {
         let last = self.last_at?;
         let Some(changed_at) = self.changed_at else {
-            return (!self.repeated).then_some(last + REPEAT);
+            return (!self.repeated).then_some(last + REPEAT_AFTER);
         };
         let next = last + gap(members) / BURST_SHARE;
         let allowed = self.allowed(members);
-        Some(allowed.map_or(next, |at| at.max(next)).max(changed_at + LEAD))
+        Some(allowed.map_or(next, |at| at.max(next)).max(changed_at + PUSH_DELAY))
     }
 
     /// When the average rate allows the next push: at most one gap after the last one, even if the gap was longer before members left.
@@ -80,7 +80,7 @@ impl PushSchedule {
     }
 
     /// New data was sent and has to be repeated.
-    pub const fn told(&mut self) {
+    pub const fn mark_sent(&mut self) {
         self.repeated = false;
     }
 
@@ -99,13 +99,13 @@ impl PushSchedule {
         } else if changed {
             Push::Changes
         } else {
-            Push::Again
+            Push::Repeat
         };
         if changed {
             let paced = self.paced_until.map_or(now, |until| until.max(now));
             self.paced_until = Some(paced + gap(members));
         }
-        if push == Push::Again {
+        if push == Push::Repeat {
             self.repeated = true;
         }
         self.all = false;
@@ -130,8 +130,8 @@ mod tests {
             }
             if let Some(push) = schedule.take(members, now) {
                 sent.push((ms, push));
-                if push != Push::Again {
-                    schedule.told();
+                if push != Push::Repeat {
+                    schedule.mark_sent();
                 }
             }
         }
@@ -147,12 +147,12 @@ mod tests {
     fn a_change_after_silence_goes_out_a_moment_later_and_is_repeated_once() {
         assert_eq!(
             run(&[500], 3, 1900),
-            vec![(0, Push::All), (50, Push::Again), (501, Push::Changes), (551, Push::Again),]
+            vec![(0, Push::All), (50, Push::Repeat), (501, Push::Changes), (551, Push::Repeat),]
         );
     }
 
     #[test]
-    fn a_burst_is_told_as_it_comes_and_its_last_change_is_not_lost() {
+    fn a_burst_is_pushed_as_it_comes_and_its_last_change_is_not_lost() {
         let changes: Vec<u64> = (1000..1010).collect();
         let sent = run(&changes, 3, 1045);
         assert_eq!(times(&sent, 1000), vec![1001, 1003, 1005, 1007, 1009]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn in_the_long_run_it_is_known_when_the_next_one_may_leave() {
+    fn under_steady_changes_the_time_of_the_next_push_is_known() {
         let start = Instant::now();
         let mut schedule = PushSchedule::default();
         let at = |ms| start + Duration::from_millis(ms);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_longer_than_a_gap_when_half_of_the_tier_is_gone() {
+    fn no_push_waits_longer_than_a_gap_when_the_tier_shrinks() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut schedule = PushSchedule::default();
@@ -205,11 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn silence_lasts_as_long_as_a_change_may_be_held_back() {
-        assert_eq!(silence(3, 0.0), Duration::from_millis(2));
-        assert_eq!(silence(3, 49.0), Duration::from_millis(2));
-        assert_eq!(silence(3, 51.0), Duration::from_millis(10));
-        assert_eq!(silence(50, 1.0), Duration::from_millis(20));
-        assert_eq!(silence(50, 6.0), Duration::from_millis(100));
+    fn the_maximum_push_delay_depends_on_the_members_and_the_rate() {
+        assert_eq!(push_delay_max(3, 0.0), Duration::from_millis(2));
+        assert_eq!(push_delay_max(3, 49.0), Duration::from_millis(2));
+        assert_eq!(push_delay_max(3, 51.0), Duration::from_millis(10));
+        assert_eq!(push_delay_max(50, 1.0), Duration::from_millis(20));
+        assert_eq!(push_delay_max(50, 6.0), Duration::from_millis(100));
     }
 }

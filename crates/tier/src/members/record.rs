@@ -11,7 +11,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Data of later releases that this one does not know, by number. It is kept and passed on unchanged.
-pub type Sections = Vec<(u16, Vec<u8>)>;
+pub type ExtraSections = Vec<(u16, Vec<u8>)>;
 
 const LISTENERS: u16 = 16;
 
@@ -25,12 +25,12 @@ pub struct PoolRecord {
     /// Counts and health. All lists are sorted and have no duplicates.
     pub facts: PoolFacts,
     /// Data of later releases, and data for display only.
-    pub sections: Sections,
+    pub sections: ExtraSections,
 }
 
 impl PoolRecord {
     /// The section with the fingerprint of the pool's listeners.
-    pub fn tell_listeners(fingerprint: u64) -> Sections {
+    pub fn listeners_section(fingerprint: u64) -> ExtraSections {
         vec![(LISTENERS, fingerprint.to_be_bytes().to_vec())]
     }
 
@@ -45,7 +45,7 @@ impl PoolRecord {
         self.facts.counts != other.facts.counts
             || self.facts.demand != other.facts.demand
             || self.facts.handshakes != other.facts.handshakes
-            || self.facts.crowd != other.facts.crowd
+            || self.facts.source_usage != other.facts.source_usage
             || self.facts.wills != other.facts.wills
             || self.differs_beside_counts(other)
     }
@@ -61,7 +61,7 @@ impl PoolRecord {
 
 /// How far a member has shut down. Never goes back within a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Phase {
+pub enum MemberPhase {
     /// Takes connections.
     #[default]
     Serving,
@@ -118,7 +118,7 @@ impl SinceLastHeard {
     }
 }
 
-/// A message about one member, from itself or from a member that has its record: a push of changes, a heartbeat or an answer.
+/// A message about one member, from itself or from a member that has its record: a push of changes, a heartbeat or a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberUpdate {
     /// The member's name.
@@ -132,7 +132,7 @@ pub struct MemberUpdate {
     /// The commit of the build. Empty if unknown, and in heartbeats.
     pub commit: String,
     /// Serving, leaving, gone.
-    pub phase: Phase,
+    pub phase: MemberPhase,
     /// The list of pools is complete: missing ones no longer exist.
     pub complete: bool,
     /// The origin's monotonic clock when it sent the message, microseconds.
@@ -146,13 +146,13 @@ pub struct MemberUpdate {
     /// Set in heartbeats.
     pub heartbeat: Option<Heartbeat>,
     /// Data of later releases.
-    pub sections: Sections,
+    pub sections: ExtraSections,
 }
 
 impl MemberUpdate {
     /// The sender without any content.
     #[must_use]
-    pub fn bare(self) -> Self {
+    pub fn without_content(self) -> Self {
         Self {
             complete: false,
             follows_us: None,
@@ -164,13 +164,14 @@ impl MemberUpdate {
     }
 
     /// One message per pool, for members whose hundreds of pools do not fit into one.
-    pub fn pieces(mut self) -> impl Iterator<Item = Self> {
+    pub fn split_by_pool(mut self) -> impl Iterator<Item = Self> {
         let pools = std::mem::take(&mut self.pools);
         // Only the last message counts as the news: after it, the receiver has everything unless a message was lost.
         let rest = Self { complete: false, ..self };
         let piece = Self { orders: Vec::new(), follows_us: None, ..rest.clone() };
-        let pieces = pools.into_iter().map(move |pool| Self { pools: vec![pool], ..piece.clone() });
-        pieces.chain(std::iter::once(rest))
+        let split_by_pool =
+            pools.into_iter().map(move |pool| Self { pools: vec![pool], ..piece.clone() });
+        split_by_pool.chain(std::iter::once(rest))
     }
 }
 
@@ -179,10 +180,10 @@ mod tests {
     use crate::members::record::*;
 
     #[test]
-    fn a_silence_is_never_told_longer_than_it_was() {
-        for (ms, told) in [(0, 0), (15, 0), (16, 16), (1000, 992), (60_000, 4080)] {
+    fn a_silence_is_rounded_down() {
+        for (ms, reported_ms) in [(0, 0), (15, 0), (16, 16), (1000, 992), (60_000, 4080)] {
             let silence = SinceLastHeard::new(Duration::from_millis(ms));
-            assert_eq!(silence.span(), Duration::from_millis(told), "{ms}");
+            assert_eq!(silence.span(), Duration::from_millis(reported_ms), "{ms}");
         }
     }
 

@@ -19,13 +19,13 @@ pub const SESSIONS_MAX: usize = 8192;
 pub const SESSION_IDLE: Duration = Duration::from_secs(120);
 
 /// For [`ReplayWindow::knows`]: the width of the timestamp window.
-const HEARD_LATELY: Duration = Duration::from_secs(30);
+const SESSION_RECENT: Duration = Duration::from_secs(30);
 
 /// The random half of a nonce, new at each start of a sender.
-pub type Session = [u8; 16];
+pub type SenderSession = [u8; 16];
 
 #[derive(Clone, Debug)]
-struct Seen {
+struct SessionCounters {
     highest: u64,
     bits: [u64; WORDS],
     last_at: Instant,
@@ -34,50 +34,50 @@ struct Seen {
 /// The sessions of all senders.
 #[derive(Clone, Debug, Default)]
 pub struct ReplayWindow {
-    sessions: HashMap<Session, Seen>,
+    sessions: HashMap<SenderSession, SessionCounters>,
 }
 
 impl ReplayWindow {
     /// Whether a datagram of this session was admitted recently, so that its counter detects old ones, even if the clocks differ. Not for
     /// long, because datagrams of the session that were sent to other members are unknown here.
-    pub fn knows(&self, session: &Session, now: Instant) -> bool {
-        let seen = self.sessions.get(session);
-        seen.is_some_and(|seen| now.saturating_duration_since(seen.last_at) < HEARD_LATELY)
+    pub fn knows(&self, session: &SenderSession, now: Instant) -> bool {
+        let state = self.sessions.get(session);
+        state.is_some_and(|state| now.saturating_duration_since(state.last_at) < SESSION_RECENT)
     }
 
-    /// Records an authenticated datagram. `false` if it was received before, is too far behind, or there is no room.
-    pub fn admit(&mut self, session: Session, counter: u64, now: Instant) -> bool {
-        if !self.sessions.contains_key(&session) && !self.make_room(now) {
+    /// Records an authenticated datagram. `false` if it was received before, is too far behind, or the table is full.
+    pub fn admit(&mut self, session: SenderSession, counter: u64, now: Instant) -> bool {
+        if !self.sessions.contains_key(&session) && !self.ensure_capacity(now) {
             return false;
         }
-        let seen = self.sessions.entry(session).or_insert(Seen {
+        let state = self.sessions.entry(session).or_insert(SessionCounters {
             highest: 0,
             bits: [0; WORDS],
             last_at: now,
         });
-        if counter == 0 || counter.saturating_add(REORDER_MAX) <= seen.highest {
+        if counter == 0 || counter.saturating_add(REORDER_MAX) <= state.highest {
             return false;
         }
-        seen.advance(counter);
+        state.advance(counter);
         let (word, bit) = position(counter);
-        if seen.bits[word] & bit != 0 {
+        if state.bits[word] & bit != 0 {
             return false;
         }
-        seen.bits[word] |= bit;
-        seen.last_at = now;
+        state.bits[word] |= bit;
+        state.last_at = now;
         true
     }
 
-    fn make_room(&mut self, now: Instant) -> bool {
+    fn ensure_capacity(&mut self, now: Instant) -> bool {
         if self.sessions.len() >= SESSIONS_MAX {
             self.sessions
-                .retain(|_, seen| now.saturating_duration_since(seen.last_at) < SESSION_IDLE);
+                .retain(|_, state| now.saturating_duration_since(state.last_at) < SESSION_IDLE);
         }
         self.sessions.len() < SESSIONS_MAX
     }
 }
 
-impl Seen {
+impl SessionCounters {
     /// Moves the front of the bitmap to `counter` and clears the bits in between.
     fn advance(&mut self, counter: u64) {
         if counter <= self.highest {

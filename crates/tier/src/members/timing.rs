@@ -4,19 +4,19 @@
 use std::time::Duration;
 
 /// From the first change to its push. Clients that connect at the same time are in one push.
-pub const LEAD: Duration = Duration::from_millis(1);
+pub const PUSH_DELAY: Duration = Duration::from_millis(1);
 
 /// After the last change the record is sent again, so that a lost datagram leaves a stale count for 50 ms and not until the next heartbeat.
-pub const REPEAT: Duration = Duration::from_millis(50);
+pub const REPEAT_AFTER: Duration = Duration::from_millis(50);
 
 /// Between two heartbeats.
-pub const BEAT: Duration = Duration::from_millis(250);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Between two heartbeats while a member is in doubt. Each one is a query to that member and a report to the others.
-pub const BEAT_IN_DOUBT: Duration = Duration::from_millis(50);
+pub const HEARTBEAT_INTERVAL_IN_DOUBT: Duration = Duration::from_millis(50);
 
 /// Datagrams may arrive out of order by this much.
-pub const OVERTAKES_MAX: Duration = Duration::from_millis(20);
+pub const REORDER_DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// A member is in doubt after this silence.
 pub const DOUBTED_AFTER: Duration = Duration::from_millis(500);
@@ -26,40 +26,44 @@ pub const UNANSWERED_MAX: u32 = 2;
 
 /// Its silence by then.
 pub const UNRESPONSIVE_AFTER: Duration =
-    DOUBTED_AFTER.saturating_add(BEAT_IN_DOUBT.saturating_mul(UNANSWERED_MAX));
+    DOUBTED_AFTER.saturating_add(HEARTBEAT_INTERVAL_IN_DOUBT.saturating_mul(UNANSWERED_MAX));
 
 /// A member is dead after this silence, unless others still receive its heartbeats.
 pub const DEAD_AFTER: Duration = Duration::from_secs(1);
 
-/// The same if there is no other member to ask.
+/// The same if there is no other member to query.
 pub const DEAD_ALONE_AFTER: Duration = Duration::from_millis(1250);
 
 /// A member is shown as indirect if others receive its heartbeats and this instance has not for this long.
 pub const INDIRECT_AFTER: Duration = Duration::from_secs(4);
 
 /// How often other members are queried for the record of a member that is not received here.
-pub const RETOLD_EVERY: Duration = Duration::from_secs(1);
+pub const RECORD_QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a lost member is sent a heartbeat.
-pub const LOST_EVERY: Duration = Duration::from_secs(1);
+pub const LOST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits of [`gap`].
 const GAP: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
 
 const _: () = {
-    assert!(BEAT.as_millis() * 2 <= DOUBTED_AFTER.as_millis(), "one lost beat is no doubt");
     assert!(
-        DOUBTED_AFTER.as_millis() + 10 * BEAT_IN_DOUBT.as_millis() <= DEAD_AFTER.as_millis(),
+        HEARTBEAT_INTERVAL.as_millis() * 2 <= DOUBTED_AFTER.as_millis(),
+        "one lost beat is no doubt"
+    );
+    assert!(
+        DOUBTED_AFTER.as_millis() + 10 * HEARTBEAT_INTERVAL_IN_DOUBT.as_millis()
+            <= DEAD_AFTER.as_millis(),
         "ten heartbeats in doubt before a member is lost; fewer in large tiers, where datagrams wait to be read"
     );
     assert!(UNRESPONSIVE_AFTER.as_millis() < DEAD_AFTER.as_millis());
     assert!(DEAD_AFTER.as_millis() < DEAD_ALONE_AFTER.as_millis());
     // With the heartbeat that was just missed and one step in doubt, a death is detected within 1.5 s.
-    assert!(DEAD_ALONE_AFTER.as_millis() + BEAT_IN_DOUBT.as_millis() <= 1500);
-    assert!(REPEAT.as_millis() < BEAT.as_millis());
-    assert!(GAP.1.as_millis() < BEAT.as_millis());
+    assert!(DEAD_ALONE_AFTER.as_millis() + HEARTBEAT_INTERVAL_IN_DOUBT.as_millis() <= 1500);
+    assert!(REPEAT_AFTER.as_millis() < HEARTBEAT_INTERVAL.as_millis());
+    assert!(GAP.1.as_millis() < HEARTBEAT_INTERVAL.as_millis());
     assert!(
-        RETOLD_EVERY.as_millis() < INDIRECT_AFTER.as_millis(),
+        RECORD_QUERY_INTERVAL.as_millis() < INDIRECT_AFTER.as_millis(),
         "counts of indirect members stay fresh"
     );
 };

@@ -3,7 +3,7 @@
 use crate::admission::DemandReport;
 use crate::endpoint::EndpointId;
 use crate::event::PeerVerdict;
-use crate::members::incompatible::Obstacle;
+use crate::members::incompatible::Incompatibility;
 use crate::members::peer::{PeerCounts, PoolFacts, ReportedHealth, SourceUsage};
 use crate::members::record::{MemberTag, PoolRecord};
 use crate::members::will_filter::WillFilter;
@@ -12,8 +12,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Part of the name of an old process that keeps the connections it could not hand over to its successor. Four hexadecimal digits follow.
-pub const FOLLOWED: &str = ".old-";
+/// Part of the name of an old process that keeps the connections it could not hand over to the new process. Four hexadecimal digits follow.
+pub const OLD_PROCESS_INFIX: &str = ".old-";
 
 /// Whether and how a member counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize)]
@@ -25,7 +25,7 @@ pub enum MemberState {
     Indirect,
     /// It is shutting down. Its remaining connections are counted.
     Leaving,
-    /// It has said goodbye and is not counted.
+    /// It has sent its goodbye and is not counted.
     Gone,
     /// It is silent and not counted.
     Lost,
@@ -74,21 +74,21 @@ pub struct Member {
     pub state: MemberState,
     /// When this state began.
     pub since: Instant,
-    /// No member gets an answer from it, but it is not lost yet.
+    /// No member gets a reply from it, but it is not lost yet.
     pub is_unresponsive: bool,
     /// Release of its binary; empty until received.
     pub release: Arc<str>,
     /// Commit of its build; empty while unknown.
     pub commit: Arc<str>,
     /// When it sent its last message, on our clock.
-    pub heard_at: Option<Instant>,
+    pub last_message_at: Option<Instant>,
     /// Its records by pool name. Views share them until there are newer ones.
     pub pools: Arc<BTreeMap<Arc<str>, Arc<HeldRecord>>>,
 }
 
 /// How much of a published view is outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stale {
+pub enum Staleness {
     /// Nothing.
     #[default]
     No,
@@ -116,7 +116,7 @@ pub struct ClusterView {
     /// Members and pools whose configuration differs from ours.
     pub differing: Arc<Vec<(Arc<str>, Arc<str>)>>,
     /// Instances of the tier that cannot be members here, and the reasons.
-    pub incompatible: Arc<Vec<(SocketAddr, Obstacle)>>,
+    pub incompatible: Arc<Vec<(SocketAddr, Incompatibility)>>,
 }
 
 impl ClusterView {
@@ -139,7 +139,7 @@ impl ClusterView {
         self.alone_since.is_some()
     }
 
-    /// Whether there were others and all of them have said goodbye.
+    /// Whether there were others and all of them have sent their goodbye.
     pub fn all_left(&self) -> bool {
         let left = |member: &Member| member.state == MemberState::Gone;
         !self.members.is_empty() && self.members.iter().all(left)
@@ -180,35 +180,35 @@ impl ClusterView {
         of: impl Fn(&PoolFacts) -> Option<DemandReport>,
     ) -> Vec<(MemberTag, DemandReport, Instant)> {
         let records = self.records(pool);
-        let told = records.filter_map(|(member, held)| {
-            let told = of(&held.record.facts)?;
-            Some((MemberTag::of(&member.id), told, held.taken_at))
+        let reports = records.filter_map(|(member, held)| {
+            let report = of(&held.record.facts)?;
+            Some((MemberTag::of(&member.id), report, held.taken_at))
         });
-        told.collect()
+        reports.collect()
     }
 
     /// What the other members report about the sources of a pool's clients.
-    pub fn crowds<'a>(&'a self, pool: &'a str) -> Vec<&'a SourceUsage> {
+    pub fn source_usages<'a>(&'a self, pool: &'a str) -> Vec<&'a SourceUsage> {
         let records = self.records(pool);
-        records.map(|(_, held)| &held.record.facts.crowd).collect()
+        records.map(|(_, held)| &held.record.facts.source_usage).collect()
     }
 
     /// The members that hold wills of a pool's clients, with their addresses.
     pub fn wills(&self, pool: &str) -> Vec<(SocketAddr, WillFilter)> {
         let records = self.records(pool);
-        let told = records.map(|(member, held)| (member.addr, held.record.facts.wills));
-        told.filter(|(_, wills)| !wills.is_empty()).collect()
+        let filters = records.map(|(member, held)| (member.addr, held.record.facts.wills));
+        filters.filter(|(_, wills)| !wills.is_empty()).collect()
     }
 
-    /// Other members that shut down and close their clients. Old processes with a successor are left out, because they do so slowly.
+    /// Other members that shut down and close their clients. Old processes that were taken over are left out, because they do so slowly.
     pub fn leaving(&self) -> u32 {
-        let is_followed = |member: &Member| {
-            let number = member.id.rsplit_once(FOLLOWED).map(|(_, number)| number);
+        let is_old_process = |member: &Member| {
+            let number = member.id.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
             number
                 .is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok())
         };
         let leaving =
-            |member: &&Member| member.state == MemberState::Leaving && !is_followed(member);
+            |member: &&Member| member.state == MemberState::Leaving && !is_old_process(member);
         u32::try_from(self.members.iter().filter(leaving).count()).unwrap_or(u32::MAX)
     }
 
@@ -243,10 +243,10 @@ impl ClusterView {
                 while reported_health.next_if(|(id, _)| *id < endpoint).is_some() {}
                 let reported_health = reported_health.peek().filter(|(id, _)| *id == endpoint);
                 // A member that does not probe the endpoint has no vote.
-                let looks = reported_health.is_none_or(|(_, reported_health)| {
+                let has_result = reported_health.is_none_or(|(_, reported_health)| {
                     !matches!(reported_health, ReportedHealth::Unproven | ReportedHealth::Vanished)
                 });
-                verdict.seen += u16::from(known.peek() == Some(&&endpoint) && looks);
+                verdict.seen += u16::from(known.peek() == Some(&&endpoint) && has_result);
             }
         }
         verdicts
@@ -264,7 +264,7 @@ impl ClusterView {
     }
 
     /// Describes problems of other members with an endpoint that works here. Empty if there are none.
-    pub fn trouble(&self, pool: &str, endpoint: EndpointId) -> String {
+    pub fn describe_problems(&self, pool: &str, endpoint: EndpointId) -> String {
         let mut parts = Vec::new();
         for (wanted, what) in [
             (ReportedHealth::Failing, "no client gets through by"),
@@ -272,12 +272,12 @@ impl ClusterView {
             (ReportedHealth::Down, "down for"),
         ] {
             let reported_health = self.reported_health(pool, endpoint);
-            let them: Vec<_> = reported_health
+            let ids: Vec<_> = reported_health
                 .filter(|(_, reported_health)| *reported_health == wanted)
                 .map(|(id, _)| &**id)
                 .collect();
-            if !them.is_empty() {
-                parts.push(format!("{what} {}", them.join(", ")));
+            if !ids.is_empty() {
+                parts.push(format!("{what} {}", ids.join(", ")));
             }
         }
         parts.join("; ")
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn gone_and_lost_members_say_nothing() {
+    fn gone_and_lost_members_are_not_counted() {
         let view = view();
         let ids: Vec<String> =
             view.peer_counts("emqx").into_iter().map(|peer| peer.id.to_string()).collect();
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tier_is_left_in_order_when_all_said_goodbye() {
+    fn all_left_requires_a_goodbye_from_every_member() {
         let mut view = view();
         assert!(!view.all_left());
         view.members.retain(|member| &*member.id != "a" && &*member.id != "b");
@@ -357,8 +357,8 @@ mod tests {
             [(&"a".into(), ReportedHealth::Up), (&"b".into(), ReportedHealth::Evacuating)]
         );
         assert_eq!(view.reported_health("emqx", endpoint(9)).count(), 0);
-        assert_eq!(view.trouble("emqx", endpoint(1)), "ejected by b; down for a");
-        assert_eq!(view.trouble("emqx", endpoint(2)), "", "that is a state");
+        assert_eq!(view.describe_problems("emqx", endpoint(1)), "ejected by b; down for a");
+        assert_eq!(view.describe_problems("emqx", endpoint(2)), "", "that is a state");
     }
 
     #[test]

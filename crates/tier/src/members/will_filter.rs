@@ -1,19 +1,20 @@
-//! Tells the other members for which clients a member may hold a will, in 64 bytes for any number of them.
+//! The set of clients whose wills a member may hold, published to the other members, in 64 bytes for any number of them.
 //!
-//! A client's key selects one of 512 bits. A member that has its bit set is asked before the client's CONNECT goes on; it may turn out that
-//! the bit is another client's. So a planned close of some clients costs others nothing, and a drain of thousands costs a question each.
+//! A client's key selects one of 512 bits. A member that has its bit set is queried before the client's CONNECT is forwarded; it may turn
+//! out that the bit is another client's. So a planned close of some clients costs others nothing, and a drain of thousands costs one query
+//! per client.
 
 const BITS: usize = 512;
 
 /// Bytes of an encoded filter.
 pub const BYTES: usize = BITS / 8;
 
-/// See the module.
+/// The clients whose wills a member may hold, as a bitmap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WillFilter([u64; BITS / 64]);
 
 /// The word and the bit in it.
-fn place(key: u64) -> (usize, usize) {
+fn position(key: u64) -> (usize, usize) {
     let bit = usize::try_from(key % (BITS as u64)).unwrap_or(0);
     (bit / 64, bit % 64)
 }
@@ -21,7 +22,7 @@ fn place(key: u64) -> (usize, usize) {
 impl WillFilter {
     /// Whether the member may hold this client's will.
     pub fn may_hold(&self, key: u64) -> bool {
-        let (word, bit) = place(key);
+        let (word, bit) = position(key);
         self.0[word] >> bit & 1 == 1
     }
 
@@ -67,7 +68,7 @@ impl CountedFilter {
 
     /// Adds a client. `true`: the filter has changed.
     pub fn add(&mut self, key: u64) -> bool {
-        let (word, bit) = place(key);
+        let (word, bit) = position(key);
         let count = &mut self.counts[word * 64 + bit];
         *count += 1;
         self.filter.0[word] |= 1 << bit;
@@ -76,7 +77,7 @@ impl CountedFilter {
 
     /// Removes a client that was added.
     pub fn remove(&mut self, key: u64) {
-        let (word, bit) = place(key);
+        let (word, bit) = position(key);
         let count = &mut self.counts[word * 64 + bit];
         *count = count.saturating_sub(1);
         if *count == 0 {
@@ -101,9 +102,9 @@ mod tests {
         }
         assert!(!held.add(keys[0]), "known before");
         held.remove(keys[0]);
-        let told = WillFilter::from_bytes(&held.filter().to_bytes()).unwrap();
-        assert!(keys.iter().all(|key| told.may_hold(*key)));
-        let others = (10_000..20_000_u64).filter(|n| told.may_hold(*n)).count();
+        let decoded = WillFilter::from_bytes(&held.filter().to_bytes()).unwrap();
+        assert!(keys.iter().all(|key| decoded.may_hold(*key)));
+        let others = (10_000..20_000_u64).filter(|n| decoded.may_hold(*n)).count();
         assert!(others < 1100, "{others} of 10000");
         for key in &keys {
             held.remove(*key);
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_is_cut_is_none_and_a_longer_one_is_read() {
+    fn a_truncated_filter_is_refused_and_a_longer_one_is_read() {
         assert_eq!(WillFilter::from_bytes(&[1; BYTES - 1]), None);
         let longer = WillFilter::from_bytes(&[1; BYTES + 9]).unwrap();
         assert!(longer.may_hold(0) && !longer.may_hold(1));

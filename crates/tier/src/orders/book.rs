@@ -1,6 +1,6 @@
 //! The orders of this instance: one table, written by its operators and by the other members.
 
-use super::{Ban, EndpointOrder, EndpointOverride, Full, Order, OrderEntry, OrderTable};
+use super::{Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderTable};
 use crate::endpoint::{EndpointId, Override};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +12,9 @@ use std::time::Duration;
 pub struct OrdersView {
     /// All orders, those that have ended included.
     pub all: Arc<Vec<Order>>,
-    /// Drains, weights and limits of endpoints that are in force, sorted by kind, endpoint and pool.
+    /// Drains, weights and limits of endpoints that are active, sorted by kind, endpoint and pool.
     pub of_endpoints: Vec<EndpointOrder>,
-    /// The bans in force.
+    /// The active bans.
     pub bans: Arc<Vec<Ban>>,
     /// Equal on two members whose tables are equal.
     pub digest: u64,
@@ -33,10 +33,10 @@ impl OrdersView {
         })
     }
 
-    /// How long the next order that ends is still in force. The view may be older than `wall_ms`.
+    /// The time until the next active order ends. The view may be older than `wall_ms`.
     pub fn next_end_in(&self, wall_ms: u64) -> Option<Duration> {
-        let in_force = self.all.iter().filter(|order| order.word.is_in_force(self.at_ms));
-        let next = in_force.filter_map(|order| order.word.until_ms).min()?;
+        let active = self.all.iter().filter(|order| order.word.is_active(self.at_ms));
+        let next = active.filter_map(|order| order.word.until_ms).min()?;
         Some(Duration::from_millis(next.saturating_sub(wall_ms)))
     }
 
@@ -46,16 +46,16 @@ impl OrdersView {
 
     /// The drained endpoints of a pool.
     pub fn drained(&self, pool: &str) -> BTreeSet<EndpointId> {
-        let drains = self.of_pool(pool).filter(|order| order.what == EndpointOverride::Drain);
+        let drains = self.of_pool(pool).filter(|order| order.action == EndpointOverride::Drain);
         drains.map(|drain| drain.endpoint).collect()
     }
 
     /// Weights and limits of the endpoints of a pool.
     pub fn overrides(&self, pool: &str) -> BTreeMap<EndpointId, Override> {
         let mut overrides: BTreeMap<EndpointId, Override> = BTreeMap::new();
-        for order in self.of_pool(pool).filter(|order| order.what != EndpointOverride::Drain) {
+        for order in self.of_pool(pool).filter(|order| order.action != EndpointOverride::Drain) {
             let held = overrides.entry(order.endpoint).or_default();
-            match order.what {
+            match order.action {
                 EndpointOverride::Weight(weight) => held.weight = Some(weight),
                 EndpointOverride::Max(max) => held.max_connections = Some(max),
                 EndpointOverride::Drain => {}
@@ -106,8 +106,8 @@ impl OrderBook {
     /// Writes orders that were given on this instance: all, or none on an error.
     ///
     /// # Errors
-    /// [`Full`].
-    pub fn write(&self, entries: &[OrderEntry], wall_ms: u64) -> Result<(), Full> {
+    /// [`OrderLimitError`].
+    pub fn write(&self, entries: &[OrderEntry], wall_ms: u64) -> Result<(), OrderLimitError> {
         let mut book = self.lock();
         let wall_ms = book.tier_ms(wall_ms);
         let mut table = book.table.clone();
@@ -133,14 +133,14 @@ impl OrderBook {
         changed
     }
 
-    /// Updates which orders are in force. `true` if something changed. An expired one is in force again if the tier's clock is behind.
+    /// Updates which orders are active. `true` if something changed. An expired one is active again if the tier's clock is behind.
     pub fn expire(&self, wall_ms: u64) -> bool {
         let mut book = self.lock();
         let wall_ms = book.tier_ms(wall_ms);
         let (all, at_ms) = (Arc::clone(&book.view.all), book.view.at_ms);
         let turns = |order: &Order| {
             let word = &order.word;
-            word.is_in_force(at_ms) != word.is_in_force(wall_ms)
+            word.is_active(at_ms) != word.is_active(wall_ms)
         };
         let changed = book.table.forget(wall_ms) || all.iter().any(turns);
         if changed {
@@ -184,7 +184,7 @@ impl Book {
 mod tests {
     use super::*;
     use crate::fixtures::order;
-    use crate::orders::{IN_FORCE_MAX, Subject};
+    use crate::orders::{ACTIVE_MAX, OrderSubject};
 
     fn drain(port: u16, pool: &str) -> OrderEntry {
         order(pool, EndpointId(([10, 0, 0, 1], port).into()), EndpointOverride::Drain, true)
@@ -207,26 +207,29 @@ mod tests {
     #[test]
     fn orders_are_written_together_or_not_at_all_and_can_be_read_at_once() {
         let book = OrderBook::new("a".into(), Vec::new(), 0);
-        for port in 2..=u16::try_from(IN_FORCE_MAX).unwrap() {
+        for port in 2..=u16::try_from(ACTIVE_MAX).unwrap() {
             book.write(&[drain(port, "emqx")], 1).unwrap();
         }
         let both = [drain(1, "emqx"), drain(1, "other")];
-        assert_eq!(book.write(&both, 1), Err(Full(IN_FORCE_MAX)));
-        assert_eq!(book.view().of_endpoints.len(), IN_FORCE_MAX - 1);
-        assert_eq!(book.take_unsent().len(), IN_FORCE_MAX - 1);
+        assert_eq!(book.write(&both, 1), Err(OrderLimitError(ACTIVE_MAX)));
+        assert_eq!(book.view().of_endpoints.len(), ACTIVE_MAX - 1);
+        assert_eq!(book.take_unsent().len(), ACTIVE_MAX - 1);
         book.write(&both[..1], 1).unwrap();
-        assert_eq!(book.view().of_endpoints.len(), IN_FORCE_MAX);
+        assert_eq!(book.view().of_endpoints.len(), ACTIVE_MAX);
         // The endpoint is drained already, so the limit does not apply.
         book.write(&both[..1], 1).unwrap();
         assert_eq!(book.take_unsent().len(), 2);
     }
 
     #[test]
-    fn an_order_that_was_over_is_in_force_again_when_the_tiers_clock_is_behind() {
+    fn an_expired_order_is_active_again_when_the_tiers_clock_is_behind() {
         let book = OrderBook::new("a".into(), Vec::new(), 0);
         let lasts = Some(Duration::from_secs(10));
         let ban = OrderEntry {
-            subject: Subject::Ban { network: "192.0.2.0/24".parse().unwrap(), is_automatic: false },
+            subject: OrderSubject::Ban {
+                network: "192.0.2.0/24".parse().unwrap(),
+                is_automatic: false,
+            },
             lasts,
             ..drain(1, "emqx")
         };

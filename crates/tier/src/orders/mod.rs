@@ -21,19 +21,19 @@ use tidegate_wire::network::Network;
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// How long revoked and expired orders are remembered, milliseconds.
-pub const OVER_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+pub const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
 /// The same for automatic bans, which all expire.
-const AUTO_BAN_KEPT_MS: u64 = 3_600_000;
+const AUTO_BAN_RETENTION_MS: u64 = 3_600_000;
 
-/// Maximum number of orders in force, for each kind of order on endpoints. More are refused.
-pub const IN_FORCE_MAX: usize = 256;
+/// Maximum number of active orders, for each kind of order on endpoints. More are refused.
+pub const ACTIVE_MAX: usize = 256;
 
-/// Maximum number of operators' bans in force, above which more are refused, and of automatic ones, of which the first to end gives way.
+/// Maximum number of active bans of each kind. Further operators' bans are refused; of automatic ones, the first to end is dropped.
 pub const BANS_MAX: usize = 1024;
 
-/// Maximum number of stored orders on endpoints, by kind, and of revoked ones. Merged parts of a tier may exceed [`IN_FORCE_MAX`].
-pub const WORDS_MAX: usize = 1024;
+/// Maximum number of stored orders on endpoints, by kind, and of revoked ones. Merged parts of a tier may exceed [`ACTIVE_MAX`].
+pub const STORED_MAX: usize = 1024;
 
 /// Maximum length of a reason, bytes.
 pub const REASON_BYTES_MAX: usize = 100;
@@ -60,23 +60,23 @@ const BAN: u16 = 4;
 const AUTO_BAN: u16 = 5;
 
 struct Quota {
-    /// Orders in force; more are refused.
-    in_force: usize,
+    /// Active orders; more are refused.
+    active_max: usize,
     /// Stored orders that were not revoked, and the same number of revoked ones.
-    words: usize,
+    stored_max: usize,
     /// How long an order is stored after its end.
-    over_kept_ms: u64,
+    retention_ms: u64,
 }
 
 impl Quota {
     const fn of(kind: u16) -> Self {
-        let (in_force, words, over_kept_ms) = match kind {
-            BAN => (BANS_MAX, 2 * BANS_MAX, OVER_KEPT_MS),
+        let (active_max, stored_max, retention_ms) = match kind {
+            BAN => (BANS_MAX, 2 * BANS_MAX, RETENTION_MS),
             // Never refused: the ban that ends first is dropped.
-            AUTO_BAN => (usize::MAX, BANS_MAX, AUTO_BAN_KEPT_MS),
-            _ => (IN_FORCE_MAX, WORDS_MAX, OVER_KEPT_MS),
+            AUTO_BAN => (usize::MAX, BANS_MAX, AUTO_BAN_RETENTION_MS),
+            _ => (ACTIVE_MAX, STORED_MAX, RETENTION_MS),
         };
-        Self { in_force, words, over_kept_ms }
+        Self { active_max, stored_max, retention_ms }
     }
 }
 
@@ -116,8 +116,8 @@ impl EndpointOverride {
         }
     }
 
-    /// Says of an endpoint that it has no such order.
-    const fn is_missing(self) -> &'static str {
+    /// The message text for an endpoint without such an order.
+    const fn absence_text(self) -> &'static str {
         match self {
             Self::Drain => "is not drained",
             Self::Weight(_) => "has no weight",
@@ -125,8 +125,8 @@ impl EndpointOverride {
         }
     }
 
-    /// Parses a command such as `drain`, `undrain`, `weight 5` or `weight reset`. Returns whether the order is given or revoked. `None`: there
-    /// is no such command, or the value is invalid.
+    /// Parses a command such as `drain`, `undrain`, `weight 5` or `weight reset`. Returns whether the order is given or revoked. `None`:
+    /// there is no such command, or the value is invalid.
     pub fn parse(command: &str, value: Option<&str>) -> Option<(Self, bool)> {
         let (kind, max) = match command {
             "drain" | "undrain" => {
@@ -171,7 +171,7 @@ pub struct Order {
     /// What the order applies to, in the format of its kind.
     pub subject: String,
     /// Its content.
-    pub word: Word,
+    pub word: OrderContent,
 }
 
 impl fmt::Display for Order {
@@ -189,7 +189,7 @@ impl fmt::Display for Order {
 
 /// The content of an order. The later one wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Word {
+pub struct OrderContent {
     /// Unix milliseconds by the writer's clock, moved past all stamps that the writer had received.
     pub stamp_ms: u64,
     /// The member that wrote it; breaks ties.
@@ -205,14 +205,14 @@ pub struct Word {
     pub value: u32,
 }
 
-impl Word {
-    /// Whether the order is in force at that time.
-    pub fn is_in_force(&self, wall_ms: u64) -> bool {
+impl OrderContent {
+    /// Whether the order is active at that time.
+    pub fn is_active(&self, wall_ms: u64) -> bool {
         self.on && self.until_ms.is_none_or(|until_ms| wall_ms < until_ms)
     }
 
     /// When the order ends. A revoked one ends when it would have expired: until then, a member that was stopped may bring it back.
-    fn over_ms(&self) -> u64 {
+    fn end_ms(&self) -> u64 {
         if self.on {
             self.until_ms.unwrap_or(u64::MAX)
         } else {
@@ -221,25 +221,25 @@ impl Word {
     }
 
     fn is_forgotten(&self, kind: u16, wall_ms: u64) -> bool {
-        let kept_ms = Quota::of(kind).over_kept_ms;
-        self.over_ms().saturating_add(kept_ms) < wall_ms
+        let retention_ms = Quota::of(kind).retention_ms;
+        self.end_ms().saturating_add(retention_ms) < wall_ms
     }
 }
 
-/// An operator's order on an endpoint, in force.
+/// An operator's active order on an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointOrder {
     /// The order.
-    pub what: EndpointOverride,
+    pub action: EndpointOverride,
     /// Name of the pool.
     pub pool: String,
     /// The endpoint.
     pub endpoint: EndpointId,
     /// Its content.
-    pub word: Word,
+    pub word: OrderContent,
 }
 
-/// A ban in force.
+/// An active ban.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ban {
     /// The banned addresses.
@@ -247,7 +247,7 @@ pub struct Ban {
     /// Set by a member, not by an operator.
     pub is_automatic: bool,
     /// Its content.
-    pub word: Word,
+    pub word: OrderContent,
 }
 
 /// The networks whose automatic bans were revoked at that time or later.
@@ -260,7 +260,7 @@ pub fn revoked(orders: &[Order], since_ms: u64) -> impl Iterator<Item = Network>
 
 /// What an order applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
+pub enum OrderSubject {
     /// An endpoint.
     Endpoint {
         /// Name of the pool.
@@ -268,7 +268,7 @@ pub enum Subject {
         /// The endpoint.
         endpoint: EndpointId,
         /// The order.
-        what: EndpointOverride,
+        action: EndpointOverride,
     },
     /// Clients to refuse.
     Ban {
@@ -279,12 +279,12 @@ pub enum Subject {
     },
 }
 
-impl Subject {
+impl OrderSubject {
     /// Kind, subject and value as the table stores them, the same on all members and releases.
-    fn written(&self) -> (u16, String, u32) {
+    fn stored_form(&self) -> (u16, String, u32) {
         match self {
-            Self::Endpoint { pool, endpoint, what } => {
-                (what.kind(), format!("{endpoint} {pool}"), what.value())
+            Self::Endpoint { pool, endpoint, action } => {
+                (action.kind(), format!("{endpoint} {pool}"), action.value())
             }
             Self::Ban { network, is_automatic } => {
                 let kind = if *is_automatic { AUTO_BAN } else { BAN };
@@ -298,7 +298,7 @@ impl Subject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderEntry {
     /// What it is about.
-    pub subject: Subject,
+    pub subject: OrderSubject,
     /// Given (`true`) or revoked (`false`).
     pub on: bool,
     /// How long it lasts. `None`: until it is revoked.
@@ -307,15 +307,15 @@ pub struct OrderEntry {
     pub reason: String,
 }
 
-/// The maximum number of orders of this kind is in force.
+/// The maximum number of orders of this kind is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("order limit reached ({0})")]
-pub struct Full(pub usize);
+pub struct OrderLimitError(pub usize);
 
 /// The table of orders, which becomes the same on all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OrderTable {
-    words: BTreeMap<(u16, String), Word>,
+    contents: BTreeMap<(u16, String), OrderContent>,
 }
 
 impl OrderTable {
@@ -323,7 +323,7 @@ impl OrderTable {
     pub fn merge(&mut self, order: Order, wall_ms: u64) -> bool {
         let Order { kind, subject, word } = order;
         let key = (kind, subject);
-        let is_known = self.words.get(&key).is_some_and(|held| *held >= word);
+        let is_known = self.contents.get(&key).is_some_and(|held| *held >= word);
         // A forgotten order must not come back from a member that forgets it a moment later.
         if is_known || word.is_forgotten(kind, wall_ms) {
             return false;
@@ -332,42 +332,48 @@ impl OrderTable {
     }
 
     /// `true` if something changed. Above the quota, every member drops the same order: the first to end, or else the oldest.
-    fn insert(&mut self, key: &(u16, String), word: Word) -> bool {
+    fn insert(&mut self, key: &(u16, String), word: OrderContent) -> bool {
         let (kind, on) = (key.0, word.on);
-        let is_known = self.words.insert(key.clone(), word).is_some();
-        let rivals = self.words.iter().filter(|((other, _), word)| {
+        let is_known = self.contents.insert(key.clone(), word).is_some();
+        let same_quota = self.contents.iter().filter(|((other, _), word)| {
             // Revoked orders have a quota of their own. If one was dropped too early, a member that missed its end would bring it back.
             quota_holder(*other) == quota_holder(kind) && word.on == on
         });
-        if rivals.clone().count() <= Quota::of(kind).words {
+        if same_quota.clone().count() <= Quota::of(kind).stored_max {
             return true;
         }
         let first =
-            rivals.min_by_key(|(key, word)| (word.over_ms(), word.stamp_ms, &word.by, *key));
+            same_quota.min_by_key(|(key, word)| (word.end_ms(), word.stamp_ms, &word.by, *key));
         let Some(first) = first.map(|(key, _)| key.clone()) else {
             return true;
         };
-        self.words.remove(&first);
+        self.contents.remove(&first);
         is_known || first != *key
     }
 
     /// Writes an order from an operator or from this member itself, whose name is `by`. Returns it for the other members.
     ///
     /// # Errors
-    /// [`Full`].
-    pub fn write(&mut self, said: &OrderEntry, wall_ms: u64, by: &str) -> Result<Order, Full> {
-        let (kind, subject, value) = said.subject.written();
+    /// [`OrderLimitError`].
+    pub fn write(
+        &mut self,
+        entry: &OrderEntry,
+        wall_ms: u64,
+        by: &str,
+    ) -> Result<Order, OrderLimitError> {
+        let (kind, subject, value) = entry.subject.stored_form();
         let key = (kind, subject);
-        let held = self.words.get(&key);
-        let in_force =
-            |(other, word): &(&(u16, String), &Word)| other.0 == kind && word.is_in_force(wall_ms);
-        let is_new = said.on && !held.is_some_and(|word| word.is_in_force(wall_ms));
-        let in_force_max = Quota::of(kind).in_force;
-        if is_new && self.words.iter().filter(in_force).count() >= in_force_max {
-            return Err(Full(in_force_max));
+        let held = self.contents.get(&key);
+        let is_active = |(other, word): &(&(u16, String), &OrderContent)| {
+            other.0 == kind && word.is_active(wall_ms)
+        };
+        let is_new = entry.on && !held.is_some_and(|word| word.is_active(wall_ms));
+        let active_max = Quota::of(kind).active_max;
+        if is_new && self.contents.iter().filter(is_active).count() >= active_max {
+            return Err(OrderLimitError(active_max));
         }
-        let seen_ms = self.words.values().map(|word| word.stamp_ms).max();
-        let mut reason = said.reason.clone();
+        let seen_ms = self.contents.values().map(|word| word.stamp_ms).max();
+        let mut reason = entry.reason.clone();
         while reason.len() > REASON_BYTES_MAX {
             reason.pop();
         }
@@ -376,12 +382,12 @@ impl OrderTable {
             wall_ms.saturating_add(span_ms)
         };
         let until_ms =
-            if said.on { said.lasts.map(end_ms) } else { held.and_then(|word| word.until_ms) };
-        let word = Word {
+            if entry.on { entry.lasts.map(end_ms) } else { held.and_then(|word| word.until_ms) };
+        let word = OrderContent {
             // Moved only if a known stamp is ahead of our clock.
             stamp_ms: seen_ms.map_or(wall_ms, |seen_ms| wall_ms.max(seen_ms + 1)),
             by: by.to_owned(),
-            on: said.on,
+            on: entry.on,
             until_ms,
             reason,
             value,
@@ -392,18 +398,16 @@ impl OrderTable {
 
     /// Removes orders that ended long ago. `true` if something changed.
     pub fn forget(&mut self, wall_ms: u64) -> bool {
-        let before = self.words.len();
-        self.words.retain(|(kind, _), word| !word.is_forgotten(*kind, wall_ms));
-        self.words.len() != before
+        let before = self.contents.len();
+        self.contents.retain(|(kind, _), word| !word.is_forgotten(*kind, wall_ms));
+        self.contents.len() != before
     }
 
-    /// The bans in force, operators' first.
+    /// The active bans, operators' first.
     pub fn bans(&self, wall_ms: u64) -> Vec<Ban> {
-        let words = self.words.iter();
-        words
-            .filter(|((kind, _), word)| {
-                matches!(*kind, BAN | AUTO_BAN) && word.is_in_force(wall_ms)
-            })
+        let contents = self.contents.iter();
+        contents
+            .filter(|((kind, _), word)| matches!(*kind, BAN | AUTO_BAN) && word.is_active(wall_ms))
             .filter_map(|((kind, subject), word)| {
                 Some(Ban {
                     network: subject.parse().ok()?,
@@ -414,15 +418,15 @@ impl OrderTable {
             .collect()
     }
 
-    /// The orders on endpoints that are in force and known to this release, sorted by kind, endpoint and pool.
+    /// The orders on endpoints that are active and known to this release, sorted by kind, endpoint and pool.
     pub fn of_endpoints(&self, wall_ms: u64) -> Vec<EndpointOrder> {
-        let words = self.words.iter();
-        words
-            .filter(|(_, word)| word.is_in_force(wall_ms))
+        let contents = self.contents.iter();
+        contents
+            .filter(|(_, word)| word.is_active(wall_ms))
             .filter_map(|((kind, subject), word)| {
                 let (endpoint, pool) = subject.split_once(' ')?;
                 Some(EndpointOrder {
-                    what: EndpointOverride::of(*kind, word.value)?,
+                    action: EndpointOverride::of(*kind, word.value)?,
                     pool: pool.to_owned(),
                     endpoint: EndpointId(endpoint.parse().ok()?),
                     word: word.clone(),
@@ -433,8 +437,8 @@ impl OrderTable {
 
     /// All orders, those that have ended included.
     pub fn orders(&self) -> Vec<Order> {
-        let words = self.words.iter();
-        words
+        let contents = self.contents.iter();
+        contents
             .map(|((kind, subject), word)| Order {
                 kind: *kind,
                 subject: subject.clone(),
@@ -446,7 +450,7 @@ impl OrderTable {
     /// A digest of the table, the same on every release.
     pub fn digest(&self) -> u64 {
         let mut hasher = Xxh3Default::new();
-        for ((kind, subject), word) in &self.words {
+        for ((kind, subject), word) in &self.contents {
             let until_ms = word.until_ms.unwrap_or(0);
             let text = format!(
                 "{kind} {subject}\n{} {} {} {until_ms} {}\n",

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 /// An order as the operator gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Order<'a> {
+pub struct OrderRequest<'a> {
     /// `ADDRESS:PORT`, or what is enough to find one endpoint: its address or its DNS name.
     pub endpoint: &'a str,
     /// The pool. `None`: every pool that knows the endpoint.
     pub pool: Option<&'a str>,
     /// The order.
-    pub what: EndpointOverride,
+    pub action: EndpointOverride,
     /// Given (`true`) or revoked (`false`).
     pub on: bool,
     /// How long it lasts. `None`: until it is revoked.
@@ -28,14 +28,14 @@ pub struct Order<'a> {
 
 /// An endpoint of a pool, to which an order may refer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct KnownEndpoint {
     /// The pool.
     pub pool: String,
     /// The endpoint.
     pub endpoint: EndpointId,
     /// The DNS name that led to it. Empty for fixed addresses, and for drained endpoints that discovery no longer finds.
     pub name: String,
-    /// An operator's order of the same kind is in force for it.
+    /// An operator's order of the same kind is active for it.
     pub ordered: bool,
     /// It takes new connections.
     pub usable: bool,
@@ -50,13 +50,13 @@ pub struct Decision {
     pub pools: Vec<String>,
     /// Those of them in which no endpoint takes new connections afterwards.
     pub without_endpoint: Vec<String>,
-    /// The order has no end, and would have had one without this: Unix milliseconds.
+    /// The end of the order that this one, which has no end, replaces: Unix milliseconds.
     pub no_longer_ends: Option<u64>,
 }
 
 /// Why an order is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum OrderRefusal {
     /// No such pool.
     #[error("there is no pool {pool}")]
     UnknownPool {
@@ -87,10 +87,10 @@ pub enum Refusal {
     #[error("the reason has {0} bytes, and {REASON_BYTES_MAX} is the most")]
     LongReason(usize),
     /// There is nothing to revoke.
-    #[error("{endpoint} {} by an operator in {}", what.is_missing(), pools.join(", "))]
+    #[error("{endpoint} {} by an operator in {}", action.absence_text(), pools.join(", "))]
     NotOrdered {
         /// The order.
-        what: EndpointOverride,
+        action: EndpointOverride,
         /// The endpoint.
         endpoint: EndpointId,
         /// The pools that know the endpoint.
@@ -113,75 +113,89 @@ fn holder(pool: Option<&str>) -> String {
 /// Maximum number of endpoints that a refusal lists.
 const LISTED_MAX: usize = 8;
 
-impl Order<'_> {
+impl OrderRequest<'_> {
     /// Decides, given all endpoints of all pools and the names of the pools.
     ///
     /// # Errors
     /// What the operator has to change.
-    pub fn decide(&self, known: &[Known], pools: &[String]) -> Result<Decision, Refusal> {
+    pub fn decide(
+        &self,
+        known: &[KnownEndpoint],
+        pools: &[String],
+    ) -> Result<Decision, OrderRefusal> {
         if self.reason.len() > REASON_BYTES_MAX {
-            return Err(Refusal::LongReason(self.reason.len()));
+            return Err(OrderRefusal::LongReason(self.reason.len()));
         }
         if let Some(pool) = self.pool
             && !pools.iter().any(|known| known == pool)
         {
-            return Err(Refusal::UnknownPool { pool: pool.to_owned(), pools: pools.to_vec() });
+            return Err(OrderRefusal::UnknownPool { pool: pool.to_owned(), pools: pools.to_vec() });
         }
-        let in_pool = |known: &&Known| self.pool.is_none_or(|pool| known.pool == pool);
-        let there: Vec<_> = known.iter().filter(in_pool).collect();
-        let meant = there.iter().copied().filter(|known| self.means(known));
-        let meant: Vec<_> = meant.collect();
-        let endpoint = self.the_one(&meant, &there)?;
-        let names = |held: &[&Known]| held.iter().map(|known| known.pool.clone()).collect();
-        // Draining an endpoint twice changes nothing, as the answer shows. Revoking a drain that does not exist is a mistake.
-        let obeying: Vec<_> =
-            meant.iter().copied().filter(|known| self.on || known.ordered).collect();
-        if obeying.is_empty() {
-            return Err(Refusal::NotOrdered { what: self.what, endpoint, pools: names(&meant) });
+        let in_pool = |known: &&KnownEndpoint| self.pool.is_none_or(|pool| known.pool == pool);
+        let candidates: Vec<_> = known.iter().filter(in_pool).collect();
+        let matching = candidates.iter().copied().filter(|known| self.matches(known));
+        let matching: Vec<_> = matching.collect();
+        let endpoint = self.single_endpoint(&matching, &candidates)?;
+        let names = |held: &[&KnownEndpoint]| held.iter().map(|known| known.pool.clone()).collect();
+        // Draining an endpoint twice changes nothing, as the response shows. Revoking a drain that does not exist is a mistake.
+        let affected: Vec<_> =
+            matching.iter().copied().filter(|known| self.on || known.ordered).collect();
+        if affected.is_empty() {
+            return Err(OrderRefusal::NotOrdered {
+                action: self.action,
+                endpoint,
+                pools: names(&matching),
+            });
         }
-        let emptied = |pool: &&Known| {
-            let other = |known: &Known| known.pool == pool.pool && known.endpoint != endpoint;
-            self.what == EndpointOverride::Drain
+        let emptied = |pool: &&KnownEndpoint| {
+            let other =
+                |known: &KnownEndpoint| known.pool == pool.pool && known.endpoint != endpoint;
+            self.action == EndpointOverride::Drain
                 && self.on
                 && !known.iter().any(|known| other(known) && known.usable)
         };
-        let without: Vec<_> = obeying.iter().copied().filter(emptied).collect();
+        let without: Vec<_> = affected.iter().copied().filter(emptied).collect();
         // An endpoint that takes no clients anyway makes no difference.
         let last = without.iter().copied().filter(|known| known.usable);
         let last: Vec<_> = last.collect();
         if !self.force && !last.is_empty() {
-            return Err(Refusal::LastEndpoint { endpoint, pools: names(&last) });
+            return Err(OrderRefusal::LastEndpoint { endpoint, pools: names(&last) });
         }
         Ok(Decision {
             endpoint,
-            pools: names(&obeying),
+            pools: names(&affected),
             without_endpoint: names(&without),
             no_longer_ends: None,
         })
     }
 
-    /// The only endpoint in `meant`, or an error. `there`: the endpoints that the operator could have meant.
-    fn the_one(&self, meant: &[&Known], there: &[&Known]) -> Result<EndpointId, Refusal> {
-        let endpoints: BTreeSet<_> = meant.iter().map(|known| known.endpoint).collect();
+    /// The only endpoint in `matching`, or an error. `candidates`: the endpoints that the operator could have meant.
+    fn single_endpoint(
+        &self,
+        matching: &[&KnownEndpoint],
+        candidates: &[&KnownEndpoint],
+    ) -> Result<EndpointId, OrderRefusal> {
+        let endpoints: BTreeSet<_> = matching.iter().map(|known| known.endpoint).collect();
         let mut endpoints = endpoints.into_iter();
         match (endpoints.next(), endpoints.len()) {
             (Some(endpoint), 0) => Ok(endpoint),
             (None, _) => {
-                let there: BTreeSet<_> = there.iter().map(|known| known.endpoint).collect();
-                Err(Refusal::UnknownEndpoint {
+                let candidates: BTreeSet<_> =
+                    candidates.iter().map(|known| known.endpoint).collect();
+                Err(OrderRefusal::UnknownEndpoint {
                     endpoint: self.endpoint.to_owned(),
                     pool: self.pool.map(str::to_owned),
-                    endpoints: there.into_iter().take(LISTED_MAX).collect(),
+                    endpoints: candidates.into_iter().take(LISTED_MAX).collect(),
                 })
             }
-            (Some(first), _) => Err(Refusal::Ambiguous {
+            (Some(first), _) => Err(OrderRefusal::Ambiguous {
                 endpoint: self.endpoint.to_owned(),
                 endpoints: std::iter::once(first).chain(endpoints).collect(),
             }),
         }
     }
 
-    fn means(&self, known: &Known) -> bool {
+    fn matches(&self, known: &KnownEndpoint) -> bool {
         let text = self.endpoint;
         if let Ok(addr) = text.parse::<SocketAddr>() {
             return known.endpoint.addr() == addr;
@@ -205,8 +219,8 @@ impl Order<'_> {
 mod tests {
     use crate::orders::resolve::*;
 
-    fn known(pool: &str, endpoint: &str, name: &str) -> Known {
-        Known {
+    fn known(pool: &str, endpoint: &str, name: &str) -> KnownEndpoint {
+        KnownEndpoint {
             pool: pool.to_owned(),
             endpoint: EndpointId(endpoint.parse().unwrap()),
             name: name.to_owned(),
@@ -216,27 +230,27 @@ mod tests {
     }
 
     /// Two pools with one broker in common, which `b` has drained.
-    fn tier() -> Vec<Known> {
+    fn tier() -> Vec<KnownEndpoint> {
         vec![
             known("a", "10.0.0.1:1883", ""),
             known("a", "10.0.0.2:1883", "emqx2.test"),
             known("a", "[fd00::1]:1883", ""),
-            Known { ordered: true, usable: false, ..known("b", "10.0.0.1:1883", "") },
+            KnownEndpoint { ordered: true, usable: false, ..known("b", "10.0.0.1:1883", "") },
             known("b", "10.0.0.1:8883", ""),
         ]
     }
 
-    fn order<'a>(endpoint: &'a str, pool: Option<&'a str>, on: bool) -> Order<'a> {
-        let what = EndpointOverride::Drain;
-        Order { endpoint, pool, what, on, lasts: None, reason: "", force: false }
+    fn order<'a>(endpoint: &'a str, pool: Option<&'a str>, on: bool) -> OrderRequest<'a> {
+        let action = EndpointOverride::Drain;
+        OrderRequest { endpoint, pool, action, on, lasts: None, reason: "", force: false }
     }
 
-    fn decide(endpoint: &str, pool: Option<&str>, on: bool) -> Result<Decision, Refusal> {
+    fn decide(endpoint: &str, pool: Option<&str>, on: bool) -> Result<Decision, OrderRefusal> {
         order(endpoint, pool, on).decide(&tier(), &["a".to_owned(), "b".to_owned()])
     }
 
     #[track_caller]
-    fn obeyed(endpoint: &str, pool: Option<&str>, on: bool, id: &str, pools: &[&str]) {
+    fn assert_applies(endpoint: &str, pool: Option<&str>, on: bool, id: &str, pools: &[&str]) {
         let decision = decide(endpoint, pool, on).unwrap();
         assert_eq!(decision.endpoint.to_string(), id, "{endpoint}");
         assert_eq!(decision.pools, pools, "{endpoint}");
@@ -244,31 +258,31 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(endpoint: &str, pool: Option<&str>, on: bool, words: &str) -> Refusal {
+    fn refused(endpoint: &str, pool: Option<&str>, on: bool, message: &str) -> OrderRefusal {
         let refusal = decide(endpoint, pool, on).unwrap_err();
-        assert_eq!(refusal.to_string(), words);
+        assert_eq!(refusal.to_string(), message);
         refusal
     }
 
     #[test]
     fn an_endpoint_is_named_by_its_address_or_by_what_is_unique() {
-        obeyed("10.0.0.1:1883", None, true, "10.0.0.1:1883", &["a", "b"]);
-        obeyed("10.0.0.1:1883", Some("a"), true, "10.0.0.1:1883", &["a"]);
-        obeyed("10.0.0.1", Some("a"), true, "10.0.0.1:1883", &["a"]);
-        obeyed("10.0.0.2", None, true, "10.0.0.2:1883", &["a"]);
-        obeyed("[fd00::1]:1883", None, true, "[fd00::1]:1883", &["a"]);
-        obeyed("[fd00::1]", None, true, "[fd00::1]:1883", &["a"]);
-        obeyed("fd00::1", None, true, "[fd00::1]:1883", &["a"]);
+        assert_applies("10.0.0.1:1883", None, true, "10.0.0.1:1883", &["a", "b"]);
+        assert_applies("10.0.0.1:1883", Some("a"), true, "10.0.0.1:1883", &["a"]);
+        assert_applies("10.0.0.1", Some("a"), true, "10.0.0.1:1883", &["a"]);
+        assert_applies("10.0.0.2", None, true, "10.0.0.2:1883", &["a"]);
+        assert_applies("[fd00::1]:1883", None, true, "[fd00::1]:1883", &["a"]);
+        assert_applies("[fd00::1]", None, true, "[fd00::1]:1883", &["a"]);
+        assert_applies("fd00::1", None, true, "[fd00::1]:1883", &["a"]);
         for name in ["emqx2.test", "EMQX2.test.", "emqx2.test:1883"] {
-            obeyed(name, None, true, "10.0.0.2:1883", &["a"]);
+            assert_applies(name, None, true, "10.0.0.2:1883", &["a"]);
         }
     }
 
     #[test]
-    fn what_fits_several_endpoints_or_none_is_refused_with_those_there_are() {
-        let words = "10.0.0.1 can be any of 2 endpoints; write ADDRESS:PORT";
-        let refusal = refused("10.0.0.1", None, true, words);
-        let Refusal::Ambiguous { endpoints, .. } = refusal else {
+    fn an_ambiguous_or_unknown_endpoint_is_refused_with_the_candidates() {
+        let message = "10.0.0.1 can be any of 2 endpoints; write ADDRESS:PORT";
+        let refusal = refused("10.0.0.1", None, true, message);
+        let OrderRefusal::Ambiguous { endpoints, .. } = refusal else {
             panic!("{refusal:?}");
         };
         assert_eq!(endpoints.len(), 2);
@@ -277,9 +291,9 @@ mod tests {
                 refused(unknown, None, on, &format!("there is no endpoint {unknown}"));
             }
         }
-        let words = "pool b has no endpoint 10.0.0.2:1883";
-        let refusal = refused("10.0.0.2:1883", Some("b"), true, words);
-        let Refusal::UnknownEndpoint { endpoints, .. } = refusal else {
+        let message = "pool b has no endpoint 10.0.0.2:1883";
+        let refusal = refused("10.0.0.2:1883", Some("b"), true, message);
+        let OrderRefusal::UnknownEndpoint { endpoints, .. } = refusal else {
             panic!("{refusal:?}");
         };
         assert_eq!(endpoints.len(), 2, "those of the pool that was named");
@@ -288,40 +302,40 @@ mod tests {
 
     #[test]
     fn a_reason_is_taken_whole_or_refused() {
-        let said = "é".repeat(REASON_BYTES_MAX / 2);
-        let longer = format!("{said}!");
+        let text = "é".repeat(REASON_BYTES_MAX / 2);
+        let longer = format!("{text}!");
         let decide =
-            |reason| Order { reason, ..order("10.0.0.2", None, true) }.decide(&tier(), &[]);
-        assert!(decide(&said).is_ok());
-        assert_eq!(decide(&longer), Err(Refusal::LongReason(101)));
+            |reason| OrderRequest { reason, ..order("10.0.0.2", None, true) }.decide(&tier(), &[]);
+        assert!(decide(&text).is_ok());
+        assert_eq!(decide(&longer), Err(OrderRefusal::LongReason(101)));
     }
 
     #[test]
-    fn only_a_drain_is_taken_back_and_only_where_it_is() {
-        obeyed("10.0.0.1:1883", None, false, "10.0.0.1:1883", &["b"]);
-        let words = "10.0.0.1:1883 is not drained by an operator in a";
-        refused("10.0.0.1:1883", Some("a"), false, words);
-        let words = "10.0.0.1:8883 is not drained by an operator in b";
-        refused("10.0.0.1:8883", None, false, words);
+    fn a_drain_is_revoked_only_in_pools_that_have_it() {
+        assert_applies("10.0.0.1:1883", None, false, "10.0.0.1:1883", &["b"]);
+        let message = "10.0.0.1:1883 is not drained by an operator in a";
+        refused("10.0.0.1:1883", Some("a"), false, message);
+        let message = "10.0.0.1:8883 is not drained by an operator in b";
+        refused("10.0.0.1:8883", None, false, message);
     }
 
     #[test]
-    fn a_weight_empties_no_pool_and_is_taken_back_where_there_is_one() {
-        let what = EndpointOverride::Weight(5);
-        let order = |on| Order { what, ..order("10.0.0.1:8883", None, on) };
+    fn a_weight_empties_no_pool_and_is_revoked_only_where_it_is_set() {
+        let action = EndpointOverride::Weight(5);
+        let order = |on| OrderRequest { action, ..order("10.0.0.1:8883", None, on) };
         let given = order(true).decide(&tier(), &[]).unwrap();
         assert!(given.without_endpoint.is_empty());
         let refusal = order(false).decide(&tier(), &[]).unwrap_err();
-        let words = "10.0.0.1:8883 has no weight by an operator in b";
-        assert_eq!(refusal.to_string(), words);
+        let message = "10.0.0.1:8883 has no weight by an operator in b";
+        assert_eq!(refusal.to_string(), message);
     }
 
     #[test]
-    fn the_last_endpoint_of_a_pool_is_drained_only_by_who_insists() {
-        let words = "10.0.0.1:8883 is the last endpoint of b that takes clients: without it new ones are refused";
-        refused("10.0.0.1:8883", None, true, words);
-        let calm = order("10.0.0.1:8883", None, true);
-        let last = Order { force: true, ..calm }.decide(&tier(), &[]).unwrap();
+    fn the_last_endpoint_of_a_pool_is_drained_only_with_force() {
+        let message = "10.0.0.1:8883 is the last endpoint of b that takes clients: without it new ones are refused";
+        refused("10.0.0.1:8883", None, true, message);
+        let unforced = order("10.0.0.1:8883", None, true);
+        let last = OrderRequest { force: true, ..unforced }.decide(&tier(), &[]).unwrap();
         assert_eq!(last.without_endpoint, ["b"]);
         // The endpoint was drained already, or took no clients before.
         let again = decide("10.0.0.1:1883", Some("b"), true).unwrap();
@@ -330,6 +344,6 @@ mod tests {
         for known in &mut down {
             known.usable = false;
         }
-        assert_eq!(calm.decide(&down, &[]).unwrap().without_endpoint, ["b"]);
+        assert_eq!(unforced.decide(&down, &[]).unwrap().without_endpoint, ["b"]);
     }
 }

@@ -6,18 +6,18 @@ use proptest::prelude::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn said(last: usize, on: bool) -> OrderEntry {
-    said_of(EndpointOverride::Drain, last, on)
+fn drain(last: usize, on: bool) -> OrderEntry {
+    entry(EndpointOverride::Drain, last, on)
 }
 
-fn said_of(what: EndpointOverride, last: usize, on: bool) -> OrderEntry {
+fn entry(action: EndpointOverride, last: usize, on: bool) -> OrderEntry {
     let port = u16::try_from(last).unwrap();
-    fixtures::order("emqx", EndpointId(([10, 0, 0, 1], port).into()), what, on)
+    fixtures::order("emqx", EndpointId(([10, 0, 0, 1], port).into()), action, on)
 }
 
 fn ban(network: &str, is_automatic: bool, lasts: Option<Duration>) -> OrderEntry {
     OrderEntry {
-        subject: Subject::Ban { network: network.parse().unwrap(), is_automatic },
+        subject: OrderSubject::Ban { network: network.parse().unwrap(), is_automatic },
         on: true,
         lasts,
         reason: String::new(),
@@ -28,7 +28,7 @@ fn order(subject: u8, stamp_ms: u64, by: u8, on: bool) -> Order {
     Order {
         kind: DRAIN,
         subject: format!("10.0.0.{subject}:1883 emqx"),
-        word: Word {
+        word: OrderContent {
             stamp_ms,
             by: by.to_string(),
             on,
@@ -44,10 +44,10 @@ fn count(table: &OrderTable, wall_ms: u64) -> usize {
 }
 
 #[test]
-fn an_operator_beats_a_stamp_from_the_future() {
+fn a_new_order_wins_over_a_stamp_from_the_future() {
     let mut table = OrderTable::default();
     assert!(table.merge(order(1, 90_000, 2, true), 1000));
-    let order = table.write(&said(1883, false), 1000, "a").unwrap();
+    let order = table.write(&drain(1883, false), 1000, "a").unwrap();
     assert_eq!(order.word.stamp_ms, 90_001);
     assert_eq!(count(&table, 1000), 0);
     assert!(!table.merge(self::order(1, 90_000, 2, true), 1000));
@@ -56,49 +56,49 @@ fn an_operator_beats_a_stamp_from_the_future() {
 #[test]
 fn a_drain_with_an_end_ends_by_itself_and_is_forgotten_after_a_week() {
     let mut table = OrderTable::default();
-    let for_an_hour = OrderEntry { lasts: Some(HOUR), reason: "é".repeat(80), ..said(1, true) };
+    let for_an_hour = OrderEntry { lasts: Some(HOUR), reason: "é".repeat(80), ..drain(1, true) };
     let order = table.write(&for_an_hour, 1000, "a").unwrap();
     assert_eq!(order.word.reason.len(), REASON_BYTES_MAX);
     let end_ms = 3_601_000;
     assert_eq!([count(&table, end_ms - 1), count(&table, end_ms)], [1, 0]);
-    assert!(!table.forget(end_ms + OVER_KEPT_MS));
-    assert!(table.forget(end_ms + OVER_KEPT_MS + 1));
-    assert!(!table.merge(order, end_ms + OVER_KEPT_MS + 1), "and stays forgotten");
+    assert!(!table.forget(end_ms + RETENTION_MS));
+    assert!(table.forget(end_ms + RETENTION_MS + 1));
+    assert!(!table.merge(order, end_ms + RETENTION_MS + 1), "and stays forgotten");
 }
 
 #[test]
-fn as_many_are_in_force_as_there_may_be_whatever_was_taken_back() {
+fn revoked_orders_do_not_count_towards_the_limit_of_active_ones() {
     let mut table = OrderTable::default();
     for round in 0..6 {
-        for last in 1..=IN_FORCE_MAX {
-            let last = round * IN_FORCE_MAX + last;
-            assert!(table.write(&said(last, true), 1, "a").is_ok(), "{last}");
+        for last in 1..=ACTIVE_MAX {
+            let last = round * ACTIVE_MAX + last;
+            assert!(table.write(&drain(last, true), 1, "a").is_ok(), "{last}");
         }
-        assert_eq!(table.write(&said(9999, true), 1, "a"), Err(Full(IN_FORCE_MAX)));
-        assert!(table.write(&said(round * IN_FORCE_MAX + 1, true), 1, "a").is_ok());
-        for last in 1..=IN_FORCE_MAX {
-            let back = said(round * IN_FORCE_MAX + last, false);
+        assert_eq!(table.write(&drain(9999, true), 1, "a"), Err(OrderLimitError(ACTIVE_MAX)));
+        assert!(table.write(&drain(round * ACTIVE_MAX + 1, true), 1, "a").is_ok());
+        for last in 1..=ACTIVE_MAX {
+            let back = drain(round * ACTIVE_MAX + last, false);
             assert!(table.write(&back, 1, "a").is_ok());
         }
     }
-    assert_eq!((count(&table, 1), table.words.len()), (0, WORDS_MAX));
+    assert_eq!((count(&table, 1), table.contents.len()), (0, STORED_MAX));
 }
 
 #[test]
 fn weight_and_limit_of_an_endpoint_stand_beside_its_drain() {
     let mut table = OrderTable::default();
-    for what in [
+    for action in [
         EndpointOverride::Drain,
         EndpointOverride::Weight(5),
         EndpointOverride::Max(100),
         EndpointOverride::Weight(7),
     ] {
-        table.write(&said_of(what, 1, true), 1, "a").unwrap();
+        table.write(&entry(action, 1, true), 1, "a").unwrap();
     }
-    let orders: Vec<_> = table.of_endpoints(1).iter().map(|order| order.what).collect();
+    let orders: Vec<_> = table.of_endpoints(1).iter().map(|order| order.action).collect();
     let weight = EndpointOverride::Weight(7);
     assert_eq!(orders, [EndpointOverride::Drain, weight, EndpointOverride::Max(100)]);
-    let back = said_of(EndpointOverride::Weight(1), 1, false);
+    let back = entry(EndpointOverride::Weight(1), 1, false);
     table.write(&back, 1, "a").unwrap();
     assert_eq!(count(&table, 1), 2);
 }
@@ -112,7 +112,7 @@ fn orders_that_only_a_later_release_understands_are_kept() {
 }
 
 #[test]
-fn however_a_ban_is_written_it_is_one_and_an_operators_is_not_a_members() {
+fn bans_are_keyed_by_their_canonical_network_and_keep_their_kind() {
     let mut table = OrderTable::default();
     let one = table.write(&ban("10.1.2.3/24", false, None), 1, "a").unwrap();
     let other = table.write(&ban("10.1.2.0/24", false, None), 1, "b").unwrap();
@@ -127,10 +127,10 @@ fn however_a_ban_is_written_it_is_one_and_an_operators_is_not_a_members() {
 }
 
 #[test]
-fn no_word_of_an_operator_gives_way_to_bans() {
+fn bans_displace_no_order_of_an_operator() {
     let mut table = OrderTable::default();
-    for last in 1..=IN_FORCE_MAX {
-        table.write(&said(last, true), 1, "a").unwrap();
+    for last in 1..=ACTIVE_MAX {
+        table.write(&drain(last, true), 1, "a").unwrap();
     }
     let address = |host: usize| format!("10.0.{}.{}", host / 256, host % 256);
     for host in 0..BANS_MAX {
@@ -142,17 +142,17 @@ fn no_word_of_an_operator_gives_way_to_bans() {
         table.write(&automatic, 3, "a").unwrap();
     }
     let one_more = table.write(&ban("::1", false, None), 4, "a");
-    assert_eq!(one_more, Err(Full(BANS_MAX)));
+    assert_eq!(one_more, Err(OrderLimitError(BANS_MAX)));
     let automatic = |ban: &Ban| ban.is_automatic;
     let (automatic, by_operators): (Vec<_>, Vec<_>) =
         table.bans(4).into_iter().partition(automatic);
     assert_eq!(automatic.len(), BANS_MAX);
     assert_eq!(by_operators.len(), BANS_MAX);
-    assert_eq!(count(&table, 4), IN_FORCE_MAX);
+    assert_eq!(count(&table, 4), ACTIVE_MAX);
 }
 
 #[test]
-fn brief_bans_that_are_over_leave_room_for_one_that_has_no_end() {
+fn expired_bans_do_not_displace_a_permanent_one() {
     let mut table = OrderTable::default();
     table.write(&ban("10.0.0.0/8", false, None), 1, "a").unwrap();
     for host in 0..3 * BANS_MAX {
@@ -192,28 +192,28 @@ fn of_too_many_automatic_bans_every_member_keeps_those_that_end_last() {
 }
 
 #[test]
-fn an_automatic_ban_is_forgotten_an_hour_after_its_end_even_if_it_was_taken_back() {
-    const HOUR_MS: u64 = AUTO_BAN_KEPT_MS;
+fn an_automatic_ban_is_forgotten_an_hour_after_its_end_even_if_it_was_revoked() {
+    const HOUR_MS: u64 = AUTO_BAN_RETENTION_MS;
     let mut table = OrderTable::default();
     let day = ban("10.0.0.1", true, Some(24 * HOUR));
-    let said = table.write(&day, 0, "a").unwrap();
+    let written = table.write(&day, 0, "a").unwrap();
     let back = OrderEntry { on: false, lasts: None, ..day };
     table.write(&back, HOUR_MS, "a").unwrap();
     assert!(!table.forget(25 * HOUR_MS));
-    let was_off = table.merge(said.clone(), 23 * HOUR_MS);
+    let was_off = table.merge(written.clone(), 23 * HOUR_MS);
     assert!(!was_off, "a member that was off for long still has it");
     assert!(table.forget(25 * HOUR_MS + 1));
-    assert!(!table.merge(said, 25 * HOUR_MS + 1));
+    assert!(!table.merge(written, 25 * HOUR_MS + 1));
     assert_eq!(table, OrderTable::default());
 }
 
 proptest! {
     #[test]
     fn the_order_of_merging_does_not_matter(
-        said in proptest::collection::vec((0u8..3, 0u64..5, 0u8..3, any::<bool>()), 0..12),
+        inputs in proptest::collection::vec((0u8..3, 0u64..5, 0u8..3, any::<bool>()), 0..12),
         seed in any::<u64>(),
     ) {
-        let mut orders: Vec<_> = said
+        let mut orders: Vec<_> = inputs
             .into_iter()
             .map(|(subject, stamp_ms, by, on)| order(subject, stamp_ms, by, on))
             .collect();

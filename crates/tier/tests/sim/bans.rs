@@ -4,7 +4,7 @@ use crate::scenarios::report;
 use crate::world::{Setup, World};
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tier::orders::{Ban, OrderEntry, Subject};
+use tidegate_tier::orders::{Ban, OrderEntry, OrderSubject};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 pub(crate) fn ban(network: u8, is_automatic: bool, on: bool) -> OrderEntry {
     let network = format!("192.0.{network}.0/24");
     OrderEntry {
-        subject: Subject::Ban { network: network.parse().expect("a network"), is_automatic },
+        subject: OrderSubject::Ban { network: network.parse().expect("a network"), is_automatic },
         on,
         lasts: None,
         reason: "floods".to_owned(),
@@ -49,15 +49,15 @@ fn check(what: &str, took: Duration, bound: Duration) {
 }
 
 #[test]
-fn a_ban_is_in_force_on_all_members_within_a_second_and_taken_back_as_fast() {
+fn a_ban_and_its_lifting_reach_all_members_within_a_second() {
     for (members, loss) in [(3, 0.0), (3, 0.2), (20, 0.0), (20, 0.2)] {
         let mut world = World::new(Setup::new(members, 1, 41));
         let all: Vec<usize> = (0..members).collect();
         world.network.loss = loss;
         let mut took = Duration::ZERO;
         for (turn, is_automatic) in [false, true].into_iter().enumerate() {
-            let said_by = turn + 1;
-            world.order(said_by, &ban(2, is_automatic, true));
+            let issued_by = turn + 1;
+            world.order(issued_by, &ban(2, is_automatic, true));
             took = took.max(world.until_all_ban(&all, 1));
             world.order(0, &ban(2, is_automatic, false));
             took = took.max(world.until_all_ban(&all, 0));
@@ -68,7 +68,7 @@ fn a_ban_is_in_force_on_all_members_within_a_second_and_taken_back_as_fast() {
 }
 
 #[test]
-fn a_ban_crosses_a_healed_partition_and_reaches_who_starts_again() {
+fn a_ban_crosses_a_healed_partition_and_reaches_a_restarted_member() {
     let mut world = World::new(Setup::new(5, 1, 42));
     let all = [0, 1, 2, 3, 4];
     world.partition(&[3, 4]);
@@ -93,8 +93,8 @@ fn a_ban_ends_by_itself_on_all_members_together() {
     for seed in 0..5 {
         let mut world = World::new(Setup::new(5, 1, seed));
         let all = [0, 1, 2, 3, 4];
-        let said = OrderEntry { lasts: Some(5 * SECOND), ..ban(2, true, true) };
-        world.order(3, &said);
+        let order = OrderEntry { lasts: Some(5 * SECOND), ..ban(2, true, true) };
+        world.order(3, &order);
         world.until_all_ban(&all, 1);
         let banned = |world: &World| all.iter().filter(|at| !world.bans(**at).is_empty()).count();
         let mut first_at = None;
@@ -113,7 +113,7 @@ fn a_ban_ends_by_itself_on_all_members_together() {
 }
 
 #[test]
-fn members_that_say_different_things_at_once_agree_in_the_end() {
+fn conflicting_ban_orders_converge() {
     for seed in 0..10 {
         for apart in [false, true] {
             let mut world = World::new(Setup::new(4, 1, seed));

@@ -20,12 +20,12 @@ const KEPT_WITHOUT_QUEUE: RangeInclusive<f64> = 90.0..=110.0;
 
 /// The fewest and the most clients admitted within a second, in percent of the budget.
 #[derive(Clone, Copy, Debug)]
-struct Seconds {
+struct AdmittedRange {
     least: f64,
     most: f64,
 }
 
-impl Seconds {
+impl AdmittedRange {
     fn are_kept(self) -> bool {
         self.are_within(&KEPT)
     }
@@ -59,23 +59,23 @@ impl World {
                 return self.run_for(end.saturating_sub(self.now));
             }
             self.run_for(gap);
-            let mut place = self.rng.f64() * all;
+            let mut point = self.rng.f64() * all;
             let via = per_second.iter().position(|here| {
-                place -= here;
-                place < 0.0
+                point -= here;
+                point < 0.0
             });
             self.attempt(Attempt { via, gives_up: true, ..Attempt::default() });
         }
     }
 
     /// What some instances admit in each one-second window of a period.
-    fn seconds(&self, among: &[usize], since: Duration, until: Duration) -> Seconds {
+    fn seconds(&self, among: &[usize], since: Duration, until: Duration) -> AdmittedRange {
         let budget = self.setup.budget.expect("a budget").per_second;
-        let let_in = self.clients.let_in.iter();
-        let times = let_in.filter(|(_, via)| among.contains(via));
+        let admissions = self.clients.admissions.iter();
+        let times = admissions.filter(|(_, via)| among.contains(via));
         let times: Vec<Duration> = times.map(|(at, _)| *at).collect();
         let before = |end: Duration| times.partition_point(|at| *at < end);
-        let mut seconds = Seconds { least: f64::INFINITY, most: 0.0 };
+        let mut seconds = AdmittedRange { least: f64::INFINITY, most: 0.0 };
         let mut from = since;
         while from + SECOND <= until {
             let count = before(from + SECOND) - before(from);
@@ -87,7 +87,7 @@ impl World {
         seconds
     }
 
-    fn seconds_of_tier(&self, since: Duration) -> Seconds {
+    fn seconds_of_tier(&self, since: Duration) -> AdmittedRange {
         let all: Vec<usize> = (0..self.instances.len()).collect();
         self.seconds(&all, since, self.now)
     }
@@ -96,7 +96,7 @@ impl World {
 #[test]
 fn three_members_keep_their_budget_in_every_second_while_clients_move() {
     for (max_wait, bounds) in [(Duration::ZERO, KEPT_WITHOUT_QUEUE), (5 * SECOND, KEPT)] {
-        let mut all = Seconds { least: f64::INFINITY, most: 0.0 };
+        let mut all = AdmittedRange { least: f64::INFINITY, most: 0.0 };
         for seed in 0..2 {
             let mut world = storm(3, 100, max_wait, seed);
             let since = world.now + SECOND;
@@ -118,7 +118,7 @@ fn three_members_keep_their_budget_in_every_second_while_clients_move() {
 }
 
 #[test]
-fn fifty_members_do_too() {
+fn fifty_members_keep_their_budget_in_every_second() {
     let mut world = storm(50, 1000, Duration::from_secs(5), 1);
     let since = world.now + SECOND;
     for turn in 0..2 {
@@ -163,7 +163,7 @@ fn the_share_of_a_killed_member_is_lost_for_a_second_and_a_half_and_a_new_one_ha
 }
 
 #[test]
-fn a_tier_in_parts_has_the_budget_once_in_each_and_once_again_after() {
+fn each_partition_has_the_whole_budget_until_the_tier_heals() {
     let mut world = storm(3, 100, Duration::from_secs(2), 3);
     let offered = [200.0, 100.0, 300.0];
     world.offer(&offered, 3 * SECOND);

@@ -4,26 +4,26 @@ use crate::instance::{endpoint, endpoint_index};
 use crate::world::{Behaviour, Event, Task, World};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tidegate_tier::balance::{PickReason, PickRequest, Picker, Refusal, SlotKey, Ticket, Turn};
+use tidegate_tier::balance::{PickReason, PickRefusal, PickRequest, Picker, SlotKey, Ticket, Turn};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent};
 
 const ATTEMPTS_MAX: usize = 5;
 
-/// Longest wait for room at an endpoint.
+/// Longest wait for capacity at an endpoint.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Interval at which an instance serves the clients that wait for room.
+/// Interval at which an instance serves the clients that wait for capacity.
 const TICK: Duration = Duration::from_millis(5);
 
 /// Longest wait for an eligible endpoint.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Waiting clients try again at least this often.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often a client without a CONNACK checks whether its endpoint answers other clients.
-const LOOK_AGAIN_STRANDED: Duration = Duration::from_millis(250);
+const STRANDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A client that wants to connect.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ pub(crate) struct Connection {
     pub(crate) endpoint: usize,
     key: SlotKey,
     why: PickReason,
-    /// It waits for room there.
+    /// Set while it waits for capacity there.
     ticket: Option<Ticket>,
     pending: bool,
     serial: u64,
@@ -65,12 +65,12 @@ pub(crate) struct Clients {
     pub(crate) live: usize,
     pub(crate) failed: u64,
     pub(crate) refused: u64,
-    /// The longest wait for room or for an eligible endpoint.
+    /// The longest wait for capacity or for an eligible endpoint.
     pub(crate) waited_max: Duration,
     /// Clients that are about to return, or wait for admission or an endpoint.
     pub(crate) away: usize,
     /// Admissions under a budget: when, and by which instance.
-    pub(crate) let_in: Vec<(Duration, usize)>,
+    pub(crate) admissions: Vec<(Duration, usize)>,
     /// The endpoint whose dispatches are recorded in `trace`.
     pub(crate) traced: Option<usize>,
     pub(crate) trace: Vec<Duration>,
@@ -151,9 +151,9 @@ impl World {
         let alive = self.alive();
         let via = attempt.via.filter(|via| alive.contains(via));
         let Some(via) = via.or_else(|| self.rng.choice(alive)) else {
-            return self.send_away(attempt);
+            return self.reject(attempt);
         };
-        if let Some(attempt) = self.enter(via, attempt) {
+        if let Some(attempt) = self.request_admission(via, attempt) {
             self.pick_or_wait(via, attempt);
         }
     }
@@ -164,20 +164,20 @@ impl World {
         }
     }
 
-    fn try_pick(&mut self, via: usize, attempt: Attempt) -> Result<(), (Refusal, Attempt)> {
+    fn try_pick(&mut self, via: usize, attempt: Attempt) -> Result<(), (PickRefusal, Attempt)> {
         let request = PickRequest {
             excluded: &attempt.excluded,
             source: IpAddr::V4(Ipv4Addr::LOCALHOST),
             route_key: None,
-            takes_anybody: false,
+            allows_last_resort: false,
         };
         let Some((process, now)) = self.process(via) else {
-            return Err((Refusal::Excluded, attempt));
+            return Err((PickRefusal::Excluded, attempt));
         };
         let mut result = process.picker.pick(now, &request);
-        if matches!(result, Err(Refusal::Excluded)) {
+        if matches!(result, Err(PickRefusal::Excluded)) {
             // As in `relay::connect::search`: all good endpoints have failed this client.
-            let request = PickRequest { takes_anybody: true, ..request };
+            let request = PickRequest { allows_last_resort: true, ..request };
             result = process.picker.pick(now, &request);
         }
         let strict = self.setup.strict;
@@ -209,17 +209,17 @@ impl World {
             };
             process.queued.insert(ticket, connection);
             if process.queued.len() == 1 {
-                self.schedule(via, TICK, Task::CallNext);
+                self.schedule(via, TICK, Task::ServeQueue);
             }
         } else {
-            self.ask(connection);
+            self.send_connect(connection);
         }
         self.changed(via);
         Ok(())
     }
 
     /// Sends the CONNECT to the endpoint.
-    fn ask(&mut self, at: usize) {
+    fn send_connect(&mut self, at: usize) {
         let now = self.now;
         let Some(connection) = self.clients.connections[at].as_mut() else {
             unreachable!("it is counted there");
@@ -249,8 +249,8 @@ impl World {
         self.after(wait, Event::Answer { connection, serial });
     }
 
-    /// Serves the clients that wait for room: they connect or choose again.
-    pub(crate) fn call_next(&mut self, instance: usize) {
+    /// Serves the clients that wait for capacity: they connect or choose again.
+    pub(crate) fn serve_queue(&mut self, instance: usize) {
         let Some((process, now)) = self.process(instance) else {
             return;
         };
@@ -264,7 +264,7 @@ impl World {
                 self.process(instance).and_then(|(process, _)| process.queued.remove(&ticket));
             let at = queued.expect("an admitted client was waiting");
             if turn == Turn::Connect {
-                self.ask(at);
+                self.send_connect(at);
             } else if let Some(attempt) = self.leave_queue(at, ticket) {
                 self.pick_or_wait(instance, attempt);
             }
@@ -272,21 +272,21 @@ impl World {
     }
 
     /// Also refuses clients that have waited too long.
-    pub(crate) fn tend_queue(&mut self, instance: usize) {
-        self.call_next(instance);
+    pub(crate) fn tick_queue(&mut self, instance: usize) {
+        self.serve_queue(instance);
         while let Some((process, _)) = self.process(instance)
             && let Some((ticket, at)) = process.queued.first_key_value()
         {
             let (ticket, at) = (*ticket, *at);
             let since = self.clients.connections[at].as_ref().and_then(|one| one.attempt.since);
             if self.now.saturating_sub(since.unwrap_or(self.now)) < DEADLINE {
-                return self.schedule(instance, TICK, Task::CallNext);
+                return self.schedule(instance, TICK, Task::ServeQueue);
             }
             if let Some((process, _)) = self.process(instance) {
                 process.queued.remove(&ticket);
             }
             if let Some(attempt) = self.leave_queue(at, ticket) {
-                self.send_away(attempt);
+                self.reject(attempt);
             }
         }
     }
@@ -308,40 +308,40 @@ impl World {
         if let Some((process, now)) = self.process(instance) {
             process.protocol.change(now);
         }
-        self.follow(instance);
+        self.flush(instance);
     }
 
     /// No endpoint is available for this client now.
-    fn wait(&mut self, via: usize, refusal: Refusal, attempt: Attempt) {
+    fn wait(&mut self, via: usize, refusal: PickRefusal, attempt: Attempt) {
         let waited = self.now.saturating_sub(attempt.since.unwrap_or(self.now));
-        let patience = match refusal {
-            Refusal::Excluded => Duration::ZERO,
-            Refusal::NoEndpoint | Refusal::Full => GRACE,
-            Refusal::Pending => DEADLINE,
+        let timeout = match refusal {
+            PickRefusal::Excluded => Duration::ZERO,
+            PickRefusal::NoEndpoint | PickRefusal::Full => GRACE,
+            PickRefusal::Pending => DEADLINE,
         };
-        if waited >= patience {
-            return self.send_away(attempt);
+        if waited >= timeout {
+            return self.reject(attempt);
         }
         if let Some((process, _)) = self.process(via) {
             let first = process.waiting.is_empty();
             process.waiting.push_back(attempt);
             self.clients.away += 1;
             if first {
-                self.later(via, LOOK_AGAIN, Task::LookAgain);
+                self.later(via, RETRY_INTERVAL, Task::RetryWaiting);
             }
         }
     }
 
     /// Refuses a client. It returns later through any instance, unless it gives up.
-    pub(crate) fn send_away(&mut self, Attempt { gives_up, .. }: Attempt) {
+    pub(crate) fn reject(&mut self, Attempt { gives_up, .. }: Attempt) {
         self.clients.refused += 1;
         if !gives_up {
-            self.come_back();
+            self.reconnect_later();
         }
     }
 
     /// Lets a disconnected client return after a while.
-    pub(crate) fn come_back(&mut self) {
+    pub(crate) fn reconnect_later(&mut self) {
         self.clients.away += 1;
         let delay = &self.setup.reconnect_ms;
         let wait = self.random_us(delay.start * 1000..delay.end * 1000);
@@ -350,7 +350,7 @@ impl World {
     }
 
     /// All clients that wait for an endpoint try again.
-    pub(crate) fn look_again(&mut self, instance: usize) {
+    pub(crate) fn retry_all_waiting(&mut self, instance: usize) {
         let Some((process, _)) = self.process(instance) else {
             return;
         };
@@ -360,9 +360,9 @@ impl World {
         }
     }
 
-    /// There may be room: waiting clients try again in order, until one fails.
-    pub(crate) fn let_in(&mut self, instance: usize) {
-        self.call_next(instance);
+    /// There may be capacity: waiting clients try again in order, until one fails.
+    pub(crate) fn retry_waiting(&mut self, instance: usize) {
+        self.serve_queue(instance);
         while let Some((process, _)) = self.process(instance) {
             let Some(attempt) = process.waiting.pop_front() else {
                 return;
@@ -379,7 +379,7 @@ impl World {
     }
 
     /// Handles the endpoint's answer to a pending connection.
-    pub(crate) fn answer(&mut self, at: usize, serial: u64) {
+    pub(crate) fn on_answer(&mut self, at: usize, serial: u64) {
         let Some(connection) = self.clients.get(at, serial) else {
             return;
         };
@@ -388,7 +388,7 @@ impl World {
         let picked_at = connection.picked_at;
         let is_due = self.now >= connection.answers_at;
         if !is_due && self.behaviour(instance, index) != Behaviour::Dead {
-            return self.look_whether_stranded(at, serial);
+            return self.check_stranded(at, serial);
         }
         let failure = match self.behaviour(instance, index) {
             Behaviour::Healthy | Behaviour::Slow | Behaviour::Evacuating => None,
@@ -406,18 +406,18 @@ impl World {
         let Some((process, now)) = self.process(instance) else {
             return;
         };
-        if let Some(fitness) = &mut process.fitness {
-            fitness.note_answer(endpoint(index), latency, false);
+        if let Some(slowness) = &mut process.slowness {
+            slowness.record_answer(endpoint(index), latency, false);
         }
         if process.picker.established(key, now).is_passed_by(why) {
-            self.tell(instance, PoolEvent::TrialPassed(endpoint(index)));
+            self.apply_event(instance, PoolEvent::TrialPassed(endpoint(index)));
         }
         self.changed(instance);
-        self.let_in(instance);
+        self.retry_waiting(instance);
     }
 
     /// Like `pool::Slot::leave_if_stranded`, for a client whose endpoint has not answered.
-    fn look_whether_stranded(&mut self, at: usize, serial: u64) {
+    fn check_stranded(&mut self, at: usize, serial: u64) {
         let Some(connection) = self.clients.get(at, serial) else {
             return;
         };
@@ -430,7 +430,7 @@ impl World {
             self.try_elsewhere(at);
         } else {
             let (connection, left) = (at, answers_at.saturating_sub(self.now));
-            let wait = left.min(LOOK_AGAIN_STRANDED);
+            let wait = left.min(STRANDED_POLL_INTERVAL);
             self.after(wait, Event::Answer { connection, serial });
         }
     }
@@ -442,7 +442,7 @@ impl World {
         };
         let event = PoolEvent::ConnectFailed(endpoint(connection.endpoint), failure, None);
         let (instance, key) = (connection.instance, connection.key);
-        self.tell(instance, event);
+        self.apply_event(instance, event);
         if let Some((process, _)) = self.process(instance) {
             process.picker.failed(key, failure);
         }
@@ -457,10 +457,10 @@ impl World {
         self.clients.failed += 1;
         let Connection { instance, endpoint: index, mut attempt, .. } = connection;
         self.changed(instance);
-        self.let_in(instance);
+        self.retry_waiting(instance);
         attempt.excluded.push(endpoint(index));
         if attempt.excluded.len() >= ATTEMPTS_MAX {
-            self.send_away(attempt);
+            self.reject(attempt);
         } else {
             self.pick_or_wait(instance, attempt);
         }
@@ -475,7 +475,7 @@ impl World {
                 process.queued.remove(&ticket);
             }
             self.leave_queue(at, ticket);
-            return self.let_in(instance);
+            return self.retry_waiting(instance);
         }
         let Some(connection) = self.clients.remove(at) else {
             return;
@@ -487,7 +487,7 @@ impl World {
             process.tick(now);
         }
         self.changed(instance);
-        self.let_in(instance);
+        self.retry_waiting(instance);
     }
 
     /// Closes a connection whose endpoint has died. The client comes back.
@@ -502,7 +502,7 @@ impl World {
             return self.fail(at, ConnectFailure::ClosedBeforeConnack);
         }
         self.close(at);
-        self.come_back();
+        self.reconnect_later();
     }
 
     pub(crate) fn serial(&self, at: usize) -> Option<u64> {

@@ -5,28 +5,30 @@
 use crate::world::{Task, World};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tidegate_tier::admission::{Limit, Open, OpenLimit, Rates, TopSource};
+use tidegate_tier::admission::{
+    OpenConnections, OpenLimit, SourceRateLimit, SourceRates, TopSource,
+};
 use tidegate_tier::members::peer::SourceUsage;
 
 /// Interval between reports of busy sources.
-const TELL: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The simulation has few sources.
 const SLOTS: usize = 512;
 
 #[derive(Debug, Default)]
 pub(crate) struct SourceLimiter {
-    rates: Option<Rates>,
-    open: Open,
+    rates: Option<SourceRates>,
+    open: OpenConnections,
     /// Live members, including this one.
     members: u32,
     /// Whether the last report that was sent, or received, had any content.
-    tells: bool,
-    hears: bool,
-    /// The next [`Task::TellCrowd`] is scheduled.
+    has_sent: bool,
+    has_received: bool,
+    /// The next [`Task::ReportSources`] is scheduled.
     is_watched: bool,
     /// The actual connections by source.
-    holds: BTreeMap<u64, u32>,
+    held_by_source: BTreeMap<u64, u32>,
 }
 
 impl SourceLimiter {
@@ -36,9 +38,12 @@ impl SourceLimiter {
 
     fn arrive(&mut self, source: u64, per_second: f64, now: Instant) -> bool {
         let members = self.members();
-        let limit =
-            Limit { per_second, burst: (per_second / f64::from(members)).max(1.0), members };
-        let rates = self.rates.get_or_insert_with(|| Rates::new(SLOTS, now));
+        let limit = SourceRateLimit {
+            per_second,
+            burst: (per_second / f64::from(members)).max(1.0),
+            members,
+        };
+        let rates = self.rates.get_or_insert_with(|| SourceRates::new(SLOTS, now));
         rates.take(source, &limit, now).is_ok()
     }
 
@@ -46,44 +51,44 @@ impl SourceLimiter {
         let members = self.members();
         let is_open = self.open.open(source, OpenLimit { max, members });
         if is_open {
-            *self.holds.entry(source).or_default() += 1;
+            *self.held_by_source.entry(source).or_default() += 1;
         }
         is_open
     }
 
     fn close(&mut self, source: u64) {
-        if let Some(held) = self.holds.get_mut(&source).filter(|held| **held > 0) {
+        if let Some(held) = self.held_by_source.get_mut(&source).filter(|held| **held > 0) {
             *held -= 1;
             self.open.close(source);
         }
     }
 
-    pub(crate) fn tell(&self, now: Instant) -> SourceUsage {
-        let is_used = self.rates.is_some() || !self.holds.is_empty();
+    pub(crate) fn report(&self, now: Instant) -> SourceUsage {
+        let is_used = self.rates.is_some() || !self.held_by_source.is_empty();
         if self.members() < 2 || !is_used {
             return SourceUsage::default();
         }
         let rates = self.rates.as_ref();
         SourceUsage {
-            comes: rates.map_or_else(Vec::new, |rates| rates.tell(now)),
-            holds: self.open.tell(self.members()),
+            connect_rate: rates.map_or_else(Vec::new, |rates| rates.report(now)),
+            connections: self.open.report(self.members()),
             ..SourceUsage::default()
         }
     }
 
-    pub(crate) fn hear(&mut self, members: u32, told: &[&SourceUsage], now: Instant) {
+    pub(crate) fn receive(&mut self, members: u32, reports: &[&SourceUsage], now: Instant) {
         self.members = members;
-        let is_said = told.iter().any(|told| !told.is_empty());
-        if !std::mem::replace(&mut self.hears, is_said) && !is_said {
+        let has_content = reports.iter().any(|report| !report.is_empty());
+        if !std::mem::replace(&mut self.has_received, has_content) && !has_content {
             return;
         }
         let all = |of: fn(&SourceUsage) -> &Vec<TopSource>| {
-            let told = told.iter();
-            told.flat_map(move |told| of(told)).copied()
+            let reports = reports.iter();
+            reports.flat_map(move |report| of(report)).copied()
         };
-        let rates = self.rates.get_or_insert_with(|| Rates::new(SLOTS, now));
-        rates.hear(all(|told| &told.comes));
-        self.open.hear(all(|told| &told.holds));
+        let rates = self.rates.get_or_insert_with(|| SourceRates::new(SLOTS, now));
+        rates.apply_reports(all(|report| &report.connect_rate));
+        self.open.apply_reports(all(|report| &report.connections));
     }
 }
 
@@ -93,11 +98,11 @@ impl World {
         let Some((process, now)) = self.process(via) else {
             return false;
         };
-        let comes = process.crowd.arrive(source, per_second, now);
-        if !comes {
-            self.watch_crowd(via);
+        let is_admitted = process.source_limiter.arrive(source, per_second, now);
+        if !is_admitted {
+            self.watch_sources(via);
         }
-        comes
+        is_admitted
     }
 
     /// The source opens a connection at a member. Returns whether it is admitted.
@@ -105,49 +110,50 @@ impl World {
         let Some((process, _)) = self.process(via) else {
             return false;
         };
-        let is_open = process.crowd.open(source, max);
-        self.watch_crowd(via);
+        let is_open = process.source_limiter.open(source, max);
+        self.watch_sources(via);
         is_open
     }
 
     /// The source closes one of its connections there, if it has any.
-    pub(crate) fn let_go(&mut self, via: usize, source: u64) {
+    pub(crate) fn release(&mut self, via: usize, source: u64) {
         if let Some((process, _)) = self.process(via) {
-            process.crowd.close(source);
+            process.source_limiter.close(source);
         }
     }
 
-    pub(crate) fn holds(&self, source: u64) -> Vec<u32> {
+    pub(crate) fn held_by(&self, source: u64) -> Vec<u32> {
         let held = self.instances.iter().map(|instance| {
             let process = instance.process.as_ref()?;
-            process.crowd.holds.get(&source).copied()
+            process.source_limiter.held_by_source.get(&source).copied()
         });
         held.map(Option::unwrap_or_default).collect()
     }
 
-    fn watch_crowd(&mut self, instance: usize) {
+    fn watch_sources(&mut self, instance: usize) {
         let Some((process, _)) = self.process(instance) else {
             return;
         };
-        let crowd = &mut process.crowd;
-        if crowd.members() > 1 && !std::mem::replace(&mut crowd.is_watched, true) {
-            self.schedule(instance, Duration::ZERO, Task::TellCrowd);
+        let source_limiter = &mut process.source_limiter;
+        if source_limiter.members() > 1 && !std::mem::replace(&mut source_limiter.is_watched, true)
+        {
+            self.schedule(instance, Duration::ZERO, Task::ReportSources);
         }
     }
 
     /// Sends reports while there is something to report, and once afterwards.
-    pub(crate) fn tell_crowd(&mut self, instance: usize) {
+    pub(crate) fn report_sources(&mut self, instance: usize) {
         let Some((process, now)) = self.process(instance) else {
             return;
         };
-        let tells = !process.crowd.tell(now).is_empty();
-        let told = std::mem::replace(&mut process.crowd.tells, tells);
-        process.crowd.is_watched = tells;
-        if tells || told {
+        let has_content = !process.source_limiter.report(now).is_empty();
+        let has_sent = std::mem::replace(&mut process.source_limiter.has_sent, has_content);
+        process.source_limiter.is_watched = has_content;
+        if has_content || has_sent {
             self.changed(instance);
         }
-        if tells {
-            self.schedule(instance, TELL, Task::TellCrowd);
+        if has_content {
+            self.schedule(instance, REPORT_INTERVAL, Task::ReportSources);
         }
     }
 }

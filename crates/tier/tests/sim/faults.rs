@@ -4,8 +4,8 @@ use crate::instance::{POOL, endpoint};
 use crate::world::{Behaviour, Event, Task, World};
 use std::time::Duration;
 use tidegate_tier::members::push_schedule::Push;
-use tidegate_tier::members::record::Phase;
-use tidegate_tier::orders::{EndpointOverride, OrderEntry, Subject};
+use tidegate_tier::members::record::MemberPhase;
+use tidegate_tier::orders::{EndpointOverride, OrderEntry, OrderSubject};
 
 /// A client waits at most 20 s and returns within 5 s; twice, because it may have been sent to a silent endpoint.
 const SETTLING_MAX: Duration = Duration::from_secs(60);
@@ -20,10 +20,10 @@ impl World {
             let delay = self.random_us(0..20_000);
             self.later(index, delay, Task::Find);
         }
-        if let Some(every) = self.setup.judge_every {
-            self.schedule(index, every, Task::Judge);
+        if let Some(every) = self.setup.evaluate_every {
+            self.schedule(index, every, Task::EvaluateSlowness);
         }
-        self.follow(index);
+        self.flush(index);
     }
 
     /// Kills an instance. Its clients reconnect.
@@ -35,11 +35,11 @@ impl World {
         let waiting = process.intake.map_or(0, |intake| intake.waiting.len());
         for _ in 0..process.waiting.len() + waiting {
             self.clients.away -= 1;
-            self.come_back();
+            self.reconnect_later();
         }
         for at in self.clients.among(|connection| connection.instance == index) {
             self.clients.remove(at);
-            self.come_back();
+            self.reconnect_later();
         }
     }
 
@@ -48,15 +48,15 @@ impl World {
         let Some((process, now)) = self.process(index) else {
             return;
         };
-        process.protocol.set_phase(Phase::Gone, now);
+        process.protocol.set_phase(MemberPhase::Gone, now);
         let reports = process.reports(now);
         process.protocol.push(Push::All, reports, now);
-        self.follow(index);
+        self.flush(index);
         self.kill(index);
     }
 
     /// Changes the behaviour of an endpoint. A dead one loses its connections within a few milliseconds.
-    pub(crate) fn behave(&mut self, index: usize, behaviour: Behaviour) {
+    pub(crate) fn set_behaviour(&mut self, index: usize, behaviour: Behaviour) {
         self.behaviours[index] = behaviour;
         if behaviour != Behaviour::Dead {
             return;
@@ -102,13 +102,13 @@ impl World {
     /// The instance is leaving, but still serves its connections.
     pub(crate) fn leave(&mut self, index: usize) {
         if let Some((process, now)) = self.process(index) {
-            process.protocol.set_phase(Phase::Leaving, now);
+            process.protocol.set_phase(MemberPhase::Leaving, now);
         }
-        self.follow(index);
+        self.flush(index);
     }
 
     /// Adds an endpoint to the DNS answer of one instance, or removes it.
-    pub(crate) fn answer_with(&mut self, instance: usize, index: usize, present: bool) {
+    pub(crate) fn set_resolved(&mut self, instance: usize, index: usize, present: bool) {
         let resolved = &mut self.instances[instance].resolved;
         if present {
             resolved.insert(index);
@@ -120,42 +120,42 @@ impl World {
 
     /// An operator drains an endpoint through one instance, or ends the drain.
     pub(crate) fn drain(&mut self, instance: usize, index: usize, drain: bool) {
-        let said = OrderEntry {
-            subject: Subject::Endpoint {
+        let order = OrderEntry {
+            subject: OrderSubject::Endpoint {
                 pool: POOL.to_owned(),
                 endpoint: endpoint(index),
-                what: EndpointOverride::Drain,
+                action: EndpointOverride::Drain,
             },
             on: drain,
             lasts: None,
             reason: String::new(),
         };
-        self.order(instance, &said);
+        self.order(instance, &order);
     }
 
     /// Issues an order for the whole tier on one instance.
-    pub(crate) fn order(&mut self, instance: usize, said: &OrderEntry) {
+    pub(crate) fn order(&mut self, instance: usize, order: &OrderEntry) {
         let time = self.instances[instance].time(self.now);
         if let Some((process, now)) = self.process(instance) {
-            let written = process.orders.write(std::slice::from_ref(said), time.wall_ms);
+            let written = process.orders.write(std::slice::from_ref(order), time.wall_ms);
             written.expect("few orders");
             process.protocol.change(now);
             self.read_view(instance);
         }
-        self.follow(instance);
+        self.flush(instance);
     }
 
     /// Ends all faults, starts all instances, and waits until they agree.
     pub(crate) fn settle(&mut self) {
         self.heal();
         self.network.loss = 0.0;
-        self.otherwise.clear();
+        self.behaviour_overrides.clear();
         for instance in &mut self.instances {
             // With a wrong clock, instances that start now would be ignored.
             instance.clock.wall_ahead_ms = 0;
         }
         for index in 0..self.behaviours.len() {
-            self.behave(index, Behaviour::Healthy);
+            self.set_behaviour(index, Behaviour::Healthy);
         }
         for index in 0..self.instances.len() {
             self.instances[index].resolved = (0..self.setup.endpoints).collect();

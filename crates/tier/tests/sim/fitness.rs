@@ -1,4 +1,4 @@
-//! Tests: endpoints slower than the rest of their pool. Each member judges them itself, and their share falls over the whole tier.
+//! Tests: endpoints slower than the rest of their pool. Each member evaluates them itself, and their share falls over the whole tier.
 
 use crate::scenarios::report;
 use crate::world::{Behaviour, Setup, Task, World};
@@ -7,28 +7,29 @@ use tidegate_tier::event::PoolEvent;
 
 impl World {
     /// Compares the endpoints as one member sees them.
-    pub(crate) fn judge(&mut self, instance: usize) {
+    pub(crate) fn evaluate_slowness(&mut self, instance: usize) {
         let Some((process, now)) = self.process(instance) else {
             return;
         };
-        let judged = process.fitness.as_mut().map(|fitness| fitness.judge(now));
-        for one in judged.unwrap_or_default() {
-            let event = PoolEvent::Judged(one.endpoint, one.factor, one.why.to_string());
-            self.tell(instance, event);
+        let changes = process.slowness.as_mut().map(|slowness| slowness.evaluate(now));
+        for change in changes.unwrap_or_default() {
+            let event =
+                PoolEvent::ShareChanged(change.endpoint, change.factor, change.why.to_string());
+            self.apply_event(instance, event);
         }
-        if let Some(every) = self.setup.judge_every {
-            self.schedule(instance, every, Task::Judge);
+        if let Some(every) = self.setup.evaluate_every {
+            self.schedule(instance, every, Task::EvaluateSlowness);
         }
     }
 }
 
 #[test]
-fn a_slow_endpoint_gets_its_part_over_the_tier_while_every_member_judges_for_itself() {
+fn a_slow_endpoint_gets_a_reduced_share_over_the_tier_while_each_member_evaluates_alone() {
     let mut setup = Setup::new(3, 3, 31);
-    setup.judge_every = Some(Duration::from_secs(1));
+    setup.evaluate_every = Some(Duration::from_secs(1));
     let mut world = World::new(setup);
     world.ramp(600, Duration::from_secs(6));
-    world.behave(1, Behaviour::Slow);
+    world.set_behaviour(1, Behaviour::Slow);
     // Its share falls by three quarters, in steps of two seconds, once the fast answers are forgotten.
     world.churn(100, Duration::from_secs(20));
     world.clients.traced = Some(1);

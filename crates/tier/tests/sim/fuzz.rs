@@ -120,24 +120,24 @@ fn action(world: &mut World) -> Action {
 }
 
 fn act(world: &mut World, action: Action) {
-    world.note_links();
+    world.record_links();
     match action {
         Action::Connect(count) => (0..count).for_each(|_| world.connect_anywhere()),
         Action::Close(count) => (0..count).for_each(|_| world.close_one()),
-        Action::Behave(endpoint, behaviour) => world.behave(endpoint, behaviour),
+        Action::Behave(endpoint, behaviour) => world.set_behaviour(endpoint, behaviour),
         Action::Drain { said_by, endpoint, drain } => world.drain(said_by, endpoint, drain),
         Action::Ban { said_by, network, is_automatic, on, lasts } => {
-            let said = ban(network, is_automatic, on);
-            world.order(said_by, &OrderEntry { lasts, ..said });
+            let order = ban(network, is_automatic, on);
+            world.order(said_by, &OrderEntry { lasts, ..order });
         }
         Action::Hold { at, source, opens, closes } => {
             (0..opens).for_each(|_| {
                 world.hold(at, source, HOLDS_MAX);
             });
-            (0..closes).for_each(|_| world.let_go(at, source));
+            (0..closes).for_each(|_| world.release(at, source));
         }
         Action::Seem { to, endpoint, behaviour } => {
-            world.otherwise.insert((to, endpoint), behaviour);
+            world.behaviour_overrides.insert((to, endpoint), behaviour);
         }
         Action::Partition(instance) => world.partition(&[instance]),
         Action::Cut(from, to) => world.cut(from, to),
@@ -151,12 +151,12 @@ fn act(world: &mut World, action: Action) {
         }
         Action::Start(_) => {}
         Action::Lose(share) => world.network.loss = share,
-        Action::Flap { at, endpoint, present } => world.answer_with(at, endpoint, present),
+        Action::Flap { at, endpoint, present } => world.set_resolved(at, endpoint, present),
         Action::SetWallClock { of, ahead_ms } => {
             world.instances[of].clock.wall_ahead_ms = ahead_ms;
         }
     }
-    world.check_words();
+    world.check_order_propagation();
     world.check();
 }
 
@@ -169,7 +169,7 @@ fn setup(seed: u64) -> Setup {
     setup.picker.pending_max = [1, 8, 64, 64][rng.usize(..4)];
     setup.picker.pending_grows = setup.picker.pending_max == 64 && rng.bool();
     setup.probers = [None, None, Some(1), Some(2)][rng.usize(..4)];
-    setup.judge_every = rng.bool().then(|| Duration::from_secs(1));
+    setup.evaluate_every = rng.bool().then(|| Duration::from_secs(1));
     setup.budget = [None, None, Some(60), Some(200)][rng.usize(..4)]
         .map(|per_second| budget(per_second, Duration::from_secs(rng.u64(..4))));
     setup
@@ -187,7 +187,7 @@ fn run(seed: u64, log: &mut String) -> World {
     writeln!(log, "{:>10.6} settle", world.now.as_secs_f64()).expect("a string takes all");
     world.settle();
     world.check_agreement();
-    world.check_rest();
+    world.check_idle_traffic();
     // Not for every seed: a storm takes as long as everything before it.
     match seed % 4 {
         0 => world.check_source(0, HOLDS_MAX),
@@ -210,7 +210,7 @@ fn random_faults_break_no_invariant() {
         None => 0..number("TIDEGATE_SIM_SEEDS").unwrap_or(SEEDS),
     };
     let many = seeds.end - seeds.start >= SEEDS;
-    let (mut failed, mut refused, mut events, mut words) = (0, 0, 0, 0);
+    let (mut failed, mut refused, mut events, mut orders_checked) = (0, 0, 0, 0);
     for seed in seeds {
         let mut log = String::new();
         match catch_unwind(AssertUnwindSafe(|| run(seed, &mut log))) {
@@ -218,7 +218,7 @@ fn random_faults_break_no_invariant() {
                 failed += world.clients.failed;
                 refused += world.clients.refused;
                 events += world.events;
-                words += world.links.checked;
+                orders_checked += world.links.checked;
             }
             Err(cause) => {
                 println!("{log}");
@@ -231,16 +231,16 @@ fn random_faults_break_no_invariant() {
         }
     }
     println!(
-        "{events} events, {failed} failed connects, {refused} clients sent away, {words} words"
+        "{events} events, {failed} failed connects, {refused} clients sent away, {orders_checked} words"
     );
     // Fewer would mean that the faults have no effect.
     assert!(!many || failed > 2500, "{failed} failed connects");
     assert!(!many || refused > 1000, "{refused} clients sent away");
-    assert!(!many || words > 1000, "{words} words had to be known");
+    assert!(!many || orders_checked > 1000, "{orders_checked} words had to be known");
 }
 
 #[test]
-fn a_seed_is_a_run() {
+fn the_same_seed_gives_the_same_run() {
     for seed in [3, 4] {
         let events = || {
             let mut world = World::new(setup(seed));

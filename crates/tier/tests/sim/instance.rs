@@ -15,11 +15,11 @@ use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_sharing::ProberSet;
-use tidegate_tier::health::slowness::Fitness;
+use tidegate_tier::health::slowness::Slowness;
 use tidegate_tier::health::snapshot::{EndpointView, PoolSnapshot};
 use tidegate_tier::members::own_record::{OwnRecord, PoolReport};
 use tidegate_tier::members::peer::{PoolFacts, ReportedHealth};
-use tidegate_tier::members::protocol::{MemberProtocol, Now};
+use tidegate_tier::members::protocol::{ClockReading, MemberProtocol};
 use tidegate_tier::members::view::ClusterView;
 use tidegate_tier::members::will_filter::CountedFilter;
 use tidegate_tier::orders::book::OrderBook;
@@ -68,7 +68,7 @@ pub(crate) struct Process {
     snapshot: PoolSnapshot,
     pub(crate) protocol: MemberProtocol,
     pub(crate) orders: OrderBook,
-    advice: PeerReports,
+    peer_reports: PeerReports,
     /// Other members' starts whose clocks were right at the first datagram, as (instance, start).
     pub(crate) sessions: BTreeSet<(usize, u64)>,
     /// When the member protocol runs next.
@@ -81,14 +81,14 @@ pub(crate) struct Process {
     pub(crate) timer_at: Option<Duration>,
     /// Clients without an eligible endpoint.
     pub(crate) waiting: VecDeque<Attempt>,
-    /// Clients that wait for room at their endpoint, by connection index.
+    /// Clients that wait for capacity at their endpoint, by connection index.
     pub(crate) queued: BTreeMap<Ticket, usize>,
     /// The current chain of probes by endpoint.
     pub(crate) probe_chains: Vec<u64>,
     pub(crate) intake: Option<Intake>,
-    pub(crate) crowd: SourceLimiter,
+    pub(crate) source_limiter: SourceLimiter,
     /// Compares endpoints by their latency to clients of this instance, if enabled.
-    pub(crate) fitness: Option<Fitness>,
+    pub(crate) slowness: Option<Slowness>,
     /// The clients whose wills it holds.
     pub(crate) wills: CountedFilter,
     traffic: Vec<EndpointTraffic>,
@@ -123,7 +123,7 @@ impl Instance {
             snapshot: PoolSnapshot::default(),
             protocol: MemberProtocol::new(own_record, orders.clone(), at),
             orders,
-            advice: PeerReports::new(POOL.to_owned(), probers),
+            peer_reports: PeerReports::new(POOL.to_owned(), probers),
             sessions: BTreeSet::new(),
             wake_at: None,
             view_read_at: None,
@@ -133,15 +133,15 @@ impl Instance {
             queued: BTreeMap::new(),
             probe_chains: vec![0; setup.endpoints],
             intake: setup.budget.map(|budget| Intake::new(budget, setup.seed, at)),
-            crowd: SourceLimiter::default(),
-            fitness: setup.judge_every.map(|_| Fitness::default()),
+            source_limiter: SourceLimiter::default(),
+            slowness: setup.evaluate_every.map(|_| Slowness::default()),
             wills: CountedFilter::default(),
             traffic: Vec::new(),
         });
     }
 
-    pub(crate) fn time(&self, now: Duration) -> Now {
-        Now { at: self.clock.at(now), wall_ms: self.clock.wall_ms(now) }
+    pub(crate) fn time(&self, now: Duration) -> ClockReading {
+        ClockReading { at: self.clock.at(now), wall_ms: self.clock.wall_ms(now) }
     }
 
     pub(crate) fn targets(&self) -> Vec<Target> {
@@ -155,7 +155,7 @@ impl Process {
         self.traffic.clear();
         self.picker.traffic(&mut self.traffic);
         let effects = self.state.apply(event, &self.traffic, now);
-        self.obey(effects.changed, now);
+        self.publish_if_changed(effects.changed, now);
         effects.recheck
     }
 
@@ -164,10 +164,10 @@ impl Process {
         self.traffic.clear();
         self.picker.traffic(&mut self.traffic);
         let effects = self.state.tick(&self.traffic, now);
-        self.obey(effects.changed, now);
+        self.publish_if_changed(effects.changed, now);
     }
 
-    fn obey(&mut self, changed: bool, now: Instant) {
+    fn publish_if_changed(&mut self, changed: bool, now: Instant) {
         if !changed {
             return;
         }
@@ -183,7 +183,7 @@ impl Process {
 
     /// The pool's report, as in `Pool::facts`.
     pub(crate) fn reports(&mut self, now: Instant) -> Vec<PoolReport> {
-        let demand = self.intake.as_mut().map(|intake| intake.admission_queue.tell(now));
+        let demand = self.intake.as_mut().map(|intake| intake.admission_queue.report(now));
         let views = self.views().iter();
         let reported_health = views.map(|view| (view.id(), view.reported_health));
         vec![PoolReport {
@@ -198,7 +198,7 @@ impl Process {
                     .collect(),
                 demand,
                 handshakes: None,
-                crowd: self.crowd.tell(now),
+                source_usage: self.source_limiter.report(now),
                 wills: self.wills.filter(),
             },
         }]
@@ -209,16 +209,16 @@ impl Process {
         let view: ClusterView = self.protocol.view();
         self.picker.set_peers(own_id, view.peer_counts(POOL));
         if let Some(intake) = &mut self.intake {
-            intake.admission_queue.hear(&view.demands(POOL, |facts| facts.demand), now);
+            intake.admission_queue.apply_reports(&view.demands(POOL, |facts| facts.demand), now);
         }
-        self.crowd.hear(view.members(), &view.crowds(POOL), now);
+        self.source_limiter.receive(view.members(), &view.source_usages(POOL), now);
         let orders = self.orders.view();
-        self.advice.take(&view, &orders, &self.snapshot)
+        self.peer_reports.update(&view, &orders, &self.snapshot)
     }
 
     /// Whether this instance probes the endpoint itself.
     pub(crate) fn probes(&self, id: EndpointId) -> bool {
-        self.advice.probers().is_none_or(|set| set.probes(id))
+        self.peer_reports.probers().is_none_or(|set| set.probes(id))
     }
 
     /// Live members, including this one.
@@ -227,14 +227,14 @@ impl Process {
     }
 
     /// Connections per endpoint over the tier, as this process knows them.
-    pub(crate) fn believed(&self, endpoints: usize) -> Vec<u64> {
+    pub(crate) fn known_totals(&self, endpoints: usize) -> Vec<u64> {
         let mut traffic = Vec::new();
         self.picker.traffic(&mut traffic);
-        let mut believed = vec![0; endpoints];
+        let mut known_totals = vec![0; endpoints];
         for endpoint in traffic {
-            believed[endpoint_index(endpoint.id)] += u64::from(endpoint.own) + endpoint.peers;
+            known_totals[endpoint_index(endpoint.id)] += u64::from(endpoint.own) + endpoint.peers;
         }
-        believed
+        known_totals
     }
 }
 

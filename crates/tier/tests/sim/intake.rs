@@ -5,7 +5,7 @@ use crate::world::{Task, World};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
-use tidegate_tier::admission::{AdmissionQueue, Asked, Budget, Served};
+use tidegate_tier::admission::{AdmissionDecision, AdmissionQueue, Budget, ServeResult};
 
 /// Minimum interval between runs of the queue.
 const TURN: Duration = Duration::from_millis(5);
@@ -18,7 +18,7 @@ pub(crate) const fn budget(per_second: u32, max_wait: Duration) -> Budget {
 }
 
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingClient {
     until: Instant,
     attempt: Attempt,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Waiting {
 pub(crate) struct Intake {
     pub(crate) admission_queue: AdmissionQueue,
     /// By the id from the admission queue.
-    pub(crate) waiting: BTreeMap<u64, Waiting>,
+    pub(crate) waiting: BTreeMap<u64, WaitingClient>,
     /// The next [`Task::Admit`] is scheduled.
     is_served: bool,
 }
@@ -44,7 +44,7 @@ impl Intake {
 
     /// Returns the clients that are done waiting, each with whether it is admitted, and when to call again.
     fn serve(&mut self, now: Instant) -> (Vec<(Attempt, bool)>, Option<Duration>) {
-        let Served { called, again, .. } = self.admission_queue.serve(now);
+        let ServeResult { admitted: called, next_in: again, .. } = self.admission_queue.serve(now);
         let called = called.iter().filter_map(|id| self.waiting.remove(id));
         let mut served: Vec<_> = called.map(|waiting| (waiting.attempt, true)).collect();
         while let Some(first) = self.waiting.first_entry() {
@@ -60,30 +60,30 @@ impl Intake {
 }
 
 impl World {
-    /// Asks the budget to admit a client, if the tier has one. Returns the client if it may connect now.
-    pub(crate) fn enter(&mut self, via: usize, attempt: Attempt) -> Option<Attempt> {
+    /// Requests admission for a client, if the tier has a budget. Returns the client if it may connect now.
+    pub(crate) fn request_admission(&mut self, via: usize, attempt: Attempt) -> Option<Attempt> {
         let Some((process, now)) = self.process(via) else {
             return Some(attempt);
         };
         let Some(intake) = &mut process.intake else {
             return Some(attempt);
         };
-        let asked = intake.admission_queue.ask(CLIENT, None, now);
+        let decision = intake.admission_queue.request(CLIENT, None, now);
         if !std::mem::replace(&mut intake.is_served, true) {
             self.schedule(via, Duration::ZERO, Task::Admit);
         }
-        match asked {
-            Asked::Welcome => {
-                self.clients.let_in.push((self.now, via));
+        match decision {
+            AdmissionDecision::Admitted => {
+                self.clients.admissions.push((self.now, via));
                 return Some(attempt);
             }
-            Asked::Waits { id, max_wait, .. } => {
+            AdmissionDecision::Queued { id, max_wait, .. } => {
                 self.clients.away += 1;
                 let intake = self.process(via).and_then(|(process, _)| process.intake.as_mut());
-                let waiting = Waiting { until: now + max_wait, attempt };
+                let waiting = WaitingClient { until: now + max_wait, attempt };
                 intake.expect("it has just been asked").waiting.insert(id, waiting);
             }
-            Asked::Refused => self.send_away(attempt),
+            AdmissionDecision::Refused => self.reject(attempt),
         }
         None
     }
@@ -98,15 +98,15 @@ impl World {
         };
         let (served, again) = intake.serve(now);
         intake.is_served = again.is_some();
-        for (attempt, is_in) in served {
+        for (attempt, is_admitted) in served {
             self.clients.away -= 1;
-            if is_in {
-                self.clients.let_in.push((self.now, via));
+            if is_admitted {
+                self.clients.admissions.push((self.now, via));
                 // The time limit for finding an endpoint starts now.
                 let since = Some(self.now);
                 self.pick_or_wait(via, Attempt { since, ..attempt });
             } else {
-                self.send_away(attempt);
+                self.reject(attempt);
             }
         }
         if let Some(pause) = again {

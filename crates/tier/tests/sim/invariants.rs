@@ -4,7 +4,7 @@ use crate::instance::{Process, endpoint_index};
 use crate::world::World;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tier::balance::{Eligibility, Picked, Refusal};
+use tidegate_tier::balance::{Eligibility, Pick, PickRefusal};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::{EndpointState, EndpointView};
 use tidegate_tier::members::peer::ReportedHealth;
@@ -40,12 +40,12 @@ impl World {
         &self,
         via: usize,
         excluded: &[EndpointId],
-        result: &Result<Picked, Refusal>,
+        result: &Result<Pick, PickRefusal>,
     ) {
         let process = self.instances[via].process.as_ref().expect("it has just picked");
-        let takes = |view: &&EndpointView| view.standing() != Eligibility::Closed;
+        let takes = |view: &&EndpointView| view.eligibility() != Eligibility::Closed;
         let is_good =
-            |view: &&EndpointView| takes(view) && view.standing() != Eligibility::LastResort;
+            |view: &&EndpointView| takes(view) && view.eligibility() != Eligibility::LastResort;
         let offered = |view: &&EndpointView| is_good(view) && !excluded.contains(&view.id());
         let views = || process.views().iter();
         match result {
@@ -54,42 +54,43 @@ impl World {
                 let view = view.expect("picked from the pool");
                 assert!(takes(&view), "{view:?} takes no connections and was picked");
                 assert!(!excluded.contains(&view.id()), "{view:?} was excluded and was picked");
-                if matches!(view.standing(), Eligibility::Unproven | Eligibility::LastResort) {
+                if matches!(view.eligibility(), Eligibility::Unproven | Eligibility::LastResort) {
                     let proven = |view: &&EndpointView| {
                         offered(view)
                             && view.state == EndpointState::Up
-                            && self.has_room(process, view.id())
+                            && self.has_capacity(process, view.id())
                     };
                     let better = views().find(proven);
                     assert!(better.is_none(), "{better:?} is proven, {view:?} was picked");
                 }
             }
-            Err(Refusal::NoEndpoint) => {
+            Err(PickRefusal::NoEndpoint) => {
                 let view = views().find(takes);
                 assert!(view.is_none(), "{view:?} takes connections and there was no endpoint");
                 // Only this instance's own observations and operators' orders can leave a client without an endpoint.
-                let is_well = |view: &&EndpointView| {
+                let is_healthy = |view: &&EndpointView| {
                     matches!(view.reported_health, ReportedHealth::Up | ReportedHealth::Failing)
                         && !view.drain
                         && view.state != EndpointState::Vanished
                 };
-                let view = views().find(is_well);
+                let view = views().find(is_healthy);
                 assert!(view.is_none(), "{view:?} is well and there was no endpoint");
             }
-            Err(Refusal::Excluded) => {
-                let view = views().find(|view| offered(view) && self.has_room(process, view.id()));
+            Err(PickRefusal::Excluded) => {
+                let view =
+                    views().find(|view| offered(view) && self.has_capacity(process, view.id()));
                 assert!(view.is_none(), "{view:?} is not excluded and the client was refused");
             }
-            Err(Refusal::Full | Refusal::Pending) => {
+            Err(PickRefusal::Full | PickRefusal::Pending) => {
                 let up = |view: &&EndpointView| offered(view) && view.state == EndpointState::Up;
-                let view = views().find(|view| up(view) && self.has_room(process, view.id()));
+                let view = views().find(|view| up(view) && self.has_capacity(process, view.id()));
                 assert!(view.is_none(), "{view:?} has room and the client was refused");
             }
         }
     }
 
     /// Below its limit, and without unanswered CONNECTs.
-    fn has_room(&self, process: &Process, id: EndpointId) -> bool {
+    fn has_capacity(&self, process: &Process, id: EndpointId) -> bool {
         let mut traffic = Vec::new();
         process.picker.traffic(&mut traffic);
         let limit = self.setup.picker.max_connections.map_or(u64::MAX, u64::from);
@@ -101,7 +102,7 @@ impl World {
     }
 
     /// Counts live, reachable members that are reported dead.
-    pub(crate) fn note_false_deaths(&mut self, index: usize) {
+    pub(crate) fn count_false_deaths(&mut self, index: usize) {
         let calm = self.now.saturating_sub(self.disturbed_at) > 2 * DEAD_ALONE_AFTER;
         if !calm || self.network.loss > 0.3 {
             return;
@@ -117,25 +118,25 @@ impl World {
                 self.instances[index].clock.at(self.now).saturating_duration_since(member.since)
                     < Duration::from_millis(1);
             // A member that receives nothing from this one sends only once a second, and losing one datagram is then enough.
-            let is_heard = self.network.loss == 0.0 || self.network.reaches(index, other);
-            let there = self.network.reaches(other, index) && is_heard && alive.contains(&other);
+            let is_received = self.network.loss == 0.0 || self.network.reaches(index, other);
+            let there = self.network.reaches(other, index) && is_received && alive.contains(&other);
             member.state == MemberState::Lost && is_new && there
         });
         self.false_deaths += u32::try_from(dead.count()).expect("few members");
     }
 
     /// When nothing happens, members send only heartbeats.
-    pub(crate) fn check_rest(&mut self) {
+    pub(crate) fn check_idle_traffic(&mut self) {
         let before = self.traffic.clone();
         self.run_for(Duration::from_secs(2));
         let others = self.instances.len() as u64 - 1;
         for (instance, before) in before.iter().enumerate() {
             let now = self.traffic[instance];
             // An ejection may end, which is reported twice.
-            let told = now.beside_beats - before.beside_beats;
-            assert!(told <= 4 * others, "lb-{instance:02} speaks: {told}");
-            let beats = now.sent - before.sent - told;
-            assert!(beats <= 9 * others, "lb-{instance:02}: {beats} in two seconds");
+            let non_heartbeats = now.non_heartbeats - before.non_heartbeats;
+            assert!(non_heartbeats <= 4 * others, "lb-{instance:02} speaks: {non_heartbeats}");
+            let heartbeats = now.sent - before.sent - non_heartbeats;
+            assert!(heartbeats <= 9 * others, "lb-{instance:02}: {heartbeats} in two seconds");
         }
     }
 
@@ -177,20 +178,20 @@ impl World {
         self.offer(&offered, Duration::from_secs(1));
         let since = self.now;
         self.offer(&offered, Duration::from_secs(1));
-        let let_in = self.clients.let_in.iter().rev();
-        let let_in = let_in.take_while(|(at, _)| *at >= since).count() as f64;
-        let part = let_in / per_second;
+        let admitted = self.clients.admissions.iter().rev();
+        let admitted = admitted.take_while(|(at, _)| *at >= since).count() as f64;
+        let part = admitted / per_second;
         // A small budget deviates more, and without a queue, gaps between clients are lost.
         let least = if budget.max_wait.is_zero() { 0.75 } else { 0.9 };
-        assert!((least..=1.15).contains(&part), "{let_in} of {budget:?} by {members} members");
+        assert!((least..=1.15).contains(&part), "{admitted} of {budget:?} by {members} members");
     }
 
     /// After any history, a source that opens all it can gets its limit, and at most half as much again.
     pub(crate) fn check_source(&mut self, source: u64, max: u32) {
-        let before: u32 = self.holds(source).iter().sum();
+        let before: u32 = self.held_by(source).iter().sum();
         let members: Vec<usize> = (0..self.instances.len()).collect();
         self.fill_up(&members, source, max, Duration::from_millis(25));
-        let held: u32 = self.holds(source).iter().sum();
+        let held: u32 = self.held_by(source).iter().sum();
         assert!(held >= max && held <= before.max(max * 3 / 2), "{held} of {max}, {before} before");
     }
 
@@ -212,7 +213,7 @@ impl World {
             let truth: Vec<u64> =
                 self.clients.totals.iter().map(|total| u64::from(*total)).collect();
             assert_eq!(
-                process.believed(self.setup.endpoints),
+                process.known_totals(self.setup.endpoints),
                 truth,
                 "{} knows where all connections are",
                 instance.name

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::orders::Order;
 
-/// An order that a member has had for this long must have reached all members linked to it for [`HEARD`].
-const KNOWN: Duration = Duration::from_secs(1);
+/// An order that a member has had for this long must have reached all members linked to it for [`LINKED_MIN`].
+const PROPAGATION_MAX: Duration = Duration::from_secs(1);
 
 /// A lost member is tried once a second and found again within two.
-const HEARD: Duration = Duration::from_secs(3);
+const LINKED_MIN: Duration = Duration::from_secs(3);
 
 type Orders = Arc<Vec<Order>>;
 
-/// The state of [`World::check_words`].
+/// The state of [`World::check_order_propagation`].
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     /// When two members were last not linked.
     apart_at: BTreeMap<(usize, usize), Duration>,
-    /// By instance: its start, and its orders over time. The first entry is the newest that is at least [`KNOWN`] old.
+    /// By instance: its start, and its orders over time. The first entry is the newest that is at least [`PROPAGATION_MAX`] old.
     known: BTreeMap<usize, (u64, VecDeque<(Duration, Orders)>)>,
     /// Orders checked so far.
     pub(crate) checked: u64,
@@ -28,17 +28,17 @@ pub(crate) struct Links {
 impl World {
     /// Each of the two receives datagrams from the other's current start.
     fn is_linked(&self, one: usize, other: usize) -> bool {
-        let hears = |to: usize, from: usize| {
+        let receives = |to: usize, from: usize| {
             let from_start = self.instances[from].starts;
             let process = self.instances[to].process.as_ref();
             process.is_some_and(|process| process.sessions.contains(&(from, from_start)))
                 && self.network.reaches(from, to)
         };
-        self.network.loss == 0.0 && hears(one, other) && hears(other, one)
+        self.network.loss == 0.0 && receives(one, other) && receives(other, one)
     }
 
     /// Call this before and after every change of links or orders.
-    pub(crate) fn note_links(&mut self) {
+    pub(crate) fn record_links(&mut self) {
         for one in 0..self.instances.len() {
             for other in 0..one {
                 let paused = |index: usize| self.instances[index].paused_until;
@@ -59,34 +59,37 @@ impl World {
                 *known = (instance.starts, VecDeque::new());
             }
             known.1.push_back((self.now, Arc::clone(&process.orders.view().all)));
-            while known.1.get(1).is_some_and(|(at, _)| *at + KNOWN <= self.now) {
+            while known.1.get(1).is_some_and(|(at, _)| *at + PROPAGATION_MAX <= self.now) {
                 known.1.pop_front();
             }
         }
     }
 
     /// Orders that a member has had for long enough must be present, or replaced by later ones, on all members linked to it.
-    pub(crate) fn check_words(&mut self) {
-        self.note_links();
+    pub(crate) fn check_order_propagation(&mut self) {
+        self.record_links();
         let mut checked = 0;
         for (from, (_, known)) in &self.links.known {
-            let Some((_, words)) = known.front().filter(|(at, _)| *at + KNOWN <= self.now) else {
+            let Some((_, known_orders)) =
+                known.front().filter(|(at, _)| *at + PROPAGATION_MAX <= self.now)
+            else {
                 continue;
             };
             for (to, (_, there)) in &self.links.known {
                 let pair = (*from.min(to), *from.max(to));
                 let apart_at = self.links.apart_at.get(&pair).copied();
-                if from == to || apart_at.is_some_and(|at| at + HEARD > self.now) {
+                if from == to || apart_at.is_some_and(|at| at + LINKED_MIN > self.now) {
                     continue;
                 }
                 let there = there.back().map(|(_, orders)| orders);
-                for word in words.iter() {
-                    let same =
-                        |other: &&Order| (other.kind, &other.subject) == (word.kind, &word.subject);
+                for order in known_orders.iter() {
+                    let same = |other: &&Order| {
+                        (other.kind, &other.subject) == (order.kind, &order.subject)
+                    };
                     let held = there.and_then(|there| there.iter().find(same));
                     assert!(
-                        held.is_some_and(|held| held.word >= word.word),
-                        "lb-{from:02} knows {word:?}, and lb-{to:02} {held:?}"
+                        held.is_some_and(|held| held.word >= order.word),
+                        "lb-{from:02} knows {order:?}, and lb-{to:02} {held:?}"
                     );
                     checked += 1;
                 }

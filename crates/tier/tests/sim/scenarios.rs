@@ -101,14 +101,14 @@ fn thirty_connections_in_turn_are_ten_each() {
 
 /// In turn; ten in a row per instance, as when clients connect at once and the kernel runs one process after the other; or random.
 #[derive(Clone, Copy, Debug)]
-enum Order {
+enum ConnectOrder {
     InTurn,
     InBlocks,
     Shuffled,
 }
 
 /// Repeats thirty connections on one tier, which remembers its dispatches. Returns the exact results of 120, and the worst deviation.
-fn rounds(order: Order, apart: Duration) -> (u32, u32) {
+fn rounds(order: ConnectOrder, apart: Duration) -> (u32, u32) {
     let (mut exact, mut worst) = (0, 0);
     for seed in 0..15 {
         let mut world = World::new(Setup::new(3, 3, seed));
@@ -117,9 +117,9 @@ fn rounds(order: Order, apart: Duration) -> (u32, u32) {
             world.run_for(pause);
             let mut via: Vec<usize> = (0..30).map(|client| client % 3).collect();
             match order {
-                Order::InTurn => {}
-                Order::InBlocks => via.sort_unstable(),
-                Order::Shuffled => world.rng.shuffle(&mut via),
+                ConnectOrder::InTurn => {}
+                ConnectOrder::InBlocks => via.sort_unstable(),
+                ConnectOrder::Shuffled => world.rng.shuffle(&mut via),
             }
             for instance in via {
                 world.connect(instance);
@@ -138,7 +138,7 @@ fn rounds(order: Order, apart: Duration) -> (u32, u32) {
 
 #[test]
 fn thirty_connections_are_ten_each_whatever_was_before_them() {
-    for order in [Order::InTurn, Order::InBlocks, Order::Shuffled] {
+    for order in [ConnectOrder::InTurn, ConnectOrder::InBlocks, ConnectOrder::Shuffled] {
         for apart_us in [0, 30, 100, 300, 1000, 2000, 3000, 5000, 10_000, 100_000] {
             let (exact, worst) = rounds(order, Duration::from_micros(apart_us));
             report(
@@ -176,7 +176,7 @@ fn thirty_connections_anywhere_are_ten_each_nearly_always() {
 }
 
 #[test]
-fn alone_counts_differ_by_one_at_most() {
+fn with_one_instance_counts_differ_by_at_most_one() {
     let mut worst = 0;
     for seed in 0..20 {
         let mut world = World::new(Setup::new(1, 3, seed));
@@ -263,7 +263,7 @@ fn survivors_of_an_endpoint_stay_even() {
     world.ramp(scaled(30_000), Duration::from_secs(10));
     world.run_for(Duration::from_secs(2));
     world.watch((0..10).filter(|index| *index != 4));
-    world.behave(4, Behaviour::Dead);
+    world.set_behaviour(4, Behaviour::Dead);
     world.run_for(Duration::from_secs(10));
     let watch = world.watch.clone().unwrap_or_default();
     assert_eq!(world.clients.totals[4], 0);
@@ -290,9 +290,9 @@ fn the_death_of_an_instance_does_not_tilt_the_rest() {
 fn killed_after_churn(setup: Setup) -> (u32, u32) {
     let mut world = World::new(setup);
     world.ramp(320, Duration::from_secs(2));
-    world.behave(0, Behaviour::Dead);
+    world.set_behaviour(0, Behaviour::Dead);
     world.run_for(Duration::from_secs(5));
-    world.behave(0, Behaviour::Healthy);
+    world.set_behaviour(0, Behaviour::Healthy);
     world.run_for(Duration::from_secs(30));
     // The empty endpoint gets every client until it has caught up. That levels the tier, but not the part of each instance.
     for connection in world.clients.among(|_| true) {
@@ -358,7 +358,7 @@ fn a_partition_and_its_healing_do_not_tilt() {
 /// spread from when the new endpoint has caught up.
 fn joined(setup: Setup) -> World {
     let (newcomer, endpoint) = (setup.instances - 1, setup.endpoints - 1);
-    let mut world = World::asleep(setup);
+    let mut world = World::stopped(setup);
     for index in 0..newcomer {
         world.instances[index].resolved.remove(&endpoint);
         world.start(index);
@@ -367,7 +367,7 @@ fn joined(setup: Setup) -> World {
     world.ramp(scaled(30_000), Duration::from_secs(10));
     world.start(newcomer);
     for index in 0..newcomer {
-        world.answer_with(index, endpoint, true);
+        world.set_resolved(index, endpoint, true);
     }
     world.run_for(Duration::from_millis(500));
     let more = scaled(10_000);
@@ -417,7 +417,7 @@ fn most_in_half_second(times: &[Duration]) -> usize {
 
 #[test]
 fn a_newcomer_under_a_storm_gets_the_join_rate() {
-    let mut world = World::asleep(Setup::new(5, 11, 8));
+    let mut world = World::stopped(Setup::new(5, 11, 8));
     for index in 0..5 {
         world.instances[index].resolved.remove(&10);
         world.start(index);
@@ -426,7 +426,7 @@ fn a_newcomer_under_a_storm_gets_the_join_rate() {
     world.ramp(scaled(50_000), Duration::from_secs(10) * scaled(50_000) / 50_000);
     world.clients.traced = Some(10);
     for index in 0..5 {
-        world.answer_with(index, 10, true);
+        world.set_resolved(index, 10, true);
     }
     world.ramp(5000 * 3, Duration::from_secs(3));
     let most = most_in_half_second(&world.clients.trace) * 2;
@@ -447,7 +447,7 @@ fn a_silent_endpoint_costs_few_clients_their_first_attempt() {
         setup.outlier.enabled = outlier;
         let mut world = World::new(setup);
         world.ramp(5000, Duration::from_secs(10));
-        world.behave(3, Behaviour::Silent);
+        world.set_behaviour(3, Behaviour::Silent);
         world.ramp(500 * 30, Duration::from_secs(30));
         world.clients.failed
     };
@@ -462,7 +462,7 @@ fn a_silent_endpoint_costs_few_clients_their_first_attempt() {
 }
 
 #[test]
-fn fifty_members_find_each_other_and_speak_little() {
+fn fifty_members_find_each_other_and_send_little() {
     let mut world = World::new(Setup::new(50, 100, 11));
     let counted = |world: &World| {
         let mut members = world.instances.iter().map(|instance| &instance.process);
@@ -471,15 +471,15 @@ fn fifty_members_find_each_other_and_speak_little() {
     assert!(counted(&world), "within a second");
     let rates = |world: &mut World, clients: u32| {
         // By then the allowance for bursts is used up.
-        world.setup.weighs = false;
+        world.setup.counts_bytes = false;
         world.churn(50 * clients, Duration::from_secs(8));
-        world.setup.weighs = true;
+        world.setup.counts_bytes = true;
         let before: Vec<_> = world.traffic.clone();
         world.churn(50 * clients, Duration::from_secs(1));
         let span = 50.0;
-        let spoken = world.traffic.iter().zip(&before);
+        let traffic = world.traffic.iter().zip(&before);
         let (mut datagrams, mut bytes) = (0, 0);
-        for (now, before) in spoken {
+        for (now, before) in traffic {
             datagrams += now.sent - before.sent;
             bytes += now.bytes - before.bytes;
         }

@@ -27,7 +27,7 @@ impl Storm {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5707_0021);
         let (instances, endpoints) = (rng.usize(1..=10), rng.usize(2..=50));
         let victim = endpoints - 1;
-        let mut world = World::asleep(Setup::new(instances, endpoints, seed));
+        let mut world = World::stopped(Setup::new(instances, endpoints, seed));
         // 1 ms to 2 s, evenly over the orders of magnitude; the same for all endpoints, or individual.
         let latency =
             |rng: &mut fastrand::Rng| Duration::from_secs_f64(2.0 * 0.0005_f64.powf(rng.f64()));
@@ -50,17 +50,17 @@ impl Storm {
     }
 
     /// All clients arrive within milliseconds, with the incident among them.
-    fn break_loose(&mut self, incident: Incident) {
+    fn run(&mut self, incident: Incident) {
         let pause = Duration::from_millis(100) / self.clients;
         for client in 0..self.clients {
             if client == self.clients / 2 {
                 match incident {
                     Incident::Nothing => {}
-                    Incident::Dies => self.world.behave(self.victim, Behaviour::Dead),
-                    Incident::Hangs => self.world.behave(self.victim, Behaviour::Silent),
+                    Incident::Dies => self.world.set_behaviour(self.victim, Behaviour::Dead),
+                    Incident::Hangs => self.world.set_behaviour(self.victim, Behaviour::Silent),
                     Incident::Joins => {
                         for index in 0..self.world.instances.len() {
-                            self.world.answer_with(index, self.victim, true);
+                            self.world.set_resolved(index, self.victim, true);
                         }
                     }
                 }
@@ -89,7 +89,7 @@ fn a_storm_leaves_the_brokers_level() {
         let (mut worst, mut waited) = (0.0_f64, Duration::ZERO);
         for seed in 0..seeds {
             let mut storm = Storm::new(seed, incident);
-            storm.break_loose(incident);
+            storm.run(incident);
             let world = &storm.world;
             let what = format!("{incident:?}, seed {seed}, {} clients", storm.clients);
             let mean = f64::from(storm.clients) / world.behaviours.len() as f64;

@@ -8,9 +8,9 @@ use crate::world::{Event, Task, World};
 use std::rc::Rc;
 use std::time::Duration;
 use tidegate_tier::members::codec;
-use tidegate_tier::members::protocol::{Envelope, Message, Receipt};
+use tidegate_tier::members::protocol::{AddressedMessage, Message, Receipt};
 use tidegate_tier::members::timing::pace;
-use tidegate_tier::members::view::Stale;
+use tidegate_tier::members::view::Staleness;
 
 /// Largest accepted difference between wall clocks at the first datagram.
 const SKEW_MAX_MS: i64 = 30_000;
@@ -22,24 +22,24 @@ const FIND_EVERY: [Duration; 2] = [Duration::from_millis(200), Duration::from_se
 pub(crate) struct Traffic {
     pub(crate) sent: u64,
     /// Datagrams other than heartbeats.
-    pub(crate) beside_beats: u64,
+    pub(crate) non_heartbeats: u64,
     /// Bytes before encryption, if the setup counts them.
     pub(crate) bytes: u64,
 }
 
-fn weight(words: &Message) -> u64 {
-    let message = match words {
-        Message::Push(update) | Message::Beat(update) | Message::Answer(update) => {
+fn encoded_size(message: &Message) -> u64 {
+    let bytes = match message {
+        Message::Push(update) | Message::Heartbeat(update) | Message::Reply(update) => {
             codec::encode(update, update.complete).expect("one pool fits")
         }
-        Message::Ask(question) => codec::encode_question(*question),
+        Message::Query(query) => codec::encode_query(*query),
     };
-    message.len() as u64
+    bytes.len() as u64
 }
 
 impl World {
     /// After a possible change: sends pending messages and sets the timers.
-    pub(crate) fn follow(&mut self, index: usize) {
+    pub(crate) fn flush(&mut self, index: usize) {
         let (peers, now) = (self.setup.peers, self.now);
         let instance = &mut self.instances[index];
         let (start, clock) = (instance.starts, &instance.clock);
@@ -67,27 +67,27 @@ impl World {
         let messages = process.protocol.take_messages();
         let stale = process.protocol.take_stale();
         self.send_all(index, messages);
-        if stale != Stale::No {
+        if stale != Staleness::No {
             self.read_view(index);
         }
     }
 
-    fn send_all(&mut self, from: usize, messages: Vec<Envelope>) {
+    fn send_all(&mut self, from: usize, messages: Vec<AddressedMessage>) {
         let start = self.instances[from].starts;
         let sent_ms = self.instances[from].clock.wall_ms(self.now);
-        for Envelope { words, to } in messages {
-            let is_beat = matches!(words, Message::Beat(_));
-            let bytes = if self.setup.weighs { weight(&words) } else { 0 };
-            let words = Rc::new(words);
+        for AddressedMessage { message, to } in messages {
+            let is_heartbeat = matches!(message, Message::Heartbeat(_));
+            let bytes = if self.setup.counts_bytes { encoded_size(&message) } else { 0 };
+            let message = Rc::new(message);
             for to in to {
                 self.traffic[from].sent += 1;
                 self.traffic[from].bytes += bytes;
-                self.traffic[from].beside_beats += u64::from(!is_beat);
+                self.traffic[from].non_heartbeats += u64::from(!is_heartbeat);
                 let to = instance_at(to);
                 if let Some(delay) = self.network.transit(from, to, &mut self.rng) {
-                    let words = Rc::clone(&words);
-                    let hear = Event::Hear { from, start, sent_ms, to, words };
-                    self.after(delay, hear);
+                    let message = Rc::clone(&message);
+                    let event = Event::Receive { from, start, sent_ms, to, message };
+                    self.after(delay, event);
                 }
             }
         }
@@ -109,14 +109,14 @@ impl World {
             let reports = process.reports(at);
             process.protocol.push(push, reports, at);
         }
-        self.follow(index);
+        self.flush(index);
     }
 
-    pub(crate) fn hear(
+    pub(crate) fn receive(
         &mut self,
         (from, start, sent_ms): (usize, u64, u64),
         to: usize,
-        words: &Message,
+        message: &Message,
     ) {
         let time = self.instances[to].time(self.now);
         let Some((process, _)) = self.process(to) else {
@@ -130,14 +130,14 @@ impl World {
             process.sessions.insert((from, start));
         }
         let receipt = Receipt { from: addr(from), clock_ahead_ms, lacks_list: false };
-        process.protocol.hear(words.clone(), receipt, time);
-        self.follow(to);
+        process.protocol.receive(message.clone(), receipt, time);
+        self.flush(to);
     }
 
     /// The gossip library finds unknown members that are reachable in both directions.
     pub(crate) fn find(&mut self, index: usize) {
         let alive = self.alive();
-        let strangers = alive.into_iter().filter(|other| {
+        let unknown = alive.into_iter().filter(|other| {
             let process = self.instances[index].process.as_ref();
             let known = process.is_some_and(|process| {
                 let view = process.protocol.view();
@@ -146,15 +146,15 @@ impl World {
             let there = self.network.reaches(index, *other) && self.network.reaches(*other, index);
             *other != index && there && !known
         });
-        let strangers: Vec<usize> = strangers.collect();
+        let unknown: Vec<usize> = unknown.collect();
         let alone =
             self.instances[index].process.as_ref().is_some_and(|process| process.members() == 1);
-        for other in strangers {
+        for other in unknown {
             if let Some((process, now)) = self.process(index) {
-                process.protocol.greet(addr(other), now);
+                process.protocol.contact(addr(other), now);
             }
         }
-        self.follow(index);
+        self.flush(index);
         self.later(index, FIND_EVERY[usize::from(!alone)], Task::Find);
     }
 
@@ -170,11 +170,11 @@ impl World {
                     self.later(instance, next.saturating_sub(now), Task::ReadView);
                 }
             }
-            _ => self.take_view(instance),
+            _ => self.apply_view(instance),
         }
     }
 
-    pub(crate) fn take_view(&mut self, index: usize) {
+    pub(crate) fn apply_view(&mut self, index: usize) {
         let name = std::sync::Arc::clone(&self.instances[index].name);
         let now = self.now;
         let Some((process, at)) = self.process(index) else {
@@ -183,10 +183,10 @@ impl World {
         process.view_stale = false;
         process.view_read_at = Some(now);
         let events = process.read_view(&name, at);
-        self.note_false_deaths(index);
+        self.count_false_deaths(index);
         for event in events {
-            self.tell(index, event);
+            self.apply_event(index, event);
         }
-        self.follow(index);
+        self.flush(index);
     }
 }

@@ -46,8 +46,8 @@ pub(crate) struct Setup {
     /// For new connections; `None`: all are admitted.
     pub(crate) budget: Option<Budget>,
     /// Interval between comparisons of the endpoints, which reduce the share of slow ones. `None`: never.
-    pub(crate) judge_every: Option<Duration>,
-    pub(crate) weighs: bool,
+    pub(crate) evaluate_every: Option<Duration>,
+    pub(crate) counts_bytes: bool,
     pub(crate) strict: bool,
     /// `None`: one zone for all.
     pub(crate) zones: Option<Zones>,
@@ -76,8 +76,8 @@ impl Setup {
             peers: true,
             probers: None,
             budget: None,
-            judge_every: None,
-            weighs: false,
+            evaluate_every: None,
+            counts_bytes: false,
             strict: false,
             zones: None,
         }
@@ -121,20 +121,20 @@ pub(crate) enum Task {
     /// Let the pool handle its timers.
     Timer,
     /// Clients without an endpoint try again.
-    LookAgain,
+    RetryWaiting,
     /// Run the admission queue.
     Admit,
-    /// Serve clients that wait for room at their endpoint.
-    CallNext,
+    /// Serve clients that wait for capacity at their endpoint.
+    ServeQueue,
     /// Report busy sources to the other members.
-    TellCrowd,
-    Judge,
+    ReportSources,
+    EvaluateSlowness,
 }
 
 #[derive(Debug)]
 pub(crate) enum Event {
     Work { instance: usize, start: u64, task: Task },
-    Hear { from: usize, start: u64, sent_ms: u64, to: usize, words: Rc<Message> },
+    Receive { from: usize, start: u64, sent_ms: u64, to: usize, message: Rc<Message> },
     Answer { connection: usize, serial: u64 },
     Close { connection: usize, serial: u64 },
     Attempt(Attempt),
@@ -153,7 +153,7 @@ pub(crate) struct World {
     /// From CONNECT to CONNACK, for healthy endpoints with an individual latency.
     pub(crate) latencies: BTreeMap<usize, Duration>,
     /// Behaviour towards a single instance, as with a proxy or a broken link between them.
-    pub(crate) otherwise: BTreeMap<(usize, usize), Behaviour>,
+    pub(crate) behaviour_overrides: BTreeMap<(usize, usize), Behaviour>,
     /// By instance.
     pub(crate) traffic: Vec<Traffic>,
     /// When an instance was last disconnected, suspended, killed or started.
@@ -170,7 +170,7 @@ impl World {
     /// Starts all instances, and gives them a second to find each other and to probe.
     pub(crate) fn new(setup: Setup) -> Self {
         let indices = 0..setup.instances;
-        let mut world = Self::asleep(setup);
+        let mut world = Self::stopped(setup);
         for index in indices {
             world.start(index);
         }
@@ -179,7 +179,7 @@ impl World {
     }
 
     #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
-    pub(crate) fn asleep(setup: Setup) -> Self {
+    pub(crate) fn stopped(setup: Setup) -> Self {
         let mut rng = fastrand::Rng::with_seed(setup.seed);
         let zero = Instant::now();
         let instances = (0..setup.instances).map(|index| Instance {
@@ -199,7 +199,7 @@ impl World {
             network: Network::local(),
             behaviours: vec![Behaviour::Healthy; setup.endpoints],
             latencies: BTreeMap::new(),
-            otherwise: BTreeMap::new(),
+            behaviour_overrides: BTreeMap::new(),
             traffic: vec![Traffic::default(); setup.instances],
             disturbed_at: Duration::ZERO,
             false_deaths: 0,
@@ -235,13 +235,13 @@ impl World {
 
     /// How an endpoint behaves towards this instance.
     pub(crate) fn behaviour(&self, instance: usize, endpoint: usize) -> Behaviour {
-        let otherwise = self.otherwise.get(&(instance, endpoint)).copied();
-        otherwise.unwrap_or(self.behaviours[endpoint])
+        let overridden = self.behaviour_overrides.get(&(instance, endpoint)).copied();
+        overridden.unwrap_or(self.behaviours[endpoint])
     }
 
     /// If the event is for a suspended process: when that continues.
     fn paused(&self, event: &Event) -> Option<Duration> {
-        let (Event::Work { instance, .. } | Event::Hear { to: instance, .. }) = event else {
+        let (Event::Work { instance, .. } | Event::Receive { to: instance, .. }) = event else {
             return None;
         };
         let until = self.instances[*instance].paused_until;
@@ -259,10 +259,10 @@ impl World {
                     self.work(instance, task);
                 }
             }
-            Event::Hear { from, start, sent_ms, to, words } => {
-                self.hear((from, start, sent_ms), to, &words);
+            Event::Receive { from, start, sent_ms, to, message } => {
+                self.receive((from, start, sent_ms), to, &message);
             }
-            Event::Answer { connection, serial } => self.answer(connection, serial),
+            Event::Answer { connection, serial } => self.on_answer(connection, serial),
             Event::Close { connection, serial } => self.close_if(connection, serial),
             Event::Attempt(attempt) => self.attempt(attempt),
             Event::Sample => self.sample(),
@@ -292,14 +292,14 @@ impl World {
                 self.wake(instance);
             }
             Task::Find => self.find(instance),
-            Task::ReadView => self.take_view(instance),
+            Task::ReadView => self.apply_view(instance),
             Task::Probe { endpoint, chain } => self.probe(instance, endpoint, chain),
             Task::Timer => self.timer(instance),
-            Task::LookAgain => self.look_again(instance),
+            Task::RetryWaiting => self.retry_all_waiting(instance),
             Task::Admit => self.admit(instance),
-            Task::CallNext => self.tend_queue(instance),
-            Task::TellCrowd => self.tell_crowd(instance),
-            Task::Judge => self.judge(instance),
+            Task::ServeQueue => self.tick_queue(instance),
+            Task::ReportSources => self.report_sources(instance),
+            Task::EvaluateSlowness => self.evaluate_slowness(instance),
         }
     }
 
@@ -321,7 +321,7 @@ impl World {
     }
 
     /// Applies an event to the pool of an instance, with its consequences.
-    pub(crate) fn tell(&mut self, instance: usize, event: PoolEvent) {
+    pub(crate) fn apply_event(&mut self, instance: usize, event: PoolEvent) {
         let Some((process, now)) = self.process(instance) else {
             return;
         };
@@ -329,7 +329,7 @@ impl World {
             let delay = self.random_us(100..1000);
             self.later(instance, delay, Task::Probe { endpoint: endpoint_index(id), chain: None });
         }
-        self.follow(instance);
+        self.flush(instance);
     }
 
     fn timer(&mut self, instance: usize) {
@@ -339,8 +339,8 @@ impl World {
         {
             process.timer_at = None;
             process.tick(at);
-            self.follow(instance);
-            self.let_in(instance);
+            self.flush(instance);
+            self.retry_waiting(instance);
         }
     }
 
@@ -356,7 +356,7 @@ impl World {
                 .collect(),
             None => return,
         };
-        self.tell(index, PoolEvent::Resolved(targets));
+        self.apply_event(index, PoolEvent::Resolved(targets));
         let resolved = self.instances[index].resolved.clone();
         for endpoint in resolved.difference(&before).copied() {
             let delay = self.random_us(100..5000);
@@ -366,7 +366,7 @@ impl World {
                 self.later(index, delay, Task::Probe { endpoint, chain });
             }
         }
-        self.let_in(index);
+        self.retry_waiting(index);
     }
 
     fn probe(&mut self, instance: usize, index: usize, chain: Option<u64>) {
@@ -390,8 +390,8 @@ impl World {
             Behaviour::Evacuating => ProbeResult::Draining("evacuated".to_owned()),
         };
         let bad = matches!(result, ProbeResult::Down(_));
-        self.tell(instance, PoolEvent::Probed(endpoint(index), result));
-        self.let_in(instance);
+        self.apply_event(instance, PoolEvent::Probed(endpoint(index), result));
+        self.retry_waiting(instance);
         self.probe_again(instance, index, chain, bad);
     }
 

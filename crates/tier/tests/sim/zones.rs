@@ -41,7 +41,7 @@ impl Setup {
             let members = (0..self.instances).filter(|other| self.zone_of_instance(*other) == zone);
             let addresses = brokers.map(|index| endpoint(index).addr().ip());
             let addresses = addresses.chain(members.map(|index| addr(index).ip()));
-            let around = |address: IpAddr| Network::around(address, 32, 128);
+            let around = |address: IpAddr| Network::containing(address, 32, 128);
             ZoneSettings { networks: addresses.map(around).collect(), above: ABOVE }
         });
         PickerSettings { zone, ..self.picker.clone() }
@@ -85,7 +85,8 @@ impl World {
     }
 }
 
-/// Connections that the members of a zone dispatch before they hear of each other's. It does not grow with the number of connections.
+/// Connections that the members of a zone dispatch before they receive each other's records. It does not grow with the number of
+/// connections.
 const SLACK: f64 = 10.0;
 
 /// Three zones with five instances each. The first has four endpoints, the others three.
@@ -127,12 +128,12 @@ fn the_endpoints_of_a_zone_die_and_come_back() {
     let mut world = tier(3);
     world.ramp(3000, Duration::from_secs(3));
     let zone = 4..7;
-    zone.clone().for_each(|index| world.behave(index, Behaviour::Dead));
+    zone.clone().for_each(|index| world.set_behaviour(index, Behaviour::Dead));
     world.run_for(Duration::from_secs(10));
     assert_eq!(world.clients.live, 3000);
     assert!(world.clients.totals[zone.clone()].iter().all(|total| *total == 0));
     world.check_bound(7, "a zone without endpoints");
-    zone.for_each(|index| world.behave(index, Behaviour::Healthy));
+    zone.for_each(|index| world.set_behaviour(index, Behaviour::Healthy));
     world.churn(500, Duration::from_secs(30));
     world.check_bound(10, "they are back");
     world.check_local(90.0, "they are back");
@@ -178,7 +179,7 @@ fn a_short_stall_of_the_only_instance_of_a_zone_keeps_the_bound() {
 }
 
 #[test]
-fn thirty_connections_in_three_zones_are_ten_each_and_at_home() {
+fn thirty_connections_in_three_zones_are_ten_each_and_stay_in_their_zone() {
     for apart_ms in [0, 10, 100] {
         for seed in 0..10 {
             let mut world = World::new(Setup::new(3, 3, seed).with_zones(3));

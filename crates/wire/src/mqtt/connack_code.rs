@@ -3,7 +3,7 @@
 /// The specification's description of a code. Empty for an unknown code.
 ///
 /// The codes of 3.x and 5.0 do not overlap, so the version is not needed: a 3.1.1 broker answers a 5.0 CONNECT in its own format.
-pub const fn code_word(code: u8) -> &'static str {
+pub const fn code_description(code: u8) -> &'static str {
     match code {
         0x00 => "accepted",
         0x01 | 0x84 => "unsupported protocol version",
@@ -36,8 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_of_both_tables_has_a_word_and_no_other() {
-        let named: Vec<u8> = (0..=u8::MAX).filter(|code| !code_word(*code).is_empty()).collect();
+    fn exactly_the_codes_of_both_tables_have_a_description() {
+        let named: Vec<u8> =
+            (0..=u8::MAX).filter(|code| !code_description(*code).is_empty()).collect();
         let table_3_1 = [
             0x80, 0x81, 0x82, 0x83, 0x84, 0x85, 0x86, 0x87, 0x88, 0x89, 0x8a, 0x8c, 0x90, 0x95,
             0x97, 0x99, 0x9a, 0x9b, 0x9c, 0x9d, 0x9f,

@@ -19,7 +19,7 @@ use super::connect_error::ConnectError;
 use super::fixed_header::FixedHeader;
 use super::property::Properties;
 use super::protocol_guess;
-use super::violation::Violation;
+use super::violation::PacketViolation;
 use super::{Decoded, Version};
 use crate::reader::Reader;
 
@@ -35,7 +35,7 @@ pub(super) const WILL_QOS_SHIFT: u8 = 3;
 pub(super) const BRIDGE_BIT: u8 = 0x80;
 
 /// The protocol name, level, flags and keep alive.
-const HEADER_TRUNCATED: Violation = Violation::Truncated("CONNECT variable header");
+const HEADER_TRUNCATED: PacketViolation = PacketViolation::Truncated("CONNECT variable header");
 
 const NAME: &[u8] = b"\x00\x04MQTT";
 const NAME_V31: &[u8] = b"\x00\x06MQIsdp";
@@ -135,11 +135,11 @@ pub fn decode_connect(
     bytes: &[u8],
     bytes_max: usize,
 ) -> Result<Decoded<Connect<'_>>, ConnectError> {
-    if let Decoded::Incomplete { need } = protocol_guess::turn_away(bytes)? {
+    if let Decoded::Incomplete { need } = protocol_guess::reject_other_protocols(bytes)? {
         return Ok(Decoded::Incomplete { need });
     }
     // The flags in the first byte are ignored: 3.1 does not use them, and later versions leave it to the server to close the connection.
-    let header = match FixedHeader::decode(bytes).map_err(early)? {
+    let header = match FixedHeader::decode(bytes).map_err(malformed_before_level)? {
         Decoded::Complete { value, .. } => value,
         Decoded::Incomplete { need } => return Ok(Decoded::Incomplete { need }),
     };
@@ -150,10 +150,10 @@ pub fn decode_connect(
     let start = read_start(&mut reader)?;
     let missing = length.saturating_sub(bytes.len());
     match start {
-        Some(Start { version, .. }) if length > bytes_max => {
+        Some(ProtocolLevel { version, .. }) if length > bytes_max => {
             Err(ConnectError::TooLarge { length, bytes_max, version })
         }
-        None if missing == 0 => Err(early(HEADER_TRUNCATED)),
+        None if missing == 0 => Err(malformed_before_level(HEADER_TRUNCATED)),
         // The length of the name is unknown until it has arrived.
         None => Ok(Decoded::Incomplete { need: 1 }),
         Some(_) if missing > 0 => Ok(Decoded::Incomplete { need: missing }),
@@ -175,15 +175,15 @@ pub fn packet_bytes_max(bytes: &[u8]) -> Option<u32> {
         return None;
     }
     let (_flags, _keep_alive) = (reader.u8()?, reader.u16()?);
-    Properties::read_what_is_there(&mut reader).maximum_packet_size()
+    Properties::read_available(&mut reader).maximum_packet_size()
 }
 
-const fn early(violation: Violation) -> ConnectError {
+const fn malformed_before_level(violation: PacketViolation) -> ConnectError {
     ConnectError::Malformed { version: None, violation }
 }
 
 #[derive(Clone, Copy)]
-struct Start {
+struct ProtocolLevel {
     version: Version,
     bridge: bool,
 }
@@ -192,13 +192,13 @@ struct Start {
 ///
 /// An unknown level is rejected, because it determines the following fields: neither the client id nor the version for a reply is known. A
 /// name that does not match its level is left to the broker if the fields are the same, as in 3.1 and 3.1.1.
-fn read_start(reader: &mut Reader<'_>) -> Result<Option<Start>, ConnectError> {
+fn read_start(reader: &mut Reader<'_>) -> Result<Option<ProtocolLevel>, ConnectError> {
     const NAMES: [&[u8]; 2] = [NAME, NAME_V31];
     let start = reader.rest();
     let Some(name) = NAMES.into_iter().find(|name| start.starts_with(name)) else {
         // 5.0 §3.1.2.1, [MQTT-3.1.2-1]
-        let hopeful = NAMES.iter().any(|name| name.starts_with(start));
-        return if hopeful { Ok(None) } else { Err(ConnectError::ProtocolName) };
+        let is_prefix = NAMES.iter().any(|name| name.starts_with(start));
+        return if is_prefix { Ok(None) } else { Err(ConnectError::ProtocolName) };
     };
     let mut ahead = *reader;
     let Some(level) = ahead.take(name.len()).and_then(|_| ahead.u8()) else {
@@ -213,15 +213,18 @@ fn read_start(reader: &mut Reader<'_>) -> Result<Option<Start>, ConnectError> {
         (NAME, 6..) => return Err(unsupported(level, Version::V5)),
         _ => return Err(unsupported(level, Version::V311)),
     };
-    Ok(Some(Start { version, bridge: level & BRIDGE_BIT != 0 }))
+    Ok(Some(ProtocolLevel { version, bridge: level & BRIDGE_BIT != 0 }))
 }
 
-const fn unsupported(level: u8, answer_in: Version) -> ConnectError {
-    ConnectError::UnsupportedVersion { level, answer_in }
+const fn unsupported(level: u8, reply_version: Version) -> ConnectError {
+    ConnectError::UnsupportedVersion { level, reply_version }
 }
 
-fn decode_after_level(start: Start, mut reader: Reader<'_>) -> Result<Connect<'_>, Violation> {
-    let Start { version, bridge } = start;
+fn decode_after_level(
+    start: ProtocolLevel,
+    mut reader: Reader<'_>,
+) -> Result<Connect<'_>, PacketViolation> {
+    let ProtocolLevel { version, bridge } = start;
     let flags = reader.u8().ok_or(HEADER_TRUNCATED)?;
     let keep_alive = reader.u16().ok_or(HEADER_TRUNCATED)?;
     let properties = read_properties(version, &mut reader)?;
@@ -240,7 +243,7 @@ fn decode_after_level(start: Start, mut reader: Reader<'_>) -> Result<Connect<'_
     let password =
         if has(FLAG_PASSWORD, &reader) { Some(read_field(&mut reader, "password")?) } else { None };
     if !reader.is_empty() {
-        return Err(Violation::TrailingBytes);
+        return Err(PacketViolation::TrailingBytes);
     }
     Ok(Connect {
         version,
@@ -259,7 +262,7 @@ fn decode_will<'a>(
     version: Version,
     flags: u8,
     reader: &mut Reader<'a>,
-) -> Result<Will<'a>, Violation> {
+) -> Result<Will<'a>, PacketViolation> {
     Ok(Will {
         properties: read_properties(version, reader)?,
         topic: read_field(reader, "will topic")?,
@@ -270,17 +273,22 @@ fn decode_will<'a>(
 }
 
 /// A length of two bytes and that many bytes (§1.5.4, §1.5.6).
-fn read_field<'a>(reader: &mut Reader<'a>, field: &'static str) -> Result<&'a [u8], Violation> {
-    reader.prefixed().ok_or(Violation::Truncated(field))
+fn read_field<'a>(
+    reader: &mut Reader<'a>,
+    field: &'static str,
+) -> Result<&'a [u8], PacketViolation> {
+    reader.prefixed().ok_or(PacketViolation::Truncated(field))
 }
 
 fn read_properties<'a>(
     version: Version,
     reader: &mut Reader<'a>,
-) -> Result<Properties<'a>, Violation> {
+) -> Result<Properties<'a>, PacketViolation> {
     match version {
         Version::V31 | Version::V311 => Ok(Properties::EMPTY),
-        Version::V5 => Properties::read(reader).ok_or(Violation::Truncated("property length")),
+        Version::V5 => {
+            Properties::read(reader).ok_or(PacketViolation::Truncated("property length"))
+        }
     }
 }
 

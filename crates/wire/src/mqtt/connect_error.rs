@@ -1,8 +1,8 @@
 //! Why the first bytes of a client are not a valid CONNECT, and the reply to them.
 
 use super::Version;
-use super::refusal::Refusal;
-use super::violation::Violation;
+use super::refusal::ConnackRefusal;
+use super::violation::PacketViolation;
 
 /// Why a CONNECT is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum ConnectError {
         /// The level as received, including the bridge bit.
         level: u8,
         /// The version for the reply that the client most likely understands.
-        answer_in: Version,
+        reply_version: Version,
     },
     /// The lengths are inconsistent.
     #[error("malformed CONNECT")]
@@ -51,7 +51,7 @@ pub enum ConnectError {
         version: Option<Version>,
         /// The error.
         #[source]
-        violation: Violation,
+        violation: PacketViolation,
     },
 }
 
@@ -61,11 +61,15 @@ impl ConnectError {
     ///
     /// An unknown level has a reply by 5.0 §3.1.2.2 and 3.1.1 [MQTT-3.1.2-2], and a 5.0 CONNECT that is malformed or too large by §4.13.
     /// Clients of an unknown version or another protocol get none, because they would not understand it.
-    pub const fn answer(self, packet_bytes_max: Option<u32>) -> Option<&'static [u8]> {
+    pub const fn connack(self, packet_bytes_max: Option<u32>) -> Option<&'static [u8]> {
         let (refusal, version) = match self {
-            Self::UnsupportedVersion { answer_in, .. } => (Refusal::UnsupportedVersion, answer_in),
-            Self::TooLarge { version, .. } => (Refusal::PacketTooLarge, version),
-            Self::Malformed { version: Some(version), .. } => (Refusal::MalformedPacket, version),
+            Self::UnsupportedVersion { reply_version, .. } => {
+                (ConnackRefusal::UnsupportedVersion, reply_version)
+            }
+            Self::TooLarge { version, .. } => (ConnackRefusal::PacketTooLarge, version),
+            Self::Malformed { version: Some(version), .. } => {
+                (ConnackRefusal::MalformedPacket, version)
+            }
             _ => return None,
         };
         refusal.connack(version, packet_bytes_max)
@@ -77,19 +81,19 @@ mod tests {
     use super::*;
 
     const fn malformed(version: Option<Version>) -> ConnectError {
-        ConnectError::Malformed { version, violation: Violation::TrailingBytes }
+        ConnectError::Malformed { version, violation: PacketViolation::TrailingBytes }
     }
 
     const fn too_large(version: Version) -> ConnectError {
         ConnectError::TooLarge { length: 9, bytes_max: 8, version }
     }
 
-    const fn unsupported(answer_in: Version) -> ConnectError {
-        ConnectError::UnsupportedVersion { level: 6, answer_in }
+    const fn unsupported(reply_version: Version) -> ConnectError {
+        ConnectError::UnsupportedVersion { level: 6, reply_version }
     }
 
     #[test]
-    fn every_error_has_its_answer() {
+    fn each_error_has_the_expected_connack_or_none() {
         for (error, code) in [
             (ConnectError::NotConnect(0x47), None),
             (ConnectError::ProtocolName, None),
@@ -104,9 +108,9 @@ mod tests {
             (malformed(Some(Version::V31)), None),
             (malformed(Some(Version::V5)), Some(0x81)),
         ] {
-            let answer = error.answer(None);
-            assert_eq!(answer.map(|packet| packet[3]), code, "{error}");
-            let tiny = error.answer(Some(4));
+            let reply = error.connack(None);
+            assert_eq!(reply.map(|packet| packet[3]), code, "{error}");
+            let tiny = error.connack(Some(4));
             assert!(tiny.is_none_or(|packet| packet.len() == 4), "{error}");
         }
     }

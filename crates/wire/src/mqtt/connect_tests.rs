@@ -31,7 +31,7 @@ fn accept(bytes: &[u8]) -> Connect<'_> {
 }
 
 #[track_caller]
-fn refuse(version: Version, flags: u8, rest: &[u8], violation: Violation) {
+fn refuse(version: Version, flags: u8, rest: &[u8], violation: PacketViolation) {
     let bytes = packet(&body(version, flags, rest));
     let error = ConnectError::Malformed { version: Some(version), violation };
     assert_eq!(decode_connect(&bytes, MAX), Err(error), "{bytes:02x?}");
@@ -49,10 +49,10 @@ fn incomplete(bytes: &[u8], need: usize) {
 }
 
 #[test]
-fn mqtt_3_1_0_1_the_first_byte_tells_a_stranger() {
-    let signs = b"PGHO\r";
-    let stranger = |first: &u8| first >> 4 != 1 && !signs.contains(first);
-    for first in (0..=u8::MAX).filter(stranger) {
+fn mqtt_3_1_0_1_other_protocols_are_rejected_by_their_first_bytes() {
+    let signature_starts = b"PGHO\r";
+    let is_other_type = |first: &u8| first >> 4 != 1 && !signature_starts.contains(first);
+    for first in (0..=u8::MAX).filter(is_other_type) {
         early_error(&[first], ConnectError::NotConnect(first));
     }
     early_error(b"\x30\x05\x00\x01thi", ConnectError::NotConnect(0x30));
@@ -62,14 +62,14 @@ fn mqtt_3_1_0_1_the_first_byte_tells_a_stranger() {
 }
 
 #[test]
-fn a_tls_record_is_told_by_two_bytes() {
+fn a_tls_record_is_recognised_by_two_bytes() {
     incomplete(b"\x16", 1);
     early_error(b"\x16\x03", ConnectError::TlsRecord);
     early_error(b"\x16\x03\x01\x02\x00\x01", ConnectError::TlsRecord);
 }
 
 #[test]
-fn mqtt_2_1_3_1_flags_in_the_first_byte_are_the_brokers_to_judge() {
+fn mqtt_2_1_3_1_flags_in_the_first_byte_are_left_to_the_broker() {
     // MQTT 3.1 §3.1: "The DUP, QoS, and RETAIN flags are not used in the CONNECT message."
     for version in [Version::V31, Version::V311, Version::V5] {
         let mut bytes = packet(&body(version, 0x02, b"\0\x01a"));
@@ -85,13 +85,13 @@ fn mqtt_2_1_3_1_flags_in_the_first_byte_are_the_brokers_to_judge() {
 
 #[test]
 fn section_1_5_5_the_length_has_four_bytes() {
-    let violation = Violation::VariableByteInteger;
+    let violation = PacketViolation::VariableByteInteger;
     let bytes = b"\x10\xff\xff\xff\xff";
     early_error(bytes, ConnectError::Malformed { version: None, violation });
 }
 
 #[test]
-fn a_large_packet_is_refused_when_it_is_known_how_to_answer() {
+fn a_large_packet_is_refused_once_its_version_is_known() {
     let error = |length, version| ConnectError::TooLarge { length, bytes_max: MAX, version };
     for (name, version) in [
         (&b"\0\x06MQIsdp\x03"[..], Version::V31),
@@ -123,11 +123,11 @@ fn mqtt_3_1_2_1_a_wrong_name_is_refused_at_its_first_wrong_byte() {
 }
 
 #[test]
-fn mqtt_3_1_2_2_a_level_without_a_layout_is_refused_when_it_is_visible() {
+fn mqtt_3_1_2_2_an_unknown_level_is_refused_as_soon_as_it_arrives() {
     let check = |name: &[u8], level: u8, expected: Option<Version>| {
         let bytes = [b"\x10\x40", name, &[level][..]].concat();
         match expected {
-            Some(answer_in) => early_error(&bytes, unsupported(level, answer_in)),
+            Some(reply_version) => early_error(&bytes, unsupported(level, reply_version)),
             None => incomplete(&bytes, 0x42 - bytes.len()),
         }
     };
@@ -159,7 +159,7 @@ fn the_bridge_bit_is_passed_on_and_remembered() {
 }
 
 #[test]
-fn a_name_of_another_version_is_the_brokers_to_judge_while_the_fields_are_the_same() {
+fn a_name_of_another_version_with_the_same_fields_is_left_to_the_broker() {
     let bytes = packet(b"\0\x04MQTT\x03\x02\0\x3c\0\x01a");
     let connect = accept(&bytes);
     assert_eq!((connect.version, connect.client_id), (Version::V31, &b"a"[..]));
@@ -168,7 +168,7 @@ fn a_name_of_another_version_is_the_brokers_to_judge_while_the_fields_are_the_sa
 }
 
 #[test]
-fn mqtt_3_1_2_connect_flags_are_the_brokers_to_judge() {
+fn mqtt_3_1_2_connect_flags_are_left_to_the_broker() {
     for version in [Version::V31, Version::V311, Version::V5] {
         let properties: &[u8] = if version == Version::V5 { b"\0" } else { b"" };
         let read = |flags: u8, payload: &[u8]| {
@@ -190,7 +190,7 @@ fn mqtt_3_1_2_connect_flags_are_the_brokers_to_judge() {
 }
 
 #[test]
-fn mqtt_1_5_5_1_needless_bytes_of_lengths_are_the_brokers_to_judge() {
+fn mqtt_1_5_5_1_overlong_lengths_are_left_to_the_broker() {
     for version in [Version::V311, Version::V5] {
         let rest: &[u8] = match version {
             Version::V5 => b"\x80\x80\0\0\0",
@@ -205,9 +205,9 @@ fn mqtt_1_5_5_1_needless_bytes_of_lengths_are_the_brokers_to_judge() {
 
 #[test]
 fn mqtt_3_1_3_1_the_packet_ends_with_its_last_field() {
-    refuse(Version::V31, 0x02, b"\0\x01a\0", Violation::TrailingBytes);
-    refuse(Version::V311, 0x02, b"\0\x01a\0", Violation::TrailingBytes);
-    refuse(Version::V5, 0x02, b"\0\0\x01a\0\x01u", Violation::TrailingBytes);
+    refuse(Version::V31, 0x02, b"\0\x01a\0", PacketViolation::TrailingBytes);
+    refuse(Version::V311, 0x02, b"\0\x01a\0", PacketViolation::TrailingBytes);
+    refuse(Version::V5, 0x02, b"\0\0\x01a\0\x01u", PacketViolation::TrailingBytes);
 }
 
 #[test]
@@ -222,18 +222,18 @@ fn section_4_13_every_field_ends_within_the_packet() {
     ];
     for (range, field) in fields {
         for end in range {
-            refuse(Version::V311, 0xc6, &rest[..end], Violation::Truncated(field));
+            refuse(Version::V311, 0xc6, &rest[..end], PacketViolation::Truncated(field));
         }
     }
     accept(&packet(&body(Version::V311, 0xc6, rest)));
     for end in 0..10 {
         let start = &body(Version::V311, 2, b"")[..end];
         let version = (end > 6).then_some(Version::V311);
-        let violation = Violation::Truncated("CONNECT variable header");
+        let violation = PacketViolation::Truncated("CONNECT variable header");
         early_error(&packet(start), ConnectError::Malformed { version, violation });
     }
     for properties in [&b""[..], b"\x80", b"\x09\x11\0\0\0\0", b"\xff\xff\xff\xff\x01"] {
-        let violation = Violation::Truncated("property length");
+        let violation = PacketViolation::Truncated("property length");
         refuse(Version::V5, 0x02, properties, violation);
         let will = [b"\0\0\x01c", properties].concat();
         refuse(Version::V5, 0x06, &will, violation);
@@ -249,11 +249,11 @@ fn mqtt_3_1_flags_yield_to_the_remaining_length() {
     let bytes = packet(&body(Version::V31, 0xc2, b"\0\x01a\0\x01u"));
     let connect = accept(&bytes);
     assert_eq!((connect.username, connect.password), (Some(&b"u"[..]), None));
-    refuse(Version::V31, 0xc2, b"\0\x01a\0", Violation::Truncated("user name"));
+    refuse(Version::V31, 0xc2, b"\0\x01a\0", PacketViolation::Truncated("user name"));
 }
 
 #[test]
-fn mqtt_1_5_4_strings_are_the_brokers_to_judge() {
+fn mqtt_1_5_4_strings_are_left_to_the_broker() {
     // Invalid UTF-8, a surrogate, U+0000, a control character, a wildcard, an empty string.
     for text in [&b"\xff"[..], b"\xed\xa0\x80", b"\0", b"\x01", b"a/#", b""] {
         let field = [&[0, u8::try_from(text.len()).unwrap()], text].concat();
@@ -269,7 +269,7 @@ fn mqtt_1_5_4_strings_are_the_brokers_to_judge() {
 }
 
 #[test]
-fn mqtt_3_1_3_8_the_broker_answers_for_client_ids_that_it_does_not_take() {
+fn mqtt_3_1_3_8_invalid_client_ids_are_left_to_the_broker() {
     // 3.1.1: the broker answers an empty client id with clean session 0 with return code 2.
     let bytes = packet(&body(Version::V311, 0x00, b"\0\0"));
     assert_eq!(accept(&bytes).client_id, b"");
@@ -306,7 +306,7 @@ fn a_5_0_packet_has_properties_of_its_own_and_of_its_will() {
 }
 
 #[test]
-fn section_2_2_2_2_properties_are_the_brokers_to_judge() {
+fn section_2_2_2_2_properties_are_left_to_the_broker() {
     for block in [
         // Misplaced, unknown, duplicate, forbidden values, data without a method, invalid UTF-8, truncated.
         &b"\x18\0\0\0\x05"[..],
@@ -327,14 +327,14 @@ fn section_2_2_2_2_properties_are_the_brokers_to_judge() {
 }
 
 #[test]
-fn mqtt_3_1_2_24_the_largest_packet_is_known_as_soon_as_it_was_said() {
+fn mqtt_3_1_2_24_the_maximum_packet_size_is_known_as_soon_as_it_arrives() {
     let rest = b"\x08\x21\0\x0a\x27\0\0\0\x04\0\x01c\0";
     let bytes = packet(&body(Version::V5, 2, rest));
     // The last byte of the CONNECT is invalid, but the limit before it counts.
     assert!(decode_connect(&bytes, MAX).is_err());
-    let said = 2 + 10 + 9;
+    let limit_end = 2 + 10 + 9;
     for end in 0..=bytes.len() {
-        let expected = (end >= said).then_some(4);
+        let expected = (end >= limit_end).then_some(4);
         assert_eq!(packet_bytes_max(&bytes[..end]), expected, "{end}");
     }
     let v311 = packet(&body(Version::V311, 2, b"\x05\x27\0\0\0\x04"));

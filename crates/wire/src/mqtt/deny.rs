@@ -2,11 +2,11 @@
 
 use super::pattern::Pattern;
 use super::property::id;
-use super::{Connect, Refusal, Version};
+use super::{ConnackRefusal, Connect, Version};
 
 /// `listeners.mqtt.deny`
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Deny {
+pub struct DenyRules {
     /// `versions`: protocol versions.
     pub versions: Vec<Version>,
     /// `client_ids`: patterns.
@@ -44,18 +44,18 @@ pub enum Denial {
 
 impl Denial {
     /// The reason in the CONNACK.
-    pub const fn refusal(self) -> Refusal {
+    pub const fn refusal(self) -> ConnackRefusal {
         match self {
-            Self::Version(_) => Refusal::UnsupportedVersion,
-            Self::ClientId | Self::EmptyClientId => Refusal::ClientIdentifier,
-            Self::Will | Self::KeepAlive(_) => Refusal::NotAuthorized,
+            Self::Version(_) => ConnackRefusal::UnsupportedVersion,
+            Self::ClientId | Self::EmptyClientId => ConnackRefusal::ClientIdentifier,
+            Self::Will | Self::KeepAlive(_) => ConnackRefusal::NotAuthorized,
         }
     }
 }
 
-impl Deny {
+impl DenyRules {
     /// Returns the keep-alive that replaces the client's own, if any, or the first rule that rejects the client.
-    pub fn judge(&self, connect: &Connect<'_>) -> Result<Option<u16>, Denial> {
+    pub fn evaluate(&self, connect: &Connect<'_>) -> Result<Option<u16>, Denial> {
         if self.versions.contains(&connect.version) {
             return Err(Denial::Version(connect.version.label()));
         }
@@ -71,7 +71,7 @@ impl Deny {
         }
         match self.keep_alive_max {
             Some(max) if connect.keep_alive == 0 || connect.keep_alive > max => {
-                if self.clamps && can_be_told(connect) {
+                if self.clamps && can_receive_keep_alive(connect) {
                     Ok(Some(max))
                 } else {
                     Err(Denial::KeepAlive(connect.keep_alive))
@@ -83,7 +83,7 @@ impl Deny {
 }
 
 /// If authentication takes several steps, tidegate no longer decodes packets when the CONNACK arrives, and cannot add the property.
-fn can_be_told(connect: &Connect<'_>) -> bool {
+fn can_receive_keep_alive(connect: &Connect<'_>) -> bool {
     let mut properties = connect.properties.iter();
     connect.version == Version::V5
         && !properties.any(|property| property.id == id::AUTHENTICATION_METHOD)
@@ -107,7 +107,7 @@ mod tests {
             will: None,
             properties: Properties::EMPTY,
         };
-        let deny = Deny {
+        let deny = DenyRules {
             versions: vec![Version::V31],
             client_ids: vec![Pattern::new("test-*".into())],
             empty_client_id: true,
@@ -141,11 +141,11 @@ mod tests {
             (Connect { keep_alive: 0, ..good }, Ok(Some(600))),
             (Connect { keep_alive: 0, version: Version::V311, ..good }, Err(Denial::KeepAlive(0))),
         ] {
-            assert_eq!(deny.judge(&connect), expected, "{connect:?}");
-            assert_eq!(Deny::default().judge(&connect), Ok(None));
+            assert_eq!(deny.evaluate(&connect), expected, "{connect:?}");
+            assert_eq!(DenyRules::default().evaluate(&connect), Ok(None));
         }
-        let strict = Deny { clamps: false, ..deny };
+        let strict = DenyRules { clamps: false, ..deny };
         let over = Connect { keep_alive: 601, ..good };
-        assert_eq!(strict.judge(&over), Err(Denial::KeepAlive(601)));
+        assert_eq!(strict.evaluate(&over), Err(Denial::KeepAlive(601)));
     }
 }

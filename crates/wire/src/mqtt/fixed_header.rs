@@ -6,7 +6,7 @@
 //! | 2-5 | remaining length: 7 bits a byte, least significant first, bit 7 = more bytes follow | |
 
 use super::connect_encode::EncodeError;
-use super::violation::Violation;
+use super::violation::PacketViolation;
 use crate::reader::{Decoded, Reader};
 
 /// The largest variable byte integer: 268 435 455.
@@ -29,7 +29,7 @@ impl FixedHeader {
     /// Decodes the fixed header without validating the flags. Fails if the length does not end within four bytes.
     ///
     /// A length with more bytes than necessary is accepted, because MQTT 3.x allows it.
-    pub fn decode(bytes: &[u8]) -> Result<Decoded<Self>, Violation> {
+    pub fn decode(bytes: &[u8]) -> Result<Decoded<Self>, PacketViolation> {
         let mut reader = Reader::new(bytes);
         let Some(first) = reader.u8() else {
             return Ok(Decoded::Incomplete { need: 2 });
@@ -57,7 +57,7 @@ impl FixedHeader {
     }
 }
 
-pub(super) fn variable_byte_integer(bytes: &[u8]) -> Result<Decoded<u32>, Violation> {
+pub(super) fn variable_byte_integer(bytes: &[u8]) -> Result<Decoded<u32>, PacketViolation> {
     let mut value = 0;
     for ((index, byte), shift) in bytes.iter().enumerate().zip([0, 7, 14, 21]) {
         value |= u32::from(byte & 0x7f) << shift;
@@ -66,7 +66,7 @@ pub(super) fn variable_byte_integer(bytes: &[u8]) -> Result<Decoded<u32>, Violat
         }
     }
     if bytes.len() >= 4 {
-        return Err(Violation::VariableByteInteger);
+        return Err(PacketViolation::VariableByteInteger);
     }
     Ok(Decoded::Incomplete { need: 1 })
 }
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_fifth_byte_is_refused_both_ways() {
-        let error = Err(Violation::VariableByteInteger);
+        let error = Err(PacketViolation::VariableByteInteger);
         assert_eq!(variable_byte_integer(&[0x80, 0x80, 0x80, 0x80]), error);
         assert_eq!(variable_byte_integer(&[0xff, 0xff, 0xff, 0xff, 0x7f]), error);
         let mut out = Vec::new();
@@ -167,7 +167,7 @@ mod tests {
             (&[0xc0, 0x00, 0xaa], Ok(Ok((2, 2)))),
             (&[0x30, 0x80, 0x01], Ok(Ok((131, 3)))),
             (&[0x30, 0xff, 0xff, 0xff, 0x7f], Ok(Ok((268_435_460, 5)))),
-            (&[0x30, 0xff, 0xff, 0xff, 0xff], Err(Violation::VariableByteInteger)),
+            (&[0x30, 0xff, 0xff, 0xff, 0xff], Err(PacketViolation::VariableByteInteger)),
         ] {
             assert_eq!(packet_length(bytes), expected, "{bytes:02x?}");
         }

@@ -33,23 +33,23 @@ pub mod violation;
 mod round_trip_tests;
 
 pub use crate::reader::Decoded;
-pub use connack_code::code_word;
+pub use connack_code::code_description;
 pub use connect::{Connect, Will, decode_connect, packet_bytes_max};
 pub use connect_encode::{EncodeError, encode_connect};
 pub use connect_error::ConnectError;
-pub use deny::{Denial, Deny};
+pub use deny::{Denial, DenyRules};
 pub use disconnect::{DISCONNECT, PINGREQ, disconnect};
 pub use fixed_header::FixedHeader;
-pub use guard::{Breach, Framer, Guard, Limits, Then, Verdict};
+pub use guard::{Breach, Framer, GuardAction, GuardVerdict, PacketGuard, PacketLimits};
 pub use pattern::Pattern;
 pub use property::{Properties, Property, PropertyValue};
-pub use protocol_guess::turn_away;
-pub use refusal::Refusal;
+pub use protocol_guess::reject_other_protocols;
+pub use refusal::ConnackRefusal;
 pub use reply::{
-    Connack, FirstReply, ReplyError, decode_first_reply, tell_client_id, tell_keep_alive,
+    Connack, FirstReply, ReplyError, add_client_id, add_keep_alive, decode_first_reply,
 };
-pub use rewrite::{Person, Rewrite, RewriteError, Subject, Template};
-pub use violation::Violation;
+pub use rewrite::{Rewrite, RewriteContext, RewriteError, SubjectFields, Template};
+pub use violation::PacketViolation;
 
 /// The supported protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

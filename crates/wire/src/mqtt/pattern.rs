@@ -20,7 +20,7 @@ impl Pattern {
         self.matches_by(text, |wanted, byte| wanted == b'?' || wanted == byte)
     }
 
-    /// Whether every text that `other` matches is one of ours. May miss that with several wildcards.
+    /// Whether every text that `other` matches also matches this pattern. May return a false negative with several wildcards.
     pub fn covers(&self, other: &Self) -> bool {
         // Read as a text, a `*` of the other one is any number of bytes, which only our own `*` allows.
         self.matches_by(other.0.as_bytes(), |wanted, byte| {

@@ -36,7 +36,7 @@ pub enum PropertyValue<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PropertyKind {
     Byte,
     Two,
     Four,
@@ -60,14 +60,14 @@ pub mod id {
 }
 
 /// MQTT 5.0 table 2-4, for all packets. `None`: no such property.
-pub(super) const fn kind(id: u8) -> Option<Kind> {
+pub(super) const fn kind(id: u8) -> Option<PropertyKind> {
     Some(match id {
-        0x01 | 0x17 | 0x19 | 0x24 | 0x25 | 0x28..=0x2a => Kind::Byte,
-        0x13 | 0x21..=0x23 => Kind::Two,
-        0x02 | 0x11 | 0x18 | 0x27 => Kind::Four,
-        0x0b => Kind::Variable,
-        0x03 | 0x08 | 0x09 | 0x12 | 0x15 | 0x16 | 0x1a | 0x1c | 0x1f => Kind::Bytes,
-        0x26 => Kind::Pair,
+        0x01 | 0x17 | 0x19 | 0x24 | 0x25 | 0x28..=0x2a => PropertyKind::Byte,
+        0x13 | 0x21..=0x23 => PropertyKind::Two,
+        0x02 | 0x11 | 0x18 | 0x27 => PropertyKind::Four,
+        0x0b => PropertyKind::Variable,
+        0x03 | 0x08 | 0x09 | 0x12 | 0x15 | 0x16 | 0x1a | 0x1c | 0x1f => PropertyKind::Bytes,
+        0x26 => PropertyKind::Pair,
         _ => return None,
     })
 }
@@ -78,12 +78,12 @@ impl<'a> Property<'a> {
         // §2.2.2.2: the identifier is a variable byte integer, but all of them fit into one byte.
         let id = reader.u8()?;
         let value = match kind(id)? {
-            Kind::Byte => PropertyValue::Byte(reader.u8()?),
-            Kind::Two => PropertyValue::Two(reader.u16()?),
-            Kind::Four => PropertyValue::Four(reader.u32()?),
-            Kind::Variable => PropertyValue::Variable(read_variable(reader)?),
-            Kind::Bytes => PropertyValue::Bytes(reader.prefixed()?),
-            Kind::Pair => PropertyValue::Pair(reader.prefixed()?, reader.prefixed()?),
+            PropertyKind::Byte => PropertyValue::Byte(reader.u8()?),
+            PropertyKind::Two => PropertyValue::Two(reader.u16()?),
+            PropertyKind::Four => PropertyValue::Four(reader.u32()?),
+            PropertyKind::Variable => PropertyValue::Variable(read_variable(reader)?),
+            PropertyKind::Bytes => PropertyValue::Bytes(reader.prefixed()?),
+            PropertyKind::Pair => PropertyValue::Pair(reader.prefixed()?, reader.prefixed()?),
         };
         Some(Self { id, value })
     }
@@ -156,10 +156,10 @@ impl<'a> Properties<'a> {
     }
 
     /// Reads the available part of a block whose length is missing, wrong or beyond the end of `reader`.
-    pub(super) fn read_what_is_there(reader: &mut Reader<'a>) -> Self {
+    pub(super) fn read_available(reader: &mut Reader<'a>) -> Self {
         let length = read_variable(reader).and_then(|length| usize::try_from(length).ok());
-        let there = reader.rest().len();
-        reader.take(length.unwrap_or(0).min(there)).map_or(Self::EMPTY, Self::new)
+        let available = reader.rest().len();
+        reader.take(length.unwrap_or(0).min(available)).map_or(Self::EMPTY, Self::new)
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {

@@ -73,7 +73,7 @@ fn reading_ends_where_the_block_ends() {
 }
 
 #[test]
-fn a_value_is_found_before_and_behind_what_breaks_a_rule() {
+fn a_value_is_found_among_invalid_properties() {
     // A duplicate (the first one counts), one of another packet, and one with a forbidden value.
     let block =
         Properties::new(b"\x24\x02\x17\x09\x13\0\x3c\x13\0\x3d\x1f\0\x01\xff\x12\0\x01i\x7f");
@@ -100,14 +100,14 @@ fn the_length_in_front_has_any_form_and_stays_within_the_packet() {
 }
 
 #[test]
-fn of_a_block_with_a_wrong_length_what_is_there_counts() {
-    let there =
-        |bytes: &'static [u8]| Properties::read_what_is_there(&mut Reader::new(bytes)).as_bytes();
-    assert_eq!(there(b"\x03\x13\0\x3c"), b"\x13\0\x3c");
-    assert_eq!(there(b"\x03\x13\0\x3c\xaa"), b"\x13\0\x3c");
-    assert_eq!(there(b"\x7f\x13\0\x3c"), b"\x13\0\x3c");
+fn the_available_part_of_a_block_with_a_wrong_length_is_read() {
+    let available =
+        |bytes: &'static [u8]| Properties::read_available(&mut Reader::new(bytes)).as_bytes();
+    assert_eq!(available(b"\x03\x13\0\x3c"), b"\x13\0\x3c");
+    assert_eq!(available(b"\x03\x13\0\x3c\xaa"), b"\x13\0\x3c");
+    assert_eq!(available(b"\x7f\x13\0\x3c"), b"\x13\0\x3c");
     for nothing in [&b""[..], b"\0", b"\x80", b"\xff\xff\xff\xff\x01"] {
-        assert_eq!(there(nothing), b"", "{nothing:02x?}");
+        assert_eq!(available(nothing), b"", "{nothing:02x?}");
     }
 }
 

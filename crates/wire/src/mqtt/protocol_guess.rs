@@ -14,7 +14,7 @@ use crate::reader::Decoded;
 
 const CONNECT: u8 = 1;
 
-const SIGNS: [(&[u8], ConnectError); 9] = [
+const SIGNATURES: [(&[u8], ConnectError); 9] = [
     (&[0x16, 0x03], ConnectError::TlsRecord),
     (b"PROXY ", ConnectError::ProxyHeader),
     (V2_SIGNATURE, ConnectError::ProxyHeader),
@@ -29,17 +29,18 @@ const SIGNS: [(&[u8], ConnectError); 9] = [
 
 /// Complete if `bytes` may begin a CONNECT, and an error if they belong to another protocol. Incomplete as long as both are possible, so
 /// that the result does not depend on how the network splits the stream.
-pub fn turn_away(bytes: &[u8]) -> Result<Decoded<()>, ConnectError> {
+pub fn reject_other_protocols(bytes: &[u8]) -> Result<Decoded<()>, ConnectError> {
     let may_be_connect = Ok(Decoded::Complete { value: (), consumed: 0 });
     // The usual case. No other protocol begins with this byte.
     if bytes.first() == Some(&(CONNECT << 4)) {
         return may_be_connect;
     }
-    if let Some((_, error)) = SIGNS.iter().find(|(sign, _)| bytes.starts_with(sign)) {
+    if let Some((_, error)) = SIGNATURES.iter().find(|(signature, _)| bytes.starts_with(signature))
+    {
         return Err(*error);
     }
     match bytes.first() {
-        _ if SIGNS.iter().any(|(sign, _)| sign.starts_with(bytes)) => {
+        _ if SIGNATURES.iter().any(|(signature, _)| signature.starts_with(bytes)) => {
             Ok(Decoded::Incomplete { need: 1 })
         }
         Some(first) if first >> 4 != CONNECT => Err(ConnectError::NotConnect(*first)),
@@ -52,29 +53,33 @@ mod tests {
     use crate::mqtt::protocol_guess::*;
 
     #[test]
-    fn every_sign_is_told_by_its_last_byte_and_not_before() {
-        for (sign, expected) in SIGNS {
-            for end in 0..sign.len() {
+    fn a_signature_is_recognised_at_its_last_byte_and_not_before() {
+        for (signature, expected) in SIGNATURES {
+            for end in 0..signature.len() {
                 let incomplete = Ok(Decoded::Incomplete { need: 1 });
-                assert_eq!(turn_away(&sign[..end]), incomplete, "{sign:02x?}");
+                assert_eq!(
+                    reject_other_protocols(&signature[..end]),
+                    incomplete,
+                    "{signature:02x?}"
+                );
             }
-            let more = [sign, b"more"].concat();
-            for bytes in [sign, &more] {
-                assert_eq!(turn_away(bytes), Err(expected), "{sign:02x?}");
+            let more = [signature, b"more"].concat();
+            for bytes in [signature, &more] {
+                assert_eq!(reject_other_protocols(bytes), Err(expected), "{signature:02x?}");
             }
         }
     }
 
     #[test]
-    fn what_only_begins_like_a_sign_is_a_stranger_by_its_first_byte() {
+    fn a_partial_match_of_a_signature_is_rejected_as_not_connect() {
         for bytes in [&b"PROXIED"[..], b"PX", b"GETS", b"\r\n\r\n\r\n", b"HELO"] {
             let error = ConnectError::NotConnect(bytes[0]);
-            assert_eq!(turn_away(bytes), Err(error), "{bytes:02x?}");
+            assert_eq!(reject_other_protocols(bytes), Err(error), "{bytes:02x?}");
         }
     }
 
     #[test]
-    fn words_tell_an_operator_what_to_do() {
+    fn error_messages_name_the_protocol_and_the_remedy() {
         let proxy = ConnectError::ProxyHeader.to_string();
         assert!(
             proxy.starts_with("looks like a PROXY protocol header: ") && proxy.contains("switch"),
@@ -85,10 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn a_connect_with_flags_in_its_first_byte_is_none_of_them() {
+    fn a_connect_with_flags_in_its_first_byte_is_not_rejected() {
         let complete = Ok(Decoded::Complete { value: (), consumed: 0 });
         for first in 0x10..=0x1f {
-            assert_eq!(turn_away(&[first, 0x0f]), complete, "{first:02x}");
+            assert_eq!(reject_other_protocols(&[first, 0x0f]), complete, "{first:02x}");
         }
     }
 }

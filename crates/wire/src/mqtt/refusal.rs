@@ -4,7 +4,7 @@ use super::Version;
 
 /// Why a client is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Refusal {
+pub enum ConnackRefusal {
     /// No broker is available.
     ServerUnavailable,
     /// More clients connect than the brokers may receive.
@@ -25,7 +25,7 @@ pub enum Refusal {
     NotAuthorized,
 }
 
-impl Refusal {
+impl ConnackRefusal {
     /// The CONNACK for a client of `version`. `None`: the version has no code for it, so the connection is only closed (3.1.1 §4.8), or the
     /// packet exceeds the client's `packet_bytes_max` ([MQTT-3.1.2-24]).
     pub const fn connack(
@@ -72,19 +72,19 @@ mod tests {
     use super::*;
     use crate::mqtt::{Decoded, FirstReply, decode_first_reply};
 
-    const ALL: [Refusal; 9] = [
-        Refusal::ServerUnavailable,
-        Refusal::ServerBusy,
-        Refusal::ConnectionRate,
-        Refusal::Quota,
-        Refusal::PacketTooLarge,
-        Refusal::MalformedPacket,
-        Refusal::UnsupportedVersion,
-        Refusal::ClientIdentifier,
-        Refusal::NotAuthorized,
+    const ALL: [ConnackRefusal; 9] = [
+        ConnackRefusal::ServerUnavailable,
+        ConnackRefusal::ServerBusy,
+        ConnackRefusal::ConnectionRate,
+        ConnackRefusal::Quota,
+        ConnackRefusal::PacketTooLarge,
+        ConnackRefusal::MalformedPacket,
+        ConnackRefusal::UnsupportedVersion,
+        ConnackRefusal::ClientIdentifier,
+        ConnackRefusal::NotAuthorized,
     ];
 
-    fn code(refusal: Refusal, version: Version) -> Option<u8> {
+    fn code(refusal: ConnackRefusal, version: Version) -> Option<u8> {
         let packet = refusal.connack(version, None)?;
         match decode_first_reply(packet, version, 64) {
             Ok(Decoded::Complete { value: FirstReply::Connack(connack), consumed }) => {
@@ -113,12 +113,12 @@ mod tests {
     fn mqtt_3_1_2_24_no_packet_is_larger_than_the_client_takes() {
         for refusal in ALL {
             for bytes_max in 0..=4 {
-                let told = refusal.connack(Version::V5, Some(bytes_max));
-                assert_eq!(told, None, "{refusal:?} for {bytes_max}");
+                let packet = refusal.connack(Version::V5, Some(bytes_max));
+                assert_eq!(packet, None, "{refusal:?} for {bytes_max}");
             }
             for bytes_max in [5, 6, u32::MAX] {
-                let told = refusal.connack(Version::V5, Some(bytes_max));
-                assert_eq!(told.map(<[u8]>::len), Some(5), "{refusal:?}");
+                let packet = refusal.connack(Version::V5, Some(bytes_max));
+                assert_eq!(packet.map(<[u8]>::len), Some(5), "{refusal:?}");
             }
         }
     }

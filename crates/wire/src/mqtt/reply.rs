@@ -8,14 +8,14 @@ use super::connect::decode_connect;
 use super::connect_encode::EncodeError;
 use super::fixed_header::{FixedHeader, write_packet};
 use super::property::{Properties, Property, PropertyValue, id};
-use super::violation::Violation;
+use super::violation::PacketViolation;
 use crate::reader::{Decoded, Reader};
 
 const CONNACK: u8 = 2;
 const AUTH: u8 = 15;
 
-const TO_THE_CODE: usize = 2;
-const TRUNCATED: Violation = Violation::Truncated("CONNACK variable header");
+const BYTES_THROUGH_CODE: usize = 2;
+const TRUNCATED: PacketViolation = PacketViolation::Truncated("CONNACK variable header");
 
 /// The broker's reply to a CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub enum ReplyError {
     NotConnack(u8),
     /// The length is invalid, or the packet ends before its code.
     #[error("malformed reply")]
-    Malformed(#[from] Violation),
+    Malformed(#[from] PacketViolation),
 }
 
 /// Decodes the packet at the start of `bytes`, for a client of `version`. Fails as soon as the first byte or the length is invalid.
@@ -96,15 +96,15 @@ pub fn decode_first_reply(
         Decoded::Incomplete { need } => return Ok(Decoded::Incomplete { need }),
     };
     let header_length = usize::from(header.header_length);
-    let to_the_code = match header.packet_type {
+    let code_end = match header.packet_type {
         AUTH => header_length,
-        _ => header_length.saturating_add(TO_THE_CODE),
+        _ => header_length.saturating_add(BYTES_THROUGH_CODE),
     };
     let whole = header.packet_length();
-    if whole < to_the_code {
+    if whole < code_end {
         return Err(TRUNCATED.into());
     }
-    let length = if whole > bytes_max { to_the_code } else { whole };
+    let length = if whole > bytes_max { code_end } else { whole };
     let Some(packet) = bytes.get(..length) else {
         return Ok(Decoded::Incomplete { need: length.saturating_sub(bytes.len()) });
     };
@@ -117,22 +117,24 @@ pub fn decode_first_reply(
 }
 
 /// Adds a Server Keep Alive (5.0 §3.2.2.3.14), or keeps the broker's own if that is shorter. `None`: not a 5.0 CONNACK that accepts.
-pub fn tell_keep_alive(reply: &[u8], seconds: u16) -> Option<Vec<u8>> {
+pub fn add_keep_alive(reply: &[u8], seconds: u16) -> Option<Vec<u8>> {
     with_property(reply, |connack| {
-        let told = connack.properties.server_keep_alive();
-        let seconds = told.filter(|told| *told != 0).map_or(seconds, |told| told.min(seconds));
+        let of_broker = connack.properties.server_keep_alive();
+        let seconds = of_broker
+            .filter(|of_broker| *of_broker != 0)
+            .map_or(seconds, |of_broker| of_broker.min(seconds));
         Some(Property { id: id::SERVER_KEEP_ALIVE, value: PropertyValue::Two(seconds) })
     })
 }
 
 /// Adds the client id in `connect` to the reply as Assigned Client Identifier (5.0 §3.2.2.3.7), for a client that sent none
 /// [MQTT-3.2.2-16]. `None`: the reply stays unchanged.
-pub fn tell_client_id(reply: &[u8], connect: &[u8]) -> Option<Vec<u8>> {
+pub fn add_client_id(reply: &[u8], connect: &[u8]) -> Option<Vec<u8>> {
     let connect = decode_connect(connect, usize::MAX).ok()?.value()?;
     with_property(reply, |connack| {
-        let is_told = connack.properties.assigned_client_identifier().is_some();
-        let has_news = !is_told && !connect.client_id.is_empty();
-        has_news.then_some(Property {
+        let is_assigned = connack.properties.assigned_client_identifier().is_some();
+        let is_needed = !is_assigned && !connect.client_id.is_empty();
+        is_needed.then_some(Property {
             id: id::ASSIGNED_CLIENT_IDENTIFIER,
             value: PropertyValue::Bytes(connect.client_id),
         })
@@ -143,8 +145,8 @@ fn with_property<'a>(
     reply: &'a [u8],
     property: impl FnOnce(&Connack<'a>) -> Option<Property<'a>>,
 ) -> Option<Vec<u8>> {
-    let answer = decode_first_reply(reply, Version::V5, usize::MAX).ok()?;
-    let Decoded::Complete { value: FirstReply::Connack(connack), consumed } = answer else {
+    let decoded = decode_first_reply(reply, Version::V5, usize::MAX).ok()?;
+    let Decoded::Complete { value: FirstReply::Connack(connack), consumed } = decoded else {
         return None;
     };
     if !connack.is_accepted() {
@@ -158,20 +160,20 @@ fn with_property<'a>(
         property.write(&mut properties).ok()?;
     }
     properties.extend(connack.properties.undecoded());
-    let told = Connack { properties: Properties::new(&properties), ..connack };
+    let extended = Connack { properties: Properties::new(&properties), ..connack };
     let mut packet = Vec::new();
-    told.encode(&mut packet).ok()?;
+    extended.encode(&mut packet).ok()?;
     packet.extend(reply.get(consumed..).unwrap_or_default());
     Some(packet)
 }
 
-fn decode_connack(version: Version, body: &[u8]) -> Result<Connack<'_>, Violation> {
+fn decode_connack(version: Version, body: &[u8]) -> Result<Connack<'_>, PacketViolation> {
     let mut reader = Reader::new(body);
     let flags = reader.u8().ok_or(TRUNCATED)?;
     let code = reader.u8().ok_or(TRUNCATED)?;
     let properties = match version {
         // A broker that does not support 5.0 replies in the format of 3.1.1, without properties: 3.1.1 [MQTT-3.1.2-2].
-        Version::V5 => Properties::read_what_is_there(&mut reader),
+        Version::V5 => Properties::read_available(&mut reader),
         Version::V31 | Version::V311 => Properties::EMPTY,
     };
     // MQTT 3.1 §3.2 reserves the whole byte and does not define its value.

@@ -20,7 +20,7 @@ fn connack(bytes: &[u8], version: Version) -> Connack<'_> {
 }
 
 #[track_caller]
-fn refuse(bytes: &[u8], version: Version, expected: Violation) {
+fn refuse(bytes: &[u8], version: Version, expected: PacketViolation) {
     assert_eq!(decode(bytes, version), Err(expected.into()), "{bytes:02x?} for {version:?}");
 }
 
@@ -62,7 +62,7 @@ fn only_codes_that_blame_the_broker_are_unavailable() {
 
 /// Replies that brokers in use have sent, or that break a rule which a client may ignore.
 #[test]
-fn an_answer_that_bends_the_specification_is_an_answer() {
+fn a_reply_that_deviates_from_the_specification_is_decoded() {
     use Version::{V5, V31, V311};
     for (bytes, version, code, keep_alive) in [
         // Maximum QoS 2; forbidden, misplaced, unknown and malformed properties.
@@ -111,20 +111,20 @@ fn section_4_12_auth_comes_first_for_5_0_alone() {
 }
 
 #[test]
-fn strangers_are_recognised_by_their_first_byte() {
+fn other_packets_are_rejected_by_their_first_byte() {
     for byte in [0x00, 0x10, 0x15, 0x30, 0xe0, b'H'] {
         assert_eq!(decode(&[byte], Version::V5), Err(ReplyError::NotConnack(byte)));
     }
 }
 
 #[test]
-fn a_packet_without_a_code_or_an_end_is_no_answer() {
-    let truncated = Violation::Truncated("CONNACK variable header");
+fn a_reply_without_a_code_or_a_valid_length_is_malformed() {
+    let truncated = PacketViolation::Truncated("CONNACK variable header");
     for version in [Version::V311, Version::V5] {
         refuse(b"\x20\x00", version, truncated);
         refuse(b"\x20\x01", version, truncated);
         refuse(b"\x20\x01\x00", version, truncated);
-        let endless = Violation::VariableByteInteger;
+        let endless = PacketViolation::VariableByteInteger;
         refuse(b"\x20\x80\x80\x80\x80", version, endless);
     }
 }
@@ -148,7 +148,7 @@ fn a_packet_over_the_limit_is_not_waited_for_and_not_thrown_away() {
 }
 
 #[test]
-fn a_keep_alive_is_told_once_and_the_shorter_one() {
+fn the_connack_gets_the_shorter_keep_alive_once() {
     for (reply, expected) in [
         (&b"\x20\x03\x00\x00\x00"[..], Some(&b"\x20\x06\x00\x00\x03\x13\x00\x1e"[..])),
         (b"\x20\x06\x01\x00\x03\x13\x00\x0a", Some(b"\x20\x06\x01\x00\x03\x13\x00\x0a")),
@@ -161,19 +161,19 @@ fn a_keep_alive_is_told_once_and_the_shorter_one() {
         (b"\x20\x08\x00\x00\x05\x13", None),
         (b"\xf0\x02\x18\x00", None),
     ] {
-        assert_eq!(tell_keep_alive(reply, 30).as_deref(), expected, "{reply:02x?}");
+        assert_eq!(add_keep_alive(reply, 30).as_deref(), expected, "{reply:02x?}");
     }
 }
 
 #[test]
-fn a_client_without_an_id_is_told_the_one_that_it_has_got() {
+fn the_connack_gets_the_assigned_client_id() {
     let named = b"\x10\x0f\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x02ab";
     let nameless = b"\x10\x0d\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x00";
     let plain = b"\x20\x03\x00\x00\x00";
-    let told = b"\x20\x08\x00\x00\x05\x12\x00\x02ab";
-    assert_eq!(tell_client_id(plain, named).as_deref(), Some(&told[..]));
+    let assigned = b"\x20\x08\x00\x00\x05\x12\x00\x02ab";
+    assert_eq!(add_client_id(plain, named).as_deref(), Some(&assigned[..]));
     // The broker has assigned a client id, or there is none to add.
-    assert_eq!(tell_client_id(told, named), None);
-    assert_eq!(tell_client_id(plain, nameless), None);
-    assert_eq!(tell_client_id(b"\x20\x03\x00\x87\x00", named), None);
+    assert_eq!(add_client_id(assigned, named), None);
+    assert_eq!(add_client_id(plain, nameless), None);
+    assert_eq!(add_client_id(b"\x20\x03\x00\x87\x00", named), None);
 }

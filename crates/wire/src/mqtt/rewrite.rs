@@ -27,17 +27,17 @@ pub struct Rewrite {
 /// `{cn}-{client_id}`, device `a` with client id `b-c` would get the same result as device `a-b` with client id `c`, and take over its
 /// session. There must therefore be a text between them, and a client whose trusted field contains that text is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template(Vec<Part>);
+pub struct Template(Vec<TemplatePart>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum TemplatePart {
     Text(String),
-    Field(Field),
+    Field(TemplateField),
 }
 
 /// The fields that a template can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Field {
+pub enum TemplateField {
     /// `cn`: the common name in the certificate.
     CommonName,
     /// `serial`: the serial number of the certificate, in hexadecimal.
@@ -60,7 +60,7 @@ pub enum Field {
     Address,
 }
 
-impl Field {
+impl TemplateField {
     /// All fields, with their names in a template.
     pub const ALL: [(&'static str, Self); 10] = [
         ("cn", Self::CommonName),
@@ -76,40 +76,40 @@ impl Field {
     ];
 
     /// The name in a template.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         let mut all = Self::ALL.iter();
-        all.find(|(_, field)| *field == self).map_or("", |(word, _)| word)
+        all.find(|(_, field)| *field == self).map_or("", |(name, _)| name)
     }
 
-    const fn is_chosen(self) -> bool {
+    const fn is_client_controlled(self) -> bool {
         matches!(self, Self::ServerName | Self::ClientId | Self::Username)
     }
 
     /// Whether the value is from the client's certificate.
-    pub const fn is_of_certificate(self) -> bool {
+    pub const fn is_from_certificate(self) -> bool {
         !matches!(self, Self::ServerName | Self::ClientId | Self::Username | Self::Address)
     }
 }
 
 /// Data about a client that is not in its CONNECT.
 #[derive(Clone, Copy, Debug)]
-pub struct Person<'a> {
+pub struct RewriteContext<'a> {
     /// From its verified certificate.
-    pub certificate: Option<&'a Subject>,
-    /// See [`Field::ServerName`].
+    pub certificate: Option<&'a SubjectFields>,
+    /// See [`TemplateField::ServerName`].
     pub server_name: Option<&'a str>,
-    /// See [`Field::Address`].
+    /// See [`TemplateField::Address`].
     pub address: IpAddr,
 }
 
 /// The identity in a certificate: the fields that it has.
-pub type Subject = HashMap<Field, String>;
+pub type SubjectFields = HashMap<TemplateField, String>;
 
 /// Why a template is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     /// An unknown field.
-    #[error("no field {{{0}}}; known are {fields}", fields = Field::ALL.map(|(word, _)| word).join(", "))]
+    #[error("no field {{{0}}}; known are {fields}", fields = TemplateField::ALL.map(|(word, _)| word).join(", "))]
     Unknown(String),
     /// A single brace.
     #[error("a brace without its other one; write {{{{ or }}}} for a brace itself")]
@@ -158,24 +158,24 @@ impl FromStr for Template {
                 continue;
             }
             let field = from.strip_prefix('{').and_then(|from| from.split_once('}'));
-            let (word, behind) = field.ok_or(TemplateError::Brace)?;
-            let mut known = Field::ALL.iter();
-            let known = known.find(|(known, _)| *known == word);
-            let (_, field) = known.ok_or_else(|| TemplateError::Unknown(word.to_owned()))?;
-            parts.push(Part::Text(std::mem::take(&mut literal)));
-            parts.push(Part::Field(*field));
+            let (name, behind) = field.ok_or(TemplateError::Brace)?;
+            let mut known = TemplateField::ALL.iter();
+            let known = known.find(|(known, _)| *known == name);
+            let (_, field) = known.ok_or_else(|| TemplateError::Unknown(name.to_owned()))?;
+            parts.push(TemplatePart::Text(std::mem::take(&mut literal)));
+            parts.push(TemplatePart::Field(*field));
             rest = behind;
         }
         literal.push_str(rest);
-        parts.push(Part::Text(literal));
-        parts.retain(|part| *part != Part::Text(String::new()));
+        parts.push(TemplatePart::Text(literal));
+        parts.retain(|part| *part != TemplatePart::Text(String::new()));
         let template = Self(parts);
         let fields = template.0.iter().enumerate();
         for (at, part) in fields {
-            if let Part::Field(field) = part
-                && template.border(at).is_some_and(|border| border.text.is_empty())
+            if let TemplatePart::Field(field) = part
+                && template.separator(at).is_some_and(|separator| separator.text.is_empty())
             {
-                return Err(TemplateError::Ambiguous(field.word()));
+                return Err(TemplateError::Ambiguous(field.name()));
             }
         }
         Ok(template)
@@ -184,13 +184,13 @@ impl FromStr for Template {
 
 /// The text between a trusted field and one that the client chooses. Empty if there is none, or the client chooses fields on both sides.
 #[derive(Clone, Copy)]
-struct Border<'a> {
+struct Separator<'a> {
     text: &'a str,
     is_behind: bool,
 }
 
-impl Border<'_> {
-    fn is_clear(self, value: &str) -> bool {
+impl Separator<'_> {
+    fn is_unambiguous(self, value: &str) -> bool {
         let text = self.text;
         if self.is_behind {
             format!("{value}{text}").find(text) == Some(value.len())
@@ -203,63 +203,71 @@ impl Border<'_> {
 impl fmt::Display for Template {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {
-            Part::Text(text) => f.write_str(&text.replace('{', "{{").replace('}', "}}")),
-            Part::Field(field) => write!(f, "{{{}}}", field.word()),
+            TemplatePart::Text(text) => f.write_str(&text.replace('{', "{{").replace('}', "}}")),
+            TemplatePart::Field(field) => write!(f, "{{{}}}", field.name()),
         })
     }
 }
 
 impl Template {
     /// The fields in the template.
-    pub fn fields(&self) -> impl Iterator<Item = Field> {
+    pub fn fields(&self) -> impl Iterator<Item = TemplateField> {
         self.0.iter().filter_map(|part| match part {
-            Part::Field(field) => Some(*field),
-            Part::Text(_) => None,
+            TemplatePart::Field(field) => Some(*field),
+            TemplatePart::Text(_) => None,
         })
     }
 
     /// Whether the template contains text besides fields.
     pub fn has_text(&self) -> bool {
-        self.0.iter().any(|part| matches!(part, Part::Text(_)))
+        self.0.iter().any(|part| matches!(part, TemplatePart::Text(_)))
     }
 
     /// The text that ends the field at index `at`. `None`: none is needed, because the client chooses no other field, or this one.
-    fn border(&self, at: usize) -> Option<Border<'_>> {
-        let is_chosen = |part: &Part| matches!(part, Part::Field(field) if field.is_chosen());
+    fn separator(&self, at: usize) -> Option<Separator<'_>> {
+        let is_client_controlled = |part: &TemplatePart| matches!(part, TemplatePart::Field(field) if field.is_client_controlled());
         let (before, from) = self.0.split_at_checked(at)?;
         let (own, behind) = from.split_first()?;
-        if is_chosen(own) {
+        if is_client_controlled(own) {
             return None;
         }
-        let (part, is_behind) = match (before.iter().any(is_chosen), behind.iter().any(is_chosen)) {
+        let (part, is_behind) = match (
+            before.iter().any(is_client_controlled),
+            behind.iter().any(is_client_controlled),
+        ) {
             (false, false) => return None,
             (false, true) => (behind.first(), true),
             (true, false) => (before.last(), false),
             (true, true) => (None, false),
         };
         let text = match part {
-            Some(Part::Text(text)) => text,
+            Some(TemplatePart::Text(text)) => text,
             _ => "",
         };
-        Some(Border { text, is_behind })
+        Some(Separator { text, is_behind })
     }
 
-    fn fill(&self, connect: &Connect<'_>, person: &Person<'_>) -> Result<String, RewriteError> {
+    fn fill(
+        &self,
+        connect: &Connect<'_>,
+        context: &RewriteContext<'_>,
+    ) -> Result<String, RewriteError> {
         let mut filled = String::new();
         for (at, part) in self.0.iter().enumerate() {
             match part {
-                Part::Text(text) => filled.push_str(text),
-                Part::Field(field) => {
-                    let value = value(*field, connect, person);
+                TemplatePart::Text(text) => filled.push_str(text),
+                TemplatePart::Field(field) => {
+                    let value = value(*field, connect, context);
                     // Brokers close the connection on U+0000 and control characters (5.0 §1.5.4).
                     let value = value
                         .filter(|value| !value.is_empty() && !value.contains(char::is_control))
-                        .ok_or_else(|| RewriteError::Missing(field.word()))?;
-                    if let Some(border) = self.border(at).filter(|border| !border.is_clear(&value))
+                        .ok_or_else(|| RewriteError::Missing(field.name()))?;
+                    if let Some(separator) =
+                        self.separator(at).filter(|separator| !separator.is_unambiguous(&value))
                     {
                         return Err(RewriteError::Ambiguous {
-                            field: field.word(),
-                            text: border.text.to_owned(),
+                            field: field.name(),
+                            text: separator.text.to_owned(),
                         });
                     }
                     filled.push_str(&value);
@@ -270,14 +278,18 @@ impl Template {
     }
 }
 
-fn value<'a>(field: Field, connect: &Connect<'a>, person: &Person<'a>) -> Option<Cow<'a, str>> {
+fn value<'a>(
+    field: TemplateField,
+    connect: &Connect<'a>,
+    context: &RewriteContext<'a>,
+) -> Option<Cow<'a, str>> {
     let text = |bytes: &'a [u8]| std::str::from_utf8(bytes).ok().map(Cow::Borrowed);
     match field {
-        Field::ServerName => person.server_name.map(Cow::Borrowed),
-        Field::ClientId => text(connect.client_id),
-        Field::Username => text(connect.username?),
-        Field::Address => Some(person.address.to_canonical().to_string().into()),
-        of_certificate => Some(person.certificate?.get(&of_certificate)?.into()),
+        TemplateField::ServerName => context.server_name.map(Cow::Borrowed),
+        TemplateField::ClientId => text(connect.client_id),
+        TemplateField::Username => text(connect.username?),
+        TemplateField::Address => Some(context.address.to_canonical().to_string().into()),
+        of_certificate => Some(context.certificate?.get(&of_certificate)?.into()),
     }
 }
 
@@ -299,16 +311,16 @@ impl Rewrite {
     pub fn apply(
         &self,
         connect: &Connect<'_>,
-        person: &Person<'_>,
+        context: &RewriteContext<'_>,
         keep_alive: Option<u16>,
     ) -> Result<Vec<u8>, RewriteError> {
         let fill = |template: &Option<Template>| {
             let template = template.as_ref();
-            template.map(|template| template.fill(connect, person)).transpose()
+            template.map(|template| template.fill(connect, context)).transpose()
         };
         let (username, password) = (fill(&self.username)?, fill(&self.password)?);
         let client_id = fill(&self.client_id)?;
-        let properties = self.properties(connect, person)?;
+        let properties = self.properties(connect, context)?;
         let rewritten = Connect {
             client_id: client_id.as_deref().map_or(connect.client_id, str::as_bytes),
             username: username.as_deref().map(str::as_bytes).or(connect.username),
@@ -332,7 +344,7 @@ impl Rewrite {
     fn properties(
         &self,
         connect: &Connect<'_>,
-        person: &Person<'_>,
+        context: &RewriteContext<'_>,
     ) -> Result<Vec<u8>, RewriteError> {
         if self.user_properties.is_empty() || connect.version != Version::V5 {
             return Ok(connect.properties.as_bytes().to_vec());
@@ -349,14 +361,14 @@ impl Rewrite {
             property.write(&mut written)?;
         }
         for (name, template) in &self.user_properties {
-            let value = template.fill(connect, person)?;
+            let value = template.fill(connect, context)?;
             let property = Property {
                 id: id::USER_PROPERTY,
                 value: PropertyValue::Pair(name.as_bytes(), value.as_bytes()),
             };
             property.write(&mut written)?;
         }
-        // What is unknown here is for the broker to accept or reject.
+        // Unknown properties are left to the broker to accept or reject.
         written.extend(connect.properties.undecoded());
         Ok(written)
     }

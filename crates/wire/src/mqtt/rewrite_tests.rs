@@ -7,9 +7,12 @@ fn template(text: &str) -> Template {
     text.parse().unwrap()
 }
 
-fn subject() -> Subject {
-    let fields =
-        [(Field::CommonName, "meter-7"), (Field::Uri, "urn:device:7"), (Field::Email, "a\nb")];
+fn subject() -> SubjectFields {
+    let fields = [
+        (TemplateField::CommonName, "meter-7"),
+        (TemplateField::Uri, "urn:device:7"),
+        (TemplateField::Email, "a\nb"),
+    ];
     fields.map(|(field, text)| (field, text.to_owned())).into()
 }
 
@@ -28,7 +31,7 @@ fn templates_are_read_and_written_as_they_were() {
 }
 
 #[test]
-fn a_field_is_told_from_what_the_client_chooses_or_the_template_is_none() {
+fn a_trusted_field_needs_a_separator_from_client_controlled_ones() {
     for text in [
         "{cn}{client_id}",
         "{username}{cn}",
@@ -45,8 +48,8 @@ fn a_field_is_told_from_what_the_client_chooses_or_the_template_is_none() {
 
 #[test]
 fn no_device_takes_the_session_of_another_by_the_id_that_it_chooses() {
-    let named = |name: &str| Subject::from([(Field::CommonName, name.to_owned())]);
-    for (text, name, is_clear) in [
+    let named = |name: &str| SubjectFields::from([(TemplateField::CommonName, name.to_owned())]);
+    for (text, name, is_unambiguous) in [
         ("{cn}:{client_id}", "meter-7", true),
         ("{cn}-{client_id}", "meter", true),
         ("{cn}-{client_id}", "meter-7", false),
@@ -59,27 +62,30 @@ fn no_device_takes_the_session_of_another_by_the_id_that_it_chooses() {
     ] {
         let rewrite = Rewrite { client_id: Some(template(text)), ..Rewrite::default() };
         let packet = rewritten(&rewrite, Some(&named(name)));
-        assert_eq!(packet.is_ok(), is_clear, "{text} {name}: {packet:?}");
+        assert_eq!(packet.is_ok(), is_unambiguous, "{text} {name}: {packet:?}");
     }
 }
 
 /// MQTT 5.0, client id `c`, user name `admin`, user properties `cn` and `site`.
 const CONNECT: &[u8] = b"\x10\x2b\x00\x04MQTT\x05\x82\x00\x3c\x16\x26\x00\x02cn\x00\x05admin\x26\x00\x04site\x00\x01x\x00\x01c\x00\x05admin";
 
-fn person(certificate: Option<&Subject>) -> Person<'_> {
-    Person { certificate, server_name: None, address: "192.0.2.7".parse().unwrap() }
+fn context(certificate: Option<&SubjectFields>) -> RewriteContext<'_> {
+    RewriteContext { certificate, server_name: None, address: "192.0.2.7".parse().unwrap() }
 }
 
-fn rewritten(rewrite: &Rewrite, certificate: Option<&Subject>) -> Result<Vec<u8>, RewriteError> {
+fn rewritten(
+    rewrite: &Rewrite,
+    certificate: Option<&SubjectFields>,
+) -> Result<Vec<u8>, RewriteError> {
     let Ok(Decoded::Complete { value: connect, consumed }) = decode_connect(CONNECT, 1000) else {
         panic!("{:?}", decode_connect(CONNECT, 1000));
     };
     assert_eq!(consumed, CONNECT.len());
-    rewrite.apply(&connect, &person(certificate), Some(30))
+    rewrite.apply(&connect, &context(certificate), Some(30))
 }
 
 #[test]
-fn a_client_is_who_its_certificate_says_and_not_who_it_says() {
+fn the_certificate_overrides_the_identity_in_the_connect() {
     let subject = subject();
     let rewrite = Rewrite {
         username: Some(template("{cn}")),
@@ -100,7 +106,7 @@ fn a_client_is_who_its_certificate_says_and_not_who_it_says() {
 }
 
 #[test]
-fn who_has_not_what_is_asked_for_is_refused() {
+fn a_client_without_a_required_field_is_refused() {
     let with = |text| Rewrite { username: Some(template(text)), ..Rewrite::default() };
     let subject = subject();
     for (text, certificate, missing) in [
@@ -124,7 +130,7 @@ fn section_3_1_2_9_a_password_alone_is_for_5_0() {
         (b"\x10\x0e\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x01c", true),
     ] {
         let connect = decode_connect(packet, 1000).unwrap().value().unwrap();
-        let rewritten = rewrite.apply(&connect, &person(None), None);
+        let rewritten = rewrite.apply(&connect, &context(None), None);
         assert_eq!(rewritten.is_ok(), is_good, "{rewritten:?}");
     }
 }
@@ -138,7 +144,7 @@ fn properties_that_are_unknown_here_reach_the_broker() {
     };
     let rewrite =
         Rewrite { user_properties: vec![("cn".into(), template("a"))], ..Rewrite::default() };
-    let written = rewrite.properties(&connect, &person(None)).unwrap();
+    let written = rewrite.properties(&connect, &context(None)).unwrap();
     assert_eq!(written[..3], unknown[..3]);
     assert!(written.ends_with(&unknown[3..]), "{written:?}");
     assert_eq!(Properties::new(&written).iter().count(), 2);

@@ -222,14 +222,14 @@ proptest! {
             }
         }
         // Later bytes never change a value that was already found.
-        let said = packet_bytes_max(&bytes);
+        let limit_of_whole = packet_bytes_max(&bytes);
         let sooner = packet_bytes_max(&bytes[..bytes.len() / 2]);
-        prop_assert!(sooner.is_none() || sooner == said);
+        prop_assert!(sooner.is_none() || sooner == limit_of_whole);
     }
 
     /// The code is decoded whatever follows it, and a prefix gives the same result as the whole.
     #[test]
-    fn an_answer_with_one_changed_byte_keeps_its_code(
+    fn a_reply_with_one_changed_byte_keeps_its_code(
         (version, bytes) in connack_bytes(),
         at in any::<proptest::sample::Index>(),
         to in any::<u8>(),

@@ -5,7 +5,7 @@
 
 /// A packet that cannot be decoded completely. Sections without a version are those of MQTT 5.0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Violation {
+pub enum PacketViolation {
     /// A variable byte integer continues after its fourth byte: §1.5.5, 3.1.1 §2.2.3. The end of the packet is unknown.
     #[error("variable byte integer is longer than 4 bytes (MQTT 5.0 §1.5.5)")]
     VariableByteInteger,

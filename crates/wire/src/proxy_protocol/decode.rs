@@ -14,15 +14,15 @@ const V1_START: &[u8] = b"PROXY ";
 
 /// A decoded header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proxied<'a> {
+pub struct DecodedHeader<'a> {
     /// Source and destination. `None`: use the socket's own addresses (UNKNOWN, LOCAL, and families other than TCP over IP, section 2.2).
     pub addresses: Option<(SocketAddr, SocketAddr)>,
     /// Only in version 2 with addresses; otherwise empty.
     pub tlvs: Tlvs<'a>,
 }
 
-impl Proxied<'_> {
-    const NOTHING: Self = Self { addresses: None, tlvs: Tlvs::EMPTY };
+impl DecodedHeader<'_> {
+    const EMPTY: Self = Self { addresses: None, tlvs: Tlvs::EMPTY };
 }
 
 /// Why a header is invalid. The connection must be closed (section 2.1, 2.2).
@@ -59,7 +59,7 @@ pub enum ProxyError {
 /// Decodes the header at the start of `bytes`. Following bytes are ignored.
 ///
 /// Fails as soon as the bytes cannot become a header of at most `bytes_max` bytes. The content is checked once it is complete, as required.
-pub fn decode(bytes: &[u8], bytes_max: usize) -> Result<Decoded<Proxied<'_>>, ProxyError> {
+pub fn decode(bytes: &[u8], bytes_max: usize) -> Result<Decoded<DecodedHeader<'_>>, ProxyError> {
     if starts_like(bytes, V1_START) {
         decode_v1(bytes, bytes_max)
     } else if starts_like(bytes, V2_SIGNATURE) {
@@ -74,7 +74,7 @@ fn starts_like(bytes: &[u8], pattern: &[u8]) -> bool {
     bytes.iter().zip(pattern).all(|(byte, expected)| byte == expected)
 }
 
-fn decode_v1(bytes: &[u8], bytes_max: usize) -> Result<Decoded<Proxied<'_>>, ProxyError> {
+fn decode_v1(bytes: &[u8], bytes_max: usize) -> Result<Decoded<DecodedHeader<'_>>, ProxyError> {
     let line_max = bytes_max.min(V1_BYTES_MAX);
     let window = bytes.get(..line_max).unwrap_or(bytes);
     let Some(end) = window.iter().position(|byte| matches!(byte, b'\r' | b'\n')) else {
@@ -96,10 +96,10 @@ fn decode_v1(bytes: &[u8], bytes_max: usize) -> Result<Decoded<Proxied<'_>>, Pro
     Ok(Decoded::Complete { value, consumed: end.saturating_add(2) })
 }
 
-fn decode_line(line: &str) -> Option<Proxied<'static>> {
+fn decode_line(line: &str) -> Option<DecodedHeader<'static>> {
     let rest = line.strip_prefix("PROXY ")?;
     if rest == "UNKNOWN" || rest.starts_with("UNKNOWN ") {
-        return Some(Proxied::NOTHING);
+        return Some(DecodedHeader::EMPTY);
     }
     let mut words = rest.split(' ');
     let family = words.next()?;
@@ -111,7 +111,7 @@ fn decode_line(line: &str) -> Option<Proxied<'static>> {
     if words.next().is_some() {
         return None;
     }
-    Some(Proxied { addresses: Some((source, destination)), tlvs: Tlvs::EMPTY })
+    Some(DecodedHeader { addresses: Some((source, destination)), tlvs: Tlvs::EMPTY })
 }
 
 fn address(family: &str, text: &str) -> Option<IpAddr> {
@@ -128,7 +128,7 @@ fn port(text: &str) -> Option<u16> {
     (text == "0" || text.starts_with(|first: char| ('1'..='9').contains(&first))).then_some(port)
 }
 
-fn decode_v2(bytes: &[u8], bytes_max: usize) -> Result<Decoded<Proxied<'_>>, ProxyError> {
+fn decode_v2(bytes: &[u8], bytes_max: usize) -> Result<Decoded<DecodedHeader<'_>>, ProxyError> {
     let mut reader = Reader::new(bytes);
     let need = V2_BYTES_MIN.saturating_sub(bytes.len());
     // A failed read does not move the reader, so nothing may be read after an incomplete signature.
@@ -160,7 +160,7 @@ fn decode_v2(bytes: &[u8], bytes_max: usize) -> Result<Decoded<Proxied<'_>>, Pro
         (0x21, _) if length < V2_BYTES_MIN.saturating_add(unread_bytes(family)) => {
             return Err(ProxyError::Addresses);
         }
-        _ => Proxied::NOTHING,
+        _ => DecodedHeader::EMPTY,
     };
     Ok(Decoded::Complete { value, consumed: length })
 }
@@ -175,7 +175,7 @@ const fn unread_bytes(family: u8) -> usize {
     }
 }
 
-fn decode_addresses(header: &[u8], family: u8) -> Result<Proxied<'_>, ProxyError> {
+fn decode_addresses(header: &[u8], family: u8) -> Result<DecodedHeader<'_>, ProxyError> {
     let mut reader = Reader::new(header);
     let block = |reader: &mut Reader<'_>| {
         reader.take(V2_BYTES_MIN)?;
@@ -190,7 +190,7 @@ fn decode_addresses(header: &[u8], family: u8) -> Result<Proxied<'_>, ProxyError
     let addresses = Some(block(&mut reader).ok_or(ProxyError::Addresses)?);
     let tlvs = Tlvs::parse(reader.rest())?;
     tlvs.check_sum(header)?;
-    Ok(Proxied { addresses, tlvs })
+    Ok(DecodedHeader { addresses, tlvs })
 }
 
 #[cfg(test)]

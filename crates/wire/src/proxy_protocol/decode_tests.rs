@@ -142,13 +142,13 @@ fn section_2_2_addresses_are_complete() {
 }
 
 #[test]
-fn a_large_header_is_refused_by_its_announcement() {
+fn a_large_header_is_refused_by_its_length_field() {
     let start = [&V2_SIGNATURE[..], b"\x21\x11\x03\xf1"].concat();
     check(&start, Err(ProxyError::TooLarge { length: 1025, bytes_max: MAX }));
 }
 
 #[test]
-fn strangers_are_told_at_the_first_wrong_byte() {
+fn other_protocols_are_rejected_at_the_first_wrong_byte() {
     for bytes in [&b"\x10"[..], b"G", b"\x16\x03\x01", b"PRI", b"\r\n\r\n\r", b"PROXY\t"] {
         check(bytes, Err(ProxyError::NotProxy));
         let before =
@@ -200,7 +200,7 @@ fn section_2_2_3_a_checksum_covers_the_header() {
 }
 
 #[test]
-fn only_a_flag_and_a_result_together_are_verified() {
+fn a_verified_certificate_needs_both_the_flag_and_the_result() {
     for (ssl, expected) in [
         (&b"\x20\x00\x05\x07\0\0\0\0"[..], true),
         (b"\x20\x00\x05\x05\0\0\0\0", true),

@@ -4,7 +4,7 @@
 
 use super::checksum::crc32c;
 use super::tlv::{self, Ssl, tlv_length};
-use super::{Addresses, Header, TlsInfo, V2_SIGNATURE};
+use super::{AddressPair, Header, TlsInfo, V2_SIGNATURE};
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 
@@ -28,11 +28,11 @@ pub const fn v2_local() -> &'static [u8] {
 /// Version 1 (section 2.1): at most 104 bytes, without TLS properties.
 pub fn encode_v1(header: &Header<'_>) -> Vec<u8> {
     let (source, destination) = (header.source.port(), header.destination.port());
-    match Addresses::of(header.source, header.destination) {
-        Addresses::V4(from, to) => {
+    match AddressPair::of(header.source, header.destination) {
+        AddressPair::V4(from, to) => {
             format!("PROXY TCP4 {from} {to} {source} {destination}\r\n").into_bytes()
         }
-        Addresses::V6(from, to) => {
+        AddressPair::V6(from, to) => {
             let (from, to) = (HexGroups(from), HexGroups(to));
             format!("PROXY TCP6 {from} {to} {source} {destination}\r\n").into_bytes()
         }
@@ -61,8 +61,8 @@ pub fn encode_v2(header: &Header<'_>) -> Vec<u8> {
     if let Some(tls) = &header.tls {
         write_tls(tls, &mut out);
     }
-    let has_sum = header.passed_on.find(tlv::CRC32C).is_some();
-    pass_on(header, has_sum, &mut out);
+    let has_sum = header.forwarded.find(tlv::CRC32C).is_some();
+    forward_tlvs(header, has_sum, &mut out);
     if has_sum {
         tlv::write(tlv::CRC32C, &[0; 4], &mut out);
     }
@@ -81,26 +81,26 @@ pub fn encode_v2(header: &Header<'_>) -> Vec<u8> {
 
 /// Appends the TLVs from a load balancer in front: one of each type, those that brokers use first, as far as they fit. Padding and its
 /// checksum, which is invalid for the new header, are dropped.
-fn pass_on(header: &Header<'_>, has_sum: bool, out: &mut Vec<u8>) {
-    const ASKED_FOR: [u8; 3] = [tlv::SSL, tlv::AUTHORITY, tlv::ALPN];
-    let room_max = HEADER_BYTES_MAX.saturating_sub(if has_sum { tlv_length(4) } else { 0 });
+fn forward_tlvs(header: &Header<'_>, has_sum: bool, out: &mut Vec<u8>) {
+    const PREFERRED: [u8; 3] = [tlv::SSL, tlv::AUTHORITY, tlv::ALPN];
+    let bytes_max = HEADER_BYTES_MAX.saturating_sub(if has_sum { tlv_length(4) } else { 0 });
     let mut written = Vec::new();
     if header.tls.is_some() {
-        written.extend(ASKED_FOR);
+        written.extend(PREFERRED);
     }
-    let all = header.passed_on.iter().map(|(kind, _)| kind);
-    for kind in ASKED_FOR.into_iter().chain(all) {
+    let all = header.forwarded.iter().map(|(kind, _)| kind);
+    for kind in PREFERRED.into_iter().chain(all) {
         if matches!(kind, tlv::CRC32C | tlv::NOOP) || written.contains(&kind) {
             continue;
         }
         written.push(kind);
-        let Some(value) = header.passed_on.find(kind) else {
+        let Some(value) = header.forwarded.find(kind) else {
             continue;
         };
-        let room = room_max.saturating_sub(out.len());
-        if let Some(ssl) = header.passed_on.ssl().filter(|_| kind == tlv::SSL) {
-            tlv::write(kind, &believed(&ssl, room), out);
-        } else if tlv_length(value.len()) <= room {
+        let space = bytes_max.saturating_sub(out.len());
+        if let Some(ssl) = header.forwarded.ssl().filter(|_| kind == tlv::SSL) {
+            tlv::write(kind, &filter_ssl(&ssl, space), out);
+        } else if tlv_length(value.len()) <= space {
             tlv::write(kind, value, out);
         }
     }
@@ -108,7 +108,7 @@ fn pass_on(header: &Header<'_>, has_sum: bool, out: &mut Vec<u8>) {
 
 /// Filters an SSL TLV. Drops what is too long (a whole certificate), and an identity that was not verified, because brokers use the name
 /// whatever the other fields contain. Keeps one TLV of each type, because receivers differ in which of two names they use.
-fn believed(ssl: &Ssl<'_>, room: usize) -> Vec<u8> {
+fn filter_ssl(ssl: &Ssl<'_>, space: usize) -> Vec<u8> {
     let mut value = vec![ssl.client];
     value.extend(ssl.verify.to_be_bytes());
     let mut written = Vec::new();
@@ -119,7 +119,7 @@ fn believed(ssl: &Ssl<'_>, room: usize) -> Vec<u8> {
             _ => true,
         };
         let length = value.len().saturating_add(tlv_length(inner.len()));
-        if is_good && !written.contains(&kind) && tlv_length(length) <= room {
+        if is_good && !written.contains(&kind) && tlv_length(length) <= space {
             tlv::write(kind, inner, &mut value);
         }
         written.push(kind);
@@ -129,13 +129,13 @@ fn believed(ssl: &Ssl<'_>, room: usize) -> Vec<u8> {
 
 /// Appends the addresses. Returns the byte for family and transport.
 fn write_addresses(source: SocketAddr, destination: SocketAddr, out: &mut Vec<u8>) -> u8 {
-    let family = match Addresses::of(source, destination) {
-        Addresses::V4(from, to) => {
+    let family = match AddressPair::of(source, destination) {
+        AddressPair::V4(from, to) => {
             out.extend(from.octets());
             out.extend(to.octets());
             0x11
         }
-        Addresses::V6(from, to) => {
+        AddressPair::V6(from, to) => {
             out.extend(from.octets());
             out.extend(to.octets());
             0x21
@@ -149,10 +149,10 @@ fn write_addresses(source: SocketAddr, destination: SocketAddr, out: &mut Vec<u8
 fn write_tls<'a>(tls: &TlsInfo<'a>, out: &mut Vec<u8>) {
     // Values are selected by importance until the header is full: the client's identity, the version, which the document requires, the
     // server name, and the others. Space for the SSL TLV itself is reserved first.
-    let mut room = HEADER_BYTES_MAX.saturating_sub(out.len()).saturating_sub(tlv_length(5));
+    let mut space = HEADER_BYTES_MAX.saturating_sub(out.len()).saturating_sub(tlv_length(5));
     let mut choose = |value: Option<&'a [u8]>| {
-        let left = room.checked_sub(tlv_length(value?.len()))?;
-        room = left;
+        let left = space.checked_sub(tlv_length(value?.len()))?;
+        space = left;
         value
     };
     let is_known = tls.client_cert_presented && tls.verified;

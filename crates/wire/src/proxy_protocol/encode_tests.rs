@@ -19,7 +19,7 @@ fn header<'a>(source: &str, destination: &str, tls: Option<TlsInfo<'a>>) -> Head
         source: source.parse().unwrap(),
         destination: destination.parse().unwrap(),
         tls,
-        passed_on: Tlvs::EMPTY,
+        forwarded: Tlvs::EMPTY,
     }
 }
 
@@ -110,7 +110,7 @@ fn a_local_header_has_a_noop_in_it() {
 }
 
 #[test]
-fn section_2_2_6_tls_is_told_in_order() {
+fn section_2_2_6_tls_values_are_encoded_in_order() {
     let bytes = encode_v2(&header("192.0.2.1:1", "192.0.2.2:2", Some(TLS)));
     let expected = b"\x01\x00\x04mqtt\x02\x00\x0cmqtt.example\
         \x20\x00\x35\x07\0\0\0\0\x21\x00\x07TLSv1.3\x22\x00\x08device-1\
@@ -159,7 +159,7 @@ fn doubtful_names_are_left_out() {
 }
 
 #[test]
-fn what_does_not_fit_goes_in_the_order_of_least_importance() {
+fn the_least_important_values_are_dropped_first() {
     let long = "x".repeat(255);
     let tls = TlsInfo { client_cn: Some(&long), authority: Some(&long), ..TLS };
     assert_eq!(find_ssl(tls, tlv::SSL_CN).as_deref(), Some(long.as_bytes()));
@@ -182,10 +182,10 @@ fn a_name_that_no_balancer_has_verified_goes_to_no_broker() {
     let certificate = name(tlv::SSL_CLIENT_CERT, b"X.509");
     let passed = |client: u8, verify: u8, inner: &[&[u8]]| {
         let value = [&[client, 0, 0, 0, verify][..], &inner.concat()].concat();
-        let mut told = Vec::new();
-        tlv::write(tlv::SSL, &value, &mut told);
+        let mut received = Vec::new();
+        tlv::write(tlv::SSL, &value, &mut received);
         let header = Header {
-            passed_on: Tlvs::parse(&told).unwrap(),
+            forwarded: Tlvs::parse(&received).unwrap(),
             ..header("192.0.2.1:1", "192.0.2.2:2", None)
         };
         let bytes = encode_v2(&header);

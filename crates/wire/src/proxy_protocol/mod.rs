@@ -16,7 +16,7 @@ pub mod tlv;
 mod round_trip_tests;
 
 pub use crate::reader::Decoded;
-pub use decode::{Proxied, ProxyError, decode};
+pub use decode::{DecodedHeader, ProxyError, decode};
 pub use encode::{HEADER_BYTES_MAX, V1_UNKNOWN, encode_v1, encode_v2, v2_local};
 pub use tlv::{Ssl, Tlvs};
 
@@ -35,7 +35,7 @@ pub struct Header<'a> {
     /// Only in version 2. `None` for a client without TLS.
     pub tls: Option<TlsInfo<'a>>,
     /// Only in version 2: the TLVs from a load balancer in front of tidegate. They are added if they fit and `tls` does not replace them.
-    pub passed_on: Tlvs<'a>,
+    pub forwarded: Tlvs<'a>,
 }
 
 /// The TLS properties of a client. Strings that the format or a receiver does not accept are omitted from the header.
@@ -61,12 +61,12 @@ pub struct TlsInfo<'a> {
 
 /// Source and destination of the same family, as encoded.
 #[derive(Clone, Copy)]
-enum Addresses {
+enum AddressPair {
     V4(Ipv4Addr, Ipv4Addr),
     V6(Ipv6Addr, Ipv6Addr),
 }
 
-impl Addresses {
+impl AddressPair {
     /// IPv4 if both are, including IPv4-mapped IPv6 from a dual-stack socket. Otherwise an IPv4 address is mapped to IPv6.
     const fn of(source: SocketAddr, destination: SocketAddr) -> Self {
         match (source.ip().to_canonical(), destination.ip().to_canonical()) {

@@ -57,9 +57,9 @@ fn tls() -> impl Strategy<Value = OwnedTls> {
 
 /// The result of decoding either version: IPv4 if both addresses are, otherwise IPv6.
 fn expected(source: SocketAddr, destination: SocketAddr) -> (SocketAddr, SocketAddr) {
-    let (from, to) = match Addresses::of(source, destination) {
-        Addresses::V4(from, to) => (IpAddr::V4(from), IpAddr::V4(to)),
-        Addresses::V6(from, to) => (IpAddr::V6(from), IpAddr::V6(to)),
+    let (from, to) = match AddressPair::of(source, destination) {
+        AddressPair::V4(from, to) => (IpAddr::V4(from), IpAddr::V4(to)),
+        AddressPair::V6(from, to) => (IpAddr::V6(from), IpAddr::V6(to)),
     };
     (SocketAddr::new(from, source.port()), SocketAddr::new(to, destination.port()))
 }
@@ -71,7 +71,7 @@ proptest! {
         destination in address(),
         tls in proptest::option::of(tls()),
     ) {
-        let header = Header { source, destination, tls: tls.as_ref().map(OwnedTls::borrowed), passed_on: Tlvs::EMPTY };
+        let header = Header { source, destination, tls: tls.as_ref().map(OwnedTls::borrowed), forwarded: Tlvs::EMPTY };
         for bytes in [encode_v1(&header), encode_v2(&header)] {
             prop_assert!(bytes.len() <= HEADER_BYTES_MAX);
             let stream = [&bytes[..], b"\x10\x0c"].concat();
@@ -90,7 +90,7 @@ proptest! {
     fn every_value_in_a_header_is_the_one_given_and_has_no_control_character(tls in tls()) {
         let tls = tls.borrowed();
         let address = SocketAddr::from(([192, 0, 2, 1], 1));
-        let bytes = encode_v2(&Header { source: address, destination: address, tls: Some(tls), passed_on: Tlvs::EMPTY });
+        let bytes = encode_v2(&Header { source: address, destination: address, tls: Some(tls), forwarded: Tlvs::EMPTY });
         let proxied = decode(&bytes, HEADER_BYTES_MAX).unwrap().value().unwrap();
         let ssl = proxied.tlvs.ssl().unwrap();
         let verified = tls.client_cert_presented && tls.verified;

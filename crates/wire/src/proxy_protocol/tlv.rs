@@ -104,7 +104,7 @@ impl<'a> Tlvs<'a> {
     }
 
     /// The SSL TLV of a sender that terminated TLS itself. If the sender only forwarded the client's TLS, the flag for TLS is not set.
-    pub fn ended_tls(&self) -> Option<Ssl<'a>> {
+    pub fn terminated_tls(&self) -> Option<Ssl<'a>> {
         self.ssl().filter(|ssl| ssl.client & CLIENT_SSL != 0)
     }
 

@@ -7,7 +7,7 @@
 //! or verifies a signature over it, the original bytes are restored, so both sides compute the same handshake hash. No other byte is
 //! changed. Resumed sessions are still bound to the same name: none.
 
-use crate::client_hello::{ClientHello, Hello, HelloReader};
+use crate::client_hello::{ClientHello, DecodedHello, HelloReader};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
@@ -24,7 +24,7 @@ use std::sync::{Arc, LazyLock};
 
 thread_local! {
     /// The change to the `ClientHello` that rustls processes in this call.
-    static WORN: RefCell<Option<RewrittenSni>> = const { RefCell::new(None) };
+    static CURRENT_REWRITE: RefCell<Option<RewrittenSni>> = const { RefCell::new(None) };
 }
 
 /// From the range for private use (RFC 8447 §8).
@@ -49,36 +49,39 @@ pub struct RewrittenSni {
 #[derive(Debug)]
 pub struct RewrittenHello {
     /// The change to its last `ClientHello`.
-    pub disguise: RewrittenSni,
-    again: HelloReader,
+    pub rewrite: RewrittenSni,
+    second_hello: HelloReader,
 }
 
 impl RewrittenHello {
     /// For a client whose first `ClientHello` was changed.
-    pub fn new(disguise: RewrittenSni) -> Self {
-        Self { disguise, again: HelloReader::default() }
+    pub fn new(rewrite: RewrittenSni) -> Self {
+        Self { rewrite, second_hello: HelloReader::default() }
     }
 
     /// Bytes of memory that are held.
     pub const fn held(&self) -> usize {
-        self.again.held()
+        self.second_hello.held()
     }
 }
 
 /// Returns the server name if it is valid. If it is not, changes the `ClientHello` in `wire` and returns the change.
-pub fn look(wire: &mut [u8], hello: &ClientHello) -> (Option<Box<str>>, Option<RewrittenSni>) {
+pub fn validate_or_rewrite(
+    wire: &mut [u8],
+    hello: &ClientHello,
+) -> (Option<Box<str>>, Option<RewrittenSni>) {
     let Some(name) = &hello.server_name else {
         return (None, None);
     };
     match ServerName::try_from(name.as_slice()) {
-        Ok(ServerName::DnsName(name)) => (Some(shown(&name)), None),
+        Ok(ServerName::DnsName(name)) => (Some(lowercase(&name)), None),
         Ok(_) => (None, None),
-        Err(_) => (None, disguise(wire, hello)),
+        Err(_) => (None, hide_sni(wire, hello)),
     }
 }
 
 /// Applies the same change to a second `ClientHello` (RFC 8446 §4.1.4), also after a `change_cipher_spec` (§D.4). `false`: incomplete.
-pub fn look_again(wire: &mut [u8], worn: &mut RewrittenHello) -> bool {
+pub fn rewrite_second_hello(wire: &mut [u8], state: &mut RewrittenHello) -> bool {
     const CHANGE_CIPHER_SPEC: [u8; 6] = [20, 3, 3, 0, 1, 1];
     let skipped = if wire.starts_with(&CHANGE_CIPHER_SPEC) {
         CHANGE_CIPHER_SPEC.len()
@@ -88,26 +91,26 @@ pub fn look_again(wire: &mut [u8], worn: &mut RewrittenHello) -> bool {
         0
     };
     let wire = &mut wire[skipped..];
-    let read = worn.again.read(wire);
-    if matches!(read, Hello::Incomplete { .. }) {
+    let read = state.second_hello.read(wire);
+    if matches!(read, DecodedHello::Incomplete { .. }) {
         return false;
     }
-    worn.again = HelloReader::default();
-    if let Hello::Whole(hello) = read
-        && let (_, Some(again)) = look(wire, &hello)
+    state.second_hello = HelloReader::default();
+    if let DecodedHello::Complete(hello) = read
+        && let (_, Some(again)) = validate_or_rewrite(wire, &hello)
     {
-        worn.disguise = again;
+        state.rewrite = again;
     }
     true
 }
 
 /// In lower case, because names are compared without case.
-fn shown(name: &DnsName<'_>) -> Box<str> {
+fn lowercase(name: &DnsName<'_>) -> Box<str> {
     name.as_ref().to_ascii_lowercase().into_boxed_str()
 }
 
-fn disguise(wire: &mut [u8], hello: &ClientHello) -> Option<RewrittenSni> {
-    let place = hello.server_name_place?;
+fn hide_sni(wire: &mut [u8], hello: &ClientHello) -> Option<RewrittenSni> {
+    let place = hello.server_name_offset?;
     if hello.extension_types.contains(&u16::from_be_bytes(SKIPPED_TYPE)) {
         return None;
     }
@@ -118,29 +121,30 @@ fn disguise(wire: &mut [u8], hello: &ClientHello) -> Option<RewrittenSni> {
 }
 
 /// Runs `work`, in which rustls may hash a `ClientHello` with this change.
-pub fn with_rewritten_sni<R>(disguise: Option<RewrittenSni>, work: impl FnOnce() -> R) -> R {
-    if disguise.is_none() {
+pub fn with_rewritten_sni<R>(rewrite: Option<RewrittenSni>, work: impl FnOnce() -> R) -> R {
+    if rewrite.is_none() {
         return work();
     }
-    WORN.with_borrow_mut(|worn| *worn = disguise);
-    let _take_off = TakeOff;
+    CURRENT_REWRITE.with_borrow_mut(|current| *current = rewrite);
+    let _reset = ResetOnDrop;
     work()
 }
 
 /// Removes the change after the call, also on a panic: the thread continues with other connections.
-struct TakeOff;
+struct ResetOnDrop;
 
-impl Drop for TakeOff {
+impl Drop for ResetOnDrop {
     fn drop(&mut self) {
-        WORN.with_borrow_mut(|worn| *worn = None);
+        CURRENT_REWRITE.with_borrow_mut(|current| *current = None);
     }
 }
 
 /// Calls `with` on `data` as the client sent it: in three pieces if it begins with the changed `ClientHello`, otherwise in one.
 fn as_sent(data: &[u8], mut with: impl FnMut(&[u8])) {
-    let worn = WORN.with_borrow(|worn| *worn);
-    let changed =
-        worn.filter(|worn| data.starts_with(&worn.head) && data.len() >= worn.at + worn.sent.len());
+    let current = CURRENT_REWRITE.with_borrow(|current| *current);
+    let changed = current.filter(|current| {
+        data.starts_with(&current.head) && data.len() >= current.at + current.sent.len()
+    });
     match changed {
         None => with(data),
         Some(RewrittenSni { at, sent, .. }) => {
@@ -168,7 +172,7 @@ static SUITES: LazyLock<Mutex<HashMap<String, SupportedCipherSuite>>> =
 fn wrapped(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         suite: common.suite,
-        hash_provider: Box::leak(Box::new(SeeingHash(common.hash_provider))),
+        hash_provider: Box::leak(Box::new(RestoringHash(common.hash_provider))),
         confidentiality_limit: common.confidentiality_limit,
     };
     match suite {
@@ -192,11 +196,11 @@ fn wrapped(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     }
 }
 
-struct SeeingHash(&'static dyn Hash);
+struct RestoringHash(&'static dyn Hash);
 
-impl Hash for SeeingHash {
+impl Hash for RestoringHash {
     fn start(&self) -> Box<dyn Context> {
-        Box::new(SeeingContext(self.0.start()))
+        Box::new(RestoringContext(self.0.start()))
     }
 
     fn hash(&self, data: &[u8]) -> Output {
@@ -214,9 +218,9 @@ impl Hash for SeeingHash {
     }
 }
 
-struct SeeingContext(Box<dyn Context>);
+struct RestoringContext(Box<dyn Context>);
 
-impl Context for SeeingContext {
+impl Context for RestoringContext {
     fn fork_finish(&self) -> Output {
         self.0.fork_finish()
     }
@@ -236,9 +240,9 @@ impl Context for SeeingContext {
 
 /// Wraps a client verifier. In TLS 1.2 it gets all handshake messages so far and not their hash (RFC 5246 §7.4.8).
 #[derive(Debug)]
-pub struct VerifierOfRewritten(pub Arc<dyn ClientCertVerifier>);
+pub struct RestoringVerifier(pub Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for VerifierOfRewritten {
+impl ClientCertVerifier for RestoringVerifier {
     fn offer_client_auth(&self) -> bool {
         self.0.offer_client_auth()
     }
@@ -290,29 +294,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_message_that_begins_with_the_hello_is_seen_through() {
-        let disguise = RewrittenSni { head: [1; HEAD_BYTES], at: 40, sent: SERVER_NAME_TYPE };
-        let seen = |data: &[u8]| {
-            let mut seen = Vec::new();
-            with_rewritten_sni(Some(disguise), || {
-                as_sent(data, |piece| seen.extend_from_slice(piece));
+    fn only_a_message_that_begins_with_the_hello_is_restored() {
+        let rewrite = RewrittenSni { head: [1; HEAD_BYTES], at: 40, sent: SERVER_NAME_TYPE };
+        let restored = |data: &[u8]| {
+            let mut restored = Vec::new();
+            with_rewritten_sni(Some(rewrite), || {
+                as_sent(data, |piece| restored.extend_from_slice(piece));
             });
-            seen
+            restored
         };
         let mut hello = vec![1; 60];
         hello[40..42].copy_from_slice(&SKIPPED_TYPE);
         let mut sent = hello.clone();
         sent[40..42].copy_from_slice(&SERVER_NAME_TYPE);
-        assert_eq!(seen(&hello), sent);
+        assert_eq!(restored(&hello), sent);
         // Up to the PSK binders, and with following bytes.
-        assert_eq!(seen(&hello[..42]), sent[..42]);
+        assert_eq!(restored(&hello[..42]), sent[..42]);
         let more = [&hello[..], b"more"].concat();
-        assert_eq!(seen(&more), [&sent[..], b"more"].concat());
+        assert_eq!(restored(&more), [&sent[..], b"more"].concat());
         for other in [&hello[..41], &hello[9..], b"", &[2; 60]] {
-            assert_eq!(seen(other), other);
+            assert_eq!(restored(other), other);
         }
-        let mut undisguised = Vec::new();
-        as_sent(&hello, |piece| undisguised.extend_from_slice(piece));
-        assert_eq!(undisguised, hello, "and only while it is worn");
+        let mut unchanged = Vec::new();
+        as_sent(&hello, |piece| unchanged.extend_from_slice(piece));
+        assert_eq!(unchanged, hello, "and only while it is worn");
     }
 }

@@ -4,12 +4,12 @@
 //! that it does not accept yet. `AsyncRead` and `AsyncWrite` are not implemented, because their buffers would need a copy.
 //!
 //! Invariant: rustls remembers how far it has read into bytes that it has not consumed, moves them in place, and indexes them in the next
-//! call, whatever that call is for. Every call must pass exactly the same bytes again, so they are stored in `Unread`.
+//! call, whatever that call is for. Every call must pass exactly the same bytes again, so they are stored in `UnreadBytes`.
 
 use super::info::TlsFacts;
 use super::rewritten_sni;
 use super::rewritten_sni::{RewrittenHello, RewrittenSni};
-use crate::buffers::{Inbound, room};
+use crate::buffers::{ReadBuffers, ensure_slice};
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
@@ -23,10 +23,10 @@ use std::sync::Arc;
 /// Why a TLS connection fails.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A TLS protocol error. The alert for the peer is among the answers.
+    /// A TLS protocol error. The alert for the peer is among the replies.
     #[error("TLS failed")]
     Tls(#[from] rustls::Error),
-    /// An incomplete handshake message is larger than [`Inbound::UNREAD_BYTES_MAX`].
+    /// An incomplete handshake message is larger than [`ReadBuffers::UNREAD_BYTES_MAX`].
     #[error("a handshake message in records that are too small for its length")]
     TooScattered,
 }
@@ -39,12 +39,12 @@ impl From<TlsError> for io::Error {
 
 /// A TLS connection.
 pub struct TlsState {
-    rustls: Side,
-    unread: Unread,
+    rustls: Role,
+    unread: UnreadBytes,
     /// Set during the handshake of a client whose server name is not a valid host name.
-    worn: Option<Box<RewrittenHello>>,
+    rewritten: Option<Box<RewrittenHello>>,
     peer_closed: bool,
-    said: Said,
+    sent: SendState,
     /// The error of the last read, if application bytes came before it.
     failure: Option<Box<TlsError>>,
 }
@@ -53,7 +53,7 @@ pub struct TlsState {
     clippy::large_enum_variant,
     reason = "it lies in a box, and nearly all are of the large one"
 )]
-enum Side {
+enum Role {
     Server(UnbufferedServerConnection),
     /// Boxed, because it is larger and much rarer than the other variant.
     Client(Box<UnbufferedClientConnection>),
@@ -63,18 +63,18 @@ enum Side {
 macro_rules! on_either {
     ($side:expr, $rustls:ident => $work:expr) => {
         match $side {
-            Side::Server($rustls) => $work,
-            Side::Client($rustls) => $work,
+            Role::Server($rustls) => $work,
+            Role::Client($rustls) => $work,
         }
     };
 }
 
 /// What this side has sent so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Said {
+enum SendState {
     Nothing,
     Something,
-    Goodbye,
+    CloseNotify,
     /// The connection failed. rustls must not be called again: it would parse the bad record again, and asserts a single fatal alert.
     Alert,
 }
@@ -90,9 +90,9 @@ impl std::fmt::Debug for TlsState {
 
 /// Bytes that were passed to rustls and not consumed.
 #[derive(Default)]
-struct Unread(Vec<u8>);
+struct UnreadBytes(Vec<u8>);
 
-impl Unread {
+impl UnreadBytes {
     /// Keeps `rest`. Frees the memory if it is empty.
     fn replace(&mut self, rest: &[u8]) {
         if rest.is_empty() {
@@ -106,8 +106,8 @@ impl Unread {
 
 /// The result of [`TlsState::open`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Opened {
-    /// Number of application bytes in [`Inbound::plain`].
+pub struct OpenedRecords {
+    /// Number of application bytes in [`ReadBuffers::plain`].
     pub plain: usize,
     /// Whether the handshake is complete.
     pub established: bool,
@@ -120,99 +120,101 @@ impl TlsState {
     pub fn new(
         config: Arc<ServerConfig>,
         hello: Vec<u8>,
-        disguise: Option<RewrittenSni>,
+        rewrite: Option<RewrittenSni>,
     ) -> Result<Self, TlsError> {
         Ok(Self {
-            rustls: Side::Server(UnbufferedServerConnection::new(config)?),
-            unread: Unread(hello),
-            worn: disguise.map(|disguise| Box::new(RewrittenHello::new(disguise))),
+            rustls: Role::Server(UnbufferedServerConnection::new(config)?),
+            unread: UnreadBytes(hello),
+            rewritten: rewrite.map(|rewrite| Box::new(RewrittenHello::new(rewrite))),
             peer_closed: false,
-            said: Said::Nothing,
+            sent: SendState::Nothing,
             failure: None,
         })
     }
 
     /// Starts a handshake as the client. The first [`TlsState::open`] returns the `ClientHello`.
-    pub fn towards(
+    pub fn client(
         config: Arc<ClientConfig>,
         server: ServerName<'static>,
     ) -> Result<Self, TlsError> {
         let rustls = UnbufferedClientConnection::new(config, server)?;
         Ok(Self {
-            rustls: Side::Client(Box::new(rustls)),
-            unread: Unread::default(),
-            worn: None,
+            rustls: Role::Client(Box::new(rustls)),
+            unread: UnreadBytes::default(),
+            rewritten: None,
             peer_closed: false,
-            said: Said::Nothing,
+            sent: SendState::Nothing,
             failure: None,
         })
     }
 
     /// The buffer for the next read of the socket, behind the bytes that are kept.
-    pub fn room<'w>(&self, inbound: &'w mut Inbound) -> &'w mut [u8] {
-        &mut inbound.wire()[self.unread.0.len()..][..Inbound::READ_BYTES]
+    pub fn read_buffer<'w>(&self, inbound: &'w mut ReadBuffers) -> &'w mut [u8] {
+        &mut inbound.wire()[self.unread.0.len()..][..ReadBuffers::READ_BYTES]
     }
 
     /// Stores handshake bytes until there is CPU time for them. Returns `false` if more bytes must arrive first.
     pub fn keep(&mut self, bytes: &[u8]) -> bool {
         self.unread.0.extend_from_slice(bytes);
         let is_tls13 = self.is_tls13();
-        match &mut self.worn {
+        match &mut self.rewritten {
             // TLS 1.2 never requests a second `ClientHello`, and one in 256 of its encrypted records would look like the start of one.
-            Some(worn) if is_tls13 => rewritten_sni::look_again(&mut self.unread.0, worn),
+            Some(rewritten) if is_tls13 => {
+                rewritten_sni::rewrite_second_hello(&mut self.unread.0, rewritten)
+            }
             _ => true,
         }
     }
 
-    /// Decrypts the stored bytes and the `read` bytes in [`TlsState::room`]. Appends what must be sent in return to `answers`: handshake
-    /// messages, warnings, and all alerts of an error. If application bytes came before an error, they are returned and the error is kept
-    /// for [`TlsState::take_failure`], so that the result does not depend on where a read ends.
+    /// Decrypts the stored bytes and the `read` bytes in [`TlsState::read_buffer`]. Appends what must be sent in return to `replies`:
+    /// handshake messages, warnings, and all alerts of an error. If application bytes came before an error, they are returned and the error
+    /// is kept for [`TlsState::take_failure`], so that the result does not depend on where a read ends.
     pub fn open(
         &mut self,
-        inbound: &mut Inbound,
+        inbound: &mut ReadBuffers,
         read: usize,
-        answers: &mut Vec<u8>,
-    ) -> Result<Opened, TlsError> {
-        if self.said == Said::Alert {
-            return Ok(Opened::default());
+        replies: &mut Vec<u8>,
+    ) -> Result<OpenedRecords, TlsError> {
+        if self.sent == SendState::Alert {
+            return Ok(OpenedRecords::default());
         }
         let kept = self.unread.0.len();
         let filled = kept + read;
         let (wire, plain) = inbound.split();
         wire[..kept].copy_from_slice(&self.unread.0);
-        let (mut at, said_before) = (0, answers.len());
-        let mut opened = Opened::default();
-        let disguise = self.worn.as_ref().map(|worn| worn.disguise);
-        let result = rewritten_sni::with_rewritten_sni(disguise, || {
-            self.consume(&mut wire[..filled], &mut at, plain, &mut opened, answers)
+        let (mut at, replies_start) = (0, replies.len());
+        let mut opened = OpenedRecords::default();
+        let rewrite = self.rewritten.as_ref().map(|rewritten| rewritten.rewrite);
+        let result = rewritten_sni::with_rewritten_sni(rewrite, || {
+            self.consume(&mut wire[..filled], &mut at, plain, &mut opened, replies)
         });
         // Runs on errors too: the next call must pass the bytes that were not consumed.
         let rest = if self.peer_closed { &[] } else { &wire[at..filled] };
         self.unread.replace(rest);
         if result.is_err() {
-            self.encode_queued(answers);
+            self.encode_queued(replies);
         }
-        if self.said == Said::Goodbye {
+        if self.sent == SendState::CloseNotify {
             // Nothing may follow `close_notify` (RFC 8446 §6.1), and the socket accepts nothing more.
-            answers.truncate(said_before);
+            replies.truncate(replies_start);
         }
         match result {
-            Ok(()) if rest.len() > Inbound::UNREAD_BYTES_MAX => Err(TlsError::TooScattered),
+            Ok(()) if rest.len() > ReadBuffers::UNREAD_BYTES_MAX => Err(TlsError::TooScattered),
             Ok(()) => {
-                if self.said == Said::Nothing && !answers.is_empty() {
-                    self.said = Said::Something;
+                if self.sent == SendState::Nothing && !replies.is_empty() {
+                    self.sent = SendState::Something;
                 }
                 if opened.established {
-                    self.worn = None;
+                    self.rewritten = None;
                 }
                 Ok(opened)
             }
             Err(error) => {
-                if answers.is_empty() && self.said == Said::Nothing {
+                if replies.is_empty() && self.sent == SendState::Nothing {
                     // For some invalid `ClientHello` messages rustls queues no alert. Nothing is encrypted yet, so plaintext is right.
-                    answers.extend_from_slice(HANDSHAKE_FAILURE);
+                    replies.extend_from_slice(HANDSHAKE_FAILURE);
                 }
-                self.said = Said::Alert;
+                self.sent = SendState::Alert;
                 if opened.plain == 0 {
                     return Err(error);
                 }
@@ -233,8 +235,8 @@ impl TlsState {
         wire: &mut [u8],
         at: &mut usize,
         plain: &mut [u8],
-        opened: &mut Opened,
-        answers: &mut Vec<u8>,
+        opened: &mut OpenedRecords,
+        replies: &mut Vec<u8>,
     ) -> Result<(), TlsError> {
         on_either!(&mut self.rustls, rustls => loop {
             let status = rustls.process_tls_records(&mut wire[*at..]);
@@ -253,8 +255,8 @@ impl TlsState {
                     }
                 }
                 ConnectionState::EncodeTlsData(mut data) => {
-                    let end = answers.len();
-                    encode(&mut data, answers, end)?;
+                    let end = replies.len();
+                    encode(&mut data, replies, end)?;
                 }
                 ConnectionState::TransmitTlsData(data) => data.done(),
                 ConnectionState::WriteTraffic(_) => {
@@ -279,7 +281,7 @@ impl TlsState {
         sealed: &mut Vec<u8>,
         mut end: usize,
     ) -> Result<usize, TlsError> {
-        if self.said == Said::Alert {
+        if self.sent == SendState::Alert {
             return Err(failed(&"nothing can be sent behind an alert"));
         }
         on_either!(&mut self.rustls, rustls => while !data.is_empty() {
@@ -288,10 +290,10 @@ impl TlsState {
             match status.state? {
                 ConnectionState::WriteTraffic(mut traffic) => {
                     let likely = data.len() + data.len() / 64 + 512;
-                    end += match traffic.encrypt(data, room(sealed, end, likely)) {
+                    end += match traffic.encrypt(data, ensure_slice(sealed, end, likely)) {
                         Err(EncryptError::InsufficientSize(InsufficientSizeError {
                             required_size,
-                        })) => traffic.encrypt(data, room(sealed, end, required_size)),
+                        })) => traffic.encrypt(data, ensure_slice(sealed, end, required_size)),
                         other => other,
                     }
                     .map_err(|error| failed(&error))?;
@@ -310,36 +312,36 @@ impl TlsState {
     }
 
     /// Appends queued messages and then `close_notify` (RFC 8446 §6.1), once. Before the handshake is complete there is no `close_notify`.
-    pub fn say_goodbye(&mut self, answers: &mut Vec<u8>) {
-        if matches!(self.said, Said::Goodbye | Said::Alert) {
+    pub fn send_close_notify(&mut self, replies: &mut Vec<u8>) {
+        if matches!(self.sent, SendState::CloseNotify | SendState::Alert) {
             return;
         }
-        self.said = Said::Goodbye;
-        self.encode_queued(answers);
+        self.sent = SendState::CloseNotify;
+        self.encode_queued(replies);
         on_either!(&mut self.rustls, rustls => {
         let status = rustls.process_tls_records(&mut self.unread.0);
         let discard = status.discard;
         if let Ok(ConnectionState::WriteTraffic(mut traffic)) = status.state {
             /// A record with 2 bytes of data, its header, nonce, content type and tag, in either version.
             const ALERT_BYTES_MAX: usize = 64;
-            let end = answers.len();
-            let written = traffic.queue_close_notify(room(answers, end, ALERT_BYTES_MAX));
-            answers.truncate(end + written.unwrap_or(0));
+            let end = replies.len();
+            let written = traffic.queue_close_notify(ensure_slice(replies, end, ALERT_BYTES_MAX));
+            replies.truncate(end + written.unwrap_or(0));
         }
         self.unread.0.drain(..discard);
         });
     }
 
     /// Appends what rustls has queued: after an error, the current flight and the alert. Until then, rustls does not read its input.
-    fn encode_queued(&mut self, answers: &mut Vec<u8>) {
+    fn encode_queued(&mut self, replies: &mut Vec<u8>) {
         on_either!(&mut self.rustls, rustls => while rustls.wants_write() {
             let status = rustls.process_tls_records(&mut self.unread.0);
             let discard = status.discard;
             let Ok(ConnectionState::EncodeTlsData(mut record)) = status.state else {
                 return;
             };
-            let end = answers.len();
-            if encode(&mut record, answers, end).is_err() {
+            let end = replies.len();
+            if encode(&mut record, replies, end).is_err() {
                 return;
             }
             self.unread.0.drain(..discard);
@@ -353,8 +355,8 @@ impl TlsState {
 
     /// Bytes of memory that are held.
     pub fn held(&self) -> usize {
-        let for_disguise = self.worn.as_ref().map_or(0, |worn| worn.held());
-        self.unread.0.capacity() + for_disguise
+        let for_rewrite = self.rewritten.as_ref().map_or(0, |rewritten| rewritten.held());
+        self.unread.0.capacity() + for_rewrite
     }
 
     /// Number of bytes of an incomplete record or handshake message.
@@ -395,7 +397,7 @@ fn encode<Data>(
     // With an empty buffer, rustls returns the required size.
     let written = match record.encode(&mut []) {
         Err(EncodeError::InsufficientSize(InsufficientSizeError { required_size })) => {
-            record.encode(room(out, start, required_size))
+            record.encode(ensure_slice(out, start, required_size))
         }
         other => other,
     }

@@ -3,7 +3,7 @@
 //! Only the payloads after the first frame of a read are moved, so that the application bytes are contiguous. `websocket-sans-io` handles
 //! frame headers and masks; this file has the rules between frames.
 
-use super::violation::{CloseCode, Violation};
+use super::violation::{CloseCode, FrameViolation};
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::ops::{Deref, Range};
@@ -18,35 +18,36 @@ const CONTROL_BYTES_MAX: u64 = 125;
 /// The state of one connection, from the upgrade to its end.
 #[derive(Debug)]
 pub struct Frames {
-    at: Position,
+    at: FramePosition,
     /// Masks for sent frames, if this side is the client.
     masks: Option<fastrand::Rng>,
     message_bytes_max: u64,
-    heard: Heard,
-    said_close: bool,
+    peer_state: PeerCloseState,
+    close_sent: bool,
     /// A ping was sent, and nothing has been received since.
-    is_asked: bool,
+    is_ping_pending: bool,
 }
 
 /// How far the peer's frames have been read. With it, another process can continue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Position {
-    part: Part,
+pub struct FramePosition {
+    part: FramePart,
     /// Bytes received so far of an incomplete message.
     message: Option<u64>,
     /// The payload received so far of a control frame.
     control: Vec<u8>,
 }
 
-impl Position {
+impl FramePosition {
     /// Whether the next byte begins a new frame and a new message.
     pub const fn is_between(&self) -> bool {
-        matches!(self.part, Part::Header(PartialHeader { length: 0, .. })) && self.message.is_none()
+        matches!(self.part, FramePart::Header(PartialHeader { length: 0, .. }))
+            && self.message.is_none()
     }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Part {
+enum FramePart {
     Header(PartialHeader),
     Payload(Frame),
 }
@@ -59,7 +60,7 @@ struct PartialHeader {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Kind {
+enum FrameKind {
     Data,
     Ping,
     Pong,
@@ -68,7 +69,7 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Frame {
-    kind: Kind,
+    kind: FrameKind,
     mask: Option<[u8; 4]>,
     /// Index in the mask for the next byte.
     phase: u8,
@@ -77,18 +78,18 @@ struct Frame {
 
 /// Whether the peer has ended the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum PeerCloseState {
     /// More data may follow.
     Open,
     /// The peer sent a close frame, with this code if there was one.
     Closed(Option<CloseCode>),
     /// The peer violated the protocol, and was sent the error.
-    Failed(Violation),
+    Failed(FrameViolation),
 }
 
 /// The result of [`Frames::open`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Opened {
+pub struct OpenedFrames {
     /// Position of the application bytes, which are contiguous.
     pub plain: Range<usize>,
     /// Number of frames completed.
@@ -110,18 +111,18 @@ impl Frames {
 
     fn new(message_bytes_max: u64, masks: Option<fastrand::Rng>) -> Self {
         Self {
-            at: Position::default(),
+            at: FramePosition::default(),
             masks,
             message_bytes_max,
-            heard: Heard::Open,
-            said_close: false,
-            is_asked: false,
+            peer_state: PeerCloseState::Open,
+            close_sent: false,
+            is_ping_pending: false,
         }
     }
 
     /// Whether the peer has ended the connection.
-    pub const fn heard(&self) -> Heard {
-        self.heard
+    pub const fn peer_state(&self) -> PeerCloseState {
+        self.peer_state
     }
 
     /// Bytes of memory that are held.
@@ -130,38 +131,38 @@ impl Frames {
     }
 
     /// The state for another process to continue with. `None` after either side has closed.
-    pub fn position(&self) -> Option<&Position> {
-        (self.heard == Heard::Open && !self.said_close).then_some(&self.at)
+    pub fn position(&self) -> Option<&FramePosition> {
+        (self.peer_state == PeerCloseState::Open && !self.close_sent).then_some(&self.at)
     }
 
     /// Continues from the state of another process.
-    pub fn resume(&mut self, position: Position) {
+    pub fn resume(&mut self, position: FramePosition) {
         self.at = position;
     }
 
-    /// Decodes received bytes in place. Appends frames to send in return to `answers`: pongs and close frames.
-    pub fn open(&mut self, data: &mut [u8], answers: &mut Vec<u8>) -> Opened {
-        let mut opened = Opened::default();
+    /// Decodes received bytes in place. Appends frames to send in return to `replies`: pongs and close frames.
+    pub fn open(&mut self, data: &mut [u8], replies: &mut Vec<u8>) -> OpenedFrames {
+        let mut opened = OpenedFrames::default();
         let mut at = 0;
-        self.is_asked &= data.is_empty();
-        while at < data.len() && self.heard == Heard::Open {
+        self.is_ping_pending &= data.is_empty();
+        while at < data.len() && self.peer_state == PeerCloseState::Open {
             match &mut self.at.part {
-                Part::Header(header) => {
+                FramePart::Header(header) => {
                     let begun = usize::from(header.length);
                     let (read, info) = header.read(&mut data[at..]);
                     at += read;
                     if let Some(info) = info {
-                        match self.judge(&info, begun + read) {
-                            Ok(frame) => self.at.part = Part::Payload(frame),
-                            Err(violation) => self.fail(violation, answers),
+                        match self.validate(&info, begun + read) {
+                            Ok(frame) => self.at.part = FramePart::Payload(frame),
+                            Err(violation) => self.fail(violation, replies),
                         }
                     }
                 }
-                Part::Payload(frame) => {
+                FramePart::Payload(frame) => {
                     let length = usize::try_from(frame.left).unwrap_or(usize::MAX);
                     let end = at + length.min(data.len() - at);
                     frame.unmask(&mut data[at..end]);
-                    if frame.kind != Kind::Data {
+                    if frame.kind != FrameKind::Data {
                         self.at.control.extend_from_slice(&data[at..end]);
                     } else if opened.plain.is_empty() {
                         opened.plain = at..end;
@@ -172,80 +173,80 @@ impl Frames {
                     at = end;
                 }
             }
-            if let Part::Payload(Frame { left: 0, kind, .. }) = self.at.part {
-                self.at.part = Part::default();
+            if let FramePart::Payload(Frame { left: 0, kind, .. }) = self.at.part {
+                self.at.part = FramePart::default();
                 opened.frames += 1;
-                opened.pings += u32::from(kind == Kind::Ping);
-                self.end(kind, answers);
+                opened.pings += u32::from(kind == FrameKind::Ping);
+                self.end(kind, replies);
             }
         }
         opened
     }
 
-    /// Checks a frame by its header, which took `seen` bytes.
-    fn judge(&mut self, info: &FrameInfo, seen: usize) -> Result<Frame, Violation> {
+    /// Checks a frame by its header, whose length was `header_bytes`.
+    fn validate(&mut self, info: &FrameInfo, header_bytes: usize) -> Result<Frame, FrameViolation> {
         let length = info.payload_length;
         if info.reserved != 0 {
-            return Err(Violation::ReservedBits);
+            return Err(FrameViolation::ReservedBits);
         }
         if matches!(info.opcode, Opcode::ConnectionClose | Opcode::Ping | Opcode::Pong) {
             if !info.fin {
-                return Err(Violation::FragmentedControl);
+                return Err(FrameViolation::FragmentedControl);
             }
             if length > CONTROL_BYTES_MAX {
-                return Err(Violation::LongControl);
+                return Err(FrameViolation::LongControl);
             }
         }
         match (info.mask, &self.masks) {
-            (None, None) => return Err(Violation::Unmasked),
-            (Some(_), Some(_)) => return Err(Violation::Masked),
+            (None, None) => return Err(FrameViolation::Unmasked),
+            (Some(_), Some(_)) => return Err(FrameViolation::Masked),
             _ => {}
         }
         let shortest = header(info).len();
-        if seen != shortest || length > i64::MAX.unsigned_abs() {
-            return Err(Violation::LengthForm);
+        if header_bytes != shortest || length > i64::MAX.unsigned_abs() {
+            return Err(FrameViolation::LengthForm);
         }
         let kind = match (info.opcode, self.at.message) {
-            (Opcode::ConnectionClose, _) => Kind::Close,
-            (Opcode::Ping, _) => Kind::Ping,
-            (Opcode::Pong, _) => Kind::Pong,
-            (Opcode::Continuation, None) => return Err(Violation::NothingToContinue),
-            (Opcode::Text | Opcode::Binary, Some(_)) => return Err(Violation::Interleaved),
-            (Opcode::Text, None) => return Err(Violation::Text),
+            (Opcode::ConnectionClose, _) => FrameKind::Close,
+            (Opcode::Ping, _) => FrameKind::Ping,
+            (Opcode::Pong, _) => FrameKind::Pong,
+            (Opcode::Continuation, None) => return Err(FrameViolation::NothingToContinue),
+            (Opcode::Text | Opcode::Binary, Some(_)) => return Err(FrameViolation::Interleaved),
+            (Opcode::Text, None) => return Err(FrameViolation::Text),
             (Opcode::Continuation | Opcode::Binary, so_far) => {
                 let bytes = so_far.unwrap_or(0).saturating_add(length);
                 if bytes > self.message_bytes_max {
-                    return Err(Violation::TooBig(self.message_bytes_max));
+                    return Err(FrameViolation::TooBig(self.message_bytes_max));
                 }
                 self.at.message = (!info.fin).then_some(bytes);
-                Kind::Data
+                FrameKind::Data
             }
-            (other, _) => return Err(Violation::ReservedOpcode(other as u8)),
+            (other, _) => return Err(FrameViolation::ReservedOpcode(other as u8)),
         };
         Ok(Frame { kind, mask: info.mask, phase: 0, left: length })
     }
 
-    fn end(&mut self, kind: Kind, answers: &mut Vec<u8>) {
+    fn end(&mut self, kind: FrameKind, replies: &mut Vec<u8>) {
         let payload = std::mem::take(&mut self.at.control);
-        if matches!(kind, Kind::Data | Kind::Pong) {
+        if matches!(kind, FrameKind::Data | FrameKind::Pong) {
             return;
         }
-        if kind == Kind::Ping {
-            self.say(Opcode::Pong, payload, answers);
+        if kind == FrameKind::Ping {
+            self.send_control(Opcode::Pong, payload, replies);
             return;
         }
         match read_close(&payload) {
             Ok(code) => {
-                self.heard = Heard::Closed(code);
-                self.close(code, "", answers);
+                self.peer_state = PeerCloseState::Closed(code);
+                self.close(code, "", replies);
             }
-            Err(violation) => self.fail(violation, answers),
+            Err(violation) => self.fail(violation, replies),
         }
     }
 
-    fn fail(&mut self, violation: Violation, answers: &mut Vec<u8>) {
-        self.heard = Heard::Failed(violation);
-        self.close(Some(violation.code()), &violation.to_string(), answers);
+    fn fail(&mut self, violation: FrameViolation, replies: &mut Vec<u8>) {
+        self.peer_state = PeerCloseState::Failed(violation);
+        self.close(Some(violation.code()), &violation.to_string(), replies);
     }
 
     /// Sends a close frame, once. The reason may have 123 bytes.
@@ -256,26 +257,26 @@ impl Frames {
             payload.extend_from_slice(&code.get().to_be_bytes());
             payload.extend_from_slice(reason.as_bytes());
         }
-        self.say(Opcode::ConnectionClose, payload, out);
-        self.said_close = true;
+        self.send_control(Opcode::ConnectionClose, payload, out);
+        self.close_sent = true;
     }
 
     /// Sends a ping. Returns `false` if nothing was received since the last one.
     pub fn ping(&mut self, out: &mut Vec<u8>) -> bool {
-        let was_asked = std::mem::replace(&mut self.is_asked, true);
-        if !was_asked {
-            self.say(Opcode::Ping, Vec::new(), out);
+        let was_pending = std::mem::replace(&mut self.is_ping_pending, true);
+        if !was_pending {
+            self.send_control(Opcode::Ping, Vec::new(), out);
         }
-        !was_asked
+        !was_pending
     }
 
     /// Whether a close frame was sent, after which nothing may follow.
-    pub const fn said_close(&self) -> bool {
-        self.said_close
+    pub const fn close_sent(&self) -> bool {
+        self.close_sent
     }
 
-    fn say(&mut self, opcode: Opcode, mut payload: Vec<u8>, out: &mut Vec<u8>) {
-        if self.said_close {
+    fn send_control(&mut self, opcode: Opcode, mut payload: Vec<u8>, out: &mut Vec<u8>) {
+        if self.close_sent {
             return;
         }
         let header = self.wrap_as(opcode, &mut payload);
@@ -303,7 +304,7 @@ impl Frames {
     }
 }
 
-impl Default for Part {
+impl Default for FramePart {
     fn default() -> Self {
         Self::Header(PartialHeader::default())
     }
@@ -322,9 +323,9 @@ impl PartialHeader {
         }
         let (read, info) = read_header(&mut decoder, data);
         if info.is_none()
-            && let Some(room) = self.bytes.get_mut(begun..begun + read)
+            && let Some(target) = self.bytes.get_mut(begun..begun + read)
         {
-            room.copy_from_slice(&data[..read]);
+            target.copy_from_slice(&data[..read]);
             self.length += u8::try_from(read).unwrap_or_default();
         }
         (read, info)
@@ -355,17 +356,17 @@ fn header(info: &FrameInfo) -> impl Deref<Target = [u8]> + use<> {
     WebsocketFrameEncoder::new().start_frame(info)
 }
 
-fn read_close(payload: &[u8]) -> Result<Option<CloseCode>, Violation> {
+fn read_close(payload: &[u8]) -> Result<Option<CloseCode>, FrameViolation> {
     let Some((code, reason)) = payload.split_first_chunk() else {
         return match payload {
             [] => Ok(None),
-            _ => Err(Violation::HalfCloseCode),
+            _ => Err(FrameViolation::HalfCloseCode),
         };
     };
     let code = u16::from_be_bytes(*code);
-    let known = CloseCode::received(code).ok_or(Violation::CloseCode(code))?;
+    let known = CloseCode::received(code).ok_or(FrameViolation::CloseCode(code))?;
     if std::str::from_utf8(reason).is_err() {
-        return Err(Violation::CloseReason);
+        return Err(FrameViolation::CloseReason);
     }
     Ok(Some(known))
 }

@@ -15,16 +15,16 @@ mod upgrade;
 mod upgrade_tests;
 mod violation;
 
-pub use client::{AnswerError, UpgradeRequest, read_answer};
+pub use client::{UpgradeRequest, UpgradeResponseError, read_response};
 pub use forwarded::forwarded_for;
-pub use frames::{Frames, Heard, Opened, Position};
+pub use frames::{FramePosition, Frames, OpenedFrames, PeerCloseState};
 pub use origin::normal_origin;
-pub use refusal::{Refusal, not_from_there};
+pub use refusal::{UpgradeRefusal, address_refusal};
 pub use upgrade::{
-    Asked, Keep, Rules, Upgrade, bare, empty_lines, glance, head_length, read_request,
-    starts_like_http,
+    KeptHeaders, ParsedRequest, Upgrade, UpgradeRules, empty_lines, head_length, path_and_origin,
+    read_request, starts_like_http, without_query,
 };
-pub use violation::{CloseCode, Violation};
+pub use violation::{CloseCode, FrameViolation};
 
 /// The default path of a broker's WebSocket listener.
 pub const DEFAULT_PATH: &str = "/mqtt";

@@ -33,8 +33,8 @@ pub fn normal_origin(origin: &str) -> Option<String> {
         port => Some(port.parse::<u16>().ok()?).filter(|port| Some(*port) != own_port),
     };
     // Origins of files and apps may have no host.
-    let is_nobody = host.is_empty() && own_port.is_none() && port.is_none();
-    let host = if is_nobody { String::new() } else { normal_host(host)? };
+    let has_no_host = host.is_empty() && own_port.is_none() && port.is_none();
+    let host = if has_no_host { String::new() } else { normal_host(host)? };
     let port = port.map_or_else(String::new, |port| format!(":{port}"));
     is_scheme.then(|| format!("{scheme}://{host}{port}"))
 }
@@ -56,7 +56,7 @@ fn normal_host(host: &str) -> Option<String> {
 }
 
 /// Whether an entry of the operator allows the origin. Both must be normalised.
-pub(super) fn is_of(origin: &str, allowed: &str) -> bool {
+pub(super) fn matches_origin(origin: &str, allowed: &str) -> bool {
     let Some((scheme, domain)) = allowed.split_once('*') else {
         return origin == allowed;
     };
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_say_is_no_origin() {
+    fn invalid_origins_have_no_normal_form() {
         for origin in [
             "",
             "*",
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_names_in_front() {
+    fn a_wildcard_matches_one_or_more_leading_labels() {
         let allowed = "https://*.example:8443";
         for (origin, expected) in [
             ("https://a.example:8443", true),
@@ -144,7 +144,7 @@ mod tests {
             ("https://*.example:8443", false),
             ("https://aexample:8443", false),
         ] {
-            assert_eq!(is_of(origin, allowed), expected, "{origin}");
+            assert_eq!(matches_origin(origin, allowed), expected, "{origin}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 /// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum UpgradeRefusal {
     /// Not an HTTP/1.1 request, or one with a body.
     #[error("not a request that is understood; it takes HTTP/1.1 and no body")]
     Malformed,
@@ -34,8 +34,8 @@ pub enum Refusal {
     Origin,
 }
 
-impl Refusal {
-    /// All reasons, in the order of [`Refusal::index`].
+impl UpgradeRefusal {
+    /// All reasons, in the order of [`UpgradeRefusal::index`].
     pub const ALL: [Self; 9] = [
         Self::Malformed,
         Self::TooLarge,
@@ -82,33 +82,33 @@ impl Refusal {
     }
 
     /// The complete response, after which the connection is closed.
-    pub fn answer(self) -> Vec<u8> {
+    pub fn response(self) -> Vec<u8> {
         let (status, headers) = self.status();
-        answer(status, headers, &self.to_string())
+        response(status, headers, &self.to_string())
     }
 }
 
 /// The response to a client whose address is not allowed or has too many connections. Without it, an HTTP load balancer would consider this
 /// instance down.
-pub fn not_from_there(is_one_too_many: bool) -> Vec<u8> {
-    if is_one_too_many {
-        answer("429 Too Many Requests", "", "there are too many connections from your address")
+pub fn address_refusal(is_over_limit: bool) -> Vec<u8> {
+    if is_over_limit {
+        response("429 Too Many Requests", "", "there are too many connections from your address")
     } else {
-        answer("403 Forbidden", "", "your address is not let in")
+        response("403 Forbidden", "", "your address is not let in")
     }
 }
 
-pub(super) fn answer(status: &str, headers: &str, text: &str) -> Vec<u8> {
-    let mut answer = format!("HTTP/1.1 {status}\r\n{headers}");
+pub(super) fn response(status: &str, headers: &str, text: &str) -> Vec<u8> {
+    let mut response = format!("HTTP/1.1 {status}\r\n{headers}");
     let length = text.len() + 1;
     // A response with `Upgrade` must list it in `Connection` (RFC 9110 §7.8).
     let connection = if headers.contains("Upgrade:") { "upgrade, close" } else { "close" };
     // Writing to a `String` does not fail.
     let _infallible = write!(
-        answer,
+        response,
         "Content-Type: text/plain\r\nContent-Length: {length}\r\nConnection: {connection}\r\n\r\n{text}\n"
     );
-    answer.into_bytes()
+    response.into_bytes()
 }
 
 #[cfg(test)]
@@ -116,14 +116,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn index_is_the_position_in_all_and_each_has_a_whole_answer() {
-        for (position, refusal) in Refusal::ALL.into_iter().enumerate() {
+    fn index_is_the_position_in_all_and_each_has_a_complete_response() {
+        for (position, refusal) in UpgradeRefusal::ALL.into_iter().enumerate() {
             assert_eq!(refusal.index(), position, "{refusal:?}");
-            let answer = String::from_utf8(refusal.answer()).unwrap();
-            let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+            let response = String::from_utf8(refusal.response()).unwrap();
+            let (head, body) = response.split_once("\r\n\r\n").unwrap();
             assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())));
             let connection = match refusal {
-                Refusal::NoUpgrade | Refusal::Version => "upgrade, close",
+                UpgradeRefusal::NoUpgrade | UpgradeRefusal::Version => "upgrade, close",
                 _ => "close",
             };
             assert!(head.ends_with(&format!("\r\nConnection: {connection}")), "{head}");

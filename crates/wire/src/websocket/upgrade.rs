@@ -1,7 +1,7 @@
 //! Parses and checks a client's request for a WebSocket (RFC 6455 §4.2.1).
 
-use super::origin::{is_of, normal_origin};
-use super::refusal::{Refusal, answer};
+use super::origin::{matches_origin, normal_origin};
+use super::refusal::{UpgradeRefusal, response};
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 use base64::{Engine as _, alphabet};
 use httparse::{Header, Request, Status};
@@ -17,7 +17,7 @@ const PROTOCOLS: [&str; 5] = ["mqttv3.1", "mqttv3.1.1", "mqtt-v3", "mqtt-v3.1.1"
 
 /// The operator's rules for requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub struct UpgradeRules {
     /// `ws.path`: the path of the WebSocket. A trailing slash is ignored.
     pub path: String,
     /// `ws.origins`: pages that may connect, in the form of [`normal_origin`]. Empty: all. Requests without an origin are accepted.
@@ -28,10 +28,10 @@ pub struct Rules {
 
 /// The purpose of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum ParsedRequest {
     /// A WebSocket.
     Upgrade(Upgrade),
-    /// A health check at [`Rules::health_path`].
+    /// A health check at [`UpgradeRules::health_path`].
     Health {
         /// The method is HEAD, whose response has no body.
         is_head: bool,
@@ -41,7 +41,7 @@ pub enum Asked {
 /// The data that is kept from a valid request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// [`Rules::path`], with the client's query if there was one.
+    /// [`UpgradeRules::path`], with the client's query if there was one.
     pub target: Box<str>,
     /// The selected subprotocol, one of those that the client offered.
     pub protocol: &'static str,
@@ -49,7 +49,7 @@ pub struct Upgrade {
     pub origin: Option<Box<str>>,
     /// The `User-Agent` header.
     pub user_agent: Option<Box<str>>,
-    /// Values of the header with the client's address, if [`Keep::forwarded`] is set.
+    /// Values of the header with the client's address, if [`KeptHeaders::forwarded`] is set.
     pub forwarded: Vec<String>,
     /// Header lines for the broker.
     pub kept: String,
@@ -58,7 +58,7 @@ pub struct Upgrade {
 
 /// Optional headers to keep.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Keep<'k> {
+pub struct KeptHeaders<'k> {
     /// Names of headers to forward to the broker.
     pub headers: &'k [String],
     /// Name of the header with the client's address.
@@ -76,16 +76,16 @@ pub fn starts_like_http(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(u8::is_ascii_alphabetic)
 }
 
-/// Length of the HTTP head at the start of `bytes`. The first `seen` bytes were searched before, without result.
-pub fn head_length(bytes: &[u8], seen: usize) -> Option<usize> {
+/// Length of the HTTP head at the start of `bytes`. The first `searched` bytes were scanned before, without result.
+pub fn head_length(bytes: &[u8], searched: usize) -> Option<usize> {
     const END: &[u8] = b"\r\n\r\n";
-    let from = seen.saturating_sub(END.len() - 1);
+    let from = searched.saturating_sub(END.len() - 1);
     let at = bytes.get(from..)?.windows(END.len()).position(|four| four == END)?;
     Some(from + at + END.len())
 }
 
 /// The path of a request without its query, and its origin, for logs. Works for invalid requests too.
-pub fn glance(head: &[u8]) -> (Option<String>, Option<String>) {
+pub fn path_and_origin(head: &[u8]) -> (Option<String>, Option<String>) {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     // After an error, the fields parsed before it are set.
@@ -96,7 +96,7 @@ pub fn glance(head: &[u8]) -> (Option<String>, Option<String>) {
 }
 
 /// The target without its query, which may contain a token.
-pub fn bare(target: &str) -> &str {
+pub fn without_query(target: &str) -> &str {
     target.split_once('?').map_or(target, |(path, _)| path)
 }
 
@@ -111,57 +111,61 @@ fn split(target: &str) -> (&str, &str) {
 }
 
 /// Checks the head of a request. Returns the first error found.
-pub fn read_request(head: &[u8], rules: &Rules, keep: Keep<'_>) -> Result<Asked, Refusal> {
+pub fn read_request(
+    head: &[u8],
+    rules: &UpgradeRules,
+    keep: KeptHeaders<'_>,
+) -> Result<ParsedRequest, UpgradeRefusal> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     match request.parse(head) {
         Ok(Status::Complete(_)) => {}
-        Err(httparse::Error::TooManyHeaders) => return Err(Refusal::TooLarge),
-        _ => return Err(Refusal::Malformed),
+        Err(httparse::Error::TooManyHeaders) => return Err(UpgradeRefusal::TooLarge),
+        _ => return Err(UpgradeRefusal::Malformed),
     }
     let (Some(method), Some(target)) = (request.method, request.path) else {
-        return Err(Refusal::Malformed);
+        return Err(UpgradeRefusal::Malformed);
     };
     let headers = Headers(request.headers);
     let (path, query) = split(target);
-    let place = rules.place(path);
+    let kind = rules.path_kind(path);
     let has_body = headers.all("transfer-encoding").next().is_some()
         || headers.all("content-length").any(|length| length != "0");
     if has_body {
-        return Err(Refusal::Malformed);
+        return Err(UpgradeRefusal::Malformed);
     }
-    if place == Some(Place::Health) && matches!(method, "GET" | "HEAD" | "OPTIONS") {
+    if kind == Some(PathKind::Health) && matches!(method, "GET" | "HEAD" | "OPTIONS") {
         // Health checks of HAProxy and others use HTTP/1.0, and the method OPTIONS by default.
         let is_head = method == "HEAD";
-        return Ok(Asked::Health { is_head });
+        return Ok(ParsedRequest::Health { is_head });
     }
     if request.version != Some(1) {
-        return Err(Refusal::Malformed);
+        return Err(UpgradeRefusal::Malformed);
     }
-    if place != Some(Place::WebSocket) {
-        return Err(Refusal::Path);
+    if kind != Some(PathKind::WebSocket) {
+        return Err(UpgradeRefusal::Path);
     }
     if method != "GET" {
-        return Err(Refusal::Method);
+        return Err(UpgradeRefusal::Method);
     }
     if !headers.lists("upgrade", "websocket") || !headers.lists("connection", "upgrade") {
-        return Err(Refusal::NoUpgrade);
+        return Err(UpgradeRefusal::NoUpgrade);
     }
     // Some clients list all versions that they support.
     if !headers.lists("sec-websocket-version", "13") {
-        return Err(Refusal::Version);
+        return Err(UpgradeRefusal::Version);
     }
     let key = headers.only("sec-websocket-key");
-    let key = key.filter(|key| is_key(key.as_bytes())).ok_or(Refusal::Key)?;
-    let protocol = headers.protocol().ok_or(Refusal::Protocol)?;
+    let key = key.filter(|key| is_key(key.as_bytes())).ok_or(UpgradeRefusal::Key)?;
+    let protocol = headers.protocol().ok_or(UpgradeRefusal::Protocol)?;
     let origin = headers.all("origin").next();
     if let Some(origin) = origin
         && !rules.allow(origin)
     {
-        return Err(Refusal::Origin);
+        return Err(UpgradeRefusal::Origin);
     }
     let forwarded = keep.forwarded.map(|name| headers.lossy(name));
-    Ok(Asked::Upgrade(Upgrade {
+    Ok(ParsedRequest::Upgrade(Upgrade {
         target: [&rules.path, query].concat().into(),
         protocol,
         origin: origin.map(Into::into),
@@ -174,7 +178,7 @@ pub fn read_request(head: &[u8], rules: &Rules, keep: Keep<'_>) -> Result<Asked,
 
 impl Upgrade {
     /// The response that completes the WebSocket handshake.
-    pub fn answer(&self) -> Vec<u8> {
+    pub fn response(&self) -> Vec<u8> {
         let Self { accept, protocol, .. } = self;
         format!(
             "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -184,13 +188,13 @@ impl Upgrade {
     }
 }
 
-impl Asked {
+impl ParsedRequest {
     /// The response to a health check.
-    pub fn health_answer(is_well: bool, is_head: bool) -> Vec<u8> {
-        let mut whole = if is_well {
-            answer("200 OK", "", "ok")
+    pub fn health_response(is_healthy: bool, is_head: bool) -> Vec<u8> {
+        let mut whole = if is_healthy {
+            response("200 OK", "", "ok")
         } else {
-            answer("503 Service Unavailable", "", "no new clients here")
+            response("503 Service Unavailable", "", "no new clients here")
         };
         if is_head {
             whole.truncate(head_length(&whole, 0).unwrap_or(whole.len()));
@@ -200,23 +204,23 @@ impl Asked {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum PathKind {
     Health,
     WebSocket,
 }
 
-impl Rules {
+impl UpgradeRules {
     /// A trailing slash is ignored, as in EMQX, unless it is the only difference between the two paths.
-    fn place(&self, path: &str) -> Option<Place> {
+    fn path_kind(&self, path: &str) -> Option<PathKind> {
         let health = self.health_path.as_deref();
-        let places = [(health, Place::Health), (Some(&*self.path), Place::WebSocket)];
+        let paths = [(health, PathKind::Health), (Some(&*self.path), PathKind::WebSocket)];
         let bare = |path: &str| path.strip_suffix('/').unwrap_or(path).to_owned();
-        let exact = places.iter().find(|(known, _)| *known == Some(path));
+        let exact = paths.iter().find(|(known, _)| *known == Some(path));
         let same = || {
-            let mut places = places.iter();
-            places.find(|(known, _)| known.map(bare) == Some(bare(path)))
+            let mut paths = paths.iter();
+            paths.find(|(known, _)| known.map(bare) == Some(bare(path)))
         };
-        exact.or_else(same).map(|(_, place)| *place)
+        exact.or_else(same).map(|(_, kind)| *kind)
     }
 
     fn allow(&self, origin: &str) -> bool {
@@ -225,7 +229,7 @@ impl Rules {
         }
         let is_allowed = |origin: String| {
             let mut origins = self.origins.iter();
-            origins.any(|allowed| is_of(&origin, allowed))
+            origins.any(|allowed| matches_origin(&origin, allowed))
         };
         normal_origin(origin).is_some_and(is_allowed)
     }
@@ -306,7 +310,7 @@ mod tests {
     use crate::websocket::upgrade::*;
 
     #[test]
-    fn the_key_of_the_specification_has_its_answer() {
+    fn the_key_of_the_specification_gives_its_accept_value() {
         let key = b"dGhlIHNhbXBsZSBub25jZQ==";
         assert!(is_key(key));
         assert_eq!(accept_key(key), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");

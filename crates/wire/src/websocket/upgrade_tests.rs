@@ -5,36 +5,36 @@ use super::*;
 const GOOD: &str = "GET /mqtt HTTP/1.1\r\nHost: lb.example\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
 
-fn rules() -> Rules {
-    Rules {
+fn rules() -> UpgradeRules {
+    UpgradeRules {
         path: "/mqtt".into(),
         origins: vec!["https://app.example".into(), "https://*.pages.example".into()],
         health_path: Some("/healthz".into()),
     }
 }
 
-fn ask(request: &str) -> Result<Asked, Refusal> {
+fn parse(request: &str) -> Result<ParsedRequest, UpgradeRefusal> {
     assert_eq!(head_length(request.as_bytes(), 0), Some(request.len()));
-    read_request(request.as_bytes(), &rules(), Keep::default())
+    read_request(request.as_bytes(), &rules(), KeptHeaders::default())
 }
 
-fn refusal(request: &str) -> Option<Refusal> {
-    ask(request).err()
+fn refusal(request: &str) -> Option<UpgradeRefusal> {
+    parse(request).err()
 }
 
 #[test]
-fn a_request_in_order_gets_the_answer_of_the_specification() {
-    let Ok(Asked::Upgrade(upgrade)) = ask(GOOD) else {
+fn a_valid_request_gets_the_response_of_the_specification() {
+    let Ok(ParsedRequest::Upgrade(upgrade)) = parse(GOOD) else {
         panic!("it is as section 1.2 has it");
     };
-    let answer = String::from_utf8(upgrade.answer()).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 101 Switching Protocols\r\n"));
-    assert!(answer.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
-    assert!(answer.ends_with("Sec-WebSocket-Protocol: mqtt\r\n\r\n"));
+    let response = String::from_utf8(upgrade.response()).unwrap();
+    assert!(response.starts_with("HTTP/1.1 101 Switching Protocols\r\n"));
+    assert!(response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
+    assert!(response.ends_with("Sec-WebSocket-Protocol: mqtt\r\n\r\n"));
 }
 
 #[test]
-fn clients_say_the_same_in_many_forms() {
+fn equivalent_forms_of_a_request_are_accepted() {
     for (from, to) in [
         ("Upgrade: websocket", "upgrade: WebSocket"),
         ("Connection: Upgrade", "Connection: keep-alive, Upgrade"),
@@ -55,47 +55,47 @@ fn clients_say_the_same_in_many_forms() {
         ("Host:", "Sec-WebSocket-Extensions: permessage-deflate\r\nHost:"),
     ] {
         let request = GOOD.replacen(from, to, 1);
-        let asked = ask(&request);
-        let Ok(Asked::Upgrade(upgrade)) = asked else {
-            panic!("{to}: {asked:?}");
+        let parsed = parse(&request);
+        let Ok(ParsedRequest::Upgrade(upgrade)) = parsed else {
+            panic!("{to}: {parsed:?}");
         };
-        let answer = String::from_utf8(upgrade.answer()).unwrap();
-        assert!(!answer.contains("Extensions"), "no compression is agreed on");
+        let response = String::from_utf8(upgrade.response()).unwrap();
+        assert!(!response.contains("Extensions"), "no compression is agreed on");
     }
 }
 
 /// Replaces a part of a valid request, and expects this error and status.
 #[track_caller]
-fn check_refused(from: &str, to: &str, expected: Refusal, status: u16) {
+fn check_refused(from: &str, to: &str, expected: UpgradeRefusal, status: u16) {
     let request = GOOD.replacen(from, to, 1);
     assert_eq!(refusal(&request), Some(expected), "{to}");
-    let answer = String::from_utf8(expected.answer()).unwrap();
-    assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
+    let response = String::from_utf8(expected.response()).unwrap();
+    assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
 }
 
 #[test]
-fn what_is_wrong_gets_its_status() {
+fn each_refusal_has_its_status() {
     let key = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nHost:";
     for (from, to, expected, status) in [
-        ("GET", "POST", Refusal::Method, 405),
-        ("/mqtt", "/mqtt//", Refusal::Path, 404),
-        ("/mqtt", "//mqtt", Refusal::Path, 404),
-        ("/mqtt", "/", Refusal::Path, 404),
-        ("/mqtt", "http://lb.example", Refusal::Path, 404),
-        ("/mqtt", "http://mqtt", Refusal::Path, 404),
-        ("Upgrade: websocket", "Upgrade: h2c", Refusal::NoUpgrade, 426),
-        ("Connection: Upgrade", "Connection: close", Refusal::NoUpgrade, 426),
-        ("Version: 13", "Version: 8", Refusal::Version, 426),
-        ("Sec-WebSocket-Version: 13\r\n", "", Refusal::Version, 426),
-        ("dGhl", "", Refusal::Key, 400),
-        ("Host:", key, Refusal::Key, 400),
-        ("Protocol: mqtt", "Protocol: chat", Refusal::Protocol, 400),
-        ("Sec-WebSocket-Protocol: mqtt\r\n", "", Refusal::Protocol, 400),
+        ("GET", "POST", UpgradeRefusal::Method, 405),
+        ("/mqtt", "/mqtt//", UpgradeRefusal::Path, 404),
+        ("/mqtt", "//mqtt", UpgradeRefusal::Path, 404),
+        ("/mqtt", "/", UpgradeRefusal::Path, 404),
+        ("/mqtt", "http://lb.example", UpgradeRefusal::Path, 404),
+        ("/mqtt", "http://mqtt", UpgradeRefusal::Path, 404),
+        ("Upgrade: websocket", "Upgrade: h2c", UpgradeRefusal::NoUpgrade, 426),
+        ("Connection: Upgrade", "Connection: close", UpgradeRefusal::NoUpgrade, 426),
+        ("Version: 13", "Version: 8", UpgradeRefusal::Version, 426),
+        ("Sec-WebSocket-Version: 13\r\n", "", UpgradeRefusal::Version, 426),
+        ("dGhl", "", UpgradeRefusal::Key, 400),
+        ("Host:", key, UpgradeRefusal::Key, 400),
+        ("Protocol: mqtt", "Protocol: chat", UpgradeRefusal::Protocol, 400),
+        ("Sec-WebSocket-Protocol: mqtt\r\n", "", UpgradeRefusal::Protocol, 400),
     ] {
         check_refused(from, to, expected, status);
     }
     let many = "A: b\r\n".repeat(64) + "Host:";
-    check_refused("Host:", &many, Refusal::TooLarge, 431);
+    check_refused("Host:", &many, UpgradeRefusal::TooLarge, 431);
 }
 
 #[test]
@@ -106,11 +106,11 @@ fn the_target_is_the_operators_path_with_the_clients_query() {
         ("/", "ws://lb.example?a", Some("/?a")),
         ("/", "/mqtt", None),
     ] {
-        let rules = Rules { path: path.into(), ..rules() };
+        let rules = UpgradeRules { path: path.into(), ..rules() };
         let request = GOOD.replacen("/mqtt", target, 1);
-        let asked = read_request(request.as_bytes(), &rules, Keep::default());
-        let found = match &asked {
-            Ok(Asked::Upgrade(upgrade)) => Some(&*upgrade.target),
+        let parsed = read_request(request.as_bytes(), &rules, KeptHeaders::default());
+        let found = match &parsed {
+            Ok(ParsedRequest::Upgrade(upgrade)) => Some(&*upgrade.target),
             _ => None,
         };
         assert_eq!(found, expected, "{target} at {path}");
@@ -118,12 +118,12 @@ fn the_target_is_the_operators_path_with_the_clients_query() {
 }
 
 #[test]
-fn a_slash_tells_two_paths_apart_that_differ_by_nothing_else() {
-    let rules = Rules { health_path: Some("/mqtt/".into()), ..rules() };
-    let ask = |request: &str| read_request(request.as_bytes(), &rules, Keep::default());
-    assert!(matches!(ask(GOOD), Ok(Asked::Upgrade(_))));
-    let health = ask("GET /mqtt/ HTTP/1.1\r\n\r\n");
-    assert_eq!(health, Ok(Asked::Health { is_head: false }));
+fn a_trailing_slash_counts_if_it_is_the_only_difference_between_two_paths() {
+    let rules = UpgradeRules { health_path: Some("/mqtt/".into()), ..rules() };
+    let parse = |request: &str| read_request(request.as_bytes(), &rules, KeptHeaders::default());
+    assert!(matches!(parse(GOOD), Ok(ParsedRequest::Upgrade(_))));
+    let health = parse("GET /mqtt/ HTTP/1.1\r\n\r\n");
+    assert_eq!(health, Ok(ParsedRequest::Health { is_head: false }));
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn mqtt_6_0_0_4_the_registered_name_is_chosen_wherever_it_is_offered() {
         ("mqttv3.1.1, mqttv3.1", "mqttv3.1.1"),
     ] {
         let request = GOOD.replacen("Protocol: mqtt", &format!("Protocol: {offered}"), 1);
-        let Ok(Asked::Upgrade(upgrade)) = ask(&request) else {
+        let Ok(ParsedRequest::Upgrade(upgrade)) = parse(&request) else {
             panic!("{offered}");
         };
         assert_eq!(upgrade.protocol, chosen, "{offered}");
@@ -142,7 +142,7 @@ fn mqtt_6_0_0_4_the_registered_name_is_chosen_wherever_it_is_offered() {
 }
 
 #[test]
-fn empty_lines_before_a_request_are_none_of_it() {
+fn empty_lines_before_a_request_are_skipped() {
     for (bytes, expected) in [
         (&b""[..], 0),
         (b"\r", 0),
@@ -156,7 +156,7 @@ fn empty_lines_before_a_request_are_none_of_it() {
 }
 
 #[test]
-fn pages_of_others_are_kept_out() {
+fn other_origins_are_refused() {
     for origin in [
         "https://evil.example",
         "https://pages.example",
@@ -167,12 +167,12 @@ fn pages_of_others_are_kept_out() {
         "null",
     ] {
         let header = format!("Origin: {origin}\r\nHost:");
-        check_refused("Host:", &header, Refusal::Origin, 403);
+        check_refused("Host:", &header, UpgradeRefusal::Origin, 403);
     }
 }
 
 #[test]
-fn what_is_no_request_of_http_1_1_without_a_body_is_not_understood() {
+fn a_request_with_a_body_or_not_in_http_1_1_is_malformed() {
     for (from, to) in [
         ("Host:", "Content-Length: 3\r\nHost:"),
         ("Host:", "Transfer-Encoding: chunked\r\nHost:"),
@@ -182,12 +182,12 @@ fn what_is_no_request_of_http_1_1_without_a_body_is_not_understood() {
         ("lb.example", "lb\0example"),
         ("lb.example", "lb\rX: y"),
     ] {
-        check_refused(from, to, Refusal::Malformed, 400);
+        check_refused(from, to, UpgradeRefusal::Malformed, 400);
     }
 }
 
 #[test]
-fn a_balancer_asks_how_it_goes_on_a_path_of_its_own() {
+fn health_checks_are_served_at_the_health_path() {
     for (request, is_head) in [
         ("GET /healthz HTTP/1.1\r\nHost: a", false),
         ("HEAD /healthz HTTP/1.1\r\nHost: a", true),
@@ -198,26 +198,27 @@ fn a_balancer_asks_how_it_goes_on_a_path_of_its_own() {
         ("GET /healthz/ HTTP/1.1", false),
         ("GET http://a/healthz?b HTTP/1.1", false),
     ] {
-        let asked = ask(&format!("{request}\r\n\r\n"));
-        assert_eq!(asked, Ok(Asked::Health { is_head }), "{request}");
+        let parsed = parse(&format!("{request}\r\n\r\n"));
+        assert_eq!(parsed, Ok(ParsedRequest::Health { is_head }), "{request}");
     }
-    assert_eq!(refusal("POST /healthz HTTP/1.1\r\n\r\n"), Some(Refusal::Path));
-    let answer = Asked::health_answer;
-    assert!(answer(true, false).starts_with(b"HTTP/1.1 200 OK\r\n"));
-    assert!(answer(true, false).ends_with(b"\r\n\r\nok\n"));
-    assert!(answer(false, true).starts_with(b"HTTP/1.1 503 "));
-    assert!(answer(false, true).ends_with(b"\r\n\r\n"));
+    assert_eq!(refusal("POST /healthz HTTP/1.1\r\n\r\n"), Some(UpgradeRefusal::Path));
+    let response = ParsedRequest::health_response;
+    assert!(response(true, false).starts_with(b"HTTP/1.1 200 OK\r\n"));
+    assert!(response(true, false).ends_with(b"\r\n\r\nok\n"));
+    assert!(response(false, true).starts_with(b"HTTP/1.1 503 "));
+    assert!(response(false, true).ends_with(b"\r\n\r\n"));
 }
 
 #[test]
-fn what_is_asked_for_is_kept_and_nothing_else() {
+fn only_the_configured_headers_are_kept() {
     let headers = "Cookie: a=b\r\nX-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 10.0.0.1\r\nAuthorization: Basic YTpi\r\nHost:";
     let request = GOOD.replacen("Host:", headers, 1);
-    let keep = Keep {
+    let keep = KeptHeaders {
         headers: &["cookie".to_owned(), "host".to_owned()],
         forwarded: Some("x-forwarded-for"),
     };
-    let Ok(Asked::Upgrade(upgrade)) = read_request(request.as_bytes(), &rules(), keep) else {
+    let Ok(ParsedRequest::Upgrade(upgrade)) = read_request(request.as_bytes(), &rules(), keep)
+    else {
         panic!("it is in order");
     };
     assert_eq!(upgrade.kept, "cookie: a=b\r\nhost: lb.example\r\n");
@@ -234,23 +235,23 @@ fn the_end_of_a_head_is_found_wherever_reads_end() {
 }
 
 #[test]
-fn a_balancer_is_believed_whatever_bytes_its_client_has_written_before() {
+fn a_forwarded_address_is_kept_after_invalid_utf_8_from_the_client() {
     let mut request = GOOD.replacen("Host:", "X-Forwarded-For: ?, 192.0.2.1\r\nHost:", 1);
     let at = request.find('?').unwrap();
     let mut bytes = std::mem::take(&mut request).into_bytes();
     bytes[at] = 0xff;
-    let keep = Keep { forwarded: Some("x-forwarded-for"), ..Keep::default() };
-    let Ok(Asked::Upgrade(upgrade)) = read_request(&bytes, &rules(), keep) else {
+    let keep = KeptHeaders { forwarded: Some("x-forwarded-for"), ..KeptHeaders::default() };
+    let Ok(ParsedRequest::Upgrade(upgrade)) = read_request(&bytes, &rules(), keep) else {
         panic!("it is refused");
     };
     assert!(upgrade.forwarded[0].ends_with(", 192.0.2.1"));
 }
 
 #[test]
-fn what_a_refused_request_wanted_is_known_without_its_secrets() {
+fn path_and_origin_of_a_refused_request_are_read_without_the_query() {
     let request = GOOD.replacen("/mqtt", "/other?token=hunter2", 1);
     let request = request.replacen("Host:", "Origin: https://a.example\r\nHost:", 1);
-    let (path, origin) = glance(request.as_bytes());
+    let (path, origin) = path_and_origin(request.as_bytes());
     assert_eq!(path.as_deref(), Some("/other"));
     assert_eq!(origin.as_deref(), Some("https://a.example"));
 }

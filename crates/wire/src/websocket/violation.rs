@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 
 /// A protocol error that ends the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Violation {
+pub enum FrameViolation {
     /// §5.2: without an extension, they must be 0.
     #[error("reserved bits in a frame")]
     ReservedBits,
@@ -50,7 +50,7 @@ pub enum Violation {
     CloseReason,
 }
 
-impl Violation {
+impl FrameViolation {
     /// The code in the close frame.
     pub const fn code(self) -> CloseCode {
         match self {

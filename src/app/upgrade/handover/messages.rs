@@ -24,18 +24,18 @@ use tidegate_tier::orders::Order;
 pub(crate) const PROTOCOL: u32 = 1;
 
 /// Descriptors per message; the kernel's limit is 253.
-pub(crate) const AT_ONCE: usize = 64;
+pub(crate) const FDS_PER_MESSAGE: usize = 64;
 
 pub(crate) const LINE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Say {
+pub(crate) enum HandoverMessage {
     /// The new process's first message: its protocol, name and release.
     Hello(u32, String, String),
     /// The old process's first message: the key of its session tickets, if no other instance has it.
     Tickets(#[serde(with = "exposed")] Secret),
     /// Sockets, with one descriptor each. An empty list ends them.
-    Sockets(Vec<Handed>),
+    Sockets(Vec<SocketInfo>),
     /// The new process is ready, but no broker of these pools answers it.
     Take(Vec<String>),
     /// The old process has stopped accepting, and passes on its state.
@@ -80,7 +80,7 @@ pub(crate) struct InheritedState {
     /// The text of a scrape, for its counters.
     pub(crate) counters: String,
     pub(crate) events: Vec<Event>,
-    /// The plots of the status page, as [`crate::app::history::History::pass_on`] writes them.
+    /// The plots of the status page, as [`crate::app::history::MetricHistory::export`] writes them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) history: String,
     /// The [`crate::relay::POSITION_LAYOUT`] of the connections to come; 0: they only move between packets and frames.
@@ -89,14 +89,14 @@ pub(crate) struct InheritedState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Handed {
-    pub(crate) of: Of,
+pub(crate) struct SocketInfo {
+    pub(crate) of: SocketRole,
     /// The configured address.
     pub(crate) bind: SocketAddr,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Of {
+pub(crate) enum SocketRole {
     Listener,
     Admin,
     Gossip,
@@ -104,61 +104,65 @@ pub(crate) enum Of {
 
 /// One end of the connection between the processes. Blocks.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct HandoverChannel {
     stream: UnixStream,
-    heard: Vec<u8>,
+    unparsed: Vec<u8>,
     fds: VecDeque<OwnedFd>,
 }
 
-impl Line {
+impl HandoverChannel {
     pub(crate) fn new(stream: UnixStream) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
-        Ok(Self { stream, heard: Vec::new(), fds: VecDeque::new() })
+        Ok(Self { stream, unparsed: Vec::new(), fds: VecDeque::new() })
     }
 
     /// Sets the timeout for each message, sent or received; `None`: no timeout.
-    pub(crate) fn be_patient(&self, patience: impl Into<Option<Duration>>) -> io::Result<()> {
-        let patience = patience.into();
-        self.stream.set_read_timeout(patience)?;
-        self.stream.set_write_timeout(patience)
+    pub(crate) fn set_timeout(&self, timeout: impl Into<Option<Duration>>) -> io::Result<()> {
+        let timeout = timeout.into();
+        self.stream.set_read_timeout(timeout)?;
+        self.stream.set_write_timeout(timeout)
     }
 
     /// From now on, the other process gets an error when it sends. Messages that it has already sent can still be read.
-    pub(crate) fn cut_short(&self) -> io::Result<()> {
+    pub(crate) fn shutdown_read(&self) -> io::Result<()> {
         self.stream.shutdown(Shutdown::Read)
     }
 
-    pub(crate) fn say(&mut self, say: &Say, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let mut line = serde_json::to_vec(say)?;
+    pub(crate) fn send(
+        &mut self,
+        message: &HandoverMessage,
+        fds: &[BorrowedFd<'_>],
+    ) -> io::Result<()> {
+        let mut line = serde_json::to_vec(message)?;
         line.push(b'\n');
         let sent = send_with_fds(&self.stream, &line, fds)?;
         // The descriptors were sent with the first part.
         self.stream.write_all(&line[sent..])
     }
 
-    pub(crate) fn hear(&mut self) -> io::Result<Say> {
+    pub(crate) fn recv(&mut self) -> io::Result<HandoverMessage> {
         let mut searched = 0;
         loop {
-            if let Some(end) = self.heard[searched..].iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.heard.drain(..=searched + end).collect();
+            if let Some(end) = self.unparsed[searched..].iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.unparsed.drain(..=searched + end).collect();
                 return Ok(serde_json::from_slice(&line)?);
             }
-            searched = self.heard.len();
-            if self.heard.len() > LINE_BYTES_MAX {
+            searched = self.unparsed.len();
+            if self.unparsed.len() > LINE_BYTES_MAX {
                 return Err(io::Error::other("a line that does not end"));
             }
-            self.receive()?;
+            self.read_more()?;
         }
     }
 
-    fn receive(&mut self) -> io::Result<()> {
+    fn read_more(&mut self) -> io::Result<()> {
         let mut buffer = [0; 4096];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(AT_ONCE))];
-        let mut beside = RecvAncillaryBuffer::new(&mut space);
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let received = recvmsg(
             &self.stream,
             &mut [IoSliceMut::new(&mut buffer)],
-            &mut beside,
+            &mut ancillary,
             RecvFlags::CMSG_CLOEXEC,
         );
         let received = received.map_err(|error| match error {
@@ -170,7 +174,7 @@ impl Line {
             ),
             error => error.into(),
         })?;
-        for message in beside.drain() {
+        for message in ancillary.drain() {
             if let RecvAncillaryMessage::ScmRights(fds) = message {
                 self.fds.extend(fds);
             }
@@ -178,7 +182,7 @@ impl Line {
         if received.bytes == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.heard.extend_from_slice(&buffer[..received.bytes]);
+        self.unparsed.extend_from_slice(&buffer[..received.bytes]);
         Ok(())
     }
 
@@ -188,21 +192,21 @@ impl Line {
     }
 }
 
-/// Sends bytes with up to [`AT_ONCE`] descriptors. Returns how many bytes were sent.
+/// Sends bytes with up to [`FDS_PER_MESSAGE`] descriptors. Returns how many bytes were sent.
 pub(crate) fn send_with_fds(
     to: &impl AsFd,
     bytes: &[u8],
     fds: &[BorrowedFd<'_>],
 ) -> io::Result<usize> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(AT_ONCE))];
-    let mut beside = SendAncillaryBuffer::new(&mut space);
-    if !fds.is_empty() && !beside.push(SendAncillaryMessage::ScmRights(fds)) {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    if !fds.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::Error::other("too many descriptors for one message"));
     }
-    Ok(sendmsg(to, &[IoSlice::new(bytes)], &mut beside, SendFlags::NOSIGNAL)?)
+    Ok(sendmsg(to, &[IoSlice::new(bytes)], &mut ancillary, SendFlags::NOSIGNAL)?)
 }
 
-impl AsFd for Line {
+impl AsFd for HandoverChannel {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
@@ -214,26 +218,29 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn words_arrive_in_order_with_the_sockets_that_belong_to_them() {
+    fn messages_arrive_in_order_with_their_sockets() {
         let (one, other) = UnixStream::pair().unwrap();
-        let (mut one, mut other) = (Line::new(one).unwrap(), Line::new(other).unwrap());
+        let (mut one, mut other) =
+            (HandoverChannel::new(one).unwrap(), HandoverChannel::new(other).unwrap());
         let sockets: Vec<_> =
-            (0..AT_ONCE).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let handed =
-            |socket: &TcpListener| Handed { of: Of::Listener, bind: socket.local_addr().unwrap() };
-        let listed: Vec<_> = sockets.iter().map(handed).collect();
-        one.say(&Say::Hello(PROTOCOL, "a".into(), "x".repeat(10_000)), &[]).unwrap();
+            (0..FDS_PER_MESSAGE).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let info = |socket: &TcpListener| SocketInfo {
+            of: SocketRole::Listener,
+            bind: socket.local_addr().unwrap(),
+        };
+        let listed: Vec<_> = sockets.iter().map(info).collect();
+        one.send(&HandoverMessage::Hello(PROTOCOL, "a".into(), "x".repeat(10_000)), &[]).unwrap();
         let fds: Vec<_> = sockets.iter().map(AsFd::as_fd).collect();
-        one.say(&Say::Sockets(listed.clone()), &fds).unwrap();
-        assert!(matches!(other.hear().unwrap(), Say::Hello(1, ..)));
-        let heard = other.hear().unwrap();
-        assert!(matches!(heard, Say::Sockets(heard) if heard == listed));
-        for handed in listed {
+        one.send(&HandoverMessage::Sockets(listed.clone()), &fds).unwrap();
+        assert!(matches!(other.recv().unwrap(), HandoverMessage::Hello(1, ..)));
+        let received = other.recv().unwrap();
+        assert!(matches!(received, HandoverMessage::Sockets(received) if received == listed));
+        for info in listed {
             let socket = TcpListener::from(other.next_fd().unwrap());
-            assert_eq!(socket.local_addr().unwrap(), handed.bind);
+            assert_eq!(socket.local_addr().unwrap(), info.bind);
         }
         assert!(other.next_fd().is_none());
         drop(one);
-        assert!(other.hear().is_err(), "the other side is gone");
+        assert!(other.recv().is_err(), "the other side is gone");
     }
 }

@@ -11,7 +11,9 @@ mod old_process;
 #[cfg(test)]
 mod released_tests;
 
-pub(crate) use messages::{AT_ONCE, InheritedState, LINE_BYTES_MAX, Of, send_with_fds};
+pub(crate) use messages::{
+    FDS_PER_MESSAGE, InheritedState, LINE_BYTES_MAX, SocketRole, send_with_fds,
+};
 pub use new_process::HandoverError;
-pub(crate) use new_process::{Inherited, Next, OldProcess};
-pub(crate) use old_process::{HandoverSocket, Leaving, NewProcess};
+pub(crate) use new_process::{InheritedSockets, OldProcess, OldProcessEvent};
+pub(crate) use old_process::{HandoverSocket, NewProcess, OutgoingSockets};

@@ -1,7 +1,9 @@
 //! The new process's side of the protocol.
 
-use super::messages::{Handed, InheritedState, Line, Of, PROTOCOL, Say};
-use crate::app::listeners::are_beside;
+use super::messages::{
+    HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo, SocketRole,
+};
+use crate::app::listeners::share_port;
 use crate::app::upgrade::wills::WillState;
 use crate::listener;
 use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
@@ -18,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For each message of the old process, which may be busy.
+/// The timeout for each message of the old process, which may be busy.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a takeover failed.
@@ -26,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub enum HandoverError {
     /// The connection failed, or the other side sent invalid data.
     #[error("instance.handover: the running instance does not hand over")]
-    Line(#[from] io::Error),
+    Io(#[from] io::Error),
     /// The running instance refused, or sent an unexpected message.
     #[error("instance.handover: the running instance does not hand over: {0}")]
     Refused(String),
@@ -34,20 +36,20 @@ pub enum HandoverError {
 
 /// Inherited sockets that are not in use yet. Empty without an old process.
 #[derive(Debug, Default)]
-pub(crate) struct Inherited(Vec<(Handed, OwnedFd)>);
+pub(crate) struct InheritedSockets(Vec<(SocketInfo, OwnedFd)>);
 
 /// The old process, which serves until this one does.
 #[derive(Debug)]
 pub(crate) struct OldProcess {
-    line: Line,
+    channel: HandoverChannel,
     /// It reports positions in packets and frames, and needs to know whether this process can read them.
-    says_positions: bool,
+    sends_positions: bool,
     passes_wills: bool,
 }
 
 /// What the old process does after the takeover.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum OldProcessEvent {
     /// It passes on these connections.
     Connections(Vec<(ConnectionState, Sockets)>),
     /// It passes on these held wills.
@@ -64,66 +66,67 @@ impl OldProcess {
         path: Option<&Path>,
         name: &str,
         release: &str,
-    ) -> Result<Option<(Self, Inherited)>, HandoverError> {
+    ) -> Result<Option<(Self, InheritedSockets)>, HandoverError> {
         let Some(path) = path else {
             return Ok(None);
         };
         let Ok(stream) = UnixStream::connect(path) else {
             return Ok(None);
         };
-        if let Some(uid) = stranger(&stream, path)? {
+        if let Some(uid) = untrusted_uid(&stream, path)? {
             return Err(HandoverError::Refused(format!(
                 "{} belongs to a process of user {uid}",
                 path.display()
             )));
         }
-        let mut line = Line::new(stream)?;
-        line.be_patient(TIMEOUT)?;
-        let hello = Say::Hello(PROTOCOL, name.to_owned(), release.to_owned());
+        let mut channel = HandoverChannel::new(stream)?;
+        channel.set_timeout(TIMEOUT)?;
+        let hello = HandoverMessage::Hello(PROTOCOL, name.to_owned(), release.to_owned());
         // If the old process has ended, the next read fails.
-        line.say(&hello, &[]).ok();
-        match Self::inherit(line) {
-            Err(HandoverError::Line(error)) if is_end(&error) => Ok(None),
+        channel.send(&hello, &[]).ok();
+        match Self::inherit(channel) {
+            Err(HandoverError::Io(error)) if is_end(&error) => Ok(None),
             found => found.map(Some),
         }
     }
 
-    fn inherit(mut line: Line) -> Result<(Self, Inherited), HandoverError> {
+    fn inherit(mut channel: HandoverChannel) -> Result<(Self, InheritedSockets), HandoverError> {
         let mut sockets = Vec::new();
         loop {
-            let handed = match line.hear()? {
-                Say::Sockets(handed) => handed,
-                Say::Tickets(secret) => {
+            let infos = match channel.recv()? {
+                HandoverMessage::Sockets(infos) => infos,
+                HandoverMessage::Tickets(secret) => {
                     tls::inherit_local_secret(secret);
                     continue;
                 }
-                said => return Err(other(said)),
+                received => return Err(unexpected(received)),
             };
-            if handed.is_empty() {
+            if infos.is_empty() {
                 tracing::info!(sockets = sockets.len(), "taking over from a running instance");
-                let predecessor = Self { line, says_positions: false, passes_wills: false };
-                return Ok((predecessor, Inherited(sockets)));
+                let old_process = Self { channel, sends_positions: false, passes_wills: false };
+                return Ok((old_process, InheritedSockets(sockets)));
             }
-            for handed in handed {
-                let fd = line.next_fd().ok_or_else(|| io::Error::other("a socket is missing"))?;
-                sockets.push((handed, fd));
+            for info in infos {
+                let fd =
+                    channel.next_fd().ok_or_else(|| io::Error::other("a socket is missing"))?;
+                sockets.push((info, fd));
             }
         }
     }
 
     /// Makes the old process stop accepting, and returns its state. From then on, clients wait for this process. The old process refuses if
     /// it has a broker for one of the pools `without` a broker here. Blocks.
-    pub(crate) fn take(
+    pub(crate) fn take_over(
         mut self,
         without: Vec<String>,
     ) -> Result<(Self, InheritedState), HandoverError> {
-        match self.tell(&Say::Take(without)) {
-            Ok(Say::Yours(legacy)) => {
-                self.says_positions = legacy.position_layout > 0;
-                self.passes_wills = legacy.passes_wills;
-                Ok((self, legacy))
+        match self.request(&HandoverMessage::Take(without)) {
+            Ok(HandoverMessage::Yours(inherited_state)) => {
+                self.sends_positions = inherited_state.position_layout > 0;
+                self.passes_wills = inherited_state.passes_wills;
+                Ok((self, inherited_state))
             }
-            Ok(said) => Err(other(said)),
+            Ok(received) => Err(unexpected(received)),
             Err(error) if is_end(&error) => Ok((self, InheritedState::default())),
             Err(error) => Err(error.into()),
         }
@@ -133,60 +136,62 @@ impl OldProcess {
     ///
     /// # Errors
     /// The old process has timed out, and serves again.
-    pub(crate) fn let_go(mut self) -> Result<Self, HandoverError> {
-        let serving = match (self.passes_wills, self.says_positions) {
-            (true, _) => Say::ServingAndHolding(POSITION_LAYOUT),
-            (false, true) => Say::ServingWith(POSITION_LAYOUT),
-            (false, false) => Say::Serving,
+    pub(crate) fn report_serving(mut self) -> Result<Self, HandoverError> {
+        let serving = match (self.passes_wills, self.sends_positions) {
+            (true, _) => HandoverMessage::ServingAndHolding(POSITION_LAYOUT),
+            (false, true) => HandoverMessage::ServingWith(POSITION_LAYOUT),
+            (false, false) => HandoverMessage::Serving,
         };
-        if self.line.say(&serving, &[]).is_err()
-            && let Ok(said) = self.line.hear()
+        if self.channel.send(&serving, &[]).is_err()
+            && let Ok(received) = self.channel.recv()
         {
-            return Err(other(said));
+            return Err(unexpected(received));
         }
         Ok(self)
     }
 
     /// Waits for the next message. Blocks.
-    pub(crate) fn next(&mut self) -> Next {
-        let state = match self.line.be_patient(None).and_then(|()| self.line.hear()) {
-            Ok(Say::Connections(state)) => state,
-            Ok(Say::Wills(wills)) => {
-                let with_sockets = wills.into_iter().map(|will| Some((will, self.line.next_fd()?)));
+    pub(crate) fn next(&mut self) -> OldProcessEvent {
+        let state = match self.channel.set_timeout(None).and_then(|()| self.channel.recv()) {
+            Ok(HandoverMessage::Connections(state)) => state,
+            Ok(HandoverMessage::Wills(wills)) => {
+                let with_sockets =
+                    wills.into_iter().map(|will| Some((will, self.channel.next_fd()?)));
                 let wills: Option<_> = with_sockets.collect();
-                return wills.map_or(Next::Ends, Next::Wills);
+                return wills.map_or(OldProcessEvent::Ends, OldProcessEvent::Wills);
             }
-            Ok(_) => return Next::Keeps,
-            Err(_) => return Next::Ends,
+            Ok(_) => return OldProcessEvent::Keeps,
+            Err(_) => return OldProcessEvent::Ends,
         };
         let with_sockets = state.into_iter().map(|state| {
-            let sockets = Sockets { client: self.line.next_fd()?, broker: self.line.next_fd()? };
+            let sockets =
+                Sockets { client: self.channel.next_fd()?, broker: self.channel.next_fd()? };
             Some((state, sockets))
         });
         let connections: Option<_> = with_sockets.collect();
-        connections.map_or(Next::Ends, Next::Connections)
+        connections.map_or(OldProcessEvent::Ends, OldProcessEvent::Connections)
     }
 
-    /// Confirms the last message, except what is at the indices `but`. `false`: the old process timed out and keeps it all. Blocks.
-    pub(crate) fn confirm(&mut self, but: Vec<usize>) -> bool {
-        if self.line.say(&Say::Taken(but), &[]).is_ok() {
+    /// Confirms the last message, except what is at the indices `refused`. `false`: the old process timed out and keeps it all. Blocks.
+    pub(crate) fn confirm(&mut self, refused: Vec<usize>) -> bool {
+        if self.channel.send(&HandoverMessage::Taken(refused), &[]).is_ok() {
             return true;
         }
         // If the old process has ended, the connections belong to this one.
-        self.line.be_patient(TIMEOUT).ok();
-        self.line.hear().is_err()
+        self.channel.set_timeout(TIMEOUT).ok();
+        self.channel.recv().is_err()
     }
 
     /// Reads a reply even if sending failed, because the old process may have sent one before it ended.
-    fn tell(&mut self, say: &Say) -> io::Result<Say> {
-        self.line.say(say, &[]).ok();
-        self.line.hear()
+    fn request(&mut self, message: &HandoverMessage) -> io::Result<HandoverMessage> {
+        self.channel.send(message, &[]).ok();
+        self.channel.recv()
     }
 }
 
 /// The user of the process at the socket, unless it is this process's user, root or the owner of the folder. In a folder that everyone can
 /// write to, any user could pretend to be the old process.
-fn stranger(stream: &UnixStream, path: &Path) -> io::Result<Option<u32>> {
+fn untrusted_uid(stream: &UnixStream, path: &Path) -> io::Result<Option<u32>> {
     let uid = getsockopt(stream, PeerCredentials)?.uid();
     let folder = path.parent().map(std::fs::metadata);
     let owner = folder.and_then(|folder| Some(folder.ok()?.uid()));
@@ -204,29 +209,29 @@ fn is_end(error: &io::Error) -> bool {
     is_end
 }
 
-fn other(said: Say) -> HandoverError {
-    match said {
-        Say::No(why) => HandoverError::Refused(why),
-        said => HandoverError::Refused(format!("it says {said:?}")),
+fn unexpected(received: HandoverMessage) -> HandoverError {
+    match received {
+        HandoverMessage::No(why) => HandoverError::Refused(why),
+        received => HandoverError::Refused(format!("it says {received:?}")),
     }
 }
 
-impl Inherited {
-    fn take(&mut self, of: Of, bind: SocketAddr) -> impl Iterator<Item = OwnedFd> {
-        let wanted = Handed { of, bind };
-        self.0.extract_if(.., move |(handed, _)| *handed == wanted).map(|(_, fd)| fd)
+impl InheritedSockets {
+    fn take(&mut self, role: SocketRole, bind: SocketAddr) -> impl Iterator<Item = OwnedFd> {
+        let wanted = SocketInfo { of: role, bind };
+        self.0.extract_if(.., move |(info, _)| *info == wanted).map(|(_, fd)| fd)
     }
 
     /// Adds a socket that no other process uses.
     pub(crate) fn add_listener(&mut self, bind: SocketAddr, socket: OwnedFd) {
-        let of = Of::Listener;
-        self.0.push((Handed { of, bind }, socket));
+        let role = SocketRole::Listener;
+        self.0.push((SocketInfo { of: role, bind }, socket));
     }
 
     pub(crate) fn listeners(&self) -> impl Iterator<Item = SocketAddr> {
-        let listeners = self.0.iter().map(|(handed, _)| handed);
-        let listeners = listeners.filter(|handed| handed.of == Of::Listener);
-        listeners.map(|handed| handed.bind)
+        let listeners = self.0.iter().map(|(info, _)| info);
+        let listeners = listeners.filter(|info| info.of == SocketRole::Listener);
+        listeners.map(|info| info.bind)
     }
 
     /// Takes the sockets with a listener's address, and applies its current settings.
@@ -234,7 +239,7 @@ impl Inherited {
         &mut self,
         settings: &listener::Settings,
     ) -> io::Result<Vec<Arc<TcpListener>>> {
-        let sockets = self.take(Of::Listener, settings.bind).map(TcpListener::from);
+        let sockets = self.take(SocketRole::Listener, settings.bind).map(TcpListener::from);
         let adjusted = sockets.map(|socket| {
             listener::adjust(&socket, settings)?;
             Ok(Arc::new(socket))
@@ -243,16 +248,16 @@ impl Inherited {
     }
 
     /// Whether an inherited listener has this port, on any address.
-    pub(crate) fn has_beside(&self, wanted: SocketAddr) -> bool {
-        self.listeners().any(|bind| are_beside(bind, wanted))
+    pub(crate) fn has_port(&self, wanted: SocketAddr) -> bool {
+        self.listeners().any(|bind| share_port(bind, wanted))
     }
 
     pub(crate) fn admin(&mut self, bind: SocketAddr) -> Option<TcpListener> {
-        self.take(Of::Admin, bind).next().map(TcpListener::from)
+        self.take(SocketRole::Admin, bind).next().map(TcpListener::from)
     }
 
     pub(crate) fn gossip(&mut self, bind: SocketAddr) -> Option<UdpSocket> {
-        self.take(Of::Gossip, bind).next().map(UdpSocket::from)
+        self.take(SocketRole::Gossip, bind).next().map(UdpSocket::from)
     }
 }
 
@@ -263,19 +268,21 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     #[test]
-    fn a_predecessor_that_ends_at_any_moment_leaves_an_ordinary_start() {
+    fn the_start_is_ordinary_if_the_old_process_ends_at_any_moment() {
         let path = std::env::temp_dir().join(format!("tidegate-ends-{}", std::process::id()));
         let listener = UnixListener::bind(&path).unwrap();
-        let sockets =
-            Say::Sockets(vec![Handed { of: Of::Admin, bind: "127.0.0.1:9090".parse().unwrap() }]);
-        for last_words in [None, Some(&sockets)] {
+        let sockets = HandoverMessage::Sockets(vec![SocketInfo {
+            of: SocketRole::Admin,
+            bind: "127.0.0.1:9090".parse().unwrap(),
+        }]);
+        for last_message in [None, Some(&sockets)] {
             let found = std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    let mut line = Line::new(listener.accept().unwrap().0).unwrap();
-                    let hello = line.hear().unwrap();
-                    assert!(matches!(hello, Say::Hello(..)), "{hello:?}");
-                    if let Some(said) = last_words {
-                        line.say(said, &[listener.as_fd()]).unwrap();
+                    let mut channel = HandoverChannel::new(listener.accept().unwrap().0).unwrap();
+                    let hello = channel.recv().unwrap();
+                    assert!(matches!(hello, HandoverMessage::Hello(..)), "{hello:?}");
+                    if let Some(message) = last_message {
+                        channel.send(message, &[listener.as_fd()]).unwrap();
                     }
                 });
                 OldProcess::find(Some(&path), "lb-0", "0.1.0")

@@ -1,7 +1,7 @@
 //! Tests that the protocol still works with the first release, because an upgrade is a takeover between two releases.
 //! `tests/fixtures/released/handover.jsonl` was written by that release, with every possible field and value. It never changes.
 
-use super::messages::{PROTOCOL, Say};
+use super::messages::{HandoverMessage, PROTOCOL};
 use serde_json::Value;
 
 const LINES: &str = include_str!("../../../../tests/fixtures/released/handover.jsonl");
@@ -26,7 +26,7 @@ fn lost(released: &Value, today: &Value, at: &str) -> Option<String> {
         (Value::Array(released), Value::Array(today)) if released.len() == today.len() => {
             let pairs = released.iter().zip(today).enumerate();
             let mut lost = pairs
-                .filter_map(|(place, (one, other))| lost(one, other, &format!("{at}[{place}]")));
+                .filter_map(|(index, (one, other))| lost(one, other, &format!("{at}[{index}]")));
             lost.next()
         }
         _ => (released != today).then(|| at.to_owned()),
@@ -34,17 +34,17 @@ fn lost(released: &Value, today: &Value, at: &str) -> Option<String> {
 }
 
 #[test]
-fn every_word_of_the_first_release_is_understood_and_said_as_it_was() {
+fn every_message_of_the_first_release_is_read_and_written_unchanged() {
     assert_eq!(PROTOCOL, 1, "{RULE}");
     let mut read = 0;
     for line in LINES.lines() {
-        let say: Say =
+        let message: HandoverMessage =
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}\n{RULE}"));
         // A value that is read wrongly is also written wrongly, so this compares every value.
-        let today = serde_json::to_value(&say).unwrap();
+        let today = serde_json::to_value(&message).unwrap();
         let released: Value = serde_json::from_str(line).unwrap();
         assert_eq!(lost(&released, &today, ""), None, "{line}\n{RULE}");
         read += 1;
     }
-    assert_eq!(read, 9, "the fixture has a line for each `Say` of the first release");
+    assert_eq!(read, 9, "the fixture has a line for each `HandoverMessage` of the first release");
 }

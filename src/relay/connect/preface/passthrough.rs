@@ -1,35 +1,37 @@
 //! TLS passthrough: the server name may select the pool, and the broker does the handshake.
 
 use super::hello;
-use super::hello::Heard;
+use super::hello::ReceivedHello;
 use crate::close_reason::CloseReason;
-use crate::relay::connect::pending_client::{PendingClient, Refusal};
+use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connect::route;
-use crate::relay::guard::{End, Guard};
-use crate::relay::identity::Name;
+use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::identity::NameField;
 use tokio::time::Instant;
 
-/// Reads the `ClientHello`, which stays in [`PendingClient::behind`] for the broker, and selects the pool.
+/// Reads the `ClientHello`, which stays in [`PendingClient::leftover`] for the broker, and selects the pool.
 pub(super) async fn read(
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
     accepted: Instant,
-) -> Result<(), Refusal> {
-    let Heard { wire, hello } = hello::read(arrival, guard, accepted).await?;
-    arrival.behind = wire;
+) -> Result<(), JoinRefusal> {
+    let ReceivedHello { wire, hello } = hello::read(client, guard, accepted).await?;
+    client.leftover = wire;
     let Some(hello) = hello else {
-        return Err(
-            End::with(CloseReason::TlsFailed, "no ClientHello, so there is no name in it").into()
-        );
+        return Err(ConnectionEnd::with(
+            CloseReason::TlsFailed,
+            "no ClientHello, so there is no name in it",
+        )
+        .into());
     };
     let name = hello.server_name.as_deref();
     let Some(name) = name.and_then(|name| std::str::from_utf8(name).ok()) else {
-        route::by_rules(arrival, guard)?;
+        route::by_rules(client, guard)?;
         return Ok(());
     };
-    guard.connection.details().identity.set(Name::Server, name);
-    if !route::by_rules(arrival, guard)? {
-        route::by_server_name(name, arrival, guard)?;
+    guard.connection.details().identity.set(NameField::Server, name);
+    if !route::by_rules(client, guard)? {
+        route::by_server_name(name, client, guard)?;
     }
     Ok(())
 }

@@ -1,39 +1,39 @@
 //! The TLS handshake of a client.
 
-use super::hello::Heard;
+use super::hello::ReceivedHello;
 use crate::close_reason::CloseReason;
-use crate::metrics::tls_kind;
+use crate::metrics::tls_index;
 use crate::relay::connect::handshake;
-use crate::relay::connect::pending_client::{PendingClient, Refusal};
+use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connection::TlsVersion;
-use crate::relay::guard::{End, Guard};
-use crate::relay::identity::Name;
+use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::identity::NameField;
 use crate::tls::{Store, TlsError, TlsFacts, describe, subject};
 use std::future::{pending, poll_fn};
 use std::io;
 use std::task::Poll;
 use tidegate_wire::client_hello::ClientHello;
-use tidegate_wire::mqtt::rewrite::Field;
+use tidegate_wire::mqtt::rewrite::TemplateField;
 use tidegate_wire::proxy_protocol::Tlvs;
 use tokio::time::Instant;
 
 /// Completes the handshake; afterwards the stream is encrypted. Application bytes from the client's last flight are in
-/// [`PendingClient::behind`].
-pub(super) async fn shake_hands(
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
+/// [`PendingClient::leftover`].
+pub(super) async fn complete_handshake(
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
     store: &Store,
-    heard: Heard,
-) -> Result<(), Refusal> {
-    let Heard { wire, hello } = heard;
-    let hello = hello.map(judge).transpose()?;
+    received: ReceivedHello,
+) -> Result<(), JoinRefusal> {
+    let ReceivedHello { wire, hello } = received;
+    let hello = hello.map(check_version).transpose()?;
     let tls_failed = |error| tls_failed(error, hello.as_ref());
     let (mut tls, server_name) = store.begin(wire, hello.as_ref()).map_err(tls_failed)?;
     loop {
-        let PendingClient { stream, behind, .. } = &mut *arrival;
-        let places = &guard.context.handshakes;
+        let PendingClient { stream, leftover, .. } = &mut *client;
+        let permits = &guard.context.handshakes;
         let opened =
-            handshake::step(stream, &mut tls, behind, places, &guard.connection.waker).await;
+            handshake::step(stream, &mut tls, leftover, permits, &guard.connection.waker).await;
         let opened = opened.map_err(tls_failed)?;
         if opened.established {
             break;
@@ -41,67 +41,68 @@ pub(super) async fn shake_hands(
         if opened.closed {
             return Err(closed_inside().into());
         }
-        arrival.stream.flush().await.map_err(socket_failed)?;
-        let charge = |held| guard.charge_arrival(held);
-        handshake::read_flight(&mut arrival.stream, &mut tls, charge)
+        client.stream.flush().await.map_err(socket_failed)?;
+        let charge = |held| guard.charge_setup(held);
+        handshake::read_flight(&mut client.stream, &mut tls, charge)
             .await
-            .map_err(|error| End::with(CloseReason::TlsFailed, error))?;
+            .map_err(|error| ConnectionEnd::with(CloseReason::TlsFailed, error))?;
     }
     // With TLS 1.3 only a ticket is left to send. It goes out with the first bytes for the client, which saves a write and a segment. With
     // TLS 1.2 the client waits for our Finished. Waiting until that has been sent would cost a wake-up.
     if !tls.is_tls13() {
-        poll_fn(|_| Poll::Ready(arrival.stream.poll_flush())).await.is_ready();
-    } else if arrival.behind.is_empty() {
+        poll_fn(|_| Poll::Ready(client.stream.poll_flush())).await.is_ready();
+    } else if client.leftover.is_empty() {
         // A client with Nagle's algorithm sends its CONNECT only when its last flight is acknowledged. The kernel would do that with our
         // next bytes, or after 40 ms.
-        arrival.stream.acknowledge();
+        client.stream.acknowledge();
     }
     let facts = tls.facts(server_name);
     if facts.resumed {
-        guard.context.pool.resumed();
+        guard.context.pool.record_resumption();
     }
     let tallies = &guard.context.tallies;
     let kind = if facts.resumed { &tallies.tls_resumed } else { &tallies.tls_full };
     kind.add(1);
-    tallies.tls_negotiated[tls_kind(facts.version, facts.group)].add(1);
+    tallies.tls_negotiated[tls_index(facts.version, facts.group)].add(1);
     // If a balancer terminated the client's TLS, the PROXY header identifies the client, and this handshake was the balancer's.
-    let told = Tlvs::parse(&arrival.told).unwrap_or_default();
-    let is_clients = told.ended_tls().is_none();
+    let proxied = Tlvs::parse(&client.proxy_tlvs).unwrap_or_default();
+    let is_clients = proxied.terminated_tls().is_none();
     guard.connection.details().tls = Some(TlsVersion::of(facts.version));
     if is_clients {
-        note(guard, &facts);
+        record_names(guard, &facts);
     }
-    if arrival.behind.is_empty() {
-        guard.shook_hands();
+    if client.leftover.is_empty() {
+        guard.record_handshake();
     }
     let mut templates = guard.context.settings.mqtt.rewrite.templates();
-    let asks = templates.any(|template| template.fields().any(Field::is_of_certificate));
-    if asks && is_clients {
-        arrival.subject = tls.certificate().map(|leaf| Box::new(subject(leaf)));
+    let needs_subject =
+        templates.any(|template| template.fields().any(TemplateField::is_from_certificate));
+    if needs_subject && is_clients {
+        client.subject = tls.certificate().map(|leaf| Box::new(subject(leaf)));
     }
-    arrival.tls = Some(facts);
-    arrival.stream.secure(Box::new(tls));
+    client.tls = Some(facts);
+    client.stream.set_tls(Box::new(tls));
     Ok(())
 }
 
 /// Limit of what a client may send after its `ClientHello` while it is queued. Beyond that it is not read, so its end is not detected.
-const BEHIND_BYTES_MAX: usize = 4096;
+const LEFTOVER_BYTES_MAX: usize = 4096;
 
 /// Waits for the pool's handshake budget during a reconnect storm. Whether this will be a full handshake is not known yet, because any
 /// client can send a ticket.
 pub(super) async fn wait_for_turn(
-    arrival: &mut PendingClient,
-    guard: &Guard,
+    client: &mut PendingClient,
+    guard: &ConnectionGuard,
     wire: &mut Vec<u8>,
-) -> Result<(), Refusal> {
+) -> Result<(), JoinRefusal> {
     let waker = &guard.connection.waker;
     let sleep = |span| waker.sleep_until(Instant::now() + span);
-    let turn = guard.context.pool.let_shake_hands(arrival.peer.ip(), sleep);
+    let turn = guard.context.pool.admit_handshake(client.peer.ip(), sleep);
     // Until we answer, the client has nothing to send, but it may close.
-    let enough = wire.len() + BEHIND_BYTES_MAX;
+    let enough = wire.len() + LEFTOVER_BYTES_MAX;
     let gone = async {
         while wire.len() <= enough {
-            match arrival.stream.read_into(wire).await {
+            match client.stream.read_into(wire).await {
                 Ok(0) | Err(_) => return,
                 Ok(_) => {}
             }
@@ -110,14 +111,16 @@ pub(super) async fn wait_for_turn(
     };
     tokio::select! {
         biased;
-        turn = turn => turn.map_err(|error| End::with(CloseReason::Overloaded, error).into()),
+        turn = turn => turn.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error).into()),
         () = gone => Err(CloseReason::ClientGone.into()),
     }
 }
 
-fn note(guard: &Guard, facts: &TlsFacts) {
-    let names =
-        [(Name::Certificate, &facts.client_common_name), (Name::Server, &facts.server_name)];
+fn record_names(guard: &ConnectionGuard, facts: &TlsFacts) {
+    let names = [
+        (NameField::Certificate, &facts.client_common_name),
+        (NameField::Server, &facts.server_name),
+    ];
     let mut details = guard.connection.details();
     for (name, text) in names {
         if let Some(text) = text {
@@ -126,9 +129,9 @@ fn note(guard: &Guard, facts: &TlsFacts) {
     }
 }
 
-/// Sends clients that are too old the alert for that (RFC 8446 §6.2, `protocol_version`). rustls would complain about missing signature
+/// Refuses versions before TLS 1.2 with the alert `protocol_version` (RFC 8446 §6.2). rustls would complain about missing signature
 /// algorithms first.
-fn judge(hello: ClientHello) -> Result<ClientHello, Refusal> {
+fn check_version(hello: ClientHello) -> Result<ClientHello, JoinRefusal> {
     const TLS_1_2: u16 = 0x0303;
     const PROTOCOL_VERSION: &[u8] = &[21, 3, 1, 0, 2, 2, 70];
     let name = match hello.version_max {
@@ -137,26 +140,26 @@ fn judge(hello: ClientHello) -> Result<ClientHello, Refusal> {
         0x0301 => "TLS 1.0",
         _ => "SSL",
     };
-    Err(Refusal {
-        end: End::with(
+    Err(JoinRefusal {
+        end: ConnectionEnd::with(
             CloseReason::TlsFailed,
             format!("the client speaks {name} at most; the oldest supported version is TLS 1.2"),
         ),
-        word: PROTOCOL_VERSION.to_vec(),
+        reply: PROTOCOL_VERSION.to_vec(),
     })
 }
 
-fn tls_failed(error: TlsError, hello: Option<&ClientHello>) -> End {
-    if let Some(words) = describe(&error, hello) {
-        return End::with(CloseReason::TlsFailed, words);
+fn tls_failed(error: TlsError, hello: Option<&ClientHello>) -> ConnectionEnd {
+    if let Some(message) = describe(&error, hello) {
+        return ConnectionEnd::with(CloseReason::TlsFailed, message);
     }
-    End::with(CloseReason::TlsFailed, error)
+    ConnectionEnd::with(CloseReason::TlsFailed, error)
 }
 
-fn socket_failed(error: io::Error) -> End {
-    End::with(CloseReason::TlsFailed, error)
+fn socket_failed(error: io::Error) -> ConnectionEnd {
+    ConnectionEnd::with(CloseReason::TlsFailed, error)
 }
 
-fn closed_inside() -> End {
-    End::with(CloseReason::TlsFailed, "closed inside the handshake")
+fn closed_inside() -> ConnectionEnd {
+    ConnectionEnd::with(CloseReason::TlsFailed, "closed inside the handshake")
 }

@@ -3,76 +3,76 @@
 use crate::close_reason::CloseReason;
 use crate::pool::Transport;
 use crate::relay::admission::Admission;
-use crate::relay::connect::pending_client::{PendingClient, Refusal};
+use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::forward::framing::Framing;
-use crate::relay::guard::{End, Guard};
-use crate::relay::identity::Name;
-use crate::relay::settings::{Forwarded, WebSocket};
+use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::identity::NameField;
+use crate::relay::settings::{ForwardedSettings, WebSocketSettings};
 use std::io;
 use std::sync::Arc;
-use tidegate_wire::mqtt::turn_away;
+use tidegate_wire::mqtt::reject_other_protocols;
 use tidegate_wire::network::Network;
 use tidegate_wire::websocket;
 use tidegate_wire::websocket::{
-    Asked, Keep, Upgrade, bare, empty_lines, forwarded_for, glance, head_length, not_from_there,
-    read_request, starts_like_http,
+    KeptHeaders, ParsedRequest, Upgrade, address_refusal, empty_lines, forwarded_for, head_length,
+    path_and_origin, read_request, starts_like_http, without_query,
 };
 
-/// Afterwards the stream uses frames. The payload that came right after the request is in [`PendingClient::behind`].
+/// Afterwards the stream uses frames. The payload that came right after the request is in [`PendingClient::leftover`].
 pub(super) async fn read(
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
     admitted: &mut impl Admission,
-    settings: &WebSocket,
-) -> Result<(), Refusal> {
-    let (mut bytes, length) = read_head(arrival, guard, settings).await?;
-    let pool = Arc::clone(&arrival.pool);
+    settings: &WebSocketSettings,
+) -> Result<(), JoinRefusal> {
+    let (mut bytes, length) = read_head(client, guard, settings).await?;
+    let pool = Arc::clone(&client.pool);
     let forwarded = settings.forwarded.as_ref();
-    let forwarded = forwarded.filter(|told| is_from(&told.from, arrival));
-    let keep = Keep {
+    let forwarded = forwarded.filter(|trusted| is_from(&trusted.from, client));
+    let keep = KeptHeaders {
         headers: match &pool.transport {
-            Transport::Ws(towards) => &towards.headers,
+            Transport::Ws(upstream) => &upstream.headers,
             Transport::Tcp => &[],
         },
-        forwarded: forwarded.map(|told| told.header.as_str()),
+        forwarded: forwarded.map(|trusted| trusted.header.as_str()),
     };
     let upgrade = match read_request(&bytes[..length], &settings.rules, keep) {
-        Ok(Asked::Upgrade(upgrade)) => upgrade,
-        Ok(Asked::Health { is_head }) => {
-            let is_well = !guard.context.registry.is_leaving();
-            return Err(Refusal {
+        Ok(ParsedRequest::Upgrade(upgrade)) => upgrade,
+        Ok(ParsedRequest::Health { is_head }) => {
+            let is_healthy = !guard.context.registry.is_leaving();
+            return Err(JoinRefusal {
                 end: CloseReason::HealthCheck.into(),
-                word: Asked::health_answer(is_well, is_head),
+                reply: ParsedRequest::health_response(is_healthy, is_head),
             });
         }
         Err(refusal) => {
-            let (path, origin) = glance(&bytes[..length]);
-            note(path.as_deref(), origin.as_deref(), None, guard);
+            let (path, origin) = path_and_origin(&bytes[..length]);
+            record_names(path.as_deref(), origin.as_deref(), None, guard);
             return Err(refuse(refusal, guard));
         }
     };
     let agent = upgrade.user_agent.as_deref();
-    note(Some(bare(&upgrade.target)), upgrade.origin.as_deref(), agent, guard);
-    if let Some(told) = forwarded {
-        believe(told, &upgrade, arrival, guard, admitted)?;
+    record_names(Some(without_query(&upgrade.target)), upgrade.origin.as_deref(), agent, guard);
+    if let Some(trusted) = forwarded {
+        apply_forwarded(trusted, &upgrade, client, guard, admitted)?;
     }
-    let gone = |error: io::Error| End::with(CloseReason::ClientGone, error);
-    let answered = arrival.stream.send_all(&upgrade.answer()).await;
-    answered.map_err(gone)?;
-    arrival.stream.frame(Framing::of_client(&guard.context));
-    arrival.behind = arrival.stream.open_early(bytes.split_off(length)).map_err(gone)?;
-    arrival.upgrade = Some(Box::new(upgrade));
+    let gone = |error: io::Error| ConnectionEnd::with(CloseReason::ClientGone, error);
+    let sent = client.stream.send_all(&upgrade.response()).await;
+    sent.map_err(gone)?;
+    client.stream.set_framing(Framing::of_client(&guard.context));
+    client.leftover = client.stream.open_early(bytes.split_off(length)).map_err(gone)?;
+    client.upgrade = Some(Box::new(upgrade));
     Ok(())
 }
 
 /// Returns the request with what came after it, and the length of its head.
 async fn read_head(
-    arrival: &mut PendingClient,
-    guard: &mut Guard,
-    settings: &WebSocket,
-) -> Result<(Vec<u8>, usize), Refusal> {
-    let mut bytes = std::mem::take(&mut arrival.behind);
-    let mut seen = 0;
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+    settings: &WebSocketSettings,
+) -> Result<(Vec<u8>, usize), JoinRefusal> {
+    let mut bytes = std::mem::take(&mut client.leftover);
+    let mut scanned = 0;
     let (start, length) = loop {
         let start = empty_lines(&bytes);
         let request = &bytes[start..];
@@ -80,75 +80,83 @@ async fn read_head(
         let is_http = starts_like_http(request) && !request.starts_with(b"PROXY ");
         let has_begun = !matches!(request, [] | b"\r");
         if has_begun && !is_http {
-            return Err(stranger(&bytes));
+            return Err(refuse_non_http(&bytes));
         }
-        if let Some(length) = head_length(request, seen)
+        if let Some(length) = head_length(request, scanned)
             && length <= settings.headers_bytes_max
         {
             break (start, length);
         }
         if bytes.len() > settings.headers_bytes_max {
-            return Err(refuse(websocket::Refusal::TooLarge, guard));
+            return Err(refuse(websocket::UpgradeRefusal::TooLarge, guard));
         }
-        seen = request.len();
-        let gone = |error: io::Error| End::with(CloseReason::ClientGone, error);
-        if arrival.stream.read_into(&mut bytes).await.map_err(gone)? == 0 {
+        scanned = request.len();
+        let gone = |error: io::Error| ConnectionEnd::with(CloseReason::ClientGone, error);
+        if client.stream.read_into(&mut bytes).await.map_err(gone)? == 0 {
             return Err(CloseReason::ClientGone.into());
         }
-        guard.charge_arrival(bytes.capacity());
+        guard.charge_setup(bytes.capacity());
     };
     bytes.drain(..start);
     Ok((bytes, length))
 }
 
-fn is_from(balancers: &[Network], arrival: &PendingClient) -> bool {
+fn is_from(balancers: &[Network], client: &PendingClient) -> bool {
     let mut balancers = balancers.iter();
-    balancers.any(|network| network.contains(arrival.peer.ip()))
+    balancers.any(|network| network.contains(client.peer.ip()))
 }
 
 /// Takes the client's address from the balancer's header. Its port is unknown.
-fn believe(
-    told: &Forwarded,
+fn apply_forwarded(
+    trusted: &ForwardedSettings,
     upgrade: &Upgrade,
-    arrival: &mut PendingClient,
-    guard: &Guard,
+    client: &mut PendingClient,
+    guard: &ConnectionGuard,
     admitted: &mut impl Admission,
-) -> Result<(), Refusal> {
+) -> Result<(), JoinRefusal> {
     let values = upgrade.forwarded.iter().map(String::as_str);
-    if let Some(client) = forwarded_for(values, &told.from) {
-        arrival.peer.set_ip(client);
-        arrival.peer.set_port(0);
-        guard.connection.details().told_client = Some(Box::new(arrival.peer));
+    if let Some(address) = forwarded_for(values, &trusted.from) {
+        client.peer.set_ip(address);
+        client.peer.set_port(0);
+        guard.connection.details().told_client = Some(Box::new(client.peer));
     }
-    let counted = admitted.count_for(arrival.peer.ip());
-    counted.map_err(|reason| Refusal {
+    let counted = admitted.count_for(client.peer.ip());
+    counted.map_err(|reason| JoinRefusal {
         end: reason.into(),
-        word: not_from_there(reason == CloseReason::AddressLimit),
+        reply: address_refusal(reason == CloseReason::AddressLimit),
     })
 }
 
-fn note(path: Option<&str>, origin: Option<&str>, agent: Option<&str>, guard: &Guard) {
+fn record_names(
+    path: Option<&str>,
+    origin: Option<&str>,
+    agent: Option<&str>,
+    guard: &ConnectionGuard,
+) {
     let mut details = guard.connection.details();
-    let said = [(Name::Path, path), (Name::Origin, origin), (Name::Agent, agent)];
-    for (name, text) in said {
+    let names = [(NameField::Path, path), (NameField::Origin, origin), (NameField::Agent, agent)];
+    for (name, text) in names {
         details.identity.set(name, text.unwrap_or_default());
     }
 }
 
-fn refuse(refusal: websocket::Refusal, guard: &Guard) -> Refusal {
+fn refuse(refusal: websocket::UpgradeRefusal, guard: &ConnectionGuard) -> JoinRefusal {
     guard.context.tallies.ws_refused[refusal.index()].add(1);
-    Refusal { end: End::with(CloseReason::UpgradeRefused, refusal), word: refusal.answer() }
+    JoinRefusal {
+        end: ConnectionEnd::with(CloseReason::UpgradeRefused, refusal),
+        reply: refusal.response(),
+    }
 }
 
 /// Refuses what is not HTTP, and names the protocol if it is a common one.
-fn stranger(bytes: &[u8]) -> Refusal {
+fn refuse_non_http(bytes: &[u8]) -> JoinRefusal {
     const CONNECT: u8 = 0x10;
     if bytes.first() == Some(&CONNECT) {
-        let words = "MQTT without WebSocket on a WebSocket port";
-        return End::with(CloseReason::UpgradeRefused, words).into();
+        let message = "MQTT without WebSocket on a WebSocket port";
+        return ConnectionEnd::with(CloseReason::UpgradeRefused, message).into();
     }
-    match turn_away(bytes) {
-        Err(error) => End::with(error.into(), error).into(),
-        Ok(_) => End::with(CloseReason::UpgradeRefused, "not HTTP").into(),
+    match reject_other_protocols(bytes) {
+        Err(error) => ConnectionEnd::with(error.into(), error).into(),
+        Ok(_) => ConnectionEnd::with(CloseReason::UpgradeRefused, "not HTTP").into(),
     }
 }

@@ -6,9 +6,9 @@ use super::{Effects, Transition, takes_connections};
 use crate::balance::Listing;
 use crate::endpoint::{EndpointId, Override, Target};
 use crate::event::{PeerVerdict, ProbeResult};
-use crate::health::outlier::{Outlier, Phase};
+use crate::health::outlier::{Outlier, OutlierPhase};
 use crate::health::probe_verdict::{HealthState, Thresholds};
-use crate::health::slowness::Factor;
+use crate::health::slowness::ShareFactor;
 use crate::health::snapshot::{EndpointState, EndpointView};
 use crate::members::peer::ReportedHealth;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ pub(super) struct Candidate {
     peers: PeerVerdict,
     rechecked_at: Option<Instant>,
     /// Its share of new connections, and why it is reduced.
-    pub(super) fitness: (Factor, String),
+    pub(super) slowness: (ShareFactor, String),
     /// Failures of clients since the last success.
     pub(super) streak: Streak,
     /// The cause of the last published state.
@@ -45,10 +45,10 @@ impl Candidate {
             outlier: Outlier::default(),
             peers: PeerVerdict::none(target.id),
             rechecked_at: None,
-            fitness: <(Factor, String)>::default(),
+            slowness: <(ShareFactor, String)>::default(),
             streak: Streak::default(),
             cause: Cause::NoProbe,
-            view: EndpointView::new(set.of(&target), EndpointState::Unproven, now),
+            view: EndpointView::new(set.apply_to(&target), EndpointState::Unproven, now),
             discovered: target,
             set,
         }
@@ -62,14 +62,14 @@ impl Candidate {
         let was_down = self.health.verdict() == ReportedHealth::Down;
         self.health.probed(result, thresholds);
         if was_down && self.health.verdict() == ReportedHealth::Up {
-            self.outage_is_over();
+            self.end_outage();
         }
     }
 
     /// Failures of clients during the outage say nothing about the endpoint now.
-    fn outage_is_over(&mut self) {
+    fn end_outage(&mut self) {
         self.outlier.readmit("its probes answer again");
-        self.streak.forget();
+        self.streak.reset();
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -85,13 +85,13 @@ impl Candidate {
     pub(super) fn rise_with_others(&mut self) {
         if !self.vanished && self.is_rising() {
             self.health.rise();
-            self.outage_is_over();
+            self.end_outage();
         }
     }
 
     /// Whether most other members report it as down.
-    pub(super) fn is_doubted(&self) -> bool {
-        self.most_peers_say(|verdict| verdict.down)
+    pub(super) fn is_down_for_peers(&self) -> bool {
+        self.most_peers_report(|verdict| verdict.down)
     }
 
     /// Takes the verdict of the members that probe it for this one.
@@ -101,23 +101,23 @@ impl Candidate {
     }
 
     /// Updates the target from discovery. Returns true if that changes the view.
-    pub(super) fn found(&mut self, target: Target) -> bool {
+    pub(super) fn on_discovered(&mut self, target: Target) -> bool {
         if std::mem::take(&mut self.vanished) {
             // Its probes stopped when it vanished, so their results are outdated.
             self.health = HealthState::default();
         }
         self.discovered = target;
-        self.show_target()
+        self.update_target()
     }
 
     /// Applies an operator's settings. Returns true if that changes the view.
     pub(super) fn set(&mut self, set: Override) -> bool {
         self.set = set;
-        self.show_target()
+        self.update_target()
     }
 
-    fn show_target(&mut self) -> bool {
-        let target = self.set.of(&self.discovered);
+    fn update_target(&mut self) -> bool {
+        let target = self.set.apply_to(&self.discovered);
         let changed = self.view.target != target;
         self.view.target = target;
         changed
@@ -125,7 +125,7 @@ impl Candidate {
 
     /// Takes the other members' reports. Returns true if the endpoint should be probed: more members than before report it as down, or
     /// fewer while this one does, or the number that sees it evacuate has changed.
-    pub(super) fn peers_see(&mut self, verdict: PeerVerdict) -> bool {
+    pub(super) fn apply_peer_verdict(&mut self, verdict: PeerVerdict) -> bool {
         let before = std::mem::replace(&mut self.peers, verdict);
         verdict.down > before.down
             || verdict.evacuating != before.evacuating
@@ -133,8 +133,8 @@ impl Candidate {
     }
 
     /// Whether most live members report this. This one is among them, and does not.
-    fn most_peers_say(&self, word: fn(&PeerVerdict) -> u16) -> bool {
-        u32::from(word(&self.peers)) * 2 > u32::from(self.peers.seen) + 1
+    fn most_peers_report(&self, count: fn(&PeerVerdict) -> u16) -> bool {
+        u32::from(count(&self.peers)) * 2 > u32::from(self.peers.seen) + 1
     }
 
     /// Whether the last requested probe is at least `gap` ago. If so, this counts as the next one.
@@ -156,22 +156,22 @@ impl Candidate {
             Cause::Operator
         } else if verdict == ReportedHealth::Evacuating {
             Cause::Evacuating
-        } else if self.most_peers_say(|verdict| verdict.evacuating) {
+        } else if self.most_peers_report(|verdict| verdict.evacuating) {
             Cause::EvacuatingElsewhere
         } else if verdict == ReportedHealth::Full {
             Cause::Full
-        } else if matches!(self.outlier.phase(), Phase::Ejected { .. }) {
+        } else if matches!(self.outlier.phase(), OutlierPhase::Ejected { .. }) {
             Cause::Failures
-        } else if self.outlier.phase() == Phase::Trial {
+        } else if self.outlier.phase() == OutlierPhase::Trial {
             Cause::Trial
         } else if verdict == ReportedHealth::PortOnly {
             Cause::PortOnly
         } else if verdict == ReportedHealth::Unproven {
             Cause::NoProbe
-        } else if self.is_doubted() {
-            Cause::Doubt
-        } else if self.fitness.0 != Factor::WHOLE {
-            Cause::Worse
+        } else if self.is_down_for_peers() {
+            Cause::DownElsewhere
+        } else if self.slowness.0 != ShareFactor::WHOLE {
+            Cause::Slowness
         } else {
             Cause::Healthy
         }
@@ -192,14 +192,14 @@ impl Candidate {
             Cause::Failures => self.outlier.why().to_owned(),
             Cause::Trial => self.outlier.why_on_trial(),
             Cause::NoProbe => "no probe has answered yet".to_owned(),
-            Cause::Doubt => format!(
+            Cause::DownElsewhere => format!(
                 "{} of {} members call it down, this one does not",
                 peers.down,
                 u32::from(peers.seen) + 1
             ),
-            Cause::Worse => {
-                let percent = self.fitness.0.share() * 100.0;
-                format!("{percent:.0} % of its share: {}", self.fitness.1)
+            Cause::Slowness => {
+                let percent = self.slowness.0.share() * 100.0;
+                format!("{percent:.0} % of its share: {}", self.slowness.1)
             }
             Cause::Healthy => String::new(),
         }
@@ -208,7 +208,7 @@ impl Candidate {
     /// What this instance itself detects, for the other members. It excludes their reports, which would otherwise keep each other alive for
     /// ever.
     fn reported_health(&self) -> ReportedHealth {
-        let is_ejected = matches!(self.outlier.phase(), Phase::Ejected { .. });
+        let is_ejected = matches!(self.outlier.phase(), OutlierPhase::Ejected { .. });
         match self.health.verdict() {
             _ if self.vanished => ReportedHealth::Vanished,
             _ if self.relayed => ReportedHealth::Unproven,
@@ -217,7 +217,9 @@ impl Candidate {
             {
                 ReportedHealth::Ejected
             }
-            ReportedHealth::Up if self.streak.shown.is_some_and(|failing| failing.is_certain()) => {
+            ReportedHealth::Up
+                if self.streak.published.is_some_and(|failing| failing.is_certain()) =>
+            {
                 ReportedHealth::Failing
             }
             verdict => verdict,
@@ -229,8 +231,8 @@ impl Candidate {
         match cause {
             Cause::Probes => !drained && (self.relayed || self.health.is_silent()),
             Cause::Evacuating => self.relayed,
-            // A full broker may have room again before the next probe. One with only its port open may be healthy or evacuating, which only
-            // its API could report.
+            // A full broker may have capacity again before the next probe. One with only its port open may be healthy or evacuating, which
+            // only its API could report.
             Cause::Full | Cause::EvacuatingElsewhere | Cause::Failures | Cause::PortOnly => true,
             _ => false,
         }
@@ -248,7 +250,7 @@ impl Candidate {
     }
 
     /// Whether the view has to change, except for the latency.
-    pub(super) fn has_news(&self, drained: bool) -> bool {
+    pub(super) fn has_changed(&self, drained: bool) -> bool {
         let (cause, view) = (self.cause(drained), &self.view);
         cause != self.cause
             || self.why(cause) != view.why
@@ -257,17 +259,17 @@ impl Candidate {
             || self.reported_health() != view.reported_health
             || self.is_last_resort(cause, drained) != view.last_resort
             || self.is_dead(cause) != view.dead_since.is_some()
-            || self.streak.shown != view.failing
+            || self.streak.published != view.failing
     }
 
     /// Whether the latency of its probes differs from the view.
-    pub(super) fn has_moved(&self) -> bool {
-        moved(self.view.latency, self.health.latency())
+    pub(super) fn latency_changed(&self) -> bool {
+        differs_by_half(self.view.latency, self.health.latency())
     }
 
     fn until(&self, cause: Cause) -> Option<Instant> {
         match self.outlier.phase() {
-            Phase::Ejected { until } if cause == Cause::Failures => Some(until),
+            OutlierPhase::Ejected { until } if cause == Cause::Failures => Some(until),
             _ => None,
         }
     }
@@ -278,7 +280,7 @@ impl Candidate {
 
     /// Updates the view, and adds what has changed.
     pub(super) fn refresh(&mut self, drained: bool, now: Instant, effects: &mut Effects) {
-        if !self.has_news(drained) && !self.has_moved() {
+        if !self.has_changed(drained) && !self.latency_changed() {
             return;
         }
         let cause = self.cause(drained);
@@ -299,22 +301,22 @@ impl Candidate {
         view.reported_health = reported_health;
         view.last_resort = last_resort;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
-        view.failing = self.streak.shown;
+        view.failing = self.streak.published;
         view.latency = latency;
-        view.share = self.fitness.0;
+        view.share = self.slowness.0;
         effects.changed = true;
         if view.state != from {
             effects.transitions.push(Transition {
                 endpoint: self.view.target.id,
                 from: Some(from),
                 to: Some(self.view.state),
-                why: self.turned(former, now),
+                why: self.transition_reason(former, now),
             });
         }
     }
 
     /// What ended the endpoint's former state, for the log.
-    fn turned(&self, former: Cause, now: Instant) -> String {
+    fn transition_reason(&self, former: Cause, now: Instant) -> String {
         match (self.cause, self.view.until) {
             (Cause::Healthy, _) => former.ended().to_owned(),
             (Cause::Failures, Some(until)) => {
@@ -327,18 +329,18 @@ impl Candidate {
     }
 
     pub(super) fn listing(&self) -> Listing {
-        let standing = self.view.standing();
+        let eligibility = self.view.eligibility();
         let Target { id, weight, priority, max_connections, .. } = self.view.target;
-        Listing { id, weight, priority, max_connections, standing }
+        Listing { id, weight, priority, max_connections, eligibility }
     }
 }
 
 /// Whether the latency has changed by half. Each probe measures another one, and a snapshot for each would wake all readers.
-fn moved(shown: Option<Duration>, measured: Option<Duration>) -> bool {
-    match (shown, measured) {
-        (Some(shown), Some(measured)) => {
-            measured > shown * 3 / 2 + Duration::from_millis(1)
-                || shown > measured * 3 / 2 + Duration::from_millis(1)
+fn differs_by_half(published: Option<Duration>, measured: Option<Duration>) -> bool {
+    match (published, measured) {
+        (Some(published), Some(measured)) => {
+            measured > published * 3 / 2 + Duration::from_millis(1)
+                || published > measured * 3 / 2 + Duration::from_millis(1)
         }
         (None, None) => false,
         _ => true,

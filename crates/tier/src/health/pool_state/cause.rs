@@ -23,9 +23,9 @@ pub(super) enum Cause {
     /// No probe has finished yet.
     NoProbe,
     /// Most of the other members report it as down.
-    Doubt,
+    DownElsewhere,
     /// It is slower, busier or more loaded than the others.
-    Worse,
+    Slowness,
     Healthy,
 }
 
@@ -39,9 +39,9 @@ impl Cause {
             }
             Self::Full => EndpointState::Full,
             Self::Failures => EndpointState::Ejected,
-            Self::Trial | Self::Doubt => EndpointState::HalfOpen,
+            Self::Trial | Self::DownElsewhere => EndpointState::HalfOpen,
             Self::NoProbe => EndpointState::Unproven,
-            Self::PortOnly | Self::Worse => EndpointState::Degraded,
+            Self::PortOnly | Self::Slowness => EndpointState::Degraded,
             Self::Healthy => EndpointState::Up,
         }
     }
@@ -59,8 +59,8 @@ impl Cause {
             Self::Trial => "a client got through on trial",
             Self::PortOnly => "its probe is answered again",
             Self::NoProbe => "its first probe answered",
-            Self::Doubt => "most members no longer call it down",
-            Self::Worse => "as good as the others again",
+            Self::DownElsewhere => "most members no longer call it down",
+            Self::Slowness => "as good as the others again",
             Self::Healthy => "",
         }
     }

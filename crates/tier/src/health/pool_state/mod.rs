@@ -15,12 +15,14 @@ mod tests;
 use crate::balance::{EndpointTraffic, Listing};
 use crate::endpoint::{EndpointId, Override, Target};
 use crate::event::{ConnectFailure, PeerVerdict, PoolEvent, ProbeResult};
-use crate::health::outlier::{Circumstances, OutlierSettings, PATIENCE_PARTS, Phase};
+use crate::health::outlier::{
+    CONNACK_TIMEOUT_DIVISOR, OutlierContext, OutlierPhase, OutlierSettings,
+};
 use crate::health::probe_verdict::Thresholds;
 use crate::health::snapshot::{EndpointState, PoolSnapshot};
 use candidate::Candidate;
 pub use notice::Notice;
-use notice::{POLL_INTERVAL, Told};
+use notice::{NoticeState, POLL_INTERVAL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -51,7 +53,7 @@ pub struct PoolStateSettings {
 /// A change of an endpoint's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transition {
-    /// Which one.
+    /// The endpoint.
     pub endpoint: EndpointId,
     /// `None`: new in the pool.
     pub from: Option<EndpointState>,
@@ -78,7 +80,7 @@ pub struct Effects {
     pub drain_refused: Option<EndpointId>,
 }
 
-/// See the module.
+/// The state of all endpoints of one pool.
 #[derive(Debug)]
 pub struct PoolState {
     settings: PoolStateSettings,
@@ -86,11 +88,11 @@ pub struct PoolState {
     drains: BTreeSet<EndpointId>,
     /// Operators' settings, by id like the drains. Their number is bounded by the sender.
     overrides: BTreeMap<EndpointId, Override>,
-    told: Told,
+    notice_state: NoticeState,
     settled_at: Option<Instant>,
     /// A down endpoint has had a successful probe since `settled_at`, so the others may be back as well.
-    one_rises: bool,
-    has_moved: bool,
+    is_any_rising: bool,
+    latency_changed: bool,
     /// The result of [`PoolState::next_timer`], stored because it is needed after each event.
     timer: Option<Instant>,
     number: u64,
@@ -106,17 +108,17 @@ impl PoolState {
             candidates: BTreeMap::new(),
             drains: BTreeSet::new(),
             overrides: BTreeMap::new(),
-            told: Told::default(),
+            notice_state: NoticeState::default(),
             settled_at: None,
-            one_rises: false,
-            has_moved: false,
+            is_any_rising: false,
+            latency_changed: false,
             timer: None,
             number: 0,
             rng,
         }
     }
 
-    /// Takes other settings from now on.
+    /// Replaces the settings.
     pub fn configure(&mut self, settings: PoolStateSettings) {
         self.settings = settings;
     }
@@ -139,43 +141,47 @@ impl PoolState {
                 self.probed_by_peers(id, result);
             }
             PoolEvent::ConnectFailed(id, failure, client) => {
-                let circumstances =
-                    Circumstances { client, ..self.circumstances(id, failure, traffic) };
-                self.connect_failed(id, failure, &circumstances, now, &mut effects);
-                effects.notices = self.note_failure(id, failure, traffic, now);
+                let context =
+                    OutlierContext { client, ..self.outlier_context(id, failure, traffic) };
+                self.connect_failed(id, failure, &context, now, &mut effects);
+                effects.notices = self.record_failure(id, failure, traffic, now);
             }
             PoolEvent::ConnectFailedLate(id, failure, client) => {
                 let candidate = self.candidates.get(&id);
-                if candidate.is_some_and(|candidate| candidate.outlier.phase() == Phase::In) {
+                if candidate.is_some_and(|candidate| candidate.outlier.phase() == OutlierPhase::In)
+                {
                     let event = PoolEvent::ConnectFailed(id, failure, client);
                     return self.apply(event, traffic, now);
                 }
             }
             PoolEvent::ConnectSuspected(id, failure) => {
-                effects.notices = self.note_failure(id, failure, traffic, now);
+                effects.notices = self.record_failure(id, failure, traffic, now);
             }
             PoolEvent::TrialPassed(id) => {
                 if let Some(candidate) = self.candidates.get_mut(&id) {
                     candidate.outlier.trial_passed(now);
                 }
-                effects.notices.extend(self.note_success(id, now));
+                effects.notices.extend(self.record_success(id, now));
             }
             PoolEvent::Ejected(id, rest, why) => {
                 // No attempt has failed here, so any failure will do.
-                let may_eject = self.circumstances(id, ConnectFailure::Refused, traffic).may_eject;
+                let may_eject =
+                    self.outlier_context(id, ConnectFailure::Refused, traffic).may_eject;
                 if may_eject && let Some(candidate) = self.candidates.get_mut(&id) {
                     let rest = rest.min(self.settings.outlier.ejection_max);
-                    candidate.outlier.go_on(now + rest, why);
+                    candidate.outlier.resume(now + rest, why);
                 }
             }
-            PoolEvent::Judged(id, share, why) => {
+            PoolEvent::ShareChanged(id, share, why) => {
                 if let Some(candidate) = self.candidates.get_mut(&id) {
-                    candidate.fitness = (share, why);
+                    candidate.slowness = (share, why);
                 }
             }
             PoolEvent::Drain(id, drain) => self.drain(id, drain, &mut effects),
             PoolEvent::Set(id, set) => effects.changed |= self.set(id, set),
-            PoolEvent::PeersSee(verdicts) => self.peers_see(&verdicts, now, &mut effects),
+            PoolEvent::PeerVerdicts(verdicts) => {
+                self.apply_peer_verdicts(&verdicts, now, &mut effects);
+            }
         }
         self.settle(traffic, now, &mut effects);
         effects
@@ -193,43 +199,44 @@ impl PoolState {
     pub fn probed(&mut self, id: EndpointId, result: ProbeResult) -> bool {
         let thresholds = self.settings.thresholds;
         let was_down = self.candidates.get(&id).is_some_and(Candidate::is_down);
-        let has_news = self.hear(id, |candidate| candidate.probed(result, thresholds));
+        let has_changed =
+            self.update_candidate(id, |candidate| candidate.probed(result, thresholds));
         if !was_down {
-            return has_news;
+            return has_changed;
         }
         // Endpoints that went down together usually come back together. Otherwise the first one would get all clients, and keep them.
         let found = self.candidates.get(&id);
-        self.one_rises |= found.is_some_and(Candidate::is_rising);
-        if found.is_some_and(|found| !found.is_down()) && !self.has_others(id) {
+        self.is_any_rising |= found.is_some_and(Candidate::is_rising);
+        if found.is_some_and(|found| !found.is_down()) && !self.has_other_usable(id) {
             for candidate in self.candidates.values_mut() {
                 candidate.rise_with_others();
             }
         }
-        has_news || self.one_rises
+        has_changed || self.is_any_rising
     }
 
-    fn has_others(&self, id: EndpointId) -> bool {
+    fn has_other_usable(&self, id: EndpointId) -> bool {
         let mut others = self.candidates.iter().filter(|(other, _)| **other != id);
         others.any(|(_, candidate)| candidate.is_usable(&self.drains))
     }
 
     /// The same for a result from the members that probe the endpoint for this one.
     pub fn probed_by_peers(&mut self, id: EndpointId, result: ProbeResult) -> bool {
-        self.hear(id, |candidate| candidate.probed_by_peers(result))
+        self.update_candidate(id, |candidate| candidate.probed_by_peers(result))
     }
 
-    fn hear(&mut self, id: EndpointId, take: impl FnOnce(&mut Candidate)) -> bool {
+    fn update_candidate(&mut self, id: EndpointId, update: impl FnOnce(&mut Candidate)) -> bool {
         let drained = self.drains.contains(&id);
         let Some(candidate) = self.candidates.get_mut(&id) else {
             return false;
         };
-        take(candidate);
-        if candidate.has_moved() && !self.has_moved {
-            self.has_moved = true;
-            let shown_at = self.settled_at.map(|at| at + LATENCIES_EVERY);
-            self.timer = self.timer.into_iter().chain(shown_at).min();
+        update(candidate);
+        if candidate.latency_changed() && !self.latency_changed {
+            self.latency_changed = true;
+            let publish_at = self.settled_at.map(|at| at + LATENCIES_EVERY);
+            self.timer = self.timer.into_iter().chain(publish_at).min();
         }
-        candidate.has_news(drained)
+        candidate.has_changed(drained)
     }
 
     /// When to call [`PoolState::tick`] if there is no event before.
@@ -240,14 +247,16 @@ impl PoolState {
     fn find_timer(&self) -> Option<Instant> {
         let until =
             self.candidates.values().filter_map(|candidate| match candidate.outlier.phase() {
-                Phase::Ejected { until } => Some(until),
-                Phase::In | Phase::Trial => None,
+                OutlierPhase::Ejected { until } => Some(until),
+                OutlierPhase::In | OutlierPhase::Trial => None,
             });
         // The last connection of a vanished endpoint may have ended as it vanished, which causes no event.
-        let is_watched = |candidate: &Candidate| candidate.vanished || candidate.streak.is_public();
-        let waits = self.told.nobody_at.is_some() || self.candidates.values().any(is_watched);
-        let look = self.settled_at.filter(|_| waits).map(|at| at + POLL_INTERVAL);
-        until.chain(look).chain(self.told.speak_at).min()
+        let is_watched =
+            |candidate: &Candidate| candidate.vanished || candidate.streak.is_reported();
+        let waits =
+            self.notice_state.blocked_at.is_some() || self.candidates.values().any(is_watched);
+        let poll_at = self.settled_at.filter(|_| waits).map(|at| at + POLL_INTERVAL);
+        until.chain(poll_at).chain(self.notice_state.report_at).min()
     }
 
     /// The snapshot to publish.
@@ -273,7 +282,7 @@ impl PoolState {
             targets.into_iter().map(|target| (target.id, target)).collect();
         for (id, candidate) in &mut self.candidates {
             match targets.remove(id) {
-                Some(target) => effects.changed |= candidate.found(target),
+                Some(target) => effects.changed |= candidate.on_discovered(target),
                 None => candidate.vanished = true,
             }
         }
@@ -299,7 +308,7 @@ impl PoolState {
         &mut self,
         id: EndpointId,
         failure: ConnectFailure,
-        circumstances: &Circumstances,
+        context: &OutlierContext,
         now: Instant,
         effects: &mut Effects,
     ) {
@@ -311,7 +320,7 @@ impl PoolState {
             return;
         }
         let outlier = &self.settings.outlier;
-        if candidate.outlier.failed(failure, circumstances, outlier, now, &mut self.rng) {
+        if candidate.outlier.failed(failure, context, outlier, now, &mut self.rng) {
             effects.ejected.push(id);
         }
         if candidate.recheck_due(now, RECHECK_GAP) {
@@ -319,21 +328,21 @@ impl PoolState {
         }
     }
 
-    fn circumstances(
+    fn outlier_context(
         &self,
         id: EndpointId,
         failure: ConnectFailure,
         traffic: &[EndpointTraffic],
-    ) -> Circumstances {
+    ) -> OutlierContext {
         let present = || self.candidates.values().filter(|candidate| !candidate.vanished);
         let ejected = present()
-            .filter(|candidate| matches!(candidate.outlier.phase(), Phase::Ejected { .. }))
+            .filter(|candidate| matches!(candidate.outlier.phase(), OutlierPhase::Ejected { .. }))
             .count();
         let timeout = match failure {
             ConnectFailure::DialTimeout => self.settings.connect_timeout,
-            _ => self.settings.connack_timeout / PATIENCE_PARTS,
+            _ => self.settings.connack_timeout / CONNACK_TIMEOUT_DIVISOR,
         };
-        Circumstances {
+        OutlierContext {
             failures_in_row: traffic
                 .iter()
                 .find(|endpoint| endpoint.id == id)
@@ -344,11 +353,11 @@ impl PoolState {
                 .filter_map(|endpoint| endpoint.last_success)
                 .max(),
             // Reduced by a quarter, so that a success from just before all endpoints stopped does not count as a faster reply.
-            patience: timeout * 3 / 4,
-            may_eject: self.has_others(id)
+            timeout_min: timeout * 3 / 4,
+            may_eject: self.has_other_usable(id)
                 && ejected < self.settings.outlier.ejected_max(present().count()),
             client: None,
-            is_doubted: self.candidates.get(&id).is_some_and(Candidate::is_doubted),
+            is_down_for_peers: self.candidates.get(&id).is_some_and(Candidate::is_down_for_peers),
         }
     }
 
@@ -374,12 +383,17 @@ impl PoolState {
         candidate.is_some_and(|candidate| candidate.set(set))
     }
 
-    fn peers_see(&mut self, verdicts: &[PeerVerdict], now: Instant, effects: &mut Effects) {
+    fn apply_peer_verdicts(
+        &mut self,
+        verdicts: &[PeerVerdict],
+        now: Instant,
+        effects: &mut Effects,
+    ) {
         let verdicts = verdicts.iter().map(|verdict| (verdict.endpoint, *verdict));
         let verdicts: BTreeMap<_, _> = verdicts.collect();
         for (id, candidate) in &mut self.candidates {
             let verdict = verdicts.get(id).copied().unwrap_or_else(|| PeerVerdict::none(*id));
-            if candidate.peers_see(verdict)
+            if candidate.apply_peer_verdict(verdict)
                 && !candidate.vanished
                 && candidate.recheck_due(now, RECHECK_GAP)
             {
@@ -394,13 +408,13 @@ impl PoolState {
             candidate.outlier.tick(now);
         }
         self.keep_one_usable();
-        self.forget_vanished(traffic, effects);
-        effects.notices.extend(self.note_successes(traffic));
+        self.remove_vanished(traffic, effects);
+        effects.notices.extend(self.record_successes(traffic));
         for (id, candidate) in &mut self.candidates {
             candidate.refresh(self.drains.contains(id), now, effects);
         }
-        effects.notices.extend(self.note_eligibility(now));
-        if std::mem::take(&mut self.one_rises) {
+        effects.notices.extend(self.check_eligibility(now));
+        if std::mem::take(&mut self.is_any_rising) {
             let dead = self.candidates.iter_mut().filter(|(_, candidate)| {
                 !candidate.vanished && candidate.is_down() && !candidate.is_rising()
             });
@@ -410,7 +424,7 @@ impl PoolState {
             effects.recheck.extend(due);
         }
         self.settled_at = Some(now);
-        self.has_moved = false;
+        self.latency_changed = false;
         self.timer = self.find_timer();
         self.number += u64::from(effects.changed);
         self.check_invariants();
@@ -428,7 +442,7 @@ impl PoolState {
         }
     }
 
-    fn forget_vanished(&mut self, traffic: &[EndpointTraffic], effects: &mut Effects) {
+    fn remove_vanished(&mut self, traffic: &[EndpointTraffic], effects: &mut Effects) {
         self.candidates.retain(|id, candidate| {
             let holds = || traffic.iter().any(|endpoint| endpoint.id == *id && endpoint.own > 0);
             if !candidate.vanished || holds() {

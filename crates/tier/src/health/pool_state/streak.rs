@@ -4,7 +4,7 @@
 //! endpoints, so none is ejected, but operators have to know.
 
 use crate::event::ConnectFailure;
-use crate::health::snapshot::{FAILING, Failing};
+use crate::health::snapshot::{FAILURE_STREAK_MIN, FailureStreak};
 use std::time::Instant;
 
 #[derive(Debug, Default)]
@@ -12,9 +12,9 @@ pub(super) struct Streak {
     pub(super) length: u32,
     last_at: Option<Instant>,
     /// Only updated at the counts of `is_step`, because each change of the view wakes its readers.
-    pub(super) shown: Option<Failing>,
+    pub(super) published: Option<FailureStreak>,
     first_at: Option<Instant>,
-    pub(super) told: bool,
+    pub(super) is_logged: bool,
 }
 
 impl Streak {
@@ -23,25 +23,26 @@ impl Streak {
         let first_at = *self.first_at.get_or_insert(now);
         self.length = self.length.saturating_add(1);
         self.last_at = Some(now);
-        if (self.length >= FAILING || unproven) && is_step(self.length) {
-            self.shown = Some(Failing { attempts: self.length, since: first_at, last: failure });
+        if (self.length >= FAILURE_STREAK_MIN || unproven) && is_step(self.length) {
+            self.published =
+                Some(FailureStreak { attempts: self.length, since: first_at, last: failure });
         }
     }
 
     /// Ends the streak if a client has connected since its last failure. Returns true if the end has to be logged.
     pub(super) fn succeeded(&mut self, last_success: Instant) -> bool {
         let over = self.last_at.is_some_and(|at| last_success > at);
-        over && std::mem::take(self).told
+        over && std::mem::take(self).is_logged
     }
 
     /// The endpoint was down and is back, so the count starts again. If the streak was logged, its end will be too.
-    pub(super) fn forget(&mut self) {
-        (self.length, self.shown, self.first_at) = (0, None, None);
+    pub(super) fn reset(&mut self) {
+        (self.length, self.published, self.first_at) = (0, None, None);
     }
 
     /// Whether the streak was logged or shown, so that its end matters.
-    pub(super) const fn is_public(&self) -> bool {
-        self.told || self.shown.is_some()
+    pub(super) const fn is_reported(&self) -> bool {
+        self.is_logged || self.published.is_some()
     }
 }
 
@@ -64,25 +65,25 @@ mod tests {
     fn a_streak_is_shown_from_five_on_in_steps_and_ends_with_a_success() {
         let start = Instant::now();
         let mut streak = Streak::default();
-        let mut shown = Vec::new();
+        let mut published = Vec::new();
         for second in 1..=60 {
             let now = start + Duration::from_secs(second);
             streak.failed(ConnectFailure::ClosedBeforeConnack, false, now);
-            shown.extend(streak.shown.map(|failing| failing.attempts));
+            published.extend(streak.published.map(|failing| failing.attempts));
         }
-        shown.dedup();
-        assert_eq!(shown, [5, 10, 20, 50]);
+        published.dedup();
+        assert_eq!(published, [5, 10, 20, 50]);
         let mut unproven = Streak::default();
         unproven.failed(ConnectFailure::ClosedBeforeConnack, true, start);
-        assert_eq!(unproven.shown.map(|failing| failing.attempts), Some(1));
-        let since = streak.shown.unwrap().since;
+        assert_eq!(unproven.published.map(|failing| failing.attempts), Some(1));
+        let since = streak.published.unwrap().since;
         assert_eq!(since, start + Duration::from_secs(1));
 
-        streak.told = true;
+        streak.is_logged = true;
         assert!(!streak.succeeded(start + Duration::from_secs(60)));
         assert_eq!(streak.length, 60, "that success was before the last failure");
         assert!(streak.succeeded(start + Duration::from_secs(61)));
-        assert_eq!((streak.length, streak.shown), (0, None));
+        assert_eq!((streak.length, streak.published), (0, None));
         assert!(!streak.succeeded(start + Duration::from_secs(62)), "once");
     }
 }

@@ -2,13 +2,13 @@
 
 use crate::members::clock_offset::ClockOffset;
 use crate::members::record::{
-    Heartbeat, MemberTag, MemberUpdate, Phase, PoolRecord, Sections, SinceLastHeard,
+    ExtraSections, Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
 };
 use crate::members::timing::{
-    DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, OVERTAKES_MAX, RETOLD_EVERY, UNANSWERED_MAX,
-    UNRESPONSIVE_AFTER,
+    DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, RECORD_QUERY_INTERVAL, REORDER_DELAY_MAX,
+    UNANSWERED_MAX, UNRESPONSIVE_AFTER,
 };
-use crate::members::view::{HeldRecord, Member, MemberState, Stale};
+use crate::members::view::{HeldRecord, Member, MemberState, Staleness};
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ pub const LOST_KEPT: Duration = Duration::from_secs(600);
 pub const GONE_KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct MemberEntry {
     pub(super) tag: MemberTag,
     pub(super) generation: u64,
     pub(super) addr: SocketAddr,
-    pub(super) phase: Phase,
+    pub(super) phase: MemberPhase,
     pub(super) is_lost: bool,
     /// Others receive it, and this instance has not for long.
     pub(super) is_indirect: bool,
@@ -39,36 +39,36 @@ pub(super) struct Entry {
     release: Arc<str>,
     commit: Arc<str>,
     /// When it sent the last message that is known here.
-    heard_at: Option<Instant>,
+    last_message_at: Option<Instant>,
     /// When it was last received directly.
     pub(super) direct_at: Instant,
     /// Stamp of its last message, from itself or from others.
     sent_us: u64,
     /// Stamp of the last news received directly, with nothing missing before.
-    has_us: u64,
+    received_us: u64,
     /// Stamp of the last news, by its last heartbeat.
-    told_us: u64,
+    announced_us: u64,
     /// Since when it does not receive us, by its heartbeats.
-    deaf_since: Option<Instant>,
+    not_receiving_since: Option<Instant>,
     /// When it, or others about it, were last queried.
-    asked_at: Option<Instant>,
+    queried_at: Option<Instant>,
     /// The members that it receives, and when it reported them.
-    heard: Vec<(MemberTag, SinceLastHeard)>,
-    heard_told_at: Option<Instant>,
+    silences: Vec<(MemberTag, SinceLastHeard)>,
+    silences_reported_at: Option<Instant>,
     offset: ClockOffset,
     /// How far its wall clock is ahead.
     pub(super) clock_ahead_ms: i64,
     pools: Arc<BTreeMap<Arc<str>, Arc<HeldRecord>>>,
-    sections: Sections,
+    sections: ExtraSections,
 }
 
-impl Entry {
+impl MemberEntry {
     pub(super) fn new(update: &MemberUpdate, epoch: Instant, now: Instant) -> Self {
         Self {
             tag: MemberTag::of(&update.id),
             generation: update.generation,
             addr: update.addr,
-            phase: Phase::Serving,
+            phase: MemberPhase::Serving,
             is_lost: false,
             is_indirect: false,
             unanswered: 0,
@@ -77,30 +77,30 @@ impl Entry {
             since: now,
             release: Arc::from(""),
             commit: Arc::from(""),
-            heard_at: None,
+            last_message_at: None,
             direct_at: now,
             sent_us: 0,
-            has_us: 0,
-            told_us: 0,
-            deaf_since: None,
-            asked_at: None,
-            heard: Vec::new(),
-            heard_told_at: None,
+            received_us: 0,
+            announced_us: 0,
+            not_receiving_since: None,
+            queried_at: None,
+            silences: Vec::new(),
+            silences_reported_at: None,
             offset: ClockOffset::new(epoch, now),
             clock_ahead_ms: 0,
             pools: Arc::default(),
-            sections: Sections::new(),
+            sections: ExtraSections::new(),
         }
     }
 
     pub(super) const fn state(&self) -> MemberState {
         match self.phase {
             // Silence is expected after a goodbye.
-            Phase::Gone => MemberState::Gone,
+            MemberPhase::Gone => MemberState::Gone,
             _ if self.is_lost => MemberState::Lost,
-            Phase::Leaving => MemberState::Leaving,
-            Phase::Serving if self.is_indirect => MemberState::Indirect,
-            Phase::Serving => MemberState::Alive,
+            MemberPhase::Leaving => MemberState::Leaving,
+            MemberPhase::Serving if self.is_indirect => MemberState::Indirect,
+            MemberPhase::Serving => MemberState::Alive,
         }
     }
 
@@ -113,28 +113,28 @@ impl Entry {
     }
 
     /// Its counts are dropped, and requested again when it is back.
-    pub(super) fn lose(&mut self, now: Instant) {
+    pub(super) fn mark_lost(&mut self, now: Instant) {
         self.is_lost = true;
         self.is_indirect = false;
         self.since = now;
-        self.has_us = 0;
+        self.received_us = 0;
         self.pools = Arc::default();
     }
 
-    pub(super) const fn kept(&self) -> Duration {
+    pub(super) const fn retention(&self) -> Duration {
         match self.phase {
-            Phase::Gone => GONE_KEPT,
-            Phase::Serving | Phase::Leaving => LOST_KEPT,
+            MemberPhase::Gone => GONE_KEPT,
+            MemberPhase::Serving | MemberPhase::Leaving => LOST_KEPT,
         }
     }
 
     /// It was received directly. `true` if that changes the view.
-    pub(super) fn greet(&mut self, now: Instant) -> bool {
+    pub(super) fn record_receipt(&mut self, now: Instant) -> bool {
         self.direct_at = now;
         self.unanswered = 0;
         let was_unresponsive = std::mem::take(&mut self.is_unresponsive);
-        let is_back = self.is_lost || (self.is_indirect && self.deaf_since.is_none());
-        let was_away = self.phase != Phase::Gone && is_back;
+        let is_back = self.is_lost || (self.is_indirect && self.not_receiving_since.is_none());
+        let was_away = self.phase != MemberPhase::Gone && is_back;
         if was_away {
             (self.is_lost, self.is_indirect) = (false, false);
             self.since = now;
@@ -142,8 +142,8 @@ impl Entry {
         was_away || was_unresponsive
     }
 
-    /// Notes a heartbeat to it, which is a query while it is in doubt.
-    pub(super) fn note_query(&mut self, now: Instant) {
+    /// Records a heartbeat to it, which is a query while it is in doubt.
+    pub(super) fn record_query(&mut self, now: Instant) {
         if self.silence(now) >= DOUBTED_AFTER {
             self.unanswered = self.unanswered.saturating_add(1);
         }
@@ -154,49 +154,50 @@ impl Entry {
         self.unanswered >= UNANSWERED_MAX
     }
 
-    /// Whether the member answers there, or may still do so, by its last report.
+    /// Whether, by this member's last report, the member `tag` replies to it or may still do so.
     pub(super) fn vouches_for(&self, tag: MemberTag) -> bool {
         self.reported_silence(tag).is_some_and(|silence| silence.is_below(UNRESPONSIVE_AFTER))
     }
 
     /// Whether it has received the member recently, by its last report. `None`: it has sent none.
-    pub(super) fn hears(&self, tag: MemberTag, now: Instant) -> Option<bool> {
-        let age = now.saturating_duration_since(self.heard_told_at?);
+    pub(super) fn receives(&self, tag: MemberTag, now: Instant) -> Option<bool> {
+        let age = now.saturating_duration_since(self.silences_reported_at?);
         Some(self.reported_silence(tag).is_some_and(|silence| silence.span() + age < DEAD_AFTER))
     }
 
     fn reported_silence(&self, tag: MemberTag) -> Option<SinceLastHeard> {
-        let found = self.heard.binary_search_by_key(&tag, |(tag, _)| *tag);
-        found.ok().map(|at| self.heard[at].1)
+        let found = self.silences.binary_search_by_key(&tag, |(tag, _)| *tag);
+        found.ok().map(|at| self.silences[at].1)
     }
 
-    pub(super) fn take_vitals(&mut self, heartbeat: Heartbeat, now: Instant) {
-        self.heard = heartbeat.heard;
-        self.heard_told_at = Some(now);
+    pub(super) fn store_heartbeat(&mut self, heartbeat: Heartbeat, now: Instant) {
+        self.silences = heartbeat.heard;
+        self.silences_reported_at = Some(now);
     }
 
     /// Whether news is missing here that was not requested a moment ago. News that was sent just before the heartbeat may arrive after it.
     /// Then the next heartbeat decides.
-    pub(super) fn lacks(&mut self, told_us: u64, sent_us: u64, now: Instant) -> bool {
-        let told_before = std::mem::replace(&mut self.told_us, told_us);
-        let told_ago = Duration::from_micros(sent_us.saturating_sub(told_us));
-        let is_late = told_ago >= OVERTAKES_MAX || told_before > self.has_us;
-        told_us > self.has_us && is_late && self.may_ask(now, RETOLD_EVERY / 8)
+    pub(super) fn lacks_news(&mut self, announced_us: u64, sent_us: u64, now: Instant) -> bool {
+        let announced_before = std::mem::replace(&mut self.announced_us, announced_us);
+        let announced_ago = Duration::from_micros(sent_us.saturating_sub(announced_us));
+        let is_late = announced_ago >= REORDER_DELAY_MAX || announced_before > self.received_us;
+        announced_us > self.received_us && is_late && self.may_query(now, RECORD_QUERY_INTERVAL / 8)
     }
 
-    /// Notes whether it receives us. If it has not for long, it sends us nothing and its counts are outdated: `true` when they are dropped.
-    pub(super) fn note_ear(&mut self, hears_us: bool, now: Instant) -> bool {
-        if hears_us {
-            self.deaf_since = None;
+    /// Records whether it receives us. If it has not for long, it sends us nothing and its counts are outdated: `true` when they are
+    /// dropped.
+    pub(super) fn record_reception(&mut self, is_receiving: bool, now: Instant) -> bool {
+        if is_receiving {
+            self.not_receiving_since = None;
             return false;
         }
-        let since = *self.deaf_since.get_or_insert(now);
+        let since = *self.not_receiving_since.get_or_insert(now);
         let is_noticed = now.saturating_duration_since(since) >= INDIRECT_AFTER
-            && self.told_us > self.has_us
+            && self.announced_us > self.received_us
             && !self.pools.is_empty();
         if is_noticed {
             self.is_indirect = true;
-            self.has_us = 0;
+            self.received_us = 0;
             self.pools = Arc::default();
         }
         is_noticed
@@ -204,78 +205,83 @@ impl Entry {
 
     /// A list of endpoints is missing here, so the complete record is needed. `true`: request it now.
     pub(super) fn missed(&mut self, now: Instant) -> bool {
-        self.has_us = 0;
-        self.may_ask(now, RETOLD_EVERY / 32)
+        self.received_us = 0;
+        self.may_query(now, RECORD_QUERY_INTERVAL / 32)
     }
 
-    /// Whether the last query was long enough ago. If so, notes a new one.
-    pub(super) fn may_ask(&mut self, now: Instant, gap: Duration) -> bool {
-        let may = self.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= gap);
+    /// Whether the last query was long enough ago. If so, records a new one.
+    pub(super) fn may_query(&mut self, now: Instant, gap: Duration) -> bool {
+        let may = self.queried_at.is_none_or(|at| now.saturating_duration_since(at) >= gap);
         if may {
-            self.asked_at = Some(now);
+            self.queried_at = Some(now);
         }
         may
     }
 
     /// Applies a message from itself, or from another member that has its record.
-    pub(super) fn take(&mut self, update: MemberUpdate, directly: bool, now: Instant) -> Stale {
+    pub(super) fn apply(
+        &mut self,
+        update: MemberUpdate,
+        directly: bool,
+        now: Instant,
+    ) -> Staleness {
         self.offset.observe(update.sent_us, now);
         self.sent_us = self.sent_us.max(update.sent_us);
-        let sent_at = self.offset.date(update.sent_us, now);
-        self.heard_at = self.heard_at.max(Some(sent_at));
-        let mut news = Stale::No;
+        let sent_at = self.offset.to_local(update.sent_us, now);
+        self.last_message_at = self.last_message_at.max(Some(sent_at));
+        let mut news = Staleness::No;
         if self.addr != update.addr && update.sent_us >= self.sent_us {
             self.addr = update.addr;
-            news = Stale::Facts;
+            news = Staleness::Facts;
         }
         if *self.release != *update.release {
             self.release = Arc::from(update.release.as_str());
-            news = Stale::Facts;
+            news = Staleness::Facts;
         }
         if !update.commit.is_empty() && *self.commit != *update.commit {
             self.commit = Arc::from(update.commit.as_str());
-            news = Stale::Facts;
+            news = Staleness::Facts;
         }
         if self.phase < update.phase {
             self.phase = update.phase;
             self.since = now;
-            news = Stale::Facts;
+            news = Staleness::Facts;
         }
         if let Some(follows_us) = update.follows_us {
             self.sections = update.sections;
-            if directly && follows_us <= self.has_us {
-                self.has_us = self.has_us.max(update.sent_us);
+            if directly && follows_us <= self.received_us {
+                self.received_us = self.received_us.max(update.sent_us);
             }
         }
         // Another member that has just got the record back may not have all of it yet.
         let complete = update.complete && directly;
-        news.max(self.take_pools(update.pools, complete, update.sent_us, now))
+        news.max(self.apply_pools(update.pools, complete, update.sent_us, now))
     }
 
-    fn take_pools(
+    fn apply_pools(
         &mut self,
         pools: Vec<(String, PoolRecord)>,
         complete: bool,
         sent_us: u64,
         now: Instant,
-    ) -> Stale {
+    ) -> Staleness {
         let named: HashSet<&str> = pools.iter().map(|(pool, _)| pool.as_str()).collect();
         // A record that is newer than the complete list belongs to a pool that was added later.
         let stays = |pool: &str, held: &HeldRecord| {
             !complete || named.contains(pool) || held.record.version > sent_us
         };
-        let mut news = Stale::No;
+        let mut news = Staleness::No;
         if !self.pools.iter().all(|(pool, held)| stays(pool, held)) {
-            news = Stale::Facts;
+            news = Staleness::Facts;
         }
         for (pool, record) in &pools {
             news = news.max(match self.pools.get(pool.as_str()) {
-                Some(held) if held.record.version >= record.version => Stale::No,
-                Some(held) if !record.differs_beside_counts(&held.record) => Stale::Counts,
-                _ => Stale::Facts,
+                Some(held) if held.record.version >= record.version => Staleness::No,
+                Some(held) if !record.differs_beside_counts(&held.record) => Staleness::Counts,
+                _ => Staleness::Facts,
             });
         }
-        if news == Stale::No {
+        if news == Staleness::No {
             return news;
         }
         // Copied once per message if a view still uses the old map.
@@ -284,14 +290,14 @@ impl Entry {
         for (pool, record) in pools {
             let known = held.get(pool.as_str());
             if known.is_none_or(|held| held.record.version < record.version) {
-                let taken_at = self.offset.date(record.version, now);
+                let taken_at = self.offset.to_local(record.version, now);
                 held.insert(Arc::from(pool), Arc::new(HeldRecord { record, taken_at }));
             }
         }
         news
     }
 
-    pub(super) fn retell(&self, id: &str) -> MemberUpdate {
+    pub(super) fn to_update(&self, id: &str) -> MemberUpdate {
         MemberUpdate {
             id: id.to_owned(),
             generation: self.generation,
@@ -324,7 +330,7 @@ impl Entry {
             since: self.since,
             release: Arc::clone(&self.release),
             commit: Arc::clone(&self.commit),
-            heard_at: self.heard_at,
+            last_message_at: self.last_message_at,
             pools: if state.counts() { Arc::clone(&self.pools) } else { Arc::default() },
         }
     }

@@ -11,10 +11,12 @@ mod entry;
 mod tests;
 
 use crate::members::liveness::{self, Liveness, Votes};
-use crate::members::record::{Heartbeat, MemberTag, MemberUpdate, Phase, SinceLastHeard};
-use crate::members::timing::{BEAT, DEAD_AFTER, DOUBTED_AFTER, LOST_EVERY, RETOLD_EVERY};
-use crate::members::view::{ClusterView, Stale};
-use entry::Entry;
+use crate::members::record::{Heartbeat, MemberPhase, MemberTag, MemberUpdate, SinceLastHeard};
+use crate::members::timing::{
+    DEAD_AFTER, DOUBTED_AFTER, HEARTBEAT_INTERVAL, LOST_RETRY_INTERVAL, RECORD_QUERY_INTERVAL,
+};
+use crate::members::view::{ClusterView, Staleness};
+use entry::MemberEntry;
 pub use entry::{GONE_KEPT, LOST_KEPT};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,9 +28,9 @@ pub const MEMBERS_MAX: usize = 1024;
 
 /// The effect of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
-    /// So much of the view has changed.
-    Merged(Stale),
+pub enum ApplyOutcome {
+    /// The message was merged, and this much of the view has changed.
+    Merged(Staleness),
     /// The message is from an old generation.
     Outdated,
     /// It has our own name: our own echo, or another instance with the same name.
@@ -39,7 +41,7 @@ pub enum Applied {
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum UpdateOrigin {
     /// The member that it is about.
     Itself,
     /// Another member, which has the record.
@@ -48,7 +50,7 @@ pub enum Origin {
 
 /// A query to another member. The order of the variants is its format on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Question {
+pub enum MemberQuery {
     /// The record of this member, which may be the receiver itself.
     Record(MemberTag),
     /// All operators' orders.
@@ -59,9 +61,9 @@ pub enum Question {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outgoing {
     /// A heartbeat, to a member that does not receive us.
-    Beat(SocketAddr),
+    Heartbeat(SocketAddr),
     /// A query.
-    Ask(SocketAddr, Question),
+    Query(SocketAddr, MemberQuery),
 }
 
 /// Everything that is known about the other members.
@@ -70,13 +72,13 @@ pub struct MemberTable {
     own_id: Arc<str>,
     own_tag: MemberTag,
     epoch: Instant,
-    members: BTreeMap<Arc<str>, Entry>,
+    members: BTreeMap<Arc<str>, MemberEntry>,
     alone_since: Option<Instant>,
-    judged_at: Instant,
+    checked_at: Instant,
     tried_at: Option<Instant>,
     outgoing: Vec<Outgoing>,
-    /// Unknown members that others were asked about.
-    asked: Vec<(MemberTag, Instant)>,
+    /// Unknown members about which others were queried.
+    queried: Vec<(MemberTag, Instant)>,
 }
 
 impl MemberTable {
@@ -88,10 +90,10 @@ impl MemberTable {
             epoch: now,
             members: BTreeMap::new(),
             alone_since: Some(now),
-            judged_at: now,
+            checked_at: now,
             tried_at: None,
             outgoing: Vec::new(),
-            asked: Vec::new(),
+            queried: Vec::new(),
         }
     }
 
@@ -99,51 +101,51 @@ impl MemberTable {
     pub fn apply(
         &mut self,
         update: MemberUpdate,
-        origin: Origin,
+        origin: UpdateOrigin,
         now: Instant,
         orders: u64,
-    ) -> Applied {
+    ) -> ApplyOutcome {
         if *update.id == *self.own_id {
-            return Applied::Own;
+            return ApplyOutcome::Own;
         }
-        let directly = origin == Origin::Itself;
-        let mut news = Stale::No;
+        let directly = origin == UpdateOrigin::Itself;
+        let mut news = Staleness::No;
         let id: Arc<str> = Arc::from(update.id.as_str());
         match self.members.get(&id) {
-            Some(_) if self.is_outdated(&update) => return Applied::Outdated,
+            Some(_) if self.is_outdated(&update) => return ApplyOutcome::Outdated,
             Some(entry) if entry.generation == update.generation => {
                 if !directly && entry.is_lost {
-                    // The answer was on its way when the member was lost.
-                    return Applied::Merged(Stale::No);
+                    // The reply was in flight when the member was lost.
+                    return ApplyOutcome::Merged(Staleness::No);
                 }
             }
             known => {
                 if known.is_none() && self.members.len() >= MEMBERS_MAX {
-                    return Applied::Refused;
+                    return ApplyOutcome::Refused;
                 }
-                let entry = Entry::new(&update, self.epoch, now);
+                let entry = MemberEntry::new(&update, self.epoch, now);
                 self.members.insert(Arc::clone(&id), entry);
-                news = Stale::Facts;
+                news = Staleness::Facts;
             }
         }
         let (heartbeat, sent_us) = (update.heartbeat.clone(), update.sent_us);
         if let Some(entry) = self.members.get_mut(&id) {
-            if directly && entry.greet(now) {
-                news = Stale::Facts;
+            if directly && entry.record_receipt(now) {
+                news = Staleness::Facts;
             }
-            news = news.max(entry.take(update, directly, now));
+            news = news.max(entry.apply(update, directly, now));
         }
         if let Some(heartbeat) = heartbeat.filter(|_| directly)
-            && self.take_heartbeat(&id, heartbeat, (sent_us, orders), now)
+            && self.apply_heartbeat(&id, heartbeat, (sent_us, orders), now)
         {
-            news = Stale::Facts;
+            news = Staleness::Facts;
         }
-        self.settle(now);
-        Applied::Merged(news)
+        self.update_alone_since(now);
+        ApplyOutcome::Merged(news)
     }
 
     /// Requests what is missing here, and answers a sender that does not receive us. `true` if the view has changed.
-    fn take_heartbeat(
+    fn apply_heartbeat(
         &mut self,
         id: &Arc<str>,
         heartbeat: Heartbeat,
@@ -154,35 +156,35 @@ impl MemberTable {
             return false;
         };
         let (addr, tag) = (entry.addr, entry.tag);
-        if entry.lacks(heartbeat.told_us, sent_us, now) {
-            self.outgoing.push(Outgoing::Ask(addr, Question::Record(tag)));
+        if entry.lacks_news(heartbeat.told_us, sent_us, now) {
+            self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(tag)));
         }
         if heartbeat.orders != orders {
-            self.outgoing.push(Outgoing::Ask(addr, Question::Orders));
+            self.outgoing.push(Outgoing::Query(addr, MemberQuery::Orders));
         }
-        let hears_us = |(tag, silence): &(MemberTag, SinceLastHeard)| {
+        let is_receiving = |(tag, silence): &(MemberTag, SinceLastHeard)| {
             *tag == self.own_tag && silence.is_below(DOUBTED_AFTER)
         };
-        let hears_us = heartbeat.heard.iter().any(hears_us);
-        if !hears_us {
-            self.outgoing.push(Outgoing::Beat(addr));
+        let is_receiving = heartbeat.heard.iter().any(is_receiving);
+        if !is_receiving {
+            self.outgoing.push(Outgoing::Heartbeat(addr));
         }
-        let is_cut_off = entry.note_ear(hears_us, now);
-        let heard_now =
+        let is_cut_off = entry.record_reception(is_receiving, now);
+        let is_recent =
             |(_, silence): &&(MemberTag, SinceLastHeard)| silence.is_below(DOUBTED_AFTER);
-        for (tag, _) in heartbeat.heard.iter().filter(heard_now) {
-            if self.wants_retold(*tag, now) {
-                self.outgoing.push(Outgoing::Ask(addr, Question::Record(*tag)));
+        for (tag, _) in heartbeat.heard.iter().filter(is_recent) {
+            if self.should_query_about(*tag, now) {
+                self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(*tag)));
             }
         }
         if let Some(entry) = self.members.get_mut(id) {
-            entry.take_vitals(heartbeat, now);
+            entry.store_heartbeat(heartbeat, now);
         }
         is_cut_off
     }
 
     /// Whether to request the record of a member from another one: the member is unknown here, or it counts and is not received here.
-    fn wants_retold(&mut self, tag: MemberTag, now: Instant) -> bool {
+    fn should_query_about(&mut self, tag: MemberTag, now: Instant) -> bool {
         if tag == self.own_tag {
             return false;
         }
@@ -190,13 +192,13 @@ impl MemberTable {
         if let Some(entry) = known.next() {
             return entry.counts()
                 && entry.silence(now) >= DEAD_AFTER
-                && entry.may_ask(now, RETOLD_EVERY);
+                && entry.may_query(now, RECORD_QUERY_INTERVAL);
         }
-        // All others name it, and one answer is enough.
-        self.asked.retain(|(_, at)| now.saturating_duration_since(*at) < RETOLD_EVERY);
-        let is_new = self.asked.iter().all(|(asked, _)| *asked != tag);
+        // All others name it, and one reply is enough.
+        self.queried.retain(|(_, at)| now.saturating_duration_since(*at) < RECORD_QUERY_INTERVAL);
+        let is_new = self.queried.iter().all(|(queried, _)| *queried != tag);
         if is_new {
-            self.asked.push((tag, now));
+            self.queried.push((tag, now));
         }
         is_new
     }
@@ -213,12 +215,12 @@ impl MemberTable {
         if let Some(entry) = found
             && entry.missed(now)
         {
-            self.outgoing.push(Outgoing::Ask(entry.addr, Question::Record(tag)));
+            self.outgoing.push(Outgoing::Query(entry.addr, MemberQuery::Record(tag)));
         }
     }
 
     /// Stores how far a member's wall clock is ahead of ours.
-    pub fn note_clock(&mut self, tag: MemberTag, ahead_ms: i64) {
+    pub fn record_clock(&mut self, tag: MemberTag, ahead_ms: i64) {
         if let Some(entry) = self.members.values_mut().find(|entry| entry.tag == tag) {
             entry.clock_ahead_ms = ahead_ms;
         }
@@ -251,13 +253,13 @@ impl MemberTable {
     }
 
     /// The stored record of a member, to answer a query.
-    pub fn retell(&self, tag: MemberTag) -> Option<MemberUpdate> {
+    pub fn stored_record(&self, tag: MemberTag) -> Option<MemberUpdate> {
         let mut known = self.members.iter().filter(|(_, entry)| entry.tag == tag);
-        known.next().filter(|(_, entry)| entry.counts()).map(|(id, entry)| entry.retell(id))
+        known.next().filter(|(_, entry)| entry.counts()).map(|(id, entry)| entry.to_update(id))
     }
 
-    /// The stored record for the name of an [`Applied::Outdated`] sender, and its address if the two are different live instances.
-    pub fn holder(
+    /// The stored record for the name of an [`ApplyOutcome::Outdated`] sender, and its address if the two are different live instances.
+    pub fn name_holder(
         &mut self,
         id: &str,
         sender: SocketAddr,
@@ -267,36 +269,36 @@ impl MemberTable {
         let elsewhere = entry.counts() && entry.addr != sender;
         // The old start does not count, but it still receives heartbeats.
         entry.duplicate = elsewhere.then_some((sender, now));
-        Some((entry.retell(id).bare(), elsewhere.then_some(entry.addr)))
+        Some((entry.to_update(id).without_content(), elsewhere.then_some(entry.addr)))
     }
 
     /// Updates the state of all members and removes old ones. `true` if the view has changed. To be called with every heartbeat.
     pub fn expire(&mut self, now: Instant) -> bool {
-        let deaf_for = liveness::deaf_for(now.saturating_duration_since(self.judged_at));
-        self.judged_at = now;
+        let stalled_for = liveness::stalled_for(now.saturating_duration_since(self.checked_at));
+        self.checked_at = now;
         let mut changed = false;
-        if !deaf_for.is_zero() {
+        if !stalled_for.is_zero() {
             for entry in self.members.values_mut() {
-                entry.direct_at = now.min(entry.direct_at + deaf_for);
+                entry.direct_at = now.min(entry.direct_at + stalled_for);
             }
         }
-        for (id, liveness) in self.pulses(now) {
+        for (id, liveness) in self.liveness_of_silent(now) {
             let Some(entry) = self.members.get_mut(&id) else {
                 continue;
             };
             match liveness {
                 Liveness::Dead => {
-                    entry.lose(now);
+                    entry.mark_lost(now);
                     changed = true;
                 }
                 Liveness::Indirect => changed |= !std::mem::replace(&mut entry.is_indirect, true),
-                Liveness::Heard | Liveness::Doubted | Liveness::HeardByOthers => {}
+                Liveness::Received | Liveness::Doubted | Liveness::ReceivedByOthers => {}
             }
         }
         changed |= self.mark_unresponsive(now);
         let before = self.members.len();
-        self.members.retain(|_, entry| entry.counts() || now < entry.since + entry.kept());
-        self.settle(now);
+        self.members.retain(|_, entry| entry.counts() || now < entry.since + entry.retention());
+        self.update_alone_since(now);
         changed || self.members.len() != before
     }
 
@@ -311,7 +313,7 @@ impl MemberTable {
             .collect();
         let mut changed = false;
         for entry in self.members.values_mut() {
-            entry.note_query(now);
+            entry.record_query(now);
             let is_unresponsive = unresponsive.contains(&entry.tag);
             changed |= entry.is_unresponsive != is_unresponsive;
             entry.is_unresponsive = is_unresponsive;
@@ -319,7 +321,7 @@ impl MemberTable {
         changed
     }
 
-    fn pulses(&self, now: Instant) -> Vec<(Arc<str>, Liveness)> {
+    fn liveness_of_silent(&self, now: Instant) -> Vec<(Arc<str>, Liveness)> {
         let silent = self
             .members
             .iter()
@@ -339,16 +341,16 @@ impl MemberTable {
             .members
             .values()
             .filter(|entry| entry.tag != tag && entry.counts() && entry.silence(now) < DEAD_AFTER);
-        for hears_it in others.filter_map(|entry| entry.hears(tag, now)) {
-            votes.hear_it += usize::from(hears_it);
-            votes.miss_it += usize::from(!hears_it);
+        for is_received in others.filter_map(|entry| entry.receives(tag, now)) {
+            votes.received += usize::from(is_received);
+            votes.missed += usize::from(!is_received);
         }
         votes
     }
 
     /// Whether a member may be dead, so that the next check must be soon.
     pub fn is_in_doubt(&self, now: Instant) -> bool {
-        let doubted = DOUBTED_AFTER..DEAD_AFTER + 2 * BEAT;
+        let doubted = DOUBTED_AFTER..DEAD_AFTER + 2 * HEARTBEAT_INTERVAL;
         self.members.values().any(|entry| entry.counts() && doubted.contains(&entry.silence(now)))
     }
 
@@ -360,7 +362,7 @@ impl MemberTable {
                 let at = if entry.counts() {
                     entry.direct_at + DOUBTED_AFTER
                 } else {
-                    entry.since + entry.kept()
+                    entry.since + entry.retention()
                 };
                 // What is due already is done with the next heartbeat.
                 Some(at).filter(|at| *at > now)
@@ -369,15 +371,15 @@ impl MemberTable {
     }
 
     /// For the own heartbeat: how long ago each other member was received.
-    pub fn heard(&self, now: Instant) -> Vec<(MemberTag, SinceLastHeard)> {
-        let mut heard: Vec<_> = self
+    pub fn silences(&self, now: Instant) -> Vec<(MemberTag, SinceLastHeard)> {
+        let mut silences: Vec<_> = self
             .members
             .values()
             .filter(|entry| entry.counts())
             .map(|entry| (entry.tag, SinceLastHeard::new(entry.silence(now))))
             .collect();
-        heard.sort_unstable();
-        heard
+        silences.sort_unstable();
+        silences
     }
 
     /// Number of members that count.
@@ -392,16 +394,19 @@ impl MemberTable {
     }
 
     /// The addresses for a heartbeat: the same, duplicates, and sometimes lost members.
-    pub fn beat_targets(&mut self, now: Instant) -> Vec<SocketAddr> {
+    pub fn heartbeat_targets(&mut self, now: Instant) -> Vec<SocketAddr> {
         let mut targets = self.targets();
         let duplicates = self.members.values().filter_map(|entry| entry.duplicate);
         let lives = |(_, at): &(SocketAddr, Instant)| now < *at + 2 * DEAD_AFTER;
         targets.extend(duplicates.filter(lives).map(|(addr, _)| addr));
-        let due = self.tried_at.is_none_or(|at| now.saturating_duration_since(at) >= LOST_EVERY);
+        let due =
+            self.tried_at.is_none_or(|at| now.saturating_duration_since(at) >= LOST_RETRY_INTERVAL);
         if due {
             self.tried_at = Some(now);
-            let lost =
-                self.members.values().filter(|entry| entry.is_lost && entry.phase != Phase::Gone);
+            let lost = self
+                .members
+                .values()
+                .filter(|entry| entry.is_lost && entry.phase != MemberPhase::Gone);
             targets.extend(lost.map(|entry| entry.addr));
         }
         // A member that came back under another name has the same address.
@@ -430,8 +435,8 @@ impl MemberTable {
         }
     }
 
-    fn settle(&mut self, now: Instant) {
-        let alone = !self.members.values().any(Entry::counts);
+    fn update_alone_since(&mut self, now: Instant) {
+        let alone = !self.members.values().any(MemberEntry::counts);
         self.alone_since = if alone { self.alone_since.or(Some(now)) } else { None };
     }
 }

@@ -3,10 +3,12 @@
 
 use crate::fixtures::{facts, record};
 use crate::members::table::*;
-use crate::members::timing::{BEAT_IN_DOUBT, DEAD_ALONE_AFTER, INDIRECT_AFTER, UNRESPONSIVE_AFTER};
+use crate::members::timing::{
+    DEAD_ALONE_AFTER, HEARTBEAT_INTERVAL_IN_DOUBT, INDIRECT_AFTER, UNRESPONSIVE_AFTER,
+};
 use crate::members::view::MemberState;
-use Applied::Merged;
-use Origin::{Another, Itself};
+use ApplyOutcome::Merged;
+use UpdateOrigin::{Another, Itself};
 use proptest::prelude::*;
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ fn update(id: &str, generation: u64, version: u64, count: u32) -> MemberUpdate {
         addr: addr(1),
         release: "1".into(),
         commit: String::new(),
-        phase: Phase::Serving,
+        phase: MemberPhase::Serving,
         complete: false,
         sent_us: version,
         follows_us: Some(0),
@@ -35,13 +37,13 @@ fn update(id: &str, generation: u64, version: u64, count: u32) -> MemberUpdate {
 }
 
 /// A heartbeat without news, from a member that has just received these.
-fn beat(id: &str, hears: &[&str]) -> MemberUpdate {
+fn heartbeat_of(id: &str, received: &[&str]) -> MemberUpdate {
     let mut others: Vec<_> =
-        hears.iter().map(|id| (MemberTag::of(id), SinceLastHeard(0))).collect();
+        received.iter().map(|id| (MemberTag::of(id), SinceLastHeard(0))).collect();
     others.sort_unstable();
     MemberUpdate {
         heartbeat: Some(Heartbeat { told_us: 0, orders: 0, heard: others }),
-        ..update(id, 1, 100_000, 0).bare()
+        ..update(id, 1, 100_000, 0).without_content()
     }
 }
 
@@ -60,103 +62,103 @@ fn state(table: &MemberTable, id: &str) -> MemberState {
 }
 
 #[test]
-fn a_restarted_member_is_counted_once_from_its_first_word() {
+fn a_restarted_member_is_counted_once_from_its_first_message() {
     let (mut table, now) = table();
-    assert_eq!(table.apply(update("a", 1, 10, 7), Itself, now, 0), Merged(Stale::Facts));
-    assert_eq!(table.apply(update("a", 2, 1, 2), Itself, now, 0), Merged(Stale::Facts));
+    assert_eq!(table.apply(update("a", 1, 10, 7), Itself, now, 0), Merged(Staleness::Facts));
+    assert_eq!(table.apply(update("a", 2, 1, 2), Itself, now, 0), Merged(Staleness::Facts));
     assert_eq!(total(&table), 2);
     // The old generation's record arrives late, from another member.
     let late = table.apply(update("a", 1, 11, 9), Another, now, 0);
-    assert_eq!(late, Applied::Outdated);
+    assert_eq!(late, ApplyOutcome::Outdated);
     assert_eq!((total(&table), table.view(1).members.len()), (2, 1));
 }
 
 #[test]
-fn counts_alone_are_told_apart_from_other_news() {
+fn changed_counts_are_distinguished_from_other_changes() {
     let (mut table, now) = table();
-    let mut say = |version, count| table.apply(update("a", 1, version, count), Itself, now, 0);
-    assert_eq!(say(10, 7), Merged(Stale::Facts));
-    assert_eq!(say(11, 8), Merged(Stale::Counts));
-    assert_eq!(say(11, 8), Merged(Stale::No));
+    let mut apply = |version, count| table.apply(update("a", 1, version, count), Itself, now, 0);
+    assert_eq!(apply(10, 7), Merged(Staleness::Facts));
+    assert_eq!(apply(11, 8), Merged(Staleness::Counts));
+    assert_eq!(apply(11, 8), Merged(Staleness::No));
 }
 
 #[test]
-fn who_is_not_heard_is_lost_and_counts_again_once_it_has_told_all() {
+fn a_silent_member_is_lost_and_its_counts_return_with_its_next_record() {
     let (mut table, now) = table();
     table.apply(update("a", 1, 10, 7), Itself, now, 0);
     assert!(!table.view(1).is_alone());
-    table.judge_until(now + DEAD_ALONE_AFTER.saturating_sub(MS));
+    table.check_until(now + DEAD_ALONE_AFTER.saturating_sub(MS));
     assert_eq!((total(&table), table.next_expiry(now)), (7, Some(now + DOUBTED_AFTER)));
     let dead = now + DEAD_ALONE_AFTER;
     assert!(table.expire(dead));
     assert_eq!((total(&table), state(&table, "a")), (0, MemberState::Lost));
     assert_eq!(table.view(1).alone_since, Some(dead));
     assert!(table.targets().is_empty());
-    assert_eq!(table.beat_targets(dead), [addr(1)], "it is tried");
-    assert_eq!(table.beat_targets(dead + LOST_EVERY / 2), []);
+    assert_eq!(table.heartbeat_targets(dead), [addr(1)], "it is tried");
+    assert_eq!(table.heartbeat_targets(dead + LOST_RETRY_INTERVAL / 2), []);
 
     // It is alive. The news that it sent before was dropped here.
-    let mut heard = beat("a", &["me"]);
-    heard.heartbeat.as_mut().unwrap().told_us = 10;
+    let mut message = heartbeat_of("a", &["me"]);
+    message.heartbeat.as_mut().unwrap().told_us = 10;
     table.take_outgoing();
-    assert_eq!(table.apply(heard, Itself, dead + MS, 0), Merged(Stale::Facts));
-    let question = Question::Record(MemberTag::of("a"));
-    assert_eq!(table.take_outgoing(), [Outgoing::Ask(addr(1), question)]);
+    assert_eq!(table.apply(message, Itself, dead + MS, 0), Merged(Staleness::Facts));
+    let query = MemberQuery::Record(MemberTag::of("a"));
+    assert_eq!(table.take_outgoing(), [Outgoing::Query(addr(1), query)]);
     assert_eq!(total(&table), 0, "what it said before is not believed");
     table.apply(update("a", 1, 11, 8), Itself, dead + MS, 0);
     assert_eq!(total(&table), 8);
 
-    let dead = table.judge_until(dead + 2 * DEAD_ALONE_AFTER);
+    let dead = table.check_until(dead + 2 * DEAD_ALONE_AFTER);
     assert!(table.expire(dead + LOST_KEPT));
     assert!(table.view(1).members.is_empty());
 }
 
 impl MemberTable {
     /// Checks with every heartbeat, as a running instance does.
-    fn judge_until(&mut self, until: Instant) -> Instant {
-        while self.judged_at < until {
-            let next = self.judged_at + BEAT;
+    fn check_until(&mut self, until: Instant) -> Instant {
+        while self.checked_at < until {
+            let next = self.checked_at + HEARTBEAT_INTERVAL;
             self.expire(next.min(until));
         }
         until
     }
 
-    fn looked_at(&mut self, now: Instant) {
-        self.judged_at = now;
+    fn set_checked_at(&mut self, now: Instant) {
+        self.checked_at = now;
     }
 }
 
 #[test]
-fn a_member_that_others_hear_is_not_dead_and_their_word_on_its_counts_is_taken() {
+fn a_member_that_others_receive_is_not_dead_and_its_counts_are_relayed() {
     let (mut table, now) = table();
-    table.looked_at(now);
+    table.set_checked_at(now);
     table.apply(update("c", 1, 10, 7), Itself, now, 0);
-    let steps = INDIRECT_AFTER.as_millis() / BEAT.as_millis();
-    let mut asked = 0;
+    let steps = INDIRECT_AFTER.as_millis() / HEARTBEAT_INTERVAL.as_millis();
+    let mut queries = 0;
     for step in 1..=u32::try_from(steps).unwrap() {
-        let then = now + BEAT * step;
-        table.apply(beat("a", &["me", "c"]), Itself, then, 0);
-        table.apply(beat("b", &["me"]), Itself, then, 0);
-        let of_c = Outgoing::Ask(addr(1), Question::Record(MemberTag::of("c")));
-        asked += table.take_outgoing().iter().filter(|outgoing| **outgoing == of_c).count();
+        let then = now + HEARTBEAT_INTERVAL * step;
+        table.apply(heartbeat_of("a", &["me", "c"]), Itself, then, 0);
+        table.apply(heartbeat_of("b", &["me"]), Itself, then, 0);
+        let of_c = Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("c")));
+        queries += table.take_outgoing().iter().filter(|outgoing| **outgoing == of_c).count();
         table.expire(then);
         assert!(state(&table, "c").counts(), "one of two others hears it, {step}");
         assert_eq!(unresponsive(&table), "", "{step}");
     }
-    assert!((2..=4).contains(&asked), "once a second: {asked}");
+    assert!((2..=4).contains(&queries), "once a second: {queries}");
     assert_eq!(state(&table, "c"), MemberState::Indirect);
     let later = now + INDIRECT_AFTER;
-    assert_eq!(table.apply(update("c", 1, 20, 9), Another, later, 0), Merged(Stale::Counts));
+    assert_eq!(table.apply(update("c", 1, 20, 9), Another, later, 0), Merged(Staleness::Counts));
     assert!(table.view(1).peer_counts("emqx")[0].is_indirect);
     assert_eq!(total(&table), 9);
-    table.apply(beat("c", &["me"]), Itself, later, 0);
+    table.apply(heartbeat_of("c", &["me"]), Itself, later, 0);
     assert_eq!(state(&table, "c"), MemberState::Alive);
 
     // Now no member receives it.
     for step in 1..=5 {
-        let then = later + BEAT * step;
-        table.apply(beat("a", &["me"]), Itself, then, 0);
-        table.apply(beat("b", &["me"]), Itself, then, 0);
+        let then = later + HEARTBEAT_INTERVAL * step;
+        table.apply(heartbeat_of("a", &["me"]), Itself, then, 0);
+        table.apply(heartbeat_of("b", &["me"]), Itself, then, 0);
         table.expire(then);
     }
     assert_eq!(state(&table, "c"), MemberState::Lost);
@@ -171,61 +173,61 @@ fn unresponsive(table: &MemberTable) -> String {
 #[test]
 fn members_that_answer_no_query_are_unresponsive_until_their_next_message() {
     let (mut table, now) = table();
-    table.looked_at(now);
+    table.set_checked_at(now);
     // They die together, so the last report of each says that the other one is alive.
     for (id, other) in [("a", "b"), ("b", "a")] {
         table.apply(update(id, 1, 10, 7), Itself, now, 0);
-        table.apply(beat(id, &["me", other]), Itself, now, 0);
+        table.apply(heartbeat_of(id, &["me", other]), Itself, now, 0);
     }
-    let queried = table.judge_until(now + DOUBTED_AFTER);
-    assert!(!table.expire(queried + BEAT_IN_DOUBT));
+    let queried = table.check_until(now + DOUBTED_AFTER);
+    assert!(!table.expire(queried + HEARTBEAT_INTERVAL_IN_DOUBT));
     let later = now + UNRESPONSIVE_AFTER;
     assert!(table.expire(later));
     assert_eq!(unresponsive(&table), "ab");
     assert_eq!((total(&table), state(&table, "a")), (14, MemberState::Alive));
-    assert_eq!(table.apply(beat("a", &["me"]), Itself, later, 0), Merged(Stale::Facts));
+    assert_eq!(table.apply(heartbeat_of("a", &["me"]), Itself, later, 0), Merged(Staleness::Facts));
     assert!(!table.expire(later + MS));
     assert_eq!(unresponsive(&table), "b");
 }
 
 #[test]
 fn a_stall_of_this_process_makes_no_member_unresponsive() {
-    for stalls_after in [BEAT, DOUBTED_AFTER] {
+    for stalls_after in [HEARTBEAT_INTERVAL, DOUBTED_AFTER] {
         let (mut table, now) = table();
         table.apply(update("a", 1, 10, 7), Itself, now, 0);
-        table.looked_at(now);
-        table.judge_until(now + stalls_after);
+        table.set_checked_at(now);
+        table.check_until(now + stalls_after);
         table.expire(now + Duration::from_secs(30));
         assert_eq!((total(&table), &*unresponsive(&table)), (7, ""), "{stalls_after:?}");
     }
 }
 
 #[test]
-fn who_was_stopped_itself_gives_the_others_time_to_be_heard() {
+fn a_stall_of_this_process_does_not_count_as_silence_of_others() {
     let (mut table, now) = table();
     table.apply(update("a", 1, 10, 7), Itself, now, 0);
-    table.looked_at(now);
+    table.set_checked_at(now);
     let back = now + Duration::from_secs(30);
     assert!(!table.expire(back));
-    table.apply(beat("a", &["me"]), Itself, back + BEAT, 0);
-    assert!(!table.expire(back + BEAT));
+    table.apply(heartbeat_of("a", &["me"]), Itself, back + HEARTBEAT_INTERVAL, 0);
+    assert!(!table.expire(back + HEARTBEAT_INTERVAL));
     assert_eq!(state(&table, "a"), MemberState::Alive);
 }
 
 #[test]
-fn a_beat_asks_for_what_is_missing_on_either_side() {
+fn a_heartbeat_triggers_repair_of_what_either_side_is_missing() {
     let (mut table, now) = table();
-    let mut heard = beat("a", &["b"]);
-    heard.heartbeat.as_mut().unwrap().told_us = 10;
+    let mut message = heartbeat_of("a", &["b"]);
+    message.heartbeat.as_mut().unwrap().told_us = 10;
     let orders = 7;
-    table.apply(heard.clone(), Itself, now, orders);
+    table.apply(message.clone(), Itself, now, orders);
     assert_eq!(
         table.take_outgoing(),
         [
-            Outgoing::Ask(addr(1), Question::Record(MemberTag::of("a"))),
-            Outgoing::Ask(addr(1), Question::Orders),
-            Outgoing::Beat(addr(1)),
-            Outgoing::Ask(addr(1), Question::Record(MemberTag::of("b"))),
+            Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("a"))),
+            Outgoing::Query(addr(1), MemberQuery::Orders),
+            Outgoing::Heartbeat(addr(1)),
+            Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("b"))),
         ],
         "news, orders, a heartbeat for a member that does not receive ours, and a member that is not known"
     );
@@ -233,39 +235,39 @@ fn a_beat_asks_for_what_is_missing_on_either_side() {
     table.apply(update("b", 1, 10, 7), Another, now, 0);
     let heartbeat =
         Heartbeat { told_us: 10, orders, heard: vec![(MemberTag::of("me"), SinceLastHeard(0))] };
-    heard.heartbeat = Some(heartbeat);
-    table.apply(heard, Itself, now, orders);
+    message.heartbeat = Some(heartbeat);
+    table.apply(message, Itself, now, orders);
     assert_eq!(table.take_outgoing(), []);
 }
 
 #[test]
-fn news_that_follow_others_which_were_lost_are_not_all_of_them() {
+fn a_gap_in_the_pushes_triggers_a_query() {
     let (mut table, now) = table();
     table.apply(update("a", 1, 10, 7), Itself, now, 0);
     let follows =
         |follows_us| MemberUpdate { follows_us: Some(follows_us), ..update("a", 1, 30, 8) };
     table.apply(follows(20), Itself, now, 0);
-    let mut heard = beat("a", &["me"]);
-    heard.heartbeat.as_mut().unwrap().told_us = 30;
-    table.apply(heard.clone(), Itself, now, 0);
-    let question = Question::Record(MemberTag::of("a"));
-    assert_eq!(table.take_outgoing(), [Outgoing::Ask(addr(1), question)]);
+    let mut message = heartbeat_of("a", &["me"]);
+    message.heartbeat.as_mut().unwrap().told_us = 30;
+    table.apply(message.clone(), Itself, now, 0);
+    let query = MemberQuery::Record(MemberTag::of("a"));
+    assert_eq!(table.take_outgoing(), [Outgoing::Query(addr(1), query)]);
     table.apply(follows(10), Itself, now, 0);
-    table.apply(heard, Itself, now + Duration::from_secs(9), 0);
+    table.apply(message, Itself, now + Duration::from_secs(9), 0);
     assert_eq!(table.take_outgoing(), []);
 }
 
 #[test]
 fn leaving_is_counted_and_gone_is_not_and_neither_is_taken_back() {
     let (mut table, now) = table();
-    let say = |phase, version| MemberUpdate { phase, ..update("a", 1, version, 5) };
+    let update_in = |phase, version| MemberUpdate { phase, ..update("a", 1, version, 5) };
     for (phase, version, expected, sum) in [
-        (Phase::Serving, 1, MemberState::Alive, 5),
-        (Phase::Leaving, 2, MemberState::Leaving, 5),
-        (Phase::Gone, 3, MemberState::Gone, 0),
-        (Phase::Serving, 4, MemberState::Gone, 0),
+        (MemberPhase::Serving, 1, MemberState::Alive, 5),
+        (MemberPhase::Leaving, 2, MemberState::Leaving, 5),
+        (MemberPhase::Gone, 3, MemberState::Gone, 0),
+        (MemberPhase::Serving, 4, MemberState::Gone, 0),
     ] {
-        table.apply(say(phase, version), Itself, now, 0);
+        table.apply(update_in(phase, version), Itself, now, 0);
         assert_eq!((state(&table, "a"), total(&table)), (expected, sum), "{phase:?}");
     }
     table.apply(update("a", 2, 1, 3), Itself, now, 0);
@@ -273,20 +275,20 @@ fn leaving_is_counted_and_gone_is_not_and_neither_is_taken_back() {
 }
 
 #[test]
-fn who_said_goodbye_stays_gone_and_is_forgotten_after_a_minute() {
+fn a_member_stays_gone_after_its_goodbye_and_is_removed_after_a_minute() {
     let (mut table, now) = table();
-    table.looked_at(now);
+    table.set_checked_at(now);
     for id in ["a", "b"] {
         table.apply(update(id, 1, 1, 5), Itself, now, 0);
     }
-    let goodbye = MemberUpdate { phase: Phase::Gone, ..update("a", 1, 2, 0) };
+    let goodbye = MemberUpdate { phase: MemberPhase::Gone, ..update("a", 1, 2, 0) };
     table.apply(goodbye, Itself, now, 0);
-    // Both are silent from now on, and b has not said goodbye.
-    let later = table.judge_until(now + DEAD_ALONE_AFTER);
+    // Both are silent from now on, and b has sent no goodbye.
+    let later = table.check_until(now + DEAD_ALONE_AFTER);
     let states = ["a", "b"].map(|id| state(&table, id));
     assert_eq!(states, [MemberState::Gone, MemberState::Lost]);
     assert_eq!(table.view(1).members[0].since, now, "since its goodbye");
-    assert_eq!(table.beat_targets(later), [addr(1)], "only the lost one is tried");
+    assert_eq!(table.heartbeat_targets(later), [addr(1)], "only the lost one is tried");
 
     assert_eq!(table.next_expiry(later), Some(now + GONE_KEPT));
     assert!(!table.expire(now + GONE_KEPT.saturating_sub(MS)));
@@ -295,14 +297,14 @@ fn who_said_goodbye_stays_gone_and_is_forgotten_after_a_minute() {
 }
 
 #[test]
-fn a_later_start_holds_the_name_and_both_are_told_when_both_live() {
+fn a_later_start_holds_the_name_and_both_are_notified_when_both_live() {
     let (mut table, now) = table();
     let at = |generation, port| MemberUpdate { addr: addr(port), ..update("a", generation, 1, 3) };
     table.apply(at(9, 1), Itself, now, 0);
     assert!(table.is_outdated(&at(8, 2)));
-    let (held, elsewhere) = table.holder("a", addr(2), now).unwrap();
+    let (held, elsewhere) = table.name_holder("a", addr(2), now).unwrap();
     assert_eq!((held.generation, elsewhere), (9, Some(addr(1))));
-    assert_eq!(table.holder("a", addr(1), now).unwrap().1, None, "one address is one process");
+    assert_eq!(table.name_holder("a", addr(1), now).unwrap().1, None, "one address is one process");
 }
 
 #[test]
@@ -315,9 +317,9 @@ fn a_complete_list_removes_pools_that_are_gone_but_none_that_are_younger() {
         pools: Vec::new(),
         ..update("a", 1, 0, 0)
     };
-    assert_eq!(table.apply(complete(9), Itself, now, 0), Merged(Stale::No));
+    assert_eq!(table.apply(complete(9), Itself, now, 0), Merged(Staleness::No));
     assert_eq!(total(&table), 7);
-    assert_eq!(table.apply(complete(11), Itself, now, 0), Merged(Stale::Facts));
+    assert_eq!(table.apply(complete(11), Itself, now, 0), Merged(Staleness::Facts));
     assert_eq!(total(&table), 0);
 }
 
@@ -325,7 +327,7 @@ fn a_complete_list_removes_pools_that_are_gone_but_none_that_are_younger() {
 fn our_own_name_is_never_a_peer() {
     let (mut table, now) = table();
     let own = table.apply(update("me", 9, 1, 1), Itself, now, 0);
-    assert_eq!(own, Applied::Own);
+    assert_eq!(own, ApplyOutcome::Own);
     assert!(table.view(1).members.is_empty());
 }
 
@@ -334,10 +336,10 @@ fn members_are_bounded() {
     let (mut table, now) = table();
     let mut add = |id: &str, version| table.apply(update(id, 1, version, 1), Itself, now, 0);
     for index in 0..MEMBERS_MAX {
-        assert_eq!(add(&index.to_string(), 1), Merged(Stale::Facts));
+        assert_eq!(add(&index.to_string(), 1), Merged(Staleness::Facts));
     }
-    assert_eq!(add("one more", 1), Applied::Refused);
-    assert_eq!(add("0", 2), Merged(Stale::Counts), "known ones still speak");
+    assert_eq!(add("one more", 1), ApplyOutcome::Refused);
+    assert_eq!(add("0", 2), Merged(Staleness::Counts), "known ones still speak");
 }
 
 #[test]
@@ -350,11 +352,11 @@ fn a_relayed_record_is_dated_by_its_origin() {
 }
 
 #[test]
-fn the_tiers_time_is_the_median_and_who_differs_from_it_reports_that() {
+fn the_tiers_time_is_the_median_and_a_member_that_differs_reports_its_skew() {
     let (mut table, now) = table();
     let mut add = |id: &str, ahead_ms| {
         table.apply(update(id, 1, 1, 1), Itself, now, 0);
-        table.note_clock(MemberTag::of(id), ahead_ms);
+        table.record_clock(MemberTag::of(id), ahead_ms);
         (table.tier_ahead_ms(), table.view(1).clock_skew_ms)
     };
     assert_eq!(add("a", 3_600_000), (0, 3_600_000), "each of two uses its own clock");
@@ -367,11 +369,11 @@ proptest! {
     /// The result does not depend on the order and never contains two generations.
     #[test]
     fn the_order_of_messages_does_not_matter(
-        said in proptest::collection::vec((0u8..3, 1u64..4, 1u64..6), 0..24),
+        messages in proptest::collection::vec((0u8..3, 1u64..4, 1u64..6), 0..24),
         seed in any::<u64>(),
     ) {
         // A version has one count only, so the count follows from the rest.
-        let mut updates: Vec<_> = said
+        let mut updates: Vec<_> = messages
             .into_iter()
             .map(|(id, generation, version)| {
                 let count = u32::try_from(generation * 100 + version).unwrap();

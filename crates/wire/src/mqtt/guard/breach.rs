@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 pub enum Breach {
     /// Inconsistent lengths, or a PUBLISH with QoS 3. This rule is always active, because such a packet cannot be checked for the others.
     MalformedPacket,
-    /// Larger than [`super::Limits::packet_bytes_max`].
+    /// Larger than [`super::PacketLimits::packet_bytes_max`].
     PacketTooLarge,
-    /// Longer than [`super::Limits::topic_bytes_max`].
+    /// Longer than [`super::PacketLimits::topic_bytes_max`].
     TopicTooLong,
-    /// More levels than [`super::Limits::topic_levels_max`].
+    /// More levels than [`super::PacketLimits::topic_levels_max`].
     TopicTooDeep,
-    /// Above [`super::Limits::topic_alias_max`].
+    /// Above [`super::PacketLimits::topic_alias_max`].
     TopicAliasTooHigh,
-    /// Forbidden by [`super::Limits::retain`].
+    /// Forbidden by [`super::PacketLimits::retain`].
     RetainNotAllowed,
-    /// Above [`super::Limits::qos_max`].
+    /// Above [`super::PacketLimits::qos_max`].
     QosTooHigh,
 }
 
@@ -61,15 +61,15 @@ impl Breach {
 
 /// The rules that a connection broke in a dry run, each reported once. Both fields have one bit for each rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Told {
+pub(super) struct ShadowBreaches {
     broken: u8,
     told: u8,
 }
 
-impl Told {
-    pub(super) const NOTHING: Self = Self { broken: 0, told: 0 };
+impl ShadowBreaches {
+    pub(super) const EMPTY: Self = Self { broken: 0, told: 0 };
 
-    pub(super) const fn note(&mut self, breach: Breach) {
+    pub(super) const fn record(&mut self, breach: Breach) {
         self.broken |= bit(breach);
     }
 
@@ -101,15 +101,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rule_is_told_once_whatever_comes_together() {
-        let mut told = Told::NOTHING;
-        assert_eq!(told.take(), None);
+    fn each_breach_is_reported_once() {
+        let mut breaches = ShadowBreaches::EMPTY;
+        assert_eq!(breaches.take(), None);
         for breach in [Breach::ALL, Breach::ALL].concat() {
-            told.note(breach);
+            breaches.record(breach);
         }
         let mut all = Vec::new();
-        while let Some(breach) = told.take() {
-            told.note(breach);
+        while let Some(breach) = breaches.take() {
+            breaches.record(breach);
             all.push(breach);
         }
         assert_eq!(all, Breach::ALL);

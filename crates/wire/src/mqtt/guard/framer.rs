@@ -3,7 +3,7 @@
 //! Limits apply to single packets, and tidegate can insert a packet of its own only between two others.
 
 use crate::mqtt::fixed_header::FixedHeader;
-use crate::mqtt::violation::Violation;
+use crate::mqtt::violation::PacketViolation;
 use serde::{Deserialize, Serialize};
 
 /// Value of `header` after an invalid length: type and flags, and four bytes that all announce another one.
@@ -26,7 +26,7 @@ impl Framer {
     }
 
     /// Does not follow the stream: as after an invalid length, no packet begins.
-    pub const fn blind() -> Self {
+    pub const fn untracked() -> Self {
         Self { left: 0, header: LOST, first: 0 }
     }
 
@@ -37,7 +37,7 @@ impl Framer {
     pub(super) fn take_header(
         &mut self,
         bytes: &mut &[u8],
-    ) -> Result<Option<FixedHeader>, Violation> {
+    ) -> Result<Option<FixedHeader>, PacketViolation> {
         if self.is_between()
             && let Some(([first, length], rest)) = bytes.split_first_chunk()
             && length & 0x80 == 0
@@ -54,7 +54,7 @@ impl Framer {
     fn take_header_in_bytes(
         &mut self,
         bytes: &mut &[u8],
-    ) -> Result<Option<FixedHeader>, Violation> {
+    ) -> Result<Option<FixedHeader>, PacketViolation> {
         if self.is_lost() {
             *bytes = &[];
         }
@@ -78,7 +78,7 @@ impl Framer {
                 return Ok(Some(self.fixed_header(header_length)));
             }
             if self.is_lost() {
-                return Err(Violation::VariableByteInteger);
+                return Err(PacketViolation::VariableByteInteger);
             }
         }
         Ok(None)
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_is_no_mqtt_has_no_boundary_any_more() {
+    fn no_packet_begins_after_an_invalid_length() {
         let mut framer = Framer::begin();
         framer.pass(b"\x30\xff\xff\xff\xff");
         framer.pass(&[0; 100]);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_its_header_and_what_is_there_of_its_body() {
+    fn headers_and_partial_bodies_are_taken_in_turn() {
         let (mut framer, mut bytes) = (Framer::begin(), &b"\x33\x03abc\xc0\0\xff\xff"[..]);
         let header = |packet_type, flags, remaining_length| {
             Ok(Some(FixedHeader { packet_type, flags, remaining_length, header_length: 2 }))
@@ -212,12 +212,12 @@ mod tests {
         assert_eq!(framer.take_header(&mut bytes), header(12, 0, 0));
         assert_eq!(framer.take_header(&mut bytes), Ok(None));
         let lost = framer.take_header(&mut &b"\xff\xff\xff"[..]);
-        assert_eq!(lost, Err(Violation::VariableByteInteger));
+        assert_eq!(lost, Err(PacketViolation::VariableByteInteger));
         assert_eq!(framer.take_header(&mut &b"\x30\0"[..]), Ok(None));
     }
 
     #[test]
-    fn it_takes_no_more_room_than_a_word() {
+    fn a_framer_takes_eight_bytes() {
         assert_eq!(size_of::<Framer>(), 8);
     }
 }

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 /// The limits, shared by all connections of a listener. By default there are none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct PacketLimits {
     /// Largest packet of any type in bytes, including its fixed header, as for Maximum Packet Size (MQTT 5.0 §3.1.2.11.4).
     pub packet_bytes_max: Option<u32>,
     /// Average rate of PUBLISH packets. Those of one second may arrive at once.
@@ -21,11 +21,11 @@ pub struct Limits {
     pub retain: bool,
     /// Highest QoS of a PUBLISH, 0 to 2.
     pub qos_max: u8,
-    /// Dry run: everything is forwarded, and a [`super::Verdict`] contains what would have happened.
+    /// Dry run: everything is forwarded, and a [`super::GuardVerdict`] contains what would have happened.
     pub shadow: bool,
 }
 
-impl Default for Limits {
+impl Default for PacketLimits {
     fn default() -> Self {
         Self {
             packet_bytes_max: None,

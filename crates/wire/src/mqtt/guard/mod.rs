@@ -23,13 +23,13 @@ mod split_tests;
 
 pub use breach::Breach;
 pub use framer::Framer;
-pub use limits::Limits;
+pub use limits::PacketLimits;
 
 use super::Version;
 use super::fixed_header::FixedHeader;
-use breach::Told;
-use publish::Publish;
-use rates::{Debts, Rates};
+use breach::ShadowBreaches;
+use publish::PublishDecoder;
+use rates::{Debts, PacketRates};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
@@ -37,24 +37,24 @@ const PUBLISH: u8 = 3;
 
 /// Checks the stream of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Guard {
-    rates: Rates,
-    publish: Publish,
+pub struct PacketGuard {
+    rates: PacketRates,
+    publish: PublishDecoder,
     framer: Framer,
     version: Version,
-    told: Told,
+    told: ShadowBreaches,
 }
 
-/// The state of a [`Guard`], with which another process can continue.
+/// The state of a [`PacketGuard`], with which another process can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct GuardPosition {
     debts: Debts,
-    publish: Publish,
+    publish: PublishDecoder,
     framer: Framer,
-    told: Told,
+    told: ShadowBreaches,
 }
 
-impl Position {
+impl GuardPosition {
     /// Whether the client's next byte begins a packet.
     pub const fn is_between(&self) -> bool {
         self.framer.is_between()
@@ -63,54 +63,55 @@ impl Position {
 
 /// The result for one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct GuardVerdict {
     /// Number of bytes to forward: all, or those before the packet that ends the connection. 0 if that packet began in an earlier read.
     pub pass: usize,
     /// The next step.
-    pub then: Then,
+    pub action: GuardAction,
 }
 
-/// The next step after a read. With [`Limits::shadow`], what would have happened; each [`Breach`] is then reported once per connection.
+/// The next step after a read. With [`PacketLimits::shadow`], what would have happened; each [`Breach`] is then reported once per
+/// connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Then {
+pub enum GuardAction {
     /// Continue to read.
-    GoOn,
+    Continue,
     /// Stop reading for this time, which is never zero. Reading earlier cancels the rest of the wait.
     Wait(Duration),
     /// Close the connection. Do not use the guard again.
-    End(Breach),
+    Close(Breach),
 }
 
-struct Read<'b> {
+struct ReadCursor<'b> {
     rest: &'b [u8],
     /// Where its last packet begins; 0 if that was in an earlier read.
     begin: usize,
     publishes: usize,
 }
 
-impl Guard {
+impl PacketGuard {
     /// For the stream after a CONNECT of this version.
     pub const fn new(version: Version, now: Instant) -> Self {
         Self {
-            rates: Rates::new(now),
-            publish: Publish::UNSEEN,
+            rates: PacketRates::new(now),
+            publish: PublishDecoder::SKIPPED,
             framer: Framer::begin(),
             version,
-            told: Told::NOTHING,
+            told: ShadowBreaches::EMPTY,
         }
     }
 
     /// Continues from the state of another process, possibly with other limits.
-    pub const fn resume(&mut self, position: Position, now: Instant) {
-        self.rates = Rates::owing(position.debts, now);
+    pub const fn resume(&mut self, position: GuardPosition, now: Instant) {
+        self.rates = PacketRates::with_debts(position.debts, now);
         self.publish = position.publish;
         self.framer = position.framer;
         self.told = position.told;
     }
 
     /// The current state.
-    pub const fn position(&self) -> Position {
-        Position {
+    pub const fn position(&self) -> GuardPosition {
+        GuardPosition {
             debts: self.rates.debts(),
             publish: self.publish,
             framer: self.framer,
@@ -119,25 +120,30 @@ impl Guard {
     }
 
     /// Checks the next bytes of the client.
-    pub fn judge(&mut self, limits: &Limits, bytes: &[u8], now: Instant) -> Verdict {
-        let mut read = Read { rest: bytes, begin: 0, publishes: 0 };
+    pub fn evaluate(&mut self, limits: &PacketLimits, bytes: &[u8], now: Instant) -> GuardVerdict {
+        let mut read = ReadCursor { rest: bytes, begin: 0, publishes: 0 };
         while let Err(breach) = self.read(limits, bytes.len(), &mut read) {
             if !limits.shadow {
-                return Verdict { pass: read.begin, then: Then::End(breach) };
+                return GuardVerdict { pass: read.begin, action: GuardAction::Close(breach) };
             }
-            self.told.note(breach);
-            self.publish = Publish::UNSEEN;
+            self.told.record(breach);
+            self.publish = PublishDecoder::SKIPPED;
         }
-        let mut then = self.charge(limits, read.publishes, bytes.len(), now);
+        let mut action = self.charge(limits, read.publishes, bytes.len(), now);
         if limits.shadow
             && let Some(breach) = self.told.take()
         {
-            then = Then::End(breach);
+            action = GuardAction::Close(breach);
         }
-        Verdict { pass: bytes.len(), then }
+        GuardVerdict { pass: bytes.len(), action }
     }
 
-    fn read(&mut self, limits: &Limits, length: usize, read: &mut Read<'_>) -> Result<(), Breach> {
+    fn read(
+        &mut self,
+        limits: &PacketLimits,
+        length: usize,
+        read: &mut ReadCursor<'_>,
+    ) -> Result<(), Breach> {
         loop {
             let body = self.framer.take_body(&mut read.rest);
             self.publish.read(body, limits)?;
@@ -154,8 +160,8 @@ impl Guard {
         }
     }
 
-    fn begin_packet(&mut self, header: FixedHeader, limits: &Limits) -> Result<(), Breach> {
-        self.publish = Publish::UNSEEN;
+    fn begin_packet(&mut self, header: FixedHeader, limits: &PacketLimits) -> Result<(), Breach> {
+        self.publish = PublishDecoder::SKIPPED;
         let bytes = header.remaining_length.saturating_add(header.header_length.into());
         if limits.packet_bytes_max.is_some_and(|max| bytes > max) {
             return Err(Breach::PacketTooLarge);
@@ -166,25 +172,32 @@ impl Guard {
         Ok(())
     }
 
-    fn charge(&mut self, limits: &Limits, publishes: usize, bytes: usize, now: Instant) -> Then {
+    fn charge(
+        &mut self,
+        limits: &PacketLimits,
+        publishes: usize,
+        bytes: usize,
+        now: Instant,
+    ) -> GuardAction {
         let wait = self.rates.charge(limits, publishes, bytes, now);
-        if wait.is_zero() { Then::GoOn } else { Then::Wait(wait) }
+        if wait.is_zero() { GuardAction::Continue } else { GuardAction::Wait(wait) }
     }
 
     /// Number of following bytes that need no check. The kernel may forward them directly; call [`Self::skip`] then.
-    pub fn unseen(&self) -> usize {
+    pub fn skippable(&self) -> usize {
         if self.framer.is_lost() {
             return usize::MAX;
         }
-        if !self.publish.is_over() {
+        if !self.publish.is_done() {
             return 0;
         }
         usize::try_from(self.framer.body_left()).unwrap_or(usize::MAX)
     }
 
-    /// Counts bytes that were forwarded without a check, at most [`Self::unseen`]. They count for the rates, but never end the connection.
-    pub fn skip(&mut self, limits: &Limits, bytes: usize, now: Instant) -> Then {
-        debug_assert!(bytes <= self.unseen());
+    /// Counts bytes that were forwarded without a check, at most [`Self::skippable`]. They count for the rates, but never end the
+    /// connection.
+    pub fn skip(&mut self, limits: &PacketLimits, bytes: usize, now: Instant) -> GuardAction {
+        debug_assert!(bytes <= self.skippable());
         self.framer.skip(bytes);
         self.charge(limits, 0, bytes, now)
     }

@@ -11,15 +11,15 @@
 //! empty topics, wildcards, invalid UTF-8 and misplaced properties. Decoding stops at an unknown property, because its length is unknown.
 
 use super::breach::Breach;
-use super::limits::Limits;
+use super::limits::PacketLimits;
 use crate::mqtt::Version;
 use crate::mqtt::fixed_header::FixedHeader;
-use crate::mqtt::property::{Kind, id, kind};
+use crate::mqtt::property::{PropertyKind, id, kind};
 use serde::{Deserialize, Serialize};
 
 /// The next field to decode, after the bytes to skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Field {
+enum PublishField {
     /// The rest of the packet is skipped.
     Nothing,
     TopicLength,
@@ -36,7 +36,7 @@ enum Field {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Publish {
+pub(super) struct PublishDecoder {
     /// Bytes to skip before the next field.
     ahead: usize,
     /// Remaining bytes of the packet that belong to no field yet. Within the properties, those of their block.
@@ -44,20 +44,20 @@ pub(super) struct Publish {
     /// The part of an integer received so far.
     value: u32,
     value_bytes: u8,
-    field: Field,
+    field: PublishField,
     slashes: u16,
     has_packet_id: bool,
     reads_properties: bool,
 }
 
-impl Publish {
+impl PublishDecoder {
     /// A packet that is not decoded.
-    pub(super) const UNSEEN: Self = Self {
+    pub(super) const SKIPPED: Self = Self {
         ahead: 0,
         room: 0,
         value: 0,
         value_bytes: 0,
-        field: Field::Nothing,
+        field: PublishField::Nothing,
         slashes: 0,
         has_packet_id: false,
         reads_properties: false,
@@ -68,9 +68,9 @@ impl Publish {
         &mut self,
         header: FixedHeader,
         version: Version,
-        limits: &Limits,
+        limits: &PacketLimits,
     ) -> Result<(), Breach> {
-        *self = Self::UNSEEN;
+        *self = Self::SKIPPED;
         let qos = (header.flags >> 1) & 3;
         if qos == 3 {
             return Err(Breach::MalformedPacket);
@@ -89,32 +89,32 @@ impl Publish {
             self.has_packet_id = qos > 0;
             self.reads_properties = reads_properties;
             // The two lengths and the packet identifier are always present.
-            self.claim(if qos > 0 { 4 } else { 2 })?;
-            self.claim(has_properties.into())?;
-            self.field = Field::TopicLength;
+            self.consume(if qos > 0 { 4 } else { 2 })?;
+            self.consume(has_properties.into())?;
+            self.field = PublishField::TopicLength;
         }
         Ok(())
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.field == Field::Nothing
+    pub(super) fn is_done(&self) -> bool {
+        self.field == PublishField::Nothing
     }
 
     #[inline]
-    pub(super) fn read(&mut self, body: &[u8], limits: &Limits) -> Result<(), Breach> {
-        if self.is_over() || body.is_empty() {
+    pub(super) fn read(&mut self, body: &[u8], limits: &PacketLimits) -> Result<(), Breach> {
+        if self.is_done() || body.is_empty() {
             return Ok(());
         }
         self.read_fields(body, limits)
     }
 
-    fn read_fields(&mut self, mut body: &[u8], limits: &Limits) -> Result<(), Breach> {
-        while !self.is_over() {
-            let (gone, rest) = body.split_at_checked(self.ahead).unwrap_or((body, &[]));
-            self.ahead = self.ahead.saturating_sub(gone.len());
+    fn read_fields(&mut self, mut body: &[u8], limits: &PacketLimits) -> Result<(), Breach> {
+        while !self.is_done() {
+            let (skipped, rest) = body.split_at_checked(self.ahead).unwrap_or((body, &[]));
+            self.ahead = self.ahead.saturating_sub(skipped.len());
             body = rest;
-            if self.field == Field::Topic {
-                self.count_levels(gone, limits)?;
+            if self.field == PublishField::Topic {
+                self.count_levels(skipped, limits)?;
                 if self.ahead > 0 {
                     return Ok(());
                 }
@@ -122,14 +122,16 @@ impl Publish {
                 continue;
             }
             let value = match self.field {
-                Field::PropertyId => {
+                PublishField::PropertyId => {
                     let Some(id) = take_byte(&mut body) else {
                         return Ok(());
                     };
                     self.begin_property(id)?;
                     continue;
                 }
-                Field::PropertiesLength | Field::Variable => self.take_variable(&mut body)?,
+                PublishField::PropertiesLength | PublishField::Variable => {
+                    self.take_variable(&mut body)?
+                }
                 _ => self.take_two(&mut body),
             };
             let Some(value) = value else {
@@ -140,7 +142,7 @@ impl Publish {
         Ok(())
     }
 
-    fn count_levels(&mut self, topic: &[u8], limits: &Limits) -> Result<(), Breach> {
+    fn count_levels(&mut self, topic: &[u8], limits: &PacketLimits) -> Result<(), Breach> {
         // With counters of two bytes, the compiler compares eight bytes at once. They suffice, because a topic has at most 65 535 bytes.
         let slashes: u16 = topic.iter().map(|byte| u16::from(*byte == b'/')).sum();
         self.slashes = self.slashes.saturating_add(slashes);
@@ -152,24 +154,27 @@ impl Publish {
     }
 
     /// Handles a complete integer and selects the next field.
-    fn end_integer(&mut self, value: u32, limits: &Limits) -> Result<(), Breach> {
+    fn end_integer(&mut self, value: u32, limits: &PacketLimits) -> Result<(), Breach> {
         match self.field {
-            Field::TopicLength => return self.begin_topic(value, limits),
-            Field::PropertiesLength => {
-                self.claim(value)?;
+            PublishField::TopicLength => return self.begin_topic(value, limits),
+            PublishField::PropertiesLength => {
+                self.consume(value)?;
                 self.room = value;
             }
-            Field::TopicAlias => {
+            PublishField::TopicAlias => {
                 if limits.topic_alias_max.is_some_and(|max| value > max.into()) {
                     return Err(Breach::TopicAliasTooHigh);
                 }
             }
-            Field::NameLength => {
+            PublishField::NameLength => {
                 self.skip(value)?;
-                return self.expect_integer(2, Field::Length);
+                return self.expect_integer(2, PublishField::Length);
             }
-            Field::Length => self.skip(value)?,
-            Field::Nothing | Field::Topic | Field::PropertyId | Field::Variable => {}
+            PublishField::Length => self.skip(value)?,
+            PublishField::Nothing
+            | PublishField::Topic
+            | PublishField::PropertyId
+            | PublishField::Variable => {}
         }
         self.next_property();
         Ok(())
@@ -207,18 +212,18 @@ impl Publish {
                 return Err(Breach::MalformedPacket);
             }
             self.value_bytes = self.value_bytes.saturating_add(1);
-            self.claim(1)?;
+            self.consume(1)?;
         }
         Ok(None)
     }
 
-    fn begin_topic(&mut self, length: u32, limits: &Limits) -> Result<(), Breach> {
+    fn begin_topic(&mut self, length: u32, limits: &PacketLimits) -> Result<(), Breach> {
         self.skip(length)?;
         if limits.topic_bytes_max.is_some_and(|max| length > max.into()) {
             return Err(Breach::TopicTooLong);
         }
         if limits.topic_levels_max.is_some() {
-            self.field = Field::Topic;
+            self.field = PublishField::Topic;
         } else {
             self.leave_topic();
         }
@@ -227,55 +232,55 @@ impl Publish {
 
     /// Called after the topic, or at its start if its levels are not counted.
     const fn leave_topic(&mut self) {
-        self.field = Field::Nothing;
+        self.field = PublishField::Nothing;
         if self.reads_properties {
-            self.field = Field::PropertiesLength;
+            self.field = PublishField::PropertiesLength;
             let packet_id = if self.has_packet_id { 2 } else { 0 };
             self.ahead = self.ahead.saturating_add(packet_id);
         }
     }
 
     fn begin_property(&mut self, id: u8) -> Result<(), Breach> {
-        self.claim(1)?;
+        self.consume(1)?;
         match kind(id) {
             None => {
-                self.field = Field::Nothing;
+                self.field = PublishField::Nothing;
                 return Ok(());
             }
-            Some(Kind::Two) if id == id::TOPIC_ALIAS => {
-                return self.expect_integer(2, Field::TopicAlias);
+            Some(PropertyKind::Two) if id == id::TOPIC_ALIAS => {
+                return self.expect_integer(2, PublishField::TopicAlias);
             }
-            Some(Kind::Variable) => return self.expect_integer(1, Field::Variable),
-            Some(Kind::Bytes) => return self.expect_integer(2, Field::Length),
-            Some(Kind::Pair) => return self.expect_integer(2, Field::NameLength),
-            Some(Kind::Byte) => self.skip(1)?,
-            Some(Kind::Two) => self.skip(2)?,
-            Some(Kind::Four) => self.skip(4)?,
+            Some(PropertyKind::Variable) => return self.expect_integer(1, PublishField::Variable),
+            Some(PropertyKind::Bytes) => return self.expect_integer(2, PublishField::Length),
+            Some(PropertyKind::Pair) => return self.expect_integer(2, PublishField::NameLength),
+            Some(PropertyKind::Byte) => self.skip(1)?,
+            Some(PropertyKind::Two) => self.skip(2)?,
+            Some(PropertyKind::Four) => self.skip(4)?,
         }
         self.next_property();
         Ok(())
     }
 
     const fn next_property(&mut self) {
-        self.field = if self.room == 0 { Field::Nothing } else { Field::PropertyId };
+        self.field = if self.room == 0 { PublishField::Nothing } else { PublishField::PropertyId };
     }
 
     /// Expects an integer of at least `bytes` bytes.
-    fn expect_integer(&mut self, bytes: u32, field: Field) -> Result<(), Breach> {
+    fn expect_integer(&mut self, bytes: u32, field: PublishField) -> Result<(), Breach> {
         self.field = field;
-        self.claim(bytes)
+        self.consume(bytes)
     }
 
     /// Skips bytes before the next field.
     fn skip(&mut self, bytes: u32) -> Result<(), Breach> {
         self.ahead = usize::try_from(bytes).unwrap_or(usize::MAX);
-        self.claim(bytes)
+        self.consume(bytes)
     }
 
     /// Subtracts a field from the remaining bytes.
-    fn claim(&mut self, bytes: u32) -> Result<(), Breach> {
-        let room = self.room.checked_sub(bytes);
-        self.room = room.ok_or(Breach::MalformedPacket)?;
+    fn consume(&mut self, bytes: u32) -> Result<(), Breach> {
+        let left = self.room.checked_sub(bytes);
+        self.room = left.ok_or(Breach::MalformedPacket)?;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! A read is always forwarded as a whole and adds to the debt, which decreases over time. Up to one second's worth is free. Above that,
 //! tidegate stops reading from the client. Debts are in billionths of a unit, so nothing is rounded, and only a wait needs a division.
 
-use super::limits::Limits;
+use super::limits::PacketLimits;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const BILLION: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rates {
+pub(super) struct PacketRates {
     /// The time of the last payment.
     paid_at: Instant,
     debts: Debts,
@@ -23,13 +23,13 @@ pub(super) struct Debts {
     bytes: Debt,
 }
 
-impl Rates {
+impl PacketRates {
     pub(super) const fn new(now: Instant) -> Self {
         let debts = Debts { publishes: Debt(0), bytes: Debt(0) };
-        Self::owing(debts, now)
+        Self::with_debts(debts, now)
     }
 
-    pub(super) const fn owing(debts: Debts, now: Instant) -> Self {
+    pub(super) const fn with_debts(debts: Debts, now: Instant) -> Self {
         Self { paid_at: now, debts }
     }
 
@@ -40,7 +40,7 @@ impl Rates {
     /// Adds received packets and bytes. Returns how long to stop reading: the longer of both waits.
     pub(super) fn charge(
         &mut self,
-        limits: &Limits,
+        limits: &PacketLimits,
         publishes: usize,
         bytes: usize,
         now: Instant,
@@ -48,13 +48,13 @@ impl Rates {
         if limits.publishes_per_second.is_none() && limits.bytes_per_second.is_none() {
             return Duration::ZERO;
         }
-        let passed = now.saturating_duration_since(self.paid_at);
+        let elapsed = now.saturating_duration_since(self.paid_at);
         self.paid_at = self.paid_at.max(now);
-        let passed =
-            passed.as_secs().saturating_mul(BILLION).saturating_add(passed.subsec_nanos().into());
+        let elapsed =
+            elapsed.as_secs().saturating_mul(BILLION).saturating_add(elapsed.subsec_nanos().into());
         let Debts { publishes: for_publishes, bytes: for_bytes } = &mut self.debts;
-        let publishes = for_publishes.charge(limits.publishes_per_second, publishes, passed);
-        let bytes = for_bytes.charge(limits.bytes_per_second, bytes, passed);
+        let publishes = for_publishes.charge(limits.publishes_per_second, publishes, elapsed);
+        let bytes = for_bytes.charge(limits.bytes_per_second, bytes, elapsed);
         Duration::from_nanos(publishes.max(bytes))
     }
 }
@@ -64,15 +64,15 @@ impl Rates {
 struct Debt(u64);
 
 impl Debt {
-    /// `passed`: nanoseconds since the last call. Returns the nanoseconds to wait.
-    fn charge(&mut self, per_second: Option<NonZeroU32>, units: usize, passed: u64) -> u64 {
+    /// `elapsed`: nanoseconds since the last call. Returns the nanoseconds to wait.
+    fn charge(&mut self, per_second: Option<NonZeroU32>, units: usize, elapsed: u64) -> u64 {
         let Some(per_second) = per_second else {
             self.0 = 0;
             return 0;
         };
         let per_second = u64::from(per_second.get());
         let free = per_second.saturating_mul(BILLION);
-        let paid = passed.saturating_mul(per_second);
+        let paid = elapsed.saturating_mul(per_second);
         let units = u64::try_from(units).unwrap_or(u64::MAX);
         // After a wait, the debt is normally not above this. It is after a dry run, or if the limit was higher before. The cap prevents a
         // wait of minutes after such a configuration change.

@@ -8,24 +8,24 @@ const V5: Version = Version::V5;
 const V311: Version = Version::V311;
 
 /// All limits that require decoding, at their maximum.
-fn all_read() -> Limits {
-    Limits {
+fn all_read() -> PacketLimits {
+    PacketLimits {
         topic_bytes_max: Some(u16::MAX),
         topic_levels_max: Some(u16::MAX),
         topic_alias_max: Some(u16::MAX),
-        ..Limits::default()
+        ..PacketLimits::default()
     }
 }
 
 /// Checks the reads. Returns the number of forwarded bytes and the breach.
-fn judge(version: Version, limits: &Limits, reads: &[&[u8]]) -> (usize, Option<Breach>) {
+fn evaluate(version: Version, limits: &PacketLimits, reads: &[&[u8]]) -> (usize, Option<Breach>) {
     let now = Instant::now();
-    let (mut guard, mut passed) = (Guard::new(version, now), 0);
+    let (mut guard, mut passed) = (PacketGuard::new(version, now), 0);
     for read in reads {
-        let verdict = guard.judge(limits, read, now);
+        let verdict = guard.evaluate(limits, read, now);
         passed += verdict.pass;
-        match verdict.then {
-            Then::End(breach) => return (passed, Some(breach)),
+        match verdict.action {
+            GuardAction::Close(breach) => return (passed, Some(breach)),
             _ => assert_eq!(verdict.pass, read.len()),
         }
     }
@@ -33,14 +33,14 @@ fn judge(version: Version, limits: &Limits, reads: &[&[u8]]) -> (usize, Option<B
 }
 
 /// `good` is forwarded and `bad` ends the connection, in one read or in two.
-fn check(version: Version, limits: &Limits, good: &[u8], bad: &[u8], breach: Breach) {
-    assert_eq!(judge(version, limits, &[good, good]), (2 * good.len(), None));
+fn check(version: Version, limits: &PacketLimits, good: &[u8], bad: &[u8], breach: Breach) {
+    assert_eq!(evaluate(version, limits, &[good, good]), (2 * good.len(), None));
     let stream = [good, bad, good].concat();
     let end = Some(breach);
-    assert_eq!(judge(version, limits, &[&stream]), (good.len(), end), "{bad:x?}");
+    assert_eq!(evaluate(version, limits, &[&stream]), (good.len(), end), "{bad:x?}");
     for cut in 0..stream.len() {
         let (first, second) = stream.split_at(cut);
-        let (passed, ended) = judge(version, limits, &[first, second]);
+        let (passed, ended) = evaluate(version, limits, &[first, second]);
         assert_eq!(ended, end, "{bad:x?} cut at {cut}");
         // A part of the packet may have been forwarded before the breach was found, but never all of it.
         let is_cut = (good.len()..good.len() + bad.len()).contains(&cut);
@@ -49,8 +49,8 @@ fn check(version: Version, limits: &Limits, good: &[u8], bad: &[u8], breach: Bre
 }
 
 #[test]
-fn a_packet_of_any_type_has_its_size() {
-    let limits = Limits { packet_bytes_max: Some(6), ..Limits::default() };
+fn the_size_limit_applies_to_all_packet_types() {
+    let limits = PacketLimits { packet_bytes_max: Some(6), ..PacketLimits::default() };
     let breach = Breach::PacketTooLarge;
     check(V5, &limits, b"\x30\x04\0\x01ab", b"\x30\x05\0\x01abc", breach);
     check(V311, &limits, b"\x82\x04\0\x01\0\0", b"\x82\x05\0\x01\0\0\0", breach);
@@ -58,20 +58,20 @@ fn a_packet_of_any_type_has_its_size() {
 }
 
 #[test]
-fn a_topic_has_its_length_and_its_depth() {
-    let long = Limits { topic_bytes_max: Some(3), ..Limits::default() };
+fn topic_length_and_depth_are_limited() {
+    let long = PacketLimits { topic_bytes_max: Some(3), ..PacketLimits::default() };
     let breach = Breach::TopicTooLong;
     check(V311, &long, b"\x30\x05\0\x03a/b", b"\x30\x06\0\x04a/bc", breach);
     check(V5, &long, b"\x32\x08\0\x03a/b\0\x01\0", b"\x32\x09\0\x04a/bc\0\x01\0", breach);
-    let deep = Limits { topic_levels_max: Some(2), ..Limits::default() };
+    let deep = PacketLimits { topic_levels_max: Some(2), ..PacketLimits::default() };
     let breach = Breach::TopicTooDeep;
     check(V311, &deep, b"\x30\x08\0\x03a/b///", b"\x30\x06\0\x04/a/b", breach);
     check(V5, &deep, b"\x30\x04\0\x01a\0", b"\x30\x05\0\x02//\0", breach);
 }
 
 #[test]
-fn an_alias_is_found_behind_whatever_is_before_it() {
-    let limits = Limits { topic_alias_max: Some(0x0105), ..Limits::default() };
+fn an_alias_is_found_after_any_other_property() {
+    let limits = PacketLimits { topic_alias_max: Some(0x0105), ..PacketLimits::default() };
     let others: [&[u8]; 7] = [
         b"",
         b"\x01\x01",
@@ -91,14 +91,14 @@ fn an_alias_is_found_behind_whatever_is_before_it() {
             };
             check(V5, &limits, &packet(5), &packet(6), Breach::TopicAliasTooHigh);
             // MQTT 3.1.1 has no properties, so all of this is payload.
-            assert_eq!(judge(V311, &limits, &[&packet(6)]).1, None);
+            assert_eq!(evaluate(V311, &limits, &[&packet(6)]).1, None);
         }
     }
 }
 
 #[test]
-fn flags_are_judged_without_a_look_behind_them() {
-    let limits = Limits { retain: false, qos_max: 1, ..Limits::default() };
+fn flags_are_checked_without_decoding_the_body() {
+    let limits = PacketLimits { retain: false, qos_max: 1, ..PacketLimits::default() };
     let good = b"\x3a\x01?";
     check(V311, &limits, good, b"\x31\0", Breach::RetainNotAllowed);
     check(V5, &limits, good, b"\x34\x01?", Breach::QosTooHigh);
@@ -106,7 +106,7 @@ fn flags_are_judged_without_a_look_behind_them() {
 }
 
 #[test]
-fn what_cannot_be_read_ends_the_connection() {
+fn a_malformed_packet_ends_the_connection() {
     let bad: [&[u8]; 11] = [
         b"\x30\xff\xff\xff\xff",
         b"\x30\0",
@@ -125,12 +125,12 @@ fn what_cannot_be_read_ends_the_connection() {
     }
     // Without a limit, it is not checked.
     for bad in &bad[1..] {
-        assert_eq!(judge(V5, &Limits::default(), &[bad]).1, None);
+        assert_eq!(evaluate(V5, &PacketLimits::default(), &[bad]).1, None);
     }
 }
 
 #[test]
-fn what_no_limit_is_for_is_between_client_and_broker() {
+fn rules_without_a_limit_are_left_to_client_and_broker() {
     let packets: [&[u8]; 9] = [
         // Neither topic nor alias; a wildcard; a NUL, which MQTT forbids in strings; invalid UTF-8.
         b"\x30\x03\0\0\0",
@@ -147,49 +147,49 @@ fn what_no_limit_is_for_is_between_client_and_broker() {
     ];
     for packet in packets {
         let all = Some(packet.len());
-        let (passed, end) = judge(V5, &all_read(), &[packet]);
+        let (passed, end) = evaluate(V5, &all_read(), &[packet]);
         assert_eq!((Some(passed), end), (all, None), "{packet:x?}");
     }
 }
 
 #[test]
-fn limits_that_are_tried_change_nothing_and_tell_every_rule_once() {
+fn shadow_mode_forwards_everything_and_reports_each_breach_once() {
     let now = Instant::now();
-    let limits = Limits {
+    let limits = PacketLimits {
         packet_bytes_max: Some(9),
         topic_bytes_max: Some(1),
         retain: false,
         shadow: true,
-        ..Limits::default()
+        ..PacketLimits::default()
     };
-    let mut guard = Guard::new(V311, now);
+    let mut guard = PacketGuard::new(V311, now);
     let stream = b"\x31\x03\0\x01a\x30\x04\0\x02aa\x30\x04\0\x02bb\xc0\0\x31\x7f";
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for _ in 0..2 {
         for read in [&stream[..], &[0x31; 127], b"", b""] {
-            let verdict = guard.judge(&limits, read, now);
+            let verdict = guard.evaluate(&limits, read, now);
             assert_eq!(verdict.pass, read.len());
-            told.extend(match verdict.then {
-                Then::End(breach) => Some(breach),
+            reported.extend(match verdict.action {
+                GuardAction::Close(breach) => Some(breach),
                 _ => None,
             });
         }
     }
-    told.sort_unstable_by_key(|breach| breach.label());
+    reported.sort_unstable_by_key(|breach| breach.label());
     let all = [Breach::PacketTooLarge, Breach::RetainNotAllowed, Breach::TopicTooLong];
-    assert_eq!(told, all);
+    assert_eq!(reported, all);
     // A breach from the dry run does not end the connection now.
-    let limits = Limits { shadow: false, ..limits };
-    assert_eq!(guard.judge(&limits, b"\xc0\0", now).then, Then::GoOn);
-    assert_eq!(guard.judge(&limits, b"\x31\0", now).pass, 0);
+    let limits = PacketLimits { shadow: false, ..limits };
+    assert_eq!(guard.evaluate(&limits, b"\xc0\0", now).action, GuardAction::Continue);
+    assert_eq!(guard.evaluate(&limits, b"\x31\0", now).pass, 0);
 }
 
 #[test]
-fn a_payload_need_not_be_looked_at() {
+fn a_payload_can_be_skipped() {
     let now = Instant::now();
     let limits = all_read();
-    let mut guard = Guard::new(V5, now);
-    for (read, unseen) in [
+    let mut guard = PacketGuard::new(V5, now);
+    for (read, skippable) in [
         (&b"\x30"[..], 0),
         (b"\x87\x01", 0),
         (b"\0\x03a/", 0),
@@ -197,17 +197,17 @@ fn a_payload_need_not_be_looked_at() {
         (b"\0", 129),
         (b"29 more", 122),
     ] {
-        assert_eq!(guard.judge(&limits, read, now).then, Then::GoOn);
-        assert_eq!(guard.unseen(), unseen, "{read:x?}");
+        assert_eq!(guard.evaluate(&limits, read, now).action, GuardAction::Continue);
+        assert_eq!(guard.skippable(), skippable, "{read:x?}");
     }
-    assert_eq!(guard.skip(&limits, 100, now), Then::GoOn);
-    assert_eq!(guard.unseen(), 22);
+    assert_eq!(guard.skip(&limits, 100, now), GuardAction::Continue);
+    assert_eq!(guard.skippable(), 22);
     guard.skip(&limits, 22, now);
-    assert_eq!(guard.unseen(), 0);
-    assert_eq!(guard.judge(&limits, b"\x36\0", now).pass, 0);
+    assert_eq!(guard.skippable(), 0);
+    assert_eq!(guard.evaluate(&limits, b"\x36\0", now).pass, 0);
 }
 
 #[test]
-fn a_connection_pays_for_less_than_two_cache_lines() {
-    assert!(size_of::<Guard>() <= 72, "{}", size_of::<Guard>());
+fn a_guard_takes_less_than_two_cache_lines() {
+    assert!(size_of::<PacketGuard>() <= 72, "{}", size_of::<PacketGuard>());
 }

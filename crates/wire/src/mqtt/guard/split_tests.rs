@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
 
 use super::*;
-use crate::mqtt::property::{Kind, id, kind, read_variable};
+use crate::mqtt::property::{PropertyKind, id, kind, read_variable};
 use crate::reader::{Decoded, Reader};
 use proptest::collection::vec;
 use proptest::option;
@@ -12,7 +12,11 @@ use proptest::sample::select;
 use std::num::NonZeroU32;
 
 /// Returns the first packet that breaks a rule, or the first incomplete one.
-fn judge_packets(version: Version, limits: &Limits, stream: &[u8]) -> (usize, Option<Breach>) {
+fn evaluate_packets(
+    version: Version,
+    limits: &PacketLimits,
+    stream: &[u8],
+) -> (usize, Option<Breach>) {
     let mut at = 0;
     loop {
         let header = match FixedHeader::decode(&stream[at..]) {
@@ -24,16 +28,16 @@ fn judge_packets(version: Version, limits: &Limits, stream: &[u8]) -> (usize, Op
         let Some(body) = stream.get(at + usize::from(header.header_length)..end) else {
             return (at, None);
         };
-        if let Err(breach) = judge_packet(version, limits, header, body) {
+        if let Err(breach) = evaluate_packet(version, limits, header, body) {
             return (at, Some(breach));
         }
         at = end;
     }
 }
 
-fn judge_packet(
+fn evaluate_packet(
     version: Version,
-    limits: &Limits,
+    limits: &PacketLimits,
     header: FixedHeader,
     body: &[u8],
 ) -> Result<(), Breach> {
@@ -68,68 +72,68 @@ fn judge_packet(
     };
     let length = read_variable(&mut reader).ok_or(Breach::MalformedPacket)?;
     let block = reader.take(length.try_into().unwrap());
-    let aliases = judge_properties(block.ok_or(Breach::MalformedPacket)?, alias_max);
+    let aliases = evaluate_properties(block.ok_or(Breach::MalformedPacket)?, alias_max);
     aliases.unwrap_or(Err(Breach::MalformedPacket))
 }
 
 /// `None`: a property extends beyond the end.
-fn judge_properties(block: &[u8], alias_max: u16) -> Option<Result<(), Breach>> {
+fn evaluate_properties(block: &[u8], alias_max: u16) -> Option<Result<(), Breach>> {
     let mut reader = Reader::new(block);
     while let Some(id) = reader.u8() {
         let Some(kind) = kind(id) else {
             break;
         };
         match kind {
-            Kind::Byte => drop(reader.u8()?),
-            Kind::Two => {
+            PropertyKind::Byte => drop(reader.u8()?),
+            PropertyKind::Two => {
                 if reader.u16()? > alias_max && id == id::TOPIC_ALIAS {
                     return Some(Err(Breach::TopicAliasTooHigh));
                 }
             }
-            Kind::Four => drop(reader.u32()?),
-            Kind::Variable => drop(read_variable(&mut reader)?),
-            Kind::Bytes => drop(reader.prefixed()?),
-            Kind::Pair => drop((reader.prefixed()?, reader.prefixed()?)),
+            PropertyKind::Four => drop(reader.u32()?),
+            PropertyKind::Variable => drop(read_variable(&mut reader)?),
+            PropertyKind::Bytes => drop(reader.prefixed()?),
+            PropertyKind::Pair => drop((reader.prefixed()?, reader.prefixed()?)),
         }
     }
     Some(Ok(()))
 }
 
 /// The same guard after a transfer to another process.
-fn moved(guard: Guard, now: Instant) -> Guard {
+fn moved(guard: PacketGuard, now: Instant) -> PacketGuard {
     let sent = serde_json::to_vec(&guard.position()).unwrap();
-    let mut there = Guard::new(guard.version, now);
-    there.resume(serde_json::from_slice(&sent).unwrap(), now);
-    there
+    let mut resumed = PacketGuard::new(guard.version, now);
+    resumed.resume(serde_json::from_slice(&sent).unwrap(), now);
+    resumed
 }
 
 /// Checks reads of these sizes, in turn. With `skips`, bytes that need no check are skipped; with `moves`, another process checks each
 /// read. Returns the number of forwarded bytes, the breach, and the final state.
-fn judge_reads(
-    (mut guard, now): (Guard, Instant),
-    limits: &Limits,
+fn evaluate_reads(
+    (mut guard, now): (PacketGuard, Instant),
+    limits: &PacketLimits,
     mut stream: &[u8],
     sizes: &[usize],
     (skips, moves): (bool, bool),
-) -> (usize, Option<Breach>, Guard) {
+) -> (usize, Option<Breach>, PacketGuard) {
     let (mut passed, mut sizes) = (0, sizes.iter().cycle());
     while !stream.is_empty() {
         if moves {
             guard = moved(guard, now);
         }
         let size = (*sizes.next().unwrap()).min(stream.len());
-        let unseen = guard.unseen().min(size);
-        if skips && unseen > 0 {
-            assert_eq!(guard.skip(limits, unseen, now), Then::GoOn);
-            passed += unseen;
-            stream = &stream[unseen..];
+        let skippable = guard.skippable().min(size);
+        if skips && skippable > 0 {
+            assert_eq!(guard.skip(limits, skippable, now), GuardAction::Continue);
+            passed += skippable;
+            stream = &stream[skippable..];
             continue;
         }
-        let verdict = guard.judge(limits, &stream[..size], now);
+        let verdict = guard.evaluate(limits, &stream[..size], now);
         passed += verdict.pass;
-        match verdict.then {
-            Then::End(breach) => return (passed, Some(breach), guard),
-            then => assert_eq!((verdict.pass, then), (size, Then::GoOn)),
+        match verdict.action {
+            GuardAction::Close(breach) => return (passed, Some(breach), guard),
+            action => assert_eq!((verdict.pass, action), (size, GuardAction::Continue)),
         }
         stream = &stream[size..];
     }
@@ -180,10 +184,10 @@ fn a_stream() -> impl Strategy<Value = Vec<u8>> {
     vec(packet, 0..6).prop_map(|packets| packets.concat())
 }
 
-fn some_limits() -> impl Strategy<Value = Limits> {
+fn some_limits() -> impl Strategy<Value = PacketLimits> {
     let sizes = (option::of(20..50_u32), option::of(0..9_u16), option::of(0..5_u16));
     let flags = (option::of(0..9_u16), any::<bool>(), 0..3_u8);
-    (sizes, flags).prop_map(|((packet, topic, levels), (alias, retain, qos_max))| Limits {
+    (sizes, flags).prop_map(|((packet, topic, levels), (alias, retain, qos_max))| PacketLimits {
         packet_bytes_max: packet,
         // So high that no wait occurs: only the counts are compared.
         publishes_per_second: NonZeroU32::new(u32::MAX),
@@ -199,16 +203,16 @@ fn some_limits() -> impl Strategy<Value = Limits> {
 
 proptest! {
     #[test]
-    fn any_split_of_a_stream_is_judged_as_its_packets_are(
+    fn any_split_of_a_stream_gives_the_same_verdict_as_its_packets(
         version in select(&[Version::V31, Version::V311, Version::V5, Version::V5][..]),
         limits in some_limits(),
         stream in a_stream(),
         sizes in vec(1..20_usize, 1..9),
     ) {
         let now = Instant::now();
-        let guard = (Guard::new(version, now), now);
-        let (begin, breach, after) = judge_reads(guard, &limits, &stream, &[usize::MAX], (false, false));
-        let (complete, expected) = judge_packets(version, &limits, &stream);
+        let guard = (PacketGuard::new(version, now), now);
+        let (begin, breach, after) = evaluate_reads(guard, &limits, &stream, &[usize::MAX], (false, false));
+        let (complete, expected) = evaluate_packets(version, &limits, &stream);
         if expected.is_some() || breach.is_some() {
             prop_assert_eq!(begin, complete);
         }
@@ -217,7 +221,7 @@ proptest! {
             prop_assert_eq!(breach, expected);
         }
         for how in [(false, false), (true, false), (true, true)] {
-            let cut = judge_reads(guard, &limits, &stream, &sizes, how);
+            let cut = evaluate_reads(guard, &limits, &stream, &sizes, how);
             prop_assert_eq!(cut.1, breach);
             if breach.is_none() {
                 prop_assert_eq!(cut.0, stream.len());

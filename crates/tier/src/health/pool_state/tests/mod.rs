@@ -12,13 +12,13 @@ fn view_of(state: &PoolState, id: EndpointId) -> EndpointView {
     state.candidates.get(&id).expect("known").view.clone()
 }
 
-struct Scene {
+struct Fixture {
     state: PoolState,
     now: Instant,
     traffic: Vec<EndpointTraffic>,
 }
 
-impl Scene {
+impl Fixture {
     fn up(endpoints: u8) -> Self {
         let settings = PoolStateSettings {
             name: "emqx".into(),
@@ -43,12 +43,12 @@ impl Scene {
                 last_success: None,
             })
             .collect();
-        let mut scene = Self { state: PoolState::new(settings, 1), now: Instant::now(), traffic };
-        scene.resolve(endpoints);
+        let mut fixture = Self { state: PoolState::new(settings, 1), now: Instant::now(), traffic };
+        fixture.resolve(endpoints);
         for index in 1..=endpoints {
-            scene.probe(index, ProbeResult::Up(Duration::from_millis(1)));
+            fixture.probe(index, ProbeResult::Up(Duration::from_millis(1)));
         }
-        scene
+        fixture
     }
 
     fn apply(&mut self, event: PoolEvent) -> Effects {
@@ -79,7 +79,7 @@ impl Scene {
         effects
     }
 
-    fn pass(&mut self, seconds: u64) -> Effects {
+    fn advance(&mut self, seconds: u64) -> Effects {
         self.now += Duration::from_secs(seconds);
         self.state.tick(&self.traffic, self.now)
     }
@@ -90,290 +90,291 @@ impl Scene {
 }
 
 #[test]
-fn a_probe_without_news_asks_for_nothing_and_latencies_are_shown_together() {
-    let mut scene = Scene::up(2);
+fn an_unchanged_probe_result_needs_no_tick_and_latencies_are_published_together() {
+    let mut fixture = Fixture::up(2);
     let up = |ms| ProbeResult::Up(Duration::from_millis(ms));
-    assert!(!scene.state.probed(id(1), up(1)));
-    assert_eq!(scene.state.next_timer(), None);
-    assert!(!scene.state.probed(id(1), up(500)));
-    assert!(!scene.state.probed(id(2), up(700)));
-    scene.now = scene.state.next_timer().expect("latencies have moved");
-    let effects = scene.state.tick(&scene.traffic, scene.now);
+    assert!(!fixture.state.probed(id(1), up(1)));
+    assert_eq!(fixture.state.next_timer(), None);
+    assert!(!fixture.state.probed(id(1), up(500)));
+    assert!(!fixture.state.probed(id(2), up(700)));
+    fixture.now = fixture.state.next_timer().expect("latencies have moved");
+    let effects = fixture.state.tick(&fixture.traffic, fixture.now);
     assert!(effects.changed && effects.transitions.is_empty());
-    let latency = |last| view_of(&scene.state, id(last)).latency;
+    let latency = |last| view_of(&fixture.state, id(last)).latency;
     let expected = [500, 700].map(|ms| Some(Duration::from_millis(ms)));
     assert_eq!([latency(1), latency(2)], expected);
-    assert_eq!(scene.state.next_timer(), None);
+    assert_eq!(fixture.state.next_timer(), None);
     let down = || ProbeResult::Down("refused".into());
-    let has_news = [(); 3].map(|()| scene.state.probed(id(1), down()));
-    assert_eq!(has_news, [false, false, true]);
+    let has_changed = [(); 3].map(|()| fixture.state.probed(id(1), down()));
+    assert_eq!(has_changed, [false, false, true]);
 }
 
 #[test]
-fn who_loses_its_last_connection_while_it_vanishes_is_forgotten() {
-    let mut scene = Scene::up(2);
-    scene.traffic[1].own = 1;
-    scene.resolve(1);
-    assert_eq!(view_of(&scene.state, id(2)).state, EndpointState::Vanished);
-    scene.traffic[1].own = 0;
-    scene.now = scene.state.next_timer().expect("it is looked at again");
-    let effects = scene.state.tick(&scene.traffic, scene.now);
+fn an_endpoint_that_loses_its_last_connection_as_it_vanishes_is_removed() {
+    let mut fixture = Fixture::up(2);
+    fixture.traffic[1].own = 1;
+    fixture.resolve(1);
+    assert_eq!(view_of(&fixture.state, id(2)).state, EndpointState::Vanished);
+    fixture.traffic[1].own = 0;
+    fixture.now = fixture.state.next_timer().expect("it is looked at again");
+    let effects = fixture.state.tick(&fixture.traffic, fixture.now);
     assert_eq!(effects.transitions[0].to, None);
-    assert_eq!(scene.state.next_timer(), None);
+    assert_eq!(fixture.state.next_timer(), None);
 }
 
 #[test]
 fn new_endpoints_are_unproven_until_their_first_probe() {
-    let mut scene = Scene::up(1);
-    let effects = scene.resolve(2);
-    assert_eq!(scene.states(), ["up", "unproven"]);
+    let mut fixture = Fixture::up(1);
+    let effects = fixture.resolve(2);
+    assert_eq!(fixture.states(), ["up", "unproven"]);
     assert_eq!(effects.transitions.len(), 1);
     assert_eq!(effects.transitions[0].from, None);
-    scene.probe(2, ProbeResult::Down("refused".into()));
-    assert_eq!(scene.states(), ["up", "down"]);
-    assert_eq!(view_of(&scene.state, id(2)).why, "refused");
+    fixture.probe(2, ProbeResult::Down("refused".into()));
+    assert_eq!(fixture.states(), ["up", "down"]);
+    assert_eq!(view_of(&fixture.state, id(2)).why, "refused");
 }
 
 #[test]
 fn the_number_grows_with_visible_changes_only() {
-    let mut scene = Scene::up(2);
-    let number = scene.state.snapshot().number;
-    let effects = scene.probe(1, ProbeResult::Up(Duration::from_micros(1100)));
-    assert_eq!((effects.changed, scene.state.snapshot().number), (false, number));
-    let effects = scene.resolve(2);
-    assert_eq!((effects.changed, scene.state.snapshot().number), (false, number));
-    let effects = scene.probe(1, ProbeResult::Full("quota".into()));
-    assert_eq!((effects.changed, scene.state.snapshot().number), (true, number + 1));
-    let effects = scene.probe(1, ProbeResult::Up(Duration::from_millis(90)));
+    let mut fixture = Fixture::up(2);
+    let number = fixture.state.snapshot().number;
+    let effects = fixture.probe(1, ProbeResult::Up(Duration::from_micros(1100)));
+    assert_eq!((effects.changed, fixture.state.snapshot().number), (false, number));
+    let effects = fixture.resolve(2);
+    assert_eq!((effects.changed, fixture.state.snapshot().number), (false, number));
+    let effects = fixture.probe(1, ProbeResult::Full("quota".into()));
+    assert_eq!((effects.changed, fixture.state.snapshot().number), (true, number + 1));
+    let effects = fixture.probe(1, ProbeResult::Up(Duration::from_millis(90)));
     assert!(effects.changed);
 }
 
 #[test]
 fn vanished_endpoints_stay_until_their_last_connection_ends() {
-    let mut scene = Scene::up(2);
-    scene.traffic[1].own = 1;
-    scene.resolve(1);
-    assert_eq!(scene.states(), ["up", "vanished"]);
-    assert_eq!(scene.state.listings().len(), 1, "the index of the echo policy leaves it out");
-    scene.traffic[1].own = 0;
-    let effects = scene.pass(0);
-    assert_eq!(scene.states(), ["up"]);
+    let mut fixture = Fixture::up(2);
+    fixture.traffic[1].own = 1;
+    fixture.resolve(1);
+    assert_eq!(fixture.states(), ["up", "vanished"]);
+    assert_eq!(fixture.state.listings().len(), 1, "the index of the echo policy leaves it out");
+    fixture.traffic[1].own = 0;
+    let effects = fixture.advance(0);
+    assert_eq!(fixture.states(), ["up"]);
     assert_eq!(effects.transitions[0].to, None);
 }
 
 #[test]
-fn who_returns_is_unproven_again() {
-    let mut scene = Scene::up(2);
-    scene.traffic[1].own = 1;
-    scene.resolve(1);
-    scene.resolve(2);
-    assert_eq!(scene.states(), ["up", "unproven"]);
+fn an_endpoint_that_returns_is_unproven_again() {
+    let mut fixture = Fixture::up(2);
+    fixture.traffic[1].own = 1;
+    fixture.resolve(1);
+    fixture.resolve(2);
+    assert_eq!(fixture.states(), ["up", "unproven"]);
 }
 
 #[test]
 fn a_drain_outlives_the_endpoint_and_its_health() {
-    let mut scene = Scene::up(2);
-    scene.apply(PoolEvent::Drain(id(2), true));
-    assert_eq!(scene.states(), ["up", "draining"]);
-    scene.resolve(1);
-    assert_eq!(scene.states(), ["up"]);
-    scene.resolve(2);
-    assert_eq!(scene.states(), ["up", "draining"]);
-    scene.down(2);
-    assert_eq!(scene.states(), ["up", "down"]);
-    assert!(view_of(&scene.state, id(2)).drain);
-    scene.apply(PoolEvent::Drain(id(2), false));
-    scene.probe(2, ProbeResult::Up(Duration::from_millis(1)));
-    scene.probe(2, ProbeResult::Up(Duration::from_millis(1)));
-    assert_eq!(scene.states(), ["up", "up"]);
+    let mut fixture = Fixture::up(2);
+    fixture.apply(PoolEvent::Drain(id(2), true));
+    assert_eq!(fixture.states(), ["up", "draining"]);
+    fixture.resolve(1);
+    assert_eq!(fixture.states(), ["up"]);
+    fixture.resolve(2);
+    assert_eq!(fixture.states(), ["up", "draining"]);
+    fixture.down(2);
+    assert_eq!(fixture.states(), ["up", "down"]);
+    assert!(view_of(&fixture.state, id(2)).drain);
+    fixture.apply(PoolEvent::Drain(id(2), false));
+    fixture.probe(2, ProbeResult::Up(Duration::from_millis(1)));
+    fixture.probe(2, ProbeResult::Up(Duration::from_millis(1)));
+    assert_eq!(fixture.states(), ["up", "up"]);
 }
 
 #[test]
 fn drains_are_bounded() {
-    let mut scene = Scene::up(1);
+    let mut fixture = Fixture::up(1);
     for port in 0..DRAINS_MAX {
         let far = EndpointId(([10, 1, 0, 1], u16::try_from(port).unwrap()).into());
-        assert_eq!(scene.apply(PoolEvent::Drain(far, true)).drain_refused, None);
+        assert_eq!(fixture.apply(PoolEvent::Drain(far, true)).drain_refused, None);
     }
-    assert_eq!(scene.apply(PoolEvent::Drain(id(1), true)).drain_refused, Some(id(1)));
+    assert_eq!(fixture.apply(PoolEvent::Drain(id(1), true)).drain_refused, Some(id(1)));
 }
 
 #[test]
 fn failures_eject_then_a_trial_decides() {
-    let mut scene = Scene::up(3);
-    let effects = scene.fail(1, 5, ConnectFailure::ClosedBeforeConnack);
-    assert_eq!(scene.states(), ["ejected", "up", "up"]);
+    let mut fixture = Fixture::up(3);
+    let effects = fixture.fail(1, 5, ConnectFailure::ClosedBeforeConnack);
+    assert_eq!(fixture.states(), ["ejected", "up", "up"]);
     assert_eq!(effects.ejected, [id(1)]);
-    assert!(scene.state.next_timer().is_some());
-    scene.pass(7);
-    assert_eq!(scene.states(), ["half_open", "up", "up"]);
-    scene.fail(1, 1, ConnectFailure::ClosedBeforeConnack);
-    assert_eq!(scene.states(), ["ejected", "up", "up"], "one failure is enough on trial");
-    scene.pass(7);
-    assert_eq!(scene.states(), ["ejected", "up", "up"], "and lasts longer");
-    scene.pass(6);
-    scene.apply(PoolEvent::TrialPassed(id(1)));
-    assert_eq!(scene.states(), ["up", "up", "up"]);
-    assert_eq!(scene.state.next_timer(), None);
+    assert!(fixture.state.next_timer().is_some());
+    fixture.advance(7);
+    assert_eq!(fixture.states(), ["half_open", "up", "up"]);
+    fixture.fail(1, 1, ConnectFailure::ClosedBeforeConnack);
+    assert_eq!(fixture.states(), ["ejected", "up", "up"], "one failure is enough on trial");
+    fixture.advance(7);
+    assert_eq!(fixture.states(), ["ejected", "up", "up"], "and lasts longer");
+    fixture.advance(6);
+    fixture.apply(PoolEvent::TrialPassed(id(1)));
+    assert_eq!(fixture.states(), ["up", "up", "up"]);
+    assert_eq!(fixture.state.next_timer(), None);
 }
 
 #[test]
-fn an_ejection_goes_on_in_the_next_process() {
-    let mut scene = Scene::up(2);
+fn an_ejection_resumes_in_the_new_process() {
+    let mut fixture = Fixture::up(2);
     let ejected = |index| {
         let rest = Duration::from_secs(3);
         PoolEvent::Ejected(id(index), rest, "5 attempts failed".into())
     };
-    scene.apply(ejected(1));
-    scene.apply(ejected(2));
-    assert_eq!(scene.states(), ["ejected", "up"], "the last one is never ejected");
-    scene.pass(4);
-    assert_eq!(scene.states(), ["half_open", "up"]);
+    fixture.apply(ejected(1));
+    fixture.apply(ejected(2));
+    assert_eq!(fixture.states(), ["ejected", "up"], "the last one is never ejected");
+    fixture.advance(4);
+    assert_eq!(fixture.states(), ["half_open", "up"]);
 }
 
 #[test]
 fn good_probes_do_not_end_an_ejection() {
-    let mut scene = Scene::up(2);
-    scene.fail(1, 5, ConnectFailure::ClosedBeforeConnack);
-    scene.probe(1, ProbeResult::Up(Duration::from_millis(1)));
-    assert_eq!(scene.states(), ["ejected", "up"]);
+    let mut fixture = Fixture::up(2);
+    fixture.fail(1, 5, ConnectFailure::ClosedBeforeConnack);
+    fixture.probe(1, ProbeResult::Up(Duration::from_millis(1)));
+    assert_eq!(fixture.states(), ["ejected", "up"]);
 }
 
 #[test]
 fn no_more_than_the_share_is_ejected() {
-    let mut scene = Scene::up(4);
+    let mut fixture = Fixture::up(4);
     for index in 1..=4 {
-        scene.fail(index, 20, ConnectFailure::Refused);
+        fixture.fail(index, 20, ConnectFailure::Refused);
     }
-    assert_eq!(scene.states(), ["ejected", "ejected", "up", "up"]);
+    assert_eq!(fixture.states(), ["ejected", "ejected", "up", "up"]);
 }
 
 #[test]
 fn the_last_eligible_endpoint_is_never_ejected() {
-    let mut scene = Scene::up(1);
-    scene.fail(1, 100, ConnectFailure::Refused);
-    assert_eq!(scene.states(), ["up"]);
+    let mut fixture = Fixture::up(1);
+    fixture.fail(1, 100, ConnectFailure::Refused);
+    assert_eq!(fixture.states(), ["up"]);
 
-    let mut scene = Scene::up(3);
-    scene.down(1);
-    scene.apply(PoolEvent::Drain(id(2), true));
-    scene.fail(3, 100, ConnectFailure::Refused);
-    assert_eq!(scene.states(), ["down", "draining", "up"]);
+    let mut fixture = Fixture::up(3);
+    fixture.down(1);
+    fixture.apply(PoolEvent::Drain(id(2), true));
+    fixture.fail(3, 100, ConnectFailure::Refused);
+    assert_eq!(fixture.states(), ["down", "draining", "up"]);
 }
 
 #[test]
 fn an_ejected_endpoint_is_tried_when_nothing_else_is_left() {
-    let mut scene = Scene::up(2);
-    scene.fail(1, 5, ConnectFailure::Refused);
-    scene.down(2);
-    assert_eq!(scene.states(), ["half_open", "down"]);
-    scene.fail(1, 5, ConnectFailure::Refused);
-    assert_eq!(scene.states(), ["half_open", "down"]);
+    let mut fixture = Fixture::up(2);
+    fixture.fail(1, 5, ConnectFailure::Refused);
+    fixture.down(2);
+    assert_eq!(fixture.states(), ["half_open", "down"]);
+    fixture.fail(1, 5, ConnectFailure::Refused);
+    assert_eq!(fixture.states(), ["half_open", "down"]);
 }
 
 #[test]
 fn slowness_of_all_ejects_none() {
-    let mut scene = Scene::up(3);
-    let before = scene.now;
-    scene.traffic.iter_mut().for_each(|endpoint| endpoint.last_success = Some(before));
-    scene.now += Duration::from_secs(5);
+    let mut fixture = Fixture::up(3);
+    let before = fixture.now;
+    fixture.traffic.iter_mut().for_each(|endpoint| endpoint.last_success = Some(before));
+    fixture.now += Duration::from_secs(5);
     for index in 1..=3 {
-        scene.fail(index, 20, ConnectFailure::ConnackTimeout);
+        fixture.fail(index, 20, ConnectFailure::ConnackTimeout);
     }
-    assert_eq!(scene.states(), ["up", "up", "up"]);
-    scene.traffic[1].last_success = Some(scene.now);
-    scene.fail(1, 1, ConnectFailure::ConnackTimeout);
-    assert_eq!(scene.states(), ["ejected", "up", "up"], "another one answered");
+    assert_eq!(fixture.states(), ["up", "up", "up"]);
+    fixture.traffic[1].last_success = Some(fixture.now);
+    fixture.fail(1, 1, ConnectFailure::ConnackTimeout);
+    assert_eq!(fixture.states(), ["ejected", "up", "up"], "another one answered");
 }
 
 #[test]
-fn failures_ask_for_a_check_but_not_each() {
-    let mut scene = Scene::up(2);
-    assert_eq!(scene.fail(1, 1, ConnectFailure::Refused).recheck, [id(1)]);
-    assert_eq!(scene.fail(1, 1, ConnectFailure::Refused).recheck, []);
-    assert_eq!(scene.fail(2, 1, ConnectFailure::Local).recheck, []);
-    scene.now += RECHECK_GAP;
-    assert_eq!(scene.fail(1, 1, ConnectFailure::Refused).recheck, [id(1)]);
+fn failures_trigger_a_rate_limited_recheck() {
+    let mut fixture = Fixture::up(2);
+    assert_eq!(fixture.fail(1, 1, ConnectFailure::Refused).recheck, [id(1)]);
+    assert_eq!(fixture.fail(1, 1, ConnectFailure::Refused).recheck, []);
+    assert_eq!(fixture.fail(2, 1, ConnectFailure::Local).recheck, []);
+    fixture.now += RECHECK_GAP;
+    assert_eq!(fixture.fail(1, 1, ConnectFailure::Refused).recheck, [id(1)]);
 }
 
 fn verdict(index: u8, down: u16, seen: u16) -> PoolEvent {
-    PoolEvent::PeersSee(vec![PeerVerdict { endpoint: id(index), down, evacuating: 0, seen }])
+    PoolEvent::PeerVerdicts(vec![PeerVerdict { endpoint: id(index), down, evacuating: 0, seen }])
 }
 
 #[test]
 fn a_peers_report_triggers_a_check_and_a_majority_reduces_use() {
-    let mut scene = Scene::up(2);
-    let effects = scene.apply(verdict(1, 1, 4));
-    assert_eq!((effects.recheck, scene.states()), (vec![id(1)], vec!["up", "up"]));
-    scene.now += RECHECK_GAP;
-    assert_eq!(scene.apply(verdict(1, 1, 4)).recheck, [], "nothing new");
-    let effects = scene.apply(verdict(1, 3, 4));
-    assert_eq!((effects.recheck, scene.states()), (vec![id(1)], vec!["half_open", "up"]));
-    scene.apply(PoolEvent::TrialPassed(id(1)));
-    assert_eq!(scene.states(), ["half_open", "up"], "the others still say so");
-    scene.apply(verdict(1, 2, 4));
-    assert_eq!(scene.states(), ["up", "up"]);
+    let mut fixture = Fixture::up(2);
+    let effects = fixture.apply(verdict(1, 1, 4));
+    assert_eq!((effects.recheck, fixture.states()), (vec![id(1)], vec!["up", "up"]));
+    fixture.now += RECHECK_GAP;
+    assert_eq!(fixture.apply(verdict(1, 1, 4)).recheck, [], "nothing new");
+    let effects = fixture.apply(verdict(1, 3, 4));
+    assert_eq!((effects.recheck, fixture.states()), (vec![id(1)], vec!["half_open", "up"]));
+    fixture.apply(PoolEvent::TrialPassed(id(1)));
+    assert_eq!(fixture.states(), ["half_open", "up"], "the others still say so");
+    fixture.apply(verdict(1, 2, 4));
+    assert_eq!(fixture.states(), ["up", "up"]);
 }
 
 #[test]
 fn one_peer_against_one_is_no_majority() {
-    let mut scene = Scene::up(2);
-    scene.apply(verdict(1, 1, 1));
-    assert_eq!(scene.states(), ["up", "up"]);
+    let mut fixture = Fixture::up(2);
+    fixture.apply(verdict(1, 1, 1));
+    assert_eq!(fixture.states(), ["up", "up"]);
 }
 
 #[test]
-fn peers_doubt_everywhere_still_leaves_something_to_use() {
-    let mut scene = Scene::up(2);
+fn endpoints_stay_usable_when_peers_report_all_of_them_down() {
+    let mut fixture = Fixture::up(2);
     let verdicts =
         [1, 2].map(|index| PeerVerdict { endpoint: id(index), down: 4, evacuating: 0, seen: 4 });
-    scene.apply(PoolEvent::PeersSee(verdicts.to_vec()));
-    assert_eq!(scene.states(), ["half_open", "half_open"]);
+    fixture.apply(PoolEvent::PeerVerdicts(verdicts.to_vec()));
+    assert_eq!(fixture.states(), ["half_open", "half_open"]);
 }
 
 #[test]
-fn an_evacuation_that_one_peer_sees_is_looked_at_and_one_that_most_see_is_a_drain() {
-    let mut scene = Scene::up(2);
-    let seen = |evacuating| {
-        PoolEvent::PeersSee(vec![PeerVerdict { endpoint: id(1), down: 0, evacuating, seen: 2 }])
+fn an_evacuation_reported_by_one_peer_triggers_a_probe_and_by_most_a_drain() {
+    let mut fixture = Fixture::up(2);
+    let reported = |evacuating| {
+        PoolEvent::PeerVerdicts(vec![PeerVerdict { endpoint: id(1), down: 0, evacuating, seen: 2 }])
     };
-    assert_eq!(scene.apply(seen(1)).recheck, [id(1)]);
-    assert_eq!(scene.states(), ["up", "up"], "our own probe says so");
-    scene.apply(seen(2));
-    assert_eq!(scene.states(), ["draining", "up"]);
-    let reported_health = view_of(&scene.state, id(1)).reported_health;
+    assert_eq!(fixture.apply(reported(1)).recheck, [id(1)]);
+    assert_eq!(fixture.states(), ["up", "up"], "our own probe says so");
+    fixture.apply(reported(2));
+    assert_eq!(fixture.states(), ["draining", "up"]);
+    let reported_health = view_of(&fixture.state, id(1)).reported_health;
     assert_eq!(reported_health, ReportedHealth::Up, "not our own word");
-    scene.now += RECHECK_GAP;
-    assert_eq!(scene.apply(seen(0)).recheck, [id(1)], "it may be over");
-    assert_eq!(scene.states(), ["up", "up"]);
+    fixture.now += RECHECK_GAP;
+    assert_eq!(fixture.apply(reported(0)).recheck, [id(1)], "it may be over");
+    assert_eq!(fixture.states(), ["up", "up"]);
 }
 
 #[test]
-fn what_others_say_and_an_ejection_close_no_endpoint_and_our_own_eyes_and_operators_do() {
-    let mut scene = Scene::up(6);
+fn own_probes_and_operators_close_an_endpoint_but_peer_reports_and_ejections_do_not() {
+    let mut fixture = Fixture::up(6);
     let evacuating = PeerVerdict { endpoint: id(1), down: 0, evacuating: 4, seen: 4 };
-    scene.apply(PoolEvent::PeersSee(vec![evacuating]));
-    scene.fail(2, 5, ConnectFailure::Refused);
+    fixture.apply(PoolEvent::PeerVerdicts(vec![evacuating]));
+    fixture.fail(2, 5, ConnectFailure::Refused);
     let down = || ProbeResult::Down("refused".into());
-    scene.apply(PoolEvent::ProbedByPeers(id(3), down()));
-    scene.apply(PoolEvent::ProbedByPeers(id(4), down()));
-    scene.apply(PoolEvent::Drain(id(4), true));
-    scene.probe(5, ProbeResult::Draining("evacuating".into()));
-    let listings = scene.state.listings();
-    let standings: Vec<Eligibility> = listings.iter().map(|listing| listing.standing).collect();
+    fixture.apply(PoolEvent::ProbedByPeers(id(3), down()));
+    fixture.apply(PoolEvent::ProbedByPeers(id(4), down()));
+    fixture.apply(PoolEvent::Drain(id(4), true));
+    fixture.probe(5, ProbeResult::Draining("evacuating".into()));
+    let listings = fixture.state.listings();
+    let eligibilities: Vec<Eligibility> =
+        listings.iter().map(|listing| listing.eligibility).collect();
     let (resort, closed) = (Eligibility::LastResort, Eligibility::Closed);
     let expected = [resort, resort, resort, closed, closed, Eligibility::Open];
-    assert_eq!(standings, expected);
+    assert_eq!(eligibilities, expected);
 }
 
 #[test]
-fn a_verdict_of_other_probers_counts_at_once_and_is_not_told_on() {
-    let mut scene = Scene::up(2);
-    scene.apply(PoolEvent::ProbedByPeers(id(1), ProbeResult::Down("2 of 3".into())));
-    assert_eq!(scene.states(), ["down", "up"]);
-    assert_eq!(view_of(&scene.state, id(1)).reported_health, ReportedHealth::Unproven);
-    scene.apply(PoolEvent::Probed(id(1), ProbeResult::Down("refused".into())));
-    let reported_health = view_of(&scene.state, id(1)).reported_health;
+fn a_verdict_of_other_probers_counts_at_once_and_is_not_republished() {
+    let mut fixture = Fixture::up(2);
+    fixture.apply(PoolEvent::ProbedByPeers(id(1), ProbeResult::Down("2 of 3".into())));
+    assert_eq!(fixture.states(), ["down", "up"]);
+    assert_eq!(view_of(&fixture.state, id(1)).reported_health, ReportedHealth::Unproven);
+    fixture.apply(PoolEvent::Probed(id(1), ProbeResult::Down("refused".into())));
+    let reported_health = view_of(&fixture.state, id(1)).reported_health;
     assert_eq!(reported_health, ReportedHealth::Down, "our own probe says the same");
 }
 
@@ -382,35 +383,35 @@ fn a_verdict_of_other_probers_counts_at_once_and_is_not_told_on() {
 fn random_events_leave_a_consistent_pool() {
     for seed in 0..20 {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut scene = Scene::up(6);
+        let mut fixture = Fixture::up(6);
         let mut number = 0;
         for _ in 0..2000 {
             let index = rng.u8(1..=6);
-            scene.now += Duration::from_millis(rng.u64(0..2000));
-            scene.traffic[usize::from(index) - 1].own = rng.u32(0..3);
+            fixture.now += Duration::from_millis(rng.u64(0..2000));
+            fixture.traffic[usize::from(index) - 1].own = rng.u32(0..3);
             let failure = match rng.u8(0..3) {
                 0 => ConnectFailure::Refused,
                 1 => ConnectFailure::ConnackTimeout,
                 _ => ConnectFailure::ClosedBeforeConnack,
             };
             match rng.u8(0..9) {
-                0 => scene.resolve(rng.u8(0..=6)),
-                1 | 2 => scene.probe(index, ProbeResult::Up(Duration::from_millis(1))),
-                3 => scene.probe(index, ProbeResult::Down("refused".into())),
-                4 => scene.probe(index, ProbeResult::Draining("evacuating".into())),
-                5 => scene.apply(PoolEvent::Drain(id(index), rng.bool())),
-                6 => scene.apply(PoolEvent::TrialPassed(id(index))),
-                7 => scene.apply(verdict(index, rng.u16(0..4), 4)),
-                _ => scene.fail(index, rng.u32(1..8), failure),
+                0 => fixture.resolve(rng.u8(0..=6)),
+                1 | 2 => fixture.probe(index, ProbeResult::Up(Duration::from_millis(1))),
+                3 => fixture.probe(index, ProbeResult::Down("refused".into())),
+                4 => fixture.probe(index, ProbeResult::Draining("evacuating".into())),
+                5 => fixture.apply(PoolEvent::Drain(id(index), rng.bool())),
+                6 => fixture.apply(PoolEvent::TrialPassed(id(index))),
+                7 => fixture.apply(verdict(index, rng.u16(0..4), 4)),
+                _ => fixture.fail(index, rng.u32(1..8), failure),
             };
-            let snapshot = scene.state.snapshot();
+            let snapshot = fixture.state.snapshot();
             assert!(snapshot.number >= number, "seed {seed}");
             number = snapshot.number;
             let open =
-                |standing| !matches!(standing, Eligibility::Closed | Eligibility::LastResort);
-            for listing in scene.state.listings() {
+                |eligibility| !matches!(eligibility, Eligibility::Closed | Eligibility::LastResort);
+            for listing in fixture.state.listings() {
                 let view = snapshot.endpoints.iter().find(|view| view.id() == listing.id).unwrap();
-                assert_eq!(open(listing.standing), takes_connections(view.state), "seed {seed}");
+                assert_eq!(open(listing.eligibility), takes_connections(view.state), "seed {seed}");
             }
         }
     }
@@ -418,49 +419,49 @@ fn random_events_leave_a_consistent_pool() {
 
 #[test]
 fn endpoints_that_died_together_come_back_together() {
-    let mut scene = Scene::up(3);
-    (1..=3).for_each(|index| scene.down(index));
+    let mut fixture = Fixture::up(3);
+    (1..=3).for_each(|index| fixture.down(index));
     let good = || ProbeResult::Up(Duration::from_millis(1));
-    scene.now += Duration::from_secs(10);
-    let effects = scene.probe(1, good());
+    fixture.now += Duration::from_secs(10);
+    let effects = fixture.probe(1, good());
     assert_eq!(effects.recheck, [id(2), id(3)]);
-    scene.probe(2, good());
-    let effects = scene.probe(1, good());
-    let states = [1, 2, 3].map(|index| view_of(&scene.state, id(index)).state);
+    fixture.probe(2, good());
+    let effects = fixture.probe(1, good());
+    let states = [1, 2, 3].map(|index| view_of(&fixture.state, id(index)).state);
     let (up, down) = (EndpointState::Up, EndpointState::Down);
     assert_eq!(states, [up, up, down]);
     assert_eq!(effects.transitions.len(), 2, "in one instant");
     // The third needs two successful probes, because others are up.
-    scene.probe(3, good());
-    assert_eq!(view_of(&scene.state, id(3)).state, down);
-    scene.probe(3, good());
-    assert_eq!(view_of(&scene.state, id(3)).state, up);
+    fixture.probe(3, good());
+    assert_eq!(view_of(&fixture.state, id(3)).state, down);
+    fixture.probe(3, good());
+    assert_eq!(view_of(&fixture.state, id(3)).state, up);
 }
 
 #[test]
-fn what_clients_met_in_an_outage_is_not_said_of_an_endpoint_that_is_back() {
-    let mut scene = Scene::up(2);
-    scene.fail(1, 50, ConnectFailure::Refused);
-    scene.down(1);
-    assert!(view_of(&scene.state, id(1)).failing.is_some());
+fn the_failure_streak_is_reset_when_an_outage_ends() {
+    let mut fixture = Fixture::up(2);
+    fixture.fail(1, 50, ConnectFailure::Refused);
+    fixture.down(1);
+    assert!(view_of(&fixture.state, id(1)).failing.is_some());
     for _ in 0..2 {
-        scene.probe(1, ProbeResult::Up(Duration::from_millis(1)));
+        fixture.probe(1, ProbeResult::Up(Duration::from_millis(1)));
     }
-    assert_eq!(view_of(&scene.state, id(1)).failing, None);
+    assert_eq!(view_of(&fixture.state, id(1)).failing, None);
 }
 
 #[test]
-fn one_failure_ejects_whom_most_others_call_down() {
-    let mut scene = Scene::up(3);
+fn one_failure_ejects_an_endpoint_that_most_peers_report_down() {
+    let mut fixture = Fixture::up(3);
     let failure = ConnectFailure::Refused;
     let late = || PoolEvent::ConnectFailedLate(id(1), failure, None);
     let doubt = |endpoint, down| PeerVerdict { endpoint, down, evacuating: 0, seen: 2 };
-    scene.apply(PoolEvent::PeersSee(vec![doubt(id(1), 2)]));
-    assert_eq!(view_of(&scene.state, id(1)).state, EndpointState::HalfOpen);
-    assert_eq!(scene.apply(late()).ejected, [id(1)]);
+    fixture.apply(PoolEvent::PeerVerdicts(vec![doubt(id(1), 2)]));
+    assert_eq!(view_of(&fixture.state, id(1)).state, EndpointState::HalfOpen);
+    assert_eq!(fixture.apply(late()).ejected, [id(1)]);
     // On trial after its own ejection, a late failure does not count.
-    scene.now += Duration::from_secs(10);
-    scene.apply(PoolEvent::PeersSee(Vec::new()));
-    assert_eq!(view_of(&scene.state, id(1)).state, EndpointState::HalfOpen);
-    assert!(scene.apply(late()).ejected.is_empty());
+    fixture.now += Duration::from_secs(10);
+    fixture.apply(PoolEvent::PeerVerdicts(Vec::new()));
+    assert_eq!(view_of(&fixture.state, id(1)).state, EndpointState::HalfOpen);
+    assert!(fixture.apply(late()).ejected.is_empty());
 }
