@@ -1,7 +1,7 @@
 //! One connection of the admin API, from accept to close.
 
+use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
-use super::place::ConnectionSlot;
 use super::routes;
 use super::server::AdminShared;
 use http_body_util::{BodyExt, LengthLimitError, Limited};

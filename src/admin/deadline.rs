@@ -1,8 +1,8 @@
 //! The deadline of an admin connection, which moves with each request and response. There is no timer here: the connection's future reads
 //! the deadline after each poll. The same transitions are reported to the eviction order (`ConnectionSlot`).
 
+use super::connection_table::ConnectionSlot;
 use super::eviction::RequestState;
-use super::place::ConnectionSlot;
 use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
@@ -118,7 +118,7 @@ impl AsyncWrite for DeadlineStream {
 
 #[cfg(test)]
 mod tests {
-    use super::super::place::ConnectionTable;
+    use super::super::connection_table::ConnectionTable;
     use super::*;
     use std::net::Ipv4Addr;
 

@@ -9,14 +9,16 @@
 //!
 //! Non-goals: TLS (bind to loopback or use a TLS proxy), and routes that change the configuration.
 
-mod answer;
+mod backend;
 mod bans;
+mod body;
 mod busiest;
 mod cell;
 mod client;
 mod client_report;
 mod columns;
 mod connection;
+mod connection_table;
 mod deadline;
 pub mod eviction;
 mod guard;
@@ -27,19 +29,18 @@ mod misplaced;
 mod moving;
 mod orders;
 mod page;
-mod place;
 mod problems;
 mod reply;
 mod route;
 mod routes;
 mod server;
-mod source;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod url;
 mod views;
 
+pub use backend::{AdminBackend, OverrideError, PendingResponses, PendingSave, ReloadOrder};
 pub use bans::{BanChange, BanError, BanOrder, BanView};
 pub use busiest::{BusiestView, busiest, busiest_table};
 pub use cell::{plain, span};
@@ -60,7 +61,6 @@ pub use problems::{
 pub use routes::respond_to_member;
 pub use server::Settings;
 pub use server::{AdminHandle, AdminStartError, bind, start};
-pub use source::{AdminBackend, OverrideError, PendingResponses, PendingSave, ReloadOrder};
 pub use tables::{
     ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, mistakes_of,
     pools_table, reload_lines, status_table,

@@ -1,10 +1,10 @@
 //! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
 
+use super::backend::{AdminBackend, PendingResponses};
 use super::live::{self, MemberResponse};
 use super::orders::{log_and_describe, refusal_reply};
 use super::reply::{ApiReply, failure, json};
 use super::route::{OverrideQuery, Route, query_of};
-use super::source::{AdminBackend, PendingResponses};
 use super::url::{encoded, parse_query};
 use hyper::StatusCode;
 use hyper::http::request::Parts;

@@ -1,9 +1,9 @@
 //! Routes that apply operators' orders, and log them with the client's address.
 
+use super::backend::{AdminBackend, OverrideError};
 use super::bans::{BanChange, BanError, BanOrder};
 use super::reply::{ApiReply, failure, json};
 use super::route::{FORCE, OverrideQuery, query_of};
-use super::source::{AdminBackend, OverrideError};
 use crate::units::format_duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;

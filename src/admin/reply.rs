@@ -1,6 +1,6 @@
 //! Builds responses with the headers that all of them have.
 
-use super::answer::ReplyBody;
+use super::body::ReplyBody;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};

@@ -1,7 +1,8 @@
 //! From a request's head to its response. Does no socket I/O.
 
-use super::answer::{EventStream, ReplyBody};
+use super::backend::{AdminBackend, ReloadOrder};
 use super::bans::{self, BanOrder};
+use super::body::{EventStream, ReplyBody};
 use super::guard::{self, ForeignHeader};
 use super::history;
 use super::live::{self, EventQuery};
@@ -12,7 +13,6 @@ use super::problems;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
 use super::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use super::server::Settings;
-use super::source::{AdminBackend, ReloadOrder};
 use super::url::decoded;
 use super::views::StatusView;
 use crate::admin::journal::Event;

@@ -5,9 +5,9 @@
 //! `request_timeout` from its first byte to its last; the response and the following idle time `idle_timeout`. hyper's header timeout is
 //! not used: it includes the idle time between requests, and would close every scraper's connection.
 
+use super::backend::AdminBackend;
 use super::connection::AdminConnection;
-use super::place::ConnectionTable;
-use super::source::AdminBackend;
+use super::connection_table::ConnectionTable;
 use crate::secret::Secret;
 use arc_swap::ArcSwap;
 use std::io;

@@ -2,8 +2,8 @@
 //! With one task and no lock, a datagram is in the view, and its counts are with the pickers, in the turn in which it arrives.
 
 use super::announcer::{self, ChangeLogger};
-use super::clues::IncompatibilityDetector;
 use super::datagram::{DatagramKind, RejectReason};
+use super::incompatible::IncompatibilityDetector;
 use super::inquiry::{ClusterCommand, Inquiries};
 use super::reader::DatagramReader;
 use super::signal::ChangeSignal;

@@ -8,12 +8,12 @@
 //! is advisory: an instance without members serves.
 
 mod announcer;
-mod clues;
 mod core;
 mod datagram;
 pub mod exchange;
 mod gossip;
 mod handle;
+mod incompatible;
 mod inquiry;
 mod keyring;
 mod parts;

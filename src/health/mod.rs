@@ -9,10 +9,10 @@
 mod checker;
 mod dial;
 mod http;
-mod line;
 mod load;
 mod login;
 mod mqtt;
+mod mqtt_connection;
 mod outcome;
 mod pace;
 mod probe_manager;

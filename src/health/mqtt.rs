@@ -14,7 +14,7 @@
 //! Not supported on purpose: properties, enhanced authentication, subscriptions.
 
 use super::dial::{ConnectOptions, ProbeDeadline};
-use super::line::MqttConnection;
+use super::mqtt_connection::MqttConnection;
 use super::outcome::{ProbeError, ProbeOutcome};
 use crate::secret::Secret;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use super::tickets::SessionTickets;
 use rustls::ServerConfig;
 use std::path::Path;
 use std::sync::Arc;
-use tidegate_wire::tls::begin::ServerConfigs;
+use tidegate_wire::tls::server_configs::ServerConfigs;
 
 #[derive(Debug)]
 pub(super) struct TlsIdentity {

@@ -1,6 +1,6 @@
 //! How connections end: no data is lost, and both sides receive the last packets.
 
-use crate::played::{CONNACK, ManualBroker, TAKEN_OVER, any, fill, join, reset};
+use crate::manual_broker::{CONNACK, ManualBroker, TAKEN_OVER, any, fill, join, reset};
 use crate::rig::Rig;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};

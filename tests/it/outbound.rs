@@ -1,12 +1,12 @@
 //! TLS towards brokers.
 
 use crate::rig::Rig;
-use crate::sealed::TlsTerminator;
 use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Folder};
 use crate::support::client::{Client, Dialer};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
+use crate::tls_terminator::TlsTerminator;
 
 async fn assert_round_trips(dialer: &Dialer) {
     let mut client = Client::connect(dialer, &Connect::new(Version::V5, "sealed")).await.unwrap();

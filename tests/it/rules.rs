@@ -1,12 +1,12 @@
 //! Rules of a listener: client ids from certificates, denied clients, and routing by server name.
 
 use crate::rig::Rig;
-use crate::sealed::TlsTerminator;
 use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Folder};
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{self, Connect, Version};
+use crate::tls_terminator::TlsTerminator;
 use std::net::SocketAddr;
 use tidegate_wire::mqtt::decode_connect;
 use tokio::io::AsyncWriteExt as _;

@@ -1,6 +1,6 @@
 //! Pool admission: more clients at once than the brokers should get.
 
-use crate::played::CONNACK;
+use crate::manual_broker::CONNACK;
 use crate::rig::Rig;
 use crate::support::client::{Client, ConnectError};
 use crate::support::fake::{FakeBroker, Script};

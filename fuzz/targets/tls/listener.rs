@@ -5,8 +5,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
-use tidegate_wire::tls::begin::ServerConfigs;
 use tidegate_wire::tls::rewritten_sni;
+use tidegate_wire::tls::server_configs::ServerConfigs;
 use tidegate_wire::tls::state::{TlsError, TlsState};
 
 /// The equivalent of `tls::Store`, without files.

@@ -3,7 +3,7 @@
 //! One task reads the counters every ten seconds. Brokers beyond [`ENDPOINTS_MAX`] have no history, so the memory is bounded: 36 KB each,
 //! and 50 KB for the instance. A new process continues the history of the old one.
 
-mod passed_on;
+mod export;
 mod points;
 mod ring;
 

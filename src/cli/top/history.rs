@@ -1,6 +1,6 @@
 //! Rates and plots from the responses of `/api/v1/history`.
 
-use super::questions::{TopQuery, TopResponses};
+use super::queries::{TopQuery, TopResponses};
 use super::sections::{rate, rows};
 use super::table::{Cell, StyledText, Tone, display_width, sparkline};
 use serde_json::Value;

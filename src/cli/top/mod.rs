@@ -4,7 +4,7 @@
 //! keys), `terminal`. It gives no orders: there are commands for them.
 
 mod history;
-mod questions;
+mod queries;
 mod screen;
 mod sections;
 mod table;
@@ -14,7 +14,7 @@ use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
 use anyhow::bail;
 use clap::Args;
-use questions::TopResponses;
+use queries::TopResponses;
 use sections::{TopSection, summary};
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};

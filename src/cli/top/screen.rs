@@ -1,7 +1,7 @@
 //! What is on the screen of `tidegate top`, and what the keys do. Neither knows the terminal: a screen is a list of lines.
 
 use super::history::plots;
-use super::questions::{PollUpdate, TopQuery, TopResponses};
+use super::queries::{PollUpdate, TopQuery, TopResponses};
 use super::sections::{TopSection, summary};
 use super::table::{StyledText, Tone, TopTable, clip, cut, display_width};
 use crate::admin::{ClientError, clock, plain};

@@ -2,7 +2,7 @@
 //! instance. Data that an earlier release lacks is left out.
 
 use super::history::{HistoryEntry, endpoint_rates, instance_rates};
-use super::questions::{TopQuery, TopResponses};
+use super::queries::{TopQuery, TopResponses};
 use super::table::{Cell, Tone, TopTable};
 use crate::admin::{bytes, clock, plain, span};
 use crate::clock::wall_ms;

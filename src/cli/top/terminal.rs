@@ -1,7 +1,7 @@
 //! The terminal of `tidegate top`: draws the screen, reads keys, and restores the terminal, also after a panic, SIGTERM or the end of
 //! an ssh connection.
 
-use super::questions::Poller;
+use super::queries::Poller;
 use super::screen::{KeyAction, Screen};
 use super::table::{StyledText, Tone};
 use crate::admin::Client;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-mod ill;
+mod failing_endpoint;
 
 fn id(index: u8) -> EndpointId {
     EndpointId((Ipv4Addr::new(10, 0, 0, index), 1883).into())

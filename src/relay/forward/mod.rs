@@ -9,10 +9,10 @@ pub(super) mod direction;
 pub(super) mod framing;
 pub(super) mod goodbye;
 pub(super) mod idle;
-pub(super) mod outbound;
 pub(super) mod packets;
 pub(super) mod pipe;
 pub(super) mod position;
+pub(super) mod send_buffer;
 pub(super) mod stream;
 
 use super::admission::Admission;

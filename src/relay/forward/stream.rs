@@ -1,9 +1,9 @@
 //! One side of a connection, client or broker: its socket, unsent bytes, and TLS and WebSocket if it uses them.
 
 use super::framing::{Framing, FramingEnd};
-use super::outbound::SendBuffer;
 use super::pipe::SpliceOutcome;
 use super::position::FramingPosition;
+use super::send_buffer::SendBuffer;
 use crate::close_reason::CloseReason;
 use crate::relay::kernel::{
     PeerClose, acknowledge, bound_kernel_buffers, clear_user_timeout, keep_alive,

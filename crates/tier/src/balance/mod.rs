@@ -22,9 +22,6 @@ mod queue;
 mod random_two;
 mod rate;
 mod rendezvous;
-#[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
-mod room_tests;
 mod round_robin;
 mod row;
 #[cfg(test)]
@@ -35,6 +32,9 @@ mod table;
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 #[expect(clippy::similar_names, reason = "what a picker picked")]
 mod tests;
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
+mod waiting_tests;
 mod zone;
 
 pub use answer_times::AnswerTimes;

@@ -2,8 +2,8 @@
 
 use crate::clients::Attempt;
 use crate::clock::Clock;
-use crate::crowd::SourceLimiter;
 use crate::intake::Intake;
+use crate::source_limiter::SourceLimiter;
 use crate::world::Setup;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;

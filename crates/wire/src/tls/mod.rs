@@ -3,8 +3,8 @@
 //! Reading order: `begin` (selects the configuration for a `ClientHello`), `state` (the connection), `info` (what was negotiated),
 //! `common_name`, `rewritten_sni` (server names that are not valid host names).
 
-pub mod begin;
 pub mod common_name;
 pub mod info;
 pub mod rewritten_sni;
+pub mod server_configs;
 pub mod state;

@@ -1,6 +1,6 @@
 //! Scenarios with one pool: events in, states out.
 
-mod words;
+mod messages;
 
 use crate::balance::{AnswerTimes, Eligibility};
 use crate::fixtures::endpoint as id;

@@ -1,6 +1,6 @@
 //! Timeouts and buffer limits between accept and close, and how faulty peers affect others.
 
-use crate::played::{CONNACK, ManualBroker, any, join, join_as};
+use crate::manual_broker::{CONNACK, ManualBroker, any, join, join_as};
 use crate::rig::Rig;
 use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::fake::{FakeBroker, Script};

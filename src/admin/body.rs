@@ -1,6 +1,6 @@
 //! Response bodies: a text, or a stream of events.
 
-use super::source::AdminBackend;
+use super::backend::AdminBackend;
 use crate::admin::journal::Event;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Bytes, Frame};

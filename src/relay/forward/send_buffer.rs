@@ -139,7 +139,7 @@ impl SendBuffer {
 
 #[cfg(test)]
 mod tests {
-    use crate::relay::forward::outbound::*;
+    use crate::relay::forward::send_buffer::*;
     use std::io::{Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
 
