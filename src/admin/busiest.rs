@@ -122,6 +122,13 @@ mod tests {
     }
 
     #[test]
+    fn the_wide_table_shows_bytes_with_a_unit() {
+        let client = BusiestView { bytes: 20_321, ..one("client_id", "loop", 2, 1, "lb-1") };
+        let table = busiest_table(&json!({ "busiest": [client] }), Width::Wide);
+        assert!(table.contains("20.3 KB"), "{table}");
+    }
+
+    #[test]
     fn members_add_up_and_the_last_end_is_the_latest() {
         let other = json!({ "busiest": [one("client_id", "loop", 50, 1, "lb-2"), one("user", "loop", 9, 1, "lb-2")] });
         let others = [

@@ -35,7 +35,7 @@ pub fn plain(value: &Value) -> String {
 pub(super) fn cell(row: &Value, key: &str) -> String {
     let value = &row[key];
     match key {
-        _ if key.contains("_bytes") || key.starts_with("bytes_") => bytes(value),
+        _ if key.split('_').any(|word| word == "bytes") => bytes(value),
         _ if key.ends_with("_ms") => milliseconds(value),
         _ if key.ends_with("_s") => value.as_u64().map_or_else(|| "-".to_owned(), span),
         _ => plain(value),
