@@ -340,7 +340,7 @@ async fn reload(backend: &dyn AdminBackend, query: Option<&str>, peer: SocketAdd
         Ok(Ok(view)) => json(StatusCode::UNPROCESSABLE_ENTITY, &view),
         Ok(Err(_gone)) => failure(StatusCode::SERVICE_UNAVAILABLE, "the instance stops", &[]),
         Err(_elapsed) => {
-            let error = "still reading files; the log will say what comes of it";
+            let error = "still reading files; see the log for the result";
             failure(StatusCode::GATEWAY_TIMEOUT, error, &[])
         }
     }

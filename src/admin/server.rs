@@ -101,7 +101,7 @@ pub(super) fn start_with(
         tasks: TaskTracker::new(),
     };
     let thread = std::thread::Builder::new()
-        .name("admin".to_owned())
+        .name("tidegate-admin".to_owned())
         .spawn(move || {
             // On Linux this applies to the thread alone. Where it shares a core with a worker, clients' messages go before responses to
             // operators: with ten open status pages their 99th percentile was three times as long otherwise. If it fails, they share.

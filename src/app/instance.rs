@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `tidegate-0` ... | own event loop | listeners and connections: the data path |
 //! | `tidegate-control` | tokio | pools, discovery, health, cluster, lifecycle |
-//! | `admin` | tokio | the admin API |
+//! | `tidegate-admin` | tokio | the admin API |
 //! | `tidegate-log` | none | writes log lines |
 
 use super::api::{COMMIT, InstanceBackend, VERSION, views};

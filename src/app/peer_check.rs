@@ -84,7 +84,7 @@ fn reply_finding(reply: &cluster::PingReply) -> HostFinding {
             ahead.unsigned_abs()
         ),
         advice: (ahead.unsigned_abs() > SKEW_MAX_MS).then(|| {
-            "set the clock there or here (NTP): with 30 s between them a start is not heard"
+            "set the clock there or here (NTP): at a difference of 30 s the members ignore an instance that starts"
                 .to_owned()
         }),
     }

@@ -107,7 +107,7 @@ fn frame(text: &str, failure: Option<&str>, rows: usize) -> String {
     if lines.len() > available {
         let hidden = lines.len() - (available - 1);
         lines.truncate(available - 1);
-        lines.push(format!("and {hidden} more lines, for a higher window"));
+        lines.push(format!("and {hidden} more lines; enlarge the window"));
     }
     lines.extend(failure.map(str::to_owned));
     let lines = lines.join("\x1b[K\r\n");
@@ -129,10 +129,10 @@ mod tests {
         assert_eq!(rows("a\nb", None, 24), "a|b|");
         assert_eq!(rows("a\nb", Some("gone"), 24), "a|b|gone|");
         assert_eq!(rows("a\nb\nc", None, 4), "a|b|c|");
-        let hidden = "a|and 2 more lines, for a higher window|";
+        let hidden = "a|and 2 more lines; enlarge the window|";
         assert_eq!(rows("a\nb\nc", None, 3), hidden);
         assert_eq!(rows("a\nb\nc", Some("gone"), 4), format!("{hidden}gone|"));
-        assert_eq!(rows("a\nb", None, 0), "and 2 more lines, for a higher window|");
+        assert_eq!(rows("a\nb", None, 0), "and 2 more lines; enlarge the window|");
     }
 
     #[test]

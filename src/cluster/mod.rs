@@ -2,7 +2,7 @@
 //!
 //! Reading order: `handle` ([`Cluster`]), `core` (the one task), `reader` and `read_pace` (when it reads), `gossip` (finds members; the
 //! only file that uses chitchat), `transport`, `datagram`, `keyring` and `parts` (sealing), `inquiry` and `exchange` (queries to other
-//! members), `ping` (queries without joining), `clues` (members that cannot be understood). `tidegate_tier::members` makes the decisions.
+//! members), `ping` (queries without joining), `incompatible` (members that cannot be understood). `tidegate_tier::members` makes the decisions.
 //!
 //! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection waits for the cluster. The cluster
 //! is advisory: an instance without members serves.

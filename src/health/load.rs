@@ -166,7 +166,7 @@ async fn query(target: &Target, settings: &LoadSettings) -> Result<f64, ProbeErr
         None => None,
         Some(login) => Some(login.authorization().ok_or_else(|| {
             let keys = login.keys();
-            ProbeError::Local(format!("{keys}: characters that no token has"))
+            ProbeError::Local(format!("{keys}: the token contains invalid characters"))
         })?),
     };
     let read = async |status, _took, body| {

@@ -86,7 +86,7 @@ impl ConnectionLimit {
         }
         if !self.is_logged.swap(true, Relaxed) {
             let limit = self.max();
-            tracing::warn!(limit, "the connection limit is reached; new clients wait for a place");
+            tracing::warn!(limit, "connection limit reached; new clients wait until a connection closes");
         }
         let _waiting = WaiterGuard::enter(&self.waiting);
         loop {

@@ -453,5 +453,5 @@ impl From<CloseReason> for ConnectionEnd {
 
 /// An internal error. The panic itself has been logged.
 pub(super) fn panicked() -> ConnectionEnd {
-    ConnectionEnd::with(CloseReason::Internal, "its code panicked")
+    ConnectionEnd::with(CloseReason::Internal, "internal error: the connection panicked")
 }

@@ -181,7 +181,7 @@ impl ConnectFailure {
     pub const fn hint(self) -> &'static str {
         match self {
             Self::Refused => "does the brokers' MQTT listener run on that port?",
-            Self::DialTimeout => "is the way to the brokers open?",
+            Self::DialTimeout => "are the brokers reachable?",
             Self::ClosedBeforeConnack => {
                 "does proxy_protocol match the brokers' listener? are they full?"
             }
@@ -243,7 +243,7 @@ impl fmt::Display for ConnectFailure {
             Self::UpgradeRefused(status) => {
                 write!(f, "{status} for the request for a WebSocket")
             }
-            Self::Local => f.write_str("our own shortage"),
+            Self::Local => f.write_str("out of local ports or file descriptors"),
         }
     }
 }
@@ -263,7 +263,7 @@ mod tests {
     fn a_failure_has_a_description_and_a_hint() {
         for (failure, text, hint) in [
             (ConnectFailure::Refused, "connect refused", "run on that port"),
-            (ConnectFailure::DialTimeout, "connect timed out", "way"),
+            (ConnectFailure::DialTimeout, "connect timed out", "reachable"),
             (
                 ConnectFailure::ClosedBeforeConnack,
                 "closed before CONNACK",

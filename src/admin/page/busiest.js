@@ -33,13 +33,13 @@ const showBusiest = () => {
       "Connect most often",
       "in 10 minutes",
       top(busy => busy.connects > 1 && busy.connects, busy => counted(busy.connects, "time")),
-      "Nobody has connected twice lately.",
+      "No client has reconnected lately.",
     ),
     often && ranking(
       "Refused most often",
       "in 10 minutes",
       top(busy => busy.refused, busy => counted(busy.refused, "time")),
-      "Nobody was refused.",
+      "No client was refused.",
     ),
     ranking(
       "Move most bytes",
@@ -53,7 +53,7 @@ const showBusiest = () => {
           bytes(client.bytes_per_s) + " / s, on " + client.instance,
         )
       ),
-      "Nobody is connected.",
+      "No client is connected.",
     ),
   );
 };

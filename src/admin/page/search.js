@@ -131,7 +131,7 @@ const showFound = (name, answers) => {
         make("p", "soft", foreign(end.replace(/^\w+ /, "")), ": " + count(number) + " more before that: " + reasonWords(end.split(" ")[0]))
       ),
       !clients.length && !refused.length &&
-        make("p", "", "Nobody is connected as that, and nobody was among the last that left or were refused."),
+        make("p", "", "No matching client is connected, or among the last that left or were refused."),
       answers.some(answer => answer.is_cut || answer.cursor) &&
         make("p", "soft", prose("There are more: `tidegate clients` shows them.")),
       silent.size && make("p", "warn", listed([...silent]) + " did not answer."),

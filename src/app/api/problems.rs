@@ -286,7 +286,7 @@ fn check_instance(status: &StatusView, found: &mut Vec<ProblemView>) {
     let (open, most) = (status.connections, status.connections_limit as u64);
     if open as f64 >= NEAR_LIMIT * most as f64 && most > 0 {
         let (level, consequence) = if open >= most {
-            (ProblemLevel::Error, ": new clients wait for a place")
+            (ProblemLevel::Error, ": new clients wait until a connection closes")
         } else {
             (ProblemLevel::Warn, "")
         };

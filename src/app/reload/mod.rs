@@ -123,7 +123,7 @@ impl Reloader {
     async fn reload(&mut self, order: ReloadOrder) -> ReloadView {
         let running = Arc::clone(&self.active_config.borrow());
         if !self.backend.is_ready() {
-            return refused(vec!["the instance is on its way out".to_owned()]);
+            return refused(vec!["the instance is shutting down".to_owned()]);
         }
         let Some(path) = self.path.clone() else {
             return refused(vec!["there is no configuration file".to_owned()]);

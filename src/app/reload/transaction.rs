@@ -63,7 +63,7 @@ pub(crate) async fn prepare(
     };
     match tokio::time::timeout(TIMEOUT, reading).await {
         Ok(Ok(prepared)) => prepared,
-        Ok(Err(_panicked)) => Err(vec!["a mistake of this program; the log has more".to_owned()]),
+        Ok(Err(_panicked)) => Err(vec!["internal error; see the log".to_owned()]),
         Err(_elapsed) => Err(vec!["the files were not read within 30 s".to_owned()]),
     }
 }

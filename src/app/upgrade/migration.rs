@@ -179,7 +179,7 @@ pub(crate) struct MigrationReceiver {
 
 impl MigrationReceiver {
     pub(crate) fn spawn(self, old_process: OldProcess) {
-        let thread = std::thread::Builder::new().name("tidegate-heir".into());
+        let thread = std::thread::Builder::new().name("tidegate-adopt".into());
         if let Err(error) = thread.spawn(move || self.run(old_process)) {
             tracing::warn!(%error, "the old process keeps its connections");
         }

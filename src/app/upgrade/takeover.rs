@@ -101,7 +101,7 @@ fn open(config: &Config) -> Option<HandoverSocket> {
 /// Refuses reloads while a new process reads the file. Returns when no more requests can come.
 async fn refuse_reloads(requests: &mut mpsc::Receiver<ReloadRequest>) {
     while let Some(ReloadRequest { reply, .. }) = requests.recv().await {
-        let mistake = "a successor is taking over, with the file as it was when it started; try again in a moment";
+        let mistake = "a new process is taking over, with the file as it was when it started; try again in a moment";
         // The requester may have disconnected.
         reply.send(refused(vec![mistake.to_owned()])).ok();
     }
@@ -121,7 +121,7 @@ impl Reloader {
 
     async fn try_hand_over(&mut self, stream: UnixStream) -> io::Result<()> {
         if !self.backend.is_ready() {
-            let refuse = || NewProcess::refuse(stream, "it is on its way out");
+            let refuse = || NewProcess::refuse(stream, "it is shutting down");
             return tokio::task::spawn_blocking(refuse).await.map_err(io::Error::other)?;
         }
         let config = Arc::clone(&self.active_config.borrow());

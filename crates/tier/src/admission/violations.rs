@@ -154,7 +154,7 @@ impl fmt::Display for BanVerdict {
             }
             ViolationKind::LoginRefused => "refused logins",
             ViolationKind::TlsFailed => "failed TLS handshakes",
-            ViolationKind::Flapping => "quick returns",
+            ViolationKind::Flapping => "rapid reconnects",
             ViolationKind::LimitBroken => "refusals by a limit",
         };
         write!(f, "{} {what}", self.count)

@@ -84,7 +84,7 @@ pub enum OrderRefusal {
         endpoints: Vec<EndpointId>,
     },
     /// The reason is too long. It is not cut, because part of a sentence may mean the opposite.
-    #[error("the reason has {0} bytes, and {REASON_BYTES_MAX} is the most")]
+    #[error("the reason has {0} bytes; the maximum is {REASON_BYTES_MAX}")]
     LongReason(usize),
     /// There is nothing to revoke.
     #[error("{endpoint} {} by an operator in {}", action.absence_text(), pools.join(", "))]

@@ -116,7 +116,7 @@ pub enum TemplateError {
     Brace,
     /// The end of the field is ambiguous.
     #[error(
-        "{{{0}}} cannot be told from what the client chooses; put a text between them, and nothing chosen on both sides: {{cn}}:{{client_id}}"
+        "{{{0}}} is ambiguous beside a client-controlled field; put a separator between them, and such fields on one side only: {{cn}}:{{client_id}}"
     )]
     Ambiguous(&'static str),
 }
@@ -125,7 +125,7 @@ pub enum TemplateError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RewriteError {
     /// The client has no such value, or it contains characters that MQTT forbids.
-    #[error("the client has no {0} that MQTT takes, and mqtt.rewrite asks for it")]
+    #[error("mqtt.rewrite needs the client's {0}, which is missing or not valid in MQTT")]
     Missing(&'static str),
     /// The value contains the text that ends the field, so the client could impersonate another one.
     #[error(

@@ -1,6 +1,6 @@
 //! One TLS connection without its socket, on rustls. Its tests are in the package `tidegate`, which has certificates.
 //!
-//! Reading order: `begin` (selects the configuration for a `ClientHello`), `state` (the connection), `info` (what was negotiated),
+//! Reading order: `server_configs` (selects the configuration for a `ClientHello`), `state` (the connection), `info` (what was negotiated),
 //! `common_name`, `rewritten_sni` (server names that are not valid host names).
 
 pub mod common_name;

@@ -27,7 +27,7 @@ pub enum TlsError {
     #[error("TLS failed")]
     Tls(#[from] rustls::Error),
     /// An incomplete handshake message is larger than [`ReadBuffers::UNREAD_BYTES_MAX`].
-    #[error("a handshake message in records that are too small for its length")]
+    #[error("a handshake message is split into too many small records")]
     TooScattered,
 }
 

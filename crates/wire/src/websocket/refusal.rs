@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeRefusal {
     /// Not an HTTP/1.1 request, or one with a body.
-    #[error("not a request that is understood; it takes HTTP/1.1 and no body")]
+    #[error("malformed request; send HTTP/1.1 without a body")]
     Malformed,
     /// Above `ws.headers_bytes_max`, or more than 64 headers.
     #[error("the headers are too large")]
@@ -94,7 +94,7 @@ pub fn address_refusal(is_over_limit: bool) -> Vec<u8> {
     if is_over_limit {
         response("429 Too Many Requests", "", "there are too many connections from your address")
     } else {
-        response("403 Forbidden", "", "your address is not let in")
+        response("403 Forbidden", "", "your address is not allowed")
     }
 }
 

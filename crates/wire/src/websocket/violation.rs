@@ -13,7 +13,7 @@ pub enum FrameViolation {
     #[error("a frame of the reserved kind {0:#x}")]
     ReservedOpcode(u8),
     /// §5.5
-    #[error("a control frame in parts")]
+    #[error("fragmented control frame")]
     FragmentedControl,
     /// §5.5: 125 bytes at most.
     #[error("a control frame that is too long")]
@@ -28,7 +28,7 @@ pub enum FrameViolation {
     #[error("a length in the wrong form")]
     LengthForm,
     /// §5.4
-    #[error("the continuation of no message")]
+    #[error("continuation frame without a preceding fragment")]
     NothingToContinue,
     /// §5.4
     #[error("a new message inside of another one")]
@@ -40,7 +40,7 @@ pub enum FrameViolation {
     #[error("a message of more than {0} bytes")]
     TooBig(u64),
     /// §5.5.1
-    #[error("half a close code")]
+    #[error("truncated close code")]
     HalfCloseCode,
     /// §7.4
     #[error("invalid close code {0}")]

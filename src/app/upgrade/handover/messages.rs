@@ -149,7 +149,7 @@ impl HandoverChannel {
             }
             searched = self.unparsed.len();
             if self.unparsed.len() > LINE_BYTES_MAX {
-                return Err(io::Error::other("a line that does not end"));
+                return Err(io::Error::other("the message is too long"));
             }
             self.read_more()?;
         }
@@ -170,7 +170,7 @@ impl HandoverChannel {
             Errno::AGAIN => io::Error::new(io::ErrorKind::TimedOut, "the other process does not answer"),
             Errno::CONNRESET => io::Error::new(
                 io::ErrorKind::ConnectionReset,
-                "the other process has closed the line: it has ended, or hands over to another one just now",
+                "the other process has closed the connection: it has ended, or is handing over to another process",
             ),
             error => error.into(),
         })?;

@@ -31,11 +31,11 @@ pub(crate) async fn read(
         let reading = Box::pin(proxy::read(client, guard, admitted));
         let by = accepted + settings.preface_timeout;
         let read = connection.waker.timeout_at(by, reading).await;
-        read.unwrap_or_else(|_elapsed| Err(timed_out("the PROXY header has no end")))?;
+        read.unwrap_or_else(|_elapsed| Err(timed_out("timed out reading the PROXY header")))?;
     }
     if let Some(store) = &context.tls {
         let waker = &connection.waker;
-        let no_end = || timed_out("the TLS handshake has no end");
+        let no_end = || timed_out("timed out in the TLS handshake");
         let mut by = accepted + settings.handshake_timeout;
         let reading = Box::pin(hello::read(client, guard, accepted));
         let received = waker.timeout_at(by, reading).await;
@@ -56,14 +56,14 @@ pub(crate) async fn read(
         let choosing = Box::pin(passthrough::read(client, guard, accepted));
         let by = begun.max(accepted) + settings.preface_timeout;
         let chosen = connection.waker.timeout_at(by, choosing).await;
-        chosen.unwrap_or_else(|_elapsed| Err(timed_out("the ClientHello has no end")))?;
+        chosen.unwrap_or_else(|_elapsed| Err(timed_out("timed out reading the ClientHello")))?;
     }
     if let Some(ws) = &settings.ws {
         let upgrading = Box::pin(upgrade::read(client, guard, admitted, ws));
         let by = begun + settings.preface_timeout;
         let upgraded = connection.waker.timeout_at(by, upgrading).await;
         upgraded
-            .unwrap_or_else(|_elapsed| Err(timed_out("the request for a WebSocket has no end")))?;
+            .unwrap_or_else(|_elapsed| Err(timed_out("timed out reading the WebSocket upgrade request")))?;
     }
     if context.parse_mqtt {
         let reading = connect::read(client, guard, admitted, accepted);
