@@ -251,7 +251,8 @@ pub fn event_lines(response: &Value, printed: &mut PrintedEvents) -> String {
             writeln!(out, "{name} has not answered").ok();
         }
         if member["is_cut"] == true {
-            writeln!(out, "the response of {name} was truncated: query it directly with --admin").ok();
+            writeln!(out, "the response of {name} was truncated: query it directly with --admin")
+                .ok();
         }
     }
     out
@@ -302,7 +303,8 @@ fn member_notes(response: &Value) -> String {
         if member["answered"] == false {
             writeln!(out, "{name} has not answered").ok();
         } else if member["is_cut"] == true {
-            writeln!(out, "the response of {name} was truncated: query it directly with --admin").ok();
+            writeln!(out, "the response of {name} was truncated: query it directly with --admin")
+                .ok();
         }
     }
     out

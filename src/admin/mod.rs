@@ -59,8 +59,7 @@ pub use problems::{
     ProblemLevel, ProblemSection, ProblemView, problem_lines, sort as sort_problems,
 };
 pub use routes::respond_to_member;
-pub use server::Settings;
-pub use server::{AdminHandle, AdminStartError, bind, start};
+pub use server::{AdminHandle, AdminStartError, Settings, bind, start};
 pub use tables::{
     ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, mistakes_of,
     pools_table, reload_lines, status_table,

@@ -106,7 +106,7 @@ fn overdue(
 mod tests {
     use super::*;
     use tidegate_tier::endpoint::Target;
-    use tidegate_tier::health::snapshot::EndpointView;
+    use tidegate_tier::health::snapshot::EndpointSnapshot;
 
     const GRACE: Duration = Duration::from_secs(10);
 
@@ -117,9 +117,9 @@ mod tests {
     fn snapshot(states: &[(EndpointState, u64, bool)], now: Instant) -> PoolSnapshot {
         let endpoints = (1..).zip(states).map(|(last, (state, age_s, is_doubtful))| {
             let since = now.checked_sub(Duration::from_secs(*age_s)).unwrap();
-            EndpointView {
+            EndpointSnapshot {
                 dead_since: (*state == EndpointState::Down && !is_doubtful).then_some(since),
-                ..EndpointView::new(Target::plain(id(last)), *state, since)
+                ..EndpointSnapshot::new(Target::plain(id(last)), *state, since)
             }
         });
         PoolSnapshot { endpoints: endpoints.collect(), ..PoolSnapshot::default() }

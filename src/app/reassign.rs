@@ -13,7 +13,7 @@ use crate::relay::ConnectionView;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::health::snapshot::EndpointView;
+use tidegate_tier::health::snapshot::EndpointSnapshot;
 use tidegate_tier::rules::Rule;
 use tidegate_wire::server_names::ServerNames;
 
@@ -133,7 +133,7 @@ fn serves(pools: &Pools, name: &str) -> bool {
     };
     std::iter::successors(Some(name), fallback).any(|name| {
         let snapshot = pools.get(name).map(|running| running.pool.snapshot());
-        snapshot.is_some_and(|now| now.borrow().endpoints.iter().any(EndpointView::serves))
+        snapshot.is_some_and(|now| now.borrow().endpoints.iter().any(EndpointSnapshot::serves))
     })
 }
 

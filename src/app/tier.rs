@@ -1,8 +1,7 @@
 //! Connects the instance to the cluster: sends the state of its pools, and applies what the other members report. Invariant: gossip is
 //! advisory. No connection waits for it, and without a cluster there is none.
 
-use super::api::other_members;
-use super::api::{COMMIT, VERSION};
+use super::api::{COMMIT, VERSION, other_members};
 use super::client_id_conflicts;
 use super::held_wills;
 use super::orders::cluster_updates;

@@ -3,8 +3,7 @@
 use super::context::ConfigContext;
 use super::environment::Environment;
 use super::nearest::did_you_mean;
-use super::table::ConfigTable;
-use super::table::{join, without_indexes};
+use super::table::{ConfigTable, join, without_indexes};
 use super::variables;
 use std::fmt;
 use std::path::PathBuf;

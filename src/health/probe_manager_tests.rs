@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 use tidegate_tier::event::ProbeResult;
-use tidegate_tier::health::snapshot::EndpointView;
+use tidegate_tier::health::snapshot::EndpointSnapshot;
 use tidegate_tier::members::counts::EndpointList;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -72,7 +72,7 @@ fn snapshot_of(endpoints: &[(u8, EndpointState)]) -> Arc<PoolSnapshot> {
     let now = Instant::now().into_std();
     let endpoints = endpoints
         .iter()
-        .map(|(last, state)| EndpointView::new(Target::plain(endpoint(*last)), *state, now));
+        .map(|(last, state)| EndpointSnapshot::new(Target::plain(endpoint(*last)), *state, now));
     Arc::new(PoolSnapshot { number: 1, pool: "emqx".to_owned(), endpoints: endpoints.collect() })
 }
 

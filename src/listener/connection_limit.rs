@@ -86,7 +86,10 @@ impl ConnectionLimit {
         }
         if !self.is_logged.swap(true, Relaxed) {
             let limit = self.max();
-            tracing::warn!(limit, "connection limit reached; new clients wait until a connection closes");
+            tracing::warn!(
+                limit,
+                "connection limit reached; new clients wait until a connection closes"
+            );
         }
         let _waiting = WaiterGuard::enter(&self.waiting);
         loop {

@@ -20,5 +20,4 @@ pub use process::ProcessUsage;
 pub use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 pub use registry::MetricsRegistry;
 pub use rules::{RuleMetrics, RuleTallies};
-pub use tally::LiveCollector;
-pub use tally::{JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, Tally, tls_index};
+pub use tally::{JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, LiveCollector, Tally, tls_index};

@@ -12,7 +12,7 @@ use tidegate_tier::event::ClientKey;
 use tidegate_tier::health::fallback::{
     FallbackObservation, FallbackPhase, FallbackState, FallbackTimes,
 };
-use tidegate_tier::health::snapshot::EndpointView;
+use tidegate_tier::health::snapshot::EndpointSnapshot;
 use tokio::sync::Notify;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -210,7 +210,7 @@ impl Fallback {
                 self.changed.notified().await;
                 continue;
             };
-            let is_up = pool.snapshot().borrow().endpoints.iter().any(EndpointView::serves);
+            let is_up = pool.snapshot().borrow().endpoints.iter().any(EndpointSnapshot::serves);
             let phase = machine.evaluate(now(), self.observe(is_up), settings.times);
             let was_on = self.is_on();
             let lasted_ms =

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use tidegate_tier::balance::{AnswerTimes, EndpointTraffic};
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::ConnectFailure;
-use tidegate_tier::health::snapshot::{EndpointState, EndpointView, PoolSnapshot};
+use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::members::counts::ConnectionCounts;
 
 /// An endpoint with its counts.
 #[derive(Clone, Debug)]
 pub struct EndpointReport {
     /// Its state, from the snapshot.
-    pub view: EndpointView,
+    pub view: EndpointSnapshot,
     /// Only other members have connections there. This instance has no verdict on it, so `view` shows it as vanished.
     pub is_elsewhere: bool,
     /// What this instance has counted there since it was added.
@@ -30,7 +30,7 @@ pub struct EndpointReport {
 
 impl EndpointReport {
     /// Without any counts.
-    pub(crate) fn new(view: EndpointView) -> Self {
+    pub(crate) fn new(view: EndpointSnapshot) -> Self {
         let traffic = EndpointTraffic {
             id: view.id(),
             listed: false,
@@ -80,10 +80,10 @@ pub(super) fn join(
 ) -> Vec<EndpointReport> {
     let (listed, vanished) = traffic.split_at(traffic.partition_point(|counted| counted.listed));
     let mut unlisted = unlisted(listed, peers);
-    let is_listed = |view: &&EndpointView| view.state != EndpointState::Vanished;
+    let is_listed = |view: &&EndpointSnapshot| view.state != EndpointState::Vanished;
     let priorities = snapshot.endpoints.iter().filter(is_listed).map(|view| view.target.priority);
     let best = priorities.min();
-    let report = |view: &EndpointView| {
+    let report = |view: &EndpointSnapshot| {
         let id = view.id();
         let mut report = EndpointReport::new(view.clone());
         let counted = match listed.binary_search_by_key(&id, |counted| counted.id) {
@@ -124,7 +124,7 @@ fn unlisted(listed: &[EndpointTraffic], peers: &[ConnectionCounts]) -> BTreeMap<
 
 fn elsewhere((id, connections): (EndpointId, u64)) -> EndpointReport {
     let now = tokio::time::Instant::now().into_std();
-    let view = EndpointView::new(Target::plain(id), EndpointState::Vanished, now);
+    let view = EndpointSnapshot::new(Target::plain(id), EndpointState::Vanished, now);
     EndpointReport { is_elsewhere: true, cluster: connections, ..EndpointReport::new(view) }
 }
 
@@ -139,7 +139,8 @@ mod tests {
     }
 
     fn counted(last: u8, listed: bool, own: u32, peers: u64) -> EndpointTraffic {
-        let view = EndpointView::new(Target::plain(id(last)), EndpointState::Up, Instant::now());
+        let view =
+            EndpointSnapshot::new(Target::plain(id(last)), EndpointState::Up, Instant::now());
         EndpointTraffic { listed, own, peers, ..EndpointReport::new(view).traffic }
     }
 
@@ -148,7 +149,7 @@ mod tests {
         let now = Instant::now();
         let report = |last, priority, cluster| {
             let target = Target { priority, ..Target::plain(id(last)) };
-            let view = EndpointView::new(target, EndpointState::Up, now);
+            let view = EndpointSnapshot::new(target, EndpointState::Up, now);
             EndpointReport { cluster, ..EndpointReport::new(view) }
         };
         let reports = [report(1, 0, 10), report(2, 0, 30), report(3, 0, 31), report(4, 1, 0)];
@@ -163,7 +164,7 @@ mod tests {
     #[test]
     fn all_members_count_on_an_endpoint_that_discovery_no_longer_names() {
         let now = Instant::now();
-        let view = |last, state| EndpointView::new(Target::plain(id(last)), state, now);
+        let view = |last, state| EndpointSnapshot::new(Target::plain(id(last)), state, now);
         let snapshot = PoolSnapshot {
             endpoints: vec![view(3, EndpointState::Up), view(4, EndpointState::Vanished)],
             ..PoolSnapshot::default()

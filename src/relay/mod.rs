@@ -40,8 +40,8 @@ pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, Work
 pub use kernel::{bound_unsent, disable_keep_alive, keep_alive};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
 pub use reactor::background::Background;
-pub use reactor::event_loop::EventLoop;
-pub use reactor::event_loop::WorkerClock;
+pub use reactor::event_loop::{EventLoop, WorkerClock};
 pub use registry::{ConnectionRegistry, MigrationSink};
-pub use settings::{AccessLog, IdleRule, MqttRules, Settings};
-pub use settings::{ForwardedSettings, WebSocketSettings};
+pub use settings::{
+    AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings,
+};

@@ -3,9 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_wire::mqtt::DenyRules;
-use tidegate_wire::mqtt::Rewrite;
 use tidegate_wire::mqtt::guard::PacketLimits;
+use tidegate_wire::mqtt::{DenyRules, Rewrite};
 use tidegate_wire::network::Network;
 use tidegate_wire::websocket::UpgradeRules;
 

@@ -3,8 +3,7 @@
 use super::certificates::CertificateError;
 use super::clients::ClientVerification;
 use super::files::report::{TlsFinding, TlsReport};
-use super::files::validity;
-use super::files::{FileDigests, TlsFiles};
+use super::files::{FileDigests, TlsFiles, validity};
 use super::identity::TlsIdentity;
 use super::settings::{ServerSettings, TicketKeys};
 use super::upstream::{OutboundSettings, OutboundTls};

@@ -1,5 +1,6 @@
 //! Rules for the structure of the code that neither the compiler nor clippy checks.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -92,6 +93,26 @@ fn every_file_has_a_module_comment_and_is_short() {
         let is_test = path.starts_with("tests");
         assert!(is_test || lines <= LINES_MAX, "{}: {lines} lines", path.display());
     }
+}
+
+/// One noun has one meaning. Only `Settings` is named by its module, as in `pool::Settings`.
+#[test]
+fn types_that_other_modules_see_have_names_of_their_own() {
+    let mut files = Vec::new();
+    for folder in ["src", "crates"] {
+        sources(Path::new(folder), &mut files);
+    }
+    let definition =
+        regex_lite::Regex::new(r"(?m)^pub\S* (?:struct|enum|trait|type) (\w+)").unwrap();
+    let mut paths = BTreeMap::<&str, Vec<&Path>>::new();
+    for (path, text) in files.iter().filter(|(path, _)| !path.to_str().unwrap().contains("test")) {
+        for found in definition.captures_iter(text) {
+            paths.entry(found.get(1).unwrap().as_str()).or_default().push(path);
+        }
+    }
+    assert!(paths.len() > 500, "{}", paths.len());
+    paths.retain(|name, paths| paths.len() > 1 && *name != "Settings");
+    assert!(paths.is_empty(), "{paths:#?}");
 }
 
 /// The fuzz target tests the behaviour of this rustls version.

@@ -4,8 +4,7 @@ mod api;
 mod limits;
 mod page;
 
-use super::server::AdminLimits;
-use super::server::start_with;
+use super::server::{AdminLimits, start_with};
 use super::*;
 use crate::admin::journal::{Event, Journal};
 use crate::client_query::{ClientQuery, ClientSelector};

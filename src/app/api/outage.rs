@@ -3,7 +3,7 @@
 use crate::app::tasks::Tasks;
 use crate::pool::Pool;
 use std::sync::Arc;
-use tidegate_tier::health::snapshot::{EndpointView, PoolSnapshot};
+use tidegate_tier::health::snapshot::{EndpointSnapshot, PoolSnapshot};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ async fn follow(
     loop {
         let serves = {
             let snapshot = snapshots.borrow_and_update();
-            snapshot.endpoints.iter().any(EndpointView::serves)
+            snapshot.endpoints.iter().any(EndpointSnapshot::serves)
         };
         publish.send_if_modified(|since| {
             let changed = since.is_none() != serves;
@@ -41,12 +41,12 @@ mod tests {
     use crate::app::api::outage::*;
     use std::time::Duration;
     use tidegate_tier::endpoint::{EndpointId, Target};
-    use tidegate_tier::health::snapshot::{EndpointState, EndpointView};
+    use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 
     fn snapshot(states: &[EndpointState]) -> Arc<PoolSnapshot> {
         let endpoint = |(last, state): (u8, &EndpointState)| {
             let target = Target::plain(EndpointId(([10, 0, 0, last], 1883).into()));
-            EndpointView::new(target, *state, Instant::now().into_std())
+            EndpointSnapshot::new(target, *state, Instant::now().into_std())
         };
         Arc::new(PoolSnapshot {
             endpoints: (1..).zip(states).map(endpoint).collect(),

@@ -348,7 +348,7 @@ impl EndpointCounts {
 mod tests {
     use super::*;
     use tidegate_tier::endpoint::Target;
-    use tidegate_tier::health::snapshot::{EndpointState, EndpointView};
+    use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 
     const MINUTE: HistoryQuery = HistoryQuery { span: Duration::from_secs(60), points: 6 };
 
@@ -358,7 +358,7 @@ mod tests {
             answer_times.record(Duration::from_millis(*ms));
         }
         let target = Target::plain(EndpointId(([10, 0, 0, last], 1883).into()));
-        let view = EndpointView::new(target, EndpointState::Up, Instant::now().into_std());
+        let view = EndpointSnapshot::new(target, EndpointState::Up, Instant::now().into_std());
         let mut report = EndpointReport { cluster: picks_total, ..EndpointReport::new(view) };
         (report.traffic.picks_total, report.traffic.answer_times) = (picks_total, answer_times);
         report

@@ -57,7 +57,9 @@ pub(super) fn run(client: Client, colors: bool) -> anyhow::Result<()> {
             match poller.updates.try_recv() {
                 Ok(update) => screen.apply(update)?,
                 Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Disconnected) => bail!("internal error: the polling thread has ended"),
+                Err(TryRecvError::Disconnected) => {
+                    bail!("internal error: the polling thread has ended")
+                }
             }
         }
         if is_new || drawn.elapsed() >= REDRAW_INTERVAL {

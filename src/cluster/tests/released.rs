@@ -120,9 +120,9 @@ fn bare() -> MemberUpdate {
 fn heartbeat() -> MemberUpdate {
     MemberUpdate {
         heartbeat: Some(Heartbeat {
-            told_us: 4_500_000,
+            published_us: 4_500_000,
             orders: u64::MAX,
-            heard: vec![
+            silences: vec![
                 (MemberTag::of("lb-1"), SinceLastHeard(1)),
                 (MemberTag(u32::MAX), SinceLastHeard(255)),
             ],

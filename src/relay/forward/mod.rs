@@ -17,16 +17,13 @@ pub(super) mod stream;
 
 use super::admission::Admission;
 use super::connection::Connection;
-use super::guard::ConnectionGuard;
-use super::guard::{ConnectionEnd, panicked};
+use super::guard::{ConnectionEnd, ConnectionGuard, panicked};
 use super::migration::{MigratedConnection, Sockets};
 use super::reactor::event_loop::WorkerClock;
 use crate::close_reason::CloseReason;
 use crate::pool::Slot;
 use buffered::BufferedBytes;
-use direction::DisconnectHint;
-use direction::RelayPath;
-use direction::{Direction, DirectionEvent, EndConditions, ForwardEnv};
+use direction::{Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath};
 use goodbye::{Boundaries, BrokerGoodbye, reason_code};
 use idle::IdleTimeouts;
 use packets::PacketLimiter;

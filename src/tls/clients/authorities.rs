@@ -2,12 +2,11 @@
 
 use super::revocation::Revocation;
 use super::signed::SignedData;
-use crate::tls::files::TlsFiles;
 use crate::tls::files::facts::CertificateFacts;
 use crate::tls::files::pair::A_CERTIFICATE;
 use crate::tls::files::pem_file::{ExpectedContent, PemFile};
 use crate::tls::files::report::{FileReport, TlsReport};
-use crate::tls::files::validity;
+use crate::tls::files::{TlsFiles, validity};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use std::path::Path;
 use std::sync::Arc;

@@ -5,9 +5,8 @@
 
 use super::crl;
 use super::crl::{Crl, CrlContext, Issuer};
-use crate::tls::files::TlsFiles;
 use crate::tls::files::report::{FileReport, TlsReport};
-use crate::tls::files::validity;
+use crate::tls::files::{TlsFiles, validity};
 use crate::tls::settings::CrlExpired;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::UnixTime;

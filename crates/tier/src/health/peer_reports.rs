@@ -3,7 +3,7 @@
 use crate::endpoint::{EndpointId, Override};
 use crate::event::{PeerVerdict, PoolEvent, ProbeResult};
 use crate::health::probe_sharing::ProberSet;
-use crate::health::snapshot::{EndpointState, EndpointView, PoolSnapshot};
+use crate::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use crate::members::peer::ReportedHealth;
 use crate::members::view::ClusterView;
 use crate::orders::book::OrdersView;
@@ -114,7 +114,7 @@ impl PeerReports {
             }
         }
         // Snapshots are sorted by id.
-        let position = |id| snapshot.endpoints.binary_search_by_key(&id, EndpointView::id);
+        let position = |id| snapshot.endpoints.binary_search_by_key(&id, EndpointSnapshot::id);
         self.relayed.retain(|endpoint, _| position(*endpoint).is_ok());
         events
     }
@@ -179,7 +179,8 @@ mod tests {
 
     fn snapshot(endpoints: u8) -> PoolSnapshot {
         let now = Instant::now();
-        let view = |last| EndpointView::new(Target::plain(endpoint(last)), EndpointState::Up, now);
+        let view =
+            |last| EndpointSnapshot::new(Target::plain(endpoint(last)), EndpointState::Up, now);
         PoolSnapshot { endpoints: (1..=endpoints).map(view).collect(), ..PoolSnapshot::default() }
     }
 

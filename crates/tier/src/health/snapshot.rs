@@ -16,12 +16,12 @@ pub struct PoolSnapshot {
     /// The pool's name in the configuration.
     pub pool: String,
     /// All endpoints from discovery, and those that still have connections.
-    pub endpoints: Vec<EndpointView>,
+    pub endpoints: Vec<EndpointSnapshot>,
 }
 
 /// One endpoint in a snapshot.
 #[derive(Clone, Debug)]
-pub struct EndpointView {
+pub struct EndpointSnapshot {
     /// The target from discovery, with the operators' changes.
     pub target: Target,
     /// Whether it takes new connections, and why.
@@ -30,7 +30,7 @@ pub struct EndpointView {
     pub since: Instant,
     /// When the state ends by itself, as an ejection does.
     pub until: Option<Instant>,
-    /// The reason, for messages, without times, which [`EndpointView::explain`] adds. Empty when up.
+    /// The reason, for messages, without times, which [`EndpointSnapshot::explain`] adds. Empty when up.
     pub why: String,
     /// The last attempts of clients, if they failed, whatever the state is.
     pub failing: Option<FailureStreak>,
@@ -49,7 +49,7 @@ pub struct EndpointView {
     pub share: ShareFactor,
 }
 
-impl EndpointView {
+impl EndpointSnapshot {
     /// An endpoint of which nothing more is known.
     pub const fn new(target: Target, state: EndpointState, since: Instant) -> Self {
         Self {
@@ -226,7 +226,7 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let target = Target::plain(crate::fixtures::endpoint(1));
-        let mut view = EndpointView::new(target, EndpointState::Down, start);
+        let mut view = EndpointSnapshot::new(target, EndpointState::Down, start);
         view.why = "connect refused".to_owned();
         assert_eq!(view.explain(at(0)), "for 0 s: connect refused");
         assert_eq!(view.explain(at(200)), "for 3 min: connect refused");

@@ -208,7 +208,7 @@ fn unpack_heartbeat(bytes: &[u8]) -> Result<Heartbeat, DecodeError> {
     let mut heartbeat: Heartbeat =
         options().deserialize(bytes).map_err(|_| DecodeError::Malformed)?;
     // For the binary search.
-    heartbeat.heard.sort_unstable();
+    heartbeat.silences.sort_unstable();
     Ok(heartbeat)
 }
 

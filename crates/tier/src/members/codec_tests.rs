@@ -76,9 +76,9 @@ fn update(endpoints: u16) -> MemberUpdate {
             },
         }],
         heartbeat: Some(Heartbeat {
-            told_us: 5,
+            published_us: 5,
             orders: 6,
-            heard: vec![(MemberTag(3), SinceLastHeard(1)), (MemberTag(8), SinceLastHeard(9))],
+            silences: vec![(MemberTag(3), SinceLastHeard(1)), (MemberTag(8), SinceLastHeard(9))],
         }),
         sections: vec![(7, vec![1, 2, 3])],
     }

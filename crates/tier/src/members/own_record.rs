@@ -213,7 +213,7 @@ impl OwnRecord {
     ) -> MemberUpdate {
         self.next_stamp(now);
         MemberUpdate {
-            heartbeat: Some(Heartbeat { told_us: self.published_us, orders, heard: silences }),
+            heartbeat: Some(Heartbeat { published_us: self.published_us, orders, silences }),
             commit: String::new(),
             ..self.template.clone()
         }
@@ -294,7 +294,7 @@ mod tests {
         let mut own_record = own_record(now);
         let news = own_record.push(Push::All, vec![report("a", &[1])], Vec::new(), now);
         let message = own_record.heartbeat(0, Vec::new(), now);
-        let published_us = message.heartbeat.map(|heartbeat| heartbeat.told_us);
+        let published_us = message.heartbeat.map(|heartbeat| heartbeat.published_us);
         assert_eq!(published_us, news.as_ref().map(|update| update.sent_us));
         let complete_record = own_record.complete_record(now);
         assert_eq!(complete_record.pools, news.expect("news").pools);

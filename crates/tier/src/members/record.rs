@@ -87,11 +87,11 @@ impl MemberTag {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Stamp of the sender's last news. A member that has only older news requests it.
-    pub told_us: u64,
+    pub published_us: u64,
     /// Digest of the orders the sender knows. A member with another digest requests them.
     pub orders: u64,
     /// How long ago the sender received something from each other member, sorted.
-    pub heard: Vec<(MemberTag, SinceLastHeard)>,
+    pub silences: Vec<(MemberTag, SinceLastHeard)>,
 }
 
 /// A duration of up to four seconds in one byte.

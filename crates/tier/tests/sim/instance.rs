@@ -16,7 +16,7 @@ use tidegate_tier::health::peer_reports::PeerReports;
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_sharing::ProberSet;
 use tidegate_tier::health::slowness::Slowness;
-use tidegate_tier::health::snapshot::{EndpointView, PoolSnapshot};
+use tidegate_tier::health::snapshot::{EndpointSnapshot, PoolSnapshot};
 use tidegate_tier::members::own_record::{OwnRecord, PoolReport};
 use tidegate_tier::members::peer::{PoolFacts, ReportedHealth};
 use tidegate_tier::members::protocol::{ClockReading, MemberProtocol};
@@ -177,7 +177,7 @@ impl Process {
     }
 
     /// The endpoints as published by the pool.
-    pub(crate) fn views(&self) -> &[EndpointView] {
+    pub(crate) fn views(&self) -> &[EndpointSnapshot] {
         &self.snapshot.endpoints
     }
 

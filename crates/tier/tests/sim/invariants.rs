@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::balance::{Eligibility, Pick, PickRefusal};
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::health::snapshot::{EndpointState, EndpointView};
+use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 use tidegate_tier::members::peer::ReportedHealth;
 use tidegate_tier::members::timing::DEAD_ALONE_AFTER;
 use tidegate_tier::members::view::MemberState;
@@ -43,10 +43,10 @@ impl World {
         result: &Result<Pick, PickRefusal>,
     ) {
         let process = self.instances[via].process.as_ref().expect("it has just picked");
-        let takes = |view: &&EndpointView| view.eligibility() != Eligibility::Closed;
+        let takes = |view: &&EndpointSnapshot| view.eligibility() != Eligibility::Closed;
         let is_good =
-            |view: &&EndpointView| takes(view) && view.eligibility() != Eligibility::LastResort;
-        let offered = |view: &&EndpointView| is_good(view) && !excluded.contains(&view.id());
+            |view: &&EndpointSnapshot| takes(view) && view.eligibility() != Eligibility::LastResort;
+        let offered = |view: &&EndpointSnapshot| is_good(view) && !excluded.contains(&view.id());
         let views = || process.views().iter();
         match result {
             Ok(picked) => {
@@ -55,7 +55,7 @@ impl World {
                 assert!(takes(&view), "{view:?} takes no connections and was picked");
                 assert!(!excluded.contains(&view.id()), "{view:?} was excluded and was picked");
                 if matches!(view.eligibility(), Eligibility::Unproven | Eligibility::LastResort) {
-                    let proven = |view: &&EndpointView| {
+                    let proven = |view: &&EndpointSnapshot| {
                         offered(view)
                             && view.state == EndpointState::Up
                             && self.has_capacity(process, view.id())
@@ -68,7 +68,7 @@ impl World {
                 let view = views().find(takes);
                 assert!(view.is_none(), "{view:?} takes connections and there was no endpoint");
                 // Only this instance's own observations and operators' orders can leave a client without an endpoint.
-                let is_healthy = |view: &&EndpointView| {
+                let is_healthy = |view: &&EndpointSnapshot| {
                     matches!(view.reported_health, ReportedHealth::Up | ReportedHealth::Failing)
                         && !view.drain
                         && view.state != EndpointState::Vanished
@@ -82,7 +82,8 @@ impl World {
                 assert!(view.is_none(), "{view:?} is not excluded and the client was refused");
             }
             Err(PickRefusal::Full | PickRefusal::Pending) => {
-                let up = |view: &&EndpointView| offered(view) && view.state == EndpointState::Up;
+                let up =
+                    |view: &&EndpointSnapshot| offered(view) && view.state == EndpointState::Up;
                 let view = views().find(|view| up(view) && self.has_capacity(process, view.id()));
                 assert!(view.is_none(), "{view:?} has room and the client was refused");
             }

@@ -62,8 +62,9 @@ pub(crate) async fn read(
         let upgrading = Box::pin(upgrade::read(client, guard, admitted, ws));
         let by = begun + settings.preface_timeout;
         let upgraded = connection.waker.timeout_at(by, upgrading).await;
-        upgraded
-            .unwrap_or_else(|_elapsed| Err(timed_out("timed out reading the WebSocket upgrade request")))?;
+        upgraded.unwrap_or_else(|_elapsed| {
+            Err(timed_out("timed out reading the WebSocket upgrade request"))
+        })?;
     }
     if context.parse_mqtt {
         let reading = connect::read(client, guard, admitted, accepted);

@@ -9,7 +9,7 @@ use crate::event::{PeerVerdict, ProbeResult};
 use crate::health::outlier::{Outlier, OutlierPhase};
 use crate::health::probe_verdict::{HealthState, Thresholds};
 use crate::health::slowness::ShareFactor;
-use crate::health::snapshot::{EndpointState, EndpointView};
+use crate::health::snapshot::{EndpointSnapshot, EndpointState};
 use crate::members::peer::ReportedHealth;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ pub(super) struct Candidate {
     /// The target from discovery, without an operator's changes.
     discovered: Target,
     set: Override,
-    pub(super) view: EndpointView,
+    pub(super) view: EndpointSnapshot,
 }
 
 impl Candidate {
@@ -48,7 +48,7 @@ impl Candidate {
             slowness: <(ShareFactor, String)>::default(),
             streak: Streak::default(),
             cause: Cause::NoProbe,
-            view: EndpointView::new(set.apply_to(&target), EndpointState::Unproven, now),
+            view: EndpointSnapshot::new(set.apply_to(&target), EndpointState::Unproven, now),
             discovered: target,
             set,
         }
@@ -226,7 +226,7 @@ impl Candidate {
         }
     }
 
-    /// Whether it is tried when no better endpoint is available; see [`EndpointView::last_resort`].
+    /// Whether it is tried when no better endpoint is available; see [`EndpointSnapshot::last_resort`].
     fn is_last_resort(&self, cause: Cause, drained: bool) -> bool {
         match cause {
             Cause::Probes => !drained && (self.relayed || self.health.is_silent()),

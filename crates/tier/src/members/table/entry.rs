@@ -171,7 +171,7 @@ impl MemberEntry {
     }
 
     pub(super) fn store_heartbeat(&mut self, heartbeat: Heartbeat, now: Instant) {
-        self.silences = heartbeat.heard;
+        self.silences = heartbeat.silences;
         self.silences_reported_at = Some(now);
     }
 

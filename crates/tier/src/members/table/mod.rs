@@ -156,7 +156,7 @@ impl MemberTable {
             return false;
         };
         let (addr, tag) = (entry.addr, entry.tag);
-        if entry.lacks_news(heartbeat.told_us, sent_us, now) {
+        if entry.lacks_news(heartbeat.published_us, sent_us, now) {
             self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(tag)));
         }
         if heartbeat.orders != orders {
@@ -165,14 +165,14 @@ impl MemberTable {
         let is_receiving = |(tag, silence): &(MemberTag, SinceLastHeard)| {
             *tag == self.own_tag && silence.is_below(DOUBTED_AFTER)
         };
-        let is_receiving = heartbeat.heard.iter().any(is_receiving);
+        let is_receiving = heartbeat.silences.iter().any(is_receiving);
         if !is_receiving {
             self.outgoing.push(Outgoing::Heartbeat(addr));
         }
         let is_cut_off = entry.record_reception(is_receiving, now);
         let is_recent =
             |(_, silence): &&(MemberTag, SinceLastHeard)| silence.is_below(DOUBTED_AFTER);
-        for (tag, _) in heartbeat.heard.iter().filter(is_recent) {
+        for (tag, _) in heartbeat.silences.iter().filter(is_recent) {
             if self.should_query_about(*tag, now) {
                 self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(*tag)));
             }

@@ -42,7 +42,7 @@ fn heartbeat_of(id: &str, received: &[&str]) -> MemberUpdate {
         received.iter().map(|id| (MemberTag::of(id), SinceLastHeard(0))).collect();
     others.sort_unstable();
     MemberUpdate {
-        heartbeat: Some(Heartbeat { told_us: 0, orders: 0, heard: others }),
+        heartbeat: Some(Heartbeat { published_us: 0, orders: 0, silences: others }),
         ..update(id, 1, 100_000, 0).without_content()
     }
 }
@@ -99,7 +99,7 @@ fn a_silent_member_is_lost_and_its_counts_return_with_its_next_record() {
 
     // It is alive. The news that it sent before was dropped here.
     let mut message = heartbeat_of("a", &["me"]);
-    message.heartbeat.as_mut().unwrap().told_us = 10;
+    message.heartbeat.as_mut().unwrap().published_us = 10;
     table.take_outgoing();
     assert_eq!(table.apply(message, Itself, dead + MS, 0), Merged(Staleness::Facts));
     let query = MemberQuery::Record(MemberTag::of("a"));
@@ -218,7 +218,7 @@ fn a_stall_of_this_process_does_not_count_as_silence_of_others() {
 fn a_heartbeat_triggers_repair_of_what_either_side_is_missing() {
     let (mut table, now) = table();
     let mut message = heartbeat_of("a", &["b"]);
-    message.heartbeat.as_mut().unwrap().told_us = 10;
+    message.heartbeat.as_mut().unwrap().published_us = 10;
     let orders = 7;
     table.apply(message.clone(), Itself, now, orders);
     assert_eq!(
@@ -233,8 +233,11 @@ fn a_heartbeat_triggers_repair_of_what_either_side_is_missing() {
     );
     table.apply(update("a", 1, 10, 7), Itself, now, 0);
     table.apply(update("b", 1, 10, 7), Another, now, 0);
-    let heartbeat =
-        Heartbeat { told_us: 10, orders, heard: vec![(MemberTag::of("me"), SinceLastHeard(0))] };
+    let heartbeat = Heartbeat {
+        published_us: 10,
+        orders,
+        silences: vec![(MemberTag::of("me"), SinceLastHeard(0))],
+    };
     message.heartbeat = Some(heartbeat);
     table.apply(message, Itself, now, orders);
     assert_eq!(table.take_outgoing(), []);
@@ -248,7 +251,7 @@ fn a_gap_in_the_pushes_triggers_a_query() {
         |follows_us| MemberUpdate { follows_us: Some(follows_us), ..update("a", 1, 30, 8) };
     table.apply(follows(20), Itself, now, 0);
     let mut message = heartbeat_of("a", &["me"]);
-    message.heartbeat.as_mut().unwrap().told_us = 30;
+    message.heartbeat.as_mut().unwrap().published_us = 30;
     table.apply(message.clone(), Itself, now, 0);
     let query = MemberQuery::Record(MemberTag::of("a"));
     assert_eq!(table.take_outgoing(), [Outgoing::Query(addr(1), query)]);

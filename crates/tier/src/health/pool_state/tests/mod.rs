@@ -5,10 +5,10 @@ mod messages;
 use crate::balance::{AnswerTimes, Eligibility};
 use crate::fixtures::endpoint as id;
 use crate::health::pool_state::*;
-use crate::health::snapshot::EndpointView;
+use crate::health::snapshot::EndpointSnapshot;
 use crate::members::peer::ReportedHealth;
 
-fn view_of(state: &PoolState, id: EndpointId) -> EndpointView {
+fn view_of(state: &PoolState, id: EndpointId) -> EndpointSnapshot {
     state.candidates.get(&id).expect("known").view.clone()
 }
 
