@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 use tidegate::listener::{self, ConnectionLimit, ListenerLimits, ListenerProtocol, SourceLimits};
-use tidegate::metrics::MetricsRegistry;
+use tidegate::metrics::Metrics;
 use tidegate::pool::{PickRequest, Pool, Settings};
 use tidegate::relay;
 use tidegate_tier::endpoint::{EndpointId, Target};
@@ -45,7 +45,7 @@ fn main() {
     let pool = pool();
     let connection_limit = ConnectionLimit::new(10_000_000);
     let limits = limits(&connection_limit);
-    let registry = MetricsRegistry::new(("", ""), "");
+    let registry = Metrics::new(("", ""), "");
     for threads in THREADS {
         measure("connections: limits, pick, CONNACK, end", threads, time, 1, |worker| {
             let mut held = VecDeque::new();

@@ -403,33 +403,14 @@ mod tests {
     #[test]
     fn strings_of_a_client_are_counted_with_their_json_escapes() {
         let mut client = ClientView {
-            instance: "lb-1".into(),
             client_id: String::new(),
-            address: ([127, 0, 0, 1], 40_000).into(),
-            user: None,
-            common_name: None,
-            server_name: None,
-            protocol: Some("3.1.1"),
-            session: None,
-            will: None,
             tls: Some("TLSv1.3"),
-            listener: "mqtts".into(),
-            pool: "emqx".into(),
-            rule: None,
-            instead_of: None,
             endpoint: Some(([127, 0, 0, 1], 1883).into()),
             why: Some("least_connections: 12 connections there, 12.3 on average".into()),
-            tried: Vec::new(),
-            connack: None,
-            join_ms: 2,
-            age_s: 75,
             from_client_bytes: 1 << 40,
             to_client_bytes: 1 << 40,
             bytes_per_s: 1 << 20,
-            quiet_s: 1,
-            keep_alive_s: 60,
-            ended: None,
-            rival: None,
+            ..crate::admin::tests::client()
         };
         let json_len = |client: &ClientView| serde_json::to_string_pretty(client).unwrap().len();
         let short = json_len(&client);

@@ -55,9 +55,7 @@ pub use live::{
     client_path,
 };
 pub use misplaced::{level_line, reassigned_line};
-pub use problems::{
-    ProblemLevel, ProblemSection, ProblemView, problem_lines, sort as sort_problems,
-};
+pub use problems::{ProblemSection, ProblemView, Severity, problem_lines, sort as sort_problems};
 pub use routes::respond_to_member;
 pub use server::{AdminHandle, AdminStartError, Settings, bind, start};
 pub use tables::{

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// The severity of a problem. The list is sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum ProblemLevel {
+pub enum Severity {
     /// Clients are refused or cut.
     Error,
     /// Clients are served, but something needs attention.
@@ -37,7 +37,7 @@ pub struct ProblemView {
     /// The instance that has found it; several with `?tier`.
     pub instance: String,
     /// "error": clients are refused or cut; "warn": they are served.
-    pub level: ProblemLevel,
+    pub level: Severity,
     /// "brokers", "instances", "busiest", "orders" or "listeners": where the status page shows more.
     pub section: ProblemSection,
     /// The pool.
@@ -122,19 +122,19 @@ mod tests {
             for_s,
         };
         let own = vec![
-            problem("lb-1", ProblemLevel::Warn, "a", None),
-            problem("lb-1", ProblemLevel::Warn, "b", Some(3)),
+            problem("lb-1", Severity::Warn, "a", None),
+            problem("lb-1", Severity::Warn, "b", Some(3)),
         ];
         let others = [
-            problem("lb-2", ProblemLevel::Error, "b", Some(5)),
-            problem("lb-2", ProblemLevel::Warn, "c", None),
+            problem("lb-2", Severity::Error, "b", Some(5)),
+            problem("lb-2", Severity::Warn, "c", None),
         ];
         let responses = [
             MemberResponse { member: "lb-2".into(), response: Some(json!({ "problems": others })) },
             MemberResponse { member: "lb-3".into(), response: None },
         ];
         let all = merge(own, &responses);
-        let both = problem("lb-1, lb-2", ProblemLevel::Error, "b", Some(5));
+        let both = problem("lb-1, lb-2", Severity::Error, "b", Some(5));
         assert_eq!(all["problems"][0], serde_json::to_value(both).unwrap());
         assert_eq!(all["problems"].as_array().unwrap().len(), 3);
         assert_eq!(all["members"][1]["answered"], false);

@@ -4,7 +4,7 @@
 use super::pool_set::Pools;
 use crate::config::Config;
 use crate::listener::{ListenerProtocol, Settings, WorkerSlot};
-use crate::metrics::MetricsRegistry as Metrics;
+use crate::metrics::Metrics;
 use crate::pool::Pool;
 use crate::relay::{AbuseTracker, ConnectionOrigin, ListenerContext, SniRoutes, ZoneContexts};
 use crate::tls::Store;

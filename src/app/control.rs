@@ -29,7 +29,7 @@ use crate::clock::system_clock;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::discovery::Resolver;
-use crate::metrics::MetricsRegistry as Metrics;
+use crate::metrics::Metrics;
 use crate::orders::Orders;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;

@@ -1,11 +1,4 @@
-//! One instance: its threads, and what connects them.
-//!
-//! | thread | runtime | runs |
-//! |---|---|---|
-//! | `tidegate-0` ... | own event loop | listeners and connections: the data path |
-//! | `tidegate-control` | tokio | pools, discovery, health, cluster, lifecycle |
-//! | `tidegate-admin` | tokio | the admin API |
-//! | `tidegate-log` | none | writes log lines |
+//! One instance: its threads (ARCHITECTURE.md, "Threads"), and what connects them.
 
 use super::api::{COMMIT, InstanceBackend, VERSION, views};
 use super::control::Control;
@@ -19,7 +12,8 @@ use super::systemd::service;
 use super::upgrade::handover::OldProcess;
 use crate::config::Config;
 use crate::listener::{WorkerSlot, Workers};
-use crate::metrics::MetricsRegistry as Metrics;
+use crate::metrics::Metrics;
+use crate::pool::Pool;
 use crate::relay::{ConnectionRegistry, WorkerClock};
 use std::io;
 use std::net::SocketAddr;
@@ -128,8 +122,7 @@ impl Instance {
     /// Number of endpoints that are up, degraded or half-open, over all pools.
     pub fn eligible_endpoints(&self) -> usize {
         let pools = self.backend.pools.load();
-        let current = pools.current.iter();
-        current.flat_map(|running| running.pool.report()).filter(views::is_proven).count()
+        pools.configured().flat_map(Pool::report).filter(views::is_proven).count()
     }
 
     /// Live members of the cluster, including this one.

@@ -12,7 +12,7 @@ use crate::listener::{
     self, AccessList, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts,
     ListCollector, ListError, ListenerLimits, Settings, WorkerSlot, Workers,
 };
-use crate::metrics::{LiveCollector, MetricsRegistry as Metrics};
+use crate::metrics::{LiveCollector, Metrics};
 use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
 use crate::tls::{self, CertificateError, Store};
 use arc_swap::ArcSwap;

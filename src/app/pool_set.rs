@@ -3,7 +3,7 @@
 use super::pools::RunningPool;
 use crate::discovery::DiscoveryCollector;
 use crate::health::ProbeCollector;
-use crate::metrics::{LiveCollector, MetricsRegistry as Metrics};
+use crate::metrics::{LiveCollector, Metrics};
 use crate::pool::{Pool, PoolCollector};
 use arc_swap::{ArcSwap, Guard};
 use std::sync::Arc;
@@ -21,6 +21,11 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
+    /// The pools of the active configuration.
+    pub(crate) fn configured(&self) -> impl Iterator<Item = &Pool> {
+        self.current.iter().map(|running| &*running.pool)
+    }
+
     /// All pools whose connections count.
     pub(crate) fn counted(&self) -> impl Iterator<Item = &RunningPool> {
         self.current.iter().chain(&self.leaving)

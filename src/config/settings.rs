@@ -6,7 +6,7 @@ use crate::{admin, cluster, discovery, health, listener, pool};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
-use tidegate_tier::admission::violations::Settings as Violations;
+use tidegate_tier::admission::violations::Settings as ViolationSettings;
 
 /// A valid configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -191,7 +191,7 @@ pub struct PoolConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BanSettings {
     /// What leads to a ban.
-    pub violations: Violations,
+    pub violations: ViolationSettings,
     /// `shadow`: bans are only logged.
     pub shadow: bool,
 }

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fmt::Write as _;
 
-/// Content type of [`super::MetricsRegistry::encode`] (`OpenMetrics` 1.0).
+/// Content type of [`super::Metrics::encode`] (`OpenMetrics` 1.0).
 pub const OPEN_METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Content type of [`plain_text`] (Prometheus text format 0.0.4).

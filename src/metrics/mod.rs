@@ -16,8 +16,8 @@ pub use exposition::{OPEN_METRICS_TYPE, PLAIN_TEXT_TYPE, plain_text};
 pub use families::Families;
 pub use listeners::{ListenerMetrics, ListenerTotals};
 pub use process::ProcessUsage;
-/// Implemented by modules that have metrics; see [`MetricsRegistry::collector`].
+/// Implemented by modules that have metrics; see [`Metrics::collector`].
 pub use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
-pub use registry::MetricsRegistry;
+pub use registry::Metrics;
 pub use rules::{RuleMetrics, RuleTallies};
 pub use tally::{JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, LiveCollector, Tally, tls_index};

@@ -5,9 +5,8 @@
 
 use super::Zones;
 use std::collections::BTreeMap;
-use tidegate_tier::balance::{AnswerTimes, EndpointTraffic};
+use tidegate_tier::balance::EndpointTraffic;
 use tidegate_tier::endpoint::{EndpointId, Target};
-use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::members::counts::ConnectionCounts;
 
@@ -31,20 +30,7 @@ pub struct EndpointReport {
 impl EndpointReport {
     /// Without any counts.
     pub(crate) fn new(view: EndpointSnapshot) -> Self {
-        let traffic = EndpointTraffic {
-            id: view.id(),
-            listed: false,
-            own: 0,
-            pending: 0,
-            queued: 0,
-            peers: 0,
-            picks_total: 0,
-            ejections_total: 0,
-            failures_total: [0; ConnectFailure::LABELS.len()],
-            failures_in_row: 0,
-            answer_times: AnswerTimes::default(),
-            last_success: None,
-        };
+        let traffic = EndpointTraffic::zero(view.id());
         let weight = view.target.weight.max(1);
         Self { view, is_elsewhere: false, traffic, cluster: 0, weight, is_backup: false }
     }

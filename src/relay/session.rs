@@ -19,7 +19,7 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as Poller, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker, ready};
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::time::Instant;
 
@@ -137,7 +137,7 @@ impl<P> Session<P> {
                 return Poll::Ready(());
             }
             let waker = Waker::from(Arc::clone(connection));
-            let joined = ready!(set_up.as_mut().poll(&mut Poller::from_waker(&waker)));
+            let joined = ready!(set_up.as_mut().poll(&mut Context::from_waker(&waker)));
             self.stage = match joined {
                 None => Stage::Over,
                 Some((relay, admitted)) => {

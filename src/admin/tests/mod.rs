@@ -8,7 +8,7 @@ use super::server::{AdminLimits, start_with};
 use super::*;
 use crate::admin::journal::{Event, Journal};
 use crate::client_query::{ClientQuery, ClientSelector};
-use crate::metrics::{ListenerCounts, ListenerTotals, MetricsRegistry};
+use crate::metrics::{ListenerCounts, ListenerTotals, Metrics};
 use crate::secret::Secret;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -31,7 +31,7 @@ type Drained = (EndpointId, Option<String>, bool);
 struct FakeBackend {
     ready: AtomicBool,
     drained: Mutex<Vec<Drained>>,
-    metrics: MetricsRegistry,
+    metrics: Metrics,
 }
 
 fn broker() -> EndpointId {
@@ -134,7 +134,7 @@ impl AdminBackend for FakeBackend {
     fn problems(&self) -> Vec<ProblemView> {
         vec![ProblemView {
             instance: "lb-1".into(),
-            level: ProblemLevel::Warn,
+            level: Severity::Warn,
             section: ProblemSection::Brokers,
             pool: Some("emqx".into()),
             endpoint: Some(broker().to_string()),
@@ -310,7 +310,7 @@ fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> T
         Settings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
     let listener = bind(&settings).unwrap();
     let addr = listener.local_addr().unwrap();
-    let metrics = MetricsRegistry::new(("0.1.0", "0123456789ab"), "lb-1");
+    let metrics = Metrics::new(("0.1.0", "0123456789ab"), "lb-1");
     metrics.listeners.for_worker("mqtt", "emqx", 0).accepted.add(5);
     let backend = FakeBackend { ready: AtomicBool::new(true), drained: Mutex::default(), metrics };
     let backend = Arc::new(backend);
@@ -390,4 +390,36 @@ fn keep_alive(stream: &mut TcpStream) -> TestResponse {
 /// Whether the server closed the connection, by end of file or reset, without sending a byte.
 fn is_closed(stream: &mut TcpStream) -> bool {
     !matches!(stream.read(&mut [0; 1]), Ok(1..))
+}
+
+pub(super) fn client() -> ClientView {
+    ClientView {
+        instance: "lb-1".into(),
+        client_id: "meter-7".into(),
+        address: ([10, 0, 0, 5], 40_000).into(),
+        user: None,
+        common_name: None,
+        server_name: None,
+        protocol: Some("5.0"),
+        session: Some("clean"),
+        will: Some("none"),
+        tls: None,
+        listener: "mqtt".into(),
+        pool: "emqx".into(),
+        rule: None,
+        instead_of: None,
+        endpoint: None,
+        why: None,
+        tried: Vec::new(),
+        connack: Some(135),
+        join_ms: 2,
+        age_s: 0,
+        from_client_bytes: 1,
+        to_client_bytes: 1,
+        bytes_per_s: 1,
+        quiet_s: 0,
+        keep_alive_s: 60,
+        rival: None,
+        ended: Some(EndView { will_in_s: None, reason: "connect_refused", error: None, ago_s: 1 }),
+    }
 }

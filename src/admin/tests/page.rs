@@ -19,38 +19,6 @@ fn fields() -> Vec<(&'static str, &'static str)> {
     script.match_indices('.').map(around).filter(is_field).collect()
 }
 
-fn client() -> ClientView {
-    ClientView {
-        instance: "lb-1".into(),
-        client_id: "meter-7".into(),
-        address: ([10, 0, 0, 5], 40_000).into(),
-        user: None,
-        common_name: None,
-        server_name: None,
-        protocol: Some("5.0"),
-        session: Some("clean"),
-        will: Some("none"),
-        tls: None,
-        listener: "mqtt".into(),
-        pool: "emqx".into(),
-        rule: None,
-        instead_of: None,
-        endpoint: None,
-        why: None,
-        tried: Vec::new(),
-        connack: Some(135),
-        join_ms: 2,
-        age_s: 0,
-        from_client_bytes: 1,
-        to_client_bytes: 1,
-        bytes_per_s: 1,
-        quiet_s: 0,
-        keep_alive_s: 60,
-        rival: None,
-        ended: Some(EndView { will_in_s: None, reason: "connect_refused", error: None, ago_s: 1 }),
-    }
-}
-
 /// The objects that the page reads, by their names in the script.
 fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
     let get = |path: &str, pointer: &str| {

@@ -30,7 +30,7 @@ use crate::admin::{
 use crate::client_query::{ClientQuery, ClientSelector};
 use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
-use crate::metrics::MetricsRegistry as Metrics;
+use crate::metrics::Metrics;
 use crate::pool::EndpointReport;
 use clients::LiveClients;
 use parking_lot::Mutex;
@@ -208,6 +208,8 @@ impl AdminBackend for InstanceBackend {
 
     fn members(&self) -> Vec<MemberView> {
         let view = self.view();
+        let pools = self.pools.now();
+        let reports = pools.counted().flat_map(|running| running.pool.report());
         let own = MemberView {
             id: self.name.clone(),
             address: self.tier.cluster().map(Cluster::addr),
@@ -217,16 +219,8 @@ impl AdminBackend for InstanceBackend {
             version: VERSION.to_owned(),
             commit: COMMIT.to_owned(),
             config_fingerprint: self.active_config.borrow().fingerprint.clone(),
-            listeners_fingerprint: combine(
-                self.pools.load().counted().map(|running| running.listeners),
-            ),
-            connections: self
-                .pools
-                .load()
-                .counted()
-                .flat_map(|running| running.pool.report())
-                .map(|report| u64::from(report.traffic.own))
-                .sum(),
+            listeners_fingerprint: combine(pools.counted().map(|running| running.listeners)),
+            connections: reports.map(|report| u64::from(report.traffic.own)).sum(),
             is_self: true,
         };
         let now = Instant::now().into_std();

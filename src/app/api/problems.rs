@@ -1,9 +1,10 @@
 //! Finds what is wrong, for `GET /api/v1/problems`: the state of the instance, read as an operator would, in sentences with a remedy.
 
 use super::InstanceBackend;
+use crate::admin::ProblemSection::{Brokers, Busiest, Instances, Listeners, Orders};
 use crate::admin::{
-    AdminBackend as _, BusiestView, EndpointView, MemberView, PoolView, ProblemLevel,
-    ProblemSection, ProblemView, StatusView, sort_problems,
+    AdminBackend as _, BusiestView, EndpointView, MemberView, PoolView, ProblemSection,
+    ProblemView, Severity, StatusView, sort_problems,
 };
 use crate::app::history::RecentActivity;
 use crate::clock::wall_time;
@@ -41,7 +42,7 @@ const NEAR_LIMIT: f64 = 0.9;
 const SKEW_MS: u64 = 2000;
 
 fn problem(
-    level: ProblemLevel,
+    level: Severity,
     section: ProblemSection,
     text: String,
     advice: impl Into<String>,
@@ -67,12 +68,8 @@ impl InstanceBackend {
         }
         let pools = self.pools.load();
         let has_brokers = |name: &str| status.outages.iter().all(|outage| outage.pool != name);
-        let pools = pools.current.iter().map(|running| &running.pool);
-        found.extend(
-            pools
-                .filter(|pool| has_brokers(pool.name()))
-                .filter_map(|pool| blocked_pool_problem(pool)),
-        );
+        let pools = pools.configured().filter(|pool| has_brokers(pool.name()));
+        found.extend(pools.filter_map(blocked_pool_problem));
         let recent = self.history.recent();
         self.check_storms(&recent, &mut found);
         check_instance(&status, &mut found);
@@ -87,7 +84,7 @@ impl InstanceBackend {
             let cause = cause.split([';', '(']).next().unwrap_or_default().trim_end();
             let text = format!("operators' orders and bans cannot be saved: {cause}");
             let advice = format!("they hold until all instances restart at once; {error}");
-            found.push(problem(ProblemLevel::Warn, ProblemSection::Orders, text, advice));
+            found.push(problem(Severity::Warn, Orders, text, advice));
         }
         self.check_files(&mut found);
         check_refusals(&recent, !status.outages.is_empty(), &mut found);
@@ -101,11 +98,8 @@ impl InstanceBackend {
     /// Many clients that connect at once, and those that wait for their turn.
     fn check_storms(&self, recent: &RecentActivity, found: &mut Vec<ProblemView>) {
         let pools = self.pools.load();
-        let waiting = pools.current.iter().map(|running| {
-            let (waiting, _) = running.pool.intake_counts().unwrap_or_default();
-            u64::from(waiting)
-        });
-        let waiting: u64 = waiting.sum();
+        let counts = pools.configured().filter_map(Pool::intake_counts);
+        let waiting: u64 = counts.map(|(waiting, _)| u64::from(waiting)).sum();
         let is_storm = recent.connects_per_s >= STORM_PER_S
             && recent.connects_per_s >= STORM_TIMES * recent.usual_connects_per_s;
         if !is_storm && waiting < WAITING_MIN {
@@ -118,17 +112,14 @@ impl InstanceBackend {
         };
         let text = format!("many more clients connect than usual{waits}");
         let advice = "they come back after an outage or an update; it ends by itself";
-        found.push(problem(ProblemLevel::Warn, ProblemSection::Instances, text, advice));
+        found.push(problem(Severity::Warn, Instances, text, advice));
     }
 
     fn check_clients(&self, found: &mut Vec<ProblemView>) {
         let now = tokio::time::Instant::now().into_std();
         let has_conflict = |client_id: &str| {
             let pools = self.pools.load();
-            pools
-                .current
-                .iter()
-                .any(|running| running.pool.conflicts().other_client(client_id, now).is_some())
+            pools.configured().any(|pool| pool.conflicts().other_client(client_id, now).is_some())
         };
         // A client in a loop connects to all instances in turn.
         let connects_min =
@@ -147,22 +138,22 @@ impl InstanceBackend {
             for which in listener.access_list.refused() {
                 let text = format!("changed {} of listener {name} cannot be used", which.key());
                 let advice = "the former list stays in force, but no reload or start succeeds; `tidegate check` names the mistakes";
-                found.push(problem(ProblemLevel::Warn, ProblemSection::Listeners, text, advice));
+                found.push(problem(Severity::Warn, Listeners, text, advice));
             }
             let Some(store) = &listener.store else {
                 continue;
             };
             for (which, is_invalid, finding) in store.findings(now) {
-                let level = if is_invalid { ProblemLevel::Error } else { ProblemLevel::Warn };
+                let level = if is_invalid { Severity::Error } else { Severity::Warn };
                 let text = format!("{which} of listener {name} {finding}");
                 let advice = "replace the files; they are read again within seconds";
-                found.push(problem(level, ProblemSection::Listeners, text, advice));
+                found.push(problem(level, Listeners, text, advice));
             }
             if store.mistake_count() > 0 {
                 let text = format!("changed certificate files of listener {name} cannot be used");
                 let advice =
                     "the former ones stay in use; `tidegate reload --check` names the mistakes";
-                found.push(problem(ProblemLevel::Warn, ProblemSection::Listeners, text, advice));
+                found.push(problem(Severity::Warn, Listeners, text, advice));
             }
         }
     }
@@ -174,8 +165,8 @@ fn blocked_pool_problem(pool: &Pool) -> Option<ProblemView> {
     let name = pool.name().to_owned();
     let text = format!("no client gets through to a broker of pool {name}: {last}");
     let is_replaced = pool.fallback().status().is_some_and(|(_, since)| since.is_some());
-    let level = if is_replaced { ProblemLevel::Warn } else { ProblemLevel::Error };
-    let problem = problem(level, ProblemSection::Brokers, text, last.hint());
+    let level = if is_replaced { Severity::Warn } else { Severity::Error };
+    let problem = problem(level, Brokers, text, last.hint());
     let for_s = tokio::time::Instant::now().into_std().saturating_duration_since(since).as_secs();
     Some(ProblemView { pool: Some(name), for_s: Some(for_s), ..problem })
 }
@@ -189,14 +180,14 @@ fn check_pool(pool: &PoolView, status: &StatusView, found: &mut Vec<ProblemView>
     if let Some(outage) = outage {
         let (level, consequence) = match fallback {
             Some(fallback) => {
-                (ProblemLevel::Warn, format!("; pool {} serves its clients", fallback.pool))
+                (Severity::Warn, format!("; pool {} serves its clients", fallback.pool))
             }
-            None => (ProblemLevel::Error, ": its clients are refused".to_owned()),
+            None => (Severity::Error, ": its clients are refused".to_owned()),
         };
         let text = format!("pool {name} has no working broker{consequence}");
         let advice =
             if is_known { "the reason of each broker is below" } else { "no broker is known" };
-        let problem = problem(level, ProblemSection::Brokers, text, advice);
+        let problem = problem(level, Brokers, text, advice);
         found.push(with_pool(ProblemView { for_s: Some(outage.for_s), ..problem }));
     }
     let is_full = |endpoint: &EndpointView| {
@@ -206,20 +197,20 @@ fn check_pool(pool: &PoolView, status: &StatusView, found: &mut Vec<ProblemView>
     if eligible.peek().is_some() && eligible.all(is_full) {
         let (level, consequence) = match fallback {
             Some(fallback) => {
-                (ProblemLevel::Warn, format!("; pool {} serves new clients", fallback.pool))
+                (Severity::Warn, format!("; pool {} serves new clients", fallback.pool))
             }
-            None => (ProblemLevel::Error, ": new clients are refused".to_owned()),
+            None => (Severity::Error, ": new clients are refused".to_owned()),
         };
         let text = format!("all brokers of pool {name} are at max_connections{consequence}");
         let advice = "raise max_connections, or add a broker";
-        found.push(with_pool(problem(level, ProblemSection::Brokers, text, advice)));
+        found.push(with_pool(problem(level, Brokers, text, advice)));
     }
     if let Some(error) = &pool.discovery.last_error {
         let kept = if is_known { "; the brokers of the last answer stay in use" } else { "" };
         let text = format!("DNS fails for pool {name}: {error}{kept}");
         let advice = format!("check the name and the name servers: {}", pool.discovery.source);
-        let level = if is_known { ProblemLevel::Warn } else { ProblemLevel::Error };
-        found.push(with_pool(problem(level, ProblemSection::Brokers, text, advice)));
+        let level = if is_known { Severity::Warn } else { Severity::Error };
+        found.push(with_pool(problem(level, Brokers, text, advice)));
     }
     let is_outage = outage.is_some();
     let endpoints =
@@ -241,7 +232,7 @@ fn endpoint_problem(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemV
         }
         _ => return None,
     };
-    let level = if is_outage && !is_gone { ProblemLevel::Error } else { ProblemLevel::Warn };
+    let level = if is_outage && !is_gone { Severity::Error } else { Severity::Warn };
     let advice = if is_gone {
         format!("if it is to be stopped: `tidegate empty {address}`")
     } else if endpoint.drain {
@@ -253,7 +244,7 @@ fn endpoint_problem(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemV
             if is_refused { "start it" } else { "look at its host and at the network between" };
         format!("{remedy}{others}")
     };
-    let problem = problem(level, ProblemSection::Brokers, text, advice);
+    let problem = problem(level, Brokers, text, advice);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an age")]
     let for_s = (!endpoint.failing).then_some(endpoint.state_age_s as u64);
     Some(ProblemView { endpoint: Some(address.to_string()), for_s, ..problem })
@@ -267,18 +258,18 @@ fn without_duration(why: &str) -> &str {
 fn check_instance(status: &StatusView, found: &mut Vec<ProblemView>) {
     let name = &status.name;
     let mut add = |level, text: String, advice: &str| {
-        found.push(problem(level, ProblemSection::Instances, text, advice));
+        found.push(problem(level, Instances, text, advice));
     };
     if status.phase != "ready" {
         add(
-            ProblemLevel::Warn,
+            Severity::Warn,
             format!("instance {name} is {}: it takes no new clients", status.phase),
             "clients that it has go to the others",
         );
     }
     if status.short_of_memory {
         add(
-            ProblemLevel::Error,
+            Severity::Error,
             format!("instance {name} has reached limits.memory: it refuses new clients"),
             "add an instance, or raise the limit",
         );
@@ -286,9 +277,9 @@ fn check_instance(status: &StatusView, found: &mut Vec<ProblemView>) {
     let (open, most) = (status.connections, status.connections_limit as u64);
     if open as f64 >= NEAR_LIMIT * most as f64 && most > 0 {
         let (level, consequence) = if open >= most {
-            (ProblemLevel::Error, ": new clients wait until a connection closes")
+            (Severity::Error, ": new clients wait until a connection closes")
         } else {
-            (ProblemLevel::Warn, "")
+            (Severity::Warn, "")
         };
         add(
             level,
@@ -298,14 +289,14 @@ fn check_instance(status: &StatusView, found: &mut Vec<ProblemView>) {
     }
     if status.name_taken {
         add(
-            ProblemLevel::Error,
+            Severity::Error,
             format!("two instances are called {name}: the others count only one of them"),
             "give each its own instance.name",
         );
     }
     if status.config_file_differs {
         add(
-            ProblemLevel::Warn,
+            Severity::Warn,
             format!("the configuration file of {name} differs from the running configuration"),
             "`tidegate reload --check` shows the differences",
         );
@@ -335,18 +326,13 @@ fn check_members(members: &[MemberView], found: &mut Vec<ProblemView>) {
                     let text = "the pools are not configured alike on all instances".to_owned();
                     let advice = "`tidegate members` shows which differ; `tidegate reload` reads the file again";
                     if !found.iter().any(|problem| problem.text == text) {
-                        found.push(problem(
-                            ProblemLevel::Warn,
-                            ProblemSection::Instances,
-                            text,
-                            advice,
-                        ));
+                        found.push(problem(Severity::Warn, Instances, text, advice));
                     }
                 }
                 continue;
             }
         };
-        let problem = problem(ProblemLevel::Warn, ProblemSection::Instances, text, advice);
+        let problem = problem(Severity::Warn, Instances, text, advice);
         found.push(ProblemView { for_s: age, ..problem });
     }
 }
@@ -354,14 +340,14 @@ fn check_members(members: &[MemberView], found: &mut Vec<ProblemView>) {
 fn check_cluster(view: &ClusterView, found: &mut Vec<ProblemView>) {
     for (address, obstacle) in &*view.incompatible {
         let text = format!("the instance at {address} does not count here: {obstacle}");
-        found.push(problem(ProblemLevel::Warn, ProblemSection::Instances, text, ""));
+        found.push(problem(Severity::Warn, Instances, text, ""));
     }
     if let Some(since) = view.alone_since.filter(|_| !view.all_left()) {
         let now = tokio::time::Instant::now().into_std();
         let name = &view.own_id;
         let text = format!("instance {name} is alone: no other member answers it");
         let advice = "check cluster.seeds, the keys, and UDP between the hosts; it balances by its own counts";
-        let problem = problem(ProblemLevel::Warn, ProblemSection::Instances, text, advice);
+        let problem = problem(Severity::Warn, Instances, text, advice);
         let for_s = Some(now.saturating_duration_since(since).as_secs());
         found.push(ProblemView { for_s, ..problem });
     }
@@ -370,7 +356,7 @@ fn check_cluster(view: &ClusterView, found: &mut Vec<ProblemView>) {
         let side = if view.clock_skew_ms > 0 { "behind" } else { "ahead of" };
         let text =
             format!("the clock of instance {name} is {seconds} s {side} those of the others");
-        found.push(problem(ProblemLevel::Warn, ProblemSection::Instances, text, "set it (NTP)"));
+        found.push(problem(Severity::Warn, Instances, text, "set it (NTP)"));
     }
 }
 
@@ -407,7 +393,7 @@ fn client_problem(
         ),
         _ => return None,
     };
-    Some(problem(ProblemLevel::Warn, ProblemSection::Busiest, text, advice))
+    Some(problem(Severity::Warn, Busiest, text, advice))
 }
 
 fn describe_close(reason: &str) -> String {
@@ -456,18 +442,15 @@ fn check_refusals(recent: &RecentActivity, has_outage: bool, found: &mut Vec<Pro
         return;
     };
     let is_most = is_most(reason);
-    let level = if reason.is_fault_of_client() && !is_most {
-        ProblemLevel::Warn
-    } else {
-        ProblemLevel::Error
-    };
+    let level =
+        if reason.is_fault_of_client() && !is_most { Severity::Warn } else { Severity::Error };
     let share = if is_most { "most" } else { "some" };
     let text = format!("{share} clients are refused: {}", describe_refusal(reason));
     let advice = match reason {
         CloseReason::Banned => "`tidegate bans` lists the bans, `tidegate unban` ends one",
         _ => "`tidegate clients --sort connects` says who they are",
     };
-    found.push(problem(level, ProblemSection::Listeners, text, advice));
+    found.push(problem(level, Listeners, text, advice));
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::pool_set::PoolSet;
 use crate::admin::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 use crate::clock::wall_ms;
 use crate::close_reason::{ByReason, CloseReason};
-use crate::metrics::{MetricsRegistry as Metrics, ProcessUsage};
+use crate::metrics::{Metrics, ProcessUsage};
 use crate::pool::EndpointReport;
 use parking_lot::Mutex;
 use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
@@ -95,10 +95,9 @@ impl MetricHistory {
             let point = counts.since(&before, point);
             before = counts;
             let pools = pools.now();
-            let reports = pools.current.iter().flat_map(|running| {
-                let reports = running.pool.report().into_iter();
-                reports.map(|report| (running.pool.name(), report))
-            });
+            let reports = pools
+                .configured()
+                .flat_map(|pool| pool.report().into_iter().map(|report| (pool.name(), report)));
             let mut state = self.0.lock();
             state.record_step(due, point, reports);
             if state.closed.len() > FINE_PER_COARSE {

@@ -21,8 +21,7 @@ pub(crate) fn write(
 ) -> Result<Decision, OverrideError> {
     let view = orders.now();
     let current = pools.load();
-    let mut names: Vec<_> =
-        current.current.iter().map(|running| running.pool.name().to_owned()).collect();
+    let mut names: Vec<_> = current.configured().map(|pool| pool.name().to_owned()).collect();
     let mut known = known(&view, pools, order.action);
     if !order.on {
         // Orders of removed pools can still be revoked.

@@ -1,7 +1,7 @@
 //! Fingerprints of configurations, equal on all instances with the same configuration.
 
 use crate::config::{Config, PoolConfig};
-use crate::listener::Settings as Listener;
+use crate::listener::Settings as ListenerSettings;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,7 +27,7 @@ pub(crate) fn listeners_fingerprint(config: &Config, pool: &str) -> u64 {
     let shown = config.shown["listeners"].as_array().into_iter().flatten();
     let of_pool = config.listeners.iter().zip(shown);
     let of_pool = of_pool.filter(|(listener, _)| listener.pool == pool);
-    let of_one = |(listener, shown): (&Listener, &Value)| {
+    let of_one = |(listener, shown): (&ListenerSettings, &Value)| {
         // These are settings of the host. `name` defaults to the address.
         let own = ["name", "bind", "tls", "allow_file", "deny_file"];
         let rest = without(shown.clone(), &own);

@@ -20,7 +20,7 @@ use super::upgrade::migration::MigrationSender;
 use super::watch::certificates::{self, CertificateWatch};
 use crate::admin::{self, ReloadOrder, ReloadView};
 use crate::config::Config;
-use crate::metrics::{self, DescriptorEncoder, Families, MetricsRegistry as Metrics};
+use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use active_config::{ActiveConfig, ReloadRequest};
 use std::io;
 use std::net::TcpListener;
@@ -166,8 +166,7 @@ impl Reloader {
             pools.any(|settings| settings.pool.name == pool)
         };
         let pools = self.backend.pools.load();
-        let gone =
-            pools.current.iter().map(|running| &running.pool).filter(|pool| !stays(pool.name()));
+        let gone = pools.configured().filter(|pool| !stays(pool.name()));
         let warnings = gone.filter_map(|pool| {
             let own = pool.report().iter().map(|report| u64::from(report.traffic.own)).sum::<u64>();
             (own > 0).then(|| {

@@ -19,7 +19,7 @@ use crate::app::tasks::Tasks;
 use crate::app::tier::{self, Tier};
 use crate::cluster::{Cluster, Seed};
 use crate::config::Config;
-use crate::metrics::MetricsRegistry as Metrics;
+use crate::metrics::Metrics;
 use crate::relay::POSITION_LAYOUT;
 use std::io;
 use std::os::unix::net::UnixStream;

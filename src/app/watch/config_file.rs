@@ -6,7 +6,7 @@ use crate::admin::ReloadOrder;
 use crate::app::api::InstanceBackend;
 use crate::app::reload::active_config::ReloadRequest;
 use crate::config::digest;
-use crate::metrics::{self, DescriptorEncoder, Families, MetricsRegistry as Metrics};
+use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

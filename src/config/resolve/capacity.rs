@@ -1,6 +1,6 @@
 //! Limits that cannot be reached, because a limit of the host or another key is lower.
 
-use super::Listener;
+use super::ListenerSettings;
 use crate::config::context::ConfigContext;
 use crate::config::settings::{Config, PoolConfig};
 
@@ -22,7 +22,7 @@ const PER_WORKER: u64 = 2;
 pub(super) fn check(
     context: &ConfigContext<'_>,
     config: &Config,
-    listeners: &[(String, Listener)],
+    listeners: &[(String, ListenerSettings)],
 ) {
     descriptors(context, config, listeners.len() as u64);
     let total = config.limits.max_connections;

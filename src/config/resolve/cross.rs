@@ -2,7 +2,7 @@
 
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
-use super::{ConflictIndex, Listener, addresses, capacity, timeouts};
+use super::{ConflictIndex, ListenerSettings, addresses, capacity, timeouts};
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::settings::{Config, PoolConfig};
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 pub(super) fn check(
     context: &ConfigContext<'_>,
     config: &Config,
-    listeners: &[(String, Listener)],
+    listeners: &[(String, ListenerSettings)],
     seen: &ConflictIndex,
 ) {
     let listeners_of = by_pool(&config.listeners);
@@ -47,8 +47,8 @@ pub(super) fn check(
 }
 
 /// The listeners whose clients go to a pool, each once.
-fn by_pool(listeners: &[Listener]) -> HashMap<&str, Vec<&Listener>> {
-    let mut found: HashMap<&str, Vec<&Listener>> = HashMap::new();
+fn by_pool(listeners: &[ListenerSettings]) -> HashMap<&str, Vec<&ListenerSettings>> {
+    let mut found: HashMap<&str, Vec<&ListenerSettings>> = HashMap::new();
     for listener in listeners {
         for pool in listener.pools().collect::<BTreeSet<_>>() {
             found.entry(pool).or_default().push(listener);
@@ -89,7 +89,7 @@ fn fallbacks(context: &ConfigContext<'_>, pools: &[PoolConfig]) {
 }
 
 /// Affinity by client id or user name needs listeners that read the CONNECT.
-fn affinity(context: &ConfigContext<'_>, pool: &PoolConfig, listeners: &[&Listener]) {
+fn affinity(context: &ConfigContext<'_>, pool: &PoolConfig, listeners: &[&ListenerSettings]) {
     if !matches!(pool.pool.affinity, Affinity::ClientId | Affinity::Username) {
         return;
     }

@@ -29,7 +29,7 @@ use super::parse;
 use super::settings::{Config, PoolConfig};
 use super::table::ConfigTable;
 use super::value::ConfigValue;
-use crate::listener::Settings as Listener;
+use crate::listener::Settings as ListenerSettings;
 use addresses::Binds;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -153,7 +153,7 @@ fn listeners(
     root: &ConfigTable<'_>,
     pool_names: &[String],
     seen: &mut ConflictIndex,
-) -> Vec<(String, Listener)> {
+) -> Vec<(String, ListenerSettings)> {
     let mut shown = Vec::new();
     let mut one = |value: &ConfigValue<'_>| {
         let listener = value.table(|table| {

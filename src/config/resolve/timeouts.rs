@@ -1,6 +1,6 @@
 //! Time-outs that contradict each other. Each works by itself, so these are warnings that say what will happen.
 
-use super::Listener;
+use super::ListenerSettings;
 use crate::config::context::ConfigContext;
 use crate::config::settings::PoolConfig;
 use crate::listener::ListenerProtocol;
@@ -21,7 +21,7 @@ const HANDSHAKE_MIN: Duration = Duration::from_secs(2);
 pub(super) fn check(
     context: &ConfigContext<'_>,
     path: &str,
-    listener: &Listener,
+    listener: &ListenerSettings,
     pool: &PoolConfig,
 ) {
     join(context, path, listener, pool);
@@ -80,7 +80,7 @@ fn unenforced_keep_alive(context: &ConfigContext<'_>, path: &str) {
 pub(super) fn fallback(
     context: &ConfigContext<'_>,
     path: &str,
-    listener: &Listener,
+    listener: &ListenerSettings,
     config: &PoolConfig,
 ) {
     let after = config.pool.fallback.as_ref().map(|fallback| fallback.times.after);
@@ -97,7 +97,7 @@ pub(super) fn fallback(
 }
 
 /// One broker that does not answer must not use up the time of all.
-fn join(context: &ConfigContext<'_>, path: &str, listener: &Listener, config: &PoolConfig) {
+fn join(context: &ConfigContext<'_>, path: &str, listener: &ListenerSettings, config: &PoolConfig) {
     let pool = &config.pool;
     let join = listener.relay.join_timeout;
     let connack = match listener.protocol {
@@ -127,7 +127,7 @@ fn join(context: &ConfigContext<'_>, path: &str, listener: &Listener, config: &P
 }
 
 /// The broker should find a client idle first. A probe that comes too early does no harm.
-fn keep_alive(context: &ConfigContext<'_>, path: &str, listener: &Listener) {
+fn keep_alive(context: &ConfigContext<'_>, path: &str, listener: &ListenerSettings) {
     let ours =
         KEEP_ALIVE.mul_f64(listener.relay.keep_alive_factor) + listener.relay.keep_alive_slack;
     let brokers = KEEP_ALIVE.mul_f64(BROKERS_FACTOR);

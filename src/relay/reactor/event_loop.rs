@@ -16,7 +16,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::task::{Context as Poller, Wake as _, Waker};
+use std::task::{Context, Wake as _, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -289,7 +289,7 @@ impl<P: Admission + 'static> EventLoop<P> {
             return;
         };
         let waker = Waker::from(Arc::clone(&task.shared));
-        if future.as_mut().poll(&mut Poller::from_waker(&waker)).is_ready() {
+        if future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
             task.future = None;
         }
     }

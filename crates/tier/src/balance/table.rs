@@ -47,6 +47,26 @@ pub struct EndpointTraffic {
     pub last_success: Option<Instant>,
 }
 
+impl EndpointTraffic {
+    /// The counts of an endpoint that the picker does not know.
+    pub fn zero(id: EndpointId) -> Self {
+        Self {
+            id,
+            listed: false,
+            own: 0,
+            pending: 0,
+            queued: 0,
+            peers: 0,
+            picks_total: 0,
+            ejections_total: 0,
+            failures_total: [0; ConnectFailure::LABELS.len()],
+            failures_in_row: 0,
+            answer_times: AnswerTimes::default(),
+            last_success: None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Survey {
     /// The best precedence with an eligible endpoint.

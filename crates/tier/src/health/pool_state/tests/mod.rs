@@ -2,7 +2,7 @@
 
 mod messages;
 
-use crate::balance::{AnswerTimes, Eligibility};
+use crate::balance::Eligibility;
 use crate::fixtures::endpoint as id;
 use crate::health::pool_state::*;
 use crate::health::snapshot::EndpointSnapshot;
@@ -28,20 +28,7 @@ impl Fixture {
             connack_timeout: Duration::from_secs(5),
         };
         let traffic = (1..=endpoints)
-            .map(|index| EndpointTraffic {
-                id: id(index),
-                listed: true,
-                own: 0,
-                pending: 0,
-                queued: 0,
-                peers: 0,
-                picks_total: 0,
-                ejections_total: 0,
-                failures_total: [0; ConnectFailure::LABELS.len()],
-                failures_in_row: 0,
-                answer_times: AnswerTimes::default(),
-                last_success: None,
-            })
+            .map(|index| EndpointTraffic { listed: true, ..EndpointTraffic::zero(id(index)) })
             .collect();
         let mut fixture = Self { state: PoolState::new(settings, 1), now: Instant::now(), traffic };
         fixture.resolve(endpoints);
