@@ -218,7 +218,9 @@ class Scenario:
         )
         misses = []
         if failed > self.bounds.failed:
-            misses.append(f"{failed} failed connects ({ {k: v for k, v in why.items() if v} }), at most {self.bounds.failed} are good")
+            causes = {cause: count for cause, count in why.items() if count}
+            excluded = f"{self.failed_at_killed} more to a killed instance; causes of all: {causes}"
+            misses.append(f"{failed} failed connects, at most {self.bounds.failed} are good ({excluded})")
         if reconnected > self.bounds.reconnect:
             misses.append(f"{reconnected} clients lost their connection, at most {self.bounds.reconnect} are good")
         if lost:

@@ -90,7 +90,7 @@ fn log_members(before: &ClusterView, view: &ClusterView) {
         let old = index.ok().and_then(|index| before.members.get(index));
         let same_start = old.is_some_and(|old| old.generation == member.generation);
         if same_start && old.is_some_and(|old| old.state == member.state) {
-            if old.is_some_and(|old| old.is_unresponsive) && !member.is_unresponsive {
+            if old.is_some_and(|old| member.has_recovered_since(old)) {
                 tracing::info!(member = &*member.id, addr = %member.addr, "member answers again after a short silence");
             }
             continue;

@@ -105,7 +105,7 @@ pub enum ConnectFailure {
     TlsFailed,
     /// The reply to the WebSocket upgrade had this status instead of 101.
     UpgradeRefused(u16),
-    /// A local problem: no source port, no file descriptor. Never counts against the endpoint.
+    /// A local cause: no source port or descriptor, a firewall, the client's deadline. Never counts against the endpoint.
     Local,
 }
 
@@ -243,7 +243,7 @@ impl fmt::Display for ConnectFailure {
             Self::UpgradeRefused(status) => {
                 write!(f, "{status} for the request for a WebSocket")
             }
-            Self::Local => f.write_str("out of local ports or file descriptors"),
+            Self::Local => f.write_str("a problem of this host, such as a lack of ports"),
         }
     }
 }

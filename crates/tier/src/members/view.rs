@@ -86,6 +86,14 @@ pub struct Member {
     pub pools: Arc<BTreeMap<Arc<str>, Arc<HeldRecord>>>,
 }
 
+impl Member {
+    /// Whether it was unresponsive in an earlier view and has sent a message since. The report of a witness also ends the mark, but may be
+    /// older than the member's death.
+    pub fn has_recovered_since(&self, old: &Self) -> bool {
+        old.is_unresponsive && !self.is_unresponsive && self.last_message_at > old.last_message_at
+    }
+}
+
 /// How much of a published view is outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Staleness {

@@ -185,9 +185,17 @@ fn members_that_answer_no_query_are_unresponsive_until_their_next_message() {
     assert!(table.expire(later));
     assert_eq!(unresponsive(&table), "ab");
     assert_eq!((total(&table), state(&table, "a")), (14, MemberState::Alive));
+    let before = table.view(1).members;
     assert_eq!(table.apply(heartbeat_of("a", &["me"]), Itself, later, 0), Merged(Staleness::Facts));
     assert!(!table.expire(later + MS));
     assert_eq!(unresponsive(&table), "b");
+    let witness = MemberUpdate { sent_us: 800_000, ..heartbeat_of("a", &["me", "b"]) };
+    table.apply(witness, Itself, later + MS, 0);
+    assert!(table.expire(later + 2 * MS));
+    let after = table.view(1).members;
+    assert_eq!(unresponsive(&table), "");
+    assert!(after[0].has_recovered_since(&before[0]));
+    assert!(!after[1].has_recovered_since(&before[1]), "b itself has sent nothing");
 }
 
 #[test]
