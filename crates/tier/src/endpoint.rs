@@ -52,26 +52,6 @@ pub struct Target {
     pub domain: String,
 }
 
-/// An operator's settings at run time. They replace those of discovery.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Override {
-    /// [`Target::weight`]
-    pub weight: Option<u16>,
-    /// [`Target::max_connections`]
-    pub max_connections: Option<u32>,
-}
-
-impl Override {
-    /// The target with these settings applied.
-    pub fn apply_to(self, target: &Target) -> Target {
-        Target {
-            weight: self.weight.unwrap_or(target.weight),
-            max_connections: self.max_connections.or(target.max_connections),
-            ..target.clone()
-        }
-    }
-}
-
 impl Target {
     /// A target with weight 1, priority 0 and no limit of its own.
     pub fn plain(id: EndpointId) -> Self {

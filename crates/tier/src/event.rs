@@ -1,7 +1,8 @@
 //! Events that discovery, health checks, the relay, the cluster and operators send to a pool.
 
-use crate::endpoint::{EndpointId, Override, Target};
+use crate::endpoint::{EndpointId, Target};
 use crate::health::slowness::ShareFactor;
+use crate::orders::Override;
 use std::fmt;
 use std::time::Duration;
 use tidegate_wire::mqtt::code_description;

@@ -1,11 +1,12 @@
 //! Converts operators' orders and the reports of other members into events for one pool. Reports make an endpoint a last resort at most.
 
-use crate::endpoint::{EndpointId, Override};
+use crate::endpoint::EndpointId;
 use crate::event::{PeerVerdict, PoolEvent, ProbeResult};
 use crate::health::probe_sharing::ProberSet;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use crate::members::peer::ReportedHealth;
 use crate::members::view::ClusterView;
+use crate::orders::Override;
 use crate::orders::book::OrdersView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,9 @@
 //! The orders of this instance: one table, written by its operators and by the other members.
 
-use super::{Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderTable};
-use crate::endpoint::{EndpointId, Override};
+use super::{
+    Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderTable, Override,
+};
+use crate::endpoint::EndpointId;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,12 +56,7 @@ impl OrdersView {
     pub fn overrides(&self, pool: &str) -> BTreeMap<EndpointId, Override> {
         let mut overrides: BTreeMap<EndpointId, Override> = BTreeMap::new();
         for order in self.of_pool(pool).filter(|order| order.action != EndpointOverride::Drain) {
-            let held = overrides.entry(order.endpoint).or_default();
-            match order.action {
-                EndpointOverride::Weight(weight) => held.weight = Some(weight),
-                EndpointOverride::Max(max) => held.max_connections = Some(max),
-                EndpointOverride::Drain => {}
-            }
+            overrides.entry(order.endpoint).or_default().set(order.action);
         }
         overrides
     }

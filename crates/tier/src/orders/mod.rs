@@ -12,7 +12,7 @@ pub mod resolve;
 #[cfg(test)]
 mod tests;
 
-use crate::endpoint::EndpointId;
+use crate::endpoint::{EndpointId, Target};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -50,6 +50,34 @@ pub enum EndpointOverride {
     Weight(u16),
     /// A limit of connections from the whole tier.
     Max(u32),
+}
+
+/// An operator's settings at run time. They replace those of discovery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Override {
+    /// [`Target::weight`]
+    pub weight: Option<u16>,
+    /// [`Target::max_connections`]
+    pub max_connections: Option<u32>,
+}
+
+impl Override {
+    fn set(&mut self, action: EndpointOverride) {
+        match action {
+            EndpointOverride::Weight(weight) => self.weight = Some(weight),
+            EndpointOverride::Max(max) => self.max_connections = Some(max),
+            EndpointOverride::Drain => {}
+        }
+    }
+
+    /// The target with these settings applied.
+    pub fn apply_to(self, target: &Target) -> Target {
+        Target {
+            weight: self.weight.unwrap_or(target.weight),
+            max_connections: self.max_connections.or(target.max_connections),
+            ..target.clone()
+        }
+    }
 }
 
 /// The kind of a drain.

@@ -4,13 +4,14 @@ use super::cause::Cause;
 use super::streak::Streak;
 use super::{Effects, Transition, takes_connections};
 use crate::balance::Listing;
-use crate::endpoint::{EndpointId, Override, Target};
+use crate::endpoint::{EndpointId, Target};
 use crate::event::{PeerVerdict, ProbeResult};
 use crate::health::outlier::{Outlier, OutlierPhase};
 use crate::health::probe_verdict::{HealthState, Thresholds};
 use crate::health::slowness::ShareFactor;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};
 use crate::members::peer::ReportedHealth;
+use crate::orders::Override;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -13,13 +13,14 @@ mod streak;
 mod tests;
 
 use crate::balance::{EndpointTraffic, Listing};
-use crate::endpoint::{EndpointId, Override, Target};
+use crate::endpoint::{EndpointId, Target};
 use crate::event::{ConnectFailure, PeerVerdict, PoolEvent, ProbeResult};
 use crate::health::outlier::{
     CONNACK_TIMEOUT_DIVISOR, OutlierContext, OutlierPhase, OutlierSettings,
 };
 use crate::health::probe_verdict::Thresholds;
 use crate::health::snapshot::{EndpointState, PoolSnapshot};
+use crate::orders::Override;
 use candidate::Candidate;
 pub use notice::Notice;
 use notice::{NoticeState, POLL_INTERVAL};
