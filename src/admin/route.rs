@@ -5,6 +5,7 @@ use super::history;
 use super::live;
 use super::url::{decoded, parse_query, set_once};
 use crate::units::parse_duration;
+use RouteAccess::{Delete, Open, Read, Write};
 use hyper::Method;
 use std::borrow::Cow;
 use std::time::Duration;
@@ -87,54 +88,50 @@ impl RouteAccess {
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
 const ROUTES: [RouteEntry; 28] = [
-    (RouteAccess::Open, "/", "", |_| Route::Page),
-    (RouteAccess::Open, "/healthz", "", |_| Route::Health),
-    (RouteAccess::Open, "/readyz", "", |_| Route::Ready),
-    (RouteAccess::Read, "/metrics", "", |_| Route::Metrics),
-    (RouteAccess::Read, "/api/v1/status", "", |_| Route::Status),
-    (RouteAccess::Read, "/api/v1/pools", "", |_| Route::Pools),
-    (RouteAccess::Read, "/api/v1/pools/NAME", "", |name| Route::Pool(name)),
-    (RouteAccess::Read, "/api/v1/members", "", |_| Route::Members),
-    (RouteAccess::Read, "/api/v1/listeners", "", |_| Route::Listeners),
-    (RouteAccess::Read, "/api/v1/config", "", |_| Route::Config),
-    (RouteAccess::Read, "/api/v1/problems", "?tier", |_| Route::Problems),
-    (RouteAccess::Read, "/api/v1/history", history::QUERY, |_| Route::History),
-    (RouteAccess::Read, "/api/v1/drains", "", |_| Route::Drains),
-    (RouteAccess::Read, "/api/v1/bans", "", |_| Route::Bans),
-    (RouteAccess::Write, "/api/v1/bans", bans::QUERY, |_| Route::Ban),
-    (RouteAccess::Delete, "/api/v1/bans/CIDR", "", |cidr| Route::Unban(cidr)),
-    (RouteAccess::Read, "/api/v1/clients", live::QUERY, |_| Route::Clients),
-    (RouteAccess::Read, "/api/v1/clients/ID", "?tier", |selector| Route::Client(selector)),
-    (RouteAccess::Write, "/api/v1/clients/ID/kick", "?rate=N", |selector| Route::Kick(selector)),
-    (RouteAccess::Read, "/api/v1/events", "?tier&after=N&limit=N", |_| Route::Events),
-    (RouteAccess::Write, "/api/v1/log/LEVEL", "?module=NAME", |level| Route::Log(level)),
-    (RouteAccess::Write, "/api/v1/reload", "?check", |_| Route::Reload),
+    (Open, "/", "", |_| Route::Page),
+    (Open, "/healthz", "", |_| Route::Health),
+    (Open, "/readyz", "", |_| Route::Ready),
+    (Read, "/metrics", "", |_| Route::Metrics),
+    (Read, "/api/v1/status", "", |_| Route::Status),
+    (Read, "/api/v1/pools", "", |_| Route::Pools),
+    (Read, "/api/v1/pools/NAME", "", |name| Route::Pool(name)),
+    (Read, "/api/v1/members", "", |_| Route::Members),
+    (Read, "/api/v1/listeners", "", |_| Route::Listeners),
+    (Read, "/api/v1/config", "", |_| Route::Config),
+    (Read, "/api/v1/problems", "?tier", |_| Route::Problems),
+    (Read, "/api/v1/history", history::QUERY, |_| Route::History),
+    (Read, "/api/v1/drains", "", |_| Route::Drains),
+    (Read, "/api/v1/bans", "", |_| Route::Bans),
+    (Write, "/api/v1/bans", bans::QUERY, |_| Route::Ban),
+    (Delete, "/api/v1/bans/CIDR", "", |cidr| Route::Unban(cidr)),
+    (Read, "/api/v1/clients", live::QUERY, |_| Route::Clients),
+    (Read, "/api/v1/clients/ID", "?tier", |selector| Route::Client(selector)),
+    (Write, "/api/v1/clients/ID/kick", "?rate=N", |selector| Route::Kick(selector)),
+    (Read, "/api/v1/events", "?tier&after=N&limit=N", |_| Route::Events),
+    (Write, "/api/v1/log/LEVEL", "?module=NAME", |level| Route::Log(level)),
+    (Write, "/api/v1/reload", "?check", |_| Route::Reload),
+    (Write, "/api/v1/endpoints/ADDRESS/drain", "?pool=NAME&for=2h&reason=TEXT&force", |address| {
+        Route::Override { address, command: "drain" }
+    }),
     (
-        RouteAccess::Write,
-        "/api/v1/endpoints/ADDRESS/drain",
-        "?pool=NAME&for=2h&reason=TEXT&force",
-        |address| Route::Override { address, command: "drain" },
-    ),
-    (
-        RouteAccess::Write,
+        Write,
         "/api/v1/endpoints/ADDRESS/empty",
         "?rate=N&pool=NAME&for=2h&reason=TEXT&force",
         |address| Route::Empty(address),
     ),
-    (RouteAccess::Write, "/api/v1/pools/NAME/level", "?rate=N&rules&dry_run", |name| {
-        Route::Level(name)
-    }),
-    (RouteAccess::Write, "/api/v1/endpoints/ADDRESS/undrain", "?pool=NAME", |address| {
-        Route::Override { address, command: "undrain" }
+    (Write, "/api/v1/pools/NAME/level", "?rate=N&rules&dry_run", |name| Route::Level(name)),
+    (Write, "/api/v1/endpoints/ADDRESS/undrain", "?pool=NAME", |address| Route::Override {
+        address,
+        command: "undrain",
     }),
     (
-        RouteAccess::Write,
+        Write,
         "/api/v1/endpoints/ADDRESS/weight",
         "?value=1 to 65535|reset&pool=NAME&for=2h&reason=TEXT",
         |address| Route::Override { address, command: "weight" },
     ),
     (
-        RouteAccess::Write,
+        Write,
         "/api/v1/endpoints/ADDRESS/max",
         "?value=1 to 100000000|reset&pool=NAME&for=2h&reason=TEXT",
         |address| Route::Override { address, command: "max" },
@@ -300,7 +297,7 @@ mod tests {
         let drain = Route::Override { address: "[::1]:1883".into(), command: "undrain" };
         assert_eq!(
             Route::parse(&Method::POST, "/api/v1/endpoints/%5B::1]:1883/undrain"),
-            Some((RouteAccess::Write, drain))
+            Some((Write, drain))
         );
     }
 
@@ -320,12 +317,12 @@ mod tests {
     fn a_path_with_several_methods_has_a_route_for_each() {
         let parse = |method, path| Route::parse(&method, path);
         let bans = "/api/v1/bans";
-        assert_eq!(parse(Method::GET, bans), Some((RouteAccess::Read, Route::Bans)));
-        assert_eq!(parse(Method::POST, bans), Some((RouteAccess::Write, Route::Ban)));
-        assert_eq!(parse(Method::PUT, bans), Some((RouteAccess::Read, Route::Bans)));
+        assert_eq!(parse(Method::GET, bans), Some((Read, Route::Bans)));
+        assert_eq!(parse(Method::POST, bans), Some((Write, Route::Ban)));
+        assert_eq!(parse(Method::PUT, bans), Some((Read, Route::Bans)));
         for path in ["/api/v1/bans/10.0.0.0/8", "/api/v1/bans/10.0.0.0%2F8"] {
             let cidr = "10.0.0.0/8".into();
-            let unban = (RouteAccess::Delete, Route::Unban(cidr));
+            let unban = (Delete, Route::Unban(cidr));
             assert_eq!(parse(Method::DELETE, path), Some(unban));
         }
     }

@@ -1,6 +1,6 @@
 //! One task per endpoint: probe, send the result to the pool, wait.
 
-use super::outcome::{ProbeOutcome, ProbeOutcomeKind};
+use super::outcome::{OutcomeKind, ProbeOutcome};
 use super::pace::ProbePace;
 use super::prober::Prober;
 use super::stats::ProbeStats;
@@ -35,7 +35,7 @@ impl<P: Prober> Checker<P> {
             let started = Instant::now();
             let outcome = self.prober.probe(&self.target).await;
             let ended = Instant::now();
-            let kind = ProbeOutcomeKind::of(&outcome);
+            let kind = OutcomeKind::of(&outcome);
             self.stats.record(self.target.id, kind, ended - started);
             if let Some((message, reason)) = new_warning(&outcome, &mut logged) {
                 tracing::warn!(pool = self.pool, endpoint = %self.target.id, reason, "{message}");

@@ -151,7 +151,7 @@ const fn advice(version: u8, code: u8) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::super::ProxyHeader;
-    use super::super::outcome::ProbeOutcomeKind;
+    use super::super::outcome::OutcomeKind;
     use super::super::testing::{FakeEndpoint, closed_port, long_deadline, short_deadline};
     use super::*;
     use std::net::SocketAddr;
@@ -190,7 +190,7 @@ mod tests {
     async fn a_good_connack_is_up_and_followed_by_disconnect() {
         let (received, outcome) =
             exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), b"\x20\x03\x00\x00\x00").await;
-        assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
+        assert_eq!(OutcomeKind::of(&outcome), OutcomeKind::Up, "{outcome:?}");
         assert_eq!(received, [CONNECT_V5, b"\xe0\x00"].concat());
     }
 
@@ -202,7 +202,7 @@ mod tests {
             b"\x10\x1f\x00\x04MQTT\x04\xc2\x00\x0a\x00\x07probe-1\x00\x02me\x00\x06secret";
         let (received, outcome) =
             exchange(login, ProxyHeader::None, connect.len(), b"\x20\x02\x00\x00").await;
-        assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
+        assert_eq!(OutcomeKind::of(&outcome), OutcomeKind::Up, "{outcome:?}");
         assert_eq!(received, [connect, &b"\xe0\x00"[..]].concat());
     }
 
@@ -215,7 +215,7 @@ mod tests {
             let expected = length + CONNECT_V5.len();
             let (received, outcome) =
                 exchange(plain(), header, expected, b"\x20\x03\x00\x00\x00").await;
-            assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
+            assert_eq!(OutcomeKind::of(&outcome), OutcomeKind::Up, "{outcome:?}");
             assert_eq!(received[..13], [b"\r\n\r\n\0\r\nQUIT\n", &[command][..]].concat());
             assert_eq!(received[length..expected], *CONNECT_V5, "{header:?}");
         }
@@ -224,15 +224,15 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_is_classified_by_its_code() {
         for (reply, expected) in [
-            (&b"\x20\x03\x00\x97\x00"[..], ProbeOutcomeKind::Full),
-            (b"\x20\x03\x00\x9c\x00", ProbeOutcomeKind::Draining),
-            (b"\x20\x03\x00\x86\x00", ProbeOutcomeKind::Up),
-            (b"\x20\x03\x00\x80\x00", ProbeOutcomeKind::Down),
-            (b"\x20\x02\x00\x01", ProbeOutcomeKind::Down),
+            (&b"\x20\x03\x00\x97\x00"[..], OutcomeKind::Full),
+            (b"\x20\x03\x00\x9c\x00", OutcomeKind::Draining),
+            (b"\x20\x03\x00\x86\x00", OutcomeKind::Up),
+            (b"\x20\x03\x00\x80\x00", OutcomeKind::Down),
+            (b"\x20\x02\x00\x01", OutcomeKind::Down),
         ] {
             let (received, outcome) =
                 exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), reply).await;
-            assert_eq!(ProbeOutcomeKind::of(&outcome), expected, "{reply:02x?}: {outcome:?}");
+            assert_eq!(OutcomeKind::of(&outcome), expected, "{reply:02x?}: {outcome:?}");
             assert_eq!(received, CONNECT_V5, "no DISCONNECT after a refusal");
         }
     }
@@ -294,23 +294,23 @@ mod tests {
     fn every_code_has_its_verdict() {
         for code in 0..=u8::MAX {
             let v5 = match code {
-                0 | 0x85 | 0x86 | 0x87 | 0x8a | 0x8c => ProbeOutcomeKind::Up,
-                0x88 | 0x89 | 0x97 | 0x9f => ProbeOutcomeKind::Full,
-                0x9c | 0x9d => ProbeOutcomeKind::Draining,
-                _ => ProbeOutcomeKind::Down,
+                0 | 0x85 | 0x86 | 0x87 | 0x8a | 0x8c => OutcomeKind::Up,
+                0x88 | 0x89 | 0x97 | 0x9f => OutcomeKind::Full,
+                0x9c | 0x9d => OutcomeKind::Draining,
+                _ => OutcomeKind::Down,
             };
             let v4 = match code {
-                0 | 2 | 4 | 5 => ProbeOutcomeKind::Up,
-                3 => ProbeOutcomeKind::Full,
-                _ => ProbeOutcomeKind::Down,
+                0 | 2 | 4 | 5 => OutcomeKind::Up,
+                3 => OutcomeKind::Full,
+                _ => OutcomeKind::Down,
             };
             for (version, expected) in [(5, v5), (4, v4)] {
                 let outcome = ProbeOutcome::from(classify(version, code, Duration::ZERO));
-                assert_eq!(ProbeOutcomeKind::of(&outcome), expected, "v{version} {code:#04x}");
+                assert_eq!(OutcomeKind::of(&outcome), expected, "v{version} {code:#04x}");
                 let advice = matches!(&outcome, ProbeOutcome::Verdict { advice: Some(_), .. });
                 assert_eq!(
                     advice,
-                    expected == ProbeOutcomeKind::Up && code != 0,
+                    expected == OutcomeKind::Up && code != 0,
                     "v{version} {code:#04x}"
                 );
             }

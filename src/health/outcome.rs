@@ -120,7 +120,7 @@ pub(super) fn printable(bytes: &[u8]) -> String {
 
 /// The kind of an outcome, for pace and metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProbeOutcomeKind {
+pub(super) enum OutcomeKind {
     Up,
     Draining,
     Full,
@@ -128,7 +128,7 @@ pub(super) enum ProbeOutcomeKind {
     Local,
 }
 
-impl ProbeOutcomeKind {
+impl OutcomeKind {
     /// All kinds, each at its own number.
     pub(super) const ALL: [Self; 5] =
         [Self::Up, Self::Draining, Self::Full, Self::Down, Self::Local];
@@ -180,21 +180,21 @@ mod tests {
     fn our_own_shortages_are_not_held_against_the_endpoint() {
         use rustix::io::Errno;
         for (errno, expected) in [
-            (Errno::MFILE, ProbeOutcomeKind::Local),
-            (Errno::NFILE, ProbeOutcomeKind::Local),
-            (Errno::ADDRNOTAVAIL, ProbeOutcomeKind::Local),
-            (Errno::CONNREFUSED, ProbeOutcomeKind::Down),
-            (Errno::HOSTUNREACH, ProbeOutcomeKind::Down),
-            (Errno::TIMEDOUT, ProbeOutcomeKind::Down),
+            (Errno::MFILE, OutcomeKind::Local),
+            (Errno::NFILE, OutcomeKind::Local),
+            (Errno::ADDRNOTAVAIL, OutcomeKind::Local),
+            (Errno::CONNREFUSED, OutcomeKind::Down),
+            (Errno::HOSTUNREACH, OutcomeKind::Down),
+            (Errno::TIMEDOUT, OutcomeKind::Down),
         ] {
             let outcome = ProbeOutcome::from(ProbeError::io("connect", &errno.into()));
-            assert_eq!(ProbeOutcomeKind::of(&outcome), expected, "{outcome:?}");
+            assert_eq!(OutcomeKind::of(&outcome), expected, "{outcome:?}");
         }
     }
 
     #[test]
     fn the_number_is_the_position_in_all() {
-        for (position, kind) in ProbeOutcomeKind::ALL.into_iter().enumerate() {
+        for (position, kind) in OutcomeKind::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, position);
         }
     }

@@ -3,7 +3,7 @@
 //! The verdict itself is the pool's. This only follows `rise` and `fall` closely enough to know when fast probes are worth their cost.
 
 use super::Settings;
-use super::outcome::ProbeOutcomeKind;
+use super::outcome::OutcomeKind;
 use std::time::Duration;
 
 /// Share by which an interval varies both ways, so that instances that started together drift apart.
@@ -19,9 +19,9 @@ pub(super) struct ProbePace {
     rise: u32,
     fall: u32,
     random: fastrand::Rng,
-    settled: Option<ProbeOutcomeKind>,
+    settled: Option<OutcomeKind>,
     /// The kind of the last results if it differs from `settled`, and how many there were in a row.
-    candidate: Option<(ProbeOutcomeKind, u32)>,
+    candidate: Option<(OutcomeKind, u32)>,
 }
 
 impl ProbePace {
@@ -44,8 +44,8 @@ impl ProbePace {
     }
 
     /// Takes a result and returns the time from the start of that probe to the start of the next.
-    pub(super) fn after(&mut self, kind: ProbeOutcomeKind) -> Duration {
-        if kind == ProbeOutcomeKind::Local {
+    pub(super) fn after(&mut self, kind: OutcomeKind) -> Duration {
+        if kind == OutcomeKind::Local {
             return self.vary(self.interval);
         }
         let Some(settled) = self.settled else {
@@ -70,10 +70,10 @@ impl ProbePace {
     }
 
     /// How many equal results change the verdict. One is enough between up, draining and full, which the endpoint reports itself.
-    fn needed(&self, settled: ProbeOutcomeKind, kind: ProbeOutcomeKind) -> u32 {
+    fn needed(&self, settled: OutcomeKind, kind: OutcomeKind) -> u32 {
         match (settled, kind) {
-            (_, ProbeOutcomeKind::Down) => self.fall,
-            (ProbeOutcomeKind::Down, _) => self.rise,
+            (_, OutcomeKind::Down) => self.fall,
+            (OutcomeKind::Down, _) => self.rise,
             _ => 1,
         }
     }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn it_is_fast_while_the_verdict_changes() {
-        use ProbeOutcomeKind::{Down, Draining, Full, Local, Up};
+        use OutcomeKind::{Down, Draining, Full, Local, Up};
         for (results, expected) in [
             (&[Up, Up, Up][..], "ss"),
             (&[Up, Down, Down, Down, Down], "ffss"),
@@ -142,8 +142,7 @@ mod tests {
 
     #[test]
     fn the_first_phase_spreads_over_the_interval() {
-        let mut delays: Vec<_> =
-            (0..200).map(|seed| pace(seed).after(ProbeOutcomeKind::Up)).collect();
+        let mut delays: Vec<_> = (0..200).map(|seed| pace(seed).after(OutcomeKind::Up)).collect();
         delays.sort_unstable();
         assert!(delays[0] >= FAST && delays[199] <= INTERVAL);
         for quarter in 0..4 {
@@ -158,7 +157,7 @@ mod tests {
     fn a_fast_interval_above_the_interval_is_the_interval() {
         let settings = Settings { interval: FAST, fast_interval: INTERVAL, ..Settings::default() };
         let mut pace = ProbePace::new(&settings, fastrand::Rng::with_seed(1));
-        assert_eq!(pace.after(ProbeOutcomeKind::Up), FAST);
-        assert_eq!(symbol(pace.after(ProbeOutcomeKind::Down)), 'f');
+        assert_eq!(pace.after(OutcomeKind::Up), FAST);
+        assert_eq!(symbol(pace.after(OutcomeKind::Down)), 'f');
     }
 }

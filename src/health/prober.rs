@@ -53,7 +53,7 @@ impl Prober for NetworkProber {
 
 #[cfg(test)]
 mod tests {
-    use super::super::outcome::ProbeOutcomeKind;
+    use super::super::outcome::OutcomeKind;
     use super::super::testing::FakeEndpoint;
     use super::*;
     use std::time::Duration;
@@ -89,7 +89,7 @@ mod tests {
                 fake.serve(|received| received.len() >= wait_for, reply),
                 prober.probe(&target)
             );
-            assert_eq!(ProbeOutcomeKind::of(&outcome), ProbeOutcomeKind::Up, "{outcome:?}");
+            assert_eq!(OutcomeKind::of(&outcome), OutcomeKind::Up, "{outcome:?}");
             assert_eq!(received.first().copied(), first);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The number of labels is bounded: the counts of an endpoint are removed when it leaves the pool's snapshot.
 
-use super::outcome::ProbeOutcomeKind;
+use super::outcome::OutcomeKind;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -20,7 +20,7 @@ use tidegate_tier::endpoint::EndpointId;
 const BUCKETS_S: [f64; 11] =
     [0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 60.0];
 
-type Counts = [AtomicU64; ProbeOutcomeKind::ALL.len()];
+type Counts = [AtomicU64; OutcomeKind::ALL.len()];
 
 /// The metrics of one pool's probes.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl ProbeStats {
         Self { pool, endpoints: Mutex::default(), duration: Histogram::new(BUCKETS_S) }
     }
 
-    pub(super) fn record(&self, endpoint: EndpointId, kind: ProbeOutcomeKind, took: Duration) {
+    pub(super) fn record(&self, endpoint: EndpointId, kind: OutcomeKind, took: Duration) {
         let counts = Arc::clone(self.endpoints.lock().entry(endpoint).or_default());
         counts[kind as usize].fetch_add(1, Relaxed);
         self.duration.observe(took.as_secs_f64());
@@ -67,7 +67,7 @@ impl Collector for ProbeCollector {
             encoder.encode_descriptor("tidegate_probes", help, None, MetricType::Counter)?;
         for stats in &self.0 {
             for (endpoint, counts) in stats.copy() {
-                for kind in ProbeOutcomeKind::ALL {
+                for kind in OutcomeKind::ALL {
                     let labels = [
                         ("pool", stats.pool.clone()),
                         ("endpoint", endpoint.to_string()),
@@ -115,10 +115,10 @@ mod tests {
     #[test]
     fn the_page_names_pool_endpoint_and_result() {
         let (one, other) = (ProbeStats::new("one".into()), ProbeStats::new("other".into()));
-        one.record(endpoint(1), ProbeOutcomeKind::Up, Duration::from_millis(2));
-        one.record(endpoint(1), ProbeOutcomeKind::Up, Duration::from_millis(2));
-        one.record(endpoint(1), ProbeOutcomeKind::Down, Duration::from_secs(1));
-        other.record(endpoint(2), ProbeOutcomeKind::Draining, Duration::from_millis(2));
+        one.record(endpoint(1), OutcomeKind::Up, Duration::from_millis(2));
+        one.record(endpoint(1), OutcomeKind::Up, Duration::from_millis(2));
+        one.record(endpoint(1), OutcomeKind::Down, Duration::from_secs(1));
+        other.record(endpoint(2), OutcomeKind::Draining, Duration::from_millis(2));
         let text = page(vec![Arc::new(one), Arc::new(other)]);
         for line in [
             r#"tidegate_probes_total{pool="one",endpoint="127.0.0.1:1",result="up"} 2"#,
@@ -136,8 +136,8 @@ mod tests {
     #[test]
     fn an_endpoint_that_left_is_forgotten() {
         let stats = ProbeStats::new("one".into());
-        stats.record(endpoint(1), ProbeOutcomeKind::Up, Duration::ZERO);
-        stats.record(endpoint(2), ProbeOutcomeKind::Up, Duration::ZERO);
+        stats.record(endpoint(1), OutcomeKind::Up, Duration::ZERO);
+        stats.record(endpoint(2), OutcomeKind::Up, Duration::ZERO);
         stats.retain(|id| id == endpoint(2));
         let text = page(vec![Arc::new(stats)]);
         assert!(!text.contains("127.0.0.1:1"), "{text}");

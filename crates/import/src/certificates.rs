@@ -1,6 +1,6 @@
 //! TLS settings that HAProxy and NGINX have in common: versions, cipher suites, groups.
 
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::value::{TomlTable, TomlValue};
 
 /// Cipher suites that tidegate has for TLS 1.2, by their names in OpenSSL.
@@ -33,7 +33,7 @@ const GROUPS: [(&str, &str); 9] = [
 /// Sets `ciphers` if the two lists of the source allow only some of those that tidegate has.
 pub(crate) fn ciphers(
     tls: &mut TomlTable,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
     tls12: Option<(SourcePos, &str)>,
     tls13: Option<(SourcePos, &str)>,
 ) {
@@ -63,7 +63,7 @@ pub(crate) fn ciphers(
     }
 }
 
-pub(crate) fn groups(tls: &mut TomlTable, notes: &mut ImportNotes, pos: SourcePos, text: &str) {
+pub(crate) fn groups(tls: &mut TomlTable, notes: &mut Notes, pos: SourcePos, text: &str) {
     let mut groups: Vec<&str> = Vec::new();
     for word in text.split([':', ',']) {
         let name = word.trim().to_ascii_lowercase();
@@ -83,7 +83,7 @@ pub(crate) fn groups(tls: &mut TomlTable, notes: &mut ImportNotes, pos: SourcePo
 }
 
 /// Reports TLS versions that the source accepts and tidegate does not.
-pub(crate) fn report_old_versions(notes: &mut ImportNotes, pos: SourcePos) {
+pub(crate) fn report_old_versions(notes: &mut Notes, pos: SourcePos) {
     let text = "not supported; find out first whether devices still use them";
     notes.todo(pos, "TLS 1.0, TLS 1.1", text);
 }
@@ -111,7 +111,7 @@ mod tests {
                 Some(r#"["TLS_AES_128_GCM_SHA256", "ECDHE-RSA-AES128-GCM-SHA256"]"#),
             ),
         ] {
-            let (mut tls, mut notes) = (TomlTable::default(), ImportNotes::default());
+            let (mut tls, mut notes) = (TomlTable::default(), Notes::default());
             let given = |text| {
                 Some((SourcePos::default(), text)).filter(|(_, text): &(_, &str)| !text.is_empty())
             };
@@ -119,7 +119,7 @@ mod tests {
             assert_eq!(tls.get("ciphers").map(ToString::to_string).as_deref(), expected, "{tls12}");
             assert_eq!(notes.sorted(), []);
         }
-        let (mut tls, mut notes) = (TomlTable::default(), ImportNotes::default());
+        let (mut tls, mut notes) = (TomlTable::default(), Notes::default());
         ciphers(
             &mut tls,
             &mut notes,

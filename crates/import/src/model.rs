@@ -1,7 +1,7 @@
 //! What all formats are converted to: listeners and pools, with tidegate's settings and comments.
 
 use crate::AddressList;
-use crate::note::{ImportNote, ImportNotes, LeftOutLines, SourcePos};
+use crate::note::{LeftOutLines, Note, Notes, SourcePos};
 use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
 use std::collections::{HashMap, HashSet};
@@ -18,7 +18,7 @@ pub(crate) struct DraftConfig<'f> {
     /// Tables of the whole instance: `limits`, `dns`, `instance`.
     pub(crate) global: TomlTable,
     /// Comments about lines that affect the whole configuration.
-    pub(crate) notes: ImportNotes,
+    pub(crate) notes: Notes,
     pub(crate) entries: Vec<DraftEntry>,
     pub(crate) pools: Vec<DraftPool>,
     pub(crate) lists: Vec<AddressList>,
@@ -36,7 +36,7 @@ pub(crate) struct DraftConfig<'f> {
 pub(crate) enum DraftEntry {
     Listener(Box<DraftListener>),
     /// Comments about a part of the source that was not converted to a listener.
-    Comments(ImportNotes),
+    Comments(Notes),
 }
 
 /// How a listener treats bytes.
@@ -63,7 +63,7 @@ pub(crate) struct DraftListener {
     /// Pools for some of the clients: `client_id`, `username`, `cn`, `sni`, `address` or `percent`, all of which have to hold, and `pool`.
     pub(crate) rules: Vec<TomlTable>,
     pub(crate) settings: TomlTable,
-    pub(crate) notes: ImportNotes,
+    pub(crate) notes: Notes,
 }
 
 impl DraftListener {
@@ -107,7 +107,7 @@ pub(crate) struct DraftPool {
     /// The pool to use while this one has no broker. A frontend adds it, so it is ignored when pools are compared.
     pub(crate) fallback: Option<String>,
     pub(crate) settings: TomlTable,
-    pub(crate) notes: ImportNotes,
+    pub(crate) notes: Notes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -177,7 +177,7 @@ impl<'f> DraftConfig<'f> {
         Self {
             sources: InputFiles::new(files),
             global: TomlTable::default(),
-            notes: ImportNotes::default(),
+            notes: Notes::default(),
             entries: Vec::new(),
             pools: Vec::new(),
             lists: Vec::new(),
@@ -191,13 +191,13 @@ impl<'f> DraftConfig<'f> {
     }
 
     /// Adds comments between the listeners.
-    pub(crate) fn add_comments(&mut self, notes: ImportNotes) {
+    pub(crate) fn add_comments(&mut self, notes: Notes) {
         self.entries.push(DraftEntry::Comments(notes));
     }
 
     /// Adds a comment between the listeners that explains why a part of the source was not converted.
     pub(crate) fn explain(&mut self, pos: SourcePos, what: &str, text: &str) {
-        let mut notes = ImportNotes::default();
+        let mut notes = Notes::default();
         notes.explain(pos, what, text);
         self.add_comments(notes);
     }
@@ -247,7 +247,7 @@ impl<'f> DraftConfig<'f> {
         self.by_source.contains_key(source)
     }
 
-    pub(crate) fn all_notes(&mut self) -> impl Iterator<Item = &mut ImportNotes> {
+    pub(crate) fn all_notes(&mut self) -> impl Iterator<Item = &mut Notes> {
         let entries = self.entries.iter_mut().map(|entry| match entry {
             DraftEntry::Listener(listener) => &mut listener.notes,
             DraftEntry::Comments(notes) => notes,
@@ -265,10 +265,9 @@ impl<'f> DraftConfig<'f> {
                 *counts.entry(text.to_owned()).or_insert(0) += 1;
             }
         }
-        let mut common = ImportNotes::default();
+        let mut common = Notes::default();
         for notes in self.all_notes() {
-            let is_common =
-                |note: &ImportNote, _| !note.is_todo && counts.get(&note.text) > Some(&1);
+            let is_common = |note: &Note, _| !note.is_todo && counts.get(&note.text) > Some(&1);
             common.extend(notes.split_off(is_common));
         }
         self.notes.extend(common);

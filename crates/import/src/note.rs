@@ -12,7 +12,7 @@ pub(crate) struct SourcePos {
 
 /// A comment about lines with the same effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ImportNote {
+pub(crate) struct Note {
     pub(crate) positions: Vec<SourcePos>,
     /// The keywords that it is about. Never whole lines, which may have a password.
     pub(crate) keywords: Vec<String>,
@@ -29,13 +29,13 @@ const KEYWORDS_MAX: usize = 8;
 
 /// The comments of one table. Lines with the same comment share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ImportNotes {
-    notes: Vec<ImportNote>,
+pub(crate) struct Notes {
+    notes: Vec<Note>,
     /// Indices in `notes` by text.
     known: HashMap<String, usize>,
 }
 
-impl ImportNotes {
+impl Notes {
     /// Explains a difference that needs no action.
     pub(crate) fn explain(&mut self, pos: SourcePos, what: &str, text: impl Into<String>) {
         self.add(pos, what, text.into(), false);
@@ -58,12 +58,7 @@ impl ImportNotes {
             return;
         }
         self.known.insert(text.clone(), self.notes.len());
-        self.notes.push(ImportNote {
-            positions: vec![pos],
-            keywords: vec![keyword],
-            text,
-            is_todo,
-        });
+        self.notes.push(Note { positions: vec![pos], keywords: vec![keyword], text, is_todo });
     }
 
     pub(crate) fn extend(&mut self, other: Self) {
@@ -72,7 +67,7 @@ impl ImportNotes {
         }
     }
 
-    fn add_all(&mut self, note: &ImportNote, positions: &[SourcePos]) {
+    fn add_all(&mut self, note: &Note, positions: &[SourcePos]) {
         // A keyword for each place as long as there are some; the others repeat the last one.
         let last = note.keywords.last().map_or("", String::as_str);
         let keywords = note.keywords.iter().map(String::as_str).chain(std::iter::repeat(last));
@@ -88,10 +83,7 @@ impl ImportNotes {
     }
 
     /// Removes and returns the comments about the lines for which `is_selected` holds.
-    pub(crate) fn split_off(
-        &mut self,
-        is_selected: impl Fn(&ImportNote, SourcePos) -> bool,
-    ) -> Self {
+    pub(crate) fn split_off(&mut self, is_selected: impl Fn(&Note, SourcePos) -> bool) -> Self {
         let (mut kept, mut taken) = (Self::default(), Self::default());
         for note in std::mem::take(self).notes {
             let (selected, others): (Vec<_>, Vec<_>) =
@@ -104,7 +96,7 @@ impl ImportNotes {
     }
 
     /// Whether it has the same comment for this line.
-    pub(crate) fn has(&self, note: &ImportNote, pos: SourcePos) -> bool {
+    pub(crate) fn has(&self, note: &Note, pos: SourcePos) -> bool {
         let known = self.known.get(&note.text).and_then(|index| self.notes.get(*index));
         known.is_some_and(|known| known.positions.contains(&pos))
     }
@@ -119,7 +111,7 @@ impl ImportNotes {
     }
 
     /// In the order of the source.
-    pub(crate) fn sorted(mut self) -> Vec<ImportNote> {
+    pub(crate) fn sorted(mut self) -> Vec<Note> {
         for note in &mut self.notes {
             note.positions.sort_unstable();
             note.positions.dedup();

@@ -4,7 +4,7 @@ use crate::ImportOutput;
 use crate::model::{
     DraftConfig, DraftEndpoint, DraftEntry, DraftListener, DraftPool, DraftProtocol,
 };
-use crate::note::{ImportNotes, LeftOutLines, SourcePos};
+use crate::note::{LeftOutLines, Notes, SourcePos};
 use crate::sources::InputFiles;
 use crate::value::{TomlKey, TomlTable, TomlValue};
 use std::fmt::Write as _;
@@ -85,7 +85,7 @@ impl Writer<'_> {
         self.line(format_args!("{line}"));
     }
 
-    fn notes(&mut self, notes: ImportNotes) {
+    fn notes(&mut self, notes: Notes) {
         for note in notes.sorted() {
             let mark = if note.is_todo { "TODO " } else { "" };
             self.todos += usize::from(note.is_todo);
@@ -147,7 +147,7 @@ impl Writer<'_> {
     }
 
     /// The keys of a table: first those on one line, then the comments, then the tables in it that need a header of their own.
-    fn keys(&mut self, header: &str, table: &TomlTable, notes: Option<ImportNotes>) {
+    fn keys(&mut self, header: &str, table: &TomlTable, notes: Option<Notes>) {
         let mut long = Vec::new();
         for (key, value) in table.entries() {
             let text = format!("{} = {value}", TomlKey(key));

@@ -9,7 +9,7 @@ use super::requests;
 use super::section::HaproxyLine;
 use crate::certificates::pair;
 use crate::model::{DraftEndpoint, DraftPool};
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::time;
 use crate::value::TomlTable;
 
@@ -132,11 +132,7 @@ fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, &'stat
 }
 
 /// The pool settings that follow from one server. They are usually the same for all servers.
-fn settings(
-    server: &ServerLine<'_, '_>,
-    global: &Global<'_>,
-    notes: &mut ImportNotes,
-) -> TomlTable {
+fn settings(server: &ServerLine<'_, '_>, global: &Global<'_>, notes: &mut Notes) -> TomlTable {
     let ServerLine { proxy, line, parameters } = server;
     let mut settings = TomlTable::default();
     let has = |name: &str| parameters.has(name);
@@ -170,7 +166,7 @@ fn tls(
     parameters: &Parameters,
     global: &Global<'_>,
     pos: SourcePos,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) -> TomlTable {
     let mut tls = TomlTable::default();
     let skips_verification = match parameters.get("verify") {

@@ -6,7 +6,7 @@ use super::parameters::Parameters;
 use super::section::HaproxyLine;
 use crate::certificates::{self, pair};
 use crate::model::{DraftListener, DraftProtocol, each_port};
-use crate::note::ImportNotes;
+use crate::note::Notes;
 use crate::sources::FileAccess;
 use crate::value::{TomlTable, TomlValue};
 
@@ -18,7 +18,7 @@ pub(super) struct Bind<'s> {
 }
 
 impl<'s> Bind<'s> {
-    pub(super) fn read(line: &'s HaproxyLine, notes: &mut ImportNotes) -> Self {
+    pub(super) fn read(line: &'s HaproxyLine, notes: &mut Notes) -> Self {
         let mut parameters = Parameters::default();
         parameters.read(line.from(2));
         let mut addresses = Vec::new();
@@ -105,12 +105,7 @@ pub(super) fn tls(
     tls
 }
 
-fn certificate(
-    tls: &mut TomlTable,
-    port: Port<'_, '_>,
-    files: &dyn FileAccess,
-    notes: &mut ImportNotes,
-) {
+fn certificate(tls: &mut TomlTable, port: Port<'_, '_>, files: &dyn FileAccess, notes: &mut Notes) {
     let (bind, global) = (port.bind, &port.context.global);
     let mut pairs: Vec<TomlTable> = Vec::new();
     for path in bind.parameters.all("default-crt").chain(bind.parameters.all("crt")) {
@@ -158,7 +153,7 @@ fn crt_list_entry(
     line: &str,
     port: Port<'_, '_>,
     files: &dyn FileAccess,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) -> TomlTable {
     let global = &port.context.global;
     let (path, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -178,7 +173,7 @@ fn crt_list_entry(
     certificate
 }
 
-fn client_auth(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes: &mut ImportNotes) {
+fn client_auth(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes: &mut Notes) {
     let parameters = &bind.parameters;
     let verify = parameters.get("verify");
     if !matches!(verify, Some("required" | "optional")) {
@@ -198,7 +193,7 @@ fn client_auth(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes:
     }
 }
 
-fn versions(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes: &mut ImportNotes) {
+fn versions(tls: &mut TomlTable, bind: &Bind<'_>, global: &Global<'_>, notes: &mut Notes) {
     let mut defaults = Parameters::default();
     let options = global.get("ssl-default-bind-options");
     defaults.read(options.map(|line| line.from(1)).unwrap_or_default());

@@ -5,7 +5,7 @@ use super::proxy::Proxy;
 use super::{ImportContext, Port, choice, health, requests, web};
 use crate::access;
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, port_of};
-use crate::note::ImportNotes;
+use crate::note::Notes;
 use crate::protocol::{self, NO_IDLE_TIMEOUT, ProtocolHints};
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub(super) fn listeners(
     let numbers: BTreeSet<_> = addresses.map(|address| port_of(address)).collect();
     let has_ports = numbers.len() > 1;
     // Most comments are about the section, so only its first listener gets them.
-    let mut reported = ImportNotes::default();
+    let mut reported = Notes::default();
     for bind in &binds {
         for address in &bind.addresses {
             let Some(mut listener) = listener(Port { context, proxy, bind, address }, config)

@@ -4,7 +4,7 @@ use super::backend::ServerLine;
 use super::proxy::Proxy;
 use super::section::HaproxyLine;
 use crate::model::DraftPool;
-use crate::note::ImportNotes;
+use crate::note::Notes;
 use crate::time;
 use crate::value::TomlTable;
 use tidegate_wire::mqtt::Version;
@@ -22,11 +22,7 @@ pub(super) fn probes_mqtt(pool: &DraftPool) -> bool {
 }
 
 /// Sets the keys of `health`. Without `check`, HAProxy does not probe a server, and tidegate does it with its defaults.
-pub(super) fn settings(
-    settings: &mut TomlTable,
-    server: &ServerLine<'_, '_>,
-    notes: &mut ImportNotes,
-) {
+pub(super) fn settings(settings: &mut TomlTable, server: &ServerLine<'_, '_>, notes: &mut Notes) {
     let ServerLine { proxy, parameters, .. } = server;
     if !parameters.has("check") {
         return;
@@ -42,7 +38,7 @@ pub(super) fn settings(
     }
 }
 
-fn probe(settings: &mut TomlTable, server: &ServerLine<'_, '_>, notes: &mut ImportNotes) {
+fn probe(settings: &mut TomlTable, server: &ServerLine<'_, '_>, notes: &mut Notes) {
     let ServerLine { proxy, parameters, .. } = server;
     let option = proxy.check.map_or("", |line| line.word(1));
     if parameters.has("port") && option != "httpchk" {
@@ -74,7 +70,7 @@ fn http(
     settings: &mut TomlTable,
     server: &ServerLine<'_, '_>,
     option: &HaproxyLine,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) {
     let ServerLine { proxy, parameters, .. } = server;
     settings.set("health.probe", "http");

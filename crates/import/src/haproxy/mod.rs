@@ -18,7 +18,7 @@ mod web;
 mod words;
 
 use crate::model::{DraftConfig, port_of};
-use crate::note::ImportNotes;
+use crate::note::Notes;
 use crate::sources::ImportError;
 use bind::Bind;
 use global::Global;
@@ -94,7 +94,7 @@ pub(crate) fn import(
     }
     report_unused_backends(&proxies, config);
     // Comments about inherited lines appear once at the top, not at each table.
-    let mut inherited = ImportNotes::default();
+    let mut inherited = Notes::default();
     for notes in config.all_notes() {
         inherited.extend(notes.split_off(|_, pos| sections.is_default(pos)));
     }
@@ -132,7 +132,7 @@ fn read_other_sections<'s>(
 
 /// Reports the backends that were not converted to a pool.
 fn report_unused_backends(proxies: &[Proxy<'_>], config: &mut DraftConfig<'_>) {
-    let mut notes = ImportNotes::default();
+    let mut notes = Notes::default();
     for proxy in proxies.iter().filter(|proxy| proxy.get("bind").is_none()) {
         let section = proxy.section;
         let has_servers = proxy.servers().next().is_some();

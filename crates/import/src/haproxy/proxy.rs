@@ -3,7 +3,7 @@
 use super::condition::{self, Acls};
 use super::section::{HaproxyLine, HaproxySection, HaproxySections};
 use crate::model::DraftConfig;
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::time;
 use std::collections::HashMap;
 
@@ -54,7 +54,7 @@ pub(super) struct Proxy<'s> {
     pub(super) acls: Acls,
     /// The option that chooses a health check.
     pub(super) check: Option<&'s HaproxyLine>,
-    pub(super) notes: ImportNotes,
+    pub(super) notes: Notes,
 }
 
 impl<'s> Proxy<'s> {
@@ -63,7 +63,7 @@ impl<'s> Proxy<'s> {
         all: &'s HaproxySections,
         config: &mut DraftConfig<'_>,
     ) -> Self {
-        let (lines, acls, notes) = (HashMap::new(), Acls::new(), ImportNotes::default());
+        let (lines, acls, notes) = (HashMap::new(), Acls::new(), Notes::default());
         let mut proxy = Self { section, lines, acls, check: None, notes };
         for line in all.lines(section) {
             proxy.lines.entry(line.word(0)).or_default().push(line);

@@ -6,7 +6,7 @@ use super::fact::{self, Fact};
 use super::proxy::Proxy;
 use super::section::HaproxyLine;
 use crate::access::{self, AccessRules, AccessVerdict, AddressMatch};
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::sources::FileAccess;
 use crate::time;
 use crate::value::{TomlTable, TomlValue};
@@ -22,7 +22,7 @@ pub(super) struct RequestRules {
     pub(super) settings: TomlTable,
     /// A rule needs the CONNECT.
     pub(super) reads_connect: bool,
-    pub(super) notes: ImportNotes,
+    pub(super) notes: Notes,
 }
 
 /// Rules of one kind: for connections, sessions, contents, or HTTP. An accepting rule only skips the rules of its own kind.
@@ -56,7 +56,7 @@ pub(super) fn read(port: Port<'_, '_>, files: &dyn FileAccess) -> RequestRules {
 }
 
 /// Reports the rules of a backend, which would apply to only some clients of a listener.
-pub(super) fn of_backend(proxy: &Proxy<'_>, notes: &mut ImportNotes) {
+pub(super) fn of_backend(proxy: &Proxy<'_>, notes: &mut Notes) {
     let pos = proxy.section.pos;
     // Inherited ones are read with the frontend.
     for line in proxy.requests().filter(|line| line.pos > pos) {

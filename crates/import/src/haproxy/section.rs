@@ -2,7 +2,7 @@
 
 use super::words;
 use crate::format;
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::sources::{ImportError, InputFiles};
 use std::collections::HashMap;
 
@@ -74,7 +74,7 @@ impl HaproxySections {
 pub(super) fn read(
     files: &[(u32, String)],
     sources: &InputFiles<'_>,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) -> Result<HaproxySections, ImportError> {
     let mut reader = Reader {
         sources,
@@ -104,7 +104,7 @@ pub(super) fn read(
 
 struct Reader<'a> {
     sources: &'a InputFiles<'a>,
-    notes: &'a mut ImportNotes,
+    notes: &'a mut Notes,
     sections: HaproxySections,
     /// Set by `setenv` and `presetenv`; `None` by `unsetenv`.
     variables: HashMap<String, Option<String>>,

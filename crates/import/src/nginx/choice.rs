@@ -4,7 +4,7 @@ use super::scope::BlockScope;
 use super::upstream;
 use super::variable::{MapKey, ProxyTarget};
 use crate::model::{DraftConfig, DraftListener, DraftRoutes};
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::value::{TomlTable, TomlValue};
 
 struct Chooser<'a, 't, 'f> {
@@ -12,7 +12,7 @@ struct Chooser<'a, 't, 'f> {
     pos: SourcePos,
     scope: &'a BlockScope<'t>,
     config: &'a mut DraftConfig<'f>,
-    notes: &'a mut ImportNotes,
+    notes: &'a mut Notes,
     listener: DraftListener,
     routes: DraftRoutes,
     /// Upstreams that are selected by an unsupported criterion.
@@ -25,7 +25,7 @@ pub(super) fn choose(
     pos: SourcePos,
     scope: &BlockScope<'_>,
     config: &mut DraftConfig<'_>,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) -> Option<DraftListener> {
     let (listener, routes) = (DraftListener::default(), DraftRoutes::default());
     let mut chooser =

@@ -7,7 +7,7 @@ use super::upstream;
 use super::variable::ProxyTarget;
 use crate::certificates::pair;
 use crate::model::{DraftConfig, DraftListener, DraftPool, DraftProtocol};
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::protocol::{self, WEBSOCKET_PORTS};
 
 /// Directives that are converted elsewhere.
@@ -125,7 +125,7 @@ struct Location<'t> {
 
 fn server(server: &Directive, outer: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
     let scope = outer.within(&server.block);
-    let mut notes = ImportNotes::default();
+    let mut notes = Notes::default();
     let locations: Vec<_> =
         server.block.iter().filter(|directive| directive.name == "location").collect();
     let mut found =
@@ -174,11 +174,7 @@ fn server(server: &Directive, outer: &BlockScope<'_>, config: &mut DraftConfig<'
 }
 
 /// Reports directives that may restrict access to a location, including inherited ones.
-fn report_conditions(
-    scope: &BlockScope<'_>,
-    config: &mut DraftConfig<'_>,
-    notes: &mut ImportNotes,
-) {
+fn report_conditions(scope: &BlockScope<'_>, config: &mut DraftConfig<'_>, notes: &mut Notes) {
     for directive in scope.each() {
         let name = &*directive.name;
         // `auth_basic off`, `satisfy all`
@@ -200,7 +196,7 @@ fn websocket<'t>(
     location: &'t Directive,
     outer: &BlockScope<'t>,
     config: &mut DraftConfig<'_>,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) -> Option<Location<'t>> {
     let scope = outer.within(&location.block);
     let pass = location.block.iter().find(|directive| directive.name == "proxy_pass")?;

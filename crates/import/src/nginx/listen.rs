@@ -5,7 +5,7 @@ use super::tree::Directive;
 use crate::access::{self, AccessRules, AccessVerdict, AddressMatch, network_of_line};
 use crate::certificates;
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, each_port};
-use crate::note::ImportNotes;
+use crate::note::Notes;
 use crate::protocol::{self, NO_IDLE_TIMEOUT, ProtocolHints};
 use crate::sources::join;
 use crate::time;
@@ -246,7 +246,7 @@ fn tls(scope: &BlockScope<'_>, listener: &mut DraftListener) -> TomlTable {
 }
 
 /// One pair, or one for each kind of key.
-fn certificate(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut ImportNotes) {
+fn certificate(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut Notes) {
     let keys = scope.all(&["ssl_certificate_key"]);
     let mut more = Vec::new();
     for (index, directive) in scope.all(&["ssl_certificate"]).into_iter().enumerate() {
@@ -268,7 +268,7 @@ fn certificate(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut ImportNo
     tls.append("certificates", more);
 }
 
-fn client_auth(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut ImportNotes) {
+fn client_auth(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut Notes) {
     let Some(directive) = scope.get("ssl_verify_client") else {
         return;
     };

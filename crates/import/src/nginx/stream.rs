@@ -6,7 +6,7 @@ use super::scope::BlockScope;
 use super::tree::Directive;
 use super::variable::{ProxyTarget, Variables};
 use crate::model::DraftConfig;
-use crate::note::{ImportNotes, LeftOutLines};
+use crate::note::{LeftOutLines, Notes};
 
 /// Directives that are converted elsewhere.
 const CONVERTED: [&str; 48] = [
@@ -113,7 +113,7 @@ pub(super) fn import(block: &[Directive], scope: &BlockScope<'_>, config: &mut D
         server(directive, scope, config);
     }
     // Reports the upstreams that were not converted to a pool.
-    let mut notes = ImportNotes::default();
+    let mut notes = Notes::default();
     let upstreams = scope.upstreams.iter().filter(|(name, _)| !config.has_pool_of(name));
     let mut left: Vec<_> = upstreams.collect();
     left.sort_by_key(|(name, _)| **name);
@@ -125,7 +125,7 @@ pub(super) fn import(block: &[Directive], scope: &BlockScope<'_>, config: &mut D
 }
 
 /// Counts or reports the directives that are not converted.
-fn report_unconverted(block: &[Directive], left_out: &mut LeftOutLines, notes: &mut ImportNotes) {
+fn report_unconverted(block: &[Directive], left_out: &mut LeftOutLines, notes: &mut Notes) {
     for directive in block {
         let name = &*directive.name;
         if NOT_NEEDED.contains(&name) {
@@ -137,7 +137,7 @@ fn report_unconverted(block: &[Directive], left_out: &mut LeftOutLines, notes: &
 }
 
 fn server(server: &Directive, outer: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
-    let mut notes = ImportNotes::default();
+    let mut notes = Notes::default();
     report_unconverted(&server.block, &mut config.left_out, &mut notes);
     listeners(server, &outer.within(&server.block), config, &mut notes);
     config.add_comments(notes);
@@ -148,7 +148,7 @@ fn listeners(
     server: &Directive,
     scope: &BlockScope<'_>,
     config: &mut DraftConfig<'_>,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) {
     let Some(target) = scope.get("proxy_pass") else {
         return notes.explain(server.pos, "server", "has no proxy_pass: not converted");

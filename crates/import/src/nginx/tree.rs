@@ -1,6 +1,6 @@
 //! Directives and blocks of nginx.conf, with the files that it includes.
 
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use crate::sources::{ImportError, InputFiles, folder_of, join};
 use std::iter::Peekable;
 use std::str::Chars;
@@ -57,7 +57,7 @@ pub(super) fn read(
     file: u32,
     text: &str,
     sources: &mut InputFiles<'_>,
-    notes: &mut ImportNotes,
+    notes: &mut Notes,
 ) -> Result<Vec<Directive>, ImportError> {
     let folder = folder_of(main).to_owned();
     let mut reader = Reader { folder, open: vec![main.to_owned()], sources, notes };
@@ -70,7 +70,7 @@ struct Reader<'a, 'f> {
     /// Files that are being read, from the outermost.
     open: Vec<String>,
     sources: &'a mut InputFiles<'f>,
-    notes: &'a mut ImportNotes,
+    notes: &'a mut Notes,
 }
 
 impl Reader<'_, '_> {

@@ -5,7 +5,7 @@ use super::tree::Directive;
 use super::variable::{MapKey, Variables, key_of};
 use crate::certificates::pair;
 use crate::model::{DraftEndpoint, DraftPool};
-use crate::note::{ImportNotes, LeftOutLines, SourcePos};
+use crate::note::{LeftOutLines, Notes, SourcePos};
 use crate::time;
 use crate::value::TomlTable;
 
@@ -191,7 +191,7 @@ fn settings(pool: &mut DraftPool, scope: &BlockScope<'_>) {
 }
 
 /// TLS to the brokers. NGINX only verifies them on request.
-pub(super) fn tls(scope: &BlockScope<'_>, notes: &mut ImportNotes) -> TomlTable {
+pub(super) fn tls(scope: &BlockScope<'_>, notes: &mut Notes) -> TomlTable {
     let mut tls = TomlTable::default();
     if scope.is_on("proxy_ssl_verify") {
         tls.set_some("ca", scope.path("proxy_ssl_trusted_certificate"));

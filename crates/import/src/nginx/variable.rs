@@ -1,7 +1,7 @@
 //! Variables that choose a pool: `map`, `geo`, `split_clients` and `set`.
 
 use super::tree::Directive;
-use crate::note::{ImportNotes, SourcePos};
+use crate::note::{Notes, SourcePos};
 use std::collections::HashMap;
 
 /// Maximum length of a chain of variables.
@@ -57,7 +57,7 @@ impl<'t> Variables<'t> {
     }
 
     /// Resolves the argument of `proxy_pass`.
-    pub(super) fn target(&self, text: &str, notes: &mut ImportNotes) -> ProxyTarget {
+    pub(super) fn target(&self, text: &str, notes: &mut Notes) -> ProxyTarget {
         let mut values = 0;
         self.resolve(text, DEPTH_MAX, &mut values, notes)
     }
@@ -67,7 +67,7 @@ impl<'t> Variables<'t> {
         text: &str,
         depth: usize,
         values: &mut usize,
-        notes: &mut ImportNotes,
+        notes: &mut Notes,
     ) -> ProxyTarget {
         let one = || ProxyTarget::One(text.to_owned());
         let Some((before, name, after)) = split(text) else {
@@ -183,7 +183,7 @@ mod tests {
             ("$unknown", one("$unknown")),
             ("$pool:1883", several),
         ] {
-            assert_eq!(variables.target(text, &mut ImportNotes::default()), expected, "{text}");
+            assert_eq!(variables.target(text, &mut Notes::default()), expected, "{text}");
         }
     }
 }

@@ -174,95 +174,83 @@ mod tests {
     fn a_live_instance_with_our_name_is_a_duplicate_and_is_reported_once() {
         let now = Instant::now();
         let (own, other) = (start(5, 1), start(9, 2));
-        let mut name_conflicts = NameConflicts::default();
-        assert_eq!(name_conflicts.receive(own, own, true, now), NameConflict::None, "our echo");
-        assert_eq!(
-            name_conflicts.receive(own, other, false, now),
-            NameConflict::Verify(other.addr)
-        );
-        assert_eq!(name_conflicts.receive(own, other, true, now), NameConflict::Duplicate(other));
-        assert_eq!(name_conflicts.receive(own, other, true, now), NameConflict::None);
-        assert_eq!(name_conflicts.tick(now + REPLY_TIMEOUT), NameConflict::None, "no bidding");
-        assert!(name_conflicts.duplicates().eq([other.addr]));
+        let mut conflicts = NameConflicts::default();
+        assert_eq!(conflicts.receive(own, own, true, now), NameConflict::None, "our echo");
+        assert_eq!(conflicts.receive(own, other, false, now), NameConflict::Verify(other.addr));
+        assert_eq!(conflicts.receive(own, other, true, now), NameConflict::Duplicate(other));
+        assert_eq!(conflicts.receive(own, other, true, now), NameConflict::None);
+        assert_eq!(conflicts.tick(now + REPLY_TIMEOUT), NameConflict::None, "no bidding");
+        assert!(conflicts.duplicates().eq([other.addr]));
         let third = start(7, 3);
-        assert_eq!(name_conflicts.receive(own, third, true, now), NameConflict::Duplicate(third));
-        assert_eq!(name_conflicts.receive(own, other, true, now), NameConflict::None, "in turn");
+        assert_eq!(conflicts.receive(own, third, true, now), NameConflict::Duplicate(third));
+        assert_eq!(conflicts.receive(own, other, true, now), NameConflict::None, "in turn");
         let later = now + REPORT_INTERVAL;
-        assert_eq!(name_conflicts.receive(own, other, true, later), NameConflict::Duplicate(other));
-        name_conflicts.tick(later);
-        assert!(name_conflicts.duplicates().eq([other.addr]), "the third is gone");
-        name_conflicts.tick(later + DUPLICATE_KEPT);
-        assert_eq!(name_conflicts.duplicates().count(), 0);
+        assert_eq!(conflicts.receive(own, other, true, later), NameConflict::Duplicate(other));
+        conflicts.tick(later);
+        assert!(conflicts.duplicates().eq([other.addr]), "the third is gone");
+        conflicts.tick(later + DUPLICATE_KEPT);
+        assert_eq!(conflicts.duplicates().count(), 0);
     }
 
     #[test]
     fn the_generation_is_raised_above_a_former_start() {
         let now = Instant::now();
-        let mut name_conflicts = NameConflicts::default();
+        let mut conflicts = NameConflicts::default();
         let former = start(9, 1);
-        let conflict = name_conflicts.receive(start(5, 1), former, false, now);
+        let conflict = conflicts.receive(start(5, 1), former, false, now);
         assert_eq!(conflict, NameConflict::RestartWithGeneration(9), "the same address");
 
         // At an address that this instance no longer has, so there is no answer.
         let own = start(5, 3);
-        let mut name_conflicts = NameConflicts::default();
-        assert_eq!(
-            name_conflicts.receive(own, former, false, now),
-            NameConflict::Verify(former.addr)
-        );
+        let mut conflicts = NameConflicts::default();
+        assert_eq!(conflicts.receive(own, former, false, now), NameConflict::Verify(former.addr));
         let later = now + REPLY_TIMEOUT / 2;
-        name_conflicts.receive(own, former, false, later);
-        assert_eq!(name_conflicts.tick(later), NameConflict::None);
-        assert_eq!(
-            name_conflicts.tick(now + REPLY_TIMEOUT),
-            NameConflict::RestartWithGeneration(9)
-        );
-        assert_eq!(name_conflicts.tick(now + REPLY_TIMEOUT * 2), NameConflict::None);
+        conflicts.receive(own, former, false, later);
+        assert_eq!(conflicts.tick(later), NameConflict::None);
+        assert_eq!(conflicts.tick(now + REPLY_TIMEOUT), NameConflict::RestartWithGeneration(9));
+        assert_eq!(conflicts.tick(now + REPLY_TIMEOUT * 2), NameConflict::None);
     }
 
     #[test]
     fn a_second_conflict_is_a_duplicate_even_with_our_own_address() {
         let now = Instant::now();
-        let mut name_conflicts = NameConflicts::default();
-        let conflict = name_conflicts.receive(start(5, 1), start(9, 1), false, now);
+        let mut conflicts = NameConflicts::default();
+        let conflict = conflicts.receive(start(5, 1), start(9, 1), false, now);
         assert_eq!(conflict, NameConflict::RestartWithGeneration(9));
         let again = now + REPLY_TIMEOUT;
         let other = start(20, 1);
         assert_eq!(
-            name_conflicts.receive(start(10, 1), other, false, again),
+            conflicts.receive(start(10, 1), other, false, again),
             NameConflict::Duplicate(other)
         );
-        assert_eq!(name_conflicts.receive(start(10, 1), other, false, again), NameConflict::None);
+        assert_eq!(conflicts.receive(start(10, 1), other, false, again), NameConflict::None);
     }
 
     #[test]
     fn an_earlier_start_that_is_dead_is_no_conflict() {
         let now = Instant::now();
-        let mut name_conflicts = NameConflicts::default();
+        let mut conflicts = NameConflicts::default();
         let (own, dead) = (start(5, 1), start(4, 2));
-        assert_eq!(name_conflicts.receive(own, dead, false, now), NameConflict::Verify(dead.addr));
-        assert_eq!(name_conflicts.tick(now + REPLY_TIMEOUT), NameConflict::None);
+        assert_eq!(conflicts.receive(own, dead, false, now), NameConflict::Verify(dead.addr));
+        assert_eq!(conflicts.tick(now + REPLY_TIMEOUT), NameConflict::None);
     }
 
     #[test]
     fn the_name_is_taken_back_each_time_a_duplicate_ends() {
         let mut now = Instant::now();
         let mut own = start(5, 1);
-        let mut name_conflicts = NameConflicts::default();
+        let mut conflicts = NameConflicts::default();
         for visit in 0..3 {
             let other = start(own.generation + 1, 2);
-            name_conflicts.receive(own, other, true, now);
-            assert_eq!(name_conflicts.duplicates().count(), 1);
+            conflicts.receive(own, other, true, now);
+            assert_eq!(conflicts.duplicates().count(), 1);
             now += DUPLICATE_KEPT;
-            assert_eq!(name_conflicts.tick(now), NameConflict::None);
+            assert_eq!(conflicts.tick(now), NameConflict::None);
             // The other members still have its record.
-            assert_eq!(
-                name_conflicts.receive(own, other, false, now),
-                NameConflict::Verify(other.addr)
-            );
+            assert_eq!(conflicts.receive(own, other, false, now), NameConflict::Verify(other.addr));
             now += REPLY_TIMEOUT;
             assert_eq!(
-                name_conflicts.tick(now),
+                conflicts.tick(now),
                 NameConflict::RestartWithGeneration(other.generation),
                 "{visit}"
             );
