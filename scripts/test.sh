@@ -69,6 +69,10 @@ scripts() {
     find scripts .ci -type f \( -name '*.sh' -o -name run \) -print0 | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
     ruff check scripts
     ruff format --check scripts
+    # These take too long for CI. At least their imports must work.
+    for script in soak/run fairness storm gossip_acceptance cluster_cost deploy/incidents; do
+        (cd "scripts/$(dirname "$script")" && python3 -B -c "import $(basename "$script")")
+    done
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check
 }

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 
+sys.path.insert(0, str(pathlib.Path(__file__).parent.parent))
 import readings
 from crowd import CLIENT_TIMEOUT
 from experiment.tier import wait_for
