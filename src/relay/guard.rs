@@ -350,20 +350,20 @@ impl ConnectionGuard {
     }
 
     /// Counts the connection for the busiest clients, unless it lasted longer than the window: such a client does not connect often.
-    fn record_ended(&self, reason: CloseReason) {
+    fn record_ended(&self, reason: CloseReason, now: StdInstant) {
         let connection = &*self.connection;
-        let now = Instant::now().into_std();
         if now.saturating_duration_since(connection.accepted) > WINDOW {
             return;
         }
         let details = connection.details();
-        self.context.registry.record_ended(EndedConnection {
+        let ended = EndedConnection {
             client_id: details.client_id.as_deref(),
             user: details.identity.get(NameField::User),
             address: details.client(connection.peer).ip(),
             reason,
             bytes: connection.from_client.get() + connection.to_client.get(),
-        });
+        };
+        self.context.registry.record_ended(ended, now);
     }
 
     fn log(&self, end: &ConnectionEnd) {
@@ -416,13 +416,14 @@ impl Drop for ConnectionGuard {
         let listener = &self.connection.origin().listener;
         let client = self.connection.details().client(self.connection.peer).ip();
         context.registry.record_refusal(client, end.reason, listener);
+        let now = Instant::now().into_std();
         if should_record {
-            self.record_ended(end.reason);
+            self.record_ended(end.reason, now);
         }
         let ending = should_record.then(|| CloseRecord {
             reason: end.reason,
             cause: end.cause.as_ref().map(|cause| Chain(cause.as_ref()).to_string().into()),
-            at: Instant::now().into_std(),
+            at: now,
         });
         context.registry.leave(key, &mut self.charge, ending);
         context.tallies.closed[end.reason].add(1);

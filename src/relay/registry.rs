@@ -140,8 +140,7 @@ impl ConnectionRegistry {
     }
 
     /// Counts a connection that has ended, for [`Self::connect_stats`].
-    pub(super) fn record_ended(&self, ended: EndedConnection<'_>) {
-        let now = Instant::now().into_std();
+    pub(super) fn record_ended(&self, ended: EndedConnection<'_>, now: std::time::Instant) {
         let mut busiest = self.busiest.lock();
         busiest
             .get_or_insert_with(|| BusiestClients::new(fastrand::u64(..), now))
@@ -151,13 +150,8 @@ impl ConnectionRegistry {
     /// Records a client that was refused at accept, of which only the address is known.
     pub fn record_refusal_at_accept(&self, address: IpAddr, reason: CloseReason, listener: &str) {
         self.record_refusal(address, reason, listener);
-        self.record_ended(EndedConnection {
-            client_id: None,
-            user: None,
-            address,
-            reason,
-            bytes: 0,
-        });
+        let ended = EndedConnection { client_id: None, user: None, address, reason, bytes: 0 };
+        self.record_ended(ended, Instant::now().into_std());
     }
 
     /// The clients that connected to this worker at least `connects_min` times.

@@ -130,10 +130,11 @@ impl Attempt<'_> {
     async fn connect(
         &self,
         endpoint: EndpointId,
+        started: Instant,
         deadline: Instant,
         lease: &mut Option<Lease>,
     ) -> Result<Stream, AttemptFailure> {
-        let (started, timeout) = (Instant::now(), self.pool.connect_timeout);
+        let timeout = self.pool.connect_timeout;
         let dial = self.dial(endpoint, lease);
         let by = deadline.min(started + timeout);
         match self.connection.waker.timeout_at(by, dial).await {
@@ -146,18 +147,18 @@ impl Attempt<'_> {
     }
 
     /// Returns the broker's answer, the stream, and the source port if addresses are leased. `slot` is the client's slot at the endpoint,
-    /// `deadline` applies to all attempts.
+    /// `started` is the start of this attempt, and `deadline` applies to all attempts.
     pub(crate) async fn run(
         &self,
         endpoint: EndpointId,
         slot: &mut Slot,
+        started: Instant,
         deadline: Instant,
     ) -> Result<(Stream, BrokerAnswer, Option<Lease>), AttemptFailure> {
         let pool = self.pool;
-        let started = Instant::now();
         let waker = &self.connection.waker;
         let mut lease = None;
-        let mut stream = self.connect(endpoint, deadline, &mut lease).await?;
+        let mut stream = self.connect(endpoint, started, deadline, &mut lease).await?;
         let round_trip = started.elapsed();
         let mut early = Vec::new();
         if let Some(outbound) = &self.context.outbound {
@@ -202,7 +203,7 @@ impl Attempt<'_> {
             let answer = answer?;
             Ok(BrokerAnswer { waited, ..answer })
         };
-        let answer = self.wait_for_answer(exchange, slot, answer_by).await?;
+        let answer = self.wait_for_answer(exchange, slot, dialled_at, answer_by).await?;
         match answer {
             Ok(Ok(answer)) => Ok((stream, answer, lease)),
             Ok(Err(failure)) => {
@@ -244,10 +245,11 @@ impl Attempt<'_> {
         &self,
         exchange: impl Future<Output = T>,
         slot: &mut Slot,
+        sent_at: Instant,
         answer_by: Instant,
     ) -> Result<Result<T, Elapsed>, AttemptFailure> {
         let mut exchange = pin!(exchange);
-        let mut check_at = Instant::now() + Slot::BUSY_TIMEOUT;
+        let mut check_at = sent_at + Slot::BUSY_TIMEOUT;
         loop {
             let by = check_at.min(answer_by);
             let waker = &self.connection.waker;

@@ -147,7 +147,8 @@ fn handle_answer(
     guard: &mut ConnectionGuard,
     started: Instant,
 ) -> Result<FoundBroker, JoinRefusal> {
-    guard.record_answer(&found.slot, found.endpoint, started.elapsed());
+    let took = started.elapsed();
+    guard.record_answer(&found.slot, found.endpoint, took);
     let connect_info = attempt.connect_info;
     if let Some(connect_info) = connect_info.filter(|connect_info| connect_info.reports_keep_alive)
     {
@@ -162,8 +163,7 @@ fn handle_answer(
         BrokerVerdict::Accepted => {
             guard.connection.details().connack = None;
             guard.record_join();
-            let tallies = &guard.context.tallies;
-            tallies.observe_join(started.elapsed());
+            guard.context.tallies.observe_join(took);
             guard.count_from_client(attempt.first_bytes().len());
             guard.count_to_client(found.answer.reply.len());
             Ok(found)

@@ -25,7 +25,6 @@ pub(crate) struct FoundBroker {
 pub(crate) struct BrokerSearch<'a> {
     context: &'a ListenerContext,
     attempt: &'a Attempt<'a>,
-    deadline: Instant,
     attempts: u32,
     /// Attempts that count towards the limit, see [`Self::counts`].
     counted: u32,
@@ -65,7 +64,6 @@ impl<'a> BrokerSearch<'a> {
         Self {
             context,
             attempt,
-            deadline: Instant::now(),
             attempts: 0,
             counted: 0,
             refusals: 0,
@@ -125,17 +123,17 @@ impl<'a> BrokerSearch<'a> {
     /// Tries endpoints until one answers. `ended`: the client has closed its sending side. It then gets the result of one attempt and no
     /// second one, because it may be gone. A refused TCP connection does not count as an attempt here.
     pub(crate) async fn run(&mut self, ended: &AtomicBool) -> Result<FoundBroker, JoinRefusal> {
-        self.deadline = Instant::now() + self.context.settings.join_timeout;
+        let deadline = Instant::now() + self.context.settings.join_timeout;
         let route_key =
             self.attempt.connect_info.and_then(|connect_info| connect_info.route_key.as_deref());
         let attempts_max = self.attempt.pool.attempts_max;
-        while self.counted < attempts_max && Instant::now() < self.deadline {
+        while self.counted < attempts_max && Instant::now() < deadline {
             if ended.load(Relaxed) && (self.may_have_arrived || self.backoffs > 0) {
                 self.give_up();
                 return Err(CloseReason::ClientGone.into());
             }
             if self.round.busy >= attempts_max {
-                self.backoff().await;
+                self.backoff(deadline).await;
                 continue;
             }
             let request = PickRequest {
@@ -147,7 +145,7 @@ impl<'a> BrokerSearch<'a> {
             let waker = &self.attempt.connection.waker;
             let sleep_until = |at| waker.sleep_until(at);
             let pool = &self.context.pool;
-            let picked = match pool.pick_until(&request, self.deadline, sleep_until).await {
+            let picked = match pool.pick_until(&request, deadline, sleep_until).await {
                 Ok(picked) => picked,
                 Err(_) if !self.round.allows_last_resort && !self.round.excluded.is_empty() => {
                     self.round.allows_last_resort = true;
@@ -161,11 +159,11 @@ impl<'a> BrokerSearch<'a> {
                     // Every endpoint has failed this client once, so none of them is to blame.
                     self.round =
                         Round { excluded: self.excluded_for_good.clone(), ..Round::default() };
-                    self.backoff().await;
+                    self.backoff(deadline).await;
                     continue;
                 }
             };
-            if let Some(found) = self.try_one(picked).await {
+            if let Some(found) = self.try_one(picked, deadline).await {
                 return Ok(found);
             }
         }
@@ -180,13 +178,17 @@ impl<'a> BrokerSearch<'a> {
         }))
     }
 
-    async fn try_one(&mut self, (slot, endpoint): (Slot, EndpointId)) -> Option<FoundBroker> {
+    async fn try_one(
+        &mut self,
+        (slot, endpoint): (Slot, EndpointId),
+        deadline: Instant,
+    ) -> Option<FoundBroker> {
         self.attempts += 1;
         if self.attempts > 1 {
             self.context.tallies.retries.add(1);
         }
-        let (slot, _) = self.current.insert((slot, Instant::now()));
-        let answer = self.attempt.run(endpoint, slot, self.deadline).await;
+        let (slot, started) = self.current.insert((slot, Instant::now()));
+        let answer = self.attempt.run(endpoint, slot, *started, deadline).await;
         let Some((mut slot, since)) = self.current.take() else {
             unreachable!("only this function takes it");
         };
@@ -244,12 +246,12 @@ impl<'a> BrokerSearch<'a> {
 
     /// Pauses before endpoints are tried again: half a second longer each time, two seconds at most. A broker needs about that long to
     /// restart, and a refused client would come back sooner.
-    async fn backoff(&mut self) {
+    async fn backoff(&mut self, deadline: Instant) {
         self.backoffs = (self.backoffs + 1).min(4);
         self.round.busy = 0;
         let again = Instant::now() + Duration::from_millis(500) * self.backoffs;
         let waker = &self.attempt.connection.waker;
-        waker.sleep_until(again.min(self.deadline)).await;
+        waker.sleep_until(again.min(deadline)).await;
     }
 
     /// Whether a failure uses up one of the client's attempts. A refused TCP connection costs only a round trip, and when a zone of brokers
