@@ -12,8 +12,10 @@ use crate::relay::admission::Admission;
 use crate::relay::inbox::{self, AcceptedConnection, Work, WorkerInbox};
 use crate::relay::session::Session;
 use rustix::event::epoll::{Event, EventFlags};
+use std::cell::Cell;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Wake as _, Waker};
@@ -101,10 +103,16 @@ impl<P: Admission + 'static> EventLoop<P> {
 
     /// Runs until `stop`. Fails if the system cannot wait for events.
     pub fn run(&mut self, stop: &CancellationToken) -> io::Result<()> {
-        let stopped = stop.clone().cancelled_owned();
-        // The loop below checks for the stop; this task only wakes it.
-        self.spawn(|_| Box::pin(stopped));
-        while !stop.is_cancelled() {
+        // A task waits for the token, because asking it in every turn would take a lock.
+        let is_stopped = Rc::new(Cell::new(false));
+        let (stopped, flag) = (stop.clone().cancelled_owned(), Rc::clone(&is_stopped));
+        self.spawn(|_| {
+            Box::pin(async move {
+                stopped.await;
+                flag.set(true);
+            })
+        });
+        while !is_stopped.get() {
             self.turn()?;
         }
         Ok(())
