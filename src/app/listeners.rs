@@ -473,7 +473,7 @@ impl OpenListener {
             return;
         }
         for socket in &self.sockets {
-            if let Err(error) = listener::adjust(socket, settings) {
+            if let Err(error) = listener::listen(socket, settings) {
                 let listener = &settings.name;
                 tracing::warn!(%listener, %error, "cannot apply backlog, tcp_keepalive or socket_buffer to the open socket");
             }

@@ -26,5 +26,5 @@ pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use dispatch::Contexts;
 pub use limits::{AdmittedConnection, ListenerLimits};
 pub use settings::{Allowance, LimitSettings, ListenerProtocol, MemoryMax, Settings, SourceLimits};
-pub use socket::{BindError, adjust, bind_all};
+pub use socket::{BindError, bind_all, listen};
 pub use worker::{WorkerSlot, Workers};

@@ -6,7 +6,6 @@ use crate::relay;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::AsFd;
 
 /// A listener's address cannot be bound.
 #[derive(Debug, thiserror::Error)]
@@ -30,20 +29,21 @@ pub fn bind_all(
         |source| BindError { listener: settings.name.clone(), addr: settings.bind, source };
     let mut addr = settings.bind;
     // Two processes that both set SO_REUSEPORT share a port silently, and half of the clients reach the wrong one. One bind without it
-    // makes a second instance on the same address fail at start.
+    // makes a second instance on the same address fail at start. That socket does not listen, or closing it would reset clients.
     if addr.port() != 0 && !is_port_ours {
-        drop(bind(settings, addr, false).map_err(failed)?);
+        drop(bind(addr, false).map_err(failed)?);
     }
     let mut sockets = Vec::with_capacity(count);
     for _ in 0..count {
-        let socket = bind(settings, addr, true).map_err(failed)?;
+        let socket = bind(addr, true).map_err(failed)?;
+        listen(&socket, settings).map_err(failed)?;
         addr = socket.local_addr().map_err(failed)?;
         sockets.push(socket);
     }
     Ok(sockets)
 }
 
-fn bind(settings: &Settings, addr: SocketAddr, share: bool) -> io::Result<TcpListener> {
+fn bind(addr: SocketAddr, share: bool) -> io::Result<TcpListener> {
     let socket =
         Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
@@ -52,21 +52,12 @@ fn bind(settings: &Settings, addr: SocketAddr, share: bool) -> io::Result<TcpLis
         socket.set_only_v6(true)?;
     }
     socket.bind(&addr.into())?;
-    inherited_options(&socket, settings)?;
-    socket.listen(i32::try_from(settings.backlog).unwrap_or(i32::MAX))?;
     Ok(socket.into())
 }
 
-/// Applies other settings to a bound socket.
-pub fn adjust(socket: &TcpListener, settings: &Settings) -> io::Result<()> {
-    inherited_options(socket, settings)?;
-    // A second listen(2) changes the length of the queue and keeps the connections in it.
-    let backlog = i32::try_from(settings.backlog).unwrap_or(i32::MAX);
-    Ok(rustix::net::listen(socket, backlog)?)
-}
-
-/// Linux copies these options from the listening socket to every accepted one, which saves system calls per connection.
-fn inherited_options(socket: &impl AsFd, settings: &Settings) -> io::Result<()> {
+/// Listens on a bound socket with these settings. A second call changes them, and keeps the connections in the queue.
+pub fn listen(socket: &TcpListener, settings: &Settings) -> io::Result<()> {
+    // Linux copies these options from the listening socket to every accepted one, which saves system calls per connection.
     let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true)?;
     let idle = settings.relay.tcp_keepalive;
@@ -75,7 +66,8 @@ fn inherited_options(socket: &impl AsFd, settings: &Settings) -> io::Result<()> 
     } else {
         relay::keep_alive(&*socket, idle)?;
     }
-    relay::bound_unsent(&*socket, settings.relay.socket_buffer)
+    relay::bound_unsent(&*socket, settings.relay.socket_buffer)?;
+    socket.listen(i32::try_from(settings.backlog).unwrap_or(i32::MAX))
 }
 
 #[cfg(test)]
@@ -104,6 +96,13 @@ mod tests {
         let addr = first[0].local_addr().unwrap().to_string();
         let error = bind_all(&settings(&addr), 2).unwrap_err();
         assert_eq!(error.source.kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    fn the_socket_that_tests_a_port_accepts_no_client() {
+        let socket = bind(([127, 0, 0, 1], 0).into(), false).unwrap();
+        let error = std::net::TcpStream::connect(socket.local_addr().unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[test]

@@ -241,7 +241,7 @@ impl InheritedSockets {
     ) -> io::Result<Vec<Arc<TcpListener>>> {
         let sockets = self.take(SocketRole::Listener, settings.bind).map(TcpListener::from);
         let adjusted = sockets.map(|socket| {
-            listener::adjust(&socket, settings)?;
+            listener::listen(&socket, settings)?;
             Ok(Arc::new(socket))
         });
         adjusted.collect()
