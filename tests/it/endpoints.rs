@@ -2,7 +2,7 @@
 
 use crate::cluster::{HttpStub, http_health, status};
 use crate::rig::{Rig, http_request};
-use crate::support::client::Client;
+use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use serde_json::Value;
@@ -254,4 +254,30 @@ async fn brokers_whose_api_refuses_the_probe_serve_clients_and_show_the_remedy()
     Client::connect(&rig.plain(), &connect).await.unwrap();
     drop(broker);
     wait_endpoint(&rig, |shown| shown["state"] == "down").await;
+}
+
+#[tokio::test]
+async fn a_backup_gets_no_client_while_the_first_probe_of_the_main_broker_is_under_way() {
+    let any = "127.0.0.1:0".parse().unwrap();
+    // The main broker answers clients whose id contains "free", and leaves the probe waiting.
+    let main = FakeBroker::start(any, Script::Locked).await.unwrap();
+    let backup = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let more = format!(
+        r#"
+[[listeners]]
+name = "backed"
+bind = "127.0.0.1:0"
+pool = "backed"
+[pools.backed]
+endpoints = ["{}", {{ address = "{}", backup = true }}]
+health = {{ probe = "mqtt", interval = "1h", timeout = "1m" }}"#,
+        main.addr(),
+        backup.addr()
+    );
+    let rig = Rig::start_with(&[backup.addr()], "", "", &more);
+    rig.wait_eligible(2).await;
+    let dialer = Dialer::plain(rig.addr("backed"));
+    let _client = Client::connect(&dialer, &Connect::new(Version::V5, "free")).await.unwrap();
+    let (_, found) = rig.get("/api/v1/clients/free").await;
+    assert!(found.contains(&main.addr().to_string()), "{found}");
 }

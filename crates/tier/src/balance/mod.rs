@@ -107,7 +107,7 @@ pub enum Eligibility {
     Closed,
     /// Ejected, or reported down or draining by other members only: used when no other endpoint takes connections, even busy ones.
     LastResort,
-    /// Not proven yet: used when no proven endpoint is eligible.
+    /// Not proven yet: used when no proven endpoint of its priority or a better one is eligible.
     Unproven,
     /// On trial: gets one client at a time, and more if no other endpoint takes any.
     Trial,
@@ -196,7 +196,7 @@ pub enum PickReason {
     OnlyOne,
     /// All were beyond `join_rate`, this one the least.
     JoinCapped,
-    /// No proven endpoint was eligible.
+    /// No proven endpoint of its priority or a better one was eligible.
     Unproven,
     /// On trial after an ejection.
     HalfOpen,

@@ -51,10 +51,11 @@ const PAUSE_FADES_S: f64 = 10.0;
 /// The precedence of an endpoint that is not eligible.
 pub(super) const INELIGIBLE: u32 = u32::MAX;
 
-/// The precedence, lowest first, is twice the priority plus these offsets. An endpoint that has had its part comes after the others of its
-/// priority, because they share what it does not get. Unproven ones and last resorts come after all priorities.
+/// The precedence, lowest first, is four times the priority plus these offsets. An endpoint that has had its part comes after the others of its
+/// priority, because they share what it does not get. Unproven ones follow, still before the next priority: clients that
+/// go to a backup stay there. Last resorts come after all priorities.
 const CREDIT_SPENT: u32 = 1;
-const UNPROVEN: u32 = 1 << 17;
+const UNPROVEN: u32 = 2;
 pub(super) const LAST_RESORT: u32 = 1 << 18;
 
 /// Most times its share that a recovered endpoint gets until it has caught up. As the emptiest one it would otherwise get every client.
@@ -265,11 +266,7 @@ impl Row {
 
     /// The configured priority, lowest first. `None`: closed, or a last resort.
     pub(super) const fn priority(&self) -> Option<u32> {
-        if self.base_precedence < LAST_RESORT {
-            Some((self.base_precedence % UNPROVEN) >> 1)
-        } else {
-            None
-        }
+        if self.base_precedence < LAST_RESORT { Some(self.base_precedence >> 2) } else { None }
     }
 
     /// Endpoints of the same group share new clients. The lowest one gets them.
@@ -281,7 +278,7 @@ impl Row {
         others.pause = others.pause.max(self.pause);
         if self.precedence < LAST_RESORT {
             others.answered_at = others.answered_at.max(self.answered_at);
-            others.has_idle |= self.pending == 0 && self.precedence < UNPROVEN;
+            others.has_idle |= self.pending == 0 && self.precedence & UNPROVEN == 0;
         }
     }
 
@@ -431,7 +428,7 @@ impl Row {
         let max = listing.max_connections.or(settings.max_connections);
         self.max_connections = max.map_or(f64::INFINITY, f64::from);
         self.eligibility = listing.eligibility;
-        let priority = u32::from(listing.priority) << 1;
+        let priority = u32::from(listing.priority) << 2;
         self.base_precedence = match listing.eligibility {
             Eligibility::Closed => INELIGIBLE,
             Eligibility::LastResort => LAST_RESORT | priority,

@@ -177,18 +177,25 @@ fn the_lowest_priority_value_with_an_eligible_endpoint_is_used() {
 }
 
 #[test]
-fn unproven_endpoints_serve_when_nothing_proven_does() {
+fn an_unproven_endpoint_comes_after_the_proven_ones_and_before_a_backup() {
     let now = Instant::now();
     let mut picker = picker_of(0, settings(), now);
     let mut listings = [
         Listing { eligibility: Eligibility::Unproven, ..listing(0) },
-        Listing { priority: 9, ..listing(1) },
+        listing(1),
+        Listing { priority: 1, ..listing(2) },
     ];
     picker.set_endpoints(&listings);
     assert_eq!(outcome(&mut picker, now, &from(1)), Ok((1, PickReason::OnlyOne)));
     listings[1].eligibility = Eligibility::Closed;
     picker.set_endpoints(&listings);
     assert_eq!(outcome(&mut picker, now, &from(1)), Ok((0, PickReason::Unproven)));
+    let excluded = [endpoint(0)];
+    let has_failed = PickRequest { excluded: &excluded, ..from(1) };
+    assert_eq!(outcome(&mut picker, now, &has_failed), Ok((2, PickReason::OnlyOne)));
+    listings[0].eligibility = Eligibility::Closed;
+    picker.set_endpoints(&listings);
+    assert_eq!(outcome(&mut picker, now, &from(1)), Ok((2, PickReason::OnlyOne)));
 }
 
 #[test]

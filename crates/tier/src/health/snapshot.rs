@@ -148,7 +148,7 @@ impl fmt::Display for FailureStreak {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointState {
-    /// New in the pool, without a finished probe. It takes connections only when no proven endpoint does.
+    /// New in the pool, without a finished probe. It takes connections only when no proven endpoint does, backups aside.
     Unproven,
     /// Healthy.
     Up,
