@@ -111,3 +111,40 @@ fn a_degraded_endpoint_still_gets_its_part_after_all_endpoints_were_full() {
     let count = first.count();
     assert!(count >= 1, "{count} of 8");
 }
+
+#[test]
+fn a_burst_levels_the_endpoints_although_one_was_degraded_before_it() {
+    for (before, burst, spread_max) in [(0, 12, 2), (0, 900, 0), (120, 900, 0)] {
+        let now = Instant::now();
+        let mut picker = picker_of(3, PickerSettings { join_rate: 0, ..settings() }, now);
+        set_first_eligibility(&mut picker, Eligibility::Degraded(ShareFactor::quarters(1)));
+        for _ in 0..before {
+            join(&mut picker, now, &from(1));
+        }
+        for _ in 0..burst {
+            picker.pick(now, &from(1)).unwrap();
+        }
+        let own = own(&picker);
+        let spread = own.iter().max().unwrap() - own.iter().min().unwrap();
+        assert!(spread <= spread_max, "{own:?} after {before} and {burst}");
+    }
+}
+
+#[test]
+fn an_endpoint_that_is_slow_in_a_burst_while_the_others_keep_up_gets_only_its_part() {
+    let now = Instant::now();
+    let mut picker = picker_of(3, PickerSettings { join_rate: 0, ..settings() }, now);
+    set_first_eligibility(&mut picker, Eligibility::Degraded(ShareFactor::quarters(1)));
+    let mut unanswered = std::collections::VecDeque::new();
+    for _ in 0..1200 {
+        let picked = picker.pick(now, &from(1)).unwrap();
+        if picked.endpoint != endpoint(0) {
+            unanswered.push_back(picked.key);
+        }
+        if unanswered.len() > 10 {
+            picker.established(unanswered.pop_front().unwrap(), now);
+        }
+    }
+    let own = own(&picker);
+    assert!((100..=110).contains(&own[0]), "{own:?}");
+}

@@ -349,18 +349,34 @@ impl Row {
         self.silent
     }
 
-    /// The pool dispatched a client, to this endpoint or another. `weights`: sum over the eligible; `mean`: connections per weight.
-    pub(super) fn earn(&mut self, weights: f64, mean: f64) {
+    /// The pool dispatched a client, to this endpoint or another. `weights`: sum over the eligible; `mean`: connections per weight;
+    /// `backlog`: the least [`Row::backlog`] of the endpoints with a whole share.
+    pub(super) fn earn(&mut self, weights: f64, mean: f64, backlog: f64) {
         let Some(part) = self.part else {
             return;
         };
-        let earned = part * self.weight / weights;
+        // A slow endpoint has more clients waiting than the others. If they have more, or many, a burst has begun, and its past says nothing
+        // about this load.
+        let own = f64::from(self.waiting().min(PENDING_MAX_CAUTIOUS)) * self.weight_inverse;
+        let is_burst = backlog > own;
+        let earned =
+            if is_burst { 1.0 - self.credit.min(1.0) } else { part * self.weight / weights };
         self.credit = (self.credit + earned).min(CREDIT_MAX);
         let has_caught_up = self.total_reported() * self.weight_inverse >= mean;
         if part >= CATCHING_UP && has_caught_up {
             (self.part, self.credit) = (None, 0.0);
         }
         self.update_precedence();
+    }
+
+    /// Clients that wait for its answer or for its capacity.
+    fn waiting(&self) -> u32 {
+        self.pending + self.queue.len()
+    }
+
+    /// Waiting clients per weight, less the one that may just have been dispatched.
+    pub(super) fn backlog(&self) -> f64 {
+        f64::from(self.waiting().saturating_sub(1)) * self.weight_inverse
     }
 
     /// Pays for a dispatch. An endpoint that gets more than its part, because no other takes clients, owes nothing.

@@ -399,8 +399,10 @@ impl RowTable {
         }
         let all: f64 = eligible().map(Row::total_reported).sum();
         let mean = all / weights;
+        let whole = eligible().filter(|row| row.part.is_none() && (row.is_near || near <= 0.0));
+        let backlog = whole.map(Row::backlog).min_by(f64::total_cmp).unwrap_or(0.0);
         for row in self.listed_mut() {
-            row.earn(if row.is_near { near.max(row.weight) } else { weights }, mean);
+            row.earn(if row.is_near { near.max(row.weight) } else { weights }, mean, backlog);
         }
         self.has_parts = self.listed().iter().any(|row| row.part.is_some());
     }
