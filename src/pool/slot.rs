@@ -132,6 +132,22 @@ impl Slot {
         true
     }
 
+    /// Whether another endpoint than this one and the `excluded` ones would take the client now, if only as a last resort.
+    pub fn has_alternative(&self, excluded: &[EndpointId]) -> bool {
+        self.pool.picker.lock().has_alternative(self.key, excluded)
+    }
+
+    /// `connack_timeout` has passed, and the client waits on. It is reported as a failure, but does not count against the endpoint.
+    pub fn record_overdue(&self) {
+        let failure = ConnectFailure::ConnackTimeout;
+        let mut picker = self.pool.picker.lock();
+        picker.count_overdue(self.key);
+        let endpoint = picker.endpoint(self.key);
+        drop(picker);
+        self.pool.record_overload(endpoint, failure);
+        self.pool.send_event(PoolEvent::ConnectSuspected(endpoint, failure));
+    }
+
     /// Keeps the leased port of the connection.
     pub fn keep(&mut self, lease: Lease) {
         self.source = lease.keep();

@@ -39,6 +39,7 @@ mod running;
 mod schema;
 mod service;
 mod sources;
+mod stalled_brokers;
 mod storm;
 mod structure;
 mod support_smoke;

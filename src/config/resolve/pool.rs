@@ -154,7 +154,8 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.connack_timeout = table.key(
         "connack_timeout",
         duration(ms(10)..=s(60)).or(pool.connack_timeout),
-        "Time from the CONNECT that is sent to a broker to its CONNACK. Raise it for brokers with slow authentication.",
+        "Time from the CONNECT that is sent to a broker to its CONNACK. After it, another broker is tried. If there is none, the client \
+         waits on for the same broker, which counts as its next attempt. Raise it for brokers with slow authentication.",
     );
     pool.attempts_max = table.key(
         "attempts_max",

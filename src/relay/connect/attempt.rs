@@ -3,6 +3,7 @@
 use super::handshake;
 use super::handshake::HandshakeError;
 use super::pending_client::ConnectInfo;
+use super::retries::Retries;
 use crate::error_chain::Chain;
 use crate::local;
 use crate::pool::held_wills::RELEASE_TIMEOUT;
@@ -12,12 +13,12 @@ use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
 use crate::relay::forward::stream::Stream;
 use crate::relay::reactor::socket::Socket;
-use crate::relay::reactor::waker::Elapsed;
 use crate::tls::{OutboundTls, TlsFacts};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
@@ -85,6 +86,15 @@ pub(crate) struct Attempt<'a> {
     pub(crate) proxy_tlvs: &'a [u8],
     pub(crate) tls: Option<&'a TlsFacts>,
     pub(crate) upgrade: Option<&'a Upgrade>,
+    /// The client has closed its sending side.
+    pub(crate) client_ended: &'a AtomicBool,
+}
+
+/// Why a client stopped waiting for a broker's answer.
+enum Unanswered {
+    TimedOut,
+    /// The endpoint answers no client while others do.
+    Stranded,
 }
 
 /// Sends a DISCONNECT on drop if the broker has not answered the CONNECT. Otherwise a broker that is only slow would accept the client
@@ -96,7 +106,8 @@ struct DisconnectGuard<'a> {
 
 impl Drop for DisconnectGuard<'_> {
     fn drop(&mut self) {
-        if self.is_armed {
+        // A broker that has not taken the whole CONNECT knows no will.
+        if self.is_armed && self.stream.unsent() == 0 {
             let _gone =
                 with_scratch(|scratch| self.stream.poll_send_copy(DISCONNECT, &mut scratch.sealed));
         }
@@ -107,6 +118,10 @@ impl Attempt<'_> {
     /// The first bytes for the broker after the PROXY header.
     pub(crate) fn first_bytes(&self) -> &[u8] {
         self.connect_info.map_or(self.early, |connect_info| connect_info.bytes.as_slice())
+    }
+
+    pub(crate) fn has_client_ended(&self) -> bool {
+        self.client_ended.load(Relaxed)
     }
 
     /// Connects from the least used source address of the pool, and from the next one if its ports are used up.
@@ -154,6 +169,7 @@ impl Attempt<'_> {
         slot: &mut Slot,
         started: Instant,
         deadline: Instant,
+        retries: &mut Retries,
     ) -> Result<(Stream, BrokerAnswer, Option<Lease>), AttemptFailure> {
         let pool = self.pool;
         let waker = &self.connection.waker;
@@ -177,7 +193,6 @@ impl Attempt<'_> {
         let waited = self.release_will().await;
         let dialled_at = Instant::now();
         let waiting_since = self.context.outbound.as_ref().map_or(started, |_| dialled_at);
-        let answer_by = deadline.min(dialled_at + pool.connack_timeout);
         let exchange = async {
             // With TLS or WebSocket it has been sent already.
             let header = match (&self.context.outbound, &pool.transport) {
@@ -203,7 +218,7 @@ impl Attempt<'_> {
             let answer = answer?;
             Ok(BrokerAnswer { waited, ..answer })
         };
-        let answer = self.wait_for_answer(exchange, slot, dialled_at, answer_by).await?;
+        let answer = self.wait_for_answer(exchange, slot, dialled_at, deadline, retries).await;
         match answer {
             Ok(Ok(answer)) => Ok((stream, answer, lease)),
             Ok(Err(failure)) => {
@@ -214,12 +229,16 @@ impl Attempt<'_> {
                     && self.was_read(&stream, dialled_at, round_trip).await;
                 Err(AttemptFailure { is_final, is_refusal, ..failure })
             }
-            Err(_elapsed) => Err(timeout_failure(
-                ConnectFailure::ConnackTimeout,
-                pool.connack_timeout,
-                waiting_since,
-            )
-            .into()),
+            Err(unanswered) => {
+                retries.abandon(endpoint, stream, lease);
+                let late = ConnectFailure::ConnackTimeout;
+                Err(match unanswered {
+                    Unanswered::TimedOut => {
+                        timeout_failure(late, pool.connack_timeout, waiting_since).into()
+                    }
+                    Unanswered::Stranded => AttemptFailure { is_stranded: true, ..late.into() },
+                })
+            }
         }
     }
 
@@ -240,30 +259,38 @@ impl Attempt<'_> {
         begun.elapsed()
     }
 
-    /// Waits until `answer_by`, or until the endpoint turns out to answer no client while others do.
+    /// Waits for `connack_timeout`, or until the endpoint turns out to answer no client while others do. With no other endpoint to try, the
+    /// client spends its further attempts on waiting here: see [`super::retries`].
     async fn wait_for_answer<T>(
         &self,
         exchange: impl Future<Output = T>,
         slot: &mut Slot,
         sent_at: Instant,
-        answer_by: Instant,
-    ) -> Result<Result<T, Elapsed>, AttemptFailure> {
+        deadline: Instant,
+        retries: &mut Retries,
+    ) -> Result<T, Unanswered> {
         let mut exchange = pin!(exchange);
+        let mut answer_by = deadline.min(sent_at + self.pool.connack_timeout);
         let mut check_at = sent_at + Slot::BUSY_TIMEOUT;
         loop {
             let by = check_at.min(answer_by);
-            let waker = &self.connection.waker;
-            let answer = waker.timeout_at(by, exchange.as_mut()).await;
-            if answer.is_ok() || by == answer_by {
+            if let Ok(answer) = self.connection.waker.timeout_at(by, exchange.as_mut()).await {
                 return Ok(answer);
             }
-            if slot.leave_if_stranded() {
-                return Err(AttemptFailure {
-                    is_stranded: true,
-                    ..ConnectFailure::ConnackTimeout.into()
-                });
+            let has_alternative = slot.has_alternative(&retries.round.excluded);
+            if by < answer_by {
+                if has_alternative && slot.leave_if_stranded() {
+                    return Err(Unanswered::Stranded);
+                }
+                check_at = Instant::now() + Slot::STRANDED_POLL_INTERVAL;
+                continue;
             }
-            check_at = Instant::now() + Slot::STRANDED_POLL_INTERVAL;
+            if has_alternative || by == deadline || self.has_client_ended() {
+                return Err(Unanswered::TimedOut);
+            }
+            let pause = retries.wait_again().ok_or(Unanswered::TimedOut)?;
+            slot.record_overdue();
+            answer_by = deadline.min(Instant::now() + pause + self.pool.connack_timeout);
         }
     }
 

@@ -40,7 +40,9 @@ pub(crate) async fn join(
     if connect_info.is_none() {
         std::mem::swap(&mut early, leftover);
     }
+    let (ended, is_queued) = (AtomicBool::new(false), AtomicBool::new(true));
     let attempt = Attempt {
+        client_ended: &ended,
         connection: &connection,
         context: &context,
         pool,
@@ -52,7 +54,6 @@ pub(crate) async fn join(
         tls: tls.as_ref(),
         upgrade: upgrade.as_deref(),
     };
-    let (ended, is_queued) = (AtomicBool::new(false), AtomicBool::new(true));
     let connect_bytes = connect_info.as_ref().map(|info| info.bytes.capacity());
     let request = context.fallback.as_ref().map(|_| context.pool.fallback().begin_request());
     let sleep = |span| connection.waker.sleep_until(Instant::now() + span);
@@ -83,12 +84,7 @@ pub(crate) async fn join(
     let code = search.last_code();
     // If all brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
     let reply_to = attempt.connect_info.filter(|_| !search.all_closed_without_reply());
-    {
-        let mut details = guard.connection.details();
-        let attempts = u16::try_from(search.attempts()).unwrap_or(u16::MAX);
-        details.attempts = details.attempts.saturating_add(attempts);
-        details.tried = search.take_tried().or_else(|| details.tried.take());
-    }
+    search.record_attempts();
     if outcome.is_err() && attempt.connect_info.is_none() && context.fallback.is_some() {
         // For a broker of the other pool.
         leftover.extend_from_slice(&early);
@@ -111,7 +107,7 @@ async fn serve(
     ended: &AtomicBool,
 ) -> Result<FoundBroker, JoinRefusal> {
     loop {
-        let outcome = search.run(ended).await;
+        let outcome = search.run().await;
         let should_retry = context.fallback.is_some()
             && outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason))
             && search.suspect().is_none()

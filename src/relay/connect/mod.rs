@@ -1,8 +1,8 @@
 //! From accept to CONNACK.
 //!
 //! Reading order: `preface` reads PROXY header, TLS, WebSocket upgrade and CONNECT into a `pending_client`. `join` finds a broker by a
-//! `search`, which makes one `attempt` after the other. `handshake` is the TLS handshake with either side, `reject` closes a refused
-//! client.
+//! `search`, which makes one `attempt` after the other, as far as the client's `retries` allow. `handshake` is the TLS handshake with
+//! either side, `reject` closes a refused client.
 
 pub(super) mod attempt;
 pub(super) mod handshake;
@@ -10,5 +10,6 @@ pub(super) mod join;
 pub(super) mod pending_client;
 pub(super) mod preface;
 pub(super) mod reject;
+pub(super) mod retries;
 pub(super) mod route;
 pub(super) mod search;

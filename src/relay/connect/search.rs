@@ -2,14 +2,13 @@
 
 use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
 use super::pending_client::JoinRefusal;
+use super::retries::Retries;
 use crate::close_reason::CloseReason;
-use crate::pool::{PickError, PickRequest, Slot, Suspicion};
+use crate::pool::{PickError, PickRequest, Slot};
 use crate::relay::connection::FailedAttempt;
 use crate::relay::context::ListenerContext;
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionEnd;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};
 use tidegate_tier::health::outlier::CONNACK_TIMEOUT_DIVISOR;
@@ -26,13 +25,9 @@ pub(crate) struct BrokerSearch<'a> {
     context: &'a ListenerContext,
     attempt: &'a Attempt<'a>,
     attempts: u32,
-    /// Attempts that count towards the limit, see [`Self::counts`].
-    counted: u32,
     /// Attempts that the broker refused by closing after the CONNECT.
     refusals: u32,
-    /// Pauses between attempts.
-    backoffs: u32,
-    round: Round,
+    retries: Retries,
     /// A broker may have received the CONNECT, or was so slow that the client may have reconnected elsewhere.
     may_have_arrived: bool,
     /// Failures, oldest first.
@@ -40,23 +35,8 @@ pub(crate) struct BrokerSearch<'a> {
     /// The last CONNACK of a broker that could not serve the client. The client gets it if no other broker is found.
     last_reply: Vec<u8>,
     current: Option<(Slot, Instant)>,
-    /// Endpoints that are not tried again.
-    excluded_for_good: Vec<EndpointId>,
     /// Why the pool had no endpoint.
     pick_error: Option<PickError>,
-}
-
-/// Reset when all endpoints have failed and get another chance.
-#[derive(Default)]
-struct Round {
-    excluded: Vec<EndpointId>,
-    /// All eligible endpoints have failed: try the last resorts before retrying those.
-    allows_last_resort: bool,
-    /// Busy brokers since the last pause.
-    busy: u32,
-    /// Failures that count against their endpoint only if another one accepts the client. With `true` the endpoint had answered no client
-    /// at all: then the failure also counts if the client leaves.
-    suspicions: Vec<(Suspicion, bool)>,
 }
 
 impl<'a> BrokerSearch<'a> {
@@ -65,15 +45,12 @@ impl<'a> BrokerSearch<'a> {
             context,
             attempt,
             attempts: 0,
-            counted: 0,
             refusals: 0,
-            backoffs: 0,
-            round: Round::default(),
+            retries: Retries::new(attempt.pool.attempts_max),
             may_have_arrived: false,
             tried: Vec::new(),
             last_reply: Vec::new(),
             current: None,
-            excluded_for_good: Vec::new(),
             pick_error: None,
         }
     }
@@ -86,12 +63,15 @@ impl<'a> BrokerSearch<'a> {
         }
     }
 
-    /// The endpoints that failed the client, or the last of them if there were many.
-    pub(crate) fn take_tried(&mut self) -> Option<Box<[FailedAttempt]>> {
+    /// Records the number of attempts in the connection's details, and the endpoints that failed the client, or the last of them.
+    pub(crate) fn record_attempts(&self) {
         const KEPT_MAX: usize = 8;
-        let tried = std::mem::take(&mut self.tried);
-        let last = tried.get(tried.len().saturating_sub(KEPT_MAX)..)?;
-        (!last.is_empty()).then(|| last.into())
+        let mut details = self.attempt.connection.details();
+        let attempts = u16::try_from(self.attempts).unwrap_or(u16::MAX);
+        details.attempts = details.attempts.saturating_add(attempts);
+        if !self.tried.is_empty() {
+            details.tried = Some(self.tried[self.tried.len().saturating_sub(KEPT_MAX)..].into());
+        }
     }
 
     /// The client, if it may be the reason that no broker has accepted it.
@@ -107,12 +87,7 @@ impl<'a> BrokerSearch<'a> {
 
     /// Tries all endpoints once more.
     pub(crate) fn start_over(&mut self) {
-        self.counted = 0;
-        self.round = Round::default();
-    }
-
-    pub(crate) const fn attempts(&self) -> u32 {
-        self.attempts
+        self.retries.start_over();
     }
 
     /// Whether every broker refused the CONNECT by closing without a reply.
@@ -120,46 +95,48 @@ impl<'a> BrokerSearch<'a> {
         self.attempts > 0 && self.refusals == self.attempts
     }
 
-    /// Tries endpoints until one answers. `ended`: the client has closed its sending side. It then gets the result of one attempt and no
-    /// second one, because it may be gone. A refused TCP connection does not count as an attempt here.
-    pub(crate) async fn run(&mut self, ended: &AtomicBool) -> Result<FoundBroker, JoinRefusal> {
+    /// Tries endpoints until one answers. A client that has closed its sending side gets the result of one attempt and no second one,
+    /// because it may be gone. A refused TCP connection does not count as an attempt here.
+    pub(crate) async fn run(&mut self) -> Result<FoundBroker, JoinRefusal> {
         let deadline = Instant::now() + self.context.settings.join_timeout;
         let route_key =
             self.attempt.connect_info.and_then(|connect_info| connect_info.route_key.as_deref());
-        let attempts_max = self.attempt.pool.attempts_max;
-        while self.counted < attempts_max && Instant::now() < deadline {
-            if ended.load(Relaxed) && (self.may_have_arrived || self.backoffs > 0) {
+        while self.retries.has_attempts() && Instant::now() < deadline {
+            if self.attempt.has_client_ended()
+                && (self.may_have_arrived || self.retries.has_paused())
+            {
                 self.give_up();
                 return Err(CloseReason::ClientGone.into());
             }
-            if self.round.busy >= attempts_max {
+            if self.retries.needs_pause() {
                 self.backoff(deadline).await;
                 continue;
             }
+            let round = &self.retries.round;
             let request = PickRequest {
-                excluded: &self.round.excluded,
+                excluded: &round.excluded,
                 source: self.attempt.peer.ip(),
                 route_key,
-                allows_last_resort: self.round.allows_last_resort,
+                allows_last_resort: round.allows_last_resort,
             };
             let waker = &self.attempt.connection.waker;
             let sleep_until = |at| waker.sleep_until(at);
             let pool = &self.context.pool;
             let picked = match pool.pick_until(&request, deadline, sleep_until).await {
                 Ok(picked) => picked,
-                Err(_) if !self.round.allows_last_resort && !self.round.excluded.is_empty() => {
-                    self.round.allows_last_resort = true;
+                Err(_) if !round.allows_last_resort && !round.excluded.is_empty() => {
+                    self.retries.round.allows_last_resort = true;
                     continue;
                 }
-                Err(error) if self.round.excluded.len() == self.excluded_for_good.len() => {
+                Err(error) if round.excluded.len() == self.retries.excluded_for_good.len() => {
                     self.pick_error = Some(error);
                     break;
                 }
                 Err(_) => {
-                    // Every endpoint has failed this client once, so none of them is to blame.
-                    self.round =
-                        Round { excluded: self.excluded_for_good.clone(), ..Round::default() };
+                    // Every endpoint has failed this client once, so none of them is to blame, even if it leaves during the pause.
+                    self.retries.round.suspicions.clear();
                     self.backoff(deadline).await;
+                    self.retries.next_round();
                     continue;
                 }
             };
@@ -167,7 +144,7 @@ impl<'a> BrokerSearch<'a> {
                 return Ok(found);
             }
         }
-        if ended.load(Relaxed) {
+        if self.attempt.has_client_ended() {
             self.give_up();
             return Err(CloseReason::ClientGone.into());
         }
@@ -188,7 +165,7 @@ impl<'a> BrokerSearch<'a> {
             self.context.tallies.retries.add(1);
         }
         let (slot, started) = self.current.insert((slot, Instant::now()));
-        let answer = self.attempt.run(endpoint, slot, *started, deadline).await;
+        let answer = self.attempt.run(endpoint, slot, *started, deadline, &mut self.retries).await;
         let Some((mut slot, since)) = self.current.take() else {
             unreachable!("only this function takes it");
         };
@@ -198,7 +175,7 @@ impl<'a> BrokerSearch<'a> {
                     slot.keep(lease);
                 }
                 slot.answered(since.elapsed().saturating_sub(answer.waited));
-                for (suspicion, _) in self.round.suspicions.drain(..) {
+                for (suspicion, _) in self.retries.round.suspicions.drain(..) {
                     suspicion.confirm();
                 }
                 Some(FoundBroker { slot, endpoint, stream, answer })
@@ -206,10 +183,9 @@ impl<'a> BrokerSearch<'a> {
             Err(AttemptFailure { kind, reply, is_final, is_refusal, is_stranded }) => {
                 self.refusals += u32::from(is_refusal);
                 // A client that is moved off an unresponsive endpoint keeps its attempts and its second chance.
-                self.counted += u32::from(!is_stranded && self.counts(kind));
                 self.may_have_arrived |= !is_stranded && kind != ConnectFailure::Refused;
-                self.round.busy += u32::from(kind.is_busy());
                 if !is_stranded {
+                    self.retries.count(kind);
                     self.context.pool.record_overload(endpoint, kind);
                 }
                 let is_silent = kind == ConnectFailure::ConnackTimeout
@@ -217,9 +193,9 @@ impl<'a> BrokerSearch<'a> {
                 self.blame(slot, kind, is_silent);
                 let (pool, attempt) = (self.context.pool.name(), self.attempts);
                 tracing::debug!(pool, %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
-                self.round.excluded.push(endpoint);
+                self.retries.round.excluded.push(endpoint);
                 if is_final {
-                    self.excluded_for_good.push(endpoint);
+                    self.retries.excluded_for_good.push(endpoint);
                 }
                 if !reply.is_empty() {
                     self.last_reply = reply;
@@ -244,22 +220,10 @@ impl<'a> BrokerSearch<'a> {
         JoinRefusal { end, reply: std::mem::take(&mut self.last_reply) }
     }
 
-    /// Pauses before endpoints are tried again: half a second longer each time, two seconds at most. A broker needs about that long to
-    /// restart, and a refused client would come back sooner.
     async fn backoff(&mut self, deadline: Instant) {
-        self.backoffs = (self.backoffs + 1).min(4);
-        self.round.busy = 0;
-        let again = Instant::now() + Duration::from_millis(500) * self.backoffs;
+        let again = Instant::now() + self.retries.next_pause();
         let waker = &self.attempt.connection.waker;
         waker.sleep_until(again.min(deadline)).await;
-    }
-
-    /// Whether a failure uses up one of the client's attempts. A refused TCP connection costs only a round trip, and when a zone of brokers
-    /// fails, the dead ones have the fewest connections and are tried first. Busy brokers do not count either, but `attempts_max` of them
-    /// cause a pause. The deadline limits both.
-    const fn counts(&self, kind: ConnectFailure) -> bool {
-        let is_free = matches!(kind, ConnectFailure::Refused) && self.backoffs == 0;
-        !is_free && !kind.is_busy()
     }
 
     fn blame(&mut self, slot: Slot, kind: ConnectFailure, is_silent: bool) {
@@ -272,7 +236,7 @@ impl<'a> BrokerSearch<'a> {
         drop(details);
         let suspicion = suspicion.of(client);
         if kind.may_be_the_clients_fault() {
-            self.round.suspicions.push((suspicion, is_silent));
+            self.retries.round.suspicions.push((suspicion, is_silent));
         } else {
             suspicion.confirm();
         }
@@ -291,7 +255,7 @@ impl<'a> BrokerSearch<'a> {
 
     /// The client has left, so no other endpoint can accept it. Endpoints that answered no client at all are blamed anyway.
     fn give_up(&mut self) {
-        for (suspicion, is_silent) in self.round.suspicions.drain(..) {
+        for (suspicion, is_silent) in self.retries.round.suspicions.drain(..) {
             if is_silent {
                 suspicion.confirm();
             }

@@ -30,7 +30,7 @@ impl Socket {
         Self::watched(socket, connection, Side::Client, true)
     }
 
-    /// Connects to a broker. An earlier broker socket of this connection must be closed.
+    /// Connects to a broker. An earlier broker socket of this connection must be closed or no longer used for reading and writing.
     ///
     /// TCP keepalive is enabled later, because most connections end before they need it.
     pub(crate) async fn dial(

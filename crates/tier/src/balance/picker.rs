@@ -223,9 +223,18 @@ impl Picker {
     pub fn release_stranded(&mut self, key: SlotKey, now: Instant) -> Option<bool> {
         let now = self.seconds(now);
         let released = self.table.release_stranded(key, now)?;
-        let late = ConnectFailure::ConnackTimeout.index();
-        self.table.ledger_mut(key).failures_total[late] += 1;
+        self.count_overdue(key);
         Some(released)
+    }
+
+    /// Counts a CONNECT that the endpoint has not answered in time.
+    pub fn count_overdue(&mut self, key: SlotKey) {
+        self.table.ledger_mut(key).failures_total[ConnectFailure::ConnackTimeout.index()] += 1;
+    }
+
+    /// Whether another endpoint than that of `key` and the `excluded` ones can be picked, if only as a last resort.
+    pub fn has_alternative(&self, key: SlotKey, excluded: &[EndpointId]) -> bool {
+        self.table.listed().iter().any(|row| row.key != key && row.evaluate(excluded).is_ok())
     }
 
     fn record_peak(&mut self) {

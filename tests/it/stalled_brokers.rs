@@ -1,0 +1,130 @@
+//! Brokers that leave a CONNECT unanswered for a while. A second CONNECT of the same client would be a takeover and publish its will.
+
+use crate::manual_broker::{CONNACK, ManualBroker, any};
+use crate::rig::Rig;
+use crate::support::client::{Client, ConnectError};
+use crate::support::fake::{FakeBroker, Script};
+use crate::support::packet::{Connect, Version};
+use crate::support::wait::within;
+use std::net::SocketAddr;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+const MANY_SHORT_ATTEMPTS: &str = "connack_timeout = \"200ms\"\nattempts_max = 16";
+const DISCONNECT: &[u8] = &[0xe0, 0];
+const RETRIES: &str = "tidegate_connect_retries_total{listener=\"mqtt\"}";
+
+async fn send_connect(rig: &Rig, client_id: &str) -> TcpStream {
+    let mut client = TcpStream::connect(rig.addr("mqtt")).await.unwrap();
+    client.write_all(&Connect::new(Version::V311, client_id).bytes()).await.unwrap();
+    client
+}
+
+fn timeouts(endpoint: SocketAddr) -> String {
+    format!(
+        "tidegate_endpoint_connect_failures_total{{pool=\"brokers\",endpoint=\"{endpoint}\",reason=\"connack_timeout\"}}"
+    )
+}
+
+async fn wait_timeouts(rig: &Rig, endpoint: SocketAddr, count: f64) {
+    rig.wait_metric(&timeouts(endpoint), |timeouts| timeouts >= count).await;
+}
+
+/// The broker answers, and the next packet that it gets is the client's own.
+async fn assert_served(client: &mut TcpStream, socket: &mut TcpStream) {
+    socket.write_all(CONNACK).await.unwrap();
+    client.write_all(&[0xc0, 0]).await.unwrap();
+    let (mut packet, mut connack) = ([0; 2], [0; 4]);
+    within("PINGREQ", socket.read_exact(&mut packet)).await.unwrap();
+    assert_eq!(packet, [0xc0, 0]);
+    within("CONNACK", client.read_exact(&mut connack)).await.unwrap();
+    assert_eq!(connack, CONNACK);
+}
+
+async fn assert_abandoned(socket: &mut TcpStream) {
+    let mut rest = Vec::new();
+    within("the end", socket.read_to_end(&mut rest)).await.unwrap();
+    assert_eq!(rest, DISCONNECT);
+}
+
+#[tokio::test]
+async fn a_client_waits_on_its_open_attempt_at_the_only_broker() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start(&[broker.addr()], "", MANY_SHORT_ATTEMPTS);
+    let mut client = send_connect(&rig, "patient").await;
+    let mut socket = broker.accept().await;
+    wait_timeouts(&rig, broker.addr(), 2.0).await;
+    assert_served(&mut client, &mut socket).await;
+    assert_eq!(rig.connections().await, [1]);
+}
+
+#[tokio::test]
+async fn a_client_that_has_tried_all_brokers_waits_at_the_last_one() {
+    let brokers = [ManualBroker::start().await, ManualBroker::start().await];
+    let rig = Rig::start(&brokers.each_ref().map(ManualBroker::addr), "", MANY_SHORT_ATTEMPTS);
+    rig.wait_eligible(2).await;
+    let mut client = send_connect(&rig, "patient").await;
+    let accept = async |index: usize| (brokers[index].accept().await, &brokers[1 - index]);
+    let (mut first, other) = tokio::select! {
+        accepted = accept(0) => accepted,
+        accepted = accept(1) => accepted,
+    };
+    assert_abandoned(&mut first).await;
+    let mut last = other.accept().await;
+    wait_timeouts(&rig, other.addr(), 3.0).await;
+    assert_served(&mut client, &mut last).await;
+}
+
+#[tokio::test]
+async fn a_client_returns_to_a_broker_only_after_that_has_closed_the_first_connection() {
+    let stalled = ManualBroker::start().await;
+    let busy = FakeBroker::start(any(), Script::Connack(3)).await.unwrap();
+    let rig = Rig::start(&[stalled.addr(), busy.addr()], "", MANY_SHORT_ATTEMPTS);
+    rig.wait_eligible(2).await;
+    let mut client = send_connect(&rig, "patient").await;
+    let mut first = stalled.accept().await;
+    assert_abandoned(&mut first).await;
+    let retries = rig.metric(RETRIES).await;
+    tokio::select! {
+        _second = stalled.accept() => panic!("a second CONNECT"),
+        () = rig.wait_metric(RETRIES, |now| now >= retries + 3.0) => {}
+    }
+    drop(first);
+    assert_served(&mut client, &mut stalled.accept().await).await;
+}
+
+#[tokio::test]
+async fn waiting_on_uses_up_the_attempts() {
+    let broker = FakeBroker::start(any(), Script::Mute).await.unwrap();
+    let pool = "connack_timeout = \"100ms\"\nattempts_max = 2";
+    let rig = Rig::start(&[broker.addr()], "join_timeout = \"5m\"", pool);
+    let connect = Connect::new(Version::V311, "refused");
+    let refused = Client::connect(&rig.plain(), &connect).await;
+    assert!(matches!(refused, Err(ConnectError::Refused(3))));
+    wait_timeouts(&rig, broker.addr(), 2.0).await;
+    broker.wait_open(0).await;
+    let received = (0..broker.accepted()).flat_map(|connection| broker.received(connection));
+    assert_eq!(received.collect::<Vec<_>>(), [&connect.bytes(), DISCONNECT].concat());
+}
+
+/// A broker that answers no client while another one is idle releases all but 16 of its clients after a second.
+#[tokio::test]
+async fn a_stranded_client_stays_if_the_other_brokers_have_failed_it() {
+    let stalled = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let full = FakeBroker::start(any(), Script::CloseAfterConnect).await.unwrap();
+    let pool = "connack_timeout = \"60s\"\npending_max = 24";
+    let rig = Rig::start(&[stalled.addr(), full.addr()], "join_timeout = \"3s\"", pool);
+    rig.wait_eligible(2).await;
+    // From now on the full broker has fewer connections, and gets each client first.
+    let _served = Client::connect(&rig.plain(), &Connect::new(Version::V311, "a")).await.unwrap();
+    stalled.set(Script::Mute);
+    let (before, mut clients) = (full.accepted(), Vec::new());
+    for index in 1..=24 {
+        clients.push(send_connect(&rig, &format!("c{index}")).await);
+        full.wait_accepted(before + index).await;
+        full.wait_open(0).await;
+    }
+    rig.wait_closed("mqtt", "connect_failed", 24.0).await;
+    let released = rig.metric(&timeouts(stalled.addr())).await;
+    assert!(released < 0.5, "{released}");
+}
