@@ -48,4 +48,5 @@ mod tls_terminator;
 mod top;
 mod validator;
 mod websocket;
+mod websocket_ends;
 mod zones;

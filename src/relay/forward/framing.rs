@@ -15,7 +15,7 @@ use tidegate_wire::websocket::{
 #[derive(Debug)]
 pub(crate) struct Framing {
     frames: Frames,
-    /// Only for clients.
+    /// Only for clients: `None` means that this side is a broker.
     tallies: Option<Arc<ListenerTallies>>,
     /// The code of the close frame for this side.
     code: CloseCode,
@@ -136,7 +136,10 @@ impl Framing {
         };
     }
 
-    /// Returns the close frame. Empty if called again.
+    /// Ends the frames, and returns the close frame. Empty if called again.
+    ///
+    /// A broker gets none, only the end of the connection. EMQX up to 5.9 drops the packets that arrive together with a close frame, so it
+    /// would lose the client's last messages and its DISCONNECT, and publish the will.
     pub(crate) fn close(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         if self.frames.close_sent() {
@@ -144,7 +147,7 @@ impl Framing {
         }
         self.closed_first = true;
         self.frames.close(Some(self.code), "", &mut out);
-        out
+        if self.tallies.is_some() { out } else { Vec::new() }
     }
 
     /// The close code: the other side's if that closed first.

@@ -178,9 +178,13 @@ impl Stream {
         };
         let (plain, replies) = framing.open(&mut inbound.plain()[..length]);
         let end = if plain.is_empty() { framing.take_end() } else { FramingEnd::No };
-        self.send_control(&replies)?;
+        let sent = self.send_control(&replies);
+        if !plain.is_empty() {
+            // A peer that is gone takes no reply to its close frame, but its last packets count. The next flush reports the failure.
+            return Poll::Ready(Ok(ReadOutcome::Data(inbound.payload(plain))));
+        }
+        sent?;
         Poll::Ready(match end {
-            _ if !plain.is_empty() => Ok(ReadOutcome::Data(inbound.payload(plain))),
             FramingEnd::Now(end) => end.map(|()| ReadOutcome::End),
             FramingEnd::No | FramingEnd::Before => Ok(ReadOutcome::Nothing),
         })
@@ -325,7 +329,7 @@ impl Stream {
         self.out.poll_splice(source, pipes, bytes_max)
     }
 
-    /// Closes the sending direction in order, with close frame and `close_notify`.
+    /// Closes the sending direction in order, with `close_notify`, and a close frame for a client.
     pub(crate) fn poll_shutdown(&mut self) -> Poll<io::Result<()>> {
         let goodbye = self.seal_end()?;
         let Self { socket, out, .. } = self;

@@ -1,0 +1,151 @@
+//! What a broker with `transport = "ws"` gets last. EMQX drops the packets that arrive together with a close frame.
+
+use crate::manual_broker::{CONNACK, any, reset};
+use crate::rig::{Rig, http_request};
+use crate::support::packet::{Connect, Version, publish};
+use crate::support::wait::within;
+use crate::websocket::{REQUEST, frame};
+use futures_util::{SinkExt as _, StreamExt as _};
+use std::io;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::server::{ErrorResponse, Request, Response};
+use tokio_tungstenite::tungstenite::protocol::Message;
+
+const DISCONNECT: &[u8] = &[0xe0, 0];
+const WS_LISTENER: &str =
+    "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"";
+
+struct Setup {
+    broker: TcpListener,
+    rig: Rig,
+}
+
+impl Setup {
+    async fn start() -> Self {
+        let broker = TcpListener::bind(any()).await.unwrap();
+        let endpoints = [broker.local_addr().unwrap()];
+        Self { broker, rig: Rig::start_with(&endpoints, "", "transport = \"ws\"", WS_LISTENER) }
+    }
+
+    /// Returns the client's socket after the CONNACK, and the broker's.
+    async fn join(&self, listener: &str, bytes: &[u8]) -> (TcpStream, WebSocketStream<TcpStream>) {
+        #[expect(
+            clippy::result_large_err,
+            clippy::unnecessary_wraps,
+            reason = "the signature is tungstenite's"
+        )]
+        fn as_mqtt(_: &Request, mut response: Response) -> Result<Response, ErrorResponse> {
+            response.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().unwrap());
+            Ok(response)
+        }
+        let mut client = TcpStream::connect(self.rig.addr(listener)).await.unwrap();
+        client.write_all(bytes).await.unwrap();
+        let mut socket = loop {
+            let (stream, _) = within("accept", self.broker.accept()).await.unwrap();
+            // Probes send no request.
+            if let Ok(socket) = tokio_tungstenite::accept_hdr_async(stream, as_mqtt).await {
+                break socket;
+            }
+        };
+        next(&mut socket).await.expect("a CONNECT");
+        socket.send(Message::binary(CONNACK)).await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(CONNACK) {
+            assert!(within("CONNACK", client.read_buf(&mut received)).await.unwrap() > 0);
+        }
+        (client, socket)
+    }
+
+    async fn join_by_websocket(&self) -> (TcpStream, WebSocketStream<TcpStream>) {
+        self.join("ws", &[REQUEST.as_bytes(), &frame(0x82, &connect())].concat()).await
+    }
+}
+
+fn connect() -> Vec<u8> {
+    let will = Some(("state".into(), b"offline".to_vec()));
+    Connect { will, ..Connect::new(Version::V311, "orderly") }.bytes()
+}
+
+fn last_packets() -> Vec<u8> {
+    [&publish(Version::V311, "t", b"last", 0, 0), DISCONNECT].concat()
+}
+
+/// `None` at the end of the TCP connection.
+async fn next(socket: &mut WebSocketStream<TcpStream>) -> Option<Message> {
+    let message = async { io::Result::Ok(socket.next().await.and_then(Result::ok)) };
+    within("a frame or the end", message).await.unwrap()
+}
+
+async fn assert_ends_with_only(mut socket: WebSocketStream<TcpStream>, packets: &[u8]) {
+    let mut received = Vec::new();
+    while let Some(message) = next(&mut socket).await {
+        assert!(message.is_binary(), "{message:?}");
+        received.extend_from_slice(&message.into_data());
+    }
+    assert_eq!(received, packets);
+}
+
+#[tokio::test]
+async fn no_close_frame_follows_the_last_packets_of_a_client() {
+    let setup = Setup::start().await;
+    let (mut client, socket) = setup.join("mqtt", &connect()).await;
+    client.write_all(&last_packets()).await.unwrap();
+    drop(client);
+    assert_ends_with_only(socket, &last_packets()).await;
+}
+
+#[tokio::test]
+async fn the_close_frame_of_a_client_is_answered_and_not_passed_on() {
+    let setup = Setup::start().await;
+    let (mut client, socket) = setup.join_by_websocket().await;
+    let frames = [frame(0x82, &last_packets()), frame(0x88, b"\x03\xe8")];
+    client.write_all(&frames.concat()).await.unwrap();
+    assert_ends_with_only(socket, &last_packets()).await;
+    let mut reply = Vec::new();
+    within("the end", client.read_to_end(&mut reply)).await.unwrap();
+    assert_eq!(reply, b"\x88\x02\x03\xe8");
+}
+
+#[tokio::test]
+async fn the_last_packets_of_a_client_count_though_its_close_frame_cannot_be_answered() {
+    let setup = Setup::start().await;
+    // In some rounds the reset arrives before tidegate has read the frames.
+    for _ in 0..50 {
+        let (mut client, socket) = setup.join_by_websocket().await;
+        let frames = [frame(0x82, &last_packets()), frame(0x88, b"")];
+        client.write_all(&frames.concat()).await.unwrap();
+        reset(client);
+        assert_ends_with_only(socket, &last_packets()).await;
+    }
+}
+
+#[tokio::test]
+async fn no_close_frame_follows_the_disconnect_that_cancels_a_held_will() {
+    let setup = Setup::start().await;
+    let (mut client, held) = setup.join("mqtt", &connect()).await;
+    let (status, body) =
+        http_request(setup.rig.admin(), "POST", "/api/v1/clients/orderly/kick").await;
+    assert_eq!(status, 200, "{body}");
+    within("the end", client.read_to_end(&mut Vec::new())).await.unwrap();
+    drop(client);
+    setup.rig.wait_closed("mqtt", "kicked", 1.0).await;
+    let connect = connect();
+    tokio::join!(setup.join("mqtt", &connect), assert_ends_with_only(held, DISCONNECT));
+}
+
+#[tokio::test]
+async fn a_client_that_has_closed_its_sending_side_gets_what_comes_with_the_brokers_close_frame() {
+    let setup = Setup::start().await;
+    let (mut client, mut socket) = setup.join("mqtt", &connect()).await;
+    client.write_all(&[0xc0, 0]).await.unwrap();
+    client.shutdown().await.unwrap();
+    let mut received = Vec::new();
+    within("the end", socket.get_mut().read_to_end(&mut received)).await.unwrap();
+    assert_eq!(received.len(), frame(0x82, &[0xc0, 0]).len(), "{received:02x?}");
+    socket.get_mut().write_all(b"\x82\x02\xd0\0\x88\0").await.unwrap();
+    let mut reply = Vec::new();
+    within("the end", client.read_to_end(&mut reply)).await.unwrap();
+    assert_eq!(reply, [0xd0, 0]);
+}
