@@ -7,6 +7,7 @@
 //! (docs/design.md).
 
 use super::background::Background;
+use super::backlog::Backlog;
 use super::{Reactor, decode_event};
 use crate::relay::admission::Admission;
 use crate::relay::inbox::{self, AcceptedConnection, Work, WorkerInbox};
@@ -24,10 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Events per turn. Further ones wait for the next turn.
-const EVENTS: usize = 256;
-
-/// Turns in a row with all events in use, after which timeouts are processed anyway: a quarter of a million events.
-const FULL_TURNS_MAX: u32 = 1024;
+pub(super) const EVENTS: usize = 256;
 
 /// Time for deferred connections in a turn with few messages. In a turn with many, they get as much time as the messages took.
 const DEFERRED_TIME_MIN: Duration = Duration::from_micros(500);
@@ -49,8 +47,7 @@ pub struct EventLoop<P> {
     has_due: bool,
     /// This tick came late and is postponed by one turn.
     was_late: bool,
-    /// Turns in a row with all events in use.
-    full_turns: u32,
+    backlog: Backlog,
     events: Events,
     /// Keys that requested a poll themselves. Empty between turns, like `events`; kept to reuse its memory.
     scheduled: Vec<u32>,
@@ -80,7 +77,7 @@ impl<P: Admission + 'static> EventLoop<P> {
             next_tick: now + WorkerClock::TICK,
             has_due: false,
             was_late: false,
-            full_turns: 0,
+            backlog: Backlog::default(),
             events: Events(Vec::with_capacity(EVENTS)),
             scheduled: Vec::new(),
             deferred: Vec::new(),
@@ -127,15 +124,13 @@ impl<P: Admission + 'static> EventLoop<P> {
         self.reactor.wait(&mut self.events.0, timeout)?;
         self.now = Instant::now();
         self.reactor.unpark(&mut self.scheduled);
-        // After a pause there are more events than fit into one turn. All of them are processed before any timeout.
-        let is_all = self.events.0.len() < EVENTS;
-        self.full_turns = if is_all { 0 } else { self.full_turns + 1 };
-        let time_counts = is_all || self.full_turns > FULL_TURNS_MAX;
-        if time_counts {
-            self.reactor.take_due_timers(self.now, &mut self.scheduled);
+        let fetched_until =
+            self.backlog.fetched_until(&self.reactor, &self.events.0, self.now, until);
+        if let Some(at) = fetched_until {
+            self.reactor.take_due_timers(at, &mut self.scheduled);
         }
         self.poll_ready();
-        if time_counts {
+        if fetched_until.is_some() {
             self.tick();
         }
         self.poll_scheduled();
@@ -325,5 +320,86 @@ impl WorkerClock {
     /// Advances by one tick and returns it. Only for the worker's own thread.
     pub(crate) fn advance(&self) -> u32 {
         self.0.fetch_add(1, Relaxed).wrapping_add(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listener::AdmittedConnection;
+    use crate::relay::reactor::{EventToken, Side};
+    use crate::relay::{BufferBudget, ConnectionRegistry};
+    use rustix::event::{EventfdFlags, eventfd};
+    use std::os::fd::OwnedFd;
+
+    /// An event loop with more sources of events than fit into one turn.
+    struct Saturated {
+        event_loop: EventLoop<AdmittedConnection>,
+        sources: Vec<OwnedFd>,
+    }
+
+    impl Saturated {
+        fn new() -> Self {
+            let registry =
+                ConnectionRegistry::new(Arc::new(BufferBudget::new(1 << 20, 1))).unwrap();
+            let inbox = Arc::new(WorkerInbox::new(Arc::new(registry)));
+            let event_loop = EventLoop::new(inbox, WorkerClock::default());
+            let source = |_| {
+                let source = eventfd(0, EventfdFlags::CLOEXEC).unwrap();
+                let token = EventToken { key: 0, side: Side::Client, number: 0 };
+                event_loop.reactor.watch(&source, token).unwrap();
+                source
+            };
+            Self { sources: (0..EVENTS + 8).map(source).collect(), event_loop }
+        }
+
+        /// One turn in which every source has an event.
+        fn turn(&mut self) {
+            for source in &self.sources {
+                rustix::io::write(source, &1_u64.to_ne_bytes()).unwrap();
+            }
+            self.event_loop.turn().unwrap();
+            assert_eq!(self.event_loop.events.0.len(), EVENTS);
+        }
+
+        /// Starts a task that counts how often it is polled.
+        fn count_polls(&mut self) -> (u32, Rc<Cell<u32>>) {
+            let polls = Rc::new(Cell::new(0));
+            let counted = Rc::clone(&polls);
+            self.event_loop.spawn(|_| {
+                Box::pin(std::future::poll_fn(move |_| {
+                    counted.set(counted.get() + 1);
+                    std::task::Poll::Pending
+                }))
+            });
+            let mut keys = Vec::new();
+            self.event_loop.reactor.unpark(&mut keys);
+            (keys[0], polls)
+        }
+    }
+
+    #[test]
+    fn a_timer_of_a_saturated_worker_waits_for_earlier_events_and_not_for_later_ones() {
+        let mut saturated = Saturated::new();
+        let (key, polls) = saturated.count_polls();
+        for fired in 0..5 {
+            saturated.event_loop.next_tick = Instant::now() + Duration::from_secs(3600);
+            saturated.event_loop.reactor.set_timer(Instant::now(), key);
+            saturated.turn();
+            assert_eq!(polls.get(), fired, "earlier events are left");
+            saturated.turn();
+            assert_eq!(polls.get(), fired + 1);
+        }
+    }
+
+    #[test]
+    fn the_clock_of_a_saturated_worker_advances() {
+        let mut saturated = Saturated::new();
+        saturated.event_loop.next_tick = Instant::now();
+        // Two turns fetch all events. A tick that comes late takes twice as many.
+        for _ in 0..4 {
+            saturated.turn();
+        }
+        assert!(saturated.event_loop.clock.now() > 0);
     }
 }
