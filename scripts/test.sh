@@ -73,6 +73,7 @@ scripts() {
     for script in soak/run fairness storm gossip_acceptance cluster_cost deploy/incidents; do
         (cd "scripts/$(dirname "$script")" && python3 -B -c "import $(basename "$script")")
     done
+    python3 -B -m unittest discover --quiet --start-directory scripts/testbed/tests --top-level-directory scripts
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check
 }

@@ -1,0 +1,10 @@
+#!/usr/bin/env bash
+# Plays seeded scripts of clients, faults and operators' actions behind tidegate and behind as many HAProxy, and compares the outcomes.
+#
+#   scripts/compare.sh [SEED | FIRST-LAST]... [--seconds N] [--jobs N] [--print] [--control]
+#
+# Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result. docs/why.md has the method.
+set -euo pipefail
+# shellcheck source=scripts/testbed/launch.sh
+. "$(dirname "$0")/testbed/launch.sh"
+launch compare "$@"

@@ -1,0 +1,122 @@
+"""Brokers, a tier in front of them, their clients and the backend, on the addresses 127.N.0.0/16."""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Coroutine
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from .backend import Backend
+from .broker import Broker
+from .client import Client
+from .ledger import Attempt, Ledger
+from .script import Arrive, Layout, Leave
+from .tier import Endpoint, Tier
+
+TALK_INTERVAL_S = 0.25
+# 3 MB, more than the socket buffers between a balancer and a slow reader hold.
+BACKLOG_MESSAGES, BACKLOG_MESSAGE_BYTES = 750, 4000
+
+T_co = TypeVar("T_co", bound=Tier, covariant=True)
+
+
+class Site(Generic[T_co]):
+    def __init__(self, number: int, tier_type: type[T_co], layout: Layout, folder: Path) -> None:
+        folder = folder / f"site-{number}"
+        folder.mkdir()
+        network = f"127.{40 + number}"
+        self.brokers = [Broker(f"{network}.2.{10 + index}", folder) for index in range(len(layout.weights))]
+        endpoints = [Endpoint(broker.address, weight) for broker, weight in zip(self.brokers, layout.weights, strict=True)]
+        self.tier = tier_type([f"{network}.1.{10 + index}" for index in range(layout.instances)], endpoints, folder)
+        self.ledger = Ledger()
+        self.clients: list[Client] = []
+        self.running_brokers: set[int] = set()
+        self._backend = Backend(self.ledger, self._spawn)
+        self._group = asyncio.TaskGroup()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Starts brokers and instances. Ends all processes and clients afterwards."""
+        try:
+            async with self._group:
+                await asyncio.gather(*map(self.start_broker, range(len(self.brokers))))
+                await asyncio.gather(*map(self.tier.start, range(len(self.tier.hosts))))
+                await self.tier.formed()
+                self._spawn(self._send_messages())
+                yield
+                for task in self._tasks:
+                    task.cancel()
+        finally:
+            for instance in range(len(self.tier.hosts)):
+                self.tier.kill(instance)
+            for broker in self.brokers:
+                broker.kill()
+
+    def arrive(self, lot: Arrive) -> None:
+        now = time.monotonic()
+        for index in range(lot.count):
+            client = Client(f"c{len(self.clients)}", lot.kind, lot.instances[index % len(lot.instances)], self.tier, self.ledger)
+            self.clients.append(client)
+            self._spawn(client.run(due=now + lot.over_s * index / lot.count))
+
+    def leave(self, step: Leave) -> None:
+        """Takes the same share from the clients of each instance. Slow readers stay: they would take long to reach the end."""
+        for broker in step.brokers:
+            candidates = [client for client in self.clients if client.broker == broker and not client.kind.reads_slowly]
+            candidates.sort(key=lambda client: client.instance)
+            for index, client in enumerate(candidates):
+                if (index + 1) * step.percent // 100 > index * step.percent // 100:
+                    client.leave(step.is_orderly)
+
+    async def start_broker(self, broker: int) -> None:
+        await self.brokers[broker].start()
+        await self._backend.attach(broker, self.brokers[broker].host)
+        self.running_brokers.add(broker)
+
+    def kill_broker(self, broker: int) -> None:
+        self.running_brokers.remove(broker)
+        self.ledger.record_broker_killed(broker)
+        self.brokers[broker].kill()
+
+    def kill_instance(self, instance: int) -> None:
+        self.ledger.record_instance_killed(instance)
+        self.tier.kill(instance)
+
+    def counts(self) -> list[int]:
+        """Returns the number of clients of each broker."""
+        brokers = [client.broker for client in self.clients]
+        return [brokers.count(broker) for broker in range(len(self.brokers))]
+
+    def absent(self) -> int:
+        """Counts the clients that want to be connected and are not."""
+        return sum(client.broker is None and not client.has_left for client in self.clients)
+
+    def wrong_presence(self) -> set[str]:
+        """Returns the ids of the clients whose will topic has a false value. The absent ones are counted as such."""
+        return {
+            client.id
+            for client in self.clients
+            if client.kind.has_will
+            and (client.has_left or client.broker is not None)
+            and self.ledger.presence[client.id][0] != client.true_presence
+        }
+
+    async def _send_messages(self) -> None:
+        has_backlog: set[Attempt] = set()
+        while True:
+            await asyncio.sleep(TALK_INTERVAL_S)
+            for client in self.clients:
+                if not (client.is_talking or client.is_reading_slowly) or client.broker is None or not client.attempt:
+                    continue
+                if client.is_talking:
+                    client.send_message()
+                    self._backend.send_message(client.attempt)
+                if client.is_reading_slowly and client.attempt not in has_backlog:
+                    has_backlog.add(client.attempt)
+                    for _ in range(BACKLOG_MESSAGES):
+                        self._backend.send_message(client.attempt, BACKLOG_MESSAGE_BYTES)
+
+    def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
+        self._tasks.append(self._group.create_task(coroutine))
