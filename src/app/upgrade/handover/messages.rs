@@ -4,7 +4,7 @@ use crate::admin::journal::Event;
 use crate::app::upgrade::wills::WillState;
 use crate::relay::ConnectionState;
 use crate::secret::Secret;
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -159,12 +159,11 @@ impl HandoverChannel {
         let mut buffer = [0; 4096];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        let received = recvmsg(
-            &self.stream,
-            &mut [IoSliceMut::new(&mut buffer)],
-            &mut ancillary,
-            RecvFlags::CMSG_CLOEXEC,
-        );
+        // On a socket with a timeout, the kernel restarts no call: not after a signal, and not after SIGSTOP and SIGCONT (signal(7)).
+        let received = retry_on_intr(|| {
+            let buffers = &mut [IoSliceMut::new(&mut buffer)];
+            recvmsg(&self.stream, buffers, &mut ancillary, RecvFlags::CMSG_CLOEXEC)
+        });
         let received = received.map_err(|error| match error {
             // A socket timeout. The system's text for it is misleading.
             Errno::AGAIN => io::Error::new(io::ErrorKind::TimedOut, "the other process does not answer"),
@@ -186,6 +185,11 @@ impl HandoverChannel {
         Ok(())
     }
 
+    /// Whether only the beginning of a message has arrived.
+    pub(crate) const fn is_inside_message(&self) -> bool {
+        !self.unparsed.is_empty()
+    }
+
     /// The oldest descriptor that was not taken yet.
     pub(crate) fn next_fd(&mut self) -> Option<OwnedFd> {
         self.fds.pop_front()
@@ -203,7 +207,7 @@ pub(crate) fn send_with_fds(
     if !fds.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::Error::other("too many descriptors for one message"));
     }
-    Ok(sendmsg(to, &[IoSlice::new(bytes)], &mut ancillary, SendFlags::NOSIGNAL)?)
+    Ok(retry_on_intr(|| sendmsg(to, &[IoSlice::new(bytes)], &mut ancillary, SendFlags::NOSIGNAL))?)
 }
 
 impl AsFd for HandoverChannel {

@@ -16,7 +16,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub(crate) struct InheritedSockets(Vec<(SocketInfo, OwnedFd)>);
 #[derive(Debug)]
 pub(crate) struct OldProcess {
     channel: HandoverChannel,
+    /// Where it listens for new processes.
+    path: PathBuf,
     /// It reports positions in packets and frames, and needs to know whether this process can read them.
     sends_positions: bool,
     passes_wills: bool,
@@ -54,9 +56,9 @@ pub(crate) enum OldProcessEvent {
     Connections(Vec<(ConnectionState, Sockets)>),
     /// It passes on these held wills.
     Wills(Vec<(WillState, OwnedFd)>),
-    /// It is alive, and keeps its connections.
+    /// It may be alive, and keeps its connections.
     Keeps,
-    /// It has ended, or sent invalid data.
+    /// It has ended.
     Ends,
 }
 
@@ -84,13 +86,19 @@ impl OldProcess {
         let hello = HandoverMessage::Hello(PROTOCOL, name.to_owned(), release.to_owned());
         // If the old process has ended, the next read fails.
         channel.send(&hello, &[]).ok();
-        match Self::inherit(channel) {
-            Err(HandoverError::Io(error)) if is_end(&error) => Ok(None),
+        match Self::inherit(channel, path) {
+            Err(HandoverError::Io(error)) if is_end(&error) => {
+                log_end();
+                Ok(None)
+            }
             found => found.map(Some),
         }
     }
 
-    fn inherit(mut channel: HandoverChannel) -> Result<(Self, InheritedSockets), HandoverError> {
+    fn inherit(
+        mut channel: HandoverChannel,
+        path: &Path,
+    ) -> Result<(Self, InheritedSockets), HandoverError> {
         let mut sockets = Vec::new();
         loop {
             let infos = match channel.recv()? {
@@ -103,7 +111,12 @@ impl OldProcess {
             };
             if infos.is_empty() {
                 tracing::info!(sockets = sockets.len(), "taking over from a running instance");
-                let old_process = Self { channel, sends_positions: false, passes_wills: false };
+                let old_process = Self {
+                    channel,
+                    path: path.to_owned(),
+                    sends_positions: false,
+                    passes_wills: false,
+                };
                 return Ok((old_process, InheritedSockets(sockets)));
             }
             for info in infos {
@@ -127,7 +140,16 @@ impl OldProcess {
                 Ok((self, inherited_state))
             }
             Ok(received) => Err(unexpected(received)),
-            Err(error) if is_end(&error) => Ok((self, InheritedState::default())),
+            // The state may be larger than the socket's buffer. An old process that times out inside it cannot send its reason either.
+            Err(_)
+                if self.channel.is_inside_message() && UnixStream::connect(&self.path).is_ok() =>
+            {
+                Err(HandoverError::Refused("this process took too long to read its state".into()))
+            }
+            Err(error) if is_end(&error) => {
+                log_end();
+                Ok((self, InheritedState::default()))
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -142,12 +164,14 @@ impl OldProcess {
             (false, true) => HandoverMessage::ServingWith(POSITION_LAYOUT),
             (false, false) => HandoverMessage::Serving,
         };
-        if self.channel.send(&serving, &[]).is_err()
-            && let Ok(received) = self.channel.recv()
-        {
-            return Err(unexpected(received));
+        if self.channel.send(&serving, &[]).is_ok() {
+            return Ok(self);
         }
-        Ok(self)
+        match self.channel.recv() {
+            Ok(received) => Err(unexpected(received)),
+            Err(error) if is_end(&error) => Ok(self),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Waits for the next message. Blocks.
@@ -158,10 +182,10 @@ impl OldProcess {
                 let with_sockets =
                     wills.into_iter().map(|will| Some((will, self.channel.next_fd()?)));
                 let wills: Option<_> = with_sockets.collect();
-                return wills.map_or(OldProcessEvent::Ends, OldProcessEvent::Wills);
+                return wills.map_or(OldProcessEvent::Keeps, OldProcessEvent::Wills);
             }
-            Ok(_) => return OldProcessEvent::Keeps,
-            Err(_) => return OldProcessEvent::Ends,
+            Err(error) if is_end(&error) => return OldProcessEvent::Ends,
+            Ok(_) | Err(_) => return OldProcessEvent::Keeps,
         };
         let with_sockets = state.into_iter().map(|state| {
             let sockets =
@@ -169,7 +193,7 @@ impl OldProcess {
             Some((state, sockets))
         });
         let connections: Option<_> = with_sockets.collect();
-        connections.map_or(OldProcessEvent::Ends, OldProcessEvent::Connections)
+        connections.map_or(OldProcessEvent::Keeps, OldProcessEvent::Connections)
     }
 
     /// Confirms the last message, except what is at the indices `refused`. `false`: the old process timed out and keeps it all. Blocks.
@@ -177,9 +201,9 @@ impl OldProcess {
         if self.channel.send(&HandoverMessage::Taken(refused), &[]).is_ok() {
             return true;
         }
-        // If the old process has ended, the connections belong to this one.
-        self.channel.set_timeout(TIMEOUT).ok();
-        self.channel.recv().is_err()
+        // If the old process has ended, the connections belong to this one. Silence does not prove that, so there is no timeout.
+        let reply = self.channel.set_timeout(None).and_then(|()| self.channel.recv());
+        reply.is_err_and(|error| is_end(&error))
     }
 
     /// Reads a reply even if sending failed, because the old process may have sent one before it ended.
@@ -199,14 +223,14 @@ fn untrusted_uid(stream: &UnixStream, path: &Path) -> io::Result<Option<u32>> {
     Ok((!is_known).then_some(uid))
 }
 
-/// Whether the old process has ended. One that is alive sends a reason before it closes the connection.
+/// Whether the stream has ended, which is the only proof that the old process has. One that is alive sends a reason before it closes the
+/// connection.
 fn is_end(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    let is_end = [BrokenPipe, ConnectionReset, UnexpectedEof].contains(&error.kind());
-    if is_end {
-        tracing::warn!("the running instance has ended during the takeover: starting normally");
-    }
-    is_end
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof)
+}
+
+fn log_end() {
+    tracing::warn!("the running instance has ended during the takeover: starting normally");
 }
 
 fn unexpected(received: HandoverMessage) -> HandoverError {
@@ -264,6 +288,8 @@ impl InheritedSockets {
 #[cfg(test)]
 mod tests {
     use crate::app::upgrade::handover::new_process::*;
+    use std::io::Write as _;
+    use std::net::Shutdown;
     use std::os::fd::AsFd as _;
     use std::os::unix::net::UnixListener;
 
@@ -292,5 +318,42 @@ mod tests {
         drop(listener);
         assert!(OldProcess::find(Some(&path), "lb-0", "0.1.0").unwrap().is_none());
         std::fs::remove_file(path).unwrap();
+    }
+
+    /// The new process's side, and the old process's end of the stream, on which it has sent `bytes` and reads no more.
+    fn after_sending(bytes: &[u8], path: &Path) -> (OldProcess, UnixStream) {
+        let (own, mut other) = UnixStream::pair().unwrap();
+        other.shutdown(Shutdown::Read).unwrap();
+        other.write_all(bytes).unwrap();
+        let (channel, path) = (HandoverChannel::new(own).unwrap(), path.to_owned());
+        (OldProcess { channel, path, sends_positions: false, passes_wills: false }, other)
+    }
+
+    #[test]
+    fn only_the_end_of_the_stream_proves_that_the_old_process_is_gone() {
+        for (bytes, is_gone) in [(&b""[..], true), (b"{\"No\":\"late\"}\n", false), (b"?\n", false)]
+        {
+            let closed = || after_sending(bytes, Path::new("")).0;
+            assert_eq!(closed().confirm(Vec::new()), is_gone, "{bytes:?}");
+            assert_eq!(closed().report_serving().is_ok(), is_gone, "{bytes:?}");
+            assert_eq!(matches!(closed().next(), OldProcessEvent::Ends), is_gone, "{bytes:?}");
+        }
+        let (silent, _alive) = after_sending(b"", Path::new(""));
+        silent.channel.set_timeout(Duration::from_millis(1)).unwrap();
+        assert!(silent.report_serving().is_err());
+    }
+
+    #[test]
+    fn an_old_process_that_gave_up_inside_its_state_is_not_taken_for_dead() {
+        let path = std::env::temp_dir().join(format!("tidegate-inside-{}", std::process::id()));
+        let listener = UnixListener::bind(&path).unwrap();
+        let take_over = || {
+            let (old_process, _) = after_sending(b"{\"Yours\":{\"ord", &path);
+            old_process.take_over(Vec::new())
+        };
+        assert!(matches!(take_over(), Err(HandoverError::Refused(_))));
+        drop(listener);
+        std::fs::remove_file(&path).unwrap();
+        assert!(take_over().is_ok());
     }
 }

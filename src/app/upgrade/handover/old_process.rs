@@ -222,15 +222,21 @@ impl NewProcess {
             Ok(received) => io::Error::other(format!("it says {received:?}")),
             Err(error) => error,
         };
-        // The new process may be about to confirm. Now either the confirmation is read here, or the new process gets an error when it sends
-        // it.
-        let last_message = self.channel.shutdown_read().and_then(|()| self.channel.recv());
-        if let Ok(HandoverMessage::Taken(refused)) = last_message {
+        if let Some(refused) = self.late_confirmation() {
             return (None, Some(refused));
         }
         tracing::warn!(%error, "the new process takes no more connections; the rest stay here");
         self.abort(error);
         (None, None)
+    }
+
+    /// The new process may be about to confirm. After this, either the confirmation was read here, or the new process gets an error when
+    /// it sends it.
+    fn late_confirmation(&mut self) -> Option<Vec<usize>> {
+        match self.channel.shutdown_read().and_then(|()| self.channel.recv()) {
+            Ok(HandoverMessage::Taken(refused)) => Some(refused),
+            _ => None,
+        }
     }
 
     fn request(
@@ -255,9 +261,10 @@ impl NewProcess {
             received => return Err(io::Error::other(format!("it says {received:?}"))),
         }
         // The new process may have crashed with its first client. This is the last moment at which the old one can accept again.
-        match self.request(&HandoverMessage::Connections(Vec::new()), &[])? {
-            HandoverMessage::Taken(_) => Ok(()),
-            received => Err(io::Error::other(format!("it says {received:?}"))),
+        match self.request(&HandoverMessage::Connections(Vec::new()), &[]) {
+            Ok(HandoverMessage::Taken(_)) => Ok(()),
+            Ok(received) => Err(io::Error::other(format!("it says {received:?}"))),
+            Err(error) => self.late_confirmation().map(drop).ok_or(error),
         }
     }
 }
@@ -266,4 +273,19 @@ fn select_at(indices: &[usize], migrated: Vec<MigratedConnection>) -> Vec<Migrat
     let numbered = migrated.into_iter().enumerate();
     let refused = numbered.filter(|(index, _)| indices.contains(index));
     refused.map(|(_, migrated)| migrated).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_process_cannot_confirm_once_the_old_one_has_decided_to_continue() {
+        let (own, other) = UnixStream::pair().unwrap();
+        let mut other = HandoverChannel::new(other).unwrap();
+        other.send(&HandoverMessage::Serving, &[]).unwrap();
+        let mut new_process = NewProcess::new(HandoverChannel::new(own).unwrap());
+        assert!(new_process.send_state(InheritedState::default()).is_err());
+        assert!(other.send(&HandoverMessage::Taken(Vec::new()), &[]).is_err());
+    }
 }
