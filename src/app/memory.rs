@@ -35,29 +35,39 @@ impl Memory {
         active_config: ConfigReceiver,
         connection_limit: Arc<ConnectionLimit>,
     ) {
-        let source = MemorySource::find(|path| std::fs::read_to_string(path).ok());
         loop {
-            let max = source.max(active_config.borrow().config.limits.memory);
-            let used = max.and_then(|_| source.used(|path| std::fs::read_to_string(path).ok()));
-            self.max.store(max.unwrap_or(0), Relaxed);
-            let (Some(max), Some(used)) = (max, used) else {
-                connection_limit.set_memory_short(false);
-                tokio::time::sleep(POLL_INTERVAL).await;
-                continue;
-            };
-            self.used.store(used, Relaxed);
-            let is_short = if connection_limit.is_memory_short() {
-                used as f64 > max as f64 * RESUME_BELOW
-            } else {
-                used >= max
-            };
-            if connection_limit.set_memory_short(is_short) != is_short {
-                log_shortage(is_short, used, max);
-            }
-            let is_near = used > max / 2;
-            tokio::time::sleep(if is_near { POLL_INTERVAL_NEAR_LIMIT } else { POLL_INTERVAL })
-                .await;
+            let configured = active_config.borrow().config.limits.memory;
+            let read = |path: &Path| std::fs::read_to_string(path).ok();
+            tokio::time::sleep(self.check(configured, &connection_limit, read)).await;
         }
+    }
+
+    /// Compares the memory in use with the limit, and returns the time until the next check. The limit is read each time, because
+    /// Kubernetes, Docker and systemd change it for a running process.
+    fn check(
+        &self,
+        configured: MemoryMax,
+        connection_limit: &ConnectionLimit,
+        read: impl Fn(&Path) -> Option<String>,
+    ) -> Duration {
+        let source = MemorySource::find(&read);
+        let max = source.max(configured);
+        let used = max.and_then(|_| source.used(&read));
+        self.max.store(max.unwrap_or(0), Relaxed);
+        let (Some(max), Some(used)) = (max, used) else {
+            connection_limit.set_memory_short(false);
+            return POLL_INTERVAL;
+        };
+        self.used.store(used, Relaxed);
+        let is_short = if connection_limit.is_memory_short() {
+            used as f64 > max as f64 * RESUME_BELOW
+        } else {
+            used >= max
+        };
+        if connection_limit.set_memory_short(is_short) != is_short {
+            log_shortage(is_short, used, max);
+        }
+        if used > max / 2 { POLL_INTERVAL_NEAR_LIMIT } else { POLL_INTERVAL }
     }
 }
 
@@ -213,5 +223,33 @@ mod tests {
         let source = MemorySource::find(|_| None);
         assert_eq!(source.max(MemoryMax::Percent(80)), None);
         assert_eq!(source.used(|_| None), None);
+    }
+
+    #[test]
+    fn a_limit_that_appears_changes_or_goes_applies_from_the_next_check() {
+        let v2 = ("0::/a", "/sys/fs/cgroup/a", "memory.max", "memory.current", "max");
+        let v1 = (
+            "4:memory:/a",
+            "/sys/fs/cgroup/memory/a",
+            "memory.limit_in_bytes",
+            "memory.usage_in_bytes",
+            "9223372036854771712",
+        );
+        for (groups, folder, max, current, none) in [v2, v1] {
+            let (memory, connection_limit) = (Memory::default(), ConnectionLimit::new(1));
+            let (max, current) = (format!("{folder}/{max}"), format!("{folder}/{current}"));
+            for (limit, is_short) in
+                [(none, false), ("1000", true), ("2000", false), ("1100", true), (none, false)]
+            {
+                let files = [
+                    ("/proc/self/cgroup", groups),
+                    ("/proc/self/status", "VmRSS: 1 kB"),
+                    (&max, limit),
+                    (&current, "900"),
+                ];
+                memory.check(MemoryMax::Percent(80), &connection_limit, reader(&files));
+                assert_eq!(connection_limit.is_memory_short(), is_short, "{max} = {limit}");
+            }
+        }
     }
 }
