@@ -1,7 +1,7 @@
 //! Queries of the admin API to other members, such as which one has a client. This layer does not read them. A query is repeated until it
 //! is answered, and processed once. No I/O.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,18 @@ pub const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Maximum number of our own queries at once; more are refused. The admin API has as many connections, so readers never block an operator.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// Maximum number of other members' queries that are remembered, with their replies.
-const RECEIVED_MAX: usize = 64;
+/// How many later queries of its sender may overtake a query. One that is further behind is ignored, because it may have been processed.
+const OVERTAKEN_MAX: u64 = 4096;
+
+/// Ids that are further apart are those of different processes, which begin at random numbers.
+const SERIES_SPAN: u64 = 1 << 40;
+
+/// Maximum number of processes whose queries are remembered. The one that has been silent the longest is dropped.
+const SERIES_MAX: usize = 256;
+
+/// Maximum number and size of the replies that are kept in case they get lost. Those about wills are many, and empty.
+const REPLIES_MAX: usize = 4096;
+const REPLIES_BYTES_MAX: usize = 3 << 20;
 
 /// Identifies a query of one member.
 pub type QueryId = u64;
@@ -32,11 +42,23 @@ struct SentQuery<R> {
     attempts: usize,
 }
 
+/// The queries of one process, which numbers them consecutively.
 #[derive(Clone, Debug)]
-struct ReceivedQuery {
+struct QuerySeries {
     from: SocketAddr,
+    /// Positions count from here, so that ids may wrap around.
+    origin: QueryId,
+    /// The lowest position that is still accepted.
+    floor: u64,
+    /// The positions of the processed queries, from `floor` on.
+    processed: BTreeSet<u64>,
+}
+
+#[derive(Clone, Debug)]
+struct SentReply {
+    to: SocketAddr,
     id: QueryId,
-    reply: Option<Vec<u8>>,
+    text: Vec<u8>,
 }
 
 /// What to do with a received query.
@@ -44,8 +66,8 @@ struct ReceivedQuery {
 pub enum QueryStatus {
     /// Process it.
     New,
-    /// Nothing, because it is being processed.
-    InProgress,
+    /// Nothing, because it is being processed, or its reply is no longer kept.
+    Repeated,
     /// Send the reply again, because it was lost.
     Replied(Vec<u8>),
 }
@@ -55,13 +77,22 @@ pub enum QueryStatus {
 pub struct QueryExchange<R> {
     next: QueryId,
     sent: BTreeMap<QueryId, SentQuery<R>>,
-    received: VecDeque<ReceivedQuery>,
+    /// The last one has sent the latest query.
+    received: VecDeque<QuerySeries>,
+    replies: VecDeque<SentReply>,
+    replies_bytes: usize,
 }
 
 impl<R> QueryExchange<R> {
     /// `first` is random, so that a restarted instance does not reuse ids.
     pub const fn new(first: QueryId) -> Self {
-        Self { next: first, sent: BTreeMap::new(), received: VecDeque::new() }
+        Self {
+            next: first,
+            sent: BTreeMap::new(),
+            received: VecDeque::new(),
+            replies: VecDeque::new(),
+            replies_bytes: 0,
+        }
     }
 
     /// Starts a query to these members, which have `timeout` to reply. `None`: there are too many already.
@@ -119,31 +150,61 @@ impl<R> QueryExchange<R> {
 
     /// Another member's query has arrived.
     pub fn on_query(&mut self, from: SocketAddr, id: QueryId) -> QueryStatus {
-        let mut received = self.received.iter();
-        if let Some(received) = received.find(|received| (received.from, received.id) == (from, id))
-        {
-            return received.reply.clone().map_or(QueryStatus::InProgress, QueryStatus::Replied);
-        }
-        if self.received.len() >= RECEIVED_MAX {
+        let known = self.received.iter().rposition(|series| series.position(from, id).is_some());
+        let mut series =
+            known.and_then(|index| self.received.remove(index)).unwrap_or_else(|| QuerySeries {
+                from,
+                origin: id.wrapping_sub(SERIES_SPAN / 2),
+                floor: 0,
+                processed: BTreeSet::new(),
+            });
+        let is_new = series.position(from, id).is_some_and(|position| series.admit(position));
+        if self.received.len() >= SERIES_MAX {
             self.received.pop_front();
         }
-        let reply = None;
-        self.received.push_back(ReceivedQuery { from, id, reply });
-        QueryStatus::New
+        self.received.push_back(series);
+        if is_new {
+            return QueryStatus::New;
+        }
+        let reply = self.replies.iter().rfind(|reply| (reply.to, reply.id) == (from, id));
+        reply.map_or(QueryStatus::Repeated, |reply| QueryStatus::Replied(reply.text.clone()))
     }
 
     /// A query that could not be queued counts as new when it is repeated.
     pub fn forget(&mut self, from: SocketAddr, id: QueryId) {
-        self.received.retain(|received| (received.from, received.id) != (from, id));
+        for series in &mut self.received {
+            if let Some(position) = series.position(from, id) {
+                series.processed.remove(&position);
+            }
+        }
     }
 
     /// Stores a reply, in case it gets lost.
-    pub fn store_reply(&mut self, from: SocketAddr, id: QueryId, reply: &[u8]) {
-        let mut received = self.received.iter_mut();
-        if let Some(received) = received.find(|received| (received.from, received.id) == (from, id))
+    pub fn store_reply(&mut self, to: SocketAddr, id: QueryId, reply: &[u8]) {
+        self.replies_bytes += reply.len();
+        self.replies.push_back(SentReply { to, id, text: reply.to_vec() });
+        while (self.replies.len() > REPLIES_MAX || self.replies_bytes > REPLIES_BYTES_MAX)
+            && let Some(oldest) = self.replies.pop_front()
         {
-            received.reply = Some(reply.to_vec());
+            self.replies_bytes -= oldest.text.len();
         }
+    }
+}
+
+impl QuerySeries {
+    /// `None`: the query is from another process.
+    fn position(&self, from: SocketAddr, id: QueryId) -> Option<u64> {
+        let position = id.wrapping_sub(self.origin);
+        (from == self.from && position < SERIES_SPAN).then_some(position)
+    }
+
+    /// Records a query. `false`: it was processed before, or may have been.
+    fn admit(&mut self, position: u64) -> bool {
+        self.floor = self.floor.max(position.saturating_sub(OVERTAKEN_MAX));
+        while self.processed.first().is_some_and(|first| *first < self.floor) {
+            self.processed.pop_first();
+        }
+        position >= self.floor && self.processed.insert(position)
     }
 }
 
@@ -203,15 +264,48 @@ mod tests {
         let mut exchange = QueryExchange::<()>::new(0);
         assert_eq!(exchange.on_query(member(1), 5), QueryStatus::New);
         assert_eq!(exchange.on_query(member(2), 5), QueryStatus::New);
-        assert_eq!(exchange.on_query(member(1), 5), QueryStatus::InProgress);
+        assert_eq!(exchange.on_query(member(1), 5), QueryStatus::Repeated);
         exchange.forget(member(1), 5);
         assert_eq!(exchange.on_query(member(1), 5), QueryStatus::New);
         exchange.store_reply(member(1), 5, b"here");
         assert_eq!(exchange.on_query(member(1), 5), QueryStatus::Replied(b"here".to_vec()));
-        for id in 0..1000 {
-            exchange.on_query(member(3), id);
+    }
+
+    #[test]
+    fn a_query_is_processed_once_however_many_others_come_in_between() {
+        let mut exchange = QueryExchange::<()>::new(0);
+        let kick = u64::MAX - 9;
+        assert_eq!(exchange.on_query(member(1), kick), QueryStatus::New);
+        exchange.store_reply(member(1), kick, b"closed");
+        for later in 1..=20 * OVERTAKEN_MAX {
+            for from in [member(1), member(2)] {
+                let id = kick.wrapping_add(later);
+                assert_eq!(exchange.on_query(from, id), QueryStatus::New);
+                exchange.store_reply(from, id, b"");
+            }
+            if later == 1000 {
+                let status = exchange.on_query(member(1), kick);
+                assert_eq!(status, QueryStatus::Replied(b"closed".to_vec()));
+            }
         }
-        assert_eq!(exchange.received.len(), RECEIVED_MAX);
+        assert_eq!(exchange.on_query(member(1), kick), QueryStatus::Repeated);
+        let remembered = exchange.received.iter().map(|series| series.processed.len() as u64);
+        assert_eq!(remembered.max(), Some(OVERTAKEN_MAX + 1));
+        assert_eq!((exchange.replies.len(), exchange.replies_bytes), (REPLIES_MAX, 0));
+    }
+
+    #[test]
+    fn queries_that_were_overtaken_or_are_from_a_new_process_are_processed() {
+        let mut exchange = QueryExchange::<()>::new(0);
+        let (old, new) = (7 << 50, 3 << 50);
+        for id in [old, old - OVERTAKEN_MAX, new, old + 1] {
+            assert_eq!(exchange.on_query(member(1), id), QueryStatus::New);
+            assert_eq!(exchange.on_query(member(1), id), QueryStatus::Repeated);
+        }
+        for process in 0..1000 {
+            exchange.on_query(member(2), process << 50);
+        }
+        assert_eq!(exchange.received.len(), SERIES_MAX);
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl Inquiries {
                     self.exchange.forget(from, id);
                 }
             }
-            QueryStatus::InProgress => {}
+            QueryStatus::Repeated => {}
             QueryStatus::Replied(reply) => self.send(DatagramKind::Reply, id, &reply, &[from]),
         }
     }
