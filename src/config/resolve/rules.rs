@@ -5,6 +5,7 @@ use super::listener::known_pool;
 use super::parse;
 use crate::config::key::{NAME, TEXT, ValueForm, ValueType, network, number, one_or_more};
 use crate::config::table::ConfigTable;
+use tidegate_tier::rules::list::RuleList;
 use tidegate_tier::rules::{Rule, RuleShare, normalize_sni};
 use tidegate_wire::mqtt::Pattern;
 
@@ -47,7 +48,7 @@ pub(super) fn rules(
     let mut shown = Vec::new();
     let all = |value: &ConfigValue<'_>| {
         let items = value.items("write an array of tables, [{ percent = 10, pool = \"NAME\" }]")?;
-        let mut rules: Vec<(Rule, String)> = Vec::new();
+        let (mut rules, mut paths) = (RuleList::default(), Vec::new());
         for item in &items {
             let read = |table: &ConfigTable<'_>| {
                 let rule = rule(table, pool_names, known);
@@ -55,10 +56,11 @@ pub(super) fn rules(
                 rule
             };
             if let Some(rule) = item.table(read).flatten() {
-                add(rule, item, &mut rules);
+                add(rule, item, &mut rules, &paths);
+                paths.push(item.path());
             }
         }
-        Some(rules.into_iter().map(|(rule, _)| rule).collect())
+        Some(rules.into_rules())
     };
     let rules = table.key(
         "rules",
@@ -140,27 +142,22 @@ fn rule(table: &ConfigTable<'_>, pool_names: &[String], known: ClientAttributes)
     Some(rule)
 }
 
-/// Places the share of a rule after those of earlier rules for the same clients, and warns of rules without effect.
-fn add(mut rule: Rule, item: &ConfigValue<'_>, rules: &mut Vec<(Rule, String)>) {
-    let same = rules.iter().filter(|(former, _)| former.has_same_conditions(&rule));
-    let percents = same.filter_map(|(former, _)| former.share);
-    let from = percents.map(|former| former.percent).sum();
-    if let Some(share) = &mut rule.share {
-        share.from = from;
-        if share.from + share.percent > 100.0 {
-            let sum = share.from + share.percent;
-            let message = format!("the shares of the same clients add up to {sum} %");
-            item.context().mistake_at(&format!("{}.percent", item.path()), message);
-        }
+/// Appends a rule, and warns if it has no effect. `paths`: the keys of the earlier rules.
+fn add(rule: Rule, item: &ConfigValue<'_>, rules: &mut RuleList, paths: &[&str]) {
+    let (rule, covering) = rules.push(rule);
+    if let Some(sum) = rule.share.map(|share| share.from + share.percent)
+        && sum > 100.0
+    {
+        let message = format!("the shares of the same clients add up to {sum} %");
+        item.context().mistake_at(&format!("{}.percent", item.path()), message);
     }
     if rule.to_string() == "all" {
         let message = "matches all clients; write pool of the listener instead";
         item.context().warning_at(item.path(), message);
     }
-    if let Some((_, path)) = rules.iter().find(|(former, _)| former.covers(&rule)) {
+    if let Some(path) = covering.map(|index| paths[index]) {
         let former = item.context().describe_key(path);
         let message = format_args!("never matches: {former} matches the same clients before");
         item.context().warning_at(item.path(), message);
     }
-    rules.push((rule, item.path().to_owned()));
 }

@@ -3,6 +3,8 @@
 //! All members decide alike: a client's position on the scale of `percent` follows from its client id alone. So it stays the same on every
 //! instance, after a restart, and when a share grows or shrinks.
 
+pub mod list;
+
 use std::fmt;
 use std::net::SocketAddr;
 use tidegate_wire::mqtt::Pattern;
@@ -110,12 +112,6 @@ impl Rule {
             && (self.sni.is_empty() || is_any(&self.sni, client.sni.map(normalize_sni).as_deref()))
             && (self.address.is_empty() || self.address.iter().any(is_there))
             && self.share.is_none_or(|share| share.contains(client.position()))
-    }
-
-    /// Whether two rules differ only in their share and their pool.
-    pub fn has_same_conditions(&self, other: &Self) -> bool {
-        let conditions = |rule: &Self| Self { share: None, pool: String::new(), ..rule.clone() };
-        conditions(self) == conditions(other)
     }
 
     /// Whether every client that matches `later` also matches this rule. May miss some combinations of patterns.
