@@ -241,9 +241,8 @@ impl HistoryState {
             self.endpoints[index].record_step(step, &report);
         }
         for (track, _) in self.endpoints.iter_mut().zip(seen).filter(|(_, seen)| !seen) {
+            // Its counts are kept: a pool that is removed and added again while it drains continues with them.
             track.ring.set(step, EndpointPoint::default());
-            // If it comes back, it counts from zero.
-            track.counted = EndpointCounts::default();
         }
         self.endpoints.retain(|track| step - track.last < STEPS_PER_DAY);
         (self.steps, self.at) = (step + 1, now);
@@ -395,6 +394,17 @@ mod tests {
         let hour = history.view("lb-1", hour);
         assert_eq!((hour.step_s, hour.instances[0].connections.len()), (3600, 1));
         assert_eq!(hour.instances[0].connects_per_s, [Some(2.0)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pool_that_is_added_again_does_not_plot_its_past_connects() {
+        let history = MetricHistory::default();
+        for reports in [vec![report(1, 4, &[2; 4])], Vec::new(), vec![report(1, 5, &[2; 5])]] {
+            tokio::time::advance(STEP).await;
+            record_step(&history, 1, reports);
+        }
+        let view = history.view("lb-1", MINUTE);
+        assert_eq!(view.endpoints[0].connects_per_s[3..], [Some(0.4), None, Some(0.1)]);
     }
 
     #[test]
