@@ -253,6 +253,10 @@ impl Levelling {
         plan: &Plan,
         older_than: Duration,
     ) -> VecDeque<(usize, ChosenConnection)> {
+        if plan.own.is_empty() {
+            // Automatic levelling comes here every minute, and need not visit all connections.
+            return VecDeque::new();
+        }
         let affinity = pool.settings().affinity;
         let reports = pool.report();
         let taking = reports.iter().filter(|report| report.view.state == EndpointState::Up);
