@@ -7,6 +7,7 @@ use crate::clock::{WallClock, unix_ms};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::orders::book::{OrderBook, OrdersView};
+use tidegate_tier::orders::lifted::LiftedOrders;
 use tidegate_tier::orders::{Order, OrderEntry, OrderLimitError, OrderSubject};
 use tokio::sync::{Notify, watch};
 
@@ -31,6 +32,12 @@ impl Orders {
         let view = watch::Sender::new(book.view());
         let written = Notify::new();
         Self(Arc::new(Inner { book, clock, view, written }))
+    }
+
+    /// Adds what was stored before a restart.
+    pub fn restore(&self, former: Vec<Order>, lifted: &LiftedOrders) {
+        self.0.book.restore(former, lifted, unix_ms(&self.0.clock));
+        self.publish();
     }
 
     /// The table, for the cluster's task.

@@ -235,10 +235,11 @@ impl Control {
         let (old_process, inherited_orders) =
             takeover::take_over(old_process, pools, (&self.metrics, &self.history)).await?;
         let file = OrderFile::of(config, path);
-        let mut known_orders = file.as_ref().map(OrderFile::read).unwrap_or_default();
-        known_orders.extend(inherited_orders);
+        let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
+        stored.orders.extend(inherited_orders);
         let name = &config.instance.name;
-        let orders = Orders::new(name, known_orders, system_clock());
+        let orders = Orders::new(name, Vec::new(), system_clock());
+        orders.restore(stored.orders, &stored.lifted);
         let tier = if let Some(settings) = &config.cluster {
             let former = (orders.clone(), socket);
             let (settings, resolver) = (settings.clone(), &pool_deps.resolver);

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::orders::book::OrdersView;
+use tidegate_tier::orders::lifted::LiftedOrders;
 use tidegate_tier::orders::{Order, RETENTION_MS};
 use tokio::sync::watch;
 
@@ -28,14 +29,16 @@ const LOGGED_ORDERS_MAX: usize = 5;
 /// The ending of all instances' files. All of them are read, because a container's name changes with each start.
 const SUFFIX: &str = ".orders.json";
 
-#[derive(Serialize, Deserialize)]
-struct SavedOrders {
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct SavedOrders {
     /// `cluster.id`; `None` without a cluster. Several clusters may use one folder.
     #[serde(default)]
     cluster: Option<String>,
     /// Unix milliseconds.
     saved_ms: u64,
-    orders: Vec<Order>,
+    pub(crate) orders: Vec<Order>,
+    #[serde(default, skip_serializing_if = "LiftedOrders::is_empty")]
+    pub(crate) lifted: LiftedOrders,
 }
 
 #[derive(Clone, Debug)]
@@ -80,50 +83,54 @@ impl OrderFile {
     }
 
     /// Reads the orders stored by earlier runs of this instance, and by other members that used this folder.
-    pub(crate) fn read(&self) -> Vec<Order> {
+    pub(crate) fn read(&self) -> SavedOrders {
         let entries = self.path.parent().map(std::fs::read_dir);
         let entries = entries.into_iter().flatten().flatten().flatten();
         let files = entries.map(|entry| entry.path());
-        files
-            .filter(|path| path.to_string_lossy().ends_with(SUFFIX))
-            .flat_map(|path| self.read_one(&path))
-            .collect()
+        let files = files.filter(|path| path.to_string_lossy().ends_with(SUFFIX));
+        let mut all = SavedOrders::default();
+        for saved in files.filter_map(|path| self.read_one(&path)) {
+            all.orders.extend(saved.orders);
+            all.lifted.extend(&saved.lifted);
+        }
+        all
     }
 
-    fn read_one(&self, path: &Path) -> Vec<Order> {
+    fn read_one(&self, path: &Path) -> Option<SavedOrders> {
         let file = path.display();
         let text = match std::fs::read(path) {
             Ok(text) => text,
             Err(error) => {
                 tracing::warn!(%file, %error, "cannot read operators' orders");
-                return Vec::new();
+                return None;
             }
         };
         let saved = match serde_json::from_slice::<SavedOrders>(&text) {
             Ok(saved) => saved,
             Err(error) => {
                 tracing::warn!(%file, %error, "ignoring an invalid file of operators' orders");
-                return Vec::new();
+                return None;
             }
         };
         let (is_own, is_alone) = (path == self.path, self.cluster.is_none());
         if !is_own && (is_alone || saved.cluster != self.cluster) {
-            return Vec::new();
+            return None;
         }
         // Without a cluster, no other member can have revoked the orders. Old files are not deleted, because the clock may be wrong.
         if is_alone || saved.saved_ms.saturating_add(RETENTION_MS) >= wall_ms() {
-            return saved.orders;
+            return Some(saved);
         }
         // Old files of other containers are normal.
         if is_own {
             tracing::warn!(%file, "ignoring operators' orders: the file is older than a week, and they may have been revoked since");
         }
-        Vec::new()
+        None
     }
 
     /// Replaces the file atomically.
-    fn write(&self, orders: Vec<Order>) -> io::Result<()> {
-        let saved = SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders };
+    fn write(&self, orders: Vec<Order>, lifted: LiftedOrders) -> io::Result<()> {
+        let saved =
+            SavedOrders { cluster: self.cluster.clone(), saved_ms: wall_ms(), orders, lifted };
         let fresh = self.path.with_extension("new");
         let mut file = std::fs::File::create(&fresh)?;
         file.write_all(&serde_json::to_vec_pretty(&saved)?)?;
@@ -146,14 +153,16 @@ impl OrderFile {
                 changed = view.changed() => if changed.is_ok() { false } else { return },
                 _ = refresh.tick() => true,
             };
-            let orders = Arc::clone(&view.borrow_and_update().all);
+            let now = Arc::clone(&view.borrow_and_update());
+            let (orders, lifted) = (Arc::clone(&now.all), now.lifted.clone());
             if orders.is_empty() || (!is_due && orders == written) {
                 continue;
             }
             let before = std::mem::replace(&mut written, Arc::clone(&orders));
             let file = self.clone();
             // A file system that hangs only blocks this thread, and the exit for one second.
-            let write = tokio::task::spawn_blocking(move || file.write(Vec::clone(&orders)));
+            let write =
+                tokio::task::spawn_blocking(move || file.write(Vec::clone(&orders), lifted));
             let failure = write.await.unwrap_or(Ok(())).err();
             if let Some(error) = &failure {
                 refresh.reset_after(RETRY_INTERVAL);
@@ -210,21 +219,23 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tidegate-orders-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let [own, other] = ["lb-1", "lb-2"].map(|name| file(&folder, name, Some("blue")));
-        assert_eq!(own.read(), []);
-        own.write(vec![order()]).unwrap();
-        assert_eq!(own.read(), [order()]);
-        assert_eq!(other.read(), [order()], "containers change their names");
-        assert_eq!(file(&folder, "lb-2", Some("green")).read(), []);
-        assert_eq!(file(&folder, "lb-2", None).read(), []);
+        assert_eq!(own.read().orders, []);
+        let lifted = LiftedOrders::from("1,2,3".to_owned());
+        own.write(vec![order()], lifted.clone()).unwrap();
+        assert_eq!(own.read().lifted, lifted);
+        assert_eq!(own.read().orders, [order()]);
+        assert_eq!(other.read().orders, [order()], "containers change their names");
+        assert_eq!(file(&folder, "lb-2", Some("green")).read().orders, []);
+        assert_eq!(file(&folder, "lb-2", None).read().orders, []);
 
         let text = std::fs::read_to_string(&own.path).unwrap();
         let saved = text.lines().find(|line| line.contains("saved_ms")).unwrap();
         std::fs::write(&own.path, text.replace(saved, "\"saved_ms\": 1,")).unwrap();
-        assert_eq!(own.read(), []);
+        assert_eq!(own.read().orders, []);
         let alone = file(&folder, "lb-1", None);
-        assert_eq!(alone.read(), [order()], "they were not revoked elsewhere");
+        assert_eq!(alone.read().orders, [order()], "they were not revoked elsewhere");
         std::fs::write(&own.path, &text[..50]).unwrap();
-        assert_eq!(own.read(), []);
+        assert_eq!(own.read().orders, []);
         std::fs::remove_dir_all(folder).unwrap();
     }
 
@@ -251,7 +262,7 @@ mod tests {
             () = store_changes => {}
             ((), ()) = async { tokio::join!(create_folder, observe) } => {}
         }
-        assert_eq!(file.read(), [order()]);
+        assert_eq!(file.read().orders, [order()]);
         drop(sender);
         std::fs::remove_dir_all(folder).unwrap();
     }

@@ -1,5 +1,6 @@
 //! The orders of this instance: one table, written by its operators and by the other members.
 
+use super::lifted::LiftedOrders;
 use super::{
     Ban, EndpointOrder, EndpointOverride, Order, OrderEntry, OrderLimitError, OrderTable, Override,
 };
@@ -18,6 +19,8 @@ pub struct OrdersView {
     pub of_endpoints: Vec<EndpointOrder>,
     /// The active bans.
     pub bans: Arc<Vec<Ban>>,
+    /// Orders that have ended and are no longer in `all`, for the file.
+    pub lifted: LiftedOrders,
     /// Equal on two members whose tables are equal.
     pub digest: u64,
     /// The wall time of this view.
@@ -30,6 +33,7 @@ impl OrdersView {
             all: Arc::new(table.orders()),
             of_endpoints: table.of_endpoints(at_ms),
             bans: Arc::new(table.bans(at_ms)),
+            lifted: table.lifted.clone(),
             digest: table.digest(),
             at_ms,
         })
@@ -89,6 +93,12 @@ impl OrderBook {
         })));
         book.merge(former, wall_ms);
         book
+    }
+
+    /// Adds what was stored before a restart.
+    pub fn restore(&self, former: Vec<Order>, lifted: &LiftedOrders, wall_ms: u64) {
+        self.lock().table.lifted.extend(lifted);
+        self.merge(former, wall_ms);
     }
 
     /// Sets the name that signs orders, when the instance joins under another one.

@@ -2,17 +2,19 @@
 //!
 //! Entries are ordered by the wall clocks of their writers. A stamp is always later than all stamps that the writer has received, so an
 //! operator's order replaces whatever the operator could see. Revoked and expired orders are remembered for a week: a member that was cut
-//! off or stopped for longer has forgotten its own copies by then.
+//! off or stopped for longer has forgotten its own copies by then. Those that exceed the quota move to [`lifted`].
 //!
 //! Each kind has a quota of its own. So bans never displace a drain, and automatic bans never displace an operator's order. Kinds of later
 //! releases are stored and passed on.
 
 pub mod book;
+pub mod lifted;
 pub mod resolve;
 #[cfg(test)]
 mod tests;
 
 use crate::endpoint::{EndpointId, Target};
+use lifted::LiftedOrders;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -248,9 +250,12 @@ impl OrderContent {
         }
     }
 
+    fn forget_ms(&self, kind: u16) -> u64 {
+        self.end_ms().saturating_add(Quota::of(kind).retention_ms)
+    }
+
     fn is_forgotten(&self, kind: u16, wall_ms: u64) -> bool {
-        let retention_ms = Quota::of(kind).retention_ms;
-        self.end_ms().saturating_add(retention_ms) < wall_ms
+        self.forget_ms(kind) < wall_ms
     }
 }
 
@@ -344,6 +349,8 @@ pub struct OrderLimitError(pub usize);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OrderTable {
     contents: BTreeMap<(u16, String), OrderContent>,
+    /// Not part of the digest.
+    lifted: LiftedOrders,
 }
 
 impl OrderTable {
@@ -356,17 +363,37 @@ impl OrderTable {
         if is_known || word.is_forgotten(kind, wall_ms) {
             return false;
         }
-        self.insert(&key, word)
+        let word = match self.lifted.replacing(&key, &word) {
+            Some(stamp_ms) if word.is_active(wall_ms) => self.revoked_again(kind, word, stamp_ms),
+            _ => word,
+        };
+        self.insert(&key, word, wall_ms)
+    }
+
+    /// The answer to a stale copy of a lifted order. It has the stamp of the lifting, so that a later order still wins. It ends after all
+    /// others of its quota, so that the tables keep it until it has reached the member with the copy.
+    fn revoked_again(&self, kind: u16, stale: OrderContent, stamp_ms: u64) -> OrderContent {
+        let last_ms = self.in_quota(kind, false).map(|(_, word)| word.end_ms()).max();
+        let until_ms = last_ms.map(|last_ms| last_ms.saturating_add(1)).max(stale.until_ms);
+        OrderContent { stamp_ms, on: false, until_ms, ..stale }
+    }
+
+    /// Revoked orders have a quota of their own, so that they displace no active one.
+    fn in_quota(
+        &self,
+        kind: u16,
+        on: bool,
+    ) -> impl Iterator<Item = (&(u16, String), &OrderContent)> + Clone {
+        self.contents.iter().filter(move |((other, _), word)| {
+            quota_holder(*other) == quota_holder(kind) && word.on == on
+        })
     }
 
     /// `true` if something changed. Above the quota, every member drops the same order: the first to end, or else the oldest.
-    fn insert(&mut self, key: &(u16, String), word: OrderContent) -> bool {
+    fn insert(&mut self, key: &(u16, String), word: OrderContent, wall_ms: u64) -> bool {
         let (kind, on) = (key.0, word.on);
         let is_known = self.contents.insert(key.clone(), word).is_some();
-        let same_quota = self.contents.iter().filter(|((other, _), word)| {
-            // Revoked orders have a quota of their own. If one was dropped too early, a member that missed its end would bring it back.
-            quota_holder(*other) == quota_holder(kind) && word.on == on
-        });
+        let same_quota = self.in_quota(kind, on);
         if same_quota.clone().count() <= Quota::of(kind).stored_max {
             return true;
         }
@@ -375,7 +402,12 @@ impl OrderTable {
         let Some(first) = first.map(|(key, _)| key.clone()) else {
             return true;
         };
-        self.contents.remove(&first);
+        // An expired order may have replaced a longer one. Automatic bans expire by the thousand, and replace no longer ones.
+        if let Some(word) = self.contents.remove(&first)
+            && !(word.is_active(wall_ms) || word.on && kind == AUTO_BAN)
+        {
+            self.lifted.insert(&first, word.stamp_ms, word.forget_ms(first.0));
+        }
         is_known || first != *key
     }
 
@@ -420,12 +452,13 @@ impl OrderTable {
             reason,
             value,
         };
-        self.insert(&key, word.clone());
+        self.insert(&key, word.clone(), wall_ms);
         Ok(Order { kind: key.0, subject: key.1, word })
     }
 
     /// Removes orders that ended long ago. `true` if something changed.
     pub fn forget(&mut self, wall_ms: u64) -> bool {
+        self.lifted.forget(wall_ms);
         let before = self.contents.len();
         self.contents.retain(|(kind, _), word| !word.is_forgotten(*kind, wall_ms));
         self.contents.len() != before

@@ -207,6 +207,65 @@ fn an_automatic_ban_is_forgotten_an_hour_after_its_end_even_if_it_was_revoked() 
     assert_eq!(table, OrderTable::default());
 }
 
+/// Gives and revokes so many other orders that the table has no room for earlier revoked ones.
+fn crowd(table: &mut OrderTable, other: impl Fn(usize) -> OrderEntry, quota: usize) {
+    for index in 2..quota + 12 {
+        let given = OrderEntry { lasts: Some(2 * HOUR), ..other(index) };
+        table.write(&given, 9000, "a").unwrap();
+        table.write(&OrderEntry { on: false, ..given }, 9000, "a").unwrap();
+    }
+}
+
+fn send_all(from: &OrderTable, to: &mut OrderTable) {
+    for order in from.orders() {
+        to.merge(order, 10_000);
+    }
+}
+
+#[test]
+fn a_lifted_order_stays_lifted_after_it_has_left_the_table() {
+    type Given = fn(usize) -> OrderEntry;
+    let kinds: [(Given, usize); 4] = [
+        (|host| ban(&format!("::{host:x}"), false, None), 2 * BANS_MAX),
+        (|host| ban(&format!("::{host:x}"), true, Some(HOUR)), BANS_MAX),
+        (|last| drain(last, true), STORED_MAX),
+        (|last| entry(EndpointOverride::Weight(5), last, true), STORED_MAX),
+    ];
+    for (given, quota) in kinds {
+        let mut running = OrderTable::default();
+        let stale = running.write(&given(0), 1000, "a").unwrap();
+        let mut stopped = running.clone();
+        let unseen = stopped.write(&given(1), 1001, "b").unwrap();
+        running.write(&OrderEntry { on: false, ..given(0) }, 2000, "a").unwrap();
+        crowd(&mut running, given, quota);
+        assert!(running.orders().iter().all(|order| order.subject != stale.subject));
+
+        send_all(&stopped, &mut running);
+        send_all(&running, &mut stopped);
+        let active = running.orders().into_iter().filter(|order| order.word.is_active(10_000));
+        assert_eq!(active.collect::<Vec<_>>(), [unseen], "an order of the same age is not lost");
+        assert_eq!(running.digest(), stopped.digest());
+        assert_eq!(running.contents.len(), quota + 1);
+
+        let word = OrderContent { stamp_ms: 2001, ..stale.word.clone() };
+        let again = Order { word, ..stale };
+        running.merge(again.clone(), 10_000);
+        assert!(running.orders().contains(&again), "it was given again after the lifting");
+    }
+}
+
+#[test]
+fn a_ban_that_was_shortened_does_not_return_after_it_has_left_the_table() {
+    let mut table = OrderTable::default();
+    let for_ever = table.write(&ban("::", false, None), 1, "a").unwrap();
+    for host in 0..=2 * BANS_MAX {
+        let brief = ban(&format!("::{host:x}"), false, Some(Duration::from_millis(9)));
+        table.write(&brief, 10 + 10 * host as u64, "a").unwrap();
+    }
+    table.merge(for_ever, 100_000);
+    assert_eq!(table.bans(100_000), []);
+}
+
 proptest! {
     #[test]
     fn the_order_of_merging_does_not_matter(
