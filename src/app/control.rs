@@ -14,7 +14,8 @@ use super::pool_set::{PoolSet, Pools};
 use super::pools::PoolDependencies;
 use super::reload::active_config::{ActiveConfig, ReloadRequest};
 use super::reload::{self, Reloader};
-use super::start::{Signals, StartError};
+use super::signals::{ReceivedSignals, SignalHandlers};
+use super::start::StartError;
 use super::systemd::notify;
 use super::systemd::service::ReloadSocket;
 use super::tasks::Tasks;
@@ -35,7 +36,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
@@ -48,7 +49,9 @@ pub(crate) struct Control {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) phase: watch::Sender<InstancePhase>,
-    pub(crate) signals: Signals,
+    /// Path and digest of the configuration file. `None`: the instance is embedded in another program, and has no handlers either.
+    pub(crate) file: Option<(PathBuf, u64)>,
+    pub(crate) handlers: Option<SignalHandlers>,
     pub(crate) drain: CancellationToken,
     pub(crate) stop: CancellationToken,
     pub(crate) admin_socket: TcpListener,
@@ -71,7 +74,7 @@ type StoreErrorReceiver = watch::Receiver<Option<String>>;
 type StartResult = Result<Arc<InstanceBackend>, StartError>;
 
 struct ControlLoop {
-    signals: Signals,
+    signals: ReceivedSignals,
     lifecycle: Lifecycle,
     drain: CancellationToken,
     stop: CancellationToken,
@@ -120,17 +123,24 @@ impl Control {
     }
 
     async fn build(mut self) -> Result<ControlLoop, StartError> {
+        let handlers = self.handlers.take();
+        let takes_over = self.old_process.is_some();
         let former = (self.old_process.take(), self.gossip.take());
         let (config, metrics) = (&self.config, &self.metrics);
-        let (path, digest) = self.signals.file();
+        let (path, digest) = self.file.clone().unzip();
         let active_config = watch::Sender::new(ActiveConfig::new(config, digest));
         let pool_deps = self.pool_dependencies(&active_config);
+        let signals = ReceivedSignals::start(handlers, &pool_deps.tasks);
         let cluster = Tasks::default();
         let pools = PoolSet::default();
         pools.register(metrics);
         let tasks = (&pool_deps, &cluster);
-        let (tier, store_error, old_process) =
-            self.join(&pools, path.as_deref(), former, tasks).await?;
+        let (tier, store_error, old_process) = tokio::select! {
+            biased;
+            // A process that took over only to drain would leave no instance.
+            () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
+            joined = self.join(&pools, path.as_deref(), former, tasks) => joined?,
+        };
         let (reloads, requests) = mpsc::channel(RELOADS_MAX);
         let backend = self.backend(&pools, (&tier, store_error), &active_config, &reloads);
         let mut listeners = self.listeners;
@@ -151,9 +161,8 @@ impl Control {
         let migration_receiver = MigrationReceiver { adopter, backend: Arc::clone(&backend), stop };
         let handover_socket = takeover::complete(old_process, migration_receiver, config)?;
         listeners.store_in_systemd();
-        let handles_signals = self.signals != Signals::Ignore;
         let reload_socket =
-            handles_signals.then(|| ReloadSocket::open(&reloads, &pool_deps.tasks)).flatten();
+            path.as_ref().and_then(|_| ReloadSocket::open(&reloads, &pool_deps.tasks));
         let reloader = Reloader {
             bans: bans::start(&tier, &listeners, &backend.clients, &pool_deps),
             path,
@@ -171,7 +180,7 @@ impl Control {
             counts: reload::ReloadCounts::register(metrics),
         };
         Ok(ControlLoop {
-            signals: self.signals,
+            signals,
             lifecycle,
             drain: self.drain,
             stop: self.stop,
@@ -208,7 +217,7 @@ impl Control {
             tier: tier.clone(),
             store_error,
             listeners: Arc::clone(&listeners.active),
-            reloads: self.signals.file().0.map(|_| reloads.clone()),
+            reloads: self.file.as_ref().map(|_| reloads.clone()),
             file_differs: ConfigDrift::register(&self.metrics),
             levelling: Arc::new(levelling),
             clients,
@@ -287,11 +296,11 @@ impl Control {
 impl ControlLoop {
     async fn serve(mut self) {
         let cluster = self.reloader.backend.tier.cluster().cloned();
-        let handles_signals = self.signals != Signals::Ignore;
+        let handles_signals = self.reloader.path.is_some();
         let is_replaced = tokio::select! {
             () = self.stop.cancelled() => false,
-            () = until_drained(&self.lifecycle, &self.signals, &self.drain, cluster.as_ref()) => false,
-            () = self.reloader.run(handles_signals) => true,
+            () = until_drained(&self.lifecycle, (&self.signals, handles_signals), &self.drain, cluster.as_ref()) => false,
+            () = self.reloader.run(self.signals.clone()) => true,
             () = feed_watchdog(handles_signals, || true) => false,
         };
         if is_replaced {
@@ -318,7 +327,7 @@ impl ControlLoop {
             if !was_signalled {
                 tokio::select! {
                     () = drain.cancelled() => {}
-                    () = signal(signals) => {}
+                    () = signals.stops(1) => {}
                 }
             }
         };
@@ -333,8 +342,7 @@ impl ControlLoop {
                 tracing::warn!("the new process has ended: stopping at once for a restart");
                 return;
             }
-            tokio::time::sleep(SIGNAL_DEBOUNCE).await;
-            signal(signals).await;
+            signals.stops(2).await;
         };
         let is_watched = || !self.reload_socket.as_ref().is_some_and(ReloadSocket::is_replaced);
         tokio::select! {
@@ -349,15 +357,15 @@ impl ControlLoop {
 /// Waits for a signal or `Instance::drain`, then drains. A second signal ends the drain.
 async fn until_drained(
     lifecycle: &Lifecycle,
-    signals: &Signals,
+    (signals, handles_signals): (&ReceivedSignals, bool),
     drain: &CancellationToken,
     cluster: Option<&Cluster>,
 ) {
     tokio::select! {
         () = drain.cancelled() => {}
-        () = signal(signals) => {}
+        () = signals.stops(1) => {}
     }
-    if *signals != Signals::Ignore {
+    if handles_signals {
         notify::stopping();
     }
     if let Some(cluster) = cluster
@@ -365,14 +373,9 @@ async fn until_drained(
     {
         tracing::warn!(%error, "cannot announce to the other members that this instance leaves");
     }
-    let second_signal = async {
-        // timeout(1) and terminals signal both the process and its group, which counts as one signal.
-        tokio::time::sleep(SIGNAL_DEBOUNCE).await;
-        signal(signals).await;
-    };
     tokio::select! {
         () = lifecycle.drain() => {}
-        () = second_signal => {
+        () = signals.stops(2) => {
             tracing::warn!(connections = lifecycle.open(), "second signal: stopping at once");
         }
     }
@@ -385,42 +388,4 @@ async fn feed_watchdog(handles_signals: bool, is_watched: impl Fn() -> bool) {
         return std::future::pending().await;
     }
     notify::feed_watchdog(is_watched).await;
-}
-
-/// Signals within this time count as one.
-const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(100);
-
-async fn signal(signals: &Signals) {
-    use tokio::signal::unix::{SignalKind, signal};
-    if *signals == Signals::Ignore {
-        return std::future::pending().await;
-    }
-    let kinds = [
-        SignalKind::terminate(),
-        SignalKind::interrupt(),
-        SignalKind::user_defined1(),
-        SignalKind::user_defined2(),
-    ];
-    let [Ok(mut terminate), Ok(mut interrupt), Ok(mut user1), Ok(mut user2)] = kinds.map(signal)
-    else {
-        tracing::error!("cannot listen for signals: SIGTERM will not drain");
-        return std::future::pending().await;
-    };
-    loop {
-        let (name, drains) = tokio::select! {
-            _ = terminate.recv() => ("SIGTERM", true),
-            _ = interrupt.recv() => ("SIGINT", true),
-            // Scripts may still send these: HAProxy stops on SIGUSR1 and NGINX reopens its logs. By default they end a process at once.
-            _ = user1.recv() => ("SIGUSR1", false),
-            _ = user2.recv() => ("SIGUSR2", false),
-        };
-        if drains {
-            tracing::info!(signal = name, "signal received");
-            return;
-        }
-        tracing::warn!(
-            signal = name,
-            "signal ignored: SIGTERM drains this instance, SIGHUP reloads its configuration"
-        );
-    }
 }

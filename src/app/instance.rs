@@ -39,7 +39,8 @@ impl Instance {
         host::prepare(config);
         let metrics = Metrics::new((VERSION, COMMIT), &config.instance.name);
         let worker_count = worker_count(config);
-        let handles_signals = signals != Signals::Ignore;
+        let (file, handlers) = signals.into_parts();
+        let handles_signals = handlers.is_some();
         let handover = service::handover_path(&config.instance).filter(|_| handles_signals);
         let found = OldProcess::find(handover.as_deref(), &config.instance.name, VERSION)?;
         let (old_process, mut inherited) = found.unzip();
@@ -72,7 +73,8 @@ impl Instance {
             config: config.clone(),
             metrics: metrics.clone(),
             phase,
-            signals,
+            file,
+            handlers,
             drain: drain.clone(),
             stop: stop.clone(),
             admin_socket,

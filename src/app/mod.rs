@@ -1,7 +1,7 @@
 //! The composition root: builds, starts and stops the parts of an instance.
 //!
 //! Reading order:
-//! - `instance` starts the threads, `control` the parts on the control thread, `lifecycle` is the drain.
+//! - `instance` starts the threads, `control` the parts on the control thread, `signals` and `lifecycle` end it.
 //! - `listeners` accept clients, `pools` and `pool_set` hold the brokers. `own_sockets` removes brokers that are this instance itself,
 //!   `on_down` closes the connections of brokers that are down, `retirement` removes pools.
 //! - `limits` and `memory` limit the instance, `bans` refuses clients, `client_id_conflicts` reports duplicate client ids.
@@ -35,6 +35,7 @@ mod reassign;
 mod reload;
 mod retirement;
 mod sandbox;
+mod signals;
 mod start;
 mod systemd;
 mod tasks;
@@ -47,6 +48,7 @@ pub use instance::Instance;
 pub use lifecycle::InstancePhase;
 pub use listeners::ListenerError;
 pub use peer_check::check_peers;
+pub use signals::SignalHandlers;
 pub use start::{Signals, StartError};
 pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, reload_socket_path};
 pub use upgrade::handover::HandoverError;
@@ -55,7 +57,7 @@ use crate::config::{ConfigError, LoadedConfig};
 use std::path::PathBuf;
 
 /// Runs one instance until it has drained after SIGTERM or SIGINT.
-pub fn run(loaded: &LoadedConfig, path: PathBuf) -> anyhow::Result<()> {
+pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> anyhow::Result<()> {
     let sandbox = sandbox::enter(&loaded.config, &path);
     let _writer = log::start(&loaded.config.log);
     log::log_panics();
@@ -63,8 +65,14 @@ pub fn run(loaded: &LoadedConfig, path: PathBuf) -> anyhow::Result<()> {
         line();
     }
     log_warnings(&loaded.warnings);
-    let signals = Signals::Handle { path, digest: loaded.digest };
-    let instance = Instance::start(&loaded.config, signals).map_err(start_failure)?;
+    let signals = Signals::Handle { path, digest: loaded.digest, handlers };
+    let instance = match Instance::start(&loaded.config, signals) {
+        Err(StartError::Stopped) => {
+            tracing::info!("stopped before the takeover: the running instance continues");
+            return Ok(());
+        }
+        started => started.map_err(start_failure)?,
+    };
     systemd::notify::ready();
     anyhow::ensure!(instance.wait(), "a worker thread panicked");
     Ok(())

@@ -1,6 +1,7 @@
 //! The parameters of an instance beside its configuration, and why it may fail to start.
 
 use super::listeners::ListenerError;
+use super::signals::SignalHandlers;
 use super::upgrade::handover::HandoverError;
 use crate::admin;
 use crate::local;
@@ -17,6 +18,9 @@ pub enum StartError {
     /// The takeover from a running instance failed.
     #[error(transparent)]
     Handover(#[from] HandoverError),
+    /// SIGTERM or SIGINT arrived during a takeover. The running instance continues.
+    #[error("stopped by a signal")]
+    Stopped,
     /// The admin API's address cannot be bound.
     #[error("admin.bind: cannot bind {addr}{}", local::hint_on_port(.addr, .source))]
     AdminBind {
@@ -37,7 +41,7 @@ pub enum StartError {
 }
 
 /// Whether the instance handles the signals of its process.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum Signals {
     /// SIGTERM and SIGINT drain, a second one stops at once, and SIGHUP reloads the file.
     Handle {
@@ -45,16 +49,18 @@ pub enum Signals {
         path: PathBuf,
         /// Digest of its contents at the start.
         digest: u64,
+        /// Installed before the file was read.
+        handlers: SignalHandlers,
     },
     /// The instance is embedded in another program (demo, tests), and has no file to reload.
     Ignore,
 }
 
 impl Signals {
-    /// Path and digest of the configuration file.
-    pub(crate) fn file(&self) -> (Option<PathBuf>, Option<u64>) {
+    /// Path and digest of the configuration file, and the handlers.
+    pub(crate) fn into_parts(self) -> (Option<(PathBuf, u64)>, Option<SignalHandlers>) {
         match self {
-            Self::Handle { path, digest } => (Some(path.clone()), Some(*digest)),
+            Self::Handle { path, digest, handlers } => (Some((path, digest)), Some(handlers)),
             Self::Ignore => (None, None),
         }
     }

@@ -244,9 +244,10 @@ fn try_print_line(text: &str) -> anyhow::Result<bool> {
 fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), CliError> {
     match command {
         Command::Run(args) => {
+            let handlers = app::SignalHandlers::install().context("cannot listen for signals")?;
             let path = args.path();
             let loaded = config::load_with(&path, &System)?;
-            Ok(app::run(&loaded, path)?)
+            Ok(app::run(&loaded, path, handlers)?)
         }
         Command::Check(args) => check(args, admin),
         Command::Import(args) => import::import(&args),

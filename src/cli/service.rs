@@ -33,6 +33,7 @@ pub(super) enum ServiceReload {
 }
 
 pub(super) fn reload() -> anyhow::Result<ServiceReload> {
+    app::SignalHandlers::ignore_all_but_stops().context("cannot listen for signals")?;
     let path = app::reload_socket_path()
         .context("--service is for ExecReload= of a systemd unit with RuntimeDirectory=")?;
     let find = || {

@@ -38,6 +38,7 @@ mod rules;
 mod running;
 mod schema;
 mod service;
+mod signals;
 mod sources;
 mod stalled_brokers;
 mod storm;

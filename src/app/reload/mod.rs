@@ -19,6 +19,7 @@ use super::upgrade::handover::HandoverSocket;
 use super::upgrade::migration::MigrationSender;
 use super::watch::certificates::{self, CertificateWatch};
 use crate::admin::{self, ReloadOrder, ReloadView};
+use crate::app::signals::ReceivedSignals;
 use crate::config::Config;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use active_config::{ActiveConfig, ReloadRequest};
@@ -29,7 +30,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use transaction::{PreparedReload, ReloadMistakes, mistake};
 
@@ -80,17 +80,12 @@ impl metrics::Collector for ReloadCounts {
 }
 
 impl Reloader {
-    /// Runs until a new process has taken over. `handles_signals`: SIGHUP is for this instance.
-    pub(crate) async fn run(&mut self, handles_signals: bool) {
-        let mut hangup = handles_signals.then(|| signal(SignalKind::hangup())).and_then(|hangup| {
-            let failed =
-                |error| tracing::error!(%error, "cannot listen for SIGHUP: it will not reload");
-            hangup.map_err(failed).ok()
-        });
+    /// Runs until a new process has taken over.
+    pub(crate) async fn run(&mut self, mut signals: ReceivedSignals) {
         let mut accepts = true;
         loop {
             let request = tokio::select! {
-                () = next_hangup(&mut hangup) => None,
+                () = signals.hangup() => None,
                 // The accept loops keep the sockets open until their queues are empty.
                 () = self.listeners.stopped(), if accepts => {
                     self.listeners.close_permanently();
@@ -288,16 +283,6 @@ async fn accept_new_process(handover_socket: Option<&HandoverSocket>) -> UnixStr
         }
     }
     std::future::pending().await
-}
-
-async fn next_hangup(hangup: &mut Option<Signal>) {
-    if let Some(hangup) = hangup
-        && hangup.recv().await.is_some()
-    {
-        return;
-    }
-    // SIGHUP is not for this instance, or the runtime is ending.
-    std::future::pending::<()>().await;
 }
 
 fn view_of(prepared: &PreparedReload, taken: bool) -> ReloadView {
