@@ -126,6 +126,11 @@ impl<'k, T: 'k> ValueType<'k, T> {
         self.or_shown(T::default(), move |_| KeyDefault::Example(example))
     }
 
+    /// The value, or a default that does not work like the same value written out. So the reference file has only an example, as TOML.
+    pub(super) fn or_implied(self, default: T, example: &'static str) -> KeyReader<'k, T> {
+        self.or_shown(default, move |_| KeyDefault::Example(example))
+    }
+
     fn or_shown(
         self,
         default: T,

@@ -200,6 +200,10 @@ impl Admission for AdmittedConnection {
         Some(Box::new(permit))
     }
 
+    fn is_memory_short(&self) -> bool {
+        self.limits.instance.is_memory_short()
+    }
+
     fn counts_for(&self) -> Vec<CountedSource> {
         let usage = self.usage.as_ref();
         let held = usage.map_or(&[][..], |usage| &usage.sources);

@@ -224,6 +224,10 @@ impl ConnectionGuard {
         let ListenerContext { clock, registry, .. } = &*self.context;
         let until = clock.now().saturating_add(WorkerClock::ticks(span));
         registry.postpone_idle(self.connection.waker.key, until);
+        // The first check sets the kernel's timeouts, and must not be postponed beyond those of the listener.
+        if !self.connection.was_checked() {
+            self.connection.request_check();
+        }
     }
 
     fn watch_for(&self, timeout: u32, first_check: Duration) {
@@ -267,6 +271,12 @@ impl ConnectionGuard {
         self.charge
             .slow_since()
             .is_some_and(|since| now.wrapping_sub(since) >= WorkerClock::ticks(span))
+    }
+
+    /// Whether nothing was forwarded in either direction for `span`.
+    pub(super) fn is_idle_for(&self, span: Duration) -> bool {
+        let now = self.context.clock.now();
+        now.wrapping_sub(self.connection.active_at()) >= WorkerClock::ticks(span)
     }
 
     pub(super) fn moved_from_client(&self, bytes: usize) {

@@ -17,20 +17,65 @@ const PROBES: u32 = 3;
 /// with a round trip of 1 ms, 208 KiB allow 200 MB/s per connection.
 const RECEIVED_PARTS: usize = 13;
 
-/// Sends the first keepalive probe after `idle`, and the next ones at intervals of a sixth of that (1 s to 60 s). Unacknowledged data has
-/// the same time limit, so a dead peer is found after `idle` and three intervals, whatever was sent.
-///
-/// On Linux the user timeout (RFC 5482) overrides the number of probes (`tcp_keepalive_timer`), so it ends when the last probe has gone
-/// unanswered. If it were shorter, one lost packet could close a connection.
+/// The most that Linux accepts (include/net/tcp.h, `MAX_TCP_KEEPCNT`).
+const PROBES_MAX: u32 = 127;
+
+/// Without a user timeout, Linux retransmits for at least this long (`tcp_retries2` of 15: 924 s).
+const RETRANSMISSION_TIME: Duration = Duration::from_secs(900);
+
+/// When the kernel probes a peer, and when it gives up on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TcpKeepalive {
+    idle: Duration,
+    interval: Duration,
+    probes: u32,
+    /// The limit for unacknowledged data (RFC 5482); zero: the kernel's own. On Linux it overrides the number of probes
+    /// (`tcp_keepalive_timer`), so it must not end before the last probe has gone unanswered: one lost packet could close a connection.
+    user_timeout: Duration,
+}
+
+impl TcpKeepalive {
+    /// Sends the first probe after `idle`, and the next ones at intervals of a sixth of that (1 s to 60 s). Unacknowledged data has the
+    /// same time limit, so a dead peer is found after `idle` and three intervals, whatever was sent.
+    pub(super) fn after(idle: Duration) -> Self {
+        let interval = (idle / 6).clamp(Duration::from_secs(1), Duration::from_secs(60));
+        Self { idle, interval, probes: PROBES, user_timeout: idle + interval * PROBES }
+    }
+
+    /// The same for a peer that may answer nothing for `silence`. The probes begin as early and are at most `idle` apart, because they also
+    /// keep NAT and balancers on the way from forgetting the connection.
+    ///
+    /// The user timeout is used only to extend the kernel's own limit. A shorter one would close a slow reader whose window stays closed,
+    /// even while it answers the kernel and sends pings.
+    pub(super) fn allowing(self, silence: Duration) -> Self {
+        let probing_s = silence.saturating_sub(self.idle).as_secs() + 1;
+        let interval_s =
+            probing_s.div_ceil(PROBES.into()).min(self.idle.as_secs()).max(self.interval.as_secs());
+        let probes = u32::try_from(probing_s.div_ceil(interval_s)).unwrap_or(u32::MAX);
+        let needs_user_timeout = silence > RETRANSMISSION_TIME || probes > PROBES_MAX;
+        Self {
+            idle: self.idle,
+            interval: Duration::from_secs(interval_s),
+            probes: probes.clamp(PROBES, PROBES_MAX),
+            user_timeout: if needs_user_timeout { silence } else { Duration::ZERO },
+        }
+    }
+
+    pub(super) fn apply(self, socket: impl AsFd) -> io::Result<()> {
+        set_socket_keepalive(&socket, true)?;
+        // The limits first: a new idle time that has passed already makes the kernel check them at once.
+        let user_timeout_ms = i32::try_from(self.user_timeout.as_millis()).unwrap_or(i32::MAX);
+        set_tcp_keepcnt(&socket, self.probes)?;
+        set_tcp_user_timeout(&socket, user_timeout_ms.unsigned_abs())?;
+        set_tcp_keepintvl(&socket, self.interval)?;
+        set_tcp_keepidle(&socket, self.idle)?;
+        Ok(())
+    }
+}
+
+/// Probes the peer after `idle`, and closes the connection if it answers nothing for one and a half times as long.
 pub fn keep_alive(socket: impl AsFd, idle: Duration) -> io::Result<()> {
-    let interval = (idle / 6).clamp(Duration::from_secs(1), Duration::from_secs(60));
-    set_socket_keepalive(&socket, true)?;
-    set_tcp_keepidle(&socket, idle)?;
-    set_tcp_keepintvl(&socket, interval)?;
-    set_tcp_keepcnt(&socket, PROBES)?;
-    let dead_after = idle + interval * PROBES;
-    set_tcp_user_timeout(&socket, u32::try_from(dead_after.as_millis()).unwrap_or(u32::MAX))?;
-    Ok(())
+    TcpKeepalive::after(idle).apply(socket)
 }
 
 /// Reverts [`keep_alive`].
@@ -99,4 +144,34 @@ pub(super) fn clear_user_timeout(socket: impl AsFd) -> io::Result<()> {
 pub fn bound_unsent(socket: impl AsFd, bytes: usize) -> io::Result<()> {
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     SockRef::from(&socket).set_tcp_notsent_lowat(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::net::sockopt::{tcp_keepcnt, tcp_keepidle, tcp_keepintvl, tcp_user_timeout};
+    use std::net::TcpListener;
+
+    /// Reads the options back, because the kernel refuses values out of its range.
+    #[test]
+    fn the_kernel_gives_up_on_a_silent_peer_soon_after_the_allowed_time_and_never_before() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let seconds = Duration::from_secs;
+        for idle in [1, 25, 60].map(seconds) {
+            for silence in [1, 25, 61, 100, 460, 900, 901, 1810, 7200, 655_950].map(seconds) {
+                let keepalive = TcpKeepalive::after(idle).allowing(silence);
+                keepalive.apply(&socket).unwrap();
+                let (interval, probes) =
+                    (tcp_keepintvl(&socket).unwrap(), tcp_keepcnt(&socket).unwrap());
+                let (if_idle, with_pending_data) = match tcp_user_timeout(&socket).unwrap() {
+                    0 => (idle + interval * probes, RETRANSMISSION_TIME),
+                    ms => (Duration::from_millis(ms.into()), Duration::from_millis(ms.into())),
+                };
+                assert!(if_idle >= silence && with_pending_data >= silence, "{keepalive:?}");
+                assert!(if_idle <= silence.max(idle) + interval * PROBES, "{keepalive:?}");
+                assert_eq!(tcp_keepidle(&socket).unwrap(), idle);
+                assert!(interval <= idle && probes >= PROBES, "{keepalive:?}");
+            }
+        }
+    }
 }

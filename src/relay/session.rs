@@ -97,10 +97,10 @@ impl<P> Session<P> {
             boundaries: position.boundaries(state.is_between_packets),
         };
         let key = guard.connection.waker.key;
-        let session = Self {
-            stage: Stage::Forward(forward::Relay::new(joined, guard)),
-            admitted: Some(admitted),
-        };
+        let mut relay = forward::Relay::new(joined, guard);
+        // The timeouts of the other process may be shorter, and may have nearly run out.
+        relay.enable_keep_alive();
+        let session = Self { stage: Stage::Forward(relay), admitted: Some(admitted) };
         Ok((key, session))
     }
 

@@ -74,11 +74,15 @@ pub struct Settings {
     pub idle: IdleRule,
     /// `slow_timeout`: close a connection whose peer has not read any buffered data for this long; 1s to 1h, default 30s; 0s = never.
     pub slow_timeout: Duration,
+    /// The operator has set `slow_timeout`, so it also applies within a client's keep-alive.
+    pub is_slow_timeout_set: bool,
     /// `socket_buffer`: kernel buffer per direction, 16 KiB to 16 MiB, default 256KiB. That is enough for bulk transfers, and limits the
     /// cost of a client that does not read.
     pub socket_buffer: usize,
     /// `tcp_keepalive`: idle time before the kernel probes both sides, 1s to 1d, default 60s; 0s = off.
     pub tcp_keepalive: Duration,
+    /// The operator has set `tcp_keepalive`, so unanswered probes also close a client within its keep-alive.
+    pub is_tcp_keepalive_set: bool,
 }
 
 impl Settings {
@@ -125,8 +129,10 @@ impl Default for Settings {
             half_closed_timeout: Duration::from_secs(30),
             idle: IdleRule::Probe,
             slow_timeout: Duration::from_secs(30),
+            is_slow_timeout_set: false,
             socket_buffer: 256 * 1024,
             tcp_keepalive: Duration::from_secs(60),
+            is_tcp_keepalive_set: false,
         }
     }
 }

@@ -21,6 +21,7 @@ mod faulty_peers;
 mod generated;
 mod goodbye;
 mod import;
+mod keep_alive;
 mod limits;
 mod live;
 mod manual_broker;

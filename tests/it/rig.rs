@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tidegate::app::{Instance, Signals};
+use tidegate::config::Config;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// A running instance with one pool `brokers` and the listeners `mqtt`, `mqtts`, `tcp` and `tcps`.
@@ -49,12 +50,26 @@ impl Rig {
     ) -> Self {
         let never =
             "health = { probe = \"tcp\", interval = \"1h\", fast_interval = \"1h\", fall = 100 }";
-        Self::start_text(workers, endpoints, listener, &format!("{never}\n{pool}"), more)
+        Self::start_text(workers, endpoints, listener, &format!("{never}\n{pool}"), more, |_| {})
     }
 
     /// Without the rig's health settings, so that `pool` can have its own.
     pub(crate) fn start_bare(endpoints: &[SocketAddr], pool: &str) -> Self {
-        Self::start_text(2, endpoints, "", pool, "")
+        Self::start_text(2, endpoints, "", pool, "", |_| {})
+    }
+
+    /// With `slow_timeout` and `tcp_keepalive` of one second as if these were the defaults, which would take minutes to test.
+    pub(crate) fn start_with_short_defaults(
+        endpoints: &[SocketAddr],
+        listener: &str,
+        more: &str,
+    ) -> Self {
+        Self::start_text(2, endpoints, listener, "", more, |config| {
+            for listener in &mut config.listeners {
+                listener.relay.slow_timeout = Duration::from_secs(1);
+                listener.relay.tcp_keepalive = Duration::from_secs(1);
+            }
+        })
     }
 
     fn start_text(
@@ -63,6 +78,7 @@ impl Rig {
         listener: &str,
         pool: &str,
         more: &str,
+        change: fn(&mut Config),
     ) -> Self {
         let folder = Folder::new();
         let authority = Authority::new();
@@ -114,7 +130,9 @@ endpoints = [{endpoints}]
 "#
         );
         let path = folder.write("tidegate.toml", &text);
-        let config = tidegate::config::load(&path).unwrap_or_else(|mistakes| panic!("{mistakes}"));
+        let mut config =
+            tidegate::config::load(&path).unwrap_or_else(|mistakes| panic!("{mistakes}"));
+        change(&mut config);
         let instance = Instance::start(&config, Signals::Ignore).unwrap();
         Self { instance: Some(instance), authority, _folder: folder }
     }

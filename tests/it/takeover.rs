@@ -1,6 +1,7 @@
 //! A new process takes over from the old one without an effect on clients and the tier.
 
 use crate::cluster::Tier;
+use crate::keep_alive::{fall_asleep, wake_up};
 use crate::live::{connect, run_cli};
 use crate::running::RunningBinary;
 use crate::support::fake::{FakeBroker, Script};
@@ -9,6 +10,7 @@ use crate::support::wait;
 use serde_json::Value;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -157,7 +159,7 @@ async fn a_signal_drains_a_replaced_process_and_closes_the_port_of_one_that_is_n
     drop(left);
     tier.signal(0, rustix::process::Signal::TERM);
     for _ in 0..5 {
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(is_served(&mut first).await, "{}", tier.log(0));
     }
     drop(first);
@@ -329,4 +331,36 @@ async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
     let third = start_new_process(&tier, 0, "third.log");
     wait::until("the third one serves", || run_cli(&tier, 0, &["status"]).0).await;
     drop(third);
+}
+
+/// The old process would close the device 9 s after it fell asleep, which is before the new one first checks it.
+#[tokio::test]
+async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_process() {
+    const SHORT: &str = "\ntcp_keepalive = \"6s\"";
+    let broker = broker().await;
+    let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
+    tier.spawn(0, |text| {
+        *text = text.replace("workers = 1", "workers = 1, handover = \"lb-0.sock\"");
+        *text = text.replace("[[listeners]]", &format!("[[listeners]]{SHORT}"));
+    });
+    tier.wait_eligible(0, 1).await;
+    let mut devices = Vec::new();
+    for keep_alive_s in [1200, 0] {
+        let mut device = TcpStream::connect((tier.ip(0), 1883)).await.unwrap();
+        let connect = Connect { keep_alive_s, ..Connect::new(Version::V311, "") };
+        device.write_all(&connect.bytes()).await.unwrap();
+        device.read_exact(&mut [0; 4]).await.unwrap();
+        fall_asleep(&device);
+        devices.push(device);
+    }
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let file = tier.folder().path().join("lb-0.toml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(SHORT, "")).unwrap();
+    let _new_process = start_new_process(&tier, 0, "successor.log");
+    wait::until("the old process ends", || tier.has_ended(0)).await;
+    // The one without a keep-alive is closed. The kernel rounds its timers up.
+    wait::until("a device is closed", || broker.open() < 2).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    wake_up(&devices[0]);
+    assert!(is_served(&mut devices[0]).await);
 }

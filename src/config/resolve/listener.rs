@@ -503,17 +503,19 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
     relay::Settings {
         slow_timeout: table.key(
             "slow_timeout",
-            duration_or_zero(s(1)..=s(HOUR)).or(default.slow_timeout),
+            duration_or_zero(s(1)..=s(HOUR)).or_implied(default.slow_timeout, "\"30s\""),
             "A connection is closed (\"slow_consumer\") if one side has read none of the data that waits for it for this long, even if \
-             it sends data itself. 0s: never. EMQX does the same after 15 s (send_timeout), but only sees tidegate. A host with large \
-             buffers can read for a while before its kernel reports it: raise the timeout for clients that read a few kilobytes per \
-             second with a backlog, and for devices that sleep between reads.",
+             it sends data itself. 0s: never. Default: 30s, but not while anything is forwarded within the client's keep-alive, unless \
+             limits.memory is reached. Set it to close clients that send pings and do not read. That also closes those that read a few \
+             kilobytes per second with a backlog, and devices that sleep between reads.",
         ),
+        is_slow_timeout_set: table.has("slow_timeout"),
         idle_timeout: table.key(
             "idle_timeout",
             duration_or_zero(s(1)..=s(30 * DAY)).or(default.idle_timeout),
             "Idle time after which a connection is closed with protocol = \"tcp\" and, if idle is \"strict\", with an MQTT keep-alive \
-             of 0. 0s: never. Lower it when clients disappear without closing their connections.",
+             of 0. 0s: never. With protocol = \"tcp\" it also stands for the client's keep-alive in the defaults of slow_timeout and \
+             tcp_keepalive. Lower it when clients disappear without closing their connections.",
         ),
         half_closed_timeout: table.key(
             "half_closed_timeout",
@@ -522,11 +524,13 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
         ),
         tcp_keepalive: table.key(
             "tcp_keepalive",
-            duration_or_zero(s(1)..=s(DAY)).or(default.tcp_keepalive),
+            duration_or_zero(s(1)..=s(DAY)).or_implied(default.tcp_keepalive, "\"1m\""),
             "Idle time before the kernel sends TCP keepalive probes to both sides. A peer that does not answer, or does not \
              acknowledge data, is dead after one and a half times as long. A shorter MQTT keep-alive shortens it. 0s: no probes, and \
-             idle works as \"strict\". Lower it below the idle timeout of firewalls and NAT on the way.",
+             idle works as \"strict\". Default: 1m, but a client is not dead before its keep-alive has run out. Set it below the idle \
+             timeout of firewalls and NAT on the way, if no device sleeps for longer.",
         ),
+        is_tcp_keepalive_set: table.has("tcp_keepalive"),
         ..default
     }
 }

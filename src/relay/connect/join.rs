@@ -199,8 +199,10 @@ pub(crate) async fn establish(
         (Some(connect_info), KeepAlive::Server(seconds)) => {
             idle::mqtt(settings, connect_info.keep_alive_s, seconds)
         }
-        // The CONNACK with its keep-alive is still to come, or there is none.
-        (Some(_), KeepAlive::Unknown) | (None, _) => idle::plain(settings),
+        (Some(connect_info), KeepAlive::Unknown) => {
+            idle::authenticating(settings, connect_info.keep_alive_s)
+        }
+        (None, _) => idle::plain(settings),
     };
     let mut packets = PacketLimiter::of(guard);
     if let Some(packets) = &mut packets {

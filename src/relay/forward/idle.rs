@@ -113,15 +113,7 @@ pub(crate) fn mqtt(
     client_keep_alive_s: u16,
     server_keep_alive_s: Option<u16>,
 ) -> IdleTimeouts {
-    let limit = match server_keep_alive_s.unwrap_or(client_keep_alive_s) {
-        // §3.1.2.10: zero turns the keep-alive off.
-        0 => None,
-        seconds => {
-            let timeout =
-                Duration::from_secs(u64::from(seconds)).mul_f64(settings.keep_alive_factor);
-            Some(timeout + settings.keep_alive_slack)
-        }
-    };
+    let limit = keep_alive_limit(settings, server_keep_alive_s.unwrap_or(client_keep_alive_s));
     // Without TCP keepalive, time is the only criterion.
     if settings.idle == IdleRule::Strict || settings.tcp_keepalive.is_zero() {
         let timeout = limit.or_else(|| idle_timeout(settings));
@@ -130,10 +122,32 @@ pub(crate) fn mqtt(
     IdleTimeouts { patience: None, ask_after: probe_after(settings, limit) }
 }
 
+/// The rule for an MQTT connection whose CONNACK comes after enhanced authentication, so that the broker's keep-alive is unknown.
+pub(crate) fn authenticating(settings: &Settings, client_keep_alive_s: u16) -> IdleTimeouts {
+    let limit = keep_alive_limit(settings, client_keep_alive_s).unwrap_or_default();
+    let timeout = idle_timeout(settings).map(|timeout| timeout.max(limit));
+    IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) }
+}
+
 /// The rule for all other connections.
 pub(crate) fn plain(settings: &Settings) -> IdleTimeouts {
     let timeout = idle_timeout(settings);
     IdleTimeouts { patience: timeout, ask_after: probe_after(settings, timeout) }
+}
+
+/// How long a client may be silent by its keep-alive; `None`: it has turned that off.
+///
+/// `keep_alive_s` is `None` where tidegate does not read the CONNECT, as in TLS passthrough. Then it may be any that `idle_timeout` allows.
+pub(crate) fn allowed_silence(settings: &Settings, keep_alive_s: Option<u16>) -> Option<Duration> {
+    let limit = keep_alive_limit(settings, keep_alive_s.unwrap_or(u16::MAX))?;
+    let timeout = idle_timeout(settings).filter(|_| keep_alive_s.is_none());
+    Some(timeout.map_or(limit, |timeout| timeout.min(limit)))
+}
+
+/// MQTT 5.0 §3.1.2.10: zero turns the keep-alive off.
+fn keep_alive_limit(settings: &Settings, keep_alive_s: u16) -> Option<Duration> {
+    let keep_alive = (keep_alive_s > 0).then(|| Duration::from_secs(keep_alive_s.into()))?;
+    Some(keep_alive.mul_f64(settings.keep_alive_factor) + settings.keep_alive_slack)
 }
 
 fn idle_timeout(settings: &Settings) -> Option<Duration> {
@@ -219,6 +233,32 @@ mod tests {
         }
         assert_eq!(mqtt(&never, u16::MAX, None).patience.unwrap().as_secs(), 98312);
         assert_eq!(mqtt(&no_probes, 60, None).ask_after, None);
+    }
+
+    #[test]
+    fn a_client_may_be_silent_for_its_keep_alive_or_for_the_idle_timeout_if_that_is_unknown() {
+        let default = Settings::default();
+        let never = Settings { idle_timeout: Duration::ZERO, ..Settings::default() };
+        for (settings, keep_alive_s, expected_s) in [
+            (&default, Some(0), None),
+            (&default, Some(60), Some(100)),
+            (&default, Some(u16::MAX), Some(98312)),
+            (&default, None, Some(7200)),
+            (&never, None, Some(98312)),
+        ] {
+            let silence = allowed_silence(settings, keep_alive_s);
+            assert_eq!(silence.map(|silence| silence.as_secs()), expected_s, "{keep_alive_s:?}");
+        }
+    }
+
+    #[test]
+    fn after_enhanced_authentication_the_idle_timeout_ends_no_keep_alive_early() {
+        let default = Settings::default();
+        for (keep_alive_s, expected_s) in [(0, 7200), (60, 7200), (14400, 21610)] {
+            assert_eq!(authenticating(&default, keep_alive_s).patience, Some(seconds(expected_s)));
+        }
+        let never = Settings { idle_timeout: Duration::ZERO, ..default };
+        assert_eq!(authenticating(&never, 60).patience, None);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! the kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the connection, as in a drain.
 
 pub(super) mod buffered;
+mod dead_peers;
 pub(super) mod direction;
 pub(super) mod framing;
 pub(super) mod goodbye;
@@ -23,6 +24,7 @@ use super::reactor::event_loop::WorkerClock;
 use crate::close_reason::CloseReason;
 use crate::pool::Slot;
 use buffered::BufferedBytes;
+use dead_peers::DeadPeerWatch;
 use direction::{Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath};
 use goodbye::{Boundaries, BrokerGoodbye, reason_code};
 use idle::IdleTimeouts;
@@ -125,12 +127,12 @@ impl Relay {
 
     /// Ready at the end, which is counted and logged on drop.
     ///
-    /// `admitted`: the limits that the connection counts towards, for another process.
+    /// `admitted`: the limits that the connection counts towards.
     pub(super) fn poll(&mut self, admitted: Option<&impl Admission>) -> Poll<()> {
         if self.guard.connection.has_requests() && self.try_migrate(admitted) {
             return Poll::Ready(());
         }
-        let Poll::Ready(end) = self.poll_end() else {
+        let Poll::Ready(end) = self.poll_end(admitted) else {
             // The poll may have sent what kept the connection here.
             let has_migrated = self.guard.connection.has_requests() && self.try_migrate(admitted);
             return if has_migrated { Poll::Ready(()) } else { Poll::Pending };
@@ -200,9 +202,9 @@ impl Relay {
         true
     }
 
-    fn poll_end(&mut self) -> Poll<ConnectionEnd> {
+    fn poll_end(&mut self, admitted: Option<&impl Admission>) -> Poll<ConnectionEnd> {
         if self.guard.connection.has_requests()
-            && let Some(end) = self.handle_requests()
+            && let Some(end) = self.handle_requests(admitted)
         {
             return Poll::Ready(end);
         }
@@ -415,7 +417,7 @@ impl Relay {
     }
 
     /// Handles requests from other threads: orders, pings and checks. Returns the end if there is one.
-    fn handle_requests(&mut self) -> Option<ConnectionEnd> {
+    fn handle_requests(&mut self, admitted: Option<&impl Admission>) -> Option<ConnectionEnd> {
         if let Some(reason) = self.guard.connection.order() {
             self.client.set_close_reason(reason);
             if reason.is_planned() && self.has_time_to_leave(reason) {
@@ -444,7 +446,7 @@ impl Relay {
         if self.watch == DeadPeerWatch::Off {
             self.enable_keep_alive();
         }
-        self.check_stalled_sides()
+        self.check_stalled_sides(admitted)
     }
 
     /// Gives the client time to leave. Until it does, what it sends still reaches its broker; closing the socket at once would discard
@@ -470,45 +472,6 @@ impl Relay {
         self.leave_by = NonZeroU32::new(notify_at.saturating_add(WorkerClock::ticks(LINGER)));
         self.guard.close_after(first_check);
         true
-    }
-
-    fn enable_keep_alive(&mut self) {
-        self.watch = DeadPeerWatch::Kernel;
-        if let Some(idle) = self.keep_alive_s {
-            self.client.keep_alive(idle);
-            self.broker.keep_alive(idle);
-        }
-    }
-
-    /// While one side takes nothing, the other one is not read, so a reset would go unnoticed. A side that has read nothing for
-    /// `slow_timeout` is closed, whatever it sends.
-    fn check_stalled_sides(&mut self) -> Option<ConnectionEnd> {
-        let sides = [
-            (&self.client, &self.up, &self.broker, CloseReason::ClientError),
-            (&self.broker, &self.down, &self.client, CloseReason::EndpointError),
-        ];
-        let failed = sides.map(|(source, direction, sink, reason)| {
-            let is_unread = sink.unsent() > 0 && !direction.has_ended();
-            Some((reason, is_unread.then(|| source.failure())??))
-        });
-        for (reason, error) in failed.into_iter().flatten() {
-            // Forward what this side sent before, as far as the other one takes it: even after an orderly close, a client's kernel sends a
-            // reset as soon as the broker sends something.
-            self.record_failure(reason, error);
-            if self.is_mqtt() {
-                self.slot = None;
-            }
-        }
-        for stream in [&self.client, &self.broker] {
-            if stream.unsent() > 0 {
-                stream.retry_write();
-                self.watch = DeadPeerWatch::Userspace;
-            }
-        }
-        let timeout = self.guard.context.settings.slow_timeout;
-        let is_unread = self.is_paused() && self.client.unsent() + self.broker.unsent() == 0;
-        (!timeout.is_zero() && !is_unread && self.guard.is_slow_for(timeout))
-            .then(|| CloseReason::SlowConsumer.into())
     }
 
     /// The client has sent too much and has not been read since.
@@ -553,17 +516,6 @@ impl Relay {
         let mark = marks.into_iter().find(|mark| *mark > 0).unwrap_or(0);
         BufferedBytes::new(bytes, mark)
     }
-}
-
-/// What detects a peer that is gone without closing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DeadPeerWatch {
-    /// Nothing yet: most connections are too short to be worth the system calls.
-    Off,
-    /// The kernel's timeouts.
-    Kernel,
-    /// tidegate, by what a slow peer reads. The kernel's timeouts know less about that.
-    Userspace,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

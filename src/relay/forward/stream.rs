@@ -6,7 +6,7 @@ use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
 use crate::close_reason::CloseReason;
 use crate::relay::kernel::{
-    PeerClose, acknowledge, bound_kernel_buffers, clear_user_timeout, keep_alive,
+    PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout,
 };
 use crate::relay::reactor::socket::Socket;
 use crate::tls::TlsState;
@@ -345,9 +345,9 @@ impl Stream {
         Poll::Ready(socket.shut_down())
     }
 
-    pub(crate) fn keep_alive(&self, idle_s: u16) {
+    pub(crate) fn keep_alive(&self, keepalive: TcpKeepalive) {
         // If the socket is closed, the next read reports it.
-        let _failed = keep_alive(&self.socket, Duration::from_secs(idle_s.into()));
+        let _failed = keepalive.apply(&self.socket);
     }
 
     /// The socket's error, if it has failed while it is not being read. An orderly end is no failure. `POLLHUP` is no sign of one either:

@@ -1,0 +1,131 @@
+//! Finds peers that are gone without closing, or that do not read.
+//!
+//! A device may sleep, and a subscriber may read very slowly, for as long as its keep-alive allows. So the defaults of `tcp_keepalive` and
+//! `slow_timeout` close no client before that has run out. Values that the operator has set apply as they are.
+
+use super::{Relay, idle};
+use crate::close_reason::CloseReason;
+use crate::relay::admission::Admission;
+use crate::relay::guard::ConnectionEnd;
+use crate::relay::kernel::TcpKeepalive;
+use crate::relay::settings::Settings;
+use std::time::Duration;
+
+/// What detects a peer that is gone without closing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeadPeerWatch {
+    /// Nothing yet: most connections are too short to be worth the system calls.
+    Off,
+    /// The kernel's timeouts.
+    Kernel,
+    /// tidegate, by what a slow peer reads. The kernel's timeouts know less about that.
+    Userspace,
+}
+
+impl Relay {
+    /// Sets the kernel's timeouts of both sides. Until then the client's socket has those of the listener, or of the process that it came
+    /// from.
+    pub(crate) fn enable_keep_alive(&mut self) {
+        self.watch = DeadPeerWatch::Kernel;
+        let Some(idle_s) = self.keep_alive_s else {
+            return;
+        };
+        let usual = TcpKeepalive::after(Duration::from_secs(idle_s.into()));
+        let silence =
+            silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
+        self.client.keep_alive(silence.map_or(usual, |silence| usual.allowing(silence)));
+        self.broker.keep_alive(usual);
+    }
+
+    /// While one side takes nothing, the other one is not read, so a reset would go unnoticed. Returns the end if a side is too slow.
+    pub(super) fn check_stalled_sides(
+        &mut self,
+        admitted: Option<&impl Admission>,
+    ) -> Option<ConnectionEnd> {
+        let sides = [
+            (&self.client, &self.up, &self.broker, CloseReason::ClientError),
+            (&self.broker, &self.down, &self.client, CloseReason::EndpointError),
+        ];
+        let failed = sides.map(|(source, direction, sink, reason)| {
+            let is_unread = sink.unsent() > 0 && !direction.has_ended();
+            Some((reason, is_unread.then(|| source.failure())??))
+        });
+        for (reason, error) in failed.into_iter().flatten() {
+            // Forward what this side sent before, as far as the other one takes it: even after an orderly close, a client's kernel sends a
+            // reset as soon as the broker sends something.
+            self.record_failure(reason, error);
+            if self.is_mqtt() {
+                self.slot = None;
+            }
+        }
+        for stream in [&self.client, &self.broker] {
+            if stream.unsent() > 0 {
+                stream.retry_write();
+                self.watch = DeadPeerWatch::Userspace;
+            }
+        }
+        self.is_too_slow(admitted).then(|| CloseReason::SlowConsumer.into())
+    }
+
+    /// Whether a side has read nothing for `slow_timeout`, and the keep-alive does not protect the connection.
+    fn is_too_slow(&self, admitted: Option<&impl Admission>) -> bool {
+        let settings = &self.guard.context.settings;
+        let is_unread = self.is_paused() && self.client.unsent() + self.broker.unsent() == 0;
+        if settings.slow_timeout.is_zero()
+            || is_unread
+            || !self.guard.is_slow_for(settings.slow_timeout)
+        {
+            return false;
+        }
+        let is_memory_short = admitted.is_some_and(Admission::is_memory_short);
+        silence_while_slow(settings, self.mqtt_keep_alive_s(), is_memory_short)
+            .is_none_or(|silence| self.guard.is_idle_for(silence))
+    }
+
+    /// The broker's Server Keep Alive, or else the client's. `None` on a `tcp` listener.
+    fn mqtt_keep_alive_s(&self) -> Option<u16> {
+        self.is_mqtt().then(|| self.guard.connection.details().keep_alive_s)
+    }
+}
+
+/// How long a client may leave TCP keepalive probes unanswered. `None`: `tcp_keepalive` alone decides.
+fn silence_despite_probes(settings: &Settings, keep_alive_s: Option<u16>) -> Option<Duration> {
+    idle::allowed_silence(settings, keep_alive_s).filter(|_| !settings.is_tcp_keepalive_set)
+}
+
+/// How long a slow connection may forward nothing in either direction. `None`: `slow_timeout` alone decides.
+///
+/// A slow reader's kernel can take minutes to report room, and only its pings show that it is alive. But its buffers are not worth
+/// refusing new clients for.
+fn silence_while_slow(
+    settings: &Settings,
+    keep_alive_s: Option<u16>,
+    is_memory_short: bool,
+) -> Option<Duration> {
+    idle::allowed_silence(settings, keep_alive_s)
+        .filter(|_| !settings.is_slow_timeout_set && !is_memory_short)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_is_set_overrides_the_keep_alive_only_for_its_own_timeout() {
+        let limit = Some(Duration::from_secs(100));
+        let slow = Settings { is_slow_timeout_set: true, ..Settings::default() };
+        assert_eq!(silence_while_slow(&slow, Some(60), false), None);
+        assert_eq!(silence_despite_probes(&slow, Some(60)), limit);
+        let probes = Settings { is_tcp_keepalive_set: true, ..Settings::default() };
+        assert_eq!(silence_while_slow(&probes, Some(60), false), limit);
+        assert_eq!(silence_despite_probes(&probes, Some(60)), None);
+    }
+
+    #[test]
+    fn the_keep_alive_protects_no_slow_connection_while_memory_is_short() {
+        for keep_alive_s in [Some(60), None] {
+            assert!(silence_while_slow(&Settings::default(), keep_alive_s, false).is_some());
+            assert_eq!(silence_while_slow(&Settings::default(), keep_alive_s, true), None);
+        }
+    }
+}

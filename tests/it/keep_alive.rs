@@ -1,0 +1,227 @@
+//! Clients that sleep or read slowly stay connected within their keep-alive, unless the operator has set a timeout.
+//!
+//! A client with a keep-alive of 0 serves as the clock: it begins last, and the usual timeouts close it.
+
+use crate::manual_broker::{CONNACK, ManualBroker, join, join_as};
+use crate::rig::Rig;
+use crate::support::packet::{Connect, Version, publish};
+use crate::support::wait::within;
+use crate::websocket::{REQUEST, frame};
+use socket2::{SockFilter, SockRef};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::task::JoinSet;
+
+const PINGREQ: &[u8] = &[0xc0, 0];
+const NO_SLACK: &str = "keep_alive_slack = \"0s\"";
+
+/// The socket drops all that arrives, as a radio that is off does.
+pub(crate) fn fall_asleep(socket: &TcpStream) {
+    const RETURN: u16 = 6;
+    SockRef::from(socket).attach_filter(&[SockFilter::new(RETURN, 0, 0, 0)]).unwrap();
+}
+
+pub(crate) fn wake_up(socket: &TcpStream) {
+    SockRef::from(socket).detach_filter().unwrap();
+}
+
+fn connect(version: Version, keep_alive_s: u16) -> Vec<u8> {
+    Connect { keep_alive_s, ..Connect::new(version, "device") }.bytes()
+}
+
+/// Sends `hello`, and returns the broker's socket when the client has received `connack`.
+async fn greet(
+    client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    hello: &[u8],
+    broker: &ManualBroker,
+    connack: &[u8],
+) -> TcpStream {
+    client.write_all(hello).await.unwrap();
+    let mut socket = broker.accept().await;
+    socket.write_all(connack).await.unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(connack) {
+        assert!(within("CONNACK", client.read_buf(&mut received)).await.unwrap() > 0);
+    }
+    socket
+}
+
+/// Sends `ping` as the client, and expects a PINGREQ at the broker.
+async fn assert_connected(
+    client: &mut (impl AsyncWrite + Unpin),
+    ping: &[u8],
+    socket: &mut TcpStream,
+) {
+    client.write_all(ping).await.unwrap();
+    let mut received = [0; 2];
+    within("PINGREQ", socket.read_exact(&mut received)).await.unwrap();
+    assert_eq!(received, PINGREQ);
+}
+
+async fn assert_closed(socket: &mut TcpStream) {
+    assert_eq!(within("the end", socket.read(&mut [0])).await.unwrap(), 0);
+}
+
+/// Returns when the kernel's usual timeouts have closed a client that falls asleep now.
+async fn wait_for_the_usual_timeouts(rig: &Rig, broker: &ManualBroker) {
+    let (clock, mut socket) = join(rig, broker, Version::V311, 0).await;
+    fall_asleep(&clock);
+    assert_closed(&mut socket).await;
+    // The kernel rounds its timers up.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+/// The broker sends until the connection ends, and reads nothing.
+fn flood(flooding: &mut JoinSet<()>, mut socket: TcpStream) {
+    let message = publish(Version::V311, "t", &[0; 1024], 0, 0);
+    flooding.spawn(async move { while socket.write_all(&message).await.is_ok() {} });
+}
+
+/// Pings for ever, and panics if the connection ends.
+async fn keep_pinging(client: &mut TcpStream) {
+    loop {
+        client.write_all(PINGREQ).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_sleeping_device_stays_connected_on_every_kind_of_listener() {
+    let broker = ManualBroker::start().await;
+    let ws = "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"";
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", ws);
+    let hello = connect(Version::V311, 1200);
+    let mut devices = Vec::new();
+    for (listener, hello, ping) in [
+        ("mqtt", hello.clone(), PINGREQ.to_vec()),
+        ("tcp", hello.clone(), PINGREQ.to_vec()),
+        ("ws", [REQUEST.as_bytes(), &frame(0x82, &hello)].concat(), frame(0x82, PINGREQ)),
+    ] {
+        let mut client = TcpStream::connect(rig.addr(listener)).await.unwrap();
+        let socket = greet(&mut client, &hello, &broker, CONNACK).await;
+        fall_asleep(&client);
+        devices.push((client, ping, socket));
+    }
+    let tcp = TcpStream::connect(rig.addr("mqtts")).await.unwrap();
+    let connector = tokio_rustls::TlsConnector::from(rig.authority.client_config());
+    let mut tls = connector.connect("localhost".try_into().unwrap(), tcp).await.unwrap();
+    let mut tls_socket = greet(&mut tls, &hello, &broker, CONNACK).await;
+    fall_asleep(tls.get_ref().0);
+
+    wait_for_the_usual_timeouts(&rig, &broker).await;
+    for (mut client, ping, mut socket) in devices {
+        wake_up(&client);
+        assert_connected(&mut client, &ping, &mut socket).await;
+    }
+    wake_up(tls.get_ref().0);
+    assert_connected(&mut tls, PINGREQ, &mut tls_socket).await;
+}
+
+#[tokio::test]
+async fn a_message_waits_for_a_sleeping_device() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
+    let message = publish(Version::V311, "valve", b"close", 1, 1);
+    let mut devices = Vec::new();
+    // Within the kernel's own limit for retransmissions, and beyond it.
+    for keep_alive_s in [60, 1200] {
+        let (client, mut socket) = join(&rig, &broker, Version::V311, keep_alive_s).await;
+        fall_asleep(&client);
+        socket.write_all(&message).await.unwrap();
+        devices.push((client, socket));
+    }
+    wait_for_the_usual_timeouts(&rig, &broker).await;
+    for (mut client, mut socket) in devices {
+        wake_up(&client);
+        assert_connected(&mut client, PINGREQ, &mut socket).await;
+        let mut received = vec![0; message.len()];
+        within("the message", client.read_exact(&mut received)).await.unwrap();
+        assert_eq!(received, message);
+    }
+}
+
+#[tokio::test]
+async fn the_server_keep_alive_decides_how_long_a_device_may_sleep() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let sleeper = async |own_s: u16, servers_s: u16| {
+        let connack = [&[0x20, 6, 0, 0, 3, 0x13][..], &servers_s.to_be_bytes()].concat();
+        let mut client = TcpStream::connect(rig.addr("mqtt")).await.unwrap();
+        let socket = greet(&mut client, &connect(Version::V5, own_s), &broker, &connack).await;
+        fall_asleep(&client);
+        (client, socket)
+    };
+    let (mut extended, mut socket) = sleeper(0, 1200).await;
+    let (_shortened, mut other_socket) = sleeper(1200, 4).await;
+    assert_closed(&mut other_socket).await;
+    wake_up(&extended);
+    assert_connected(&mut extended, PINGREQ, &mut socket).await;
+}
+
+#[tokio::test]
+async fn timeouts_that_the_operator_has_set_apply_within_the_keep_alive() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start(&[broker.addr()], "tcp_keepalive = \"1s\"\nslow_timeout = \"1s\"", "");
+    let (sleeping, mut socket) = join(&rig, &broker, Version::V311, 1200).await;
+    fall_asleep(&sleeping);
+    let (_slow, flooded) = join(&rig, &broker, Version::V311, 1200).await;
+    let mut flooding = JoinSet::new();
+    flood(&mut flooding, flooded);
+    assert_closed(&mut socket).await;
+    rig.wait_closed("mqtt", "slow_consumer", 1.0).await;
+}
+
+#[tokio::test]
+async fn a_subscriber_with_a_backlog_stays_connected_while_it_pings() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let mut flooding = JoinSet::new();
+    let (mut client, socket) = join(&rig, &broker, Version::V311, 2).await;
+    flood(&mut flooding, socket);
+    tokio::select! {
+        () = keep_pinging(&mut client) => {}
+        () = wait_for_the_usual_timeouts(&rig, &broker) => {}
+    }
+    rig.wait_metric("tidegate_buffers_held_bytes", |held| held > 0.0).await;
+    // Without pings its keep-alive runs out.
+    rig.wait_closed("mqtt", "slow_consumer", 1.0).await;
+}
+
+#[tokio::test]
+async fn a_subscriber_whose_backlog_fits_into_the_kernel_stays_connected_while_it_pings() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
+    let device = TcpSocket::new_v4().unwrap();
+    device.set_recv_buffer_size(4096).unwrap();
+    let device = device.connect(rig.addr("mqtt")).await.unwrap();
+    let (mut client, mut socket) = join_as(device, &broker, Version::V311, 1).await;
+    let backlog = publish(Version::V311, "t", &vec![0; 20_000], 0, 0);
+    socket.write_all(&backlog).await.unwrap();
+    tokio::select! {
+        () = keep_pinging(&mut client) => {}
+        () = async {
+            // The kernel probes a closed window at growing intervals, so it may take twice as long to give up.
+            wait_for_the_usual_timeouts(&rig, &broker).await;
+            wait_for_the_usual_timeouts(&rig, &broker).await;
+        } => {}
+    }
+    let mut received = vec![0; backlog.len()];
+    within("the backlog", client.read_exact(&mut received)).await.unwrap();
+    assert!(received == backlog);
+}
+
+#[tokio::test]
+async fn a_slow_client_without_a_keep_alive_is_closed_though_it_sends() {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
+    let mut tasks = JoinSet::new();
+    let (mut client, socket) = join(&rig, &broker, Version::V311, 0).await;
+    flood(&mut tasks, socket);
+    tasks.spawn(async move {
+        while client.write_all(PINGREQ).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+    rig.wait_closed("mqtt", "slow_consumer", 1.0).await;
+}
