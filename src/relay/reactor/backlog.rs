@@ -2,17 +2,22 @@
 //!
 //! A timer waits for the events that came before it: after a pause of the process, the answer that it would give up on may be among them.
 //! It must not wait for later ones, because a saturated worker never runs out of events. epoll reports events in the order in which they
-//! came, so a marker in its queue separates the two.
+//! came, so the event of a wake-up serves as a marker between the two.
 
 use super::event_loop::EVENTS;
-use super::{EventToken, Reactor};
+use super::{Reactor, decode_event};
 use rustix::event::epoll::Event;
 use tokio::time::Instant;
 
-#[derive(Debug, Default)]
-pub(super) struct Backlog {
-    /// When the marker was queued, if it has not been reported yet.
-    marked_at: Option<Instant>,
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Backlog {
+    /// No timer waits.
+    #[default]
+    Unmarked,
+    /// The first marker has been queued. It proves nothing, because an earlier wake-up may have taken its place.
+    Clearing,
+    /// A marker was queued at this time.
+    Marked(Instant),
 }
 
 impl Backlog {
@@ -26,22 +31,21 @@ impl Backlog {
         next_tick: Instant,
     ) -> Option<Instant> {
         if events.len() < EVENTS {
-            self.marked_at = None;
+            *self = Self::Unmarked;
             return Some(now);
         }
-        if self.marked_at.is_some() {
-            return self.marked_at.take_if(|_| events.iter().any(is_marker));
-        }
-        if now >= next_tick || reactor.has_due_timer(now) {
-            reactor.queue_marker();
-            self.marked_at = Some(now);
-        }
-        None
+        let (fetched_until, next) = match *self {
+            Self::Unmarked => (None, Self::Clearing),
+            _ if events.iter().all(|event| decode_event(event).is_some()) => return None,
+            Self::Clearing => (None, Self::Marked(now)),
+            Self::Marked(at) => (Some(at), Self::Marked(now)),
+        };
+        *self = if now >= next_tick || reactor.has_due_timer(now) {
+            reactor.queue_wakeup();
+            next
+        } else {
+            Self::Unmarked
+        };
+        fetched_until
     }
-}
-
-fn is_marker(event: &Event) -> bool {
-    // The struct is packed, so copy the field before use.
-    let data = event.data;
-    data.u64() == EventToken::MARKER.pack()
 }

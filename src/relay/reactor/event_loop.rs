@@ -332,6 +332,9 @@ mod tests {
     use rustix::event::{EventfdFlags, eventfd};
     use std::os::fd::OwnedFd;
 
+    /// Turns that fetch an event of each source.
+    const TURNS_FOR_ALL: usize = 2;
+
     /// An event loop with more sources of events than fit into one turn.
     struct Saturated {
         event_loop: EventLoop<AdmittedConnection>,
@@ -380,15 +383,22 @@ mod tests {
 
     #[test]
     fn a_timer_of_a_saturated_worker_waits_for_earlier_events_and_not_for_later_ones() {
-        let mut saturated = Saturated::new();
-        let (key, polls) = saturated.count_polls();
-        for fired in 0..5 {
+        for has_earlier_wakeup in [false, true] {
+            let mut saturated = Saturated::new();
+            let (key, polls) = saturated.count_polls();
             saturated.event_loop.next_tick = Instant::now() + Duration::from_secs(3600);
-            saturated.event_loop.reactor.set_timer(Instant::now(), key);
-            saturated.turn();
-            assert_eq!(polls.get(), fired, "earlier events are left");
-            saturated.turn();
-            assert_eq!(polls.get(), fired + 1);
+            for fired in 0..5 {
+                if has_earlier_wakeup {
+                    saturated.event_loop.reactor.queue_wakeup();
+                }
+                saturated.event_loop.reactor.set_timer(Instant::now(), key);
+                saturated.turn();
+                assert_eq!(polls.get(), fired, "earlier events are left");
+                for _ in 0..TURNS_FOR_ALL * 3 {
+                    saturated.turn();
+                }
+                assert_eq!(polls.get(), fired + 1);
+            }
         }
     }
 
@@ -396,8 +406,8 @@ mod tests {
     fn the_clock_of_a_saturated_worker_advances() {
         let mut saturated = Saturated::new();
         saturated.event_loop.next_tick = Instant::now();
-        // Two turns fetch all events. A tick that comes late takes twice as many.
-        for _ in 0..4 {
+        // A tick that comes late waits for all events once more.
+        for _ in 0..TURNS_FOR_ALL * 4 {
             saturated.turn();
         }
         assert!(saturated.event_loop.clock.now() > 0);

@@ -23,8 +23,6 @@ pub(crate) struct Reactor {
     epoll: OwnedFd,
     /// An eventfd that wakes the sleeping event loop. It is never read, because each write causes an event.
     wakeup_fd: OwnedFd,
-    /// An eventfd like that, whose event marks a position in the queue of events: see [`backlog`].
-    marker_fd: OwnedFd,
     wakeups: Mutex<Wakeups>,
 }
 
@@ -51,7 +49,6 @@ pub(super) struct EventToken {
 
 impl EventToken {
     const WAKEUP: Self = Self { key: u32::MAX, side: Side::Client, number: 0 };
-    const MARKER: Self = Self { number: 1, ..Self::WAKEUP };
 
     fn pack(self) -> u64 {
         let side = u64::from(self.side == Side::Broker);
@@ -73,11 +70,9 @@ impl Reactor {
         let reactor = Self {
             epoll: epoll::create(CreateFlags::CLOEXEC)?,
             wakeup_fd: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
-            marker_fd: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
             wakeups: Mutex::default(),
         };
         reactor.add(&reactor.wakeup_fd, EventToken::WAKEUP, EventFlags::IN)?;
-        reactor.add(&reactor.marker_fd, EventToken::MARKER, EventFlags::IN)?;
         Ok(reactor)
     }
 
@@ -114,15 +109,14 @@ impl Reactor {
         let was_asleep = std::mem::take(&mut wakeups.asleep);
         drop(wakeups);
         if was_asleep {
-            // Fails only after 2^64 wake-ups.
-            let _written = rustix::io::write(&self.wakeup_fd, &1_u64.to_ne_bytes());
+            self.queue_wakeup();
         }
     }
 
-    /// Queues an event after all that are pending.
-    fn queue_marker(&self) {
-        // Fails only after 2^64 markers.
-        let _written = rustix::io::write(&self.marker_fd, &1_u64.to_ne_bytes());
+    /// Queues the event of a wake-up after all that are pending, unless it is among them.
+    fn queue_wakeup(&self) {
+        // Fails only after 2^64 wake-ups.
+        let _written = rustix::io::write(&self.wakeup_fd, &1_u64.to_ne_bytes());
     }
 
     fn has_due_timer(&self, now: Instant) -> bool {
@@ -185,12 +179,12 @@ impl Reactor {
     }
 }
 
-/// The token and flags of an event; `None` for a wake-up or a marker.
+/// The token and flags of an event; `None` for a wake-up.
 pub(super) fn decode_event(event: &Event) -> Option<(EventToken, EventFlags)> {
     // The struct is packed, so copy its fields before use.
     let (data, flags) = (event.data, event.flags);
     let token = EventToken::unpack(data.u64());
-    (token.key != EventToken::WAKEUP.key).then_some((token, flags))
+    (token != EventToken::WAKEUP).then_some((token, flags))
 }
 
 #[cfg(test)]
