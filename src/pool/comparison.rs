@@ -8,6 +8,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::slowness::{BrokerLoad, ShareChange, ShareFactor, Slowness};
 use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout_at};
 
 /// Time between two evaluations, while there is data.
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
@@ -17,6 +18,8 @@ pub(crate) struct Comparison {
     is_off: AtomicBool,
     slowness: Mutex<Slowness>,
     work: Notify,
+    /// An endpoint with a reduced share has recovered.
+    recovered: Notify,
 }
 
 impl Comparison {
@@ -33,10 +36,12 @@ impl Comparison {
         }
         let mut slowness = self.slowness.lock();
         let was_idle = slowness.is_idle();
-        slowness.record_answer(endpoint, latency, is_busy);
+        let has_recovered = slowness.record_answer(endpoint, latency, is_busy);
         drop(slowness);
         if was_idle {
             self.work.notify_one();
+        } else if has_recovered {
+            self.recovered.notify_one();
         }
     }
 
@@ -58,20 +63,25 @@ impl Comparison {
     pub(super) async fn run(&self, actor: mpsc::Sender<PoolEvent>) {
         loop {
             self.work.notified().await;
+            let mut next = Instant::now();
             loop {
-                for event in self.evaluate() {
+                let is_due = timeout_at(next, self.recovered.notified()).await.is_err();
+                if is_due {
+                    next = Instant::now() + EVALUATION_INTERVAL;
+                }
+                for event in self.evaluate(is_due) {
                     // The actor lives as long as the pool.
                     actor.send(event).await.ok();
                 }
                 if self.slowness.lock().is_idle() {
                     break;
                 }
-                tokio::time::sleep(EVALUATION_INTERVAL).await;
             }
         }
     }
 
-    fn evaluate(&self) -> Vec<PoolEvent> {
+    /// `is_due`: a whole interval has passed.
+    fn evaluate(&self, is_due: bool) -> Vec<PoolEvent> {
         let mut slowness = self.slowness.lock();
         if self.is_off.load(Relaxed) {
             let degraded = slowness.clear().into_iter();
@@ -79,7 +89,7 @@ impl Comparison {
                 |endpoint| PoolEvent::ShareChanged(endpoint, ShareFactor::WHOLE, String::new());
             return degraded.map(whole).collect();
         }
-        let changes = slowness.evaluate(now());
+        let changes = if is_due { slowness.evaluate(now()) } else { slowness.update_shares(now()) };
         let changes = changes.into_iter();
         let event = |one: ShareChange| {
             PoolEvent::ShareChanged(one.endpoint, one.factor, one.why.to_string())

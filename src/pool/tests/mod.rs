@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 mod failing_endpoint;
+mod slow_endpoint;
 
 fn id(index: u8) -> EndpointId {
     EndpointId((Ipv4Addr::new(10, 0, 0, index), 1883).into())

@@ -1,10 +1,11 @@
 //! The health of brokers.
 //!
-//! Reading order: `probe_verdict` (an endpoint's own probes), `outlier` and `slowness` (results of clients), `peer_reports` (reports of
-//! other members), `pool_state` (the state of each endpoint, from all of these), `snapshot` (the result), `probe_sharing` (which member
-//! probes which endpoint), `fallback` (pools without a broker that takes clients).
+//! Reading order: `probe_verdict` (an endpoint's own probes), `outlier`, `latency` and `slowness` (results of clients), `peer_reports`
+//! (reports of other members), `pool_state` (the state of each endpoint, from all of these), `snapshot` (the result), `probe_sharing`
+//! (which member probes which endpoint), `fallback` (pools without a broker that takes clients).
 
 pub mod fallback;
+mod latency;
 pub mod outlier;
 pub mod peer_reports;
 pub mod pool_state;

@@ -5,28 +5,27 @@
 //! endpoint always has its whole share.
 //!
 //! Shares change by quarters. A worse endpoint loses them within seconds, according to how much worse it is. One that is clearly better
-//! again, or has no recent data, regains one at a time. Endpoints whose attempts fail are the task of `outlier`.
+//! again, or has no recent data, regains them at once: what it is denied meanwhile, the others keep for weeks. Endpoints whose attempts
+//! fail are the task of `outlier`.
 
+use super::latency::{ComparedLatency, LatencyRecord, median};
 use crate::endpoint::EndpointId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// Replies count for one to two of these periods.
+/// Refusals as busy count for one to two of these periods.
 const SPAN: Duration = Duration::from_secs(5);
 
 /// Minimum number of replies in that time to evaluate an endpoint with its whole share, and a quarter of that for one with a quarter.
 const ANSWERS_MIN: u32 = 20;
 
+/// An endpoint is no longer busy when it has accepted so many clients in a row that a busy one would do so with this probability.
+const BY_CHANCE: f64 = 1e-5;
+
 const DOWN_EVERY: Duration = Duration::from_secs(2);
 
-const UP_EVERY: Duration = Duration::from_secs(10);
-
-/// A latency within this much of the median is not slow. A connection lives for weeks, so a faster start gains less than unevenly loaded
-/// brokers cost.
-const LATENCY_SLACK_MS: f64 = 250.0;
-
-/// The same for the share of clients that are refused as busy.
+/// An endpoint may refuse this share of its clients as busy, beyond the median. Unevenly loaded brokers would cost more.
 const BUSY_SLACK: f64 = 0.1;
 
 /// An endpoint loses a quarter for each of these factors by which it exceeds the tolerated value. It keeps about the inverse.
@@ -42,7 +41,7 @@ const LOADS_MISSED: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BrokerLoad {
     value: f64,
-    /// As [`LATENCY_SLACK_MS`].
+    /// A load within this much of the median is tolerated.
     slack: f64,
 }
 
@@ -100,7 +99,7 @@ impl ShareFactor {
 /// The worst measure of an endpoint, with the median of its pool.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum SlownessCause {
-    /// None, or no longer: its share increases again.
+    /// None, or no longer: it has its whole share.
     Healthy,
     /// Milliseconds from CONNECT to CONNACK.
     Slow(f64, f64),
@@ -138,114 +137,120 @@ pub struct ShareChange {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct AnswerStats {
-    accepted: u32,
+struct AnswerCounts {
+    all: u32,
     busy: u32,
-    /// Sum of the logarithms of milliseconds, so that a few clients with logins of several seconds do not make their broker slow.
-    log_ms: f64,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct EndpointRecord {
-    now: AnswerStats,
-    before: AnswerStats,
+    latency: LatencyRecord,
+    now: AnswerCounts,
+    before: AnswerCounts,
+    accepted_in_row: u32,
+    /// While it is busier than the others: the value of `accepted_in_row` that ends this.
+    busy_until: Option<f64>,
     /// With the time when it expires.
     load: Option<(BrokerLoad, Instant)>,
     /// Its own factor. `published` is relative to the best endpoint.
     own: ShareFactor,
     published: ShareFactor,
-    stepped_at: Option<Instant>,
+    lowered_at: Option<Instant>,
 }
 
-/// The measures of an endpoint, or the median of a pool. `None`: there is too little data.
-#[derive(Clone, Copy, Debug, Default)]
-struct Measures {
-    latency_ms: Option<f64>,
-    busy: Option<f64>,
-    load: Option<BrokerLoad>,
+/// By what factor a measure exceeds the tolerated value. An endpoint loses share by the lower estimate and regains it by the upper one, so
+/// that noise changes nothing.
+#[derive(Clone, Copy, Debug)]
+struct MeasureExcess {
+    at_least: f64,
+    at_most: f64,
+    why: SlownessCause,
 }
 
-impl Measures {
-    fn median(all: &[Self]) -> Self {
-        Self {
-            latency_ms: median(all, |one| one.latency_ms, |ms| *ms),
-            busy: median(all, |one| one.busy, |share| *share),
-            load: median(all, |one| one.load, |load| load.value),
-        }
+impl MeasureExcess {
+    fn of_latency((best, worst): (ComparedLatency, ComparedLatency)) -> Self {
+        let why = SlownessCause::Slow(best.own_ms, best.median_ms);
+        Self { at_least: best.excess(), at_most: worst.excess(), why }
     }
 
-    /// The greatest excess over the tolerated value.
-    fn worst(&self, median: &Self) -> (f64, SlownessCause) {
-        let beyond = |own: f64, median: f64, slack: f64| own / (2.0 * median).max(median + slack);
-        let latency = self.latency_ms.zip(median.latency_ms).map(|(own, median)| {
-            let excess = beyond(own, median, LATENCY_SLACK_MS);
-            (excess, SlownessCause::Slow(own, median))
-        });
-        let load = self.load.zip(median.load).map(|(own, median)| {
-            let excess = beyond(own.value, median.value, own.slack);
-            (excess, SlownessCause::Loaded(own.value, median.value))
-        });
-        let busy = self.busy.zip(median.busy).map(|(own, median)| {
-            // How many times fewer clients it accepts. Below the slack this drops to zero, because otherwise no endpoint could clearly
-            // improve.
+    fn of_load(own: BrokerLoad, median: f64) -> Self {
+        let excess = own.value / (2.0 * median).max(median + own.slack);
+        Self { at_least: excess, at_most: excess, why: SlownessCause::Loaded(own.value, median) }
+    }
+
+    fn of_busy(counts: AnswerCounts, median: f64) -> Self {
+        // How many times fewer clients it accepts. Below the slack this drops to zero, because otherwise no endpoint could clearly improve.
+        let excess = |own: f64| {
             let fewer = (1.0 - median) * (1.0 - BUSY_SLACK) / (1.0 - own);
-            let excess = fewer.min((own - median) / BUSY_SLACK);
-            (excess, SlownessCause::Busy(own, median))
-        });
-        let known = [latency, load, busy].into_iter().flatten();
-        known.fold(
-            (0.0, SlownessCause::Healthy),
-            |worst, one| if one.0 > worst.0 { one } else { worst },
-        )
+            fewer.min((own - median) / BUSY_SLACK)
+        };
+        let own = share_at_least(counts.busy, counts.all);
+        let at_most = excess(f64::from(counts.busy) / f64::from(counts.all));
+        Self { at_least: excess(own), at_most, why: SlownessCause::Busy(own, median) }
     }
-}
-
-fn median<T: Copy>(
-    all: &[Measures],
-    measure: fn(&Measures) -> Option<T>,
-    value: fn(&T) -> f64,
-) -> Option<T> {
-    let mut known: Vec<T> = all.iter().filter_map(measure).collect();
-    known.sort_unstable_by(|a, b| value(a).total_cmp(&value(b)));
-    // Of two, the better one.
-    known.get(known.len().saturating_sub(1) / 2).copied()
 }
 
 impl EndpointRecord {
-    fn measures(&self, now: Instant) -> Measures {
-        let accepted = self.now.accepted.saturating_add(self.before.accepted);
-        let busy = self.now.busy.saturating_add(self.before.busy);
-        let answers = accepted.saturating_add(busy);
+    /// `None`: there are too few.
+    fn answers(&self) -> Option<AnswerCounts> {
+        let all = self.now.all.saturating_add(self.before.all);
         let min = ANSWERS_MIN * u32::from(self.own.0) / u32::from(ShareFactor::WHOLE.0);
-        let log_ms = (self.now.log_ms + self.before.log_ms) / f64::from(accepted);
-        Measures {
-            latency_ms: (accepted >= min).then(|| log_ms.exp()),
-            busy: (answers >= min).then(|| share_at_least(busy, answers)),
-            load: self.load.filter(|(_, expires_at)| now < *expires_at).map(|load| load.0),
-        }
+        let busy = self.now.busy.saturating_add(self.before.busy);
+        (all >= min).then_some(AnswerCounts { all, busy })
     }
 
-    /// Changes the factor by a quarter, if that is due.
-    fn step(&mut self, excess: f64, now: Instant) {
-        let is_due = |every| {
-            let waited = |at| now.saturating_duration_since(at) >= every;
-            self.stepped_at.is_none_or(waited)
-        };
-        if ShareFactor::of(excess) < self.own {
-            if is_due(DOWN_EVERY) {
-                self.own.0 -= 1;
-                self.stepped_at = Some(now);
-            }
-        } else if ShareFactor::of(excess * RECOVERY_MARGIN) > self.own && is_due(UP_EVERY) {
-            self.own.0 += 1;
-            self.stepped_at = Some(now);
+    fn busy(&self) -> Option<f64> {
+        self.answers().map(|counts| share_at_least(counts.busy, counts.all))
+    }
+
+    fn load(&self, now: Instant) -> Option<BrokerLoad> {
+        self.load.filter(|(_, expires_at)| now < *expires_at).map(|load| load.0)
+    }
+
+    /// Forgets its refusals if it has accepted enough clients since. Returns true if it does.
+    fn end_busy(&mut self) -> bool {
+        let accepted = f64::from(self.accepted_in_row);
+        let is_over = self.busy_until.take_if(|needed| accepted >= *needed).is_some();
+        if is_over {
+            (self.now.busy, self.before.busy) = (0, 0);
         }
+        is_over
+    }
+
+    /// Sets its own factor from its measures and the medians of the pool. Returns the reason.
+    fn compare(&mut self, busy: Option<f64>, load: Option<f64>, now: Instant) -> SlownessCause {
+        let busier = self.busy().zip(busy).filter(|(own, median)| *own > median + BUSY_SLACK);
+        self.busy_until = busier.map(|(own, _)| BY_CHANCE.log(1.0 - own));
+        self.end_busy();
+        let measures = [
+            self.latency.range().map(MeasureExcess::of_latency),
+            self.answers().zip(busy).map(|(own, median)| MeasureExcess::of_busy(own, median)),
+            self.load(now).zip(load).map(|(own, median)| MeasureExcess::of_load(own, median)),
+        ];
+        let worst = |by: fn(&MeasureExcess) -> f64| {
+            measures.into_iter().flatten().max_by(|a, b| by(a).total_cmp(&by(b)))
+        };
+        let is_due = self.lowered_at.is_none_or(|at| now >= at + DOWN_EVERY);
+        if let Some(worst) = worst(|one| one.at_least)
+            && ShareFactor::of(worst.at_least) < self.own
+        {
+            if is_due {
+                self.own.0 -= 1;
+                self.lowered_at = Some(now);
+            }
+            return worst.why;
+        }
+        let worst = worst(|one| one.at_most);
+        let excess = worst.map_or(0.0, |worst| worst.at_most);
+        self.own = self.own.max(ShareFactor::of(excess * RECOVERY_MARGIN));
+        let why = worst.filter(|_| self.own != ShareFactor::WHOLE).map(|worst| worst.why);
+        why.unwrap_or(SlownessCause::Healthy)
     }
 
     fn is_empty(&self) -> bool {
-        let answers = [self.now, self.before];
-        let is_silent = answers.iter().all(|span| span.accepted + span.busy == 0);
-        is_silent
+        self.now.all == 0
+            && self.before.all == 0
+            && self.latency.is_empty()
             && self.load.is_none()
             && self.published == ShareFactor::WHOLE
             && self.own == ShareFactor::WHOLE
@@ -268,15 +273,26 @@ pub struct Slowness {
 
 impl Slowness {
     /// Records a reply to a CONNECT: the time it took, or that the endpoint has no capacity for the client (CONNACK 0x88, 0x89 or 0x97).
-    pub fn record_answer(&mut self, endpoint: EndpointId, latency: Duration, is_busy: bool) {
-        let answers = &mut self.records.entry(endpoint).or_default().now;
+    ///
+    /// Returns true if an endpoint with a reduced share has recovered. Call [`Slowness::update_shares`] then: a burst may be over within the
+    /// second.
+    pub fn record_answer(
+        &mut self,
+        endpoint: EndpointId,
+        latency: Duration,
+        is_busy: bool,
+    ) -> bool {
+        let record = self.records.entry(endpoint).or_default();
+        record.now.all = record.now.all.saturating_add(1);
         if is_busy {
             // How fast a broker refuses does not show how fast it works.
-            answers.busy = answers.busy.saturating_add(1);
-        } else {
-            answers.accepted = answers.accepted.saturating_add(1);
-            answers.log_ms += (latency.as_secs_f64() * 1000.0).max(0.1).ln();
+            record.now.busy = record.now.busy.saturating_add(1);
+            record.accepted_in_row = 0;
+            return false;
         }
+        record.accepted_in_row = record.accepted_in_row.saturating_add(1);
+        let (is_quick, has_room) = (record.latency.record(latency), record.end_busy());
+        (is_quick || has_room) && record.own != ShareFactor::WHOLE
     }
 
     /// Records the load that a broker reports. The next report is due after `every`.
@@ -301,17 +317,21 @@ impl Slowness {
         }
     }
 
-    /// Returns the endpoints whose factor has changed. Call it about once a second.
+    /// Compares the answers since the last call, and returns the endpoints whose factor has changed. Call it once a second.
     pub fn evaluate(&mut self, now: Instant) -> Vec<ShareChange> {
-        let all: Vec<Measures> = self.records.values().map(|one| one.measures(now)).collect();
-        let median = Measures::median(&all);
-        let mut worst = Vec::with_capacity(all.len());
-        for (record, measures) in self.records.values_mut().zip(&all) {
-            let (excess, why) = measures.worst(&median);
-            record.step(excess, now);
-            let is_healthy = ShareFactor::of(excess) == ShareFactor::WHOLE;
-            worst.push(if is_healthy { SlownessCause::Healthy } else { why });
-        }
+        let mut latencies: Vec<_> = self.records.values_mut().map(|one| &mut one.latency).collect();
+        LatencyRecord::end_second(&mut latencies, now);
+        let changed = self.update_shares(now);
+        self.rotate(now);
+        changed
+    }
+
+    /// Returns the endpoints whose factor has changed, at any time.
+    pub fn update_shares(&mut self, now: Instant) -> Vec<ShareChange> {
+        let busy = median(self.records.values().filter_map(EndpointRecord::busy));
+        let load = median(self.records.values().filter_map(|one| Some(one.load(now)?.value)));
+        let worst: Vec<SlownessCause> =
+            self.records.values_mut().map(|record| record.compare(busy, load, now)).collect();
         let best = self.records.values().map(|record| record.own).max();
         let best = best.unwrap_or(ShareFactor::WHOLE);
         let mut changed = Vec::new();
@@ -323,7 +343,6 @@ impl Slowness {
                 changed.push(ShareChange { endpoint, factor, why });
             }
         }
-        self.rotate(now);
         changed
     }
 

@@ -37,7 +37,20 @@ impl Fixture {
 
     fn evaluate(&mut self) {
         self.now += SECOND;
-        for change in self.slowness.evaluate(self.now) {
+        let changes = self.slowness.evaluate(self.now);
+        self.apply(changes);
+    }
+
+    fn answer(&mut self, index: usize, latency_ms: f64, is_busy: bool) {
+        let latency = Duration::from_secs_f64(latency_ms / 1000.0);
+        if self.slowness.record_answer(endpoint(index), latency, is_busy) {
+            let changes = self.slowness.update_shares(self.now);
+            self.apply(changes);
+        }
+    }
+
+    fn apply(&mut self, changes: Vec<ShareChange>) {
+        for change in changes {
             let index = usize::from(change.endpoint.addr().port());
             assert_ne!(self.factors[index], change.factor, "only what changed");
             self.factors[index] = change.factor;
@@ -57,9 +70,8 @@ impl Fixture {
                 given[index] += 1;
                 let (latency_ms, busy) = brokers[index];
                 let latency_ms = latency_ms * (0.7 + 0.6 * self.rng.f64());
-                let latency = Duration::from_secs_f64(latency_ms / 1000.0);
                 let is_busy = self.rng.f64() < busy;
-                self.slowness.record_answer(endpoint(index), latency, is_busy);
+                self.answer(index, latency_ms, is_busy);
             }
             self.evaluate();
         }
@@ -74,7 +86,7 @@ impl Fixture {
 const GOOD: (f64, f64) = (30.0, 0.0);
 
 #[test]
-fn one_slow_of_three_gets_a_quarter_to_a_half_of_its_share_and_is_back_after_45_seconds() {
+fn one_slow_of_three_gets_a_quarter_to_a_half_of_its_share_and_is_back_within_a_second() {
     for (latency_ms, quarters) in [(600.0, 2), (2000.0, 1)] {
         for per_second in [12, 100, 5000] {
             let mut pool = Fixture::new(3);
@@ -87,9 +99,9 @@ fn one_slow_of_three_gets_a_quarter_to_a_half_of_its_share_and_is_back_after_45_
             assert!((0.24..=0.51).contains(&share), "{share} of {given:?}");
             let changes = usize::from(4 - quarters);
             assert_eq!(pool.changes.len(), changes, "it stays: {:?}", pool.changes);
-            pool.run(45, per_second, &[GOOD; 3]);
+            pool.run(1, per_second, &[GOOD; 3]);
             assert_eq!(pool.quarters(), [4; 3]);
-            assert_eq!(pool.changes.len(), 2 * changes, "{:?}", pool.changes);
+            assert_eq!(pool.changes.len(), changes + 1, "{:?}", pool.changes);
         }
     }
 }
@@ -122,9 +134,77 @@ fn slower_by_a_fifth_of_a_second_is_not_slow() {
 }
 
 #[test]
-fn few_answers_decide_nothing() {
+fn two_seconds_for_each_connack_are_noticed_at_few_clients_a_second() {
+    for (per_second, within_s) in [(4, 10), (1, 20)] {
+        let mut pool = Fixture::new(3);
+        let slow = [GOOD, (2000.0, 0.0), GOOD];
+        pool.run(within_s, per_second, &slow);
+        assert!(pool.quarters()[1] < 4, "{per_second}");
+        pool.run(600, per_second, &slow);
+        assert_eq!((pool.quarters(), pool.changes.len()), (vec![4, 1, 4], 3), "{per_second}");
+        assert!(pool.changes.iter().all(|change| matches!(change.why, SlownessCause::Slow(..))));
+    }
+}
+
+#[test]
+fn a_slow_moment_costs_nothing_however_many_clients_it_affects() {
     let mut pool = Fixture::new(3);
-    pool.run(600, 3, &[GOOD, (5000.0, 0.5), GOOD]);
+    for _ in 0..10 {
+        pool.run(4, 1500, &[(430.0, 0.0), (430.0, 0.0), (3000.0, 0.0)]);
+        pool.run(3, 0, &[GOOD; 3]);
+        pool.run(1, 1500, &[GOOD; 3]);
+    }
+    assert_eq!(pool.changes, []);
+}
+
+#[test]
+fn an_endpoint_that_alone_has_clients_is_not_compared_with_idle_ones() {
+    let mut pool = Fixture::new(3);
+    pool.run(2, 300, &[GOOD; 3]);
+    for _ in 0..60 {
+        (0..100).for_each(|_| pool.answer(2, 2000.0, false));
+        pool.evaluate();
+    }
+    assert_eq!(pool.changes, []);
+}
+
+#[test]
+fn equal_endpoints_that_take_turns_on_the_same_processors_keep_their_shares() {
+    let mut pool = Fixture::new(3);
+    for turn in 0..100 {
+        let mut brokers = [(430.0, 0.0); 3];
+        brokers[turn % 3].0 = 1500.0;
+        pool.run(3, 750, &brokers);
+    }
+    assert_eq!(pool.changes, []);
+}
+
+#[test]
+fn after_a_pause_the_first_quick_answer_restores_the_share() {
+    let mut pool = Fixture::new(3);
+    pool.run(20, 100, &[GOOD, (2000.0, 0.0), GOOD]);
+    pool.answer(1, 30.0, false);
+    assert_eq!(pool.quarters(), [4, 1, 4], "one quick answer among many slow ones");
+    pool.answer(1, 2000.0, false);
+    pool.run(3, 0, &[GOOD; 3]);
+    pool.answer(1, 30.0, false);
+    assert_eq!(pool.quarters(), [4; 3]);
+}
+
+#[test]
+fn without_clients_slowness_is_forgotten_after_half_a_minute() {
+    let mut pool = Fixture::new(3);
+    pool.run(20, 100, &[GOOD, (2000.0, 0.0), GOOD]);
+    pool.run(30, 0, &[GOOD; 3]);
+    assert_eq!(pool.quarters(), [4; 3]);
+    pool.run(5, 0, &[GOOD; 3]);
+    assert!(pool.slowness.is_idle());
+}
+
+#[test]
+fn a_few_refusals_decide_nothing() {
+    let mut pool = Fixture::new(3);
+    pool.run(600, 3, &[GOOD, (30.0, 0.5), GOOD]);
     assert_eq!(pool.changes, []);
 }
 
@@ -145,7 +225,7 @@ fn an_endpoint_that_refuses_clients_as_busy_gets_fewer() {
         let mut pool = Fixture::new(3);
         pool.run(30, 300, &[GOOD, GOOD, (30.0, busy)]);
         assert_eq!(pool.quarters(), [4, 4, quarters], "{busy}");
-        pool.run(45, 300, &[GOOD; 3]);
+        pool.run(1, 300, &[GOOD; 3]);
         assert_eq!(pool.quarters(), [4; 3]);
     }
 }
@@ -171,7 +251,7 @@ fn a_load_is_compared_with_the_others_and_expires_after_three_missed_reports() {
         pool.evaluate();
     }
     assert_eq!(pool.quarters(), [4, 1, 4]);
-    for _ in 0..31 {
+    for _ in 0..2 {
         pool.evaluate();
     }
     assert_eq!(pool.quarters(), [4; 3]);

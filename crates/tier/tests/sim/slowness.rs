@@ -4,6 +4,7 @@ use crate::scenarios::report;
 use crate::world::{Behaviour, Setup, Task, World};
 use std::time::Duration;
 use tidegate_tier::event::PoolEvent;
+use tidegate_tier::health::snapshot::EndpointState;
 
 impl World {
     /// Compares the endpoints as one member sees them.
@@ -30,7 +31,7 @@ fn a_slow_endpoint_gets_a_reduced_share_over_the_tier_while_each_member_evaluate
     let mut world = World::new(setup);
     world.ramp(600, Duration::from_secs(6));
     world.set_behaviour(1, Behaviour::Slow);
-    // Its share falls by three quarters, in steps of two seconds, once the fast answers are forgotten.
+    // Its share falls by three quarters, in steps of two seconds, after five seconds of slow answers.
     world.churn(100, Duration::from_secs(20));
     world.clients.traced = Some(1);
     world.churn(100, Duration::from_secs(30));
@@ -38,4 +39,24 @@ fn a_slow_endpoint_gets_a_reduced_share_over_the_tier_while_each_member_evaluate
     report("+", "slow endpoint of three: share of the new connections, %", part * 100.0, 10.0);
     // A quarter of a third.
     assert!((0.07..=0.10).contains(&part), "{part}");
+}
+
+#[test]
+fn a_tier_with_four_clients_a_second_notices_a_slow_endpoint_and_levels_the_burst_after_it() {
+    let mut setup = Setup::new(3, 3, 32);
+    setup.evaluate_every = Some(Duration::from_secs(1));
+    let mut world = World::new(setup);
+    world.ramp(30, Duration::from_secs(6));
+    world.set_behaviour(1, Behaviour::Slow);
+    world.ramp(240, Duration::from_secs(60));
+    for instance in 0..3 {
+        let (process, _) = world.process(instance).expect("it runs");
+        assert_eq!(process.views()[1].state, EndpointState::Degraded, "at instance {instance}");
+    }
+    world.set_behaviour(1, Behaviour::Healthy);
+    world.run_for(Duration::from_secs(3));
+    world.ramp(1500, Duration::from_secs(2));
+    world.run_for(Duration::from_secs(2));
+    let totals = world.clients.totals;
+    assert!(totals.iter().all(|total| total.abs_diff(590) <= 3), "{totals:?}");
 }
