@@ -119,7 +119,7 @@ async fn read_code(
 fn classify(version: u8, code: u8, took: Duration) -> Result<ProbeOutcome, ProbeError> {
     let reason = || format!("CONNACK {code:#04x} {}", code_description(code)).trim_end().to_owned();
     match (version, code) {
-        (_, 0) => Ok(ProbeResult::Up(took).into()),
+        (_, 0) => Ok(ProbeResult::Accepted(took).into()),
         (5, 0x88 | 0x89 | 0x97 | 0x9f) | (4, 3) => Ok(ProbeResult::Full(reason()).into()),
         (5, 0x9c | 0x9d) => Ok(ProbeResult::Draining(reason()).into()),
         (5, 0x85 | 0x86 | 0x87 | 0x8a | 0x8c) | (4, 2 | 4 | 5) => Ok(ProbeOutcome::Verdict {

@@ -135,7 +135,9 @@ impl OutcomeKind {
 
     pub(super) const fn of(outcome: &ProbeOutcome) -> Self {
         match outcome {
-            ProbeOutcome::Verdict { result: ProbeResult::Up(_), .. } => Self::Up,
+            ProbeOutcome::Verdict {
+                result: ProbeResult::Up(_) | ProbeResult::Accepted(_), ..
+            } => Self::Up,
             ProbeOutcome::Verdict { result: ProbeResult::Draining(_), .. } => Self::Draining,
             ProbeOutcome::Verdict { result: ProbeResult::Full(_), .. } => Self::Full,
             ProbeOutcome::Verdict {

@@ -281,3 +281,26 @@ health = {{ probe = "mqtt", interval = "1h", timeout = "1m" }}"#,
     let (_, found) = rig.get("/api/v1/clients/free").await;
     assert!(found.contains(&main.addr().to_string()), "{found}");
 }
+
+#[tokio::test]
+async fn an_mqtt_probe_ends_the_trial_of_a_broker_to_which_no_client_comes() {
+    let any = "127.0.0.1:0".parse().unwrap();
+    let restarted = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let other = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let pool = "outlier = { failures = 1, ejection = \"1s\", window = \"1h\" }\n\
+                health = { probe = \"mqtt\", interval = \"100ms\", fast_interval = \"100ms\", fall = 100 }";
+    let rig = Rig::start_bare(&[restarted.addr(), other.addr()], pool);
+    rig.wait_eligible(2).await;
+    restarted.set(Script::CloseAfterConnect);
+    let mut clients = Vec::new();
+    for id in ["a", "b"] {
+        clients.push(Client::connect(&rig.plain(), &Connect::new(Version::V5, id)).await.unwrap());
+    }
+    let of_restarted = format!("pool=\"brokers\",endpoint=\"{}\"", restarted.addr());
+    let ejections = format!("tidegate_endpoint_ejections_total{{{of_restarted}}}");
+    rig.wait_metric(&ejections, |count| count > 0.5).await;
+    restarted.set(Script::Serve);
+    let is_up = format!("tidegate_endpoint_state{{{of_restarted},state=\"up\"}}");
+    rig.wait_metric(&is_up, |is_up| is_up > 0.5).await;
+    assert!(endpoints(&rig).await.iter().all(|shown| shown["why"] == ""));
+}

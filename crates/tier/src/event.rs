@@ -73,6 +73,8 @@ impl PeerVerdict {
 pub enum ProbeResult {
     /// The endpoint answered as expected, after this time.
     Up(Duration),
+    /// The same, and the answer was a CONNACK that accepted the probe as a client.
+    Accepted(Duration),
     /// Healthy, but accepts no new connections (EMQX evacuation, CONNACK 0x9C/0x9D).
     Draining(String),
     /// Healthy, but full: no new connections until a later probe succeeds (CONNACK 0x88, 0x89, 0x97, 0x9F; v3 return code 3).

@@ -347,7 +347,8 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         window: table.key(
             "window",
             duration(s(1)..=s(HOUR)).or(default.window),
-            "Failures older than this do not count.",
+            "Failures older than this do not count. A broker on trial (\"half_open\") to which no client comes is up again when its probes \
+             have succeeded for this long.",
         ),
         ejection: table.key(
             "ejection",

@@ -2,7 +2,7 @@
 //! connection limit accepts and closes, so probes succeed and least connections would send it all clients.
 //!
 //! In -> (failures in a row) -> Ejected -> (time) -> Trial -> (success) In | (failure) Ejected, twice as long. An ejected endpoint is still
-//! tried as a last resort, and a success then ends the ejection.
+//! tried as a last resort, and a success then ends the ejection. A trial to which no client comes is ended by probes, and leads to Untried.
 //!
 //! There is one [`Outlier`] per endpoint. Data about the whole pool is passed in as [`OutlierContext`].
 
@@ -78,6 +78,8 @@ pub enum OutlierPhase {
     },
     /// Half-open: takes one connection at a time, and the next result decides.
     Trial,
+    /// Probes have ended the trial, so it counts as healthy. Its first client still comes alone, and decides as on trial.
+    Untried,
 }
 
 /// Data about the pool that a single endpoint does not have.
@@ -109,6 +111,8 @@ pub struct Outlier {
     ejection: Duration,
     /// Why the trial began early, if it did.
     readmitted: Option<&'static str>,
+    /// The last ejection came from a trial, which good probes had not prevented.
+    has_failed_trial: bool,
     /// Since when it has taken connections again.
     good_since: Option<Instant>,
     why: String,
@@ -118,6 +122,15 @@ impl Outlier {
     /// The current phase.
     pub const fn phase(&self) -> OutlierPhase {
         self.phase
+    }
+
+    /// Whether a client that tried it caused the last ejection.
+    pub const fn has_failed_trial(&self) -> bool {
+        self.has_failed_trial
+    }
+
+    const fn awaits_client(&self) -> bool {
+        matches!(self.phase, OutlierPhase::Trial | OutlierPhase::Untried)
     }
 
     /// Why it was ejected, for messages. [`Outlier::phase`] has the end of the ejection.
@@ -151,7 +164,7 @@ impl Outlier {
             return false;
         }
         self.record_failure(context, settings, now);
-        let enough = self.phase == OutlierPhase::Trial
+        let enough = self.awaits_client()
             || context.is_down_for_peers
             || (self.failures.len() >= settings.failures as usize
                 && context.failures_in_row >= settings.failures);
@@ -206,7 +219,8 @@ impl Outlier {
         self.decay_level(settings, now);
         let wait = backoff::doubled(settings.ejection, self.level, settings.ejection_max);
         self.ejection = backoff::jittered(wait, rng).min(settings.ejection_max);
-        self.why = if self.phase == OutlierPhase::Trial {
+        self.has_failed_trial = self.awaits_client();
+        self.why = if self.has_failed_trial {
             format!("failed on trial: {}", failure.with_hint())
         } else if (self.failures.len() as u64) < u64::from(settings.failures) {
             format!(
@@ -266,6 +280,13 @@ impl Outlier {
         ejected
     }
 
+    /// Ends a trial without a client. The next ejection is as long as if the trial had failed.
+    pub fn end_trial(&mut self) {
+        if self.phase == OutlierPhase::Trial {
+            self.phase = OutlierPhase::Untried;
+        }
+    }
+
     /// Records a success on trial, or as a last resort during the ejection. Returns true if the endpoint takes connections again because of
     /// it.
     pub fn trial_passed(&mut self, now: Instant) -> bool {
@@ -274,6 +295,7 @@ impl Outlier {
         }
         self.phase = OutlierPhase::In;
         self.failures.clear();
+        self.has_failed_trial = false;
         self.good_since = Some(now);
         self.why.clear();
         true

@@ -67,7 +67,9 @@ impl HealthState {
     pub fn probed(&mut self, result: ProbeResult, thresholds: Thresholds) -> bool {
         let before = self.verdict;
         match result {
-            ProbeResult::Up(latency) => self.record_success(latency, thresholds.rise),
+            ProbeResult::Up(latency) | ProbeResult::Accepted(latency) => {
+                self.record_success(latency, thresholds.rise);
+            }
             ProbeResult::Draining(why) => {
                 self.record_broker_report(ReportedHealth::Evacuating, why);
             }

@@ -43,6 +43,8 @@ pub struct EndpointSnapshot {
     /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, does not reply to
     /// probes or has only its port open. It is therefore tried when no better endpoint is available.
     pub last_resort: bool,
+    /// It was ejected, and only probes have reached it since. It gets one client at a time until it has accepted one.
+    pub is_untried: bool,
     /// Response time of the last successful probe.
     pub latency: Option<Duration>,
     /// Its share of new connections.
@@ -63,6 +65,7 @@ impl EndpointSnapshot {
             reported_health: ReportedHealth::Unproven,
             dead_since: None,
             last_resort: false,
+            is_untried: false,
             latency: None,
             share: ShareFactor::WHOLE,
         }
@@ -77,6 +80,7 @@ impl EndpointSnapshot {
     pub const fn eligibility(&self) -> Eligibility {
         match self.state {
             _ if self.last_resort => Eligibility::LastResort,
+            EndpointState::Up | EndpointState::Degraded if self.is_untried => Eligibility::Trial,
             EndpointState::Up => Eligibility::Open,
             EndpointState::Degraded => Eligibility::Degraded(self.share),
             EndpointState::Unproven => Eligibility::Unproven,

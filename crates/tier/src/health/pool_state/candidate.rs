@@ -1,6 +1,7 @@
 //! One endpoint of a pool: all verdicts on it, and the resulting view.
 
 use super::cause::Cause;
+use super::good_probes::GoodProbes;
 use super::streak::Streak;
 use super::{Effects, Transition, takes_connections};
 use crate::balance::Listing;
@@ -29,6 +30,7 @@ pub(super) struct Candidate {
     pub(super) slowness: (ShareFactor, String),
     /// Failures of clients since the last success.
     pub(super) streak: Streak,
+    pub(super) good_probes: GoodProbes,
     /// The cause of the last published state.
     cause: Cause,
     /// The target from discovery, without an operator's changes.
@@ -48,6 +50,7 @@ impl Candidate {
             rechecked_at: None,
             slowness: <(ShareFactor, String)>::default(),
             streak: Streak::default(),
+            good_probes: GoodProbes::default(),
             cause: Cause::NoProbe,
             view: EndpointSnapshot::new(set.apply_to(&target), EndpointState::Unproven, now),
             discovered: target,
@@ -61,10 +64,46 @@ impl Candidate {
             self.health = HealthState::default();
         }
         let was_down = self.health.verdict() == ReportedHealth::Down;
+        self.good_probes.record(&result);
         self.health.probed(result, thresholds);
         if was_down && self.health.verdict() == ReportedHealth::Up {
             self.end_outage();
         }
+        if !self.is_suspect() {
+            self.good_probes.restart();
+        }
+    }
+
+    /// Whether its probes succeed, and it is shown as failing only because no client has come since the failures.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.health.verdict() == ReportedHealth::Up
+            && match self.outlier.phase() {
+                OutlierPhase::Trial => true,
+                OutlierPhase::In | OutlierPhase::Untried => self.streak.is_unreachable(),
+                OutlierPhase::Ejected { .. } => false,
+            }
+    }
+
+    /// Ends the suspicion if the broker has accepted a probe as a client, or its probes have succeeded for `window`. After a failed trial
+    /// only the latter counts: a broker that fails each client must not look healthy between two of them.
+    pub(super) fn weigh_probes(
+        &mut self,
+        has_pending: impl FnOnce() -> bool,
+        window: Duration,
+        now: Instant,
+    ) {
+        if !self.is_suspect() || has_pending() {
+            return self.good_probes.restart();
+        }
+        let is_accepted = self.good_probes.is_accepted() && !self.outlier.has_failed_trial();
+        if is_accepted || self.good_probes.have_lasted(window, now) {
+            self.outlier.end_trial();
+            self.streak.hide();
+        }
+    }
+
+    fn is_untried(&self) -> bool {
+        self.outlier.phase() == OutlierPhase::Untried
     }
 
     /// Failures of clients during the outage say nothing about the endpoint now.
@@ -98,6 +137,7 @@ impl Candidate {
     /// Takes the verdict of the members that probe it for this one.
     pub(super) fn probed_by_peers(&mut self, result: ProbeResult) {
         self.relayed = true;
+        self.good_probes.record(&result);
         self.health.relayed(result);
     }
 
@@ -257,6 +297,7 @@ impl Candidate {
             || self.why(cause) != view.why
             || self.until(cause) != view.until
             || drained != view.drain
+            || self.is_untried() != view.is_untried
             || self.reported_health() != view.reported_health
             || self.is_last_resort(cause, drained) != view.last_resort
             || self.is_dead(cause) != view.dead_since.is_some()
@@ -289,7 +330,7 @@ impl Candidate {
         let (why, until) = (self.why(cause), self.until(cause));
         let (reported_health, latency) = (self.reported_health(), self.health.latency());
         let last_resort = self.is_last_resort(cause, drained);
-        let is_dead = self.is_dead(cause);
+        let (is_dead, is_untried) = (self.is_dead(cause), self.is_untried());
         let view = &mut self.view;
         self.cause = cause;
         view.state = cause.state();
@@ -301,6 +342,7 @@ impl Candidate {
         view.drain = drained;
         view.reported_health = reported_health;
         view.last_resort = last_resort;
+        view.is_untried = is_untried;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
         view.failing = self.streak.published;
         view.latency = latency;
@@ -319,6 +361,9 @@ impl Candidate {
     /// What ended the endpoint's former state, for the log.
     fn transition_reason(&self, former: Cause, now: Instant) -> String {
         match (self.cause, self.view.until) {
+            (Cause::Healthy, _) if former == Cause::Trial && self.is_untried() => {
+                "its probes succeed, and no client has come to try it".to_owned()
+            }
             (Cause::Healthy, _) => former.ended().to_owned(),
             (Cause::Failures, Some(until)) => {
                 let left = until.saturating_duration_since(now).as_secs_f64();

@@ -6,6 +6,7 @@
 
 mod candidate;
 mod cause;
+mod good_probes;
 mod notice;
 mod streak;
 #[cfg(test)]
@@ -249,11 +250,12 @@ impl PoolState {
         let until =
             self.candidates.values().filter_map(|candidate| match candidate.outlier.phase() {
                 OutlierPhase::Ejected { until } => Some(until),
-                OutlierPhase::In | OutlierPhase::Trial => None,
+                OutlierPhase::In | OutlierPhase::Trial | OutlierPhase::Untried => None,
             });
-        // The last connection of a vanished endpoint may have ended as it vanished, which causes no event.
-        let is_watched =
-            |candidate: &Candidate| candidate.vanished || candidate.streak.is_reported();
+        // The last connection of a vanished endpoint may have ended as it vanished, which causes no event. Nor do good probes.
+        let is_watched = |candidate: &Candidate| {
+            candidate.vanished || candidate.streak.is_reported() || candidate.is_suspect()
+        };
         let waits =
             self.notice_state.blocked_at.is_some() || self.candidates.values().any(is_watched);
         let poll_at = self.settled_at.filter(|_| waits).map(|at| at + POLL_INTERVAL);
@@ -412,6 +414,8 @@ impl PoolState {
         self.remove_vanished(traffic, effects);
         effects.notices.extend(self.record_successes(traffic));
         for (id, candidate) in &mut self.candidates {
+            let has_pending = || traffic.iter().any(|one| one.id == *id && one.pending > 0);
+            candidate.weigh_probes(has_pending, self.settings.outlier.window, now);
             candidate.refresh(self.drains.contains(id), now, effects);
         }
         effects.notices.extend(self.check_eligibility(now));

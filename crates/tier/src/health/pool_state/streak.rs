@@ -10,6 +10,7 @@ use std::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Streak {
     pub(super) length: u32,
+    last: Option<ConnectFailure>,
     last_at: Option<Instant>,
     /// Only updated at the counts of `is_step`, because each change of the view wakes its readers.
     pub(super) published: Option<FailureStreak>,
@@ -22,8 +23,9 @@ impl Streak {
     pub(super) fn failed(&mut self, failure: ConnectFailure, unproven: bool, now: Instant) {
         let first_at = *self.first_at.get_or_insert(now);
         self.length = self.length.saturating_add(1);
-        self.last_at = Some(now);
-        if (self.length >= FAILURE_STREAK_MIN || unproven) && is_step(self.length) {
+        (self.last, self.last_at) = (Some(failure), Some(now));
+        let is_news = is_step(self.length) || self.published.is_none();
+        if (self.length >= FAILURE_STREAK_MIN || unproven) && is_news {
             self.published =
                 Some(FailureStreak { attempts: self.length, since: first_at, last: failure });
         }
@@ -38,6 +40,17 @@ impl Streak {
     /// The endpoint was down and is back, so the count starts again. If the streak was logged, its end will be too.
     pub(super) fn reset(&mut self) {
         (self.length, self.published, self.first_at) = (0, None, None);
+    }
+
+    /// Whether the streak is shown, and ended with a failure to connect, which a later probe disproves.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.published.is_some()
+            && matches!(self.last, Some(ConnectFailure::Refused | ConnectFailure::DialTimeout))
+    }
+
+    /// Stops showing the streak. The next failure continues it.
+    pub(super) const fn hide(&mut self) {
+        self.published = None;
     }
 
     /// Whether the streak was logged or shown, so that its end matters.

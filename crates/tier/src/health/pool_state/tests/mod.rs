@@ -1,6 +1,7 @@
 //! Scenarios with one pool: events in, states out.
 
 mod messages;
+mod trial;
 
 use crate::balance::Eligibility;
 use crate::fixtures::endpoint as id;
