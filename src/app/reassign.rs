@@ -2,7 +2,6 @@
 //! connections are closed at a limited rate, so that they reconnect to the right pool.
 
 use super::api::InstanceBackend;
-use super::api::clients::LiveClients;
 use super::levelling::level_one;
 use super::listeners::ActiveListener;
 use super::pool_set::Pools;
@@ -12,13 +11,11 @@ use crate::pool::{FallbackSettings, Pool};
 use crate::relay::ConnectionView;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tidegate_tier::health::fallback::FallbackChain;
 use tidegate_tier::health::snapshot::EndpointSnapshot;
 use tidegate_tier::rules::Rule;
 use tidegate_wire::server_names::ServerNames;
-
-/// Time for a client that was sent to try a pool to connect again, perhaps to another instance.
-const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// Pools by the server name of TLS that is passed through.
 type PoolsByServerName = ServerNames<Option<String>>;
@@ -87,10 +84,6 @@ fn pools_of<'a>(
 /// Brings clients back from the fallbacks of pools that have been healthy for long enough. Never returns.
 pub(crate) async fn watch_fallbacks(backend: Arc<InstanceBackend>) {
     let clients = &backend.clients;
-    // For each pool, the time of the last recovery after which its clients were moved back.
-    let mut done: HashMap<String, Instant> = HashMap::new();
-    // When a client was last sent to try a pool.
-    let mut sent: HashMap<String, Instant> = HashMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let all = backend.pools.now();
@@ -100,26 +93,13 @@ pub(crate) async fn watch_fallbacks(backend: Arc<InstanceBackend>) {
                 continue;
             };
             fallback.set_ready(serves(&all, &settings.pool));
-            let now = tokio::time::Instant::now().into_std();
-            let name = running.pool.name();
-            if fallback.needs_trial_client() {
-                let pause = settings.times.after + RECONNECT_TIME;
-                let last = sent.get(name);
-                if last.is_none_or(|last| now.saturating_duration_since(*last) >= pause) {
-                    sent.insert(name.to_owned(), now);
-                    if !level_one(&clients.worker_slots, |connection| {
-                        is_on_fallback(connection, name)
-                    }) {
-                        fallback.skip_trial();
-                    }
-                }
+            if fallback.needs_trial_client()
+                && !level_one(&clients.worker_slots, has_passed(&all, running.pool.name()))
+            {
+                fallback.skip_trial();
             }
-            let Some(back_at) = fallback.back_since() else {
-                continue;
-            };
-            let is_due = now.saturating_duration_since(back_at) >= settings.times.back_after;
-            if is_due && done.insert(running.pool.name().to_owned(), back_at) != Some(back_at) {
-                bring_back(clients, &running.pool, &settings, backend.member_count());
+            if fallback.calls_back() {
+                bring_back(&backend, &running.pool, &settings);
             }
         }
     }
@@ -137,19 +117,26 @@ fn serves(pools: &Pools, name: &str) -> bool {
     })
 }
 
-/// Whether the client uses the fallback of this pool.
-fn is_on_fallback(connection: &ConnectionView<'_>, pool: &str) -> bool {
-    connection.origin().instead_of.as_deref() == Some(pool)
+/// Selects the clients that use the fallback of this pool, also those that came to it as the fallback of another one.
+fn has_passed(pools: &Pools, pool: &str) -> impl Fn(&ConnectionView<'_>) -> bool + use<> {
+    let links = pools.current.iter().filter_map(|running| {
+        Some((running.pool.name(), running.settings.pool.fallback.as_ref()?.pool.as_str()))
+    });
+    let chain = FallbackChain::through(pool, &links.collect::<Vec<_>>());
+    move |connection| {
+        let origin = connection.origin();
+        origin.instead_of.as_deref().is_some_and(|first| chain.is_passed(first, &origin.pool))
+    }
 }
 
-fn bring_back(clients: &LiveClients, pool: &Arc<Pool>, settings: &FallbackSettings, members: u32) {
+fn bring_back(backend: &InstanceBackend, pool: &Arc<Pool>, settings: &FallbackSettings) {
     if settings.rate == 0 {
         return;
     }
-    let (name, primary) = (pool.name().to_owned(), Arc::clone(pool));
-    let is_selected = move |connection: &ConnectionView<'_>| is_on_fallback(connection, &name);
+    let (clients, primary) = (&backend.clients, Arc::clone(pool));
+    let is_selected = has_passed(&backend.pools.now(), pool.name());
     let should_continue = move || !primary.fallback().is_on();
-    let pace = (Some(settings.rate), members);
+    let pace = (Some(settings.rate), backend.member_count());
     let connections = clients.close(CloseReason::Levelled, is_selected, pace, should_continue);
     if connections > 0 {
         let (pool, fallback) = (pool.name(), &settings.pool);

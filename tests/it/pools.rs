@@ -6,6 +6,7 @@ use crate::support::fake::{ClosedPort, FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 const DISCONNECT: &[u8] = b"\xe0\0";
 
@@ -187,7 +188,7 @@ async fn one_bad_client_does_not_activate_the_fallback() {
     new.set(Script::CloseAfterConnect);
     let is_on = "tidegate_pool_fallback{pool=\"new\",fallback=\"brokers\"}";
     let begun = tokio::time::Instant::now();
-    while begun.elapsed() < std::time::Duration::from_secs(1) {
+    while begun.elapsed() < Duration::from_secs(1) {
         assert!(Client::connect(&dialer, &Connect::new(Version::V311, "bad")).await.is_err());
         assert!(rig.metric(is_on).await < 0.5);
     }
@@ -196,4 +197,91 @@ async fn one_bad_client_does_not_activate_the_fallback() {
         drop(Client::connect(&dialer, &Connect::new(Version::V311, "good")).await);
     }
     Client::connect(&dialer, &Connect::new(Version::V311, "good")).await.unwrap();
+}
+
+/// A listener `new` whose pool falls back to the rig's own after 300 ms.
+async fn rig_with_fallback(spare: &FakeBroker, main: &FakeBroker) -> (Rig, Dialer) {
+    let fallback = "fallback = \"brokers\"\nfallback_after = \"300ms\"\nfallback_return = \"1h\"";
+    let more = listener("new", "new", "") + &new_pool(main.addr(), fallback);
+    let rig = Rig::start_with(&[spare.addr()], "", "", &more);
+    rig.wait_eligible(2).await;
+    let dialer = Dialer::plain(rig.addr("new"));
+    (rig, dialer)
+}
+
+#[tokio::test]
+async fn one_client_does_not_activate_the_fallback_whatever_its_id() {
+    let check = async |script: Script, id: fn(u32) -> String| {
+        let (spare, main) = (broker().await, broker().await);
+        let (_rig, dialer) = rig_with_fallback(&spare, &main).await;
+        main.set(script.clone());
+        let begun = tokio::time::Instant::now();
+        for number in (0..).take_while(|_| begun.elapsed() < Duration::from_millis(1500)) {
+            let connect = Connect::new(Version::V311, &id(number));
+            let patience = Duration::from_millis(900);
+            let tried = tokio::time::timeout(patience, Client::connect(&dialer, &connect)).await;
+            assert!(!matches!(tried, Ok(Ok(_))), "the spare has served {connect:?}: {script:?}");
+            // As a client pauses before it tries again.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        main.set(Script::Serve);
+        let _good = Client::connect(&dialer, &Connect::new(Version::V311, "good")).await.unwrap();
+        assert_eq!(spare.open(), 0, "{script:?}");
+    };
+    tokio::join!(
+        check(Script::CloseAfterConnect, |_| String::new()),
+        check(Script::CloseAfterConnect, |number| format!("try-{number}")),
+        check(Script::Mute, |_| "unanswered".to_owned()),
+        check(Script::Mute, |number| format!("try-{number}")),
+    );
+}
+
+#[tokio::test]
+async fn clients_without_ids_from_one_address_activate_the_fallback_in_an_outage() {
+    for script in [Script::CloseAfterConnect, Script::Mute] {
+        let (spare, main) = (broker().await, broker().await);
+        let (_rig, dialer) = rig_with_fallback(&spare, &main).await;
+        main.set(script);
+        let all = futures_util::future::join_all((0..5).map(|_| join(&dialer, "")));
+        let _clients = tokio::time::timeout(wait::DEADLINE, all).await.unwrap();
+        assert_eq!(spare.open(), 5);
+    }
+}
+
+/// Connects until a broker accepts the client.
+async fn join(dialer: &Dialer, id: &str) -> Client {
+    loop {
+        if let Ok(client) = Client::connect(dialer, &Connect::new(Version::V311, id)).await {
+            return client;
+        }
+    }
+}
+
+#[tokio::test]
+async fn clients_at_the_end_of_a_chain_of_fallbacks_return_to_the_pool_in_the_middle() {
+    let last = broker().await;
+    let [first, middle] =
+        [(); 2].map(|()| ClosedPort::new("127.0.0.1:0".parse().unwrap()).unwrap());
+    let times = "fallback_after = \"100ms\"\nfallback_return = \"200ms\"\nfallback_rate = 100";
+    let more = listener("first", "first", "")
+        + &new_pool(first.addr(), &format!("fallback = \"new\"\n{times}"))
+            .replace("pools.new", "pools.first")
+        + &new_pool(middle.addr(), &format!("fallback = \"brokers\"\n{times}"));
+    let rig = Rig::start_with(&[last.addr()], "", "", &more);
+    rig.wait_eligible(1).await;
+    let dialer = Dialer::plain(rig.addr("first"));
+    let mut devices = tokio::task::JoinSet::new();
+    for id in ["a", "b", "c"] {
+        let dialer = dialer.clone();
+        devices.spawn(async move {
+            drop(join(&dialer, id).await.closed().await);
+            join(&dialer, id).await
+        });
+    }
+    last.wait_open(3).await;
+    let addr = middle.addr();
+    drop(middle);
+    let middle = FakeBroker::start(addr, Script::Serve).await.unwrap();
+    last.wait_open(0).await;
+    middle.wait_open(3).await;
 }

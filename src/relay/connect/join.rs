@@ -4,9 +4,7 @@ use super::attempt::{Attempt, BrokerAnswer, BrokerVerdict, KeepAlive};
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
 use super::search::{BrokerSearch, FoundBroker};
 use crate::close_reason::CloseReason;
-use crate::pool::fallback::BrokerOutcome;
-use crate::relay::connection::Connection;
-use crate::relay::context::ListenerContext;
+use crate::pool::fallback::BrokerRequest;
 use crate::relay::forward::direction::DisconnectHint;
 use crate::relay::forward::goodbye::Boundaries;
 use crate::relay::forward::packets::PacketLimiter;
@@ -19,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 use tidegate_tier::event::ClientKey;
+use tidegate_tier::health::unserved::{REJECTION_DELAY, UnservedCause, is_rejected};
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt;
 use tokio::time::Instant;
@@ -55,7 +54,7 @@ pub(crate) async fn join(
         upgrade: upgrade.as_deref(),
     };
     let connect_bytes = connect_info.as_ref().map(|info| info.bytes.capacity());
-    let request = context.fallback.as_ref().map(|_| context.pool.fallback().begin_request());
+    let request = begin_request(&attempt);
     let sleep = |span| connection.waker.sleep_until(Instant::now() + span);
     let mut search = BrokerSearch::new(&context, &attempt);
     let served = async {
@@ -63,23 +62,24 @@ pub(crate) async fn join(
         let admitted = context.pool.admit(peer.ip(), client_id, sleep).await;
         admitted.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
         is_queued.store(false, Relaxed);
-        serve(&mut search, (&context, &connection), started, &ended).await
+        serve(&mut search, (&attempt, request.as_ref()), started).await
     };
     let outcome = tokio::select! {
         // The broker's answer first: a client that sent CONNECT and DISCONNECT at once and closed is served.
         biased;
         outcome = served => outcome,
         () = client_gone(stream, leftover, connect_bytes, (guard, &ended, &is_queued)) => {
+            ended.store(true, Relaxed);
             search.abandon();
             Err(CloseReason::ClientGone.into())
         }
-        () = context.pool.fallback().wait_until_on(sleep), if context.fallback.is_some() => {
+        () = wait_for_fallback(request.as_ref(), sleep) => {
             search.abandon();
             Err(CloseReason::NoEndpoint.into())
         }
     };
-    if let Some(request) = request {
-        request.end(fallback_outcome(&outcome, search.suspect()));
+    if let Some(request) = &request {
+        end_request(request, &outcome, &search);
     }
     let code = search.last_code();
     // If all brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
@@ -102,34 +102,61 @@ pub(crate) async fn join(
 /// Searches for a broker. In a pool with a fallback, retries until a broker is back or the fallback takes over.
 async fn serve(
     search: &mut BrokerSearch<'_>,
-    (context, connection): (&ListenerContext, &Connection),
+    (attempt, request): (&Attempt<'_>, Option<&BrokerRequest<'_>>),
     started: Instant,
-    ended: &AtomicBool,
 ) -> Result<FoundBroker, JoinRefusal> {
+    let sleep = |span| attempt.connection.waker.sleep_until(Instant::now() + span);
     loop {
         let outcome = search.run().await;
-        let should_retry = context.fallback.is_some()
-            && outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason))
-            && search.suspect().is_none()
-            && !ended.load(Relaxed)
-            && started.elapsed() < context.settings.join_timeout;
+        let has_failed = outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason));
+        let Some(request) = request.filter(|_| has_failed) else {
+            return outcome;
+        };
+        let is_rejected = is_rejected(search.failures());
+        if is_rejected {
+            sleep(REJECTION_DELAY).await;
+        }
+        request.unserved(UnservedCause::of(search.failures()));
+        let should_retry = (!is_rejected || request.expects_fallback())
+            && !attempt.has_client_ended()
+            && started.elapsed() < attempt.context.settings.join_timeout;
         if !should_retry {
             return outcome;
         }
-        connection.waker.sleep_until(Instant::now() + RETRY_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
         search.start_over();
     }
 }
 
-/// The outcome to report to a pool with a fallback.
-fn fallback_outcome(
+/// `None`: the pool has no fallback.
+fn begin_request<'a>(attempt: &Attempt<'a>) -> Option<BrokerRequest<'a>> {
+    attempt.context.fallback.as_ref()?;
+    let id = attempt.connection.details().client_id.as_deref().and_then(ClientKey::of);
+    Some(attempt.context.pool.fallback().begin_request(attempt.peer, id, attempt.client_ended))
+}
+
+/// Never returns in a pool without a fallback.
+async fn wait_for_fallback<S: Future<Output = ()>>(
+    request: Option<&BrokerRequest<'_>>,
+    sleep: impl Fn(Duration) -> S,
+) {
+    match request {
+        Some(request) => request.wait_for_fallback(sleep).await,
+        None => std::future::pending().await,
+    }
+}
+
+fn end_request(
+    request: &BrokerRequest<'_>,
     outcome: &Result<FoundBroker, JoinRefusal>,
-    suspect: Option<ClientKey>,
-) -> BrokerOutcome {
+    search: &BrokerSearch<'_>,
+) {
     match outcome {
-        Ok(_) => BrokerOutcome::Served,
-        Err(refusal) if is_an_outage(refusal.end.reason) => BrokerOutcome::Failed(suspect),
-        Err(_) => BrokerOutcome::Left,
+        Ok(_) => request.served(),
+        Err(refusal) if is_an_outage(refusal.end.reason) || search.failures().next().is_some() => {
+            request.unserved(UnservedCause::Failed);
+        }
+        Err(_) => request.left(),
     }
 }
 

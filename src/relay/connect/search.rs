@@ -74,15 +74,9 @@ impl<'a> BrokerSearch<'a> {
         }
     }
 
-    /// The client, if it may be the reason that no broker has accepted it.
-    pub(crate) fn suspect(&self) -> Option<ClientKey> {
-        let may_be = |tried: &FailedAttempt| {
-            tried.failure.may_be_the_clients_fault()
-                && tried.failure != ConnectFailure::ConnackTimeout
-        };
-        let details = self.attempt.connection.details();
-        let client = details.client_id.as_deref().and_then(ClientKey::of);
-        client.filter(|_| !self.tried.is_empty() && self.tried.iter().all(may_be))
+    /// The failures so far.
+    pub(crate) fn failures(&self) -> impl Iterator<Item = ConnectFailure> {
+        self.tried.iter().map(|tried| tried.failure)
     }
 
     /// Tries all endpoints once more.

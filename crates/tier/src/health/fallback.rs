@@ -1,9 +1,15 @@
 //! When the clients of a pool go to its fallback pool, and when they come back.
 //!
-//! Probes alone do not decide: a broker can answer them and take no client. So after an outage, one client at a time tries the pool before
-//! all come back. If no new one comes, [`FallbackPhase::Trial`] requests one of those at the fallback.
+//! Probes alone do not decide: a broker can answer them and take no client. So clients that are not served start the fallback, too, if
+//! `unserved` finds that they are more than one. After an outage, a client tries the pool before all come back. If no new one comes,
+//! [`FallbackState::needs_trial_client`] requests one of those at the fallback.
 
+use super::snapshot::{EndpointSnapshot, EndpointState};
+use super::unserved::{ClientRequest, UnservedCause, UnservedClients};
 use std::time::{Duration, Instant};
+
+/// Time for a client that was sent to try a pool to connect again, perhaps to another instance.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// `fallback_after` and `fallback_return` of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,125 +28,233 @@ pub enum FallbackPhase {
     Own,
     /// To the fallback.
     Fallback,
-    /// To the fallback, except for one client at a time, which tries the pool's own brokers.
+    /// To the fallback, except for those that try the pool's own brokers.
     Trial,
 }
 
-/// What has happened since the last evaluation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FallbackObservation {
-    /// An endpoint is up.
-    pub is_up: bool,
-    /// For how long clients have tried to connect without success; zero if they have not.
-    pub unserved_for: Duration,
-    /// A broker has answered a client.
-    pub has_served: bool,
-    /// A client was not served.
-    pub has_failed: bool,
+/// The state of a pool's best endpoint, in ascending order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PoolHealth {
+    /// It takes no clients.
+    #[default]
+    Down,
+    /// Its first probe has not ended. That neither starts nor ends a fallback.
+    Unproven,
+    /// It is a last resort, such as one that leaves its probes unanswered.
+    Doubtful,
+    /// It takes clients.
+    Up,
+}
+
+impl PoolHealth {
+    /// The health of a pool with these endpoints.
+    pub fn of(endpoints: &[EndpointSnapshot]) -> Self {
+        let of_one = |endpoint: &EndpointSnapshot| match endpoint.state {
+            EndpointState::Up | EndpointState::Degraded | EndpointState::HalfOpen => Self::Up,
+            _ if endpoint.last_resort => Self::Doubtful,
+            EndpointState::Unproven => Self::Unproven,
+            _ => Self::Down,
+        };
+        endpoints.iter().map(of_one).max().unwrap_or_default()
+    }
 }
 
 /// The state machine that decides where the clients of a pool are sent.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FallbackState {
     phase: FallbackPhase,
+    health: PoolHealth,
     /// Since when endpoints are up, or down in the phase [`FallbackPhase::Own`].
-    since: Option<Instant>,
+    health_since: Option<Instant>,
+    unserved: UnservedClients,
+    /// Since when the clients show an outage.
+    outage_since: Option<Instant>,
+    /// When a client was last served in this phase.
+    served_at: Option<Instant>,
+    /// A trial client has arrived, and has not been reported as unserved yet.
+    is_tried: bool,
+    /// When a client was last sent to try the pool.
+    sent_at: Option<Instant>,
+    /// When clients last changed between own brokers and fallback.
+    changed_at: Option<Instant>,
+    /// The clients at the fallback have been called back since then.
+    has_called_back: bool,
 }
 
 impl FallbackState {
+    /// The state of a pool that has just got a fallback. An old process may have left clients there, which come back as after an outage.
+    pub fn new(now: Instant) -> Self {
+        Self { changed_at: Some(now), ..Self::default() }
+    }
+
+    /// The current phase.
+    pub const fn phase(&self) -> FallbackPhase {
+        self.phase
+    }
+
+    /// When clients last changed between own brokers and fallback.
+    pub const fn changed_at(&self) -> Option<Instant> {
+        self.changed_at
+    }
+
+    /// Whether a client that arrives now stays with the pool. On trial one does, and a second if the first is not served: otherwise one
+    /// client that the brokers reject could keep all others at the fallback.
+    pub fn accepts_client(&mut self, now: Instant) -> bool {
+        match self.phase {
+            FallbackPhase::Own => true,
+            FallbackPhase::Fallback => false,
+            FallbackPhase::Trial => {
+                !self.shows_outage(now) && !std::mem::replace(&mut self.is_tried, true)
+            }
+        }
+    }
+
+    /// A broker has answered a client. This also passes a trial for which there is no client, as none would be affected by a failure.
+    pub fn record_served(&mut self, now: Instant) {
+        self.unserved.clear();
+        (self.outage_since, self.served_at) = (None, Some(now));
+    }
+
+    /// A request has failed, or still waits. `is_connected`: its client has not closed the connection.
+    pub fn record_unserved(
+        &mut self,
+        request: ClientRequest,
+        cause: UnservedCause,
+        is_connected: bool,
+        now: Instant,
+    ) {
+        self.unserved.record(request, cause, is_connected, now);
+        self.is_tried = false;
+    }
+
+    /// A client has left before anything was known about its request.
+    pub const fn record_left(&mut self) {
+        self.is_tried = false;
+    }
+
+    /// Whether the clients that are not served at present will start the fallback, if that lasts.
+    pub fn shows_outage(&self, now: Instant) -> bool {
+        self.unserved.outage_since(self.is_doubtful(), now).is_some()
+    }
+
+    fn is_doubtful(&self) -> bool {
+        self.health == PoolHealth::Doubtful
+    }
+
     /// Updates the phase and returns it. Call it at least every second.
     pub fn evaluate(
         &mut self,
         now: Instant,
-        observed: FallbackObservation,
+        health: PoolHealth,
         times: FallbackTimes,
     ) -> FallbackPhase {
-        let elapsed = |since: Instant| now.saturating_duration_since(since);
-        let (phase, since) = match self.phase {
+        self.health = health;
+        let phase = match self.phase {
             FallbackPhase::Own => {
-                let since = if observed.is_up { None } else { Some(self.since.unwrap_or(now)) };
-                let is_out = since.is_some_and(|since| elapsed(since) >= times.after);
-                if is_out || observed.unserved_for >= times.after {
-                    (FallbackPhase::Fallback, None)
+                let is_down = self.has_lasted(health == PoolHealth::Down, times.after, now);
+                if is_down || self.unserved_for(now) >= times.after {
+                    FallbackPhase::Fallback
                 } else {
-                    (FallbackPhase::Own, since)
+                    FallbackPhase::Own
                 }
             }
-            _ if !observed.is_up => (FallbackPhase::Fallback, None),
             FallbackPhase::Fallback => {
-                let since = self.since.unwrap_or(now);
-                if elapsed(since) >= times.back_after {
-                    (FallbackPhase::Trial, None)
+                if self.has_lasted(health >= PoolHealth::Doubtful, times.back_after, now) {
+                    FallbackPhase::Trial
                 } else {
-                    (FallbackPhase::Fallback, Some(since))
+                    FallbackPhase::Fallback
                 }
             }
-            FallbackPhase::Trial if observed.has_served => (FallbackPhase::Own, None),
-            FallbackPhase::Trial if observed.has_failed => (FallbackPhase::Fallback, Some(now)),
-            FallbackPhase::Trial => (FallbackPhase::Trial, None),
+            FallbackPhase::Trial if health < PoolHealth::Doubtful => FallbackPhase::Fallback,
+            FallbackPhase::Trial if self.served_at.is_some() => FallbackPhase::Own,
+            FallbackPhase::Trial if self.unserved.has_failed_all(self.is_doubtful(), now) => {
+                FallbackPhase::Fallback
+            }
+            FallbackPhase::Trial => FallbackPhase::Trial,
         };
-        *self = Self { phase, since };
+        if phase != self.phase {
+            self.enter(phase, now);
+        }
         phase
+    }
+
+    fn has_lasted(&mut self, holds: bool, span: Duration, now: Instant) -> bool {
+        self.health_since = holds.then(|| self.health_since.unwrap_or(now));
+        self.health_since.is_some_and(|since| now >= since + span)
+    }
+
+    /// From the beginning of the outage to the last client that met it. Time without clients proves nothing.
+    fn unserved_for(&mut self, now: Instant) -> Duration {
+        // The requests that began the outage may have been replaced by later ones.
+        let found = self.unserved.outage_since(self.is_doubtful(), now);
+        let found = found.map(|since| since.max(self.served_at.unwrap_or(since)));
+        self.outage_since = found.map(|since| self.outage_since.unwrap_or(since));
+        let span = self.outage_since.zip(self.unserved.reported_at());
+        span.map_or(Duration::ZERO, |(since, until)| until.saturating_duration_since(since))
+    }
+
+    /// Earlier outcomes do not apply to a new phase.
+    fn enter(&mut self, phase: FallbackPhase, now: Instant) {
+        let before = std::mem::take(self);
+        (self.phase, self.health, self.sent_at) = (phase, before.health, before.sent_at);
+        let is_change = before.phase == FallbackPhase::Own || phase == FallbackPhase::Own;
+        self.changed_at = if is_change { Some(now) } else { before.changed_at };
+    }
+
+    /// Whether to disconnect one client at the fallback now, so that it tries the pool.
+    pub fn needs_trial_client(&mut self, now: Instant, times: FallbackTimes) -> bool {
+        let mut pause = times.after + RECONNECT_TIME;
+        if self.unserved.has_failure() {
+            pause += times.back_after;
+        }
+        let is_due = self.phase == FallbackPhase::Trial
+            && !self.is_tried
+            && self.sent_at.is_none_or(|at| now >= at + pause);
+        if is_due {
+            self.sent_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Whether to begin disconnecting all clients at the fallback now. True once after each outage.
+    pub fn calls_back(&mut self, now: Instant, times: FallbackTimes) -> bool {
+        self.phase == FallbackPhase::Own
+            && self.changed_at.is_some_and(|at| now >= at + times.back_after)
+            && !std::mem::replace(&mut self.has_called_back, true)
+    }
+}
+
+/// Which connections have passed a pool on their way along a chain of fallbacks.
+#[derive(Clone, Debug)]
+pub struct FallbackChain {
+    pool: String,
+    /// The pools whose fallbacks lead to it.
+    before: Vec<String>,
+    /// Its fallback, the fallback of that, and so on.
+    after: Vec<String>,
+}
+
+impl FallbackChain {
+    /// The chains through `pool`. `links`: each pool that has a fallback, with that fallback.
+    pub fn through(pool: &str, links: &[(&str, &str)]) -> Self {
+        let next = |name: &&str| links.iter().find(|link| link.0 == *name).map(|link| link.1);
+        let after = |name| std::iter::successors(next(&name), next).take(links.len());
+        let before =
+            links.iter().map(|link| link.0).filter(|name| after(*name).any(|one| one == pool));
+        Self {
+            pool: pool.to_owned(),
+            before: before.map(str::to_owned).collect(),
+            after: after(pool).map(str::to_owned).collect(),
+        }
+    }
+
+    /// Whether a client that `current` serves instead of `first`, its original pool, has passed this pool.
+    pub fn is_passed(&self, first: &str, current: &str) -> bool {
+        let has = |names: &[String], name| names.iter().any(|one| one == name);
+        first == self.pool || has(&self.before, first) && has(&self.after, current)
     }
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
-mod tests {
-    use super::*;
-
-    const TIMES: FallbackTimes =
-        FallbackTimes { after: Duration::from_secs(5), back_after: Duration::from_secs(30) };
-
-    /// The phases at these seconds.
-    fn phases(observations: &[(u64, FallbackObservation)]) -> Vec<FallbackPhase> {
-        let (start, mut fallback) = (Instant::now(), FallbackState::default());
-        let evaluate = |(at, observed): &(u64, FallbackObservation)| {
-            fallback.evaluate(start + Duration::from_secs(*at), *observed, TIMES)
-        };
-        observations.iter().map(evaluate).collect()
-    }
-
-    #[test]
-    fn clients_go_after_an_outage_and_come_back_after_one_was_served() {
-        use FallbackPhase::{Fallback, Own, Trial};
-        let down = FallbackObservation::default();
-        let up = FallbackObservation { is_up: true, ..down };
-        let served = FallbackObservation { has_served: true, ..up };
-        let observations = [(0, up), (1, down), (5, down), (6, down), (7, up), (36, up), (37, up)];
-        let phases = phases(&[&observations[..], &[(38, up), (39, served), (40, up)]].concat());
-        let expected = [Own, Own, Own, Fallback, Fallback, Fallback, Trial, Trial, Own, Own];
-        assert_eq!(phases, expected);
-    }
-
-    #[test]
-    fn brokers_that_are_up_and_accept_no_client_count_as_an_outage() {
-        use FallbackPhase::{Fallback, Own, Trial};
-        let up = FallbackObservation { is_up: true, ..FallbackObservation::default() };
-        let unserved = |s| FallbackObservation { unserved_for: Duration::from_secs(s), ..up };
-        let failed = FallbackObservation { has_failed: true, ..up };
-        let observations =
-            [(0, unserved(4)), (1, unserved(5)), (2, up), (32, up), (33, failed), (34, up)];
-        let expected = [Own, Fallback, Fallback, Trial, Fallback, Fallback];
-        assert_eq!(phases(&observations), expected);
-    }
-
-    #[test]
-    fn a_short_outage_changes_nothing_and_a_new_outage_restarts_the_return_delay() {
-        use FallbackPhase::{Fallback, Own};
-        let down = FallbackObservation::default();
-        let up = FallbackObservation { is_up: true, ..down };
-        assert_eq!(phases(&[(0, down), (4, up), (5, down), (9, down)]), [Own; 4]);
-        let observations = [(0, down), (5, down), (6, up), (30, down), (31, up), (60, up)];
-        let expected = [Own, Fallback, Fallback, Fallback, Fallback, Fallback];
-        assert_eq!(phases(&observations), expected);
-    }
-
-    #[test]
-    fn probes_alone_do_not_end_the_fallback() {
-        let down = FallbackObservation::default();
-        let up = FallbackObservation { is_up: true, ..down };
-        let observations = [(0, down), (5, down), (6, up), (36, up), (66, up), (999, up)];
-        assert_eq!(phases(&observations)[3..], [FallbackPhase::Trial; 3]);
-    }
-}
+#[path = "fallback_tests.rs"]
+mod tests;

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `probe_verdict` (an endpoint's own probes), `outlier`, `latency` and `slowness` (results of clients), `peer_reports`
 //! (reports of other members), `pool_state` (the state of each endpoint, from all of these), `snapshot` (the result), `probe_sharing`
-//! (which member probes which endpoint), `fallback` (pools without a broker that takes clients).
+//! (which member probes which endpoint), `unserved` and `fallback` (pools without a broker that takes clients).
 
 pub mod fallback;
 mod latency;
@@ -13,3 +13,4 @@ pub mod probe_sharing;
 pub mod probe_verdict;
 pub mod slowness;
 pub mod snapshot;
+pub mod unserved;
