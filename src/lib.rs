@@ -21,7 +21,8 @@ pub mod discovery;
 pub mod health;
 pub mod pool;
 pub mod tls;
-// Layer 1: metrics, addresses of this host, fault injection.
+// Layer 1: metrics, addresses of this host and of brokers, fault injection.
+pub mod dual_stack;
 pub mod faults;
 pub mod local;
 pub mod metrics;

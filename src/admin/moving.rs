@@ -10,6 +10,7 @@ use hyper::StatusCode;
 use hyper::http::request::Parts;
 use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::EndpointOverride;
@@ -30,7 +31,7 @@ pub(super) async fn kick(
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
     let others = backend.query_members(target);
     let own = backend.kick(&selector, rate);
-    json(StatusCode::OK, &sum_counts(backend.name(), own, others).await)
+    json(StatusCode::OK, &sum_counts(backend.name(), own, vec![others]).await)
 }
 
 /// Drains an endpoint and closes its clients.
@@ -52,13 +53,16 @@ pub(super) async fn empty(
         Err(error) => return refusal_reply(&error),
     };
     let mut body = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
-    let endpoint = decision.endpoint;
     let pool = query.pool.as_deref().map(|pool| format!("&pool={}", encoded(pool)));
     let rate = query.rate.map(|rate| format!("&rate={rate}"));
     let (pool, rate_text) = (pool.unwrap_or_default(), rate.unwrap_or_default());
-    let target = format!("/api/v1/endpoints/{endpoint}/empty?{pool}{rate_text}");
-    let others = backend.query_members(&target);
-    let own = backend.empty(endpoint, query.pool.as_deref(), query.rate);
+    // One request for each address, because a member may have connections under any of them.
+    let (mut own, mut others) = (0, Vec::new());
+    for address in decision.addresses {
+        let target = format!("/api/v1/endpoints/{address}/empty?{pool}{rate_text}");
+        others.push(backend.query_members(&target));
+        own += backend.empty(address, query.pool.as_deref(), query.rate);
+    }
     let counts = sum_counts(backend.name(), own, others).await;
     body["connections"] = counts["connections"].clone();
     body["members"] = counts["members"].clone();
@@ -93,7 +97,7 @@ pub(super) async fn level(
         }
     };
     let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let mut body = sum_counts(backend.name(), own, backend.query_members(target)).await;
+    let mut body = sum_counts(backend.name(), own, vec![backend.query_members(target)]).await;
     body["pool"] = pool.into();
     json(StatusCode::OK, &body)
 }
@@ -133,15 +137,19 @@ impl LevelQuery {
     }
 }
 
-/// The number of connections that each member closes, and the sum.
-async fn sum_counts(name: &str, own: usize, others: PendingResponses) -> Value {
+/// The number of connections that each member closes for all of the queries, and the sum.
+async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> Value {
+    let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
+    for responses in queries {
+        for MemberResponse { member, response } in responses.await {
+            let (answered, connections) = others.entry(member).or_insert((true, 0));
+            *answered &= response.is_some();
+            *connections += response.and_then(|body| body["connections"].as_u64()).unwrap_or(0);
+        }
+    }
     let mut members = vec![json!({ "member": name, "answered": true, "connections": own })];
-    for MemberResponse { member, response } in others.await {
-        let connections =
-            response.as_ref().map_or(0, |response| response["connections"].as_u64().unwrap_or(0));
-        members.push(
-            json!({ "member": member, "answered": response.is_some(), "connections": connections }),
-        );
+    for (member, (answered, connections)) in others {
+        members.push(json!({ "member": member, "answered": answered, "connections": connections }));
     }
     let total: u64 = members.iter().filter_map(|member| member["connections"].as_u64()).sum();
     json!({ "connections": total, "members": members })

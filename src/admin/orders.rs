@@ -87,7 +87,8 @@ pub(super) fn log_and_describe(
 ) -> Value {
     let OrderRequest { action: what, on, lasts, reason, .. } = *order;
     let lasts = lasts.map(format_duration).unwrap_or_default();
-    let Decision { endpoint, pools, without_endpoint, no_longer_ends } = decision;
+    let Decision { endpoint, addresses, is_unused, pools, without_endpoint, no_longer_ends } =
+        decision;
     let (command, value) = what.command(on);
     let command_line =
         [Some(command), value.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(" ");
@@ -112,7 +113,12 @@ pub(super) fn log_and_describe(
                 .to_owned(),
         );
     }
-    let mut body = json!({ "endpoint": endpoint, "order": what.to_string(), "on": on, "pools": pools, "warnings": warnings, "not_stored": not_stored });
+    if on && *is_unused {
+        warnings.push(format!(
+            "{endpoint} gets no clients: the brokers of its name are reached by IPv4, so give the order for the IPv4 address"
+        ));
+    }
+    let mut body = json!({ "endpoint": endpoint, "addresses": addresses, "order": what.to_string(), "on": on, "pools": pools, "warnings": warnings, "not_stored": not_stored });
     if what == EndpointOverride::Drain {
         body["drain"] = on.into();
     }

@@ -3,7 +3,7 @@
 //! Reading order:
 //! - `instance` starts the threads, `control` the parts on the control thread, `signals` and `lifecycle` end it.
 //! - `listeners` accept clients, `pools` and `pool_set` hold the brokers. `own_sockets` removes brokers that are this instance itself,
-//!   `on_down` closes the connections of brokers that are down, `retirement` removes pools.
+//!   `families` their second addresses. `on_down` closes the connections of brokers that are down, `retirement` removes pools.
 //! - `limits` and `memory` limit the instance, `bans` refuses clients, `client_id_conflicts` reports duplicate client ids.
 //! - `tier` connects the instance to the other members, `orders` applies and stores operators' orders.
 //! - `reload` and `watch` change a running instance, `upgrade` replaces its process.
@@ -15,6 +15,7 @@ pub(crate) mod bans;
 mod client_id_conflicts;
 mod contexts;
 mod control;
+mod families;
 mod held_wills;
 mod history;
 mod host;

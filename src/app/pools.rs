@@ -2,6 +2,7 @@
 //! [`super::pool_set`], their connection to the cluster in [`super::tier`].
 
 use super::api::outage::watch_pool;
+use super::families;
 use super::on_down;
 use super::own_sockets::OwnSockets;
 use super::reload::active_config::ConfigReceiver;
@@ -16,6 +17,7 @@ use crate::relay::ConnectionRegistry;
 use crate::tls;
 use arc_swap::ArcSwap;
 use std::sync::Arc;
+use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::health::probe_sharing::ProberSet;
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_wire::websocket::DEFAULT_PATH;
@@ -115,6 +117,7 @@ impl PoolDependencies {
             settings: health_rx,
             snapshot: pool.snapshot(),
             events: pool.events(),
+            dual_stack: pool.dual_stack.clone(),
             recheck: rechecks,
             shared,
             seed,
@@ -125,7 +128,8 @@ impl PoolDependencies {
             let on_load =
                 |endpoint, load, every| loads.comparison.record_load(endpoint, load, every);
             let forget = || loads.comparison.forget_loads();
-            health::watch_loads(load_rx, loads.snapshot(), on_load, forget).await;
+            health::watch_loads(load_rx, loads.snapshot(), &loads.dual_stack, on_load, forget)
+                .await;
         });
         let (registries, active_config) = (self.registries.clone(), self.active_config.clone());
         tasks.spawn(
@@ -214,12 +218,16 @@ impl PoolDependencies {
     }
 
     fn start_discovery(&self, running: &RunningPool) {
-        let (name, events) = (running.pool.name(), running.pool.events());
+        let name = running.pool.name();
         let source = running.settings.source.clone();
         let found = match source {
-            // Fixed addresses were checked when the file was read.
-            Source::Fixed(_) => events,
+            // Fixed addresses were checked when the file was read, and each is a broker of its own.
+            Source::Fixed(_) => {
+                running.pool.dual_stack.set(Aliases::default());
+                running.pool.events()
+            }
             Source::Dns(_) | Source::Several { .. } => {
+                let events = families::select_for(&running.pool, &running.discovery_tasks);
                 self.own.clone().guard(name, events, &running.discovery_tasks)
             }
         };

@@ -27,11 +27,16 @@ impl DrainState {
         let pools = pools["pools"].as_array().into_iter().flatten();
         let names = order["pools"].as_array();
         let is_meant = |pool: &&Value| names.is_some_and(|names| names.contains(&pool["name"]));
+        // Earlier releases do not send `addresses`.
+        let is_its = |address: &Value| {
+            *address == order["endpoint"]
+                || order["addresses"].as_array().is_some_and(|all| all.contains(address))
+        };
         let endpoints = pools
             .filter(is_meant)
             .filter_map(|pool| pool["endpoints"].as_array())
             .flatten()
-            .filter(|endpoint| endpoint["address"] == order["endpoint"]);
+            .filter(|endpoint| is_its(&endpoint["address"]));
         let mut left = Self { connections: 0, is_drained: true };
         for endpoint in endpoints {
             left.connections += endpoint["cluster_connections"].as_u64().unwrap_or(0);
@@ -193,5 +198,8 @@ mod tests {
         check("10.0.0.1:1", &["a", "b"], 7, true);
         check("10.0.0.1:1", &["b", "c"], 13, false);
         check("10.0.0.9:1", &["a", "b"], 0, true);
+        let both = ["10.0.0.1:1", "10.0.0.2:1"];
+        let order = json!({ "endpoint": both[0], "addresses": both, "pools": ["a"] });
+        assert_eq!(DrainState::of(&pools, &order).connections, 8);
     }
 }

@@ -8,9 +8,11 @@ use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::{RequestOptions, request};
 use super::login::{Login, SecretRenewal};
 use super::outcome::ProbeError;
+use crate::dual_stack::DualStack;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::Value;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::endpoint::{EndpointId, Target};
@@ -70,6 +72,7 @@ impl Measure {
 pub async fn watch_loads(
     mut settings: watch::Receiver<Option<LoadSettings>>,
     mut snapshot: watch::Receiver<Arc<PoolSnapshot>>,
+    dual_stack: &DualStack,
     report: impl Fn(EndpointId, BrokerLoad, Duration),
     reset: impl Fn(),
 ) {
@@ -85,7 +88,8 @@ pub async fn watch_loads(
         let (endpoints, pool) = {
             let snapshot = snapshot.borrow_and_update();
             let serving = snapshot.endpoints.iter().filter(|view| view.serves());
-            let endpoints: Vec<_> = serving.map(|view| view.target.clone()).collect();
+            let endpoints: Vec<_> =
+                serving.map(|view| (view.target.clone(), dual_stack.current(view.id()))).collect();
             (endpoints, snapshot.pool.clone())
         };
         let has_no_endpoints = endpoints.is_empty();
@@ -114,14 +118,14 @@ pub async fn watch_loads(
 
 /// Queries all endpoints. Returns what an operator has to know: why loads are missing, and the failure of one endpoint.
 async fn query_all(
-    endpoints: Vec<Target>,
+    endpoints: Vec<(Target, SocketAddr)>,
     settings: &LoadSettings,
     report: &impl Fn(EndpointId, BrokerLoad, Duration),
 ) -> Option<(&'static str, EndpointId, ProbeError)> {
     let mut queries = JoinSet::new();
-    for target in endpoints {
+    for (target, address) in endpoints {
         let settings = settings.clone();
-        queries.spawn(async move { (target.id, query(&target, &settings).await) });
+        queries.spawn(async move { (target.id, query(&target, address, &settings).await) });
     }
     let (mut other_error, mut refused, mut has_any_load) = (None, None, false);
     while let Some(joined) = queries.join_next().await {
@@ -160,7 +164,11 @@ fn unauthorized(status: u16, settings: &LoadSettings) -> ProbeError {
     })
 }
 
-async fn query(target: &Target, settings: &LoadSettings) -> Result<f64, ProbeError> {
+async fn query(
+    target: &Target,
+    address: SocketAddr,
+    settings: &LoadSettings,
+) -> Result<f64, ProbeError> {
     let deadline = ProbeDeadline::start(TIMEOUT);
     let authorization = match &settings.login {
         None => None,
@@ -191,7 +199,7 @@ async fn query(target: &Target, settings: &LoadSettings) -> Result<f64, ProbeErr
         path: &settings.url_path,
         authorization,
     };
-    request(target, options, &deadline, read).await?
+    request(&Target { id: address.into(), ..target.clone() }, options, &deadline, read).await?
 }
 
 async fn read_number(mut body: Incoming, measure: &Measure) -> Option<f64> {
@@ -267,7 +275,7 @@ mod tests {
         };
         let is_complete = |received: &[u8]| received.ends_with(b"\r\n\r\n");
         let serving = fake.serve(is_complete, response.as_bytes());
-        let (received, result) = tokio::join!(serving, query(&target, &settings));
+        let (received, result) = tokio::join!(serving, query(&target, target.id.addr(), &settings));
         (String::from_utf8(received).unwrap(), result.map_err(|error| error.to_string()))
     }
 

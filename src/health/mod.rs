@@ -6,6 +6,7 @@
 //! Reading order: `settings`, `probe_manager` (which endpoints), `checker` and `pace` (when), `prober` (how), then the probes `tcp`, `http`
 //! and `mqtt` on top of `dial` and `mqtt_connection`. `load` queries how loaded the brokers are, with the credentials of `login`.
 
+mod addresses;
 mod checker;
 mod dial;
 mod http;

@@ -8,6 +8,7 @@ use super::checker::Checker;
 use super::pace::ProbePace;
 use super::prober::{NetworkProber, Prober};
 use super::stats::ProbeStats;
+use crate::dual_stack::DualStack;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tidegate_tier::endpoint::{EndpointId, Target};
@@ -29,6 +30,8 @@ pub struct ProbeManager {
     pub snapshot: watch::Receiver<Arc<PoolSnapshot>>,
     /// The pool's queue.
     pub events: mpsc::Sender<PoolEvent>,
+    /// The endpoints that have several addresses.
+    pub dual_stack: DualStack,
     /// Endpoints to probe now, because a client failed there or a peer reports it down. Senders may drop requests when the queue is full:
     /// an endpoint is probed at most every `fast_interval` / 5 anyway.
     pub recheck: mpsc::Receiver<EndpointId>,
@@ -41,10 +44,11 @@ pub struct ProbeManager {
 impl ProbeManager {
     /// Starts the checkers and returns their metrics. All tasks end with `cancel`.
     pub fn spawn(self, tracker: &TaskTracker, cancel: &CancellationToken) -> Arc<ProbeStats> {
-        let pool = self.pool.clone();
+        let (pool, dual_stack) = (self.pool.clone(), self.dual_stack.clone());
         let prober = move |settings: &Settings| NetworkProber {
             pool: pool.clone(),
             settings: settings.clone(),
+            dual_stack: dual_stack.clone(),
         };
         self.spawn_with(prober, tracker, cancel)
     }

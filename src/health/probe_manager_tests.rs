@@ -99,6 +99,7 @@ impl Bench {
         let tracker = TaskTracker::new();
         let cancel = CancellationToken::new();
         let manager = ProbeManager {
+            dual_stack: DualStack::default(),
             pool: "emqx".to_owned(),
             settings: settings_receiver,
             snapshot: snapshot_receiver,

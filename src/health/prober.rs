@@ -3,7 +3,9 @@
 use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
 use super::outcome::ProbeOutcome;
-use super::{Probe, Settings, http, mqtt, tcp};
+use super::{Probe, Settings, addresses, http, mqtt, tcp};
+use crate::dual_stack::DualStack;
+use std::net::SocketAddr;
 use tidegate_tier::endpoint::Target;
 
 /// Probes an endpoint once. Ends by itself; dropping the future abandons the probe.
@@ -15,15 +17,26 @@ pub(super) trait Prober: Send + Sync + 'static {
 pub(super) struct NetworkProber {
     pub(super) pool: String,
     pub(super) settings: Settings,
+    pub(super) dual_stack: DualStack,
 }
 
 impl Prober for NetworkProber {
     async fn probe(&self, target: &Target) -> ProbeOutcome {
+        let Some(addresses) = self.dual_stack.addresses(target.id) else {
+            return self.probe_at(target, target.id.addr()).await;
+        };
+        Box::pin(addresses::probe(&addresses, |address| self.probe_at(target, address))).await
+    }
+}
+
+impl NetworkProber {
+    async fn probe_at(&self, broker: &Target, address: SocketAddr) -> ProbeOutcome {
+        let target = &Target { id: address.into(), ..broker.clone() };
         let deadline = ProbeDeadline::start(self.settings.timeout);
         let connect_options = ConnectOptions {
             header: self.settings.proxy_header,
             tls: self.settings.tls.as_ref(),
-            known_as: None,
+            known_as: Some(broker.id.addr()),
             sources: &self.settings.sources,
             websocket: self.settings.websocket.as_deref(),
         };
@@ -82,7 +95,11 @@ mod tests {
             let fake = FakeEndpoint::bind().await;
             let settings =
                 Settings { probe, timeout: Duration::from_secs(30), ..Settings::default() };
-            let prober = NetworkProber { pool: "emqx".to_owned(), settings };
+            let prober = NetworkProber {
+                pool: "emqx".to_owned(),
+                settings,
+                dual_stack: DualStack::default(),
+            };
             let target = Target::plain(fake.addr().into());
             let wait_for = usize::from(first.is_some());
             let (received, outcome) = tokio::join!(

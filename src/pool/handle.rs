@@ -11,6 +11,7 @@ use super::{
     ClientIdConflicts, Fallback, HeldWills, PickContext, PickReason, PickRequest, Settings, Slot,
     Zones,
 };
+use crate::dual_stack::DualStack;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::fmt;
@@ -67,6 +68,7 @@ pub struct Pool {
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
     pub(crate) comparison: Comparison,
+    pub(crate) dual_stack: DualStack,
 }
 
 /// Why a client got no endpoint.
@@ -127,6 +129,7 @@ impl Pool {
             snapshot,
             changed: Notify::new(),
             turns: Turns::default(),
+            dual_stack: DualStack::default(),
             capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
             emptied: Notify::new(),
@@ -377,6 +380,7 @@ impl Pool {
     /// Applies the other members' reports.
     pub fn apply_cluster_view(&self, view: &ClusterView) {
         let pool = self.name();
+        let view = &*self.dual_stack.aliases().fold_view(view, pool);
         // Collected first: every pick needs the lock.
         let peers = view.peer_counts(pool);
         self.picker.lock().set_peers(&view.own_id, peers);

@@ -16,6 +16,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 
 /// A joined connection with its sockets, see the module.
@@ -119,6 +120,11 @@ impl ConnectionState {
     pub fn choice(&self) -> Option<(EndpointId, PickReason, PickContext)> {
         let Details { endpoint, why, scene: pick_context, .. } = self.details;
         Some((endpoint?, why?, pick_context))
+    }
+
+    /// Names its broker by the endpoint of this process. Earlier releases have an endpoint for each of a broker's addresses.
+    pub fn resolve_alias(&mut self, aliases: &Aliases) {
+        self.details.endpoint = self.details.endpoint.map(|address| aliases.broker(address));
     }
 }
 

@@ -14,6 +14,7 @@ mod config;
 mod contract;
 mod deploy;
 mod docs;
+mod dual_stack;
 mod endpoints;
 mod ends;
 mod faulty;

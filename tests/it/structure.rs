@@ -10,7 +10,7 @@ const LAYERS: [&[&str]; 6] = [
     &["config"],
     &["listener", "relay", "admin"],
     &["pool", "cluster", "discovery", "health", "tls"],
-    &["faults", "local", "metrics", "orders"],
+    &["dual_stack", "faults", "local", "metrics", "orders"],
     &[
         "client_class",
         "client_query",

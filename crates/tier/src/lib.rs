@@ -9,6 +9,7 @@
 pub mod admission;
 pub mod backoff;
 pub mod balance;
+pub mod dual_stack;
 pub mod endpoint;
 pub mod event;
 #[cfg(test)]

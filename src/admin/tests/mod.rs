@@ -234,6 +234,8 @@ impl AdminBackend for FakeBackend {
         let known = KnownEndpoint {
             pool: "emqx".into(),
             endpoint: broker(),
+            aliases: Vec::new(),
+            is_unused: false,
             name: "emqx.internal".into(),
             ordered: drained.last().is_some_and(|(_, _, on)| *on),
             usable: true,

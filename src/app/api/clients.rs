@@ -18,9 +18,10 @@ use crate::relay::refusals::RefusalSummary;
 use crate::relay::{ConnectionView, FailedAttempt};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::Network;
 use tokio::runtime::Handle;
@@ -46,9 +47,10 @@ impl LiveClients {
             sort => self.top(query, sort, &mut bytes_left),
         };
         if query.selector.is_some() {
+            let aliases = self.aliases();
             for WorkerSlot { registry, clock } in &*self.worker_slots {
                 registry.scan_ended(clock, |connection| {
-                    if matches_query(query, connection) {
+                    if matches_query(query, connection, &aliases) {
                         let client = self.view(connection);
                         bytes_left = bytes_left.saturating_sub(client.response_bytes());
                         view.clients.push(client);
@@ -131,13 +133,13 @@ impl LiveClients {
 
     /// Clients in the order of the registries, from the cursor on. `bytes_left`: of the response.
     fn first(&self, query: &ClientQuery, bytes_left: &mut usize) -> ClientsView {
-        let mut clients = Vec::new();
+        let (mut clients, aliases) = (Vec::new(), self.aliases());
         let (first, mut position) = query.cursor;
         for (worker, WorkerSlot { registry, clock }) in
             self.worker_slots.iter().enumerate().skip(first)
         {
             let more = registry.scan(clock, position, |connection| {
-                if matches_query(query, connection) {
+                if matches_query(query, connection, &aliases) {
                     let client = self.view(connection);
                     *bytes_left = bytes_left.saturating_sub(client.response_bytes());
                     clients.push(client);
@@ -155,14 +157,14 @@ impl LiveClients {
 
     /// The first clients in the given order. Keeps no more than `query.limit` of them while it visits all connections.
     fn top(&self, query: &ClientQuery, sort: ClientSort, bytes_left: &mut usize) -> ClientsView {
-        let mut kept = BTreeMap::new();
+        let (mut kept, aliases) = (BTreeMap::new(), self.aliases());
         let mut number = 0_usize;
         for WorkerSlot { registry, clock } in &*self.worker_slots {
             registry.scan(clock, 0, |connection| {
                 let rank = rank(sort, connection);
                 let is_full = kept.len() >= query.limit;
                 let is_least = kept.first_key_value().is_some_and(|((least, _), _)| rank <= *least);
-                if matches_query(query, connection) && !(is_full && is_least) {
+                if matches_query(query, connection, &aliases) && !(is_full && is_least) {
                     number += 1;
                     kept.insert((rank, Reverse(number)), self.view(connection));
                     if is_full {
@@ -208,11 +210,9 @@ impl LiveClients {
 
     /// Closes the selected connections that exist now, at `rate` per second shared by `members`. Returns their number.
     pub(crate) fn kick(&self, selector: &ClientSelector, rate: Option<u32>, members: u32) -> usize {
-        let selector = selector.clone();
-        let is_selected = move |connection: &ConnectionView<'_>| {
-            let endpoint = connection.endpoint().map(EndpointId::addr);
-            selector.matches(connection.client_id(), connection.client(), endpoint)
-        };
+        let (selector, aliases) = (selector.clone(), self.aliases());
+        let is_selected =
+            move |connection: &ConnectionView<'_>| selects(&selector, connection, &aliases);
         self.close(CloseReason::Kicked, is_selected, (rate, members), || true)
     }
 
@@ -311,6 +311,10 @@ impl LiveClients {
         count
     }
 
+    fn aliases(&self) -> Vec<Arc<Aliases>> {
+        self.pools.load().counted().map(|running| running.pool.dual_stack.aliases()).collect()
+    }
+
     fn will_held_for(&self, connection: &ConnectionView<'_>) -> Option<Duration> {
         let pools = self.pools.load();
         let mut pools = pools.counted().map(|running| &running.pool);
@@ -376,15 +380,37 @@ impl LiveClients {
     }
 }
 
-fn matches_query(query: &ClientQuery, connection: &ConnectionView<'_>) -> bool {
-    let endpoint = connection.endpoint().map(EndpointId::addr);
+/// Whether `address` is one of the addresses of the connection's broker.
+fn is_on(address: SocketAddr, connection: &ConnectionView<'_>, aliases: &[Arc<Aliases>]) -> bool {
+    connection.endpoint().is_some_and(|endpoint| {
+        endpoint.addr() == address
+            || aliases.iter().any(|of_pool| of_pool.broker(address.into()) == endpoint)
+    })
+}
+
+fn selects(
+    selector: &ClientSelector,
+    connection: &ConnectionView<'_>,
+    aliases: &[Arc<Aliases>],
+) -> bool {
+    let endpoint = match selector {
+        ClientSelector::Socket(address) => is_on(*address, connection, aliases).then_some(*address),
+        ClientSelector::At(_) | ClientSelector::Id(_) => None,
+    };
+    selector.matches(connection.client_id(), connection.client(), endpoint)
+}
+
+fn matches_query(
+    query: &ClientQuery,
+    connection: &ConnectionView<'_>,
+    aliases: &[Arc<Aliases>],
+) -> bool {
     let is = |wanted: &Option<String>, found: Option<&str>| {
         wanted.as_deref().is_none_or(|wanted| found == Some(wanted))
     };
     let ClientQuery { selector, address, idle_over, .. } = query;
-    selector.as_ref().is_none_or(|selector| {
-        selector.matches(connection.client_id(), connection.client(), endpoint)
-    }) && query.endpoint.is_none_or(|wanted| endpoint == Some(wanted))
+    selector.as_ref().is_none_or(|selector| selects(selector, connection, aliases))
+        && query.endpoint.is_none_or(|wanted| is_on(wanted, connection, aliases))
         && address.is_none_or(|network| network.contains(connection.client().ip()))
         && is(&query.user, connection.facts().username)
         && is(&query.common_name, connection.facts().cn)

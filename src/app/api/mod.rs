@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{ClusterView, MemberState};
+use tidegate_tier::orders::EndpointOrder;
 use tidegate_tier::orders::resolve::{Decision, OrderRequest};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -280,14 +281,26 @@ impl AdminBackend for InstanceBackend {
 
     fn drains(&self) -> Vec<DrainView> {
         let (view, wall_ms) = (self.tier.orders.now(), self.tier.orders.wall_ms());
+        let pools = self.pools.load();
+        // An order is stored for each address of its broker, and shown once.
+        let is_copy = |drain: &EndpointOrder| {
+            let aliases = pools.get(&drain.pool).map(|running| running.pool.dual_stack.aliases());
+            let broker = aliases.map_or(drain.endpoint, |aliases| aliases.broker(drain.endpoint));
+            let is_original = |other: &EndpointOrder| {
+                (other.endpoint, other.action, &other.pool) == (broker, drain.action, &drain.pool)
+            };
+            broker != drain.endpoint && view.of_endpoints.iter().any(is_original)
+        };
         view.of_endpoints
             .iter()
+            .filter(|drain| !is_copy(drain))
             .map(|drain| {
                 let has = |running: &RunningPool| {
                     let snapshot = Arc::clone(&running.pool.snapshot().borrow());
-                    let mut endpoints = snapshot.endpoints.iter();
-                    running.pool.name() == drain.pool
-                        && endpoints.any(|view| view.id() == drain.endpoint)
+                    let aliases = running.pool.dual_stack.aliases();
+                    let broker = aliases.broker(drain.endpoint);
+                    snapshot.endpoints.iter().any(|view| view.id() == broker)
+                        || aliases.unused().contains(&broker)
                 };
                 let until_ms = drain.word.until_ms;
                 DrainView {
@@ -298,7 +311,7 @@ impl AdminBackend for InstanceBackend {
                     age_s: wall_ms.saturating_sub(drain.word.stamp_ms) / 1000,
                     left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
                     reason: drain.word.reason.clone(),
-                    known: self.pools.load().current.iter().any(has),
+                    known: pools.get(&drain.pool).is_some_and(has),
                 }
             })
             .collect()

@@ -23,7 +23,10 @@ pub(crate) fn pool_view(
     orders: &OrdersView,
     view: Option<&ClusterView>,
 ) -> PoolView {
-    let drained = orders.drained(running.pool.name());
+    let (name, dual_stack) = (running.pool.name(), &running.pool.dual_stack);
+    let aliases = dual_stack.aliases();
+    let drained = aliases.fold_orders(orders, name).drained(name);
+    let view = view.map(|view| aliases.fold_view(view, name));
     let reports = running.pool.report();
     let settings = running.pool.settings();
     let status = running.discovery.borrow().clone();
@@ -73,7 +76,12 @@ pub(crate) fn pool_view(
             .map(|report| {
                 let is_drained = drained.contains(&report.view.id());
                 let limits = (settings.max_connections, settings.zones.as_ref(), is_drained);
-                endpoint_view(report, limits, running.pool.name(), view)
+                let mut endpoint = endpoint_view(report, limits, name, view.as_deref());
+                let current = dual_stack.current(endpoint.address);
+                if endpoint.why.is_empty() && current != endpoint.address.addr() {
+                    endpoint.why = format!("reached at {current}");
+                }
+                endpoint
             })
             .collect(),
     }

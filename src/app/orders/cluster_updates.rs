@@ -18,11 +18,17 @@ pub(crate) async fn apply(
     let shared = sharing.borrow_and_update().clone();
     let mut peer_reports = PeerReports::new(pool.name().to_owned(), shared);
     let (mut view, mut orders, mut snapshot) = (tier.view(), tier.orders.view(), pool.snapshot());
+    let mut aliases = pool.dual_stack.watch_aliases();
     loop {
         let now = Arc::clone(&view.borrow_and_update());
         let (ordered, known) =
             (Arc::clone(&orders.borrow_and_update()), Arc::clone(&snapshot.borrow_and_update()));
-        let events = peer_reports.update(&now, &ordered, &known);
+        let events = {
+            let aliases = aliases.borrow_and_update();
+            let (now, ordered) =
+                (aliases.fold_view(&now, pool.name()), aliases.fold_orders(&ordered, pool.name()));
+            peer_reports.update(&now, &ordered, &known)
+        };
         probers.send_if_modified(|current| {
             let set = peer_reports.probers();
             let is_changed = current.as_ref() != set;
@@ -41,6 +47,7 @@ pub(crate) async fn apply(
             // The cluster has stopped. Its last view counts no connections of other members.
             changed = view.changed() => if changed.is_err() { return },
             changed = orders.changed() => if changed.is_err() { return },
+            Ok(()) = aliases.changed() => {}
             // Other members may already have probed a new endpoint.
             changed = snapshot.changed(), if is_shared => if changed.is_err() { return },
             Ok(()) = sharing.changed() => peer_reports.share(sharing.borrow_and_update().clone()),

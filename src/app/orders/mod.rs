@@ -33,21 +33,20 @@ pub(crate) fn write(
     let mut decision = order.decide(&known, &names)?;
     if order.on && order.lasts.is_none() {
         let replaced = held(&view, order.action).filter(|held| {
-            held.endpoint == decision.endpoint && decision.pools.contains(&held.pool)
+            decision.addresses.contains(&held.endpoint) && decision.pools.contains(&held.pool)
         });
         decision.no_longer_ends = replaced.filter_map(|held| held.word.until_ms).max();
     }
-    let entry = |pool: &String| OrderEntry {
-        subject: OrderSubject::Endpoint {
-            pool: pool.clone(),
-            endpoint: decision.endpoint,
-            action: order.action,
-        },
+    let entry = |pool: &String, endpoint| OrderEntry {
+        subject: OrderSubject::Endpoint { pool: pool.clone(), endpoint, action: order.action },
         on: order.on,
         lasts: order.lasts,
         reason: order.reason.to_owned(),
     };
-    let entries: Vec<_> = decision.pools.iter().map(entry).collect();
+    let mut entries = Vec::new();
+    for pool in &decision.pools {
+        entries.extend(decision.addresses.iter().map(|address| entry(pool, *address)));
+    }
     let written = orders.write(&entries);
     written.map_err(|OrderLimitError(max)| OverrideError::TooMany(max))?;
     Ok(decision)
@@ -62,6 +61,8 @@ fn gone(held: &EndpointOrder, change: EndpointOverride) -> KnownEndpoint {
     KnownEndpoint {
         pool: held.pool.clone(),
         endpoint: held.endpoint,
+        aliases: Vec::new(),
+        is_unused: false,
         name: String::new(),
         ordered: true,
         usable: change != EndpointOverride::Drain,
@@ -76,9 +77,14 @@ fn known(view: &OrdersView, pools: &PoolSet, change: EndpointOverride) -> Vec<Kn
         let pool = running.pool.name();
         let reports = running.pool.report();
         let limit = running.pool.settings().max_connections;
+        let aliases = running.pool.dual_stack.aliases();
+        let is_ordered = |endpoint| {
+            let broker = aliases.broker(endpoint);
+            held.iter().any(|held| held.pool == pool && aliases.broker(held.endpoint) == broker)
+        };
         known.extend(reports.iter().map(|report| {
             let endpoint = report.view.id();
-            let ordered = held.iter().any(|held| held.pool == pool && held.endpoint == endpoint);
+            let ordered = is_ordered(endpoint);
             let is_drain = change == EndpointOverride::Drain;
             let limit = report.view.target.max_connections.or(limit);
             let is_full = limit.is_some_and(|max| report.cluster >= max.into());
@@ -86,13 +92,28 @@ fn known(view: &OrdersView, pools: &PoolSet, change: EndpointOverride) -> Vec<Kn
             KnownEndpoint {
                 pool: pool.to_owned(),
                 endpoint,
+                aliases: aliases.of(endpoint).to_vec(),
+                is_unused: aliases.unused().contains(&endpoint),
                 name: report.view.target.name.clone(),
                 ordered,
                 usable: !is_drain || takes_clients && !ordered,
             }
         }));
+        let is_reported = |endpoint| reports.iter().any(|report| report.view.id() == endpoint);
+        let unused = aliases.unused().iter().filter(|endpoint| !is_reported(**endpoint));
+        known.extend(unused.map(|endpoint| KnownEndpoint {
+            pool: pool.to_owned(),
+            endpoint: *endpoint,
+            aliases: Vec::new(),
+            is_unused: true,
+            name: String::new(),
+            ordered: is_ordered(*endpoint),
+            usable: false,
+        }));
         let has_left = |held: &&&EndpointOrder| {
-            held.pool == pool && reports.iter().all(|report| report.view.id() != held.endpoint)
+            held.pool == pool
+                && !is_reported(aliases.broker(held.endpoint))
+                && !aliases.unused().contains(&held.endpoint)
         };
         known.extend(held.iter().filter(has_left).map(|held| gone(held, change)));
     }

@@ -238,7 +238,7 @@ impl MigrationReceiver {
 
 /// Counts the connection on its broker. `None`: its listener, pool or broker does not exist here.
 fn restore(
-    state: ConnectionState,
+    mut state: ConnectionState,
     sockets: Sockets,
     adopter: &Adopter,
     pools: &PoolSet,
@@ -246,8 +246,10 @@ fn restore(
     if !adopter.has(&state.listener) {
         return None;
     }
-    let (endpoint, why, context) = state.choice()?;
     let pools = pools.load();
-    let slot = pools.get(&state.pool)?.pool.adopt(endpoint, why, context)?;
+    let pool = &pools.get(&state.pool)?.pool;
+    state.resolve_alias(&pool.dual_stack.aliases());
+    let (endpoint, why, context) = state.choice()?;
+    let slot = pool.adopt(endpoint, why, context)?;
     Some(MigratedConnection::arrived(state, sockets, slot))
 }

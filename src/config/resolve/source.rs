@@ -38,7 +38,7 @@ pub(super) fn source(table: &ConfigTable<'_>, seen: &mut ConflictIndex) -> Optio
         "discover",
         ValueType::shown(form, discovered, shown).option("\"dns+a://emqx.internal:1883\""),
         "Name of the brokers in DNS, or an array of names. Either this or endpoints is required. \"dns+a://NAME:PORT\" asks for A and AAAA \
-         records, \"dns+aaaa://NAME:PORT\" for AAAA records alone. \"dns+srv://_mqtt._tcp.NAME\" takes port, priority and weight from SRV \
+         records and prefers IPv4, \"dns+aaaa://NAME:PORT\" for AAAA records alone. \"dns+srv://_mqtt._tcp.NAME\" takes port, priority and weight from SRV \
          records. If a look-up fails, the last good answer stays in use. Addresses of this instance's own listeners are left out. A dot at \
          the end (NAME.:PORT) keeps the name out of the search list, which saves several queries per look-up on Kubernetes.",
     );
@@ -47,7 +47,7 @@ pub(super) fn source(table: &ConfigTable<'_>, seen: &mut ConflictIndex) -> Optio
         "endpoints",
         ValueType::shown(form, |value| endpoints(value, seen), Endpoints::shown).option(ENDPOINTS),
         "Fixed brokers, instead of discover. Each is an IP address or a host name with a port, or a table with more settings. Host names \
-         are looked up for A and AAAA records.",
+         are looked up for A and AAAA records; a host with both is one broker.",
     );
     match (table.has("discover"), table.has("endpoints")) {
         (true, true) => table.mistake("endpoints", "discover is there too; write one of them"),

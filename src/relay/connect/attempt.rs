@@ -4,6 +4,7 @@ use super::handshake;
 use super::handshake::HandshakeError;
 use super::pending_client::ConnectInfo;
 use super::retries::Retries;
+use crate::dual_stack::ATTEMPT_DELAY;
 use crate::error_chain::Chain;
 use crate::local;
 use crate::pool::held_wills::RELEASE_TIMEOUT;
@@ -125,15 +126,18 @@ impl Attempt<'_> {
     }
 
     /// Connects from the least used source address of the pool, and from the next one if its ports are used up.
-    async fn dial(&self, endpoint: EndpointId, lease: &mut Option<Lease>) -> io::Result<Socket> {
-        let mut from: Vec<_> =
-            local::for_broker(&self.pool.source_addresses, endpoint.addr()).collect();
+    async fn dial(
+        &self,
+        (endpoint, to): (EndpointId, SocketAddr),
+        lease: &mut Option<Lease>,
+    ) -> io::Result<Socket> {
+        let mut from: Vec<_> = local::for_broker(&self.pool.source_addresses, to).collect();
         loop {
             if !from.is_empty() {
                 *lease = self.context.pool.lease(endpoint, from.iter().copied());
             }
             let address = lease.as_ref().map(Lease::address);
-            match Socket::dial(endpoint.addr(), address, self.connection).await {
+            match Socket::dial(to, address, self.connection).await {
                 Err(error) if local::is_used_up(&error) && from.len() > 1 => {
                     from.retain(|other| Some(*other) != address);
                 }
@@ -142,9 +146,37 @@ impl Attempt<'_> {
         }
     }
 
+    /// Connects to the address at which the broker was reached last. Its others get little time, because the broker is more likely dead.
     async fn connect(
         &self,
         endpoint: EndpointId,
+        started: Instant,
+        deadline: Instant,
+        lease: &mut Option<Lease>,
+    ) -> Result<Stream, AttemptFailure> {
+        let dual_stack = &self.context.pool.dual_stack;
+        let current = dual_stack.current(endpoint);
+        let failure = match self.connect_to((endpoint, current), started, deadline, lease).await {
+            Ok(stream) => return Ok(stream),
+            Err(failure) => failure,
+        };
+        if let Some(addresses) = dual_stack.addresses(endpoint) {
+            for other in addresses.except(current) {
+                let now = Instant::now();
+                let by = deadline.min(now + ATTEMPT_DELAY);
+                *lease = None;
+                if let Ok(stream) = self.connect_to((endpoint, other), now, by, lease).await {
+                    addresses.prefer(other);
+                    return Ok(stream);
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect_to(
+        &self,
+        endpoint: (EndpointId, SocketAddr),
         started: Instant,
         deadline: Instant,
         lease: &mut Option<Lease>,

@@ -33,6 +33,10 @@ pub struct KnownEndpoint {
     pub pool: String,
     /// The endpoint.
     pub endpoint: EndpointId,
+    /// The broker's other addresses.
+    pub aliases: Vec<EndpointId>,
+    /// An IPv6 address of a name whose brokers are reached by IPv4.
+    pub is_unused: bool,
     /// The DNS name that led to it. Empty for fixed addresses, and for drained endpoints that discovery no longer finds.
     pub name: String,
     /// An operator's order of the same kind is active for it.
@@ -46,6 +50,10 @@ pub struct KnownEndpoint {
 pub struct Decision {
     /// The endpoint.
     pub endpoint: EndpointId,
+    /// The endpoint and its aliases. The order is written for each, because earlier releases do not know that they are one broker.
+    pub addresses: Vec<EndpointId>,
+    /// No pool uses the address: see [`KnownEndpoint::is_unused`].
+    pub is_unused: bool,
     /// The pools where the order now applies, or was revoked.
     pub pools: Vec<String>,
     /// Those of them in which no endpoint takes new connections afterwards.
@@ -133,10 +141,20 @@ impl OrderRequest<'_> {
         }
         let in_pool = |known: &&KnownEndpoint| self.pool.is_none_or(|pool| known.pool == pool);
         let candidates: Vec<_> = known.iter().filter(in_pool).collect();
-        let matching = candidates.iter().copied().filter(|known| self.matches(known));
+        let meant: Vec<_> =
+            candidates.iter().copied().filter(|known| self.matches(known)).collect();
+        let aliases: BTreeSet<_> = meant.iter().flat_map(|known| &known.aliases).copied().collect();
+        let brokers = meant.into_iter().filter(|known| !aliases.contains(&known.endpoint));
+        let endpoint = self.single_endpoint(&brokers.collect::<Vec<_>>(), &candidates)?;
+        let addresses: Vec<_> = std::iter::once(endpoint).chain(aliases).collect();
+        let matching =
+            candidates.iter().copied().filter(|known| addresses.contains(&known.endpoint));
         let matching: Vec<_> = matching.collect();
-        let endpoint = self.single_endpoint(&matching, &candidates)?;
-        let names = |held: &[&KnownEndpoint]| held.iter().map(|known| known.pool.clone()).collect();
+        let names = |held: &[&KnownEndpoint]| {
+            let mut names: Vec<_> = held.iter().map(|known| known.pool.clone()).collect();
+            names.dedup();
+            names
+        };
         // Draining an endpoint twice changes nothing, as the response shows. Revoking a drain that does not exist is a mistake.
         let affected: Vec<_> =
             matching.iter().copied().filter(|known| self.on || known.ordered).collect();
@@ -148,8 +166,9 @@ impl OrderRequest<'_> {
             });
         }
         let emptied = |pool: &&KnownEndpoint| {
-            let other =
-                |known: &KnownEndpoint| known.pool == pool.pool && known.endpoint != endpoint;
+            let other = |known: &KnownEndpoint| {
+                known.pool == pool.pool && !addresses.contains(&known.endpoint)
+            };
             self.action == EndpointOverride::Drain
                 && self.on
                 && !known.iter().any(|known| other(known) && known.usable)
@@ -163,6 +182,8 @@ impl OrderRequest<'_> {
         }
         Ok(Decision {
             endpoint,
+            addresses,
+            is_unused: matching.iter().all(|known| known.is_unused),
             pools: names(&affected),
             without_endpoint: names(&without),
             no_longer_ends: None,
@@ -197,12 +218,13 @@ impl OrderRequest<'_> {
 
     fn matches(&self, known: &KnownEndpoint) -> bool {
         let text = self.endpoint;
+        let mut addresses = std::iter::once(&known.endpoint).chain(&known.aliases);
         if let Ok(addr) = text.parse::<SocketAddr>() {
-            return known.endpoint.addr() == addr;
+            return addresses.any(|address| address.addr() == addr);
         }
         let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
         if let Ok(ip) = bare.parse::<IpAddr>() {
-            return known.endpoint.addr().ip() == ip;
+            return addresses.any(|address| address.addr().ip() == ip);
         }
         let (name, port) = match text.rsplit_once(':') {
             Some((name, port)) => (name, Some(port)),
@@ -223,6 +245,8 @@ mod tests {
         KnownEndpoint {
             pool: pool.to_owned(),
             endpoint: EndpointId(endpoint.parse().unwrap()),
+            aliases: Vec::new(),
+            is_unused: false,
             name: name.to_owned(),
             ordered: false,
             usable: true,
@@ -345,5 +369,24 @@ mod tests {
             known.usable = false;
         }
         assert_eq!(unforced.decide(&down, &[]).unwrap().without_endpoint, ["b"]);
+    }
+
+    #[test]
+    fn each_address_of_a_broker_and_its_name_mean_all_of_its_addresses() {
+        let both =
+            ["10.0.0.1:1883", "[fd00::1]:1883"].map(|text| EndpointId(text.parse().unwrap()));
+        let tier = [
+            KnownEndpoint { aliases: vec![both[1]], ..known("a", "10.0.0.1:1883", "one.test") },
+            // It has connections from before the name had an A record.
+            known("a", "[fd00::1]:1883", "one.test"),
+            known("a", "10.0.0.2:1883", ""),
+        ];
+        for text in ["10.0.0.1:1883", "[fd00::1]:1883", "fd00::1", "one.test"] {
+            let decision = order(text, None, true).decide(&tier, &[]).unwrap();
+            assert_eq!((decision.endpoint, &decision.addresses[..]), (both[0], &both[..]));
+            assert_eq!(decision.pools, ["a"]);
+            let last = order(text, None, true).decide(&tier[..2], &[]);
+            assert!(matches!(last, Err(OrderRefusal::LastEndpoint { .. })), "{last:?}");
+        }
     }
 }
