@@ -85,7 +85,9 @@ struct Client {
 impl Fixture {
     fn new() -> Self {
         let broker = TcpListener::bind("127.0.0.1:0").unwrap();
-        let rig = Rig::start_on(1, &[broker.local_addr().unwrap()], "", "join_rate = 0", "");
+        // The check of the memory reads files every second, and the counters cannot tell its allocations from those of a message.
+        let more = "[limits]\nmemory = \"off\"";
+        let rig = Rig::start_on(1, &[broker.local_addr().unwrap()], "", "join_rate = 0", more);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(rig.wait_eligible(1));
         Self { rig, broker, runtime, buffer: vec![0; 64 * 1024] }

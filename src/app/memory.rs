@@ -50,9 +50,9 @@ impl Memory {
         connection_limit: &ConnectionLimit,
         read: impl Fn(&Path) -> Option<String>,
     ) -> Duration {
-        let source = MemorySource::find(&read);
-        let max = source.max(configured);
-        let used = max.and_then(|_| source.used(&read));
+        let source = (configured != MemoryMax::Any).then(|| MemorySource::find(&read));
+        let max = source.as_ref().and_then(|source| source.max(configured));
+        let used = max.and(source).and_then(|source| source.used(&read));
         self.max.store(max.unwrap_or(0), Relaxed);
         let (Some(max), Some(used)) = (max, used) else {
             connection_limit.set_memory_short(false);
