@@ -22,9 +22,10 @@ impl Reach {
             ProbeOutcome::Verdict { result, .. } => match result {
                 ProbeResult::Down(_) => Self::Nothing,
                 ProbeResult::Silent(_) | ProbeResult::PortOnly(_) => Self::Port,
-                ProbeResult::Up(_) | ProbeResult::Draining(_) | ProbeResult::Full(_) => {
-                    Self::Answer
-                }
+                ProbeResult::Up(_)
+                | ProbeResult::Accepted(_)
+                | ProbeResult::Draining(_)
+                | ProbeResult::Full(_) => Self::Answer,
             },
         }
     }
