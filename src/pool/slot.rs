@@ -132,9 +132,9 @@ impl Slot {
         true
     }
 
-    /// Whether another endpoint than this one and the `excluded` ones would take the client now, if only as a last resort.
+    /// Whether another endpoint than this one and the `excluded` ones would take the client now, and is not stalled itself.
     pub fn has_alternative(&self, excluded: &[EndpointId]) -> bool {
-        self.pool.picker.lock().has_alternative(self.key, excluded)
+        self.pool.picker.lock().has_alternative(self.key, excluded, now())
     }
 
     /// `connack_timeout` has passed, and the client waits on. It is reported as a failure, but does not count against the endpoint.

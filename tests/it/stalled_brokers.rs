@@ -76,6 +76,24 @@ async fn a_client_that_has_tried_all_brokers_waits_at_the_last_one() {
 }
 
 #[tokio::test]
+async fn clients_stay_with_their_brokers_while_all_are_stalled() {
+    let brokers = [ManualBroker::start().await, ManualBroker::start().await];
+    let rig =
+        Rig::start(&brokers.each_ref().map(ManualBroker::addr), "", "connack_timeout = \"2s\"");
+    rig.wait_eligible(2).await;
+    let _clients = [send_connect(&rig, "one").await, send_connect(&rig, "two").await];
+    let mut sockets = [brokers[0].accept().await, brokers[1].accept().await];
+    for broker in &brokers {
+        wait_timeouts(&rig, broker.addr(), 1.0).await;
+    }
+    for socket in &mut sockets {
+        socket.write_all(CONNACK).await.unwrap();
+    }
+    rig.wait_metric("tidegate_connections_joined{listener=\"mqtt\"}", |joined| joined > 1.5).await;
+    assert!(rig.metric(RETRIES).await < 0.5);
+}
+
+#[tokio::test]
 async fn a_client_returns_to_a_broker_only_after_that_has_closed_the_first_connection() {
     let stalled = ManualBroker::start().await;
     let busy = FakeBroker::start(any(), Script::Connack(3)).await.unwrap();

@@ -232,9 +232,13 @@ impl Picker {
         self.table.ledger_mut(key).failures_total[ConnectFailure::ConnackTimeout.index()] += 1;
     }
 
-    /// Whether another endpoint than that of `key` and the `excluded` ones can be picked, if only as a last resort.
-    pub fn has_alternative(&self, key: SlotKey, excluded: &[EndpointId]) -> bool {
-        self.table.listed().iter().any(|row| row.key != key && row.evaluate(excluded).is_ok())
+    /// Whether another endpoint than that of `key` and the `excluded` ones can be picked, if only as a last resort. One that has left its
+    /// own clients unanswered for half of `connack_timeout` does not count: when a whole cluster stalls, a CONNECT at a second node gains
+    /// nothing, and is a takeover.
+    pub fn has_alternative(&self, key: SlotKey, excluded: &[EndpointId], now: Instant) -> bool {
+        let (now, span) = (self.seconds(now), self.settings.connack_timeout.as_secs_f64() / 2.0);
+        let mut others = self.table.listed().iter().filter(|row| row.key != key);
+        others.any(|row| row.evaluate(excluded).is_ok() && !row.is_stalled(now, span))
     }
 
     fn record_peak(&mut self) {

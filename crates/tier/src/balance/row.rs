@@ -310,6 +310,11 @@ impl Row {
         now - self.waiting_since >= timeout
     }
 
+    /// Whether it has clients that wait, and has answered none for `span` seconds.
+    pub(super) fn is_stalled(&self, now: f64, span: f64) -> bool {
+        self.pending > 0 && now - self.waiting_since >= span
+    }
+
     /// More unanswered CONNECTs than a hung endpoint may keep.
     pub(super) const fn has_many_pending(&self) -> bool {
         self.pending > PENDING_MAX_CAUTIOUS
