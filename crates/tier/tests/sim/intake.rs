@@ -44,9 +44,10 @@ impl Intake {
 
     /// Returns the clients that are done waiting, each with whether it is admitted, and when to call again.
     fn serve(&mut self, now: Instant) -> (Vec<(Attempt, bool)>, Option<Duration>) {
-        let ServeResult { admitted: called, next_in: again, .. } = self.admission_queue.serve(now);
-        let called = called.iter().filter_map(|id| self.waiting.remove(id));
-        let mut served: Vec<_> = called.map(|waiting| (waiting.attempt, true)).collect();
+        let ServeResult { admitted, late, next_in: again, .. } = self.admission_queue.serve(now);
+        let decided = admitted.iter().map(|id| (id, true)).chain(late.iter().map(|id| (id, false)));
+        let remove = |(id, is_admitted)| Some((self.waiting.remove(id)?.attempt, is_admitted));
+        let mut served: Vec<_> = decided.filter_map(remove).collect();
         while let Some(first) = self.waiting.first_entry() {
             if now < first.get().until {
                 break;
