@@ -120,6 +120,8 @@ fn peers(endpoint_count: usize, members: usize, now: Instant) -> Vec<PeerCounts>
             taken_at: now,
             rate: 1000.0,
             counts: counts(endpoint_count, 10),
+            claims: Some(Vec::new()),
+            answered: 0,
             is_indirect: false,
             is_unresponsive: false,
             address: [10, 1, 0, 1].into(),
@@ -210,6 +212,7 @@ fn update(endpoint_count: usize) -> MemberUpdate {
         pools: vec![("emqx".into(), record)],
         orders: Vec::new(),
         heartbeat: None,
+        answers: Vec::new(),
         sections: Vec::new(),
     }
 }

@@ -32,8 +32,7 @@ const NAME: &str = "brokers.demo";
 /// The name that clients resolve. Its addresses are also the gossip seeds.
 const TIER: &str = "tidegate.demo";
 const CLIENTS: usize = 30;
-/// Longer than the minimum of 10 ms between two updates of an instance, so that all instances count the previous client. With a shorter
-/// interval the brokers are level to one or two connections (docs/design.md, "Limits of the echo estimate").
+/// Long enough for all instances to count the previous client without a claim (docs/design.md, "Thirty connections").
 const BETWEEN_CLIENTS: Duration = Duration::from_millis(20);
 
 fn main() -> anyhow::Result<()> {

@@ -255,8 +255,8 @@ class Runs:
         self.compare(6, "an instance and an endpoint join", one)
 
     def join_cap(self):
-        """7: an endpoint joins during a reconnect storm."""
-        count, rate, cap = self.scaled(12000, 2000), self.scaled(3000, 900), self.scaled(1000, 300)
+        """7: an endpoint joins during a reconnect storm. It lacks less than a second of its cap, beyond which the cap gives way."""
+        count, rate, cap = self.scaled(7000, 2000), self.scaled(3000, 900), self.scaled(1000, 300)
 
         def one(kind):
             pool = f"join_rate = {cap}"

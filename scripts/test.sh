@@ -129,12 +129,7 @@ TIDEGATE=$debug/tidegate LOADGEN=$debug/examples/loadgen ./scripts/bench.sh --on
     --rounds 1 --check --out "$debug/../cost"
 
 section "demo"
-# Two of three runs must be level. If the machine stalls, clients arrive at several instances at the same moment, which no tier can
-# balance exactly (docs/design.md, "Limits of the echo estimate").
-if ! linted run --example demo -- --once; then
-    linted run --example demo -- --once
-    linted run --example demo -- --once
-fi
+linted run --example demo -- --once
 
 if command -v cargo-deny >/dev/null; then
     section "deny"

@@ -1,5 +1,5 @@
 //! Connects the instance to the cluster: sends the state of its pools, and applies what the other members report. Invariant: gossip is
-//! advisory. No connection waits for it, and without a cluster there is none.
+//! advisory. A connection waits 20 ms at most for its news, and without a cluster there is none.
 
 use super::api::{COMMIT, VERSION, other_members};
 use super::client_id_conflicts;
@@ -140,9 +140,11 @@ fn count_sink(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> CountSink {
         let records = view.counting().flat_map(|member| member.pools.values());
         abuse_tracker
             .receive_reports(records.flat_map(|held| &held.record.facts.source_usage.violations));
+        let mut needs_prompt_news = false;
         for running in pools.load().counted() {
-            running.pool.apply_cluster_view(view);
+            needs_prompt_news |= running.pool.apply_cluster_view(view);
         }
+        needs_prompt_news
     })
 }
 
@@ -229,9 +231,16 @@ async fn publish_changes(pool: Arc<Pool>, cluster: Cluster) {
             cluster.notify_change().await;
         }
     };
+    let claim = async {
+        loop {
+            pool.claimed().notified().await;
+            cluster.notify_claim();
+        }
+    };
     // After a takeover, the old process joins again, and another task waits for the same changes.
     tokio::select! {
         () = cluster.ended() => {}
         () = publish => {}
+        () = claim => {}
     }
 }

@@ -22,6 +22,7 @@ use tidegate_tier::members::protocol::{
 };
 use tidegate_tier::members::push_schedule::Push;
 use tidegate_tier::members::record::{MemberPhase, MemberUpdate};
+use tidegate_tier::members::timing;
 use tidegate_tier::members::view::{ClusterView, Staleness};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -32,8 +33,9 @@ const GOODBYE_GAP: Duration = Duration::from_millis(20);
 /// Reads the facts of all pools. It is called for every push, so it must be cheap and never block.
 pub type FactSource = Arc<dyn Fn() -> Vec<PoolReport> + Send + Sync>;
 
-/// Receives the peers' counts after every batch of updates. It must be just as cheap.
-pub type CountSink = Arc<dyn Fn(&ClusterView) + Send + Sync>;
+/// Receives the peers' counts after every batch of updates. It must be just as cheap. Returns whether clients may have to wait for the next
+/// ones, which are then read sooner.
+pub type CountSink = Arc<dyn Fn(&ClusterView) -> bool + Send + Sync>;
 
 pub(super) struct CoreChannels {
     pub(super) commands: mpsc::Receiver<ClusterCommand>,
@@ -57,6 +59,7 @@ pub(super) struct Core {
     changed: Arc<ChangeSignal>,
     /// When to check for changes, which do not wake the task before: during many changes, and while the socket is read at intervals.
     changes_at: Option<Instant>,
+    needs_prompt_news: bool,
     channels: CoreChannels,
     change_logger: ChangeLogger,
     detector: IncompatibilityDetector,
@@ -83,6 +86,7 @@ impl Core {
             facts,
             changed,
             changes_at: None,
+            needs_prompt_news: false,
             channels,
             change_logger: ChangeLogger::default(),
         }
@@ -105,6 +109,10 @@ impl Core {
                     Some(command) => self.handle_command(command),
                     None => break,
                 },
+                () = self.changed.claimed.notified() => {
+                    self.protocol.claim(now());
+                    self.set_needs_prompt_news(true);
+                }
                 () = self.changed.wait() => self.protocol.change(now()),
                 () = self.orders.written() => self.protocol.change(now()),
                 Ok(()) = self.channels.addr.changed() => {
@@ -118,19 +126,33 @@ impl Core {
             }
             if self.protocol.send_heartbeat_if_due(self.time()) {
                 // All members send heartbeats at the same time, so the others are read together.
-                self.reader.pace.expect(self.protocol.members(), now());
+                self.reader.pace.expect(self.pace(), now());
             }
             self.push_if_due();
             self.channels.inquiries.tick(now());
             self.send_messages();
             self.log_notes();
             self.publish();
+            self.answer_claims();
         }
         drop(guard);
     }
 
     fn time(&self) -> ClockReading {
         ClockReading { at: now(), wall_ms: unix_ms(&self.transport.clock) }
+    }
+
+    /// How long datagrams may wait to be read.
+    fn pace(&self) -> Duration {
+        let members = self.protocol.members();
+        if self.needs_prompt_news { timing::prompt_pace(members) } else { timing::pace(members) }
+    }
+
+    fn set_needs_prompt_news(&mut self, needs_prompt_news: bool) {
+        self.needs_prompt_news = needs_prompt_news;
+        if needs_prompt_news {
+            self.reader.pace.hurry(self.pace(), now());
+        }
     }
 
     fn next_wake(&self) -> Instant {
@@ -168,8 +190,8 @@ impl Core {
     }
 
     fn read(&mut self) {
-        let members = self.protocol.members();
-        while let Some(opened) = self.reader.next(members, now()) {
+        let pace = self.pace();
+        while let Some(opened) = self.reader.next(pace, now()) {
             if opened.kind == DatagramKind::Gossip {
                 // Gossip has the same format in all releases, and is all that a member sends while it starts.
                 self.forward_gossip(opened);
@@ -244,6 +266,14 @@ impl Core {
         }
     }
 
+    /// After [`Self::publish`], so that the pools know the claims.
+    fn answer_claims(&mut self) {
+        if self.protocol.owes_answers() {
+            self.protocol.answer(&(self.facts)(), now());
+            self.send_messages();
+        }
+    }
+
     fn send_messages(&mut self) {
         for AddressedMessage { message: payload, to } in self.protocol.take_messages() {
             let (kind, messages) = match payload {
@@ -303,7 +333,7 @@ impl Core {
         }
         let mut view = self.protocol.view();
         view.incompatible = Arc::clone(self.detector.incompatible());
-        (self.channels.counts)(&view);
+        self.set_needs_prompt_news((self.channels.counts)(&view));
         self.change_logger.log_clock(&view);
         if stale == Staleness::Facts {
             self.change_logger.log_changes(&self.channels.view.borrow(), &view);

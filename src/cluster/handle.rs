@@ -141,6 +141,11 @@ impl Cluster {
         self.inner.changed.raise_until_read().await;
     }
 
+    /// A pool has a new claim: it is pushed at once. For any thread.
+    pub fn notify_claim(&self) {
+        self.inner.changed.claimed.notify_one();
+    }
+
     /// Returns when the cluster's task has ended.
     pub async fn ended(&self) {
         self.inner.commands.closed().await;

@@ -4,8 +4,8 @@
 //! only file that uses chitchat), `transport`, `datagram`, `keyring` and `parts` (sealing), `inquiry` and `exchange` (queries to other
 //! members), `ping` (queries without joining), `incompatible` (members that cannot be understood). `tidegate_tier::members` makes the decisions.
 //!
-//! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection waits for the cluster. The cluster
-//! is advisory: an instance without members serves.
+//! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection depends on an answer. The
+//! cluster is advisory: a client of a burst waits 20 ms at most for its news, and an instance without members serves.
 
 mod announcer;
 mod core;

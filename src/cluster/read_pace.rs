@@ -2,10 +2,10 @@
 //!
 //! Waking a thread costs several times as much as processing a record (docs/design.md, "Cost of the cluster"). Records contain their age,
 //! so they can wait a little. With up to five members they do not, so that clients a few milliseconds apart are distinguished. In larger
-//! tiers, a burst is read five times as often for half a second.
+//! tiers, a burst is read five times as often for half a second. The caller passes the interval, which is short while
+//! clients may wait for news.
 
 use std::time::{Duration, Instant};
-use tidegate_tier::members::timing::pace;
 
 /// How many reads a burst may take in advance: for half a second, clients that connect one after another are distinguished.
 const BURST: u32 = 128;
@@ -40,17 +40,20 @@ impl ReadPace {
     }
 
     /// Several members are about to send at the same time, as with every heartbeat. They are read together.
-    pub fn expect(&mut self, members: usize, now: Instant) {
-        let pace = pace(members);
+    pub fn expect(&mut self, pace: Duration, now: Instant) {
         if self.poll_at.is_none() && !pace.is_zero() {
             self.poll_at = Some(now + pace);
             self.once = true;
         }
     }
 
+    /// The interval has become shorter.
+    pub fn hurry(&mut self, pace: Duration, now: Instant) {
+        self.poll_at = self.poll_at.map(|at| at.min(now + pace));
+    }
+
     /// The socket was read. `more`: it still has datagrams.
-    pub fn read(&mut self, datagrams: usize, more: bool, members: usize, now: Instant) {
-        let pace = pace(members);
+    pub fn read(&mut self, datagrams: usize, more: bool, pace: Duration, now: Instant) {
         let dense = self.read_at.is_some_and(|at| now < at + pace);
         self.empty = if datagrams == 0 { self.empty + 1 } else { 0 };
         if datagrams > 0 {
@@ -84,6 +87,7 @@ impl ReadPace {
 mod tests {
     use crate::cluster::read_pace::*;
     use std::time::Duration;
+    use tidegate_tier::members::timing::pace;
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -91,11 +95,11 @@ mod tests {
     fn expected_datagrams_are_read_together() {
         let start = Instant::now();
         let mut reading = ReadPace::default();
-        reading.expect(5, start);
+        reading.expect(pace(5), start);
         assert_eq!(reading.poll_at(), None, "few are heard at once");
-        reading.expect(10, start);
+        reading.expect(pace(10), start);
         assert_eq!(reading.poll_at(), Some(start + 20 * MS));
-        reading.read(9, false, 10, start + 20 * MS);
+        reading.read(9, false, pace(10), start + 20 * MS);
         assert_eq!(reading.poll_at(), None);
     }
 
@@ -103,12 +107,12 @@ mod tests {
     fn dense_traffic_is_read_by_the_clock_until_it_ends() {
         let start = Instant::now();
         let mut reading = ReadPace::default();
-        reading.read(1, false, 7, start);
+        reading.read(1, false, pace(7), start);
         assert_eq!(reading.poll_at(), None, "the first one");
-        reading.read(1, false, 7, start + 2 * MS);
+        reading.read(1, false, pace(7), start + 2 * MS);
         for poll in 0..EMPTY_MAX {
             assert!(reading.poll_at().is_some(), "look {poll}");
-            reading.read(0, false, 7, start + (10 + 8 * poll) * MS);
+            reading.read(0, false, pace(7), start + (10 + 8 * poll) * MS);
         }
         assert_eq!(reading.poll_at(), None, "watched again");
     }
@@ -118,11 +122,11 @@ mod tests {
         let polls_in = |seconds: u64| {
             let start = Instant::now();
             let mut reading = ReadPace::default();
-            reading.read(1, false, 10, start);
+            reading.read(1, false, pace(10), start);
             let mut now = start + MS;
             let mut polls = 0;
             while now < start + Duration::from_secs(seconds) {
-                reading.read(1, false, 10, now);
+                reading.read(1, false, pace(10), now);
                 now = reading.poll_at().unwrap();
                 polls += 1;
             }
@@ -138,22 +142,33 @@ mod tests {
         let start = Instant::now();
         let mut reading = ReadPace::default();
         for step in 0..10 {
-            reading.read(1, false, 7, start + 9 * step * MS);
+            reading.read(1, false, pace(7), start + 9 * step * MS);
             assert_eq!(reading.poll_at(), None);
         }
         for _ in 0..10 {
-            reading.read(5, false, 5, start + 60 * MS);
+            reading.read(5, false, pace(5), start + 60 * MS);
             assert_eq!(reading.poll_at(), None);
         }
+    }
+
+    #[test]
+    fn a_read_that_is_planned_comes_sooner_when_clients_wait_for_news() {
+        let start = Instant::now();
+        let mut reading = ReadPace::default();
+        reading.hurry(MS, start);
+        assert_eq!(reading.poll_at(), None, "a socket that is watched stays so");
+        reading.expect(pace(10), start);
+        reading.hurry(MS, start + 2 * MS);
+        assert_eq!(reading.poll_at(), Some(start + 3 * MS));
     }
 
     #[test]
     fn a_flood_is_read_without_a_pause() {
         let now = Instant::now();
         let mut reading = ReadPace::default();
-        reading.read(64, true, 3, now);
+        reading.read(64, true, pace(3), now);
         assert_eq!(reading.poll_at(), Some(now));
-        reading.read(64, false, 3, now);
+        reading.read(64, false, pace(3), now);
         assert_eq!(reading.poll_at(), None);
     }
 }

@@ -74,7 +74,7 @@ impl DatagramReader {
     }
 
     /// The next message of this turn. `None` ends the turn and determines the next read.
-    pub(super) fn next(&mut self, members: usize, now: Instant) -> Option<OpenedMessage> {
+    pub(super) fn next(&mut self, pace: Duration, now: Instant) -> Option<OpenedMessage> {
         while self.read_count < BATCH
             && let Some((bytes, from)) = self.transport.try_receive(&mut self.buffer)
         {
@@ -85,7 +85,7 @@ impl DatagramReader {
             }
         }
         let read_count = std::mem::take(&mut self.read_count);
-        self.pace.read(read_count, read_count == BATCH, members, now);
+        self.pace.read(read_count, read_count == BATCH, pace, now);
         None
     }
 }

@@ -7,6 +7,7 @@ use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use tidegate_tier::balance::ClaimedClients;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::EndpointState;
 
@@ -107,6 +108,15 @@ fn connections(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Resu
         "tidegate_endpoint_queued_connections",
         "Pending connections that are held back because the endpoint has reached its limit of unanswered CONNECTs",
         each_endpoint(scrapes, |report| report.traffic.queued),
+    )?;
+    families.counter(
+        "tidegate_pool_claimed_clients",
+        "Clients of a burst that waited for the other members' news, by whether all answered in time",
+        scrapes.iter().flat_map(|Scrape { pool, .. }| {
+            let ClaimedClients { answered, late } = pool.claimed_clients();
+            let labels = |news| [("pool", pool.name()), ("news", news)];
+            [(labels("answered"), answered), (labels("late"), late)]
+        }),
     )?;
     let ports = local::ports();
     families.gauge(

@@ -1,6 +1,7 @@
 //! The handle of a pool.
 
 use super::actor::Actor;
+use super::claims::ClaimQueue;
 use super::comparison::Comparison;
 use super::intake::{Intake, Overloaded};
 use super::report::{self, EndpointReport};
@@ -54,6 +55,7 @@ pub struct Pool {
     changed: Notify,
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
+    pub(super) claims: ClaimQueue,
     /// Notified when there may be an eligible endpoint, for clients without one.
     capacity_freed: Notify,
     waiting: AtomicUsize,
@@ -130,6 +132,7 @@ impl Pool {
             changed: Notify::new(),
             turns: Turns::default(),
             dual_stack: DualStack::default(),
+            claims: ClaimQueue::default(),
             capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
             emptied: Notify::new(),
@@ -277,7 +280,7 @@ impl Pool {
     ) -> Result<(Slot, EndpointId), PickError> {
         match self.try_pick(now, request)? {
             PickOutcome::Now(slot, endpoint) => Ok((slot, endpoint)),
-            PickOutcome::Queued(_) => Err(PickError::Saturated),
+            PickOutcome::Queued(_) | PickOutcome::Claimed(_) => Err(PickError::Saturated),
         }
     }
 
@@ -287,13 +290,20 @@ impl Pool {
         request: &PickRequest<'_>,
     ) -> Result<PickOutcome, PickRefusal> {
         let mut picker = self.picker.lock();
-        let chosen = PickOutcome::new(self, picker.pick(now, request)?);
+        let chosen = match picker.pick_or_claim(now, request)? {
+            Some(pick) => PickOutcome::new(self, pick),
+            None => PickOutcome::Claimed(self.claims.join()),
+        };
+        let has_new_claim = picker.has_new_claim();
         drop(picker);
+        if has_new_claim {
+            self.claims.made.notify_one();
+        }
         self.changed.notify_one();
         Ok(chosen)
     }
 
-    /// Chooses an endpoint, and waits if necessary: until `deadline` for capacity at the chosen one, and at most a second for any endpoint
+    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, until `deadline` for capacity at the chosen one, and at most a second for any endpoint
     /// to become eligible or to fall below its `max_connections`. After that second it takes a last resort, if there is one. It does not
     /// wait when all eligible endpoints are excluded.
     ///
@@ -308,7 +318,14 @@ impl Pool {
         S: Future<Output = ()>,
     {
         loop {
-            match self.choose_until(request, deadline, &sleep_until).await? {
+            let mut chosen = self.choose_until(request, deadline, &sleep_until).await?;
+            if let PickOutcome::Claimed(claimed) = chosen {
+                // The endpoints have changed meanwhile. The next choice finds out how.
+                let Ok(outcome) = claimed.result(self, &sleep_until).await else { continue };
+                chosen = outcome;
+            }
+            match chosen {
+                PickOutcome::Claimed(_) => {}
                 PickOutcome::Now(slot, endpoint) => return Ok((slot, endpoint)),
                 PickOutcome::Queued(queued) => {
                     // The turn first, because the connection already counts at the endpoint.
@@ -377,18 +394,20 @@ impl Pool {
         Some(Slot::adopted(Arc::clone(self), key, why, pick_context))
     }
 
-    /// Applies the other members' reports.
-    pub fn apply_cluster_view(&self, view: &ClusterView) {
+    /// Applies the other members' reports. Returns whether clients may have to wait for the next ones.
+    pub fn apply_cluster_view(self: &Arc<Self>, view: &ClusterView) -> bool {
         let pool = self.name();
         let view = &*self.dual_stack.aliases().fold_view(view, pool);
         // Collected first: every pick needs the lock.
         let peers = view.peer_counts(pool);
         self.picker.lock().set_peers(&view.own_id, peers);
+        self.serve_claims();
         self.wake_all_waiting();
         self.intake.apply_reports(&view.demands(pool, |facts| facts.demand));
         self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
         self.source_limiter.apply_reports(view.members(), &view.source_usages(pool));
         self.wills.apply_filters(view.wills(pool));
+        self.picker.lock().needs_prompt_news()
     }
 
     /// The limits per source of clients.
@@ -403,9 +422,10 @@ impl Pool {
         let reported_health =
             snapshot.endpoints.iter().map(|view| (view.id(), view.reported_health));
         let wills = self.wills.filter();
-        let picker = self.picker.lock();
+        let mut picker = self.picker.lock();
         PoolFacts {
             wills,
+            claims: Some(picker.publish_claims(now)),
             counts: picker.counts(),
             rate: picker.rate(now),
             reported_health: reported_health

@@ -4,10 +4,11 @@
 //! what [`Pool::events`] receives, and is the only writer of the snapshot. The rules are in `tidegate_tier::balance` and
 //! `tidegate_tier::health::pool_state`.
 //!
-//! Reading order: `settings`, `handle`, `slot` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
+//! Reading order: `settings`, `handle`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
 //! `comparison`, `client_id_conflicts`, `held_wills`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
+mod claims;
 pub mod client_id_conflicts;
 mod collector;
 mod comparison;

@@ -1,6 +1,7 @@
 //! Clients that wait for capacity at the endpoint chosen for them, because it has too many unanswered CONNECTs. The queues and their rules
 //! are in `tidegate_tier::balance`; this notifies the clients.
 
+use super::claims::ClaimedPick;
 use super::{Pool, Slot};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -17,6 +18,8 @@ const TICK: Duration = Duration::from_millis(5);
 pub(super) enum PickOutcome {
     Now(Slot, EndpointId),
     Queued(QueuedPick),
+    /// It has no endpoint yet.
+    Claimed(ClaimedPick),
 }
 
 #[derive(Default)]

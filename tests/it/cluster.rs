@@ -119,6 +119,12 @@ protocol = "mqtt"
         assert!(status.success(), "{}", self.log(index));
     }
 
+    /// Connects this many clients at once through an instance.
+    async fn burst(&self, index: usize, count: usize) -> Vec<Client> {
+        let clients = futures_util::future::join_all((0..count).map(|_| self.connect(index))).await;
+        clients.into_iter().map(Result::unwrap).collect()
+    }
+
     async fn command(&self, index: usize, args: &[&str]) {
         let output = self.output(index, args).await;
         assert!(output.status.success(), "{output:?}");
@@ -318,6 +324,33 @@ async fn thirty_clients_over_three_instances_are_ten_per_broker() {
         })
         .await;
     }
+}
+
+/// Behind resolvers that cache one order of addresses, clients come to one instance at a time.
+#[tokio::test]
+async fn bursts_at_one_instance_after_the_other_fill_an_empty_broker() {
+    let (brokers, pool) = fakes(3).await;
+    let tier = Tier::start(&pool, 3).await;
+    let empty = brokers[2].addr().to_string();
+    let mut clients = Vec::new();
+    for (command, eligible, each) in [("drain", 2, 60), ("undrain", 3, 30)] {
+        tier.command(0, &[command, &empty]).await;
+        for index in 0..3 {
+            tier.wait_eligible(index, eligible).await;
+        }
+        for index in 0..3 {
+            clients.extend(tier.burst(index, each).await);
+            for index in 0..3 {
+                tier.wait_total(index, clients.len() as u64).await;
+            }
+        }
+    }
+    let endpoints = tier.endpoints(0).await;
+    let counts: Vec<_> = endpoints
+        .iter()
+        .map(|endpoint| endpoint["cluster_connections"].as_u64().unwrap())
+        .collect();
+    assert!(counts.iter().all(|count| count.abs_diff(90) <= 3), "{counts:?}");
 }
 
 #[tokio::test]

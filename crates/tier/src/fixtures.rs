@@ -29,7 +29,7 @@ pub(crate) fn record(version: u64, facts: PoolFacts) -> PoolRecord {
 /// What an instance sees of other members with these facts about the pool `emqx`.
 pub(crate) fn tier(members: Vec<(&str, MemberState, PoolFacts)>, now: Instant) -> ClusterView {
     let member = |(id, state, facts): (&str, MemberState, PoolFacts)| {
-        let held = HeldRecord { record: record(1, facts), taken_at: now };
+        let held = HeldRecord { record: record(1, facts), answered: 0, taken_at: now };
         Member {
             id: id.into(),
             generation: 1,

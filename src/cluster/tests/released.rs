@@ -113,6 +113,7 @@ fn bare() -> MemberUpdate {
         pools: Vec::new(),
         orders: Vec::new(),
         heartbeat: None,
+        answers: Vec::new(),
         sections: ExtraSections::new(),
     }
 }

@@ -95,7 +95,7 @@ impl TestCluster {
             settings,
             own,
             resolver,
-            PoolSide { facts: Arc::new(report), counts: Arc::new(|_| {}) },
+            PoolSide { facts: Arc::new(report), counts: Arc::new(|_| false) },
             &tracker,
             cancel.clone(),
         )

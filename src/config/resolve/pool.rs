@@ -183,8 +183,9 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.join_rate = table.key(
         "join_rate",
         integer(0..=1_000_000).or(pool.join_rate),
-        "Maximum number of new connections per second and broker, over all members. 0: no limit. It protects a broker that has just \
-         joined: it has the fewest connections and would otherwise get all new clients.",
+        "New connections per second for one broker, over all members. 0: no limit. It slows the start of a broker that has just joined, \
+         and never changes which broker a client gets. A client waits for it 1s at most, and not at all when every broker is beyond it. \
+         For a hard limit, use `admission`.",
     );
 }
 

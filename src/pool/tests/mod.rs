@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+mod claims;
 mod failing_endpoint;
 mod slow_endpoint;
 
@@ -354,6 +355,8 @@ async fn peers_connections_steer_picks_and_show_in_the_report() {
         taken_at,
         rate: 0.0,
         counts: [(id(1), 5)].into_iter().collect(),
+        claims: Some(Vec::new()),
+        answered: 0,
         is_indirect: false,
         is_unresponsive: false,
         address: [10, 1, 0, 1].into(),

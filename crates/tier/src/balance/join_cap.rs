@@ -3,16 +3,17 @@
 //! slower.
 //!
 //! Each instance gets a share of the limit in proportion to its own rate, as one token bucket per endpoint. A client pays a token when the
-//! endpoint is chosen for it, and waits there while the bucket is in debt, for a second at most; clients that would wait longer are sent to
-//! other endpoints. When the buckets of all eligible endpoints are empty, the whole tier is beyond the cap, and no client waits for it.
+//! endpoint is chosen for it, and waits there while the bucket is in debt. The cap decides when a client connects, never where: the debt
+//! ends at a second's worth, and beyond it the cap gives way. When the buckets of all eligible endpoints are empty, the whole tier is beyond
+//! the cap, and no client waits for it.
 
 use super::row::Row;
 
 /// The bucket holds what arrives in this time.
 const BURST_S: f64 = 0.1;
 
-/// An endpoint is not chosen if the client would wait longer than this for its token.
-const WAIT_MAX_S: f64 = 1.0;
+/// No client waits longer than this for its token.
+pub(super) const WAIT_MAX_S: f64 = 1.0;
 
 /// Refills closer together than this are postponed: rounding would swallow them.
 const REFILL_STEP_S: f64 = 0.001;
@@ -50,7 +51,6 @@ impl JoinCap {
 
     pub(super) fn fill(&self, row: &mut Row) {
         row.tokens = self.burst();
-        row.tokens_min = self.debt_max();
     }
 
     pub(super) fn refill(&mut self, now: f64, rows: &mut [Row]) {
@@ -72,8 +72,7 @@ impl JoinCap {
         let more = passed * self.per_second * self.share;
         let debt_max = self.debt_max();
         for row in rows {
-            row.tokens = (row.tokens + more).min(burst);
-            row.tokens_min = debt_max;
+            row.tokens = (row.tokens + more).clamp(debt_max, burst);
         }
     }
 
@@ -97,13 +96,9 @@ impl JoinCap {
         true
     }
 
-    /// The lowest token balance at which an endpoint is still chosen.
+    /// The lowest token balance.
     fn debt_max(&self) -> f64 {
-        if self.per_second > 0.0 {
-            -self.per_second * self.share * WAIT_MAX_S
-        } else {
-            f64::NEG_INFINITY
-        }
+        -self.per_second * self.share * WAIT_MAX_S
     }
 
     fn burst(&self) -> f64 {

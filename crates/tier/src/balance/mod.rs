@@ -1,22 +1,22 @@
 //! Chooses the endpoint for a new connection.
 //!
-//! [`Picker`] combines this instance's own connection counts, the peers' last records, and one policy. Own counts are exact. Peers' counts
-//! are their last record *plus an echo*: every peer runs the same rule, so since its record it has dispatched about what this instance has,
-//! scaled by its rate. On a single instance the echo policy is weighted least connections.
+//! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row`, `table` and `queue` (eligibility and capacity for unanswered CONNECTs); `echo`, the default policy, with `history`
-//! and `rate`; `zone`, which prefers near endpoints; `join_cap`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which
-//! joins them. `level` is for connections that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
+//! Reading order: `row`, `table` and `queue` (eligibility and capacity for unanswered CONNECTs); `peers` (their records);
+//! `least_connections`, the default policy, with `share`, `unevenness` and `claims`; `zone`, which prefers near endpoints; `join_cap` with `rate`; the
+//! policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections that exist, `answer_times`
+//! for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
+mod claims;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 #[expect(clippy::similar_names, reason = "what a picker picked")]
 mod degraded;
-mod echo;
-mod history;
 mod join_cap;
+mod least_connections;
 pub mod level;
+mod peers;
 mod picker;
 mod queue;
 mod random_two;
@@ -27,6 +27,7 @@ mod row;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 mod shadow;
+mod share;
 mod table;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
@@ -34,10 +35,15 @@ mod table;
 mod tests;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
+mod tier_tests;
+mod unevenness;
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 mod waiting_tests;
 mod zone;
 
 pub use answer_times::AnswerTimes;
+pub use claims::ClaimedClients;
 pub use picker::{Pick, PickContext, Picker};
 pub use queue::{Ticket, Turn};
 pub use row::SlotKey;
@@ -53,7 +59,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Policy {
-    /// The echo policy: weighted least connections over the whole tier.
+    /// Weighted least connections over the whole tier.
     LeastConnections,
     /// Smooth weighted round robin.
     RoundRobin,
@@ -194,7 +200,7 @@ pub enum PickReason {
     Affinity,
     /// The only eligible endpoint.
     OnlyOne,
-    /// All were beyond `join_rate`, this one the least.
+    /// All were beyond `join_rate`, so the client did not wait for it.
     JoinCapped,
     /// No proven endpoint of its priority or a better one was eligible.
     Unproven,

@@ -17,8 +17,8 @@ pub enum Turn {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct TicketQueue {
-    /// In order of arrival, which is the order of the tickets.
-    tickets: VecDeque<Ticket>,
+    /// In order of arrival, which is the order of the tickets. Each with its time on the picker's clock.
+    tickets: VecDeque<(Ticket, f64)>,
     /// The endpoint was closed or became a last resort: clients queued before have to choose again.
     abandoned: bool,
 }
@@ -32,18 +32,23 @@ impl TicketQueue {
         self.tickets.is_empty()
     }
 
-    pub(super) fn push(&mut self, ticket: Ticket) {
-        debug_assert!(self.tickets.back().is_none_or(|last| *last < ticket));
-        self.tickets.push_back(ticket);
+    /// Since when the first client waits.
+    pub(super) fn since(&self) -> Option<f64> {
+        self.tickets.front().map(|(_, since)| *since)
+    }
+
+    pub(super) fn push(&mut self, ticket: Ticket, now: f64) {
+        debug_assert!(self.tickets.back().is_none_or(|(last, _)| *last < ticket));
+        self.tickets.push_back((ticket, now));
     }
 
     pub(super) fn pop(&mut self) -> Option<Ticket> {
-        self.tickets.pop_front()
+        self.tickets.pop_front().map(|(ticket, _)| ticket)
     }
 
     /// False: its turn had come already.
     pub(super) fn remove(&mut self, ticket: Ticket) -> bool {
-        let at = self.tickets.binary_search(&ticket).ok();
+        let at = self.tickets.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok();
         at.and_then(|at| self.tickets.remove(at)).is_some()
     }
 

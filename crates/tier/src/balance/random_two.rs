@@ -6,7 +6,7 @@ use super::row::Row;
 pub(super) fn choose(rows: &[Row], precedence: u32, rng: &mut fastrand::Rng) -> Option<usize> {
     let mut sample = [0_usize; 2];
     let mut seen = 0_usize;
-    for (index, _) in rows.iter().enumerate().filter(|(_, row)| row.takes(precedence)) {
+    for (index, _) in rows.iter().enumerate().filter(|(_, row)| row.belongs(precedence)) {
         let slot = if seen < sample.len() { seen } else { rng.usize(..=seen) };
         if let Some(slot) = sample.get_mut(slot) {
             *slot = index;

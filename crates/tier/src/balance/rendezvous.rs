@@ -92,7 +92,7 @@ pub(super) fn preferred(key: u64, endpoints: &[(EndpointId, u16)]) -> Option<End
 }
 
 /// The first endpoint in the key's order that stays within its share: `T + 1 + U w/W <= ceil((1 + slack) max(sum T + 1 + U, peak) w/W)`.
-/// `unseen`: connections that the peers may have dispatched since their records (U of the echo policy).
+/// `unseen`: connections that the peers may have dispatched since their records (U); T is an endpoint's count.
 pub(super) fn choose_bounded(
     rows: &[Row],
     precedence: u32,
@@ -103,7 +103,7 @@ pub(super) fn choose_bounded(
     let mut weights = 0.0;
     let mut total = 0.0;
     let mut count = 0.0;
-    for row in rows.iter().filter(|row| row.takes(precedence)) {
+    for row in rows.iter().filter(|row| row.belongs(precedence)) {
         weights += row.weight;
         total += row.total();
         count += 1.0;
@@ -126,7 +126,7 @@ pub(super) fn choose(
 ) -> Option<usize> {
     let mut best: Option<(usize, f64)> = None;
     for (index, row) in
-        rows.iter().enumerate().filter(|(_, row)| row.takes(precedence) && has_capacity(row))
+        rows.iter().enumerate().filter(|(_, row)| row.belongs(precedence) && has_capacity(row))
     {
         let score = score(key, row.hash, row.weight);
         if best.is_none_or(|(_, highest)| score > highest) {

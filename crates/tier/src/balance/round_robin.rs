@@ -5,7 +5,7 @@ use super::row::Row;
 pub(super) fn choose(rows: &mut [Row], precedence: u32) -> Option<usize> {
     let mut sum = 0.0;
     let mut best: Option<(usize, f64)> = None;
-    for (index, row) in rows.iter_mut().enumerate().filter(|(_, row)| row.takes(precedence)) {
+    for (index, row) in rows.iter_mut().enumerate().filter(|(_, row)| row.belongs(precedence)) {
         row.turn += row.weight;
         sum += row.weight;
         if best.is_none_or(|(_, turn)| row.turn > turn) {

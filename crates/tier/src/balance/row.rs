@@ -3,6 +3,7 @@
 //! The two are separate on purpose. Lack of capacity delays a client but never changes its endpoint: connections live for weeks, so an
 //! imbalance left by a storm would last.
 
+use super::join_cap::WAIT_MAX_S;
 use super::queue::TicketQueue;
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
@@ -63,8 +64,15 @@ const CATCHING_UP: f64 = 2.0;
 
 const CREDIT_MAX: f64 = 2.0;
 
+/// Among endpoints with equal counts, a member prefers the one where it has fewer than its part. So its own connections are spread like
+/// those of the tier, and its death leaves no gap. Less than half a connection.
+const SHAPE_MAX: f64 = 0.45;
+
 /// Join cap tokens by which evenly used endpoints differ: no reason to wait.
 const UNEVEN: f64 = 2.0;
+
+/// Seconds after which a client no longer waits for its token. Queues are served every few milliseconds.
+const OVERDUE_S: f64 = WAIT_MAX_S - 0.01;
 
 /// Limits on unanswered CONNECTs that do not depend on the endpoint itself.
 #[derive(Clone, Copy, Debug, Default)]
@@ -120,24 +128,16 @@ pub(super) struct Row {
     last_left_at: f64,
     /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
     base_precedence: u32,
-    /// All own dispatches. A float holds whole numbers exactly up to 2^53.
-    pub(super) dispatched: f64,
     /// Its next turn among endpoints that are level; see [`super::table::RowTable::last_turn`].
     pub(super) next_turn: f64,
-    /// Sum over the live peers' records: S.
+    /// Sum over the live peers' records.
     pub(super) peers: f64,
-    /// Sum over the records of unresponsive peers, which is not part of S.
+    /// Sum over the records of unresponsive peers, which is not part of `peers`.
     pub(super) unresponsive: f64,
-    /// X of the echo, as of the last rebuild: own dispatches since the peers' records were taken, scaled to the peers' rates.
-    pub(super) echo_base: f64,
-    /// `dispatched` at the last rebuild; later dispatches are echoed in full.
-    pub(super) dispatched_base: f64,
-    /// The rank's offset on this row, 0 to 1.
-    pub(super) theta: f64,
+    /// What the peers are expected to add beyond their records; see `share`.
+    pub(super) expected: f64,
     /// Join cap tokens; negative while clients wait for theirs.
     pub(super) tokens: f64,
-    /// The lowest balance at which another client may be queued.
-    pub(super) tokens_min: f64,
     /// Current value of smooth weighted round robin.
     pub(super) turn: f64,
     pub(super) hash: u64,
@@ -158,27 +158,34 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// T: connections over the tier, as far as records show.
+    /// Connections over the tier, as far as records show.
     pub(super) fn total(&self) -> f64 {
         f64::from(self.own) + self.peers
     }
 
-    /// T and the connections of unresponsive peers, for decisions that a false alarm must not change.
+    /// [`Row::total`] and the connections of unresponsive peers, for decisions that a false alarm must not change.
     pub(super) fn total_reported(&self) -> f64 {
         self.total() + self.unresponsive
     }
 
-    /// Eligible at this precedence, and its next join cap token comes soon enough.
-    pub(super) fn takes(&self, precedence: u32) -> bool {
-        self.precedence == precedence && self.tokens >= self.tokens_min
+    /// What least connections compares: connections per weight, with the expected ones and half of the next.
+    pub(super) fn load(&self) -> f64 {
+        (self.total() + self.expected + 0.5) * self.weight_inverse
     }
 
-    /// Eligible at this precedence, whatever its tokens.
+    /// The same for a member that has `own` connections here, and `part` of all connections.
+    pub(super) fn shaped_load(&self, own: f64, part: f64) -> f64 {
+        let count = self.total() + self.expected;
+        let shape = (0.5 * (own - part * count)).clamp(-SHAPE_MAX, SHAPE_MAX);
+        (count + 0.5 + shape) * self.weight_inverse
+    }
+
+    /// Eligible at this precedence.
     pub(super) const fn belongs(&self, precedence: u32) -> bool {
         self.precedence == precedence
     }
 
-    /// Call this whenever anything changes that eligibility depends on, except tokens and exclusions.
+    /// Call this whenever anything changes that eligibility depends on, except exclusions.
     pub(super) fn update_precedence(&mut self) {
         self.precedence = self.evaluate(&[]).unwrap_or(INELIGIBLE);
     }
@@ -222,9 +229,12 @@ impl Row {
         }
     }
 
-    /// Whether the first of the waiting clients may be sent to it now. Each paid its token when the endpoint was chosen.
-    pub(super) fn has_capacity(&self, waiting: u32, now: f64, limits: &PendingLimits) -> bool {
-        self.pending < self.window(now, limits) && self.tokens + f64::from(waiting) >= 1.0 - UNEVEN
+    /// Whether the first of the waiting clients, or else the one that has just been dispatched, may be sent to it now. Each paid its token
+    /// when the endpoint was chosen.
+    pub(super) fn has_capacity(&self, now: f64, limits: &PendingLimits) -> bool {
+        let is_paid = self.tokens + f64::from(self.queue.len().max(1)) >= 1.0 - UNEVEN;
+        let is_overdue = || self.queue.since().is_some_and(|since| now - since >= OVERDUE_S);
+        self.pending < self.window(now, limits) && (is_paid || is_overdue())
     }
 
     pub(super) fn add_pending(&mut self, now: f64) {
@@ -420,15 +430,11 @@ impl Row {
             was_silent: false,
             last_left_at: f64::NEG_INFINITY,
             base_precedence: INELIGIBLE,
-            dispatched: 0.0,
             next_turn: 0.0,
             peers: 0.0,
             unresponsive: 0.0,
-            echo_base: 0.0,
-            dispatched_base: 0.0,
-            theta: 0.0,
+            expected: 0.0,
             tokens: f64::INFINITY,
-            tokens_min: f64::NEG_INFINITY,
             turn: 0.0,
             hash: super::rendezvous::hash_endpoint(id),
             failure_streak: 0,

@@ -1,5 +1,4 @@
-//! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections. The position
-//! among the listed rows is the index `b` of the echo policy: every instance with the same discovery answer computes the same.
+//! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections.
 
 use super::queue::{Ticket, Turn};
 use super::row::{ComparisonGroup, INELIGIBLE, LAST_RESORT, PendingLimits, Row, SlotKey};
@@ -79,6 +78,8 @@ pub(super) struct RowTable {
     limits: PendingLimits,
     /// The turn that the last client took, in clients per weight.
     last_turn: f64,
+    /// The row that took that turn.
+    last_index: usize,
     rows: Vec<Row>,
     listed: usize,
     ledgers: Vec<Ledger>,
@@ -119,6 +120,23 @@ impl RowTable {
         self.last_turn
     }
 
+    /// An endpoint that is new or was ineligible does not catch up on missed turns.
+    pub(super) fn take_turn(&mut self, index: usize) {
+        let row = &mut self.rows[index];
+        self.last_turn = row.next_turn.max(self.last_turn);
+        row.next_turn = self.last_turn + row.weight_inverse;
+        self.last_index = index;
+    }
+
+    /// Forgets whose turn it is, as if the last client had been the first.
+    pub(super) fn restart_round(&mut self) {
+        for (index, row) in self.rows.iter_mut().enumerate() {
+            if index != self.last_index {
+                row.next_turn = self.last_turn;
+            }
+        }
+    }
+
     pub(super) fn listed(&self) -> &[Row] {
         &self.rows[..self.listed]
     }
@@ -131,13 +149,14 @@ impl RowTable {
         self.own_sum
     }
 
-    /// Applies a new list. Returns `None` if the endpoints are the same as before: rows keep their positions, which is the common case (a
-    /// verdict changed) and cheap. Otherwise returns the former index of each listed row.
+    /// Applies a new list, and calls `on_new` for each row that was not listed before. Returns false if the endpoints are the same as before:
+    /// rows keep their positions, which is the common case (a verdict changed) and cheap.
     pub(super) fn list(
         &mut self,
         listings: &[Listing],
         settings: &PickerSettings,
-    ) -> Option<Vec<Option<usize>>> {
+        on_new: impl Fn(&mut Row),
+    ) -> bool {
         let mut sorted: Vec<&Listing> = listings.iter().collect();
         sorted.sort_by_key(|listing| listing.id);
         sorted.dedup_by_key(|listing| listing.id);
@@ -146,13 +165,12 @@ impl RowTable {
                 row.list(listing, settings);
             }
             self.update_flags();
-            return None;
+            return false;
         }
         let ids: Vec<EndpointId> = self.listed().iter().map(|row| row.id).collect();
         let mut before: Vec<Option<Row>> =
             std::mem::take(&mut self.rows).into_iter().map(Some).collect();
         let mut vanished = before.split_off(ids.len());
-        let mut origins = Vec::with_capacity(sorted.len());
         let mut rows = Vec::with_capacity(sorted.len());
         for listing in sorted {
             let origin = ids.binary_search(&listing.id).ok();
@@ -165,7 +183,9 @@ impl RowTable {
             };
             let mut row = known.unwrap_or_else(|| Row::new(listing.id, self.new_key()));
             row.list(listing, settings);
-            origins.push(origin);
+            if origin.is_none() {
+                on_new(&mut row);
+            }
             rows.push(row);
         }
         self.listed = rows.len();
@@ -179,7 +199,7 @@ impl RowTable {
         }
         self.own_sum = self.listed().iter().map(|row| u64::from(row.own)).sum();
         self.check_invariants();
-        Some(origins)
+        true
     }
 
     fn update_flags(&mut self) {
@@ -282,14 +302,10 @@ impl RowTable {
     pub(super) fn dispatch(&mut self, index: usize, now: f64) -> (&Row, Option<Ticket>) {
         let row = &mut self.rows[index];
         row.own += 1;
-        row.dispatched += 1.0;
-        // An endpoint that is new or was ineligible does not catch up on missed turns.
-        self.last_turn = row.next_turn.max(self.last_turn);
-        row.next_turn = self.last_turn + row.weight_inverse;
         row.tokens -= 1.0;
         row.spend();
         self.own_sum += 1;
-        let ticket = if row.queue.is_empty() && row.has_capacity(1, now, &self.limits) {
+        let ticket = if row.queue.is_empty() && row.has_capacity(now, &self.limits) {
             row.add_pending(now);
             self.ledgers[row.key.0 as usize].picks_total += 1;
             None
@@ -297,7 +313,7 @@ impl RowTable {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;
             self.queued += 1;
-            row.queue.push(ticket);
+            row.queue.push(ticket, now);
             Some(ticket)
         };
         row.update_precedence();
@@ -311,7 +327,7 @@ impl RowTable {
         self.mark_silent_rows(now);
         for row in self.rows.iter_mut().filter(|row| !row.queue.is_empty()) {
             let leaves = row.queue.take_abandoned() || row.is_silent();
-            while leaves || row.has_capacity(row.queue.len(), now, &self.limits) {
+            while leaves || row.has_capacity(now, &self.limits) {
                 let Some(ticket) = row.queue.pop() else {
                     break;
                 };

@@ -79,6 +79,8 @@ pub(super) fn record(
         taken_at,
         rate,
         counts: counts.iter().map(|(index, count)| (endpoint(*index), *count)).collect(),
+        claims: Some(Vec::new()),
+        answered: 0,
         is_indirect: false,
         is_unresponsive: false,
         address: [10, 1, 0, 1].into(),

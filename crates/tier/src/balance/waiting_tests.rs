@@ -235,24 +235,38 @@ fn an_endpoint_on_trial_is_waited_for_and_not_passed_over() {
     assert_eq!(own(&storm.picker), [100, 100, 100]);
 }
 
-#[test]
-fn clients_queue_for_a_new_endpoint_up_to_a_second_of_its_join_rate() {
-    let settings = PickerSettings { join_rate: 100, ..settings() };
-    let mut storm = Storm::new(&[Some(1), Some(1)], settings);
+/// Two endpoints with 500 clients each, and a third that has just joined.
+fn with_a_newcomer(join_rate: u32) -> Storm {
+    let mut storm = Storm::new(&[Some(1), Some(1)], PickerSettings { join_rate, ..settings() });
     storm.arrive(1000);
-    storm.pass(Duration::from_secs(1));
-    assert_eq!(own(&storm.picker), [500, 500], "no client waits when all endpoints are beyond it");
+    storm.pass(Duration::from_millis(50));
+    assert_eq!(storm.joined.len(), 1000, "no client waits when all endpoints are beyond the cap");
     storm.latencies.push(Some(Duration::from_millis(1)));
     let listings: Vec<Listing> = (0..3).map(listing).collect();
     storm.picker.set_endpoints(&listings);
-    storm.pass(Duration::from_secs(1));
-    storm.arrive(120);
-    let counts = own(&storm.picker);
-    assert!((105..=112).contains(&counts[2]), "a second's worth: {counts:?}");
+    storm.pass(Duration::from_secs(2));
+    storm
+}
+
+#[test]
+fn clients_queue_for_a_new_endpoint_at_its_join_rate() {
+    let mut storm = with_a_newcomer(100);
+    storm.arrive(100);
     storm.pass(Duration::from_millis(500));
-    assert!((40..=60).contains(&storm.waiting.len()), "{}", storm.waiting.len());
-    storm.pass(Duration::from_millis(600));
+    assert!((35..=45).contains(&storm.waiting.len()), "{}", storm.waiting.len());
+    storm.pass(Duration::from_millis(500));
     assert!(storm.waiting.is_empty());
+}
+
+#[test]
+fn the_join_rate_gives_way_after_a_second_and_changes_no_choice() {
+    for join_rate in [1, 100, 400] {
+        let mut storm = with_a_newcomer(join_rate);
+        storm.arrive(530);
+        assert_eq!(own(&storm.picker), [510; 3], "join_rate {join_rate}");
+        storm.pass(Duration::from_secs(1));
+        assert_eq!((storm.waiting.len(), storm.chose_again), (0, 0), "join_rate {join_rate}");
+    }
 }
 
 #[test]

@@ -1,15 +1,11 @@
 //! Prefers endpoints of the own zone, because traffic between zones is slower and clouds charge for it.
 //!
 //! A client gets the best endpoint of this instance's zone, unless that already has its share of the tier's connections plus `above`. Then
-//! the echo policy chooses among all. So the tier stays level within this bound, wherever the clients are.
-//!
-//! The members do not dispatch alike any more: those of the own zone prefer the same endpoints, the others do not. So only the part of the
-//! echo that comes from near peers counts on near endpoints.
+//! least connections chooses among all. So the tier stays level within this bound, wherever the clients are.
 
-use super::echo::Echo;
 use super::join_cap::JoinCap;
+use super::peers::{Activity, Peers};
 use super::row::Row;
-use super::table::RowTable;
 use std::net::IpAddr;
 use tidegate_wire::network::Network;
 
@@ -39,6 +35,8 @@ pub(super) struct OwnZone {
     /// `join_rate` is divided between fewer members where only those of the zone send clients.
     near: JoinCap,
     far: JoinCap,
+    /// That of the peers in this zone.
+    activity: Activity,
 }
 
 impl OwnZone {
@@ -48,6 +46,7 @@ impl OwnZone {
             above,
             near: JoinCap::new(rate * (1.0 - PART_OF_OTHERS)),
             far: JoinCap::new(rate * PART_OF_OTHERS),
+            activity: Activity::default(),
         }
     }
 
@@ -55,35 +54,36 @@ impl OwnZone {
         if row.is_near { self.near.fill(row) } else { self.far.fill(row) }
     }
 
-    /// `own`: dispatches per second.
-    pub(super) fn refill(&mut self, now: f64, own: f64, echo: &Echo, rows: &mut [Row]) {
-        if now <= self.near.refilled_at {
-            return;
-        }
-        let near = echo.rates * echo.near_part();
-        self.near.share_by_rate(own, near, echo.near_members());
-        self.far.share_by_rate(own, echo.rates, echo.members());
+    /// Divides the caps by the rates. `own`: dispatches per second; `all`: the activity of all peers.
+    pub(super) fn observe(&mut self, now: f64, own: f64, all: Activity, peers: &Peers) {
+        self.activity = peers.activity(now, |peer| peer.is_near);
+        self.near.share_by_rate(own, self.activity.rate, self.activity.members);
+        self.far.share_by_rate(own, all.rate, all.members);
+    }
+
+    pub(super) fn refill(&mut self, now: f64, rows: &mut [Row]) {
         self.near.refill_rows(now, rows.iter_mut().filter(|row| row.is_near));
         self.far.refill_rows(now, rows.iter_mut().filter(|row| !row.is_near));
     }
 
-    /// Cancels the common debt of far endpoints. They have to take the zone's overflow, so that near ones stay within the bound.
+    /// Cancels the common debt of far endpoints. They have to take the zone's overflow.
     pub(super) fn cancel_far_debt(rows: &mut [Row], precedence: u32) {
         JoinCap::cancel_debt_of(rows, |row| !row.is_near && row.belongs(precedence));
     }
 
-    /// The best near endpoint, if it is within the bound.
-    pub(super) fn choose(&self, echo: &Echo, table: &RowTable, precedence: u32) -> Option<usize> {
-        let part = echo.near_part();
-        let index = echo.choose_near(table, precedence, part)?;
-        let rows = table.listed();
-        let sharing = || rows.iter().filter(|row| row.belongs(precedence));
-        let weights: f64 = sharing().map(|row| row.weight).sum();
-        let all: f64 = sharing().map(|row| row.total() + echo.on(row)).sum();
+    /// Whether the near endpoint at `index` may get another client. `coming`: clients that are in no counts yet, this one included.
+    /// `claimed`: those of them that the peers of this zone place first.
+    pub(super) fn has_room(&self, rows: &[Row], index: usize, coming: f64, claimed: f64) -> bool {
         let row = &rows[index];
-        let there = row.total() + part * echo.on(row);
-        let share = (all + 1.0) * row.weight / weights;
-        (there <= share * (1.0 + self.above)).then_some(index)
+        let (mut all, mut weights, mut near_weights) = (coming, 0.0, 0.0);
+        for other in rows.iter().filter(|other| other.belongs(row.precedence)) {
+            all += other.total();
+            weights += other.weight;
+            near_weights += if other.is_near { other.weight } else { 0.0 };
+        }
+        // The peers of this zone prefer the same endpoints.
+        let there = row.total() + (self.activity.unseen + claimed) * row.weight / near_weights;
+        there <= all * row.weight / weights * (1.0 + self.above)
     }
 }
 

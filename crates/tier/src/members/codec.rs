@@ -6,6 +6,7 @@
 //!
 //! Only complete updates contain endpoints. All others name the list by its hash and have one number per endpoint.
 
+use super::claims::{CLAIMS_MAX, Claim};
 use super::counts::{ConnectionCounts, EndpointList, KnownLists};
 use super::peer::{PoolFacts, ReportedHealth, SourceUsage};
 use super::record::{ExtraSections, Heartbeat, MemberPhase, MemberUpdate, PoolRecord};
@@ -32,6 +33,8 @@ const HEARTBEAT: u16 = 1;
 
 const COMMIT: u16 = 2;
 
+const ANSWERS: u16 = 3;
+
 /// Sections of a pool.
 const DEMAND: u16 = 1;
 
@@ -40,6 +43,8 @@ const SOURCE_USAGE: u16 = 2;
 const HANDSHAKES: u16 = 3;
 
 const WILLS: u16 = 4;
+
+const CLAIMS: u16 = 5;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,6 +133,9 @@ pub fn encode(update: &MemberUpdate, with_endpoints: bool) -> Option<Vec<u8>> {
     if !update.commit.is_empty() {
         extra.push((COMMIT, update.commit.clone().into_bytes()));
     }
+    if !update.answers.is_empty() {
+        extra.push((ANSWERS, options().serialize(&update.answers).ok()?));
+    }
     pack(&WireUpdate {
         id: update.id.clone(),
         generation: update.generation,
@@ -161,8 +169,9 @@ pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<DecodedUpdate, Dec
     let heartbeat =
         take(&mut sections, HEARTBEAT).map(|bytes| unpack_heartbeat(&bytes)).transpose()?;
     let commit = take(&mut sections, COMMIT).map(String::from_utf8).transpose();
+    let answers = take(&mut sections, ANSWERS).map(|bytes| unpack_list(&bytes)).transpose()?;
     // Each of them may occur once.
-    if sections.iter().any(|(id, _)| matches!(*id, HEARTBEAT | COMMIT)) {
+    if sections.iter().any(|(id, _)| matches!(*id, HEARTBEAT | COMMIT | ANSWERS)) {
         return Err(DecodeError::Malformed);
     }
     let update = MemberUpdate {
@@ -184,6 +193,7 @@ pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<DecodedUpdate, Dec
         pools,
         orders: wire.orders,
         heartbeat,
+        answers: answers.unwrap_or_default(),
         sections,
     };
     Ok(DecodedUpdate { update, lacks_list })
@@ -202,6 +212,21 @@ pub fn decode_query(bytes: &[u8]) -> Result<MemberQuery, DecodeError> {
 fn take(sections: &mut ExtraSections, number: u16) -> Option<Vec<u8>> {
     let at = sections.iter().position(|(id, _)| *id == number)?;
     Some(sections.remove(at).1)
+}
+
+/// A later release may append more.
+fn unpack_list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, DecodeError> {
+    options().allow_trailing_bytes().deserialize(bytes).map_err(|_| DecodeError::Malformed)
+}
+
+/// Nearly all records have no claims, which is an empty section.
+fn pack_claims(claims: &[Claim]) -> Option<Vec<u8>> {
+    if claims.is_empty() { Some(Vec::new()) } else { options().serialize(claims).ok() }
+}
+
+fn unpack_claims(bytes: &[u8]) -> Result<Vec<Claim>, DecodeError> {
+    let claims = if bytes.is_empty() { Vec::new() } else { unpack_list(bytes)? };
+    if claims.len() > CLAIMS_MAX { Err(DecodeError::Malformed) } else { Ok(claims) }
 }
 
 fn unpack_heartbeat(bytes: &[u8]) -> Result<Heartbeat, DecodeError> {
@@ -240,12 +265,15 @@ fn pack_pool(name: &str, record: &PoolRecord, sent_us: u64, with_endpoints: bool
             let source_usage = source_usage
                 .and_then(|source_usage| Some((SOURCE_USAGE, pack_source_usage(source_usage)?)));
             let wills = (!facts.wills.is_empty()).then(|| (WILLS, facts.wills.to_bytes()));
+            let claims =
+                facts.claims.as_ref().and_then(|claims| Some((CLAIMS, pack_claims(claims)?)));
             let others = record.sections.iter().cloned();
             demand
                 .into_iter()
                 .chain(handshakes)
                 .chain(source_usage)
                 .chain(wills)
+                .chain(claims)
                 .chain(others)
                 .collect()
         },
@@ -293,6 +321,7 @@ fn unpack_pool(
         take(&mut sections, SOURCE_USAGE).map(|bytes| unpack_source_usage(&bytes)).transpose()?;
     let wills = take(&mut sections, WILLS)
         .map(|bytes| WillFilter::from_bytes(&bytes).ok_or(DecodeError::Malformed));
+    let claims = take(&mut sections, CLAIMS).map(|bytes| unpack_claims(&bytes)).transpose()?;
     let record = PoolRecord {
         version,
         fingerprint: pool.fingerprint,
@@ -304,6 +333,7 @@ fn unpack_pool(
             handshakes,
             source_usage: source_usage.unwrap_or_default(),
             wills: wills.transpose()?.unwrap_or_default(),
+            claims,
         },
         sections,
     };

@@ -1,5 +1,6 @@
 //! Tests of the codec.
 
+use crate::members::claims::Answer;
 use crate::members::codec::*;
 use crate::members::record::{MemberTag, SinceLastHeard};
 use crate::orders::OrderContent;
@@ -18,6 +19,12 @@ fn source_usage() -> SourceUsage {
         has_clients: true,
         violations: vec![ReportedViolations { source: u64::MAX, count: 20 }],
     }
+}
+
+fn claims(count: u16) -> Vec<Claim> {
+    let claim =
+        |clients: u16| Claim { number: u64::MAX, clients: clients.into(), evens_member: true };
+    (0..count.min(5)).map(claim).collect()
 }
 
 fn update(endpoints: u16) -> MemberUpdate {
@@ -44,6 +51,7 @@ fn update(endpoints: u16) -> MemberUpdate {
             given: 3.25,
             allows: 90.0,
         }),
+        claims: (4..50).contains(&endpoints).then(|| claims(endpoints - 4)),
         handshakes: (4..50).contains(&endpoints).then(DemandReport::default),
     };
     let record = PoolRecord {
@@ -80,6 +88,7 @@ fn update(endpoints: u16) -> MemberUpdate {
             orders: 6,
             silences: vec![(MemberTag(3), SinceLastHeard(1)), (MemberTag(8), SinceLastHeard(9))],
         }),
+        answers: if endpoints == 5 { vec![Answer::new("emqx", 7)] } else { Vec::new() },
         sections: vec![(7, vec![1, 2, 3])],
     }
 }
@@ -92,7 +101,7 @@ fn read(bytes: &[u8]) -> Result<MemberUpdate, DecodeError> {
 
 #[test]
 fn an_update_survives_the_wire_with_what_only_later_releases_know() {
-    for update in [update(0), update(3), update(4), update(4000)] {
+    for update in [update(0), update(3), update(4), update(5), update(4000)] {
         assert_eq!(read(&encode(&update, true).unwrap()), Ok(update));
     }
 }
@@ -156,6 +165,12 @@ fn invalid_fields_are_refused() {
     check(|wire| wire.pools[0].reported_health.push((1, 2)));
     check(|wire| wire.pools[0].reported_health.push((4, 2)));
     check(|wire| wire.extra.push((HEARTBEAT, vec![1])));
+    check(|wire| wire.extra.push((ANSWERS, vec![1])));
+    check(|wire| wire.pools[0].extra.push((CLAIMS, vec![1])));
+    check(|wire| {
+        let too_many = [Claim { number: 1, clients: 1, evens_member: true }; CLAIMS_MAX + 1];
+        wire.pools[0].extra.push((CLAIMS, pack_claims(&too_many).unwrap()));
+    });
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! The members of a tier and the messages between them.
 //!
 //! Reading order: `record` (what a member publishes), `own_record` (this instance's), `table` (those of the others), `view` (the published
-//! result), `protocol` (which message is sent to which member), `codec` (the messages as bytes). Then `counts` and `peer` (data by pool),
+//! result), `protocol` (which message is sent to which member), `codec` (the messages as bytes). Then `counts`, `claims` and `peer` (data by pool),
 //! `liveness`, `name_conflict`, `incompatible`, `replay` and `clock_offset` (checks of what is received), `will_filter`, `timing` and
 //! `push_schedule` (when to send).
 
+pub mod claims;
 pub mod clock_offset;
 pub mod codec;
 pub mod counts;

@@ -1,5 +1,6 @@
 //! What this instance publishes: pushes of changes, heartbeats, and its complete record on request. No I/O.
 
+use crate::members::claims::Answer;
 use crate::members::peer::PoolFacts;
 use crate::members::push_schedule::Push;
 use crate::members::record::{
@@ -27,6 +28,14 @@ pub struct PoolReport {
     pub facts: PoolFacts,
 }
 
+impl PoolReport {
+    fn into_record(self, version: u64) -> (String, PoolRecord) {
+        let (fingerprint, facts) = (self.fingerprint, normalized(self.facts));
+        let sections = PoolRecord::listeners_section(self.listeners);
+        (self.pool, PoolRecord { version, fingerprint, facts, sections })
+    }
+}
+
 /// This instance's record.
 #[derive(Clone, Debug)]
 pub struct OwnRecord {
@@ -37,6 +46,9 @@ pub struct OwnRecord {
     records: BTreeMap<String, PoolRecord>,
     /// Stamp of the last message that contained news.
     published_us: u64,
+    /// Pools of which some member has a newer record than the last push, from an answer. The next push replaces it, even if the counts
+    /// are back where they were.
+    ahead: BTreeSet<String>,
 }
 
 impl OwnRecord {
@@ -61,9 +73,17 @@ impl OwnRecord {
             pools: Vec::new(),
             orders: Vec::new(),
             heartbeat: None,
+            answers: Vec::new(),
             sections: Vec::new(),
         };
-        Self { id, template, epoch, records: BTreeMap::new(), published_us: 0 }
+        Self {
+            id,
+            template,
+            epoch,
+            records: BTreeMap::new(),
+            published_us: 0,
+            ahead: BTreeSet::new(),
+        }
     }
 
     /// Sets the commit of the build.
@@ -159,18 +179,13 @@ impl OwnRecord {
         let mut refreshed = Refreshed::default();
         let mut records = BTreeMap::new();
         for report in reports {
-            let mut record = PoolRecord {
-                version,
-                fingerprint: report.fingerprint,
-                facts: normalized(report.facts),
-                sections: PoolRecord::listeners_section(report.listeners),
-            };
+            let (pool, mut record) = report.into_record(version);
             let (mut has_news, mut is_faster) = (true, true);
-            if let Some(old) = self.records.remove(&report.pool) {
+            if let Some(old) = self.records.remove(&pool) {
                 let counts = std::mem::take(&mut record.facts.counts);
                 record.facts.counts = counts.share(&old.facts.counts);
                 refreshed.needs_all |= record.facts.counts.list() != old.facts.counts.list();
-                has_news = record.differs(&old);
+                has_news = record.differs(&old) || self.ahead.contains(&pool);
                 // A decaying rate is no news, because every reader computes the decay.
                 is_faster = record.facts.rate > old.facts.rate;
             } else {
@@ -178,13 +193,44 @@ impl OwnRecord {
             }
             refreshed.has_news |= has_news;
             if has_news || is_faster {
-                refreshed.changed.insert(report.pool.clone());
+                refreshed.changed.insert(pool.clone());
             }
-            records.insert(report.pool, record);
+            records.insert(pool, record);
         }
         refreshed.needs_all |= !self.records.is_empty();
         self.records = records;
+        self.ahead.clear();
         refreshed
+    }
+
+    /// Whether the last push contained claims.
+    pub fn has_claims(&self) -> bool {
+        self.records.values().any(|record| record.facts.last_claim().is_some())
+    }
+
+    /// Whether an answer has shown something that no push has yet.
+    pub fn is_ahead(&self) -> bool {
+        !self.ahead.is_empty()
+    }
+
+    /// Answers a member's claims with the current `reports` of their pools. The message is no news: other members miss nothing.
+    pub fn answer(
+        &mut self,
+        answers: Vec<Answer>,
+        reports: &[PoolReport],
+        now: Instant,
+    ) -> MemberUpdate {
+        let version = self.next_stamp(now);
+        let claimed = reports
+            .iter()
+            .filter(|report| answers.iter().any(|answer| answer.is_for(&report.pool)));
+        let pools: Vec<_> = claimed.map(|report| report.clone().into_record(version)).collect();
+        for (pool, record) in &pools {
+            if self.records.get(pool).is_none_or(|pushed| record.differs(pushed)) {
+                self.ahead.insert(pool.clone());
+            }
+        }
+        MemberUpdate { pools, answers, commit: String::new(), ..self.template.clone() }
     }
 
     /// The complete record, for a member that missed some of it.

@@ -3,6 +3,7 @@
 use crate::admission::reported_violations::ReportedViolations;
 use crate::admission::{DemandReport, TopSource};
 use crate::endpoint::EndpointId;
+use crate::members::claims::Claim;
 use crate::members::counts::{ConnectionCounts, EndpointList};
 use crate::members::will_filter::WillFilter;
 use std::net::IpAddr;
@@ -20,6 +21,10 @@ pub struct PeerCounts {
     pub rate: f64,
     /// The peer's own connections per endpoint, pending and established.
     pub counts: ConnectionCounts,
+    /// Its clients that are not in the counts yet. `None`: its release makes and answers no claims.
+    pub claims: Option<Vec<Claim>>,
+    /// The last claim of this member that it had received when it took the counts, or before; 0 if none.
+    pub answered: u64,
     /// The counts come from other members, so the lack of newer ones does not mean that nothing has changed.
     pub is_indirect: bool,
     /// It has probably died with its connections. They still count against limits, but not in the choice of an endpoint.
@@ -45,6 +50,8 @@ pub struct PoolFacts {
     pub source_usage: SourceUsage,
     /// The clients whose wills the member holds after a planned close.
     pub wills: WillFilter,
+    /// Its clients that wait for the answers of the other members, oldest first. `None`: its release makes and answers no claims.
+    pub claims: Option<Vec<Claim>>,
 }
 
 /// What a member reports about the sources of its clients, for limits over the whole tier.
@@ -73,6 +80,11 @@ impl SourceUsage {
 }
 
 impl PoolFacts {
+    /// The number of its newest claim.
+    pub fn last_claim(&self) -> Option<u64> {
+        Some(self.claims.as_ref()?.last()?.number)
+    }
+
     /// The health that the member observed. `None`: it does not know the endpoint.
     pub fn reported_health(&self, endpoint: EndpointId) -> Option<ReportedHealth> {
         self.counts.list().position(endpoint)?;

@@ -2,10 +2,11 @@
 //!
 //! Received messages and the time are passed in, messages to send are returned: news at once ([`PushSchedule`]); a heartbeat four times a
 //! second, with the members that were received and the stamp of the last news; and queries for what a heartbeat names and is missing here.
-//! Nothing is acknowledged.
+//! Only claims are answered.
 //!
 //! Reading order: [`MemberProtocol::receive`], `send_heartbeat_if_due`, `push`, then [`MemberTable`] and [`OwnRecord`].
 
+use crate::members::claims::Answer;
 use crate::members::name_conflict::{NameConflict, NameConflicts, OtherInstance};
 use crate::members::own_record::{OwnRecord, PoolReport};
 use crate::members::push_schedule::{Push, PushSchedule};
@@ -14,6 +15,7 @@ use crate::members::table::{ApplyOutcome, MemberQuery, MemberTable, Outgoing, Up
 use crate::members::timing::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_IN_DOUBT, PUSH_DELAY};
 use crate::members::view::{ClusterView, Staleness};
 use crate::orders::book::OrderBook;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -87,6 +89,8 @@ pub struct MemberProtocol {
     last_heartbeat_at: Instant,
     next_heartbeat_at: Instant,
     stale: Staleness,
+    /// Claims that were received and not answered yet, by their member's address.
+    unanswered: BTreeMap<SocketAddr, Vec<Answer>>,
     messages: Vec<AddressedMessage>,
     events: Vec<ProtocolEvent>,
 }
@@ -103,6 +107,7 @@ impl MemberProtocol {
             last_heartbeat_at: now,
             next_heartbeat_at: now,
             stale: Staleness::Facts,
+            unanswered: BTreeMap::new(),
             messages: Vec::new(),
             events: Vec::new(),
         }
@@ -161,6 +166,11 @@ impl MemberProtocol {
         self.schedule.change(now.checked_sub(PUSH_DELAY).unwrap_or(now));
     }
 
+    /// A pool has a new claim.
+    pub fn claim(&mut self, now: Instant) {
+        self.schedule.claim(now);
+    }
+
     /// This instance is shutting down.
     pub fn set_phase(&mut self, phase: MemberPhase, now: Instant) {
         self.own_record.set_phase(phase);
@@ -212,9 +222,15 @@ impl MemberProtocol {
         let tag = MemberTag::of(&update.id);
         let other = OtherInstance { generation: update.generation, addr: update.addr };
         let orders = self.orders.view().digest;
+        let answers = if origin == UpdateOrigin::Itself { answers_to(&update) } else { Vec::new() };
         match self.table.apply(update, origin, now.at, orders) {
-            // The view also contains when a member was last received. That wakes no reader.
-            ApplyOutcome::Merged(news) => self.stale = self.stale.max(news).max(Staleness::Counts),
+            ApplyOutcome::Merged(news) => {
+                // The view also contains when a member was last received. That wakes no reader.
+                self.stale = self.stale.max(news).max(Staleness::Counts);
+                if !answers.is_empty() {
+                    self.unanswered.insert(other.addr, answers);
+                }
+            }
             ApplyOutcome::Outdated => {}
             ApplyOutcome::Own => return self.receive_own_name(other, origin, now),
             ApplyOutcome::Refused => self.events.push(ProtocolEvent::TableFull),
@@ -380,7 +396,9 @@ impl MemberProtocol {
     /// Sends what is new in `reports`, the current reports of the pools. `false`: nothing is.
     pub fn push(&mut self, push: Push, reports: Vec<PoolReport>, now: Instant) -> bool {
         let orders = self.orders.take_unsent();
-        let Some(update) = self.own_record.push(push, reports, orders, now) else {
+        let update = self.own_record.push(push, reports, orders, now);
+        self.schedule.mark_claims(self.own_record.has_claims());
+        let Some(update) = update else {
             return false;
         };
         if push != Push::Repeat {
@@ -390,6 +408,29 @@ impl MemberProtocol {
         self.send(Message::Push(update), targets);
         true
     }
+
+    /// Whether claims wait for [`Self::answer`].
+    pub fn owes_answers(&self) -> bool {
+        !self.unanswered.is_empty()
+    }
+
+    /// Answers the claims that were received. The pools must have the current [`Self::view`] before `reports` are read: an answer promises
+    /// that they take these claims into account.
+    pub fn answer(&mut self, reports: &[PoolReport], now: Instant) {
+        for (to, answers) in std::mem::take(&mut self.unanswered) {
+            let answer = self.own_record.answer(answers, reports, now);
+            self.send(Message::Push(answer), vec![to]);
+        }
+        if self.own_record.is_ahead() {
+            self.schedule.change(now);
+        }
+    }
+}
+
+/// An answer is not answered, although its records may contain claims: their pushes are.
+fn answers_to(update: &MemberUpdate) -> Vec<Answer> {
+    let pools = update.pools.iter().filter(|_| update.answers.is_empty());
+    pools.filter_map(|(pool, record)| Some(Answer::new(pool, record.facts.last_claim()?))).collect()
 }
 
 /// By the wall clock, so that all members send at the same time and are read together. If their clocks differ, only that is lost.

@@ -3,6 +3,7 @@
 
 use crate::endpoint::EndpointId;
 use crate::fixtures::{endpoint, facts, order};
+use crate::members::claims::Claim;
 use crate::members::protocol::*;
 use crate::members::view::{Member, MemberState};
 use crate::orders::{EndpointOverride, OrderEntry};
@@ -268,4 +269,54 @@ fn a_restart_with_a_lower_generation_raises_it() {
     tier.push_count(2, 4);
     tier.advance(HEARTBEAT_INTERVAL * 2);
     assert_eq!(tier.members_of(0), [alive("b", 4)]);
+}
+
+fn claiming(count: u32, number: u64) -> Vec<PoolReport> {
+    let mut reports = reports(count);
+    reports[0].facts.claims = Some(vec![Claim { number, clients: 5, evens_member: true }]);
+    reports
+}
+
+#[test]
+fn a_claim_is_answered_to_its_member_alone_with_the_present_counts() {
+    let mut tier = TestTier::new(&["a", "b", "c"]);
+    tier.push_count(1, 1);
+    tier.instances[0].push(Push::Changes, claiming(0, 7), tier.now.at);
+    tier.deliver();
+    assert!(tier.instances[1].owes_answers());
+    tier.instances[1].answer(&claiming(2, 8), tier.now.at);
+    tier.deliver();
+    assert!(!tier.instances[0].owes_answers(), "an answer is not answered");
+    let of_b = |tier: &TestTier, instance: usize| {
+        let peers = tier.instances[instance].view().peer_counts("emqx");
+        let b = peers.iter().find(|peer| &*peer.id == "b").unwrap();
+        (b.answered, b.counts.total())
+    };
+    assert_eq!([of_b(&tier, 0), of_b(&tier, 2)], [(7, 2), (0, 1)]);
+    // The counts are back at those of the last push, which a no longer has.
+    tier.push_count(1, 1);
+    tier.deliver();
+    assert_eq!([of_b(&tier, 0), of_b(&tier, 2)], [(7, 1), (0, 1)]);
+}
+
+#[test]
+fn claims_are_pushed_at_once_and_again_until_they_end() {
+    let mut tier = TestTier::new(&["a", "b"]);
+    let (protocol, start) = (&mut tier.instances[0], tier.now.at);
+    let mut pushed = Vec::new();
+    for ms in 0..40 {
+        let now = start + ms * MS;
+        if ms == 1 {
+            protocol.claim(now);
+        }
+        if let Some(push) = protocol.take_push(now) {
+            protocol.push(
+                push,
+                if (1..6).contains(&ms) { claiming(0, 1) } else { reports(0) },
+                now,
+            );
+            pushed.push(ms);
+        }
+    }
+    assert_eq!(pushed, [0, 1, 3, 5, 7]);
 }

@@ -1,10 +1,10 @@
 //! When this instance's record is sent: a moment after a change, once per gap on average but more often in a burst, and once again because
-//! a datagram may be lost.
+//! a datagram may be lost. Clients wait for claims, so these are sent at once, and again every few milliseconds until they have ended.
 //!
-//! Half a burst misleads peers more than no news, hence the delay. Clients that connect some milliseconds apart are balanced exactly only
-//! if each one's record arrives before the next client, hence the bursts (docs/design.md, "Limits of the echo estimate").
+//! Clients that connect some milliseconds apart are balanced exactly without a claim if each one's record arrives before the next client,
+//! hence the bursts.
 
-use crate::members::timing::{PUSH_DELAY, REPEAT_AFTER, gap};
+use crate::members::timing::{CLAIM_GAP_MAX, PUSH_DELAY, REPEAT_AFTER, gap};
 use std::time::{Duration, Instant};
 
 /// How many pushes a burst may take in advance.
@@ -41,6 +41,10 @@ pub struct PushSchedule {
     paced_until: Option<Instant>,
     /// The last push with changes was repeated.
     repeated: bool,
+    /// There are claims, published or not.
+    has_claims: bool,
+    /// When claims were last pushed.
+    claimed_at: Option<Instant>,
 }
 
 impl PushSchedule {
@@ -55,9 +59,27 @@ impl PushSchedule {
         self.all = true;
     }
 
+    /// Records a new claim.
+    pub fn claim(&mut self, now: Instant) {
+        self.change(now);
+        self.has_claims = true;
+    }
+
+    /// Records whether the push that was just taken contained claims.
+    pub const fn mark_claims(&mut self, has_claims: bool) {
+        self.has_claims = has_claims;
+        if has_claims {
+            self.claimed_at = self.last_at;
+        }
+    }
+
     /// When the next push is due. `None` if everything was sent, and before the first push, which is due at once.
     pub fn due(&self, members: usize) -> Option<Instant> {
         let last = self.last_at?;
+        if self.has_claims {
+            let claim_gap = (gap(members) / BURST_SHARE).min(CLAIM_GAP_MAX);
+            return Some(self.claimed_at.map_or(last, |at| at + claim_gap));
+        }
         let Some(changed_at) = self.changed_at else {
             return (!self.repeated).then_some(last + REPEAT_AFTER);
         };
@@ -101,7 +123,7 @@ impl PushSchedule {
         } else {
             Push::Repeat
         };
-        if changed {
+        if changed && !self.has_claims {
             let paced = self.paced_until.map_or(now, |until| until.max(now));
             self.paced_until = Some(paced + gap(members));
         }

@@ -3,6 +3,7 @@
 //! A higher generation replaces all data of a lower one. Within a generation, the record with the higher version wins. A version is the
 //! origin's monotonic clock in microseconds, so it gives the order and, with [`ClockOffset`](super::clock_offset::ClockOffset), the age.
 
+use crate::members::claims::Answer;
 use crate::members::peer::PoolFacts;
 use crate::orders::Order;
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,7 @@ impl PoolRecord {
             || self.facts.handshakes != other.facts.handshakes
             || self.facts.source_usage != other.facts.source_usage
             || self.facts.wills != other.facts.wills
+            || self.facts.claims != other.facts.claims
             || self.differs_beside_counts(other)
     }
 
@@ -145,6 +147,8 @@ pub struct MemberUpdate {
     pub orders: Vec<Order>,
     /// Set in heartbeats.
     pub heartbeat: Option<Heartbeat>,
+    /// The receiver's claims that `pools` answer.
+    pub answers: Vec<Answer>,
     /// Data of later releases.
     pub sections: ExtraSections,
 }
@@ -159,6 +163,7 @@ impl MemberUpdate {
             pools: Vec::new(),
             orders: Vec::new(),
             heartbeat: None,
+            answers: Vec::new(),
             ..self
         }
     }

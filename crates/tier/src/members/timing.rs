@@ -9,6 +9,12 @@ pub const PUSH_DELAY: Duration = Duration::from_millis(1);
 /// After the last change the record is sent again, so that a lost datagram leaves a stale count for 50 ms and not until the next heartbeat.
 pub const REPEAT_AFTER: Duration = Duration::from_millis(50);
 
+/// How long clients wait for the answers to their claim. With the rounding of a timer, that is 20 ms at most.
+pub const CLAIM_WAIT: Duration = Duration::from_millis(19);
+
+/// The longest time between two pushes while a member has claims. So a claim that is lost is repeated in time.
+pub const CLAIM_GAP_MAX: Duration = Duration::from_millis(5);
+
 /// Between two heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -82,6 +88,11 @@ const PACE_MAX: Duration = Duration::from_millis(20);
 pub fn pace(members: usize) -> Duration {
     let gap = gap(members);
     (gap.saturating_sub(GAP.0) * 2).min(PACE_MAX)
+}
+
+/// The same while clients may wait for news.
+pub fn prompt_pace(members: usize) -> Duration {
+    pace(members) / 20
 }
 
 #[cfg(test)]

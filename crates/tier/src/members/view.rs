@@ -59,6 +59,8 @@ pub struct HeldRecord {
     pub record: PoolRecord,
     /// When it was valid, on our clock.
     pub taken_at: Instant,
+    /// The last claim of ours that the member had received when it read this record or an earlier one; 0 if none.
+    pub answered: u64,
 }
 
 /// Another member.
@@ -174,6 +176,8 @@ impl ClusterView {
                 taken_at: held.taken_at,
                 rate: held.record.facts.rate,
                 counts: held.record.facts.counts.clone(),
+                claims: held.record.facts.claims.clone(),
+                answered: held.answered,
                 is_indirect: member.state == MemberState::Indirect,
                 is_unresponsive: member.is_unresponsive,
                 address: member.addr.ip(),

@@ -4,9 +4,12 @@ use crate::instance::{endpoint, endpoint_index};
 use crate::world::{Behaviour, Event, Task, World};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tidegate_tier::balance::{PickReason, PickRefusal, PickRequest, Picker, SlotKey, Ticket, Turn};
+use tidegate_tier::balance::{
+    Pick, PickReason, PickRefusal, PickRequest, Picker, SlotKey, Ticket, Turn,
+};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent};
+use tidegate_tier::members::timing::CLAIM_WAIT;
 
 const ATTEMPTS_MAX: usize = 5;
 
@@ -174,20 +177,57 @@ impl World {
         let Some((process, now)) = self.process(via) else {
             return Err((PickRefusal::Excluded, attempt));
         };
-        let mut result = process.picker.pick(now, &request);
+        let mut result = process.picker.pick_or_claim(now, &request);
         if matches!(result, Err(PickRefusal::Excluded)) {
             // As in `relay::connect::search`: all good endpoints have failed this client.
             let request = PickRequest { allows_last_resort: true, ..request };
-            result = process.picker.pick(now, &request);
+            result = process.picker.pick_or_claim(now, &request);
         }
-        let strict = self.setup.strict;
-        if strict {
+        if process.picker.has_new_claim() {
+            process.protocol.claim(now);
+            process.needs_prompt_news = true;
+        }
+        let Some(result) = result.transpose() else {
+            process.claiming.push_back(attempt);
+            self.clients.away += 1;
+            self.after(CLAIM_WAIT, Event::ClaimOver { instance: via });
+            self.flush(via);
+            return Ok(());
+        };
+        if self.setup.strict {
             self.check_pick(via, &attempt.excluded, &result);
         }
-        let picked = match result {
-            Ok(picked) => picked,
+        match result {
+            Ok(picked) => self.dispatch(via, picked, attempt),
             Err(refusal) => return Err((refusal, attempt)),
+        }
+        Ok(())
+    }
+
+    /// Clients whose claim is answered or over get their endpoints.
+    pub(crate) fn serve_claims(&mut self, instance: usize) {
+        let Some((process, now)) = self.process(instance) else {
+            return;
         };
+        let mut served = Vec::new();
+        process.picker.serve_claims(now, &mut served);
+        let attempts: Vec<_> = process.claiming.drain(..served.len()).collect();
+        self.clients.away -= attempts.len();
+        for (result, attempt) in served.into_iter().zip(attempts) {
+            match result {
+                Ok(picked) => {
+                    if self.setup.strict {
+                        self.check_pick(instance, &[], &result);
+                    }
+                    self.dispatch(instance, picked, attempt);
+                }
+                Err(refusal) => self.wait(instance, refusal, attempt),
+            }
+        }
+    }
+
+    /// Counts a client on the endpoint that was picked for it.
+    fn dispatch(&mut self, via: usize, picked: Pick, attempt: Attempt) {
         self.clients.serial += 1;
         let serial = self.clients.serial;
         let index = endpoint_index(picked.endpoint);
@@ -215,7 +255,6 @@ impl World {
             self.send_connect(connection);
         }
         self.changed(via);
-        Ok(())
     }
 
     /// Sends the CONNECT to the endpoint.

@@ -33,7 +33,7 @@ impl World {
         };
         self.disturb(self.now);
         let waiting = process.intake.map_or(0, |intake| intake.waiting.len());
-        for _ in 0..process.waiting.len() + waiting {
+        for _ in 0..process.waiting.len() + process.claiming.len() + waiting {
             self.clients.away -= 1;
             self.reconnect_later();
         }

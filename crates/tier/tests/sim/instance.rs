@@ -75,12 +75,16 @@ pub(crate) struct Process {
     pub(crate) wake_at: Option<Duration>,
     /// When the cluster view was last applied.
     pub(crate) view_read_at: Option<Duration>,
-    /// The view has changed and is applied when the reading pace allows.
-    pub(crate) view_stale: bool,
+    /// The view has changed, and is applied at this time because of the reading pace.
+    pub(crate) view_due_at: Option<Duration>,
+    /// [`Picker::needs_prompt_news`] at the last view or claim.
+    pub(crate) needs_prompt_news: bool,
     /// When the pool's next timer is due.
     pub(crate) timer_at: Option<Duration>,
     /// Clients without an eligible endpoint.
     pub(crate) waiting: VecDeque<Attempt>,
+    /// Clients that wait for the answers to a claim, in the order of their arrival.
+    pub(crate) claiming: VecDeque<Attempt>,
     /// Clients that wait for capacity at their endpoint, by connection index.
     pub(crate) queued: BTreeMap<Ticket, usize>,
     /// The current chain of probes by endpoint.
@@ -127,9 +131,11 @@ impl Instance {
             sessions: BTreeSet::new(),
             wake_at: None,
             view_read_at: None,
-            view_stale: false,
+            view_due_at: None,
+            needs_prompt_news: false,
             timer_at: None,
             waiting: VecDeque::new(),
+            claiming: VecDeque::new(),
             queued: BTreeMap::new(),
             probe_chains: vec![0; setup.endpoints],
             intake: setup.budget.map(|budget| Intake::new(budget, setup.seed, at)),
@@ -144,8 +150,10 @@ impl Instance {
         ClockReading { at: self.clock.at(now), wall_ms: self.clock.wall_ms(now) }
     }
 
-    pub(crate) fn targets(&self) -> Vec<Target> {
-        self.resolved.iter().map(|index| Target::plain(endpoint(*index))).collect()
+    pub(crate) fn targets(&self, weights: &[u16]) -> Vec<Target> {
+        let target =
+            |index: &usize| Target { weight: weights[*index], ..Target::plain(endpoint(*index)) };
+        self.resolved.iter().map(target).collect()
     }
 }
 
@@ -184,6 +192,7 @@ impl Process {
     /// The pool's report, as in `Pool::facts`.
     pub(crate) fn reports(&mut self, now: Instant) -> Vec<PoolReport> {
         let demand = self.intake.as_mut().map(|intake| intake.admission_queue.report(now));
+        let claims = Some(self.picker.publish_claims(now));
         let views = self.views().iter();
         let reported_health = views.map(|view| (view.id(), view.reported_health));
         vec![PoolReport {
@@ -200,6 +209,7 @@ impl Process {
                 handshakes: None,
                 source_usage: self.source_limiter.report(now),
                 wills: self.wills.filter(),
+                claims,
             },
         }]
     }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tidegate_tier::members::codec;
 use tidegate_tier::members::protocol::{AddressedMessage, Message, Receipt};
-use tidegate_tier::members::timing::pace;
+use tidegate_tier::members::timing::{pace, prompt_pace};
 use tidegate_tier::members::view::Staleness;
 
 /// Largest accepted difference between wall clocks at the first datagram.
@@ -164,9 +164,11 @@ impl World {
         let Some((process, _)) = self.process(instance) else {
             return;
         };
+        let pace = if process.needs_prompt_news { prompt_pace } else { pace };
         match process.view_read_at.map(|at| at + pace(process.members())) {
             Some(next) if now < next => {
-                if !std::mem::replace(&mut process.view_stale, true) {
+                if process.view_due_at.is_none_or(|due| next < due) {
+                    process.view_due_at = Some(next);
                     self.later(instance, next.saturating_sub(now), Task::ReadView);
                 }
             }
@@ -180,12 +182,20 @@ impl World {
         let Some((process, at)) = self.process(index) else {
             return;
         };
-        process.view_stale = false;
+        process.view_due_at = None;
         process.view_read_at = Some(now);
         let events = process.read_view(&name, at);
+        process.needs_prompt_news = process.picker.needs_prompt_news();
         self.count_false_deaths(index);
         for event in events {
             self.apply_event(index, event);
+        }
+        self.serve_claims(index);
+        if let Some((process, at)) = self.process(index)
+            && process.protocol.owes_answers()
+        {
+            let reports = process.reports(at);
+            process.protocol.answer(&reports, at);
         }
         self.flush(index);
     }

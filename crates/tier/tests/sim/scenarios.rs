@@ -286,6 +286,19 @@ fn the_death_of_an_instance_does_not_tilt_the_rest() {
     assert!(watch.relative_max <= bound(0.01), "{watch:?}");
 }
 
+#[test]
+fn a_storm_spreads_the_connections_of_each_instance_like_those_of_the_tier() {
+    let mut worst = 0;
+    for (seed, millis) in (0..30).zip([100, 500, 3000].into_iter().cycle()) {
+        let mut world = World::new(Setup::new(3, 3, seed));
+        world.ramp(1500, Duration::from_millis(millis));
+        world.run_for(Duration::from_millis(100));
+        worst = world.clients.held.iter().map(|held| spread(held)).fold(worst, u32::max);
+    }
+    report("5", "1500 clients: largest max - min of one instance", worst.into(), 5.0);
+    assert!(worst <= 5, "1 % of the mean, but {worst}");
+}
+
 /// Kills one instance of a small tier. Returns the spread of its own connections, and that of the tier when its clients are back.
 fn killed_after_churn(setup: Setup) -> (u32, u32) {
     let mut world = World::new(setup);
@@ -415,29 +428,39 @@ fn most_in_half_second(times: &[Duration]) -> usize {
     counts.max().unwrap_or(0)
 }
 
-#[test]
-fn a_newcomer_under_a_storm_gets_the_join_rate() {
+/// An eleventh endpoint joins ten with `each` connections, and 5000 clients a second arrive for three seconds.
+fn newcomer_under_a_storm(each: u32) -> World {
     let mut world = World::stopped(Setup::new(5, 11, 8));
     for index in 0..5 {
         world.instances[index].resolved.remove(&10);
         world.start(index);
     }
     world.run_for(Duration::from_secs(1));
-    world.ramp(scaled(50_000), Duration::from_secs(10) * scaled(50_000) / 50_000);
+    world.ramp(10 * each, Duration::from_millis(2) * each);
     world.clients.traced = Some(10);
     for index in 0..5 {
         world.set_resolved(index, 10, true);
     }
     world.ramp(5000 * 3, Duration::from_secs(3));
+    world.run_for(Duration::from_secs(1));
+    world
+}
+
+#[test]
+fn a_newcomer_under_a_storm_gets_the_join_rate() {
+    let world = newcomer_under_a_storm(800);
     let most = most_in_half_second(&world.clients.trace) * 2;
-    let mean = world.clients.trace.len() as f64 / 3.0;
-    report(
-        "7",
-        &format!("join under a storm of 5000/s: most to the newcomer, /s (mean {mean:.0})"),
-        most as f64,
-        1300.0,
-    );
+    report("7", "join under a storm of 5000/s: most to the newcomer, /s", most as f64, 1300.0);
     assert!((1000..=1300).contains(&most), "{most}");
+}
+
+#[test]
+fn the_join_rate_gives_way_before_a_client_waits_longer_than_a_second() {
+    let world = newcomer_under_a_storm(5000);
+    let waited = world.clients.waited_max.as_secs_f64();
+    report("7", "join far below the others: longest wait, s", waited, 1.02);
+    assert!(waited <= 1.02, "a second, and the wait for news, but {waited}");
+    assert!(spread(&world.clients.totals) <= 20, "{:?}", world.clients.totals);
 }
 
 #[test]

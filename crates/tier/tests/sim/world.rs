@@ -33,6 +33,8 @@ pub(crate) struct Setup {
     pub(crate) seed: u64,
     pub(crate) instances: usize,
     pub(crate) endpoints: usize,
+    /// By endpoint.
+    pub(crate) weights: Vec<u16>,
     pub(crate) picker: PickerSettings,
     pub(crate) outlier: OutlierSettings,
     pub(crate) thresholds: Thresholds,
@@ -59,6 +61,7 @@ impl Setup {
             seed,
             instances,
             endpoints,
+            weights: vec![1; endpoints],
             picker: PickerSettings {
                 policy: Policy::LeastConnections,
                 affinity: Affinity::None,
@@ -133,11 +136,31 @@ pub(crate) enum Task {
 
 #[derive(Debug)]
 pub(crate) enum Event {
-    Work { instance: usize, start: u64, task: Task },
-    Receive { from: usize, start: u64, sent_ms: u64, to: usize, message: Rc<Message> },
-    Answer { connection: usize, serial: u64 },
-    Close { connection: usize, serial: u64 },
+    Work {
+        instance: usize,
+        start: u64,
+        task: Task,
+    },
+    Receive {
+        from: usize,
+        start: u64,
+        sent_ms: u64,
+        to: usize,
+        message: Rc<Message>,
+    },
+    Answer {
+        connection: usize,
+        serial: u64,
+    },
+    Close {
+        connection: usize,
+        serial: u64,
+    },
     Attempt(Attempt),
+    /// The timer of a client that waits for a claim. It runs on a worker, so a stall of the control thread does not delay it.
+    ClaimOver {
+        instance: usize,
+    },
     Sample,
 }
 
@@ -265,6 +288,7 @@ impl World {
             Event::Answer { connection, serial } => self.on_answer(connection, serial),
             Event::Close { connection, serial } => self.close_if(connection, serial),
             Event::Attempt(attempt) => self.attempt(attempt),
+            Event::ClaimOver { instance } => self.serve_claims(instance),
             Event::Sample => self.sample(),
         }
     }
@@ -346,7 +370,7 @@ impl World {
 
     /// Passes the DNS answer to an instance and probes new endpoints.
     pub(crate) fn resolve(&mut self, index: usize) {
-        let targets = self.instances[index].targets();
+        let targets = self.instances[index].targets(&self.setup.weights);
         let before: BTreeSet<usize> = match &self.instances[index].process {
             Some(process) => process
                 .views()

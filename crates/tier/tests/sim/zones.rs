@@ -187,6 +187,7 @@ fn thirty_connections_in_three_zones_are_ten_each_and_stay_in_their_zone() {
                 world.connect(client % 3);
                 world.run_for(Duration::from_millis(apart_ms));
             }
+            world.run_for(Duration::from_millis(20));
             assert_eq!(world.clients.totals, [10; 3], "{apart_ms} ms apart, seed {seed}");
             assert!(world.local_part() >= 1.0, "{apart_ms} ms apart, seed {seed}");
         }

@@ -1,5 +1,6 @@
 //! One member in the table.
 
+use crate::members::claims::Answer;
 use crate::members::clock_offset::ClockOffset;
 use crate::members::record::{
     ExtraSections, Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
@@ -48,6 +49,8 @@ pub(super) struct MemberEntry {
     received_us: u64,
     /// Stamp of the last news, by its last heartbeat.
     announced_us: u64,
+    /// Stamp of its last answer to a claim.
+    answered_us: u64,
     /// Since when it does not receive us, by its heartbeats.
     not_receiving_since: Option<Instant>,
     /// When it, or others about it, were last queried.
@@ -82,6 +85,7 @@ impl MemberEntry {
             sent_us: 0,
             received_us: 0,
             announced_us: 0,
+            answered_us: 0,
             not_receiving_since: None,
             queried_at: None,
             silences: Vec::new(),
@@ -255,7 +259,26 @@ impl MemberEntry {
         }
         // Another member that has just got the record back may not have all of it yet.
         let complete = update.complete && directly;
-        news.max(self.apply_pools(update.pools, complete, update.sent_us, now))
+        let answered =
+            (!update.answers.is_empty()).then(|| answered_pools(&update.pools, &update.answers));
+        news = news.max(self.apply_pools(update.pools, complete, update.sent_us, now));
+        if let Some(answered) = answered.filter(|_| directly && update.sent_us >= self.answered_us)
+        {
+            self.answered_us = update.sent_us;
+            self.apply_answers(answered);
+            news = news.max(Staleness::Counts);
+        }
+        news
+    }
+
+    /// The records that are held now are those of the answer, or newer ones.
+    fn apply_answers(&mut self, answered: Vec<(String, u64)>) {
+        let pools = Arc::make_mut(&mut self.pools);
+        for (pool, number) in answered {
+            if let Some(held) = pools.get_mut(pool.as_str()) {
+                Arc::make_mut(held).answered = number;
+            }
+        }
     }
 
     fn apply_pools(
@@ -291,7 +314,8 @@ impl MemberEntry {
             let known = held.get(pool.as_str());
             if known.is_none_or(|held| held.record.version < record.version) {
                 let taken_at = self.offset.to_local(record.version, now);
-                held.insert(Arc::from(pool), Arc::new(HeldRecord { record, taken_at }));
+                let answered = known.map_or(0, |held| held.answered);
+                held.insert(Arc::from(pool), Arc::new(HeldRecord { record, taken_at, answered }));
             }
         }
         news
@@ -315,6 +339,7 @@ impl MemberEntry {
                 .collect(),
             orders: Vec::new(),
             heartbeat: None,
+            answers: Vec::new(),
             sections: self.sections.clone(),
         }
     }
@@ -334,4 +359,12 @@ impl MemberEntry {
             pools: if state.counts() { Arc::clone(&self.pools) } else { Arc::default() },
         }
     }
+}
+
+/// An answer counts only together with the record of its pool.
+fn answered_pools(pools: &[(String, PoolRecord)], answers: &[Answer]) -> Vec<(String, u64)> {
+    let answer_for = |(pool, _): &(String, PoolRecord)| {
+        Some((pool.clone(), answers.iter().find(|answer| answer.is_for(pool))?.number))
+    };
+    pools.iter().filter_map(answer_for).collect()
 }

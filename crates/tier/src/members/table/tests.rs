@@ -32,6 +32,7 @@ fn update(id: &str, generation: u64, version: u64, count: u32) -> MemberUpdate {
         pools: vec![("emqx".into(), record(version, facts(1, count, &[])))],
         orders: Vec::new(),
         heartbeat: None,
+        answers: Vec::new(),
         sections: Vec::new(),
     }
 }

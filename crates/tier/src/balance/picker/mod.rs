@@ -2,23 +2,33 @@
 //!
 //! It is not thread safe and never blocks: `pool` holds it in a mutex for one pick, which allocates only to grow buffers that it reuses.
 
-use super::echo::{Echo, EchoPeer};
-use super::history::DispatchHistory;
+mod choice;
+
+use super::claims::{ClaimedClients, DueClaim};
 use super::join_cap::JoinCap;
+use super::least_connections::{Arrival, Candidates, Choice, LeastConnections};
+use super::peers::{Activity, Peer, Peers};
 use super::queue::{Ticket, Turn};
 use super::rate::Rate;
-use super::row::{Row, SlotKey};
-use super::table::{EndpointTraffic, RowTable, Survey};
+use super::row::{INELIGIBLE, Row, SlotKey};
+use super::table::{EndpointTraffic, RowTable};
+use super::unevenness::Unevenness;
 use super::zone::OwnZone;
 use super::{
     Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
-    random_two, rendezvous, round_robin,
+    rendezvous,
 };
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
+use crate::members::claims::Claim;
 use crate::members::counts::ConnectionCounts;
 use crate::members::peer::PeerCounts;
+use choice::Strategy;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
+
+/// Age in seconds at which the peers' activity is estimated again.
+const OBSERVE_AFTER_S: f64 = 0.005;
 
 /// Chooses endpoints for one pool.
 #[derive(Debug)]
@@ -27,36 +37,17 @@ pub struct Picker {
     strategy: Strategy,
     epoch: Instant,
     table: RowTable,
-    echo: Echo,
-    history: DispatchHistory,
+    peers: Peers,
+    activity: Activity,
+    /// When `activity` was estimated. `None` after a change.
+    observed_at: Option<f64>,
+    least: LeastConnections,
     rate: Rate,
     join_cap: JoinCap,
     /// For [`Strategy::OwnZone`], whose caps replace `join_cap`.
     zone: Option<OwnZone>,
     peak: rendezvous::Peak,
     rng: fastrand::Rng,
-}
-
-/// What decides when affinity does not. One value, so that a pick without zones does not check for them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Strategy {
-    LeastConnections,
-    RoundRobin,
-    RandomTwo,
-    SourceHash,
-    OwnZone,
-}
-
-impl Strategy {
-    const fn of(settings: &PickerSettings) -> Self {
-        match (settings.policy, settings.affinity, &settings.zone) {
-            (Policy::LeastConnections, Affinity::None, Some(_)) => Self::OwnZone,
-            (Policy::LeastConnections, ..) => Self::LeastConnections,
-            (Policy::RoundRobin, ..) => Self::RoundRobin,
-            (Policy::RandomTwo, ..) => Self::RandomTwo,
-            (Policy::SourceHash, ..) => Self::SourceHash,
-        }
-    }
 }
 
 /// A dispatch: counted on its endpoint until it fails or is released.
@@ -96,8 +87,10 @@ impl Picker {
             join_cap: JoinCap::new(0.0),
             zone: None,
             settings,
-            echo: Echo::default(),
-            history: DispatchHistory::default(),
+            peers: Peers::default(),
+            activity: Activity::default(),
+            observed_at: None,
+            least: LeastConnections::new(),
             rate: Rate::default(),
             peak: rendezvous::Peak::default(),
             rng: fastrand::Rng::with_seed(seed),
@@ -120,6 +113,7 @@ impl Picker {
     }
 
     fn configure_caps(&mut self) {
+        self.observed_at = None;
         let join_rate = self.settings.join_rate;
         let zone = self.settings.zone.as_ref().filter(|_| self.strategy == Strategy::OwnZone);
         self.zone = zone.map(|zone| OwnZone::new(zone.above, join_rate));
@@ -132,60 +126,133 @@ impl Picker {
 
     /// Applies discovery's answer with the verdicts. Missing endpoints take no new connections and are counted until their last one ends.
     pub fn set_endpoints(&mut self, listings: &[Listing]) {
-        let Some(origins) = self.table.list(listings, &self.settings) else {
-            return;
-        };
-        self.history.remap(&origins);
-        for (row, origin) in self.table.listed_mut().iter_mut().zip(origins) {
-            if origin.is_none() {
-                self.join_cap.fill(row);
-                if let Some(zone) = &self.zone {
-                    zone.fill(row);
-                }
-                row.turn = 0.0;
+        let on_new = |row: &mut Row| {
+            self.join_cap.fill(row);
+            if let Some(zone) = &self.zone {
+                zone.fill(row);
             }
+            row.turn = 0.0;
+        };
+        if self.table.list(listings, &self.settings, on_new) {
+            self.peers.arrange(self.table.listed_mut());
         }
-        self.echo.sum(self.table.listed_mut());
+        self.least.invalidate();
     }
 
-    /// Applies the last records of all live peers. `own_id` is this member's id, which determines its rank.
-    pub fn set_peers(&mut self, own_id: &str, peers: Vec<PeerCounts>) {
+    /// Applies the last records of all live peers. `own_id` is this member's id, which determines its rank. Call [`Picker::serve_claims`]
+    /// after it.
+    pub fn set_peers(&mut self, own_id: &str, records: Vec<PeerCounts>) {
         self.record_peak();
         let zone = self.settings.zone.as_ref();
-        let peers = peers.into_iter().map(|peer| EchoPeer {
-            is_near: zone.is_some_and(|zone| zone.has(peer.address)),
-            taken_at: self.seconds(peer.taken_at),
-            id: peer.id,
-            rate: peer.rate,
-            counts: peer.counts,
-            is_indirect: peer.is_indirect,
-            is_unresponsive: peer.is_unresponsive,
+        let peers = records.into_iter().map(|record| Peer {
+            is_near: zone.is_some_and(|zone| zone.has(record.address)),
+            taken_at: self.seconds(record.taken_at),
+            record,
+            by_row: Vec::new(),
         });
-        self.echo.set_peers(own_id, peers.collect(), self.table.listed_mut());
-        self.table.share_between(self.echo.members());
+        self.peers.set(own_id, peers.collect(), self.table.listed_mut());
+        self.table.share_between(self.peers.members());
+        self.least.invalidate();
+        self.observed_at = None;
     }
 
-    /// Chooses an endpoint and counts the connection there. Capacity for another unanswered CONNECT does not affect the choice: see
+    /// Chooses an endpoint now and counts the connection there. Capacity for another unanswered CONNECT does not affect the choice: see
     /// [`Pick::ticket`].
     ///
     /// # Errors
     /// The [`PickRefusal`] that ends soonest.
     pub fn pick(&mut self, now: Instant, request: &PickRequest<'_>) -> Result<Pick, PickRefusal> {
         let now = self.seconds(now);
-        if self.echo.rebuild_if_due(now, &mut self.table, &self.history, &self.rate) {
-            let members = self.echo.members();
-            self.join_cap.share_by_rate(self.rate.at(now), self.echo.rates, members);
+        self.least.arrive(&mut self.table, &self.peers, now);
+        self.pick_for(Arrival::Urgent, now, request)?.ok_or(PickRefusal::NoEndpoint)
+    }
+
+    /// The same for a client that may wait for the peers' news. `None`: it does, and [`Picker::serve_claims`] returns its result within
+    /// [`CLAIM_WAIT`](crate::members::timing::CLAIM_WAIT). A client that an endpoint has failed does not wait.
+    ///
+    /// # Errors
+    /// The [`PickRefusal`] that ends soonest.
+    pub fn pick_or_claim(
+        &mut self,
+        now: Instant,
+        request: &PickRequest<'_>,
+    ) -> Result<Option<Pick>, PickRefusal> {
+        let now = self.seconds(now);
+        self.least.arrive(&mut self.table, &self.peers, now);
+        let client = if request.excluded.is_empty() { Arrival::New } else { Arrival::Urgent };
+        self.pick_for(client, now, request)
+    }
+
+    /// Chooses for the clients whose claim is answered or over, and appends the results in the order of their arrival. Call it after
+    /// [`Picker::set_peers`], and when a client has waited its time.
+    pub fn serve_claims(&mut self, now: Instant, served: &mut Vec<Result<Pick, PickRefusal>>) {
+        let now = self.seconds(now);
+        // Least connections needs nothing of a client. After a reload to another policy, these few get the same hash.
+        let source = Ipv4Addr::UNSPECIFIED.into();
+        let request =
+            PickRequest { excluded: &[], source, route_key: None, allows_last_resort: false };
+        while let Some(claim) = self.least.claims.take_due(&self.peers, now) {
+            for clients in (1..=claim.clients).rev() {
+                let picked =
+                    self.pick_for(Arrival::Claimed(DueClaim { clients, ..claim }), now, &request);
+                served.push(picked.and_then(|picked| picked.ok_or(PickRefusal::NoEndpoint)));
+            }
         }
-        self.join_cap.refill(now, self.table.listed_mut());
+    }
+
+    /// The clients that have waited for a claim so far.
+    pub const fn claimed_clients(&self) -> ClaimedClients {
+        self.least.claims.served
+    }
+
+    /// Whether there is a claim that no record contains yet. Publish one at once.
+    pub fn has_new_claim(&self) -> bool {
+        self.least.claims.has_unpublished()
+    }
+
+    /// The claims for a record that is sent now. Read [`Picker::counts`] with them, without a pick in between.
+    pub fn publish_claims(&mut self, now: Instant) -> Vec<Claim> {
+        self.least.claims.publish(&self.peers, self.seconds(now))
+    }
+
+    /// Whether members make claims, or would in a burst. Their datagrams should then be read at once.
+    pub fn needs_prompt_news(&self) -> bool {
+        let rows = self.table.listed();
+        let is_uneven = || {
+            let precedence = rows.iter().map(|row| row.precedence).min()?;
+            let candidates = Candidates { precedence, only_near: self.zone.is_some() };
+            let unevenness = Unevenness::of(rows, candidates, self.peers.members())?;
+            Some(precedence != INELIGIBLE && unevenness.is_large())
+        };
+        let may_claim = self.settings.policy == Policy::LeastConnections
+            && self.settings.affinity == Affinity::None;
+        !self.least.claims.is_empty()
+            || self.peers.responsive().any(|peer| !peer.claims().is_empty())
+            || (may_claim && is_uneven() == Some(true))
+    }
+
+    fn pick_for(
+        &mut self,
+        client: Arrival,
+        now: f64,
+        request: &PickRequest<'_>,
+    ) -> Result<Option<Pick>, PickRefusal> {
+        self.observe(now);
+        self.refill(now);
         self.peak.turn(now);
         let chosen = self
             .table
             .survey(request.excluded, request.allows_last_resort)
-            .map(|survey| self.choose(request, survey));
+            .map(|survey| self.choose(client, now, request, survey));
         self.table.readmit(request.excluded);
-        let (index, why) = chosen?.ok_or(PickRefusal::NoEndpoint)?;
+        let (choice, why) = chosen?.ok_or(PickRefusal::NoEndpoint)?;
+        let Some(index) = choice.row() else {
+            return Ok(None);
+        };
+        if choice == Choice::Row(index) {
+            self.table.take_turn(index);
+        }
         self.rate.count(now);
-        self.history.record(now, index);
         self.record_peak();
         let context = self.context(index);
         let (row, ticket) = self.table.dispatch(index, now);
@@ -197,7 +264,28 @@ impl Picker {
             Eligibility::Open | Eligibility::Degraded(_) | Eligibility::Closed => why,
         };
         self.table.earn();
-        Ok(Pick { key, endpoint, why, context, ticket })
+        Ok(Some(Pick { key, endpoint, why, context, ticket }))
+    }
+
+    /// Estimates the peers' activity, and divides `join_rate` by it.
+    fn observe(&mut self, now: f64) {
+        if self.observed_at.is_some_and(|at| self.peers.is_empty() || now - at <= OBSERVE_AFTER_S) {
+            return;
+        }
+        self.observed_at = Some(now);
+        self.activity = self.peers.activity(now, |_| true);
+        let own = self.rate.at(now);
+        self.join_cap.share_by_rate(own, self.activity.rate, self.activity.members);
+        if let Some(zone) = &mut self.zone {
+            zone.observe(now, own, self.activity, &self.peers);
+        }
+    }
+
+    fn refill(&mut self, now: f64) {
+        match &mut self.zone {
+            Some(zone) => zone.refill(now, self.table.listed_mut()),
+            None => self.join_cap.refill(now, self.table.listed_mut()),
+        }
     }
 
     /// Clients that wait for capacity at their endpoint.
@@ -208,8 +296,7 @@ impl Picker {
     /// Appends clients whose turn has come to `ready`. Call it when capacity may be free, and every few milliseconds while clients wait.
     pub fn serve(&mut self, now: Instant, ready: &mut Vec<(Ticket, Turn)>) {
         let now = self.seconds(now);
-        self.join_cap.refill(now, self.table.listed_mut());
-        self.refill_by_zone();
+        self.refill(now);
         self.table.serve(now, ready);
     }
 
@@ -242,7 +329,7 @@ impl Picker {
     }
 
     fn record_peak(&mut self) {
-        self.peak.record(super::float(self.table.own_sum()) + self.echo.peers_sum);
+        self.peak.record(super::float(self.table.own_sum()) + self.peers.sum());
     }
 
     #[expect(
@@ -252,101 +339,8 @@ impl Picker {
     )]
     fn context(&self, index: usize) -> PickContext {
         let rows = self.table.listed();
-        let sum = super::float(self.table.own_sum()) + self.echo.peers_sum;
+        let sum = super::float(self.table.own_sum()) + self.peers.sum();
         PickContext { there: rows[index].total() as u32, mean: (sum / rows.len() as f64) as f32 }
-    }
-
-    fn choose(&mut self, request: &PickRequest<'_>, survey: Survey) -> Option<(usize, PickReason)> {
-        let precedence = survey.precedence;
-        if survey.eligible == 1 {
-            JoinCap::cancel_debt(self.table.listed_mut(), precedence);
-            let index = self.table.listed().iter().position(|row| row.belongs(precedence));
-            return index.map(|index| (index, PickReason::OnlyOne));
-        }
-        let chosen = self.choose_within_cap(request, precedence);
-        let is_paid = |(index, _): &(usize, _)| self.table.listed()[*index].tokens >= 1.0;
-        if chosen.as_ref().is_some_and(is_paid) {
-            return chosen;
-        }
-        let is_beyond = JoinCap::cancel_debt(self.table.listed_mut(), precedence);
-        let (index, why) = match chosen {
-            Some(chosen) => chosen,
-            None => self.choose_within_cap(request, precedence)?,
-        };
-        let why = if is_beyond { PickReason::JoinCapped } else { why };
-        Some((index, why))
-    }
-
-    fn choose_within_cap(
-        &mut self,
-        request: &PickRequest<'_>,
-        precedence: u32,
-    ) -> Option<(usize, PickReason)> {
-        if let Some(key) = self.affinity_key(request) {
-            let unseen = self.echo.unseen;
-            let sticky = rendezvous::choose_bounded(
-                self.table.listed(),
-                precedence,
-                key,
-                unseen,
-                &self.peak,
-            );
-            if let Some(index) = sticky {
-                return Some((index, PickReason::Affinity));
-            }
-            let index = self.echo.choose(&self.table, precedence)?;
-            return Some((index, PickReason::LeastConnections));
-        }
-        let (index, why) = match self.strategy {
-            Strategy::LeastConnections => {
-                (self.echo.choose(&self.table, precedence), PickReason::LeastConnections)
-            }
-            Strategy::OwnZone => self.choose_by_zone(precedence),
-            Strategy::RoundRobin => {
-                (round_robin::choose(self.table.listed_mut(), precedence), PickReason::RoundRobin)
-            }
-            Strategy::RandomTwo => (
-                random_two::choose(self.table.listed(), precedence, &mut self.rng),
-                PickReason::RandomTwo,
-            ),
-            Strategy::SourceHash => {
-                let key = rendezvous::hash_source(request.source);
-                (
-                    rendezvous::choose(self.table.listed(), precedence, key, |_| true),
-                    PickReason::Hash,
-                )
-            }
-        };
-        index.map(|index| (index, why))
-    }
-
-    #[inline(never)]
-    fn choose_by_zone(&mut self, precedence: u32) -> (Option<usize>, PickReason) {
-        self.refill_by_zone();
-        let near =
-            self.zone.as_ref().and_then(|zone| zone.choose(&self.echo, &self.table, precedence));
-        if near.is_some() {
-            return (near, PickReason::OwnZone);
-        }
-        OwnZone::cancel_far_debt(self.table.listed_mut(), precedence);
-        (self.echo.choose(&self.table, precedence), PickReason::LeastConnections)
-    }
-
-    fn refill_by_zone(&mut self) {
-        if let Some(zone) = &mut self.zone {
-            let now = self.join_cap.refilled_at;
-            zone.refill(now, self.rate.at(now), &self.echo, self.table.listed_mut());
-        }
-    }
-
-    fn affinity_key(&self, request: &PickRequest<'_>) -> Option<u64> {
-        match self.settings.affinity {
-            Affinity::None => None,
-            Affinity::Source => Some(rendezvous::hash_source(request.source)),
-            Affinity::ClientId | Affinity::Username => {
-                request.route_key.filter(|key| !key.is_empty()).map(rendezvous::hash_key)
-            }
-        }
     }
 
     /// Counts a connection that another process established to a known endpoint: neither a dispatch nor a success.
@@ -435,7 +429,7 @@ impl Picker {
 
     /// The counts of each live peer, including endpoints that are not listed here.
     pub fn peers_counts(&self) -> Vec<ConnectionCounts> {
-        self.echo.counts().cloned().collect()
+        self.peers.counts().cloned().collect()
     }
 
     /// Own dispatches per second.

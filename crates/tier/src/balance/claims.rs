@@ -1,0 +1,159 @@
+//! This member's claims: clients that wait a moment, so that members with clients at the same time do not all fill the same gap.
+//!
+//! A claim is published with the next record. Every other member answers it with its own counts and claims, and numbers its later claims
+//! higher. With all answers, this member knows every client that comes before its own, and may choose as if it were alone. That is
+//! Lamport's bakery with a deadline: without all answers, the member only fills its share. Silence proves nothing, because it may be a lost
+//! datagram, a stall or a slow network.
+//!
+//! Waiting clients are only counted here. The caller keeps them in the order of their arrival.
+
+use super::peers::{Peer, Peers};
+use crate::members::claims::{CLAIMS_MAX, Claim};
+use crate::members::timing::CLAIM_WAIT;
+use std::collections::VecDeque;
+
+/// Seconds between claims that are open at the same time. Every answer is a record, and would otherwise begin a new one.
+const NUMBERED_APART_S: f64 = 0.003;
+
+/// Clients that have waited for a claim, by its result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClaimedClients {
+    /// All members answered in time.
+    pub answered: u64,
+    /// Some member did not, so these clients only filled this member's share.
+    pub late: u64,
+}
+
+/// How much of the gaps between the endpoints a member may fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Entitlement {
+    /// None, because a peer's claim may have taken all.
+    Nothing,
+    /// Its share.
+    Share,
+    /// All that the claims before this number leave.
+    All { after: u64 },
+}
+
+/// Clients of a claim that get their endpoints now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DueClaim {
+    pub(super) clients: u32,
+    pub(super) entitlement: Entitlement,
+    /// See [`Claim::evens_member`].
+    pub(super) evens_member: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OpenClaim {
+    /// `None` until it is published. Until then, further clients join it.
+    number: Option<u64>,
+    clients: u32,
+    evens_member: bool,
+    /// When its first client came, on the picker's clock.
+    since: f64,
+}
+
+impl OpenClaim {
+    fn is_over(&self, now: f64) -> bool {
+        // A caller that has waited exactly this long must not fail by rounding.
+        now - self.since >= CLAIM_WAIT.as_secs_f64() - 1e-9
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    /// Oldest first.
+    open: VecDeque<OpenClaim>,
+    last_number: u64,
+    numbered_at: f64,
+    pub(super) served: ClaimedClients,
+}
+
+impl Claims {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(super) fn has_unpublished(&self) -> bool {
+        self.open.back().is_some_and(|claim| claim.number.is_none())
+    }
+
+    pub(super) fn add(&mut self, clients: u32, now: f64) {
+        match self.open.back_mut() {
+            Some(OpenClaim { number: None, clients: waiting, .. }) => *waiting += clients,
+            _ => self.open.push_back(OpenClaim {
+                number: None,
+                clients,
+                evens_member: false,
+                since: now,
+            }),
+        }
+    }
+
+    /// The claims for a record.
+    pub(super) fn publish(&mut self, peers: &Peers, now: f64) -> Vec<Claim> {
+        // No client would ask for the end of these.
+        self.open.retain(|claim| claim.clients > 0 || !claim.is_over(now));
+        let is_only = self.open.len() == 1;
+        if (is_only || now - self.numbered_at >= NUMBERED_APART_S)
+            && self.open.len() <= CLAIMS_MAX
+            && let Some(OpenClaim { number: number @ None, evens_member, .. }) =
+                self.open.back_mut()
+        {
+            let known = peers.responsive().flat_map(Peer::claims);
+            let highest = known.map(|claim| claim.number).fold(self.last_number, u64::max);
+            self.last_number = highest.saturating_add(1);
+            (*number, *evens_member, self.numbered_at) = (Some(self.last_number), is_only, now);
+        }
+        let published = |claim: &OpenClaim| {
+            Some(Claim {
+                number: claim.number?,
+                clients: claim.clients,
+                evens_member: claim.evens_member,
+            })
+        };
+        self.open.iter().filter_map(published).collect()
+    }
+
+    /// Removes the oldest claim, if all have answered it or its time is over.
+    pub(super) fn take_due(&mut self, peers: &Peers, now: f64) -> Option<DueClaim> {
+        let oldest = *self.open.front()?;
+        let is_over = oldest.is_over(now);
+        let has_answered = |peer: &Peer, number| {
+            if peer.knows_claims() {
+                self.is_answered(number, peer)
+            } else {
+                // No client waits at a member that knows no claims, so its silence does mean that it has none.
+                is_over && peer.taken_at < oldest.since
+            }
+        };
+        let answered = oldest
+            .number
+            .filter(|number| peers.responsive().all(|peer| has_answered(peer, *number)));
+        let entitlement = match answered {
+            Some(after) => Entitlement::All { after },
+            None if !is_over => return None,
+            // This member has stalled, and has missed where the clients of the peers' claims went.
+            None if oldest.number.is_none() && peers.have_waiting_clients() => Entitlement::Nothing,
+            None => Entitlement::Share,
+        };
+        self.open.pop_front();
+        let served =
+            if answered.is_some() { &mut self.served.answered } else { &mut self.served.late };
+        *served += u64::from(oldest.clients);
+        Some(DueClaim { clients: oldest.clients, entitlement, evens_member: oldest.evens_member })
+    }
+
+    /// Whether all peers that can answer have answered all claims so far. If not, their news is late.
+    pub(super) fn are_answered(&self, peers: &Peers) -> bool {
+        let mut answering =
+            peers.responsive().filter(|peer| peer.knows_claims() && !peer.record.is_indirect);
+        self.last_number == 0 || answering.all(|peer| self.is_answered(self.last_number, peer))
+    }
+
+    /// A higher number than any of ours was meant for an earlier process, or an earlier pool with this name.
+    fn is_answered(&self, number: u64, peer: &Peer) -> bool {
+        (number..=self.last_number).contains(&peer.record.answered)
+    }
+}

@@ -1,0 +1,303 @@
+//! The default policy: weighted least connections over the tier, without a leader.
+//!
+//! A peer's record is old when it arrives. If every member chose the minimum of old counts, all would fill the same gap. So a member fills
+//! only its share of each gap (`share`), and deals further clients in turn. That is safe whatever the others do, and while the endpoints
+//! are level it is as good as knowing everything. Where it would be worse (`unevenness`), the member claims the shares of the others (`claims`).
+//!
+//! Nothing here guesses where other members send their clients. Without peers it is exact weighted least connections.
+
+use super::claims::{Claims, DueClaim, Entitlement};
+use super::peers::{LAST, Peer, Peers};
+use super::row::Row;
+use super::share;
+use super::table::RowTable;
+use super::unevenness::Unevenness;
+
+/// A client comes alone if no other came to this member for so many seconds before it.
+const ALONE_AFTER_S: f64 = 0.02;
+
+/// Age in seconds at which the shares follow the own connections. They follow a peer's record at once.
+const EXPECT_AFTER_S: f64 = 0.005;
+
+/// Endpoints with the same load take turns. Otherwise all clients that leave before the next one comes would get the same one.
+const TURN: f64 = 0.002;
+
+/// Values closer than this are equal. Sums of fractions leave noise in the last digits, which must not decide.
+pub(super) const EQUAL: f64 = 1e-9;
+
+/// The client for which an endpoint is chosen.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Arrival {
+    /// It has just come, and can wait for a claim.
+    New,
+    /// It cannot wait.
+    Urgent,
+    /// It has waited with this claim, whose `clients` are those that are left.
+    Claimed(DueClaim),
+}
+
+/// The result of a choice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    Row(usize),
+    /// The row fills a share and leaves the round as it is. If it ended the round, the endpoints that were due would stay one behind.
+    OutOfTurn(usize),
+    /// The client has joined a claim.
+    Wait,
+}
+
+impl Choice {
+    pub(super) const fn row(self) -> Option<usize> {
+        match self {
+            Self::Row(index) | Self::OutOfTurn(index) => Some(index),
+            Self::Wait => None,
+        }
+    }
+}
+
+/// The endpoints to choose from.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidates {
+    pub(super) precedence: u32,
+    pub(super) only_near: bool,
+}
+
+impl Candidates {
+    pub(super) fn has(self, row: &Row) -> bool {
+        row.belongs(self.precedence) && (!self.only_near || row.is_near)
+    }
+}
+
+/// What [`Row::expected`] was last computed for.
+#[derive(Clone, Copy, Debug)]
+struct Expectation {
+    entitlement: Entitlement,
+    group: u32,
+    at: f64,
+}
+
+#[derive(Debug)]
+pub(super) struct LeastConnections {
+    pub(super) claims: Claims,
+    /// `None` after a change of endpoints or records.
+    expectation: Option<Expectation>,
+    /// The result of [`share::expect_shares`].
+    top: f64,
+    buffers: share::Buffers,
+    last_client_at: f64,
+    is_alone: bool,
+}
+
+impl LeastConnections {
+    pub(super) fn new() -> Self {
+        Self {
+            claims: Claims::default(),
+            expectation: None,
+            top: 0.0,
+            buffers: share::Buffers::default(),
+            last_client_at: f64::NEG_INFINITY,
+            is_alone: true,
+        }
+    }
+
+    /// Call this when the endpoints or the peers' records have changed.
+    pub(super) const fn invalidate(&mut self) {
+        self.expectation = None;
+    }
+
+    /// Call this once for each client, before it is chosen for.
+    pub(super) fn arrive(&mut self, table: &mut RowTable, peers: &Peers, now: f64) {
+        let was_alone =
+            std::mem::replace(&mut self.is_alone, now - self.last_client_at >= ALONE_AFTER_S);
+        self.last_client_at = now;
+        // Members that a burst reaches at the same time begin their rounds at different endpoints.
+        if was_alone && !self.is_alone && !peers.is_empty() {
+            table.restart_round();
+        }
+    }
+
+    /// `None`: there is no candidate.
+    pub(super) fn choose(
+        &mut self,
+        table: &mut RowTable,
+        peers: &Peers,
+        candidates: Candidates,
+        client: Arrival,
+        now: f64,
+    ) -> Option<Choice> {
+        if peers.is_empty() {
+            return least_alone(table, candidates).map(Choice::Row);
+        }
+        let choose = |this: &mut Self, table: &mut RowTable, entitlement| {
+            this.choose_entitled(entitlement, table, peers, candidates, now)
+        };
+        if let Arrival::Claimed(claim) = client {
+            let Entitlement::All { .. } = claim.entitlement else {
+                return choose(self, table, claim.entitlement);
+            };
+            // The peers compute where these clients go, so only what is in the records may decide.
+            self.expect(claim.entitlement, table, peers, candidates, now);
+            let part = own_part(table, peers);
+            let load = |row: &Row| {
+                if claim.evens_member { row.shaped_load(row.own.into(), part) } else { row.load() }
+            };
+            return least(table.listed(), 0, |row| candidates.has(row), load).map(Choice::Row);
+        }
+        let unevenness = Unevenness::of(table.listed(), candidates, peers.members())?;
+        if !unevenness.is_large() && !self.is_contended(&unevenness, peers, now) {
+            // A peer's claim takes the whole gap, this member's share included.
+            let entitlement = if peers.have_waiting_clients() {
+                Entitlement::Nothing
+            } else {
+                Entitlement::Share
+            };
+            let choice = choose(self, table, entitlement)?;
+            if unevenness.is_among_lowest(&table.listed()[choice.row()?]) {
+                return Some(choice);
+            }
+        }
+        if self.claim(client, peers, now) {
+            return Some(Choice::Wait);
+        }
+        let mut entitlement = Entitlement::Share;
+        if self.is_alone {
+            // It does not wait for its claim, but relies on the last one. So late news costs one connection at most.
+            if self.claims.are_answered(peers) {
+                entitlement = Entitlement::All { after: LAST };
+            }
+            self.claims.add(0, now);
+        }
+        choose(self, table, entitlement)
+    }
+
+    /// Whether several members have a burst, on endpoints that only claims keep level enough.
+    fn is_contended(&self, unevenness: &Unevenness, peers: &Peers, now: f64) -> bool {
+        let has_clients = |peer: &Peer| !self.is_alone && peer.taken_at > now - ALONE_AFTER_S;
+        unevenness.is_coarse()
+            && (peers.have_waiting_clients() || peers.responsive().any(has_clients))
+            && peers.responsive().all(Peer::knows_claims)
+    }
+
+    /// Lets the client wait for a claim, if it can, has not come alone, and all peers may answer.
+    pub(super) fn claim(&mut self, client: Arrival, peers: &Peers, now: f64) -> bool {
+        let waits = client == Arrival::New && !self.is_alone && peers.can_answer();
+        if waits {
+            self.claims.add(1, now);
+        }
+        waits
+    }
+
+    /// The emptiest endpoint, counting what the others are expected to add. When the shares are used up: the one whose turn it is.
+    fn choose_entitled(
+        &mut self,
+        entitlement: Entitlement,
+        table: &mut RowTable,
+        peers: &Peers,
+        candidates: Candidates,
+        now: f64,
+    ) -> Option<Choice> {
+        if entitlement == Entitlement::Nothing {
+            return in_turn(table, peers, candidates).map(Choice::Row);
+        }
+        self.expect(entitlement, table, peers, candidates, now);
+        let (rows, last_turn) = (table.listed(), table.last_turn());
+        let (first, part) = (peers.first_row(rows.len()), own_part(table, peers));
+        let load = |row: &Row| {
+            row.shaped_load(row.own.into(), part) + tie(row, last_turn) * row.weight_inverse
+        };
+        if entitlement != Entitlement::Share {
+            return least(rows, first, |row| candidates.has(row), load).map(Choice::Row);
+        }
+        let has_share = |row: &Row| candidates.has(row) && share::own_share(row, self.top) > 0.5;
+        let due = in_turn(table, peers, candidates)?;
+        let index = least(rows, first, has_share, load).unwrap_or(due);
+        let is_due = rows[index].next_turn <= rows[due].next_turn.max(last_turn) + EQUAL;
+        Some(if is_due { Choice::Row(index) } else { Choice::OutOfTurn(index) })
+    }
+
+    fn expect(
+        &mut self,
+        entitlement: Entitlement,
+        table: &mut RowTable,
+        peers: &Peers,
+        candidates: Candidates,
+        at: f64,
+    ) {
+        let group = candidates.precedence >> 1;
+        let is_valid = |known: Expectation| {
+            (known.entitlement, known.group) == (entitlement, group)
+                && at - known.at <= EXPECT_AFTER_S
+        };
+        if self.expectation.is_some_and(is_valid) {
+            return;
+        }
+        self.expectation = Some(Expectation { entitlement, group, at });
+        let rows = table.listed_mut();
+        if let Entitlement::All { after } = entitlement {
+            share::expect_claims(rows, group, peers, after);
+        } else {
+            self.top = share::expect_shares(rows, group, peers, &mut self.buffers);
+        }
+    }
+}
+
+/// This member's part of all connections.
+fn own_part(table: &RowTable, peers: &Peers) -> f64 {
+    let own = super::float(table.own_sum());
+    own / (own + peers.sum()).max(1.0)
+}
+
+fn least_alone(table: &RowTable, candidates: Candidates) -> Option<usize> {
+    let last_turn = table.last_turn();
+    let load = |row: &Row| (row.total() + 0.5 + tie(row, last_turn)) * row.weight_inverse;
+    least(table.listed(), 0, |row| candidates.has(row), load)
+}
+
+/// Weighted round robin. Members begin at different endpoints, so that their unfinished rounds do not add up.
+fn in_turn(table: &RowTable, peers: &Peers, candidates: Candidates) -> Option<usize> {
+    let (rows, last_turn) = (table.listed(), table.last_turn());
+    least(
+        rows,
+        peers.first_row(rows.len()),
+        |row| candidates.has(row),
+        |row| row.next_turn.max(last_turn),
+    )
+}
+
+fn tie(row: &Row, last_turn: f64) -> f64 {
+    TURN * (row.next_turn - last_turn).clamp(0.0, 1.0)
+}
+
+/// The included row with the least value. Of equal ones, the first from `first` on.
+#[inline]
+fn least(
+    rows: &[Row],
+    first: usize,
+    is_included: impl Fn(&Row) -> bool,
+    value: impl Fn(&Row) -> f64,
+) -> Option<usize> {
+    let mut best = Best { index: None, below: f64::INFINITY };
+    for part in [first..rows.len(), 0..first] {
+        for (index, row) in part.clone().zip(&rows[part]) {
+            if is_included(row) && value(row) < best.below {
+                best.replace(index, value(row));
+            }
+        }
+    }
+    best.index
+}
+
+/// The best row so far, and the value below which another one is better.
+struct Best {
+    index: Option<usize>,
+    below: f64,
+}
+
+impl Best {
+    // Not inlined, so that the comparisons in the loop do not depend on each other: few rows are better than all before them.
+    #[cold]
+    #[inline(never)]
+    fn replace(&mut self, index: usize, value: f64) {
+        *self = Self { index: Some(index), below: value - EQUAL };
+    }
+}

@@ -1,0 +1,215 @@
+//! The last records of the other members, arranged like the picker's rows.
+
+use super::rate::decay;
+use super::row::Row;
+use crate::members::claims::Claim;
+use crate::members::counts::ConnectionCounts;
+use crate::members::peer::PeerCounts;
+use crate::members::push_schedule;
+
+/// Added to the push gap: network delay of a record and scheduling on the peer.
+const PUSH_SLACK_S: f64 = 0.005;
+
+/// Longest silence of a peer whose records arrive through other members: they are queried once a second.
+const GOSSIP_SILENCE_S: f64 = 1.0;
+
+/// Upper limit of a rate in a record: no value from the network enters a formula unbounded.
+const RATE_MAX: f64 = 1e6;
+
+/// The number of a claim that comes after all others.
+pub(super) const LAST: u64 = u64::MAX;
+
+#[derive(Clone, Debug)]
+pub(super) struct Peer {
+    pub(super) record: PeerCounts,
+    /// When it took the record, on the picker's clock.
+    pub(super) taken_at: f64,
+    /// In this instance's zone, so it prefers the same endpoints.
+    pub(super) is_near: bool,
+    /// Its connections on each listed row.
+    pub(super) by_row: Vec<u32>,
+}
+
+impl Peer {
+    pub(super) fn claims(&self) -> &[Claim] {
+        self.record.claims.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn has_waiting_clients(&self) -> bool {
+        self.claims().iter().any(|claim| claim.clients > 0)
+    }
+
+    /// Whether it runs a release that makes and answers claims.
+    pub(super) const fn knows_claims(&self) -> bool {
+        self.record.claims.is_some()
+    }
+
+    fn arrange(&mut self, rows: &[Row]) {
+        self.by_row.clear();
+        self.by_row.resize(rows.len(), 0);
+        // Records are sorted like the rows and mostly name the same endpoints: try the next row first.
+        let mut next = 0;
+        for (id, count) in self.record.counts.iter() {
+            if rows.get(next).is_none_or(|row| row.id != id) {
+                match rows.binary_search_by_key(&id, |row| row.id) {
+                    Ok(index) => next = index,
+                    Err(_) => continue,
+                }
+            }
+            self.by_row[next] = count;
+            next += 1;
+        }
+    }
+
+    /// Adds its counts to the rows, or subtracts them: whole numbers, so no rounding error is left.
+    fn add_to(&self, rows: &mut [Row], sign: f64) {
+        for (row, count) in rows.iter_mut().zip(&self.by_row) {
+            let sum =
+                if self.record.is_unresponsive { &mut row.unresponsive } else { &mut row.peers };
+            *sum += sign * f64::from(*count);
+        }
+    }
+}
+
+/// How busy some of the peers are.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Activity {
+    /// Including this one.
+    pub(super) members: u32,
+    /// Their dispatches per second.
+    pub(super) rate: f64,
+    /// Their dispatches that no record can show yet, estimated from their rates.
+    pub(super) unseen: f64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    /// Sorted by id.
+    all: Vec<Peer>,
+    /// The number of peers with a smaller id than this member's.
+    rank: usize,
+    /// Connections of the responsive ones on the listed rows.
+    sum: f64,
+    have_waiting_clients: bool,
+}
+
+impl Peers {
+    /// Applies the records of all live peers; a missing peer is gone. Sums everything only if members came or went.
+    pub(super) fn set(&mut self, own_id: &str, mut peers: Vec<Peer>, rows: &mut [Row]) {
+        // Keep the newest record of each member. One with our own id is from an earlier generation of this instance.
+        peers.retain(|peer| *peer.record.id != *own_id);
+        peers.sort_by(|a, b| a.record.id.cmp(&b.record.id).then(b.taken_at.total_cmp(&a.taken_at)));
+        peers.dedup_by(|b, a| a.record.id == b.record.id);
+        for Peer { record: PeerCounts { rate, .. }, .. } in &mut peers {
+            *rate = if rate.is_finite() { rate.clamp(0.0, RATE_MAX) } else { 0.0 };
+        }
+        self.rank = peers.partition_point(|peer| *peer.record.id < *own_id);
+        let before = std::mem::replace(&mut self.all, peers);
+        let same = |(old, new): (&Peer, &Peer)| old.record.id == new.record.id;
+        if before.len() != self.all.len() || !before.iter().zip(&self.all).all(same) {
+            return self.arrange(rows);
+        }
+        for (old, new) in before.into_iter().zip(&mut self.all) {
+            let has_changed = !old.record.counts.ptr_eq(&new.record.counts)
+                || old.record.is_unresponsive != new.record.is_unresponsive;
+            if has_changed {
+                old.add_to(rows, -1.0);
+            }
+            new.by_row = old.by_row;
+            if has_changed {
+                new.arrange(rows);
+                new.add_to(rows, 1.0);
+            }
+        }
+        self.settle(rows);
+    }
+
+    /// Sums the records over the listed endpoints, after a change of either.
+    pub(super) fn arrange(&mut self, rows: &mut [Row]) {
+        for row in rows.iter_mut() {
+            (row.peers, row.unresponsive) = (0.0, 0.0);
+        }
+        for peer in &mut self.all {
+            peer.arrange(rows);
+            peer.add_to(rows, 1.0);
+        }
+        self.settle(rows);
+    }
+
+    fn settle(&mut self, rows: &mut [Row]) {
+        rows.iter_mut().for_each(Row::update_precedence);
+        let have_waiting_clients = self.responsive().any(Peer::has_waiting_clients);
+        self.have_waiting_clients = have_waiting_clients;
+        self.sum = rows.iter().map(|row| row.peers).sum();
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// The peers that take part in the choice.
+    pub(super) fn responsive(&self) -> impl Iterator<Item = &Peer> + Clone {
+        self.all.iter().filter(|peer| !peer.record.is_unresponsive)
+    }
+
+    /// The claims that come before this member's claim `number`, each with its peer, by peer.
+    pub(super) fn claims_before(&self, number: u64) -> impl Iterator<Item = (&Peer, Claim)> {
+        let responsive =
+            self.all.iter().enumerate().filter(|(_, peer)| !peer.record.is_unresponsive);
+        responsive.flat_map(move |(index, peer)| {
+            let is_earlier = move |claim: &&Claim| (claim.number, index) < (number, self.rank);
+            peer.claims().iter().filter(is_earlier).map(move |claim| (peer, *claim))
+        })
+    }
+
+    /// Whether there are peers, and datagrams reach them all.
+    pub(super) fn can_answer(&self) -> bool {
+        self.responsive().next().is_some() && self.responsive().all(|peer| !peer.record.is_indirect)
+    }
+
+    pub(super) const fn have_waiting_clients(&self) -> bool {
+        self.have_waiting_clients
+    }
+
+    pub(super) fn counts(&self) -> impl Iterator<Item = &ConnectionCounts> {
+        self.all.iter().map(|peer| &peer.record.counts)
+    }
+
+    pub(super) const fn sum(&self) -> f64 {
+        self.sum
+    }
+
+    /// Including this one.
+    pub(super) fn members(&self) -> u32 {
+        u32::try_from(self.all.len()).unwrap_or(u32::MAX - 1) + 1
+    }
+
+    /// The row at which this member begins to look, so that members break ties differently.
+    pub(super) fn first_row(&self, rows: usize) -> usize {
+        if rows < self.all.len() {
+            self.rank % rows.max(1)
+        } else {
+            self.rank * rows / (self.all.len() + 1)
+        }
+    }
+
+    /// The activity of the peers that `is_included` selects.
+    pub(super) fn activity(&self, now: f64, is_included: impl Fn(&Peer) -> bool) -> Activity {
+        let mut activity = Activity { members: 1, ..Activity::default() };
+        for peer in self.all.iter().filter(|peer| is_included(peer)) {
+            // Peers push changes: silence for longer than the push gap means that nothing changed.
+            let silence = if peer.record.is_indirect {
+                GOSSIP_SILENCE_S
+            } else {
+                push_schedule::push_delay_max(self.all.len() + 1, peer.record.rate).as_secs_f64()
+            };
+            let known_until = peer.taken_at.max(now - silence - PUSH_SLACK_S).min(now);
+            // The peer's rate decays during a long silence.
+            let rate = peer.record.rate * decay(known_until - peer.taken_at);
+            activity.members += 1;
+            activity.rate += rate;
+            activity.unseen += rate * (now - known_until);
+        }
+        activity
+    }
+}

@@ -1,0 +1,147 @@
+//! Which policy chooses for a client: affinity first, then the zone or the configured policy.
+
+use super::Picker;
+use crate::balance::claims::{DueClaim, Entitlement};
+use crate::balance::join_cap::JoinCap;
+use crate::balance::least_connections::{Arrival, Candidates, Choice};
+use crate::balance::peers::{LAST, Peer};
+use crate::balance::table::Survey;
+use crate::balance::zone::OwnZone;
+use crate::balance::{
+    Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
+};
+use crate::members::claims::Claim;
+
+/// What decides when affinity does not. One value, so that a pick without zones does not check for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Strategy {
+    LeastConnections,
+    RoundRobin,
+    RandomTwo,
+    SourceHash,
+    OwnZone,
+}
+
+impl Strategy {
+    pub(super) const fn of(settings: &PickerSettings) -> Self {
+        match (settings.policy, settings.affinity, &settings.zone) {
+            (Policy::LeastConnections, Affinity::None, Some(_)) => Self::OwnZone,
+            (Policy::LeastConnections, ..) => Self::LeastConnections,
+            (Policy::RoundRobin, ..) => Self::RoundRobin,
+            (Policy::RandomTwo, ..) => Self::RandomTwo,
+            (Policy::SourceHash, ..) => Self::SourceHash,
+        }
+    }
+}
+
+impl Picker {
+    /// `None`: no endpoint has the precedence.
+    pub(super) fn choose(
+        &mut self,
+        client: Arrival,
+        now: f64,
+        request: &PickRequest<'_>,
+        survey: Survey,
+    ) -> Option<(Choice, PickReason)> {
+        let precedence = survey.precedence;
+        if survey.eligible == 1 {
+            JoinCap::cancel_debt(self.table.listed_mut(), precedence);
+            let index = self.table.listed().iter().position(|row| row.belongs(precedence))?;
+            return Some((Choice::Row(index), PickReason::OnlyOne));
+        }
+        let (choice, why) = self.choose_by_policy(client, now, request, precedence)?;
+        let is_beyond = choice.row().is_some_and(|index| self.table.listed()[index].tokens < 1.0)
+            && JoinCap::cancel_debt(self.table.listed_mut(), precedence);
+        Some((choice, if is_beyond { PickReason::JoinCapped } else { why }))
+    }
+
+    fn choose_by_policy(
+        &mut self,
+        client: Arrival,
+        now: f64,
+        request: &PickRequest<'_>,
+        precedence: u32,
+    ) -> Option<(Choice, PickReason)> {
+        let all = Candidates { precedence, only_near: false };
+        if let Some(key) = self.affinity_key(request) {
+            let (rows, unseen) = (self.table.listed(), self.activity.unseen);
+            return match rendezvous::choose_bounded(rows, precedence, key, unseen, &self.peak) {
+                Some(index) => Some((Choice::Row(index), PickReason::Affinity)),
+                None => self.choose_least(Arrival::Urgent, now, all),
+            };
+        }
+        let rows = self.table.listed_mut();
+        let (index, why) = match self.strategy {
+            Strategy::LeastConnections => return self.choose_least(client, now, all),
+            Strategy::OwnZone => return self.choose_by_zone(client, now, all),
+            Strategy::RoundRobin => (round_robin::choose(rows, precedence), PickReason::RoundRobin),
+            Strategy::RandomTwo => {
+                (random_two::choose(rows, precedence, &mut self.rng), PickReason::RandomTwo)
+            }
+            Strategy::SourceHash => {
+                let key = rendezvous::hash_source(request.source);
+                (rendezvous::choose(rows, precedence, key, |_| true), PickReason::Hash)
+            }
+        };
+        Some((Choice::Row(index?), why))
+    }
+
+    fn choose_least(
+        &mut self,
+        client: Arrival,
+        now: f64,
+        candidates: Candidates,
+    ) -> Option<(Choice, PickReason)> {
+        let choice = self.least.choose(&mut self.table, &self.peers, candidates, client, now)?;
+        Some((choice, PickReason::LeastConnections))
+    }
+
+    #[inline(never)]
+    fn choose_by_zone(
+        &mut self,
+        client: Arrival,
+        now: f64,
+        all: Candidates,
+    ) -> Option<(Choice, PickReason)> {
+        let near = Candidates { only_near: true, ..all };
+        if let Some((choice, _)) = self.choose_least(client, now, near) {
+            if choice.row().is_none_or(|index| self.has_room_in_zone(client, index)) {
+                return Some((choice, PickReason::OwnZone));
+            }
+            // The answers may show that the other zones get as many clients.
+            if self.least.claim(client, &self.peers, now) {
+                return Some((Choice::Wait, PickReason::OwnZone));
+            }
+        }
+        OwnZone::cancel_far_debt(self.table.listed_mut(), all.precedence);
+        self.choose_least(client, now, all)
+    }
+
+    fn has_room_in_zone(&self, client: Arrival, index: usize) -> bool {
+        let (own, number) = match client {
+            Arrival::Claimed(DueClaim {
+                clients, entitlement: Entitlement::All { after }, ..
+            }) => (clients, after),
+            Arrival::Claimed(DueClaim { clients, .. }) => (clients, LAST),
+            Arrival::New | Arrival::Urgent => (1, LAST),
+        };
+        let clients = |(_, claim): (&Peer, Claim)| f64::from(claim.clients);
+        let waiting: f64 = self.peers.claims_before(LAST).map(clients).sum();
+        let coming = f64::from(own) + self.activity.unseen + waiting;
+        let near = self.peers.claims_before(number).filter(|(peer, _)| peer.is_near);
+        let claimed = near.map(clients).sum();
+        self.zone
+            .as_ref()
+            .is_some_and(|zone| zone.has_room(self.table.listed(), index, coming, claimed))
+    }
+
+    fn affinity_key(&self, request: &PickRequest<'_>) -> Option<u64> {
+        match self.settings.affinity {
+            Affinity::None => None,
+            Affinity::Source => Some(rendezvous::hash_source(request.source)),
+            Affinity::ClientId | Affinity::Username => {
+                request.route_key.filter(|key| !key.is_empty()).map(rendezvous::hash_key)
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Divides the gaps between endpoints among the members, so that each can fill its share without news from the others.
+//!
+//! The *gap* of an endpoint is what it lacks to be level with the fullest one. A member's *deficit* is the same among its own connections:
+//! what an independent proxy would send there first. The gap goes to the members with the largest deficits, from the top down. So all
+//! members compute the same shares, the shares add up to the gap, and a member that fills its share changes no other member's. That holds
+//! however old the records are.
+//!
+//! Rejected: shares in proportion to the deficits. They grow back with every record, so members with late news take the same gap twice.
+
+use super::peers::Peers;
+use super::row::Row;
+use crate::members::claims::Claim;
+use std::collections::BTreeMap;
+
+/// Leaves the peers their shares: sets [`Row::expected`] to them. `group`: [`Row::group`] of the endpoints that get clients. Returns the
+/// connections per weight at which an endpoint has no gap, for [`own_share`].
+pub(super) fn expect_shares(
+    rows: &mut [Row],
+    group: u32,
+    peers: &Peers,
+    buffers: &mut Buffers,
+) -> f64 {
+    let Buffers { tops, deficits } = buffers;
+    let tier_top = top(rows, group, |_, row| row.total());
+    tops.clear();
+    tops.push(top(rows, group, |_, row| f64::from(row.own)));
+    tops.extend(
+        peers.responsive().map(|peer| top(rows, group, |index, _| peer.by_row[index].into())),
+    );
+    for (index, row) in rows.iter_mut().enumerate() {
+        let gap = lack(tier_top, row, row.total());
+        row.expected = 0.0;
+        if row.group() != group || gap <= 0.0 {
+            continue;
+        }
+        let counts = [row.own].into_iter().chain(peers.responsive().map(|peer| peer.by_row[index]));
+        deficits.clear();
+        deficits.extend(counts.zip(&*tops).map(|(count, top)| lack(*top, row, count.into())));
+        let remains = -water_level(&deficits.iter().map(|deficit| (-deficit, 1.0)), gap);
+        row.expected = gap - (deficits[0] - remains).max(0.0);
+    }
+    tier_top
+}
+
+/// What is left of this member's share of an endpoint's gap.
+pub(super) fn own_share(row: &Row, top: f64) -> f64 {
+    lack(top, row, row.total() + row.expected)
+}
+
+/// Sets [`Row::expected`] to where the peers put the clients of the claims before `number`: the same choice that each of them makes.
+pub(super) fn expect_claims(rows: &mut [Row], group: u32, peers: &Peers, number: u64) {
+    for row in rows.iter_mut() {
+        row.expected = 0.0;
+    }
+    let mut claims: Vec<_> =
+        peers.claims_before(number).filter(|(_, claim)| claim.clients > 0).collect();
+    // Stable, so equal numbers stay in the order of the members.
+    claims.sort_by_key(|(_, claim)| claim.number);
+    let mut counts = BTreeMap::<&str, Vec<f64>>::new();
+    for (peer, claim) in claims {
+        let own = counts
+            .entry(&peer.record.id)
+            .or_insert_with(|| peer.by_row.iter().copied().map(f64::from).collect());
+        place(rows, group, own, claim);
+    }
+}
+
+/// Adds clients of a member by least connections, to the rows and to its `own` counts.
+fn place(rows: &mut [Row], group: u32, own: &mut [f64], claim: Claim) {
+    let clients = f64::from(claim.clients);
+    let count = |row: &Row| row.total() + row.expected;
+    let part = own.iter().sum::<f64>() / rows.iter().map(count).sum::<f64>().max(1.0);
+    let sharing = rows.iter().filter(|row| row.group() == group);
+    let level = water_level(&sharing.map(|row| (count(row), row.weight)), clients);
+    let mut left = clients;
+    for (row, own) in rows.iter_mut().zip(&mut *own).filter(|(row, _)| row.group() == group) {
+        let more = (level * row.weight - count(row)).max(0.0).floor();
+        (row.expected, *own, left) = (row.expected + more, *own + more, left - more);
+    }
+    let load = |(row, own): &(&mut Row, &mut f64)| {
+        if claim.evens_member { row.shaped_load(**own, part) } else { row.load() }
+    };
+    // Rounding has left at most one for each endpoint.
+    for _ in 0..super::whole(left).min(rows.len() as u64) {
+        let sharing = rows.iter_mut().zip(&mut *own).filter(|(row, _)| row.group() == group);
+        let least = sharing.min_by(|a, b| load(a).total_cmp(&load(b)));
+        if let Some((row, own)) = least {
+            row.expected += 1.0;
+            *own += 1.0;
+        }
+    }
+}
+
+/// One value for each member, this one first. Kept so that a pick does not allocate.
+#[derive(Debug, Default)]
+pub(super) struct Buffers {
+    tops: Vec<f64>,
+    deficits: Vec<f64>,
+}
+
+/// The highest connections per weight, less half a connection: with weights, endpoints are level if no last connection could be better placed.
+fn top(rows: &[Row], group: u32, count: impl Fn(usize, &Row) -> f64) -> f64 {
+    let sharing = rows.iter().enumerate().filter(|(_, row)| row.group() == group);
+    let levels = sharing.map(|(index, row)| (count(index, row) - 0.5) * row.weight_inverse);
+    levels.fold(f64::NEG_INFINITY, f64::max)
+}
+
+/// The connections that an endpoint with `count` lacks to reach `top`.
+fn lack(top: f64, row: &Row, count: f64) -> f64 {
+    top * row.weight + 0.5 - count
+}
+
+/// The level that `amount` reaches when it is poured into columns, each with a content and a width.
+fn water_level(columns: &(impl Iterator<Item = (f64, f64)> + Clone), amount: f64) -> f64 {
+    let mut level = f64::INFINITY;
+    // Each round leaves out the columns that stand above the last level.
+    loop {
+        let below = columns.clone().filter(|(content, width)| *content <= level * width);
+        let (content, width) =
+            below.fold((amount, 0.0), |sum, column| (sum.0 + column.0, sum.1 + column.1));
+        if width == 0.0 || content / width >= level {
+            return level;
+        }
+        level = content / width;
+    }
+}

@@ -1,0 +1,372 @@
+//! Tests: least connections with peers. Their counts, the shares of a gap, and claims.
+
+use super::tests::{
+    endpoint, from, index_of, join, listing, own, picker_of, record, settings, spread, traffic,
+};
+use super::{ClaimedClients, Listing, PickRefusal, PickRequest, Picker, PickerSettings};
+use crate::members::claims::{CLAIMS_MAX, Claim};
+use crate::members::peer::PeerCounts;
+use crate::members::timing::CLAIM_WAIT;
+use proptest::prelude::*;
+use std::time::{Duration, Instant};
+
+const MS: Duration = Duration::from_millis(1);
+
+fn uncapped(endpoints: usize, now: Instant) -> Picker {
+    let settings = PickerSettings { join_rate: 0, pending_max: 60_000, ..settings() };
+    picker_of(endpoints, settings, now)
+}
+
+fn adopt(picker: &mut Picker, counts: &[u32]) {
+    for (index, count) in counts.iter().enumerate() {
+        assert!((0..*count).all(|_| picker.adopt(endpoint(index)).is_some()));
+    }
+}
+
+fn holding(id: &str, now: Instant, counts: &[u32]) -> PeerCounts {
+    record(id, now, 0.0, &counts.iter().copied().enumerate().collect::<Vec<_>>())
+}
+
+/// Member b of a, b and c. Each has 100 connections on two endpoints, and the third is empty.
+struct Gap {
+    picker: Picker,
+    now: Instant,
+    peers: [PeerCounts; 2],
+}
+
+impl Gap {
+    fn new() -> Self {
+        let start = Instant::now();
+        let mut picker = uncapped(3, start);
+        adopt(&mut picker, &[100, 100, 0]);
+        let peers = ["a", "c"].map(|id| holding(id, start, &[100, 100, 0]));
+        picker.set_peers("b", peers.to_vec());
+        Self { picker, now: start + Duration::from_secs(1), peers }
+    }
+
+    /// Returns how many of the clients wait.
+    fn arrive(&mut self, clients: u32) -> usize {
+        let picks = (0..clients).map(|_| self.picker.pick_or_claim(self.now, &from(1)).unwrap());
+        picks.filter(Option::is_none).count()
+    }
+
+    /// Publishes the claims, and returns the number of the last.
+    fn publish(&mut self) -> u64 {
+        self.picker.publish_claims(self.now).last().unwrap().number
+    }
+
+    /// Returns how many clients are served after this time, with the peers' present records.
+    fn after(&mut self, time: Duration) -> usize {
+        self.now += time;
+        self.picker.set_peers("b", self.peers.to_vec());
+        let mut served = Vec::new();
+        self.picker.serve_claims(self.now, &mut served);
+        assert!(served.iter().all(Result::is_ok));
+        served.len()
+    }
+
+    /// The own connections, apart from an unfinished round.
+    #[track_caller]
+    fn assert_about(&self, expected: [u32; 3]) {
+        let own = own(&self.picker);
+        assert!(
+            own.iter().zip(expected).all(|(own, expected)| own.abs_diff(expected) <= 1),
+            "{own:?}"
+        );
+    }
+
+    fn answer(&mut self, peer: usize, answered: u64, claims: &[Claim]) {
+        let (taken_at, claims) = (self.now, Some(claims.to_vec()));
+        self.peers[peer] = PeerCounts { taken_at, claims, answered, ..self.peers[peer].clone() };
+    }
+}
+
+#[test]
+fn a_burst_that_all_members_have_answered_fills_the_whole_gap() {
+    let mut gap = Gap::new();
+    assert_eq!(gap.arrive(300), 299, "the first has come alone");
+    let number = gap.publish();
+    gap.answer(0, number, &[]);
+    assert_eq!(gap.after(MS), 0);
+    gap.answer(1, number, &[]);
+    assert_eq!(gap.after(MS), 299);
+    assert_eq!(own(&gap.picker), [100, 100, 300]);
+    assert_eq!(gap.picker.claimed_clients(), ClaimedClients { answered: 299, late: 0 });
+    assert!(gap.picker.publish_claims(gap.now).is_empty());
+}
+
+#[test]
+fn without_all_answers_a_burst_fills_its_share_and_goes_on_in_turn() {
+    // The second answer is missing, old, or meant for another process.
+    for answered in [0, 7] {
+        let mut gap = Gap::new();
+        gap.arrive(400);
+        let number = gap.publish();
+        gap.answer(0, number, &[]);
+        gap.answer(1, answered, &[]);
+        assert_eq!(gap.after(CLAIM_WAIT.saturating_sub(MS)), 0);
+        assert_eq!(gap.after(MS), 399);
+        gap.assert_about([200; 3]);
+        assert_eq!(gap.picker.claimed_clients(), ClaimedClients { answered: 0, late: 399 });
+    }
+}
+
+#[test]
+fn claims_with_the_same_number_are_served_in_the_order_of_the_members() {
+    let mut gap = Gap::new();
+    gap.arrive(251);
+    let number = gap.publish();
+    gap.answer(0, number, &[Claim { number, clients: 199, evens_member: true }]);
+    gap.answer(1, number, &[Claim { number, clients: 1000, evens_member: true }]);
+    gap.after(MS);
+    assert_eq!(own(&gap.picker), [150, 150, 151], "a takes 199 of the gap, b the rest");
+}
+
+#[test]
+fn a_claim_comes_after_all_that_its_member_knows() {
+    let mut gap = Gap::new();
+    gap.answer(1, 0, &[Claim { number: 41, clients: 300, evens_member: true }]);
+    gap.after(MS);
+    gap.arrive(30);
+    assert_eq!(gap.publish(), 42);
+    gap.answer(0, 42, &[]);
+    gap.answer(1, 42, &[Claim { number: 41, clients: 300, evens_member: true }]);
+    gap.after(MS);
+    gap.assert_about([110, 110, 10]);
+}
+
+#[test]
+fn a_member_that_has_missed_the_end_of_a_claim_fills_no_share() {
+    let mut gap = Gap::new();
+    gap.answer(0, 0, &[Claim { number: 1, clients: 300, evens_member: true }]);
+    gap.after(MS);
+    gap.arrive(90);
+    gap.after(CLAIM_WAIT);
+    assert_eq!(own(&gap.picker), [130, 130, 30]);
+}
+
+#[test]
+fn clients_that_come_alone_never_wait_and_fill_the_gap_while_news_is_prompt() {
+    for (answers, expected) in [(true, [100, 100, 250]), (false, [150, 150, 150])] {
+        let mut gap = Gap::new();
+        for _ in 0..250 {
+            assert_eq!(gap.arrive(1), 0);
+            let number = gap.picker.publish_claims(gap.now).last().map(|claim| claim.number);
+            if let Some(number) = number.filter(|_| answers) {
+                (0..2).for_each(|peer| gap.answer(peer, number, &[]));
+            }
+            gap.after(25 * MS);
+        }
+        assert_eq!(own(&gap.picker), expected, "answers: {answers}");
+    }
+}
+
+#[test]
+fn a_burst_on_level_endpoints_waits_for_nothing() {
+    let mut gap = Gap::new();
+    adopt(&mut gap.picker, &[0, 0, 300]);
+    assert_eq!(gap.arrive(3000), 0);
+    assert_eq!(own(&gap.picker), [1100, 1100, 1300]);
+    assert!(!gap.picker.needs_prompt_news());
+    assert!(Gap::new().picker.needs_prompt_news());
+}
+
+#[test]
+fn a_client_that_an_endpoint_has_failed_does_not_wait_again() {
+    let mut gap = Gap::new();
+    gap.arrive(2);
+    let request = PickRequest { excluded: &[endpoint(0)], ..from(1) };
+    assert!(gap.picker.pick_or_claim(gap.now, &request).unwrap().is_some());
+}
+
+#[test]
+fn a_member_that_knows_no_claims_keeps_its_share_only_while_it_has_clients() {
+    for (has_clients, expected) in [(false, [100, 100, 250]), (true, [150; 3])] {
+        let mut gap = Gap::new();
+        gap.peers[0].claims = None;
+        gap.after(MS);
+        gap.arrive(250);
+        let number = gap.publish();
+        gap.answer(1, number, &[]);
+        if has_clients {
+            gap.peers[0].taken_at = gap.now + MS;
+        }
+        assert_eq!(gap.after(2 * MS), 0);
+        gap.after(CLAIM_WAIT);
+        gap.assert_about(expected);
+    }
+}
+
+#[test]
+fn no_client_waits_for_a_member_that_cannot_answer() {
+    let mut gap = Gap::new();
+    gap.peers[0].is_indirect = true;
+    gap.after(MS);
+    assert_eq!(gap.arrive(400), 0);
+    gap.assert_about([200; 3]);
+
+    let mut gap = Gap::new();
+    gap.peers[0].is_unresponsive = true;
+    gap.after(MS);
+    gap.arrive(200);
+    let number = gap.publish();
+    gap.answer(1, number, &[]);
+    assert_eq!(gap.after(MS), 199);
+    assert_eq!(own(&gap.picker), [100, 100, 200]);
+}
+
+#[test]
+fn clients_that_wait_when_the_last_endpoint_goes_are_refused() {
+    let mut gap = Gap::new();
+    assert_eq!(gap.arrive(3), 2);
+    gap.picker.set_endpoints(&[]);
+    let mut served = Vec::new();
+    gap.picker.serve_claims(gap.now + CLAIM_WAIT, &mut served);
+    assert!(served.iter().map(|result| result.err()).eq([Some(PickRefusal::NoEndpoint); 2]));
+}
+
+#[test]
+fn a_record_has_few_claims_however_many_records_are_sent() {
+    let mut gap = Gap::new();
+    for _ in 0..10_000 {
+        gap.arrive(1);
+        gap.now += Duration::from_micros(10);
+        assert!(gap.picker.publish_claims(gap.now).len() <= CLAIMS_MAX);
+    }
+    assert_eq!(gap.after(CLAIM_WAIT), 9999);
+}
+
+proptest! {
+    /// Whatever each member holds: all fill their shares on the same old records, and the endpoints end level.
+    #[test]
+    fn the_shares_of_all_members_add_up_to_the_gaps(
+        held in prop::collection::vec(prop::collection::vec(0_u32..60, 4), 2..7),
+        weights in prop::collection::vec(1_u16..4, 4),
+    ) {
+        let now = Instant::now();
+        let records: Vec<_> =
+            held.iter().enumerate().map(|(id, counts)| holding(&id.to_string(), now, counts)).collect();
+        let listings: Vec<_> = (0..4).map(|index| Listing { weight: weights[index], ..listing(index) }).collect();
+        let mut totals = [0; 4];
+        for (id, counts) in held.iter().enumerate() {
+            let mut picker = uncapped(0, now);
+            picker.set_endpoints(&listings);
+            adopt(&mut picker, counts);
+            picker.set_peers(&id.to_string(), records.clone());
+            for client in 0..1000 {
+                // Time passes, so the shares are computed again and again.
+                picker.pick(now + MS * client, &from(1)).unwrap();
+            }
+            totals.iter_mut().zip(own(&picker)).for_each(|(total, own)| *total += own);
+        }
+        let levels: Vec<_> = totals.iter().zip(&weights).map(|(total, weight)| total / u32::from(*weight)).collect();
+        prop_assert!(spread(&levels) as usize <= 2 * held.len(), "{totals:?}");
+    }
+}
+
+#[test]
+fn unknown_endpoints_of_a_peer_and_own_records_are_left_out() {
+    let now = Instant::now();
+    let mut picker = uncapped(2, now);
+    let mine = record("b", now, 0.0, &[(0, 50)]);
+    picker.set_peers("b", vec![mine, record("a", now, 0.0, &[(1, 3), (8, 1000)])]);
+    assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
+}
+
+#[test]
+fn a_member_counts_once_by_its_newest_record() {
+    let now = Instant::now();
+    let mut picker = uncapped(2, now);
+    let old = record("a", now, 0.0, &[(0, 9)]);
+    let new = record("a", now + Duration::from_millis(1), 0.0, &[(1, 9)]);
+    picker.set_peers("b", vec![old, new]);
+    assert!(traffic(&picker).iter().map(|endpoint| endpoint.peers).eq([0, 9]));
+}
+
+/// Sends clients that leave before the next one comes, and returns how many each endpoint got.
+fn come_and_go(picker: &mut Picker, now: Instant, clients: u32) -> [u32; 3] {
+    let mut got = [0; 3];
+    for client in 0..clients {
+        let chosen = join(picker, now + Duration::from_secs(client.into()), &from(1));
+        got[index_of(chosen.endpoint)] += 1;
+        picker.release(chosen.key, false);
+    }
+    got
+}
+
+#[test]
+fn clients_that_come_and_go_take_turns_beside_peers_that_had_some() {
+    for rate in [0.0, 1.0, 20.0] {
+        let now = Instant::now();
+        let mut picker = uncapped(3, now);
+        picker.set_peers("b", vec![record("a", now, rate, &[]), record("c", now, rate, &[])]);
+        let later = now + Duration::from_secs(5);
+        assert_eq!(come_and_go(&mut picker, later, 30), [10; 3], "{rate}");
+    }
+    // Peers that get a client a second, too.
+    let now = Instant::now();
+    let mut picker = uncapped(3, now);
+    let mut got = [0; 3];
+    for second in 0..30 {
+        let now = now + Duration::from_secs(second);
+        picker.set_peers("b", vec![record("a", now, 1.0, &[]), record("c", now, 1.0, &[])]);
+        for (sum, one) in got.iter_mut().zip(come_and_go(&mut picker, now, 1)) {
+            *sum += one;
+        }
+    }
+    assert_eq!(got, [10; 3]);
+}
+
+#[test]
+fn a_new_endpoint_has_no_turns_to_make_up_for() {
+    let now = Instant::now();
+    let mut picker = uncapped(3, now);
+    picker.set_endpoints(&[0, 1].map(listing));
+    assert_eq!(come_and_go(&mut picker, now, 100), [50, 50, 0]);
+    picker.set_endpoints(&[0, 1, 2].map(listing));
+    assert_eq!(come_and_go(&mut picker, now + Duration::from_secs(100), 30), [10; 3]);
+}
+
+#[test]
+fn the_counts_of_a_lost_peer_are_removed() {
+    let now = Instant::now();
+    let mut picker = uncapped(2, now);
+    picker.set_peers("b", vec![record("a", now, 5.0, &[(0, 10)])]);
+    picker.set_peers("b", vec![]);
+    assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
+}
+
+#[test]
+fn an_unresponsive_peer_is_left_out_of_the_choice_until_it_answers() {
+    let now = Instant::now();
+    let mut picker = uncapped(2, now);
+    let (a, c) = (record("a", now, 0.0, &[(0, 50)]), record("c", now, 0.0, &[(1, 20)]));
+    for (second, (is_unresponsive, emptier)) in (0..).zip([(false, 1), (true, 0), (false, 1)]) {
+        let now = now + Duration::from_secs(second);
+        picker.set_peers("b", vec![PeerCounts { is_unresponsive, ..a.clone() }, c.clone()]);
+        assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(emptier));
+        assert!(traffic(&picker).iter().map(|endpoint| endpoint.peers).eq([50, 20]));
+    }
+}
+
+#[test]
+fn an_unresponsive_peer_counts_against_the_limit_until_it_is_lost() {
+    let now = Instant::now();
+    let limited = PickerSettings { max_connections: Some(10), ..settings() };
+    let mut picker = picker_of(1, limited, now);
+    let peer = PeerCounts { is_unresponsive: true, ..record("a", now, 0.0, &[(0, 10)]) };
+    picker.set_peers("b", vec![peer]);
+    assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::Full);
+    picker.set_peers("b", vec![]);
+    assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
+}
+
+#[test]
+fn invalid_rates_of_peers_change_nothing() {
+    for rate in [f64::NAN, f64::INFINITY, -5.0] {
+        let now = Instant::now();
+        let mut picker = uncapped(2, now);
+        picker.set_peers("b", vec![record("a", now, rate, &[(0, 2)])]);
+        assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(1), "{rate}");
+    }
+}

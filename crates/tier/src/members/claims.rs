@@ -1,0 +1,42 @@
+//! What members send each other to fill uneven endpoints together: claims, and answers to them. `balance::claims` has the rules.
+//!
+//! A claim is part of its member's record. An answer is a record that is sent to the claiming member alone, and names the claim that was
+//! received before the record was read. Releases without claims skip both sections.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The most claims in a record. A member makes one each millisecond at most, and each lasts 20 ms at most.
+pub const CLAIMS_MAX: usize = 32;
+
+/// Clients that wait at a member for their endpoint. Its fields are its format on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// Higher than that of every claim that the member knew. Claims are served in this order, and by member name if they are equal.
+    pub number: u64,
+    /// 0: a client that came alone is in the counts already, and the member only asks for answers.
+    pub clients: u32,
+    /// Among equal endpoints, they get the one where their member has the fewest connections. Otherwise the first. Only the latter leads to
+    /// the same counts in whatever order many claims are served.
+    pub evens_member: bool,
+}
+
+/// The last claim in one pool that the sender has received from the receiver. Its fields are its format on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    pool: u64,
+    /// [`Claim::number`].
+    pub number: u64,
+}
+
+impl Answer {
+    /// Answers the claims of a pool up to this number.
+    pub fn new(pool: &str, number: u64) -> Self {
+        Self { pool: xxh3_64(pool.as_bytes()), number }
+    }
+
+    /// Whether it is about this pool.
+    pub fn is_for(&self, pool: &str) -> bool {
+        self.pool == xxh3_64(pool.as_bytes())
+    }
+}

@@ -1,0 +1,89 @@
+//! Clients that wait for the other members' news before they get an endpoint. The picker counts them and has the rules
+//! (`tidegate_tier::balance`); this hands them their results.
+
+use super::Pool;
+use super::turns::PickOutcome;
+use crate::clock::now;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_tier::balance::{ClaimedClients, PickRefusal};
+use tidegate_tier::members::timing::CLAIM_WAIT;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+/// Workers read the clock before they lock the picker, so a claim can be a moment younger than one of its clients.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
+type PickResult = Result<PickOutcome, PickRefusal>;
+
+#[derive(Default)]
+pub(super) struct ClaimQueue {
+    /// In the picker's order. Locked while the picker is locked, never the other way round.
+    waiting: Mutex<VecDeque<oneshot::Sender<PickResult>>>,
+    pub(super) made: Notify,
+}
+
+/// A client's position in a claim. A client that gives up still gets its endpoint, which is released at once.
+pub(super) struct ClaimedPick(oneshot::Receiver<PickResult>);
+
+impl ClaimQueue {
+    /// Must be called while the picker that has counted the client is locked.
+    pub(super) fn join(&self) -> ClaimedPick {
+        let (sender, receiver) = oneshot::channel();
+        self.waiting.lock().push_back(sender);
+        ClaimedPick(receiver)
+    }
+}
+
+impl ClaimedPick {
+    /// Waits for the result, which is never another claim. The client's own timer ends the claim, so that a control thread that hangs
+    /// delays no client. Cancel-safe.
+    pub(super) async fn result<S: Future<Output = ()>>(
+        mut self,
+        pool: &Arc<Pool>,
+        sleep_until: &impl Fn(Instant) -> S,
+    ) -> PickResult {
+        let mut over_at = Instant::now() + CLAIM_WAIT;
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut self.0 => return result.unwrap_or(Err(PickRefusal::NoEndpoint)),
+                () = sleep_until(over_at) => pool.serve_claims(),
+            }
+            over_at = Instant::now() + RETRY_INTERVAL;
+        }
+    }
+}
+
+impl Pool {
+    /// Notified when there is a claim to publish. It wakes one waiter, the cluster.
+    pub fn claimed(&self) -> &Notify {
+        &self.claims.made
+    }
+
+    /// The clients that have waited for a claim since the start.
+    pub fn claimed_clients(&self) -> ClaimedClients {
+        self.picker.lock().claimed_clients()
+    }
+
+    /// Gives their results to the clients whose claim is answered or over.
+    pub(super) fn serve_claims(self: &Arc<Self>) {
+        let mut picks = Vec::new();
+        let mut picker = self.picker.lock();
+        picker.serve_claims(now(), &mut picks);
+        if picks.is_empty() {
+            return;
+        }
+        let senders: Vec<_> = self.claims.waiting.lock().drain(..picks.len()).collect();
+        let outcomes = picks.into_iter().map(|picked| Ok(PickOutcome::new(self, picked?)));
+        let outcomes: Vec<PickResult> = outcomes.collect();
+        // An outcome that is not received locks the picker to release its connection.
+        drop(picker);
+        for (sender, outcome) in senders.into_iter().zip(outcomes) {
+            drop(sender.send(outcome));
+        }
+        self.changed().notify_one();
+    }
+}
