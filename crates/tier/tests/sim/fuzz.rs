@@ -4,6 +4,7 @@ use crate::bans::ban;
 use crate::intake::budget;
 use crate::world::{Behaviour, Setup, World};
 use std::fmt::Write as _;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 use tidegate_tier::orders::OrderEntry;
@@ -203,12 +204,17 @@ fn number(variable: &str) -> Option<u64> {
     Some(value.parse().expect("TIDEGATE_SIM_* are numbers"))
 }
 
+/// The seeds that the environment asks for, or the first `count`.
+pub(crate) fn seeds(count: u64) -> Range<u64> {
+    match number("TIDEGATE_SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("TIDEGATE_SIM_SEEDS").unwrap_or(count),
+    }
+}
+
 #[test]
 fn random_faults_break_no_invariant() {
-    let seeds = match number("TIDEGATE_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("TIDEGATE_SIM_SEEDS").unwrap_or(SEEDS),
-    };
+    let seeds = seeds(SEEDS);
     let many = seeds.end - seeds.start >= SEEDS;
     let (mut failed, mut refused, mut events, mut orders_checked) = (0, 0, 0, 0);
     for seed in seeds {

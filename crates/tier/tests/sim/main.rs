@@ -5,7 +5,8 @@
 //!
 //! Reading order: `world` (the event loop) with `queue`, `clock`, `network` and `watch`; `instance` (one process); `messaging` (messages
 //! between members); `clients`, `intake`, `source_limiter`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance
-//! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `slowness`, `zones`, and `fuzz` (random faults).
+//! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `slowness`, `zones`, `floor` (generated arrivals, beside
+//! other balancers) and `fuzz` (random faults).
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds.
 //! `scripts/sim.sh` runs everything in full size and prints the figures.
@@ -15,6 +16,7 @@ mod budgets;
 mod clients;
 mod clock;
 mod faults;
+mod floor;
 mod fuzz;
 mod instance;
 mod intake;

@@ -1,0 +1,329 @@
+//! Test: however clients arrive, the tier leaves the brokers as level as independent proxies, and as one dispatcher that knows everything.
+//!
+//! Every seed plays a generated [`Scenario`] on the tier and on both [`References`]. Whenever arrivals pause, the tier's spread may exceed
+//! theirs by 1 % of the mean, or by one connection for each instance if that is more. The dispatcher is left out where news can be late.
+//! After departures both references go on from the tier's state, because it is chance which brokers lose them.
+
+mod references;
+mod scenario;
+
+use crate::fuzz::seeds;
+use crate::world::{Behaviour, Setup, World};
+use references::References;
+use scenario::{Group, Instances, Scenario, Start, Step};
+use std::fmt;
+use std::time::Duration;
+use tidegate_tier::balance::Eligibility;
+use tidegate_tier::balance::level::{EndpointLoad, Rank, excess, own_part};
+
+const SEEDS: u64 = 80;
+
+/// With late news, no rule holds the bound for every seed: docs/design.md, "The floor". One of so many may miss it.
+const SEEDS_PER_LATE_MISS: u64 = 250;
+
+/// A client waits this long for news at most, so after such a pause all have a broker.
+const NEWS_WAIT: Duration = Duration::from_millis(20);
+
+/// With this delay, the news that follows a claim is back within [`NEWS_WAIT`].
+const PROMPT_DELAY_MAX: Duration = Duration::from_millis(5);
+
+/// The connections of the brokers in one pause.
+#[derive(Clone, Debug, Default)]
+struct Outcome {
+    weights: Vec<u16>,
+    instances: usize,
+    tier: Vec<u32>,
+    independent: Vec<u32>,
+    all_knowing: Vec<u32>,
+    is_prompt: bool,
+}
+
+impl Outcome {
+    /// Each broker's connections, as if it had the smallest weight.
+    fn levels(&self, counts: &[u32]) -> Vec<f64> {
+        let lightest = f64::from(self.weights.iter().copied().min().unwrap_or(1));
+        let level =
+            |(count, weight): (&u32, &u16)| f64::from(*count) * lightest / f64::from(*weight);
+        counts.iter().zip(&self.weights).map(level).collect()
+    }
+
+    fn spread(&self, counts: &[u32]) -> f64 {
+        let levels = self.levels(counts);
+        let most = levels.iter().copied().fold(0.0, f64::max);
+        most - levels.into_iter().fold(most, f64::min)
+    }
+
+    fn tolerance(&self) -> f64 {
+        let mean = self.levels(&self.tier).iter().sum::<f64>() / self.tier.len() as f64;
+        (mean / 100.0).max(self.instances as f64)
+    }
+
+    /// By how many times the tolerance the tier's spread exceeds that of the better reference.
+    fn excess(&self) -> f64 {
+        let mut best = self.spread(&self.independent);
+        if self.is_prompt {
+            best = best.min(self.spread(&self.all_knowing));
+        }
+        (self.spread(&self.tier) - best) / self.tolerance()
+    }
+
+    fn fails(&self) -> bool {
+        self.excess() > 1.0 + 1e-9
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "  tolerance {:.1}", self.tolerance())?;
+        for (name, counts) in [
+            ("tier", &self.tier),
+            ("independent", &self.independent),
+            ("all-knowing", &self.all_knowing),
+        ] {
+            writeln!(f, "  {name:<12} spread {:>6.1}  {counts:?}", self.spread(counts))?;
+        }
+        Ok(())
+    }
+}
+
+struct Run<'a> {
+    scenario: &'a Scenario,
+    world: World,
+    references: References,
+    /// No client has arrived while news could be late, since the references began.
+    is_prompt: bool,
+    /// Until then, a stall makes news late.
+    late_until: Duration,
+    outcomes: Vec<Outcome>,
+}
+
+impl<'a> Run<'a> {
+    fn play(scenario: &'a Scenario) -> Vec<Outcome> {
+        let world = start(scenario);
+        let references = References::starting_from(&world.clients.held, &scenario.weights);
+        let mut run = Self {
+            scenario,
+            world,
+            references,
+            is_prompt: true,
+            late_until: Duration::ZERO,
+            outcomes: Vec::new(),
+        };
+        for step in &scenario.steps {
+            run.step(step);
+        }
+        run.pause(NEWS_WAIT);
+        run.outcomes
+    }
+
+    fn step(&mut self, step: &Step) {
+        match *step {
+            Step::Lot { clients, at, over } => self.lot(clients, at, over),
+            Step::Pause(span) => self.pause(span),
+            Step::Depart { percent, from } => self.depart(percent, from),
+            Step::Level { back_at } => {
+                let closed = self.level();
+                self.world.run_for(Duration::from_secs(1));
+                self.lot(closed, back_at, Duration::ZERO);
+            }
+            Step::Stall { instance, lasts } => {
+                // Stalls that follow each other would add up to a death.
+                self.world.run_for(self.late_until.saturating_sub(self.world.now));
+                // Clients that wait for a claim now may get no answer.
+                self.is_prompt &= self.world.clients.away == 0;
+                self.world.pause(instance % self.scenario.instances, lasts);
+                self.late_until = self.world.now + lasts + NEWS_WAIT;
+            }
+        }
+    }
+
+    fn lot(&mut self, clients: u32, at: Instances, over: Duration) {
+        let Scenario { instances, delay, loss_percent, .. } = *self.scenario;
+        self.is_prompt &= instances == 1
+            || (delay <= PROMPT_DELAY_MAX
+                && loss_percent == 0
+                && self.world.now >= self.late_until);
+        for _ in 0..clients {
+            let instance = (at.first + self.world.rng.usize(..at.count)) % instances;
+            self.world.connect(instance);
+            self.references.connect(instance);
+            self.world.run_for(over / clients);
+        }
+    }
+
+    fn pause(&mut self, span: Duration) {
+        self.world.run_for(span);
+        if span < NEWS_WAIT {
+            return;
+        }
+        let outcome = Outcome {
+            weights: self.scenario.weights.clone(),
+            instances: self.scenario.instances,
+            tier: self.world.clients.totals.clone(),
+            independent: self.references.independent(),
+            all_knowing: self.references.all_knowing(),
+            is_prompt: self.is_prompt,
+        };
+        let all: u32 = outcome.all_knowing.iter().sum();
+        assert_eq!(self.world.clients.live, all as usize, "all have a broker\n{}", self.scenario);
+        self.outcomes.push(outcome);
+    }
+
+    fn depart(&mut self, percent: u32, from: Group) {
+        self.pause(NEWS_WAIT);
+        let (instances, brokers) = (self.scenario.instances, self.scenario.weights.len());
+        let group = self.world.clients.among(|connection| match from {
+            Group::All => true,
+            Group::Instance(instance) => connection.instance == instance % instances,
+            Group::Broker(broker) => connection.endpoint == broker % brokers,
+        });
+        for connection in group {
+            if self.world.rng.u32(..100) < percent {
+                self.world.close(connection);
+            }
+        }
+        self.restart_references();
+        self.world.run_for(NEWS_WAIT);
+    }
+
+    /// Each member closes its part of the excess. Returns how many clients that are.
+    fn level(&mut self) -> u32 {
+        self.pause(NEWS_WAIT);
+        let before = self.world.clients.live;
+        let totals = self.world.clients.totals.clone();
+        let members = u32::try_from(self.scenario.instances).expect("few instances");
+        for (instance, position) in (0..self.scenario.instances).zip(0..) {
+            let load = |broker: usize| EndpointLoad {
+                own: self.world.clients.held[instance][broker],
+                tier: totals[broker].into(),
+                weight: self.scenario.weights[broker],
+                takes_clients: true,
+                ..EndpointLoad::default()
+            };
+            let loads: Vec<_> = (0..totals.len()).map(load).collect();
+            for (broker, excess) in excess(&loads, 0.0, 0.0).into_iter().enumerate() {
+                let part = own_part(&loads[broker], excess, Rank { position, members }, broker);
+                let there =
+                    self.world.clients.among(|it| (it.instance, it.endpoint) == (instance, broker));
+                there.into_iter().take(part as usize).for_each(|it| self.world.close(it));
+            }
+        }
+        self.restart_references();
+        u32::try_from(before - self.world.clients.live).expect("thousands")
+    }
+
+    fn restart_references(&mut self) {
+        self.references =
+            References::starting_from(&self.world.clients.held, &self.scenario.weights);
+        self.is_prompt = true;
+    }
+}
+
+/// A tier in the state that the scenario begins with.
+fn start(scenario: &Scenario) -> World {
+    let mut setup = Setup::new(scenario.instances, scenario.weights.len(), scenario.seed);
+    setup.weights.clone_from(&scenario.weights);
+    let mut world = World::new(setup);
+    world.network = scenario.network();
+    match scenario.start {
+        Start::Served => {}
+        Start::WasDrained => world.drain(0, 0, true),
+        Start::WasDown => world.set_behaviour(0, Behaviour::Dead),
+    }
+    if scenario.start != Start::Served {
+        run_until_first_broker(&mut world, |eligibility| eligibility == Eligibility::Closed);
+    }
+    for client in 0..scenario.connected as usize {
+        world.connect(client % scenario.instances);
+    }
+    world.run_for(Duration::from_secs(1));
+    world.drain(0, 0, false);
+    world.set_behaviour(0, Behaviour::Healthy);
+    run_until_first_broker(&mut world, |eligibility| eligibility == Eligibility::Open);
+    if scenario.start == Start::WasDrained {
+        world.run_for(Duration::from_secs(2));
+    }
+    world
+}
+
+/// Runs until all instances have such a verdict on the first broker.
+fn run_until_first_broker(world: &mut World, is_wanted: impl Fn(Eligibility) -> bool) {
+    let deadline = world.now + Duration::from_secs(30);
+    let processes = |world: &World| {
+        let mut all = world.instances.iter().flat_map(|instance| &instance.process);
+        all.all(|process| is_wanted(process.views()[0].eligibility()))
+    };
+    while !processes(world) {
+        assert!(world.now < deadline, "the verdicts on the first broker change");
+        world.run_for(Duration::from_millis(1));
+    }
+}
+
+/// Describes the first of these seeds, made as small as it gets while a pause `misses`.
+fn explain(failed: &[u64], misses: fn(&Outcome) -> bool) -> String {
+    let first_miss = |scenario: &Scenario| Run::play(scenario).into_iter().find(misses);
+    let small = Scenario::generate(failed[0]).shrink(|scenario| first_miss(scenario).is_some());
+    format!(
+        "{} seeds fail: {:?}\nThe first one, made smaller:\n{small}{}\
+         Replay it: TIDEGATE_SIM_SEED={} cargo test -p tidegate-tier --test sim floor",
+        failed.len(),
+        &failed[..failed.len().min(20)],
+        first_miss(&small).expect("it still fails"),
+        failed[0],
+    )
+}
+
+/// The pauses with prompt news, or those with late news.
+#[derive(Default)]
+struct Tally {
+    pauses: u32,
+    failed: Vec<u64>,
+    worst: Option<(u64, Outcome)>,
+}
+
+impl Tally {
+    fn add(&mut self, seed: u64, outcome: Outcome) {
+        self.pauses += 1;
+        if outcome.fails() && self.failed.last() != Some(&seed) {
+            self.failed.push(seed);
+        }
+        if self.worst.as_ref().is_none_or(|(_, worst)| outcome.excess() > worst.excess()) {
+            self.worst = Some((seed, outcome));
+        }
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failed = &self.failed;
+        writeln!(
+            f,
+            "{} pauses, {} seeds miss the bound: {:?}",
+            self.pauses,
+            failed.len(),
+            &failed[..failed.len().min(30)]
+        )?;
+        match &self.worst {
+            Some((seed, worst)) => write!(f, "  the worst, of seed {seed}:\n{worst}"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[test]
+fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
+    let (mut prompt, mut late) = (Tally::default(), Tally::default());
+    let seeds = seeds(SEEDS);
+    for seed in seeds.clone() {
+        for outcome in Run::play(&Scenario::generate(seed)) {
+            if outcome.is_prompt { &mut prompt } else { &mut late }.add(seed, outcome);
+        }
+    }
+    print!("F  prompt news: {prompt}F  late news: {late}");
+    let is_prompt_miss = |outcome: &Outcome| outcome.is_prompt && outcome.fails();
+    assert!(prompt.failed.is_empty(), "{}", explain(&prompt.failed, is_prompt_miss));
+    let count = seeds.end - seeds.start;
+    let is_rare = late.failed.len() as u64 <= count / SEEDS_PER_LATE_MISS;
+    assert!(is_rare, "{}", explain(&late.failed, Outcome::fails));
+    assert!(count < SEEDS || prompt.pauses.min(late.pauses) > 50, "both kinds were played");
+}

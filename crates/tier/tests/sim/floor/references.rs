@@ -1,0 +1,55 @@
+//! The two balancers that a tier is compared with. They share no code with the picker.
+
+/// Weighted least connections over its own counts. Equal brokers take turns.
+#[derive(Clone, Debug)]
+struct Proxy {
+    counts: Vec<u32>,
+    next: usize,
+}
+
+impl Proxy {
+    fn connect(&mut self, weights: &[u16]) {
+        let load =
+            |broker: usize| (f64::from(self.counts[broker]) + 0.5) / f64::from(weights[broker]);
+        let in_turn = (self.next..weights.len()).chain(0..self.next);
+        let least = in_turn.min_by(|a, b| load(*a).total_cmp(&load(*b))).expect("a broker");
+        self.counts[least] += 1;
+        self.next = (least + 1) % weights.len();
+    }
+}
+
+/// One proxy per instance that knows nothing of the others, and one dispatcher that knows every connection at once.
+#[derive(Clone, Debug)]
+pub(super) struct References {
+    weights: Vec<u16>,
+    proxies: Vec<Proxy>,
+    dispatcher: Proxy,
+}
+
+impl References {
+    /// Both start with these connections, by instance and broker.
+    pub(super) fn starting_from(held: &[Vec<u32>], weights: &[u16]) -> Self {
+        let proxies: Vec<_> =
+            held.iter().map(|counts| Proxy { counts: counts.clone(), next: 0 }).collect();
+        let dispatcher = Proxy { counts: totals(&proxies), next: 0 };
+        Self { weights: weights.to_vec(), proxies, dispatcher }
+    }
+
+    pub(super) fn connect(&mut self, instance: usize) {
+        self.proxies[instance].connect(&self.weights);
+        self.dispatcher.connect(&self.weights);
+    }
+
+    pub(super) fn independent(&self) -> Vec<u32> {
+        totals(&self.proxies)
+    }
+
+    pub(super) fn all_knowing(&self) -> Vec<u32> {
+        self.dispatcher.counts.clone()
+    }
+}
+
+fn totals(proxies: &[Proxy]) -> Vec<u32> {
+    let brokers = 0..proxies[0].counts.len();
+    brokers.map(|broker| proxies.iter().map(|proxy| proxy.counts[broker]).sum()).collect()
+}
