@@ -4,6 +4,7 @@ use super::actor::Actor;
 use super::claims::ClaimQueue;
 use super::comparison::Comparison;
 use super::intake::{Intake, Overloaded};
+use super::late_answers::LateAnswers;
 use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, SourceAddresses};
@@ -56,6 +57,7 @@ pub struct Pool {
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
     pub(super) claims: ClaimQueue,
+    pub(super) late_answers: LateAnswers,
     /// Notified when there may be an eligible endpoint, for clients without one.
     capacity_freed: Notify,
     waiting: AtomicUsize,
@@ -133,6 +135,7 @@ impl Pool {
             turns: Turns::default(),
             dual_stack: DualStack::default(),
             claims: ClaimQueue::default(),
+            late_answers: LateAnswers::default(),
             capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
             emptied: Notify::new(),
@@ -158,8 +161,18 @@ impl Pool {
             let wake = serving.run_turns();
             let hold = serving.wills.run(name, changed);
             let fall_back = serving.fallback.run(&serving);
+            let watch = Box::pin(serving.run_late_answers());
             let all = async {
-                tokio::join!(serve, serve_handshakes, report_usage, compare, wake, hold, fall_back)
+                tokio::join!(
+                    serve,
+                    serve_handshakes,
+                    report_usage,
+                    compare,
+                    wake,
+                    hold,
+                    fall_back,
+                    watch
+                )
             };
             cancel.run_until_cancelled(all).await;
         });

@@ -5,7 +5,7 @@
 //! `tidegate_tier::health::pool_state`.
 //!
 //! Reading order: `settings`, `handle`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
-//! `comparison`, `client_id_conflicts`, `held_wills`, `sources`, `zones`, `report`, `collector`.
+//! `late_answers`, `comparison`, `client_id_conflicts`, `held_wills`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
 mod claims;
@@ -16,6 +16,7 @@ pub mod fallback;
 mod handle;
 pub mod held_wills;
 mod intake;
+mod late_answers;
 mod report;
 mod settings;
 mod slot;

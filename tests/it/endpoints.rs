@@ -304,3 +304,56 @@ async fn an_mqtt_probe_ends_the_trial_of_a_broker_to_which_no_client_comes() {
     rig.wait_metric(&is_up, |is_up| is_up > 0.5).await;
     assert!(endpoints(&rig).await.iter().all(|shown| shown["why"] == ""));
 }
+
+/// Connects clients with the ids `prefix-0`, `prefix-1` ..., one after the other.
+async fn connect_each(rig: &Rig, prefix: &str, count: usize) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for index in 0..count {
+        let connect = Connect::new(Version::V5, &format!("{prefix}-{index}"));
+        clients.push(Client::connect(&rig.plain(), &connect).await.unwrap());
+    }
+    clients
+}
+
+const LONG_EJECTION: &str = "outlier = { failures = 1, ejection = \"1h\", ejection_max = \"1h\" }";
+
+async fn wait_state(rig: &Rig, endpoint: SocketAddr, state: &str) {
+    let labels = format!("pool=\"brokers\",endpoint=\"{endpoint}\",state=\"{state}\"");
+    rig.wait_metric(&format!("tidegate_endpoint_state{{{labels}}}"), |is| is > 0.5).await;
+}
+
+#[tokio::test]
+async fn a_broker_that_restarts_quickly_gets_the_next_clients() {
+    let any = "127.0.0.1:0".parse().unwrap();
+    let first = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let other = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let addr = first.addr();
+    let health = "health = { interval = \"100ms\", fast_interval = \"100ms\", fall = 100 }";
+    let rig = Rig::start_bare(&[addr, other.addr()], &format!("{LONG_EJECTION}\n{health}"));
+    rig.wait_eligible(2).await;
+    first.stop().await;
+    let _before = connect_each(&rig, "before", 4).await;
+    wait_state(&rig, addr, "ejected").await;
+    let _restarted = FakeBroker::start(addr, Script::Serve).await.unwrap();
+    wait_state(&rig, addr, "half_open").await;
+    let _after = connect_each(&rig, "after", 4).await;
+    assert_eq!(rig.connections().await, [4, 4]);
+}
+
+#[tokio::test]
+async fn a_broker_that_has_stalled_gets_the_next_clients_once_it_answers() {
+    let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
+    // Its kernel accepts connections, and nothing reads them yet.
+    let stalled = tokio::net::TcpListener::bind(any).await.unwrap();
+    let other = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let addr = stalled.local_addr().unwrap();
+    let pool = format!("{LONG_EJECTION}\nconnack_timeout = \"500ms\"");
+    let rig = Rig::start_bare(&[addr, other.addr()], &pool);
+    rig.wait_eligible(2).await;
+    let _before = connect_each(&rig, "before", 4).await;
+    wait_state(&rig, addr, "ejected").await;
+    let _resumed = FakeBroker::on(stalled, Script::Serve).unwrap();
+    wait_state(&rig, addr, "half_open").await;
+    let _after = connect_each(&rig, "after", 4).await;
+    assert_eq!(rig.connections().await, [4, 4]);
+}

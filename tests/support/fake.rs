@@ -63,7 +63,11 @@ struct State {
 impl FakeBroker {
     /// Listens on `addr`; port 0 selects a free one.
     pub async fn start(addr: SocketAddr, script: Script) -> io::Result<Self> {
-        let listener = TcpListener::bind(addr).await?;
+        Self::on(TcpListener::bind(addr).await?, script)
+    }
+
+    /// Serves a listener, including the connections that already wait in its backlog.
+    pub fn on(listener: TcpListener, script: Script) -> io::Result<Self> {
         let addr = listener.local_addr()?;
         let state = State {
             script,

@@ -23,6 +23,8 @@ pub enum PoolEvent {
     ConnectSuspected(EndpointId, ConnectFailure),
     /// An attempt succeeded on an endpoint in its half-open trial.
     TrialPassed(EndpointId),
+    /// The endpoint has answered or reset an attempt that its client had left for lack of an answer.
+    AnsweredLate(EndpointId),
     /// The old process had ejected the endpoint: the remaining time, and the reason.
     Ejected(EndpointId, Duration, String),
     /// The part of its share of new connections that the endpoint gets, compared with its pool, and the reason.
@@ -144,6 +146,11 @@ impl ConnectFailure {
     /// The label in metrics and logs.
     pub const fn label(self) -> &'static str {
         Self::LABELS[self.index()]
+    }
+
+    /// Whether there was no TCP connection, which a probe can see as well.
+    pub const fn is_unreachable(self) -> bool {
+        matches!(self, Self::Refused | Self::DialTimeout)
     }
 
     /// Whether the client may have caused the failure. Brokers also close the connection after a CONNECT that they reject, and are busy or

@@ -262,6 +262,7 @@ impl Attempt<'_> {
                 Err(AttemptFailure { is_final, is_refusal, ..failure })
             }
             Err(unanswered) => {
+                self.context.pool.watch_for_late_answer(endpoint, || stream.socket().duplicate());
                 retries.abandon(endpoint, stream, lease);
                 let late = ConnectFailure::ConnackTimeout;
                 Err(match unanswered {

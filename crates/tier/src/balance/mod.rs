@@ -117,6 +117,8 @@ pub enum Eligibility {
     Unproven,
     /// On trial: gets one client at a time, and more if no other endpoint takes any.
     Trial,
+    /// On trial, with good reason to expect that it works: its share of the clients waits for the first one as long as anywhere else.
+    Expected,
     /// Yes, for a part of its share of new connections.
     Degraded(ShareFactor),
     /// Yes.
@@ -129,11 +131,16 @@ impl Eligibility {
         !matches!(self, Self::Closed | Self::LastResort)
     }
 
+    /// The next answer decides whether it works.
+    pub(super) const fn is_on_trial(self) -> bool {
+        matches!(self, Self::Trial | Self::Expected)
+    }
+
     /// Whether a connection that was picked for `why` passes the endpoint's trial when it succeeds. An ejected endpoint passes only by a
     /// pick as a last resort: older connections were part of what led to the ejection.
     pub const fn is_passed_by(self, why: PickReason) -> bool {
         match self {
-            Self::Trial => true,
+            Self::Trial | Self::Expected => true,
             Self::LastResort => matches!(why, PickReason::LastResort),
             Self::Closed | Self::Unproven | Self::Degraded(_) | Self::Open => false,
         }

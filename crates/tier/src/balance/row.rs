@@ -213,9 +213,9 @@ impl Row {
             Eligibility::LastResort => now - self.answered_at > moment,
             _ => self.pending > 0 && now - self.waiting_since > moment,
         };
-        if self.eligibility == Eligibility::Trial && limits.has_proven {
+        if self.eligibility.is_on_trial() && limits.has_proven {
             1
-        } else if self.eligibility == Eligibility::Trial
+        } else if self.eligibility.is_on_trial()
             || self.failure_streak > 0
             || self.was_silent
             || is_quiet
@@ -304,10 +304,11 @@ impl Row {
             return false;
         }
         let most = limits.connack_timeout_s / 2.0;
-        let (least, unknown) = if self.eligibility == Eligibility::Trial {
-            (SILENT_ON_TRIAL_MIN_S, SILENT_ON_TRIAL_S)
-        } else {
-            (SILENT_MIN_S, most)
+        let (least, unknown) = match self.eligibility {
+            Eligibility::Trial => (SILENT_ON_TRIAL_MIN_S, SILENT_ON_TRIAL_S),
+            // A broker that has just started, or works off a stall, is slow with its first client.
+            Eligibility::Expected => (SILENT_MIN_S, SILENT_MIN_S),
+            _ => (SILENT_MIN_S, most),
         };
         let timeout = if self.pause > 0.0 { SILENT_AFTER * others.pause } else { unknown };
         let timeout = if others.answered_at > self.waiting_since || others.has_idle {
@@ -401,7 +402,7 @@ impl Row {
 
     /// Open, degraded or unproven, and excluded for this client only.
     pub(super) fn is_only_excluded(&self, excluded: &[EndpointId]) -> bool {
-        let is_good = self.eligibility.is_good() && self.eligibility != Eligibility::Trial;
+        let is_good = self.eligibility.is_good() && !self.eligibility.is_on_trial();
         is_good && self.evaluate(excluded) == Err(PickRefusal::Excluded)
     }
 
@@ -460,7 +461,10 @@ impl Row {
             Eligibility::Closed => INELIGIBLE,
             Eligibility::LastResort => LAST_RESORT | priority,
             Eligibility::Unproven => UNPROVEN | priority,
-            Eligibility::Trial | Eligibility::Degraded(_) | Eligibility::Open => priority,
+            Eligibility::Trial
+            | Eligibility::Expected
+            | Eligibility::Degraded(_)
+            | Eligibility::Open => priority,
         };
         self.part = match (listing.eligibility, self.part) {
             (Eligibility::Degraded(factor), _) => Some(factor.share()),

@@ -83,6 +83,7 @@ impl Shadow {
             Eligibility::LastResort,
             Eligibility::Unproven,
             Eligibility::Trial,
+            Eligibility::Expected,
         ];
         let mut listings = Vec::new();
         for index in 0..ENDPOINTS {

@@ -235,6 +235,28 @@ fn an_endpoint_on_trial_is_waited_for_and_not_passed_over() {
     assert_eq!(own(&storm.picker), [100, 100, 100]);
 }
 
+#[test]
+fn an_endpoint_that_is_expected_to_work_keeps_its_share_while_its_first_answer_is_slow() {
+    let mut storm = Storm::new(&[Some(700), Some(5), Some(5)], settings());
+    set_first_eligibility(&mut storm.picker, Eligibility::Expected);
+    storm.arrive(300);
+    storm.pass(Duration::from_millis(710));
+    set_first_eligibility(&mut storm.picker, Eligibility::Open);
+    storm.pass(Duration::from_secs(5));
+    assert_eq!((own(&storm.picker), storm.joined.len()), (vec![100, 100, 100], 300));
+}
+
+#[test]
+fn an_endpoint_on_trial_that_hangs_holds_one_client() {
+    for (eligibility, wait_ms) in [(Eligibility::Trial, 500), (Eligibility::Expected, 1000)] {
+        let mut storm = Storm::new(&[None, Some(5), Some(5)], settings());
+        set_first_eligibility(&mut storm.picker, eligibility);
+        storm.arrive(300);
+        storm.pass(Duration::from_millis(wait_ms + 50));
+        assert_eq!(storm.joined.len(), 299, "{eligibility:?}");
+    }
+}
+
 /// Two endpoints with 500 clients each, and a third that has just joined.
 fn with_a_newcomer(join_rate: u32) -> Storm {
     let mut storm = Storm::new(&[Some(1), Some(1)], PickerSettings { join_rate, ..settings() });

@@ -4,6 +4,9 @@
 //! In -> (failures in a row) -> Ejected -> (time) -> Trial -> (success) In | (failure) Ejected, twice as long. An ejected endpoint is still
 //! tried as a last resort, and a success then ends the ejection. A trial to which no client comes is ended by probes, and leads to Untried.
 //!
+//! The trial begins early when the failure is seen to be over: a probe connects where clients could not, or a broker that hung answers. If
+//! that trial fails, such signs are ignored until a client gets through.
+//!
 //! There is one [`Outlier`] per endpoint. Data about the whole pool is passed in as [`OutlierContext`].
 
 use crate::backoff;
@@ -82,6 +85,16 @@ pub enum OutlierPhase {
     Untried,
 }
 
+/// Whether there is a sign that the failure behind the last ejection is over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Recovery {
+    #[default]
+    Unknown,
+    Seen,
+    /// A client failed in spite of such a sign.
+    Disproved,
+}
+
 /// Data about the pool that a single endpoint does not have.
 #[derive(Clone, Copy, Debug)]
 pub struct OutlierContext {
@@ -113,6 +126,9 @@ pub struct Outlier {
     readmitted: Option<&'static str>,
     /// The last ejection came from a trial, which good probes had not prevented.
     has_failed_trial: bool,
+    /// The failure that caused the last ejection, if that was in this process.
+    cause: Option<ConnectFailure>,
+    recovery: Recovery,
     /// Since when it has taken connections again.
     good_since: Option<Instant>,
     why: String,
@@ -127,6 +143,11 @@ impl Outlier {
     /// Whether a client that tried it caused the last ejection.
     pub const fn has_failed_trial(&self) -> bool {
         self.has_failed_trial
+    }
+
+    /// Whether its trial is expected to succeed, because the failure was seen to be over.
+    pub fn has_recovered(&self) -> bool {
+        self.recovery == Recovery::Seen
     }
 
     const fn awaits_client(&self) -> bool {
@@ -220,6 +241,10 @@ impl Outlier {
         let wait = backoff::doubled(settings.ejection, self.level, settings.ejection_max);
         self.ejection = backoff::jittered(wait, rng).min(settings.ejection_max);
         self.has_failed_trial = self.awaits_client();
+        self.cause = Some(failure);
+        if self.has_recovered() {
+            self.recovery = Recovery::Disproved;
+        }
         self.why = if self.has_failed_trial {
             format!("failed on trial: {}", failure.with_hint())
         } else if (self.failures.len() as u64) < u64::from(settings.failures) {
@@ -280,6 +305,34 @@ impl Outlier {
         ejected
     }
 
+    /// Takes a probe's result, which matters if clients could not connect. A good one is a sign of recovery. A failed one agrees with the
+    /// clients, so the next good one counts again.
+    pub fn probed(&mut self, is_good: bool) {
+        if !self.cause.is_some_and(ConnectFailure::is_unreachable) {
+            return;
+        }
+        if is_good {
+            self.recover("its probes answer again");
+        } else {
+            self.recovery = Recovery::Unknown;
+        }
+    }
+
+    /// The endpoint has answered an attempt that its client had left: a sign of recovery if it was ejected for the lack of answers.
+    pub fn answered_late(&mut self) {
+        if self.cause == Some(ConnectFailure::ConnackTimeout) {
+            self.recover("it answers again");
+        }
+    }
+
+    /// Takes a sign that the failure is over.
+    pub fn recover(&mut self, because: &'static str) {
+        if self.phase != OutlierPhase::In && self.recovery != Recovery::Disproved {
+            self.recovery = Recovery::Seen;
+            self.readmit(because);
+        }
+    }
+
     /// Ends a trial without a client. The next ejection is as long as if the trial had failed.
     pub fn end_trial(&mut self) {
         if self.phase == OutlierPhase::Trial {
@@ -296,6 +349,7 @@ impl Outlier {
         self.phase = OutlierPhase::In;
         self.failures.clear();
         self.has_failed_trial = false;
+        (self.cause, self.recovery) = (None, Recovery::Unknown);
         self.good_since = Some(now);
         self.why.clear();
         true

@@ -43,8 +43,8 @@ pub struct EndpointSnapshot {
     /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, does not reply to
     /// probes or has only its port open. It is therefore tried when no better endpoint is available.
     pub last_resort: bool,
-    /// It was ejected, and only probes have reached it since. It gets one client at a time until it has accepted one.
-    pub is_untried: bool,
+    /// How the picker uses it, where that does not follow from the state: on trial, and before its first probe has ended.
+    pub used_as: Option<Eligibility>,
     /// Response time of the last successful probe.
     pub latency: Option<Duration>,
     /// Its share of new connections.
@@ -65,7 +65,7 @@ impl EndpointSnapshot {
             reported_health: ReportedHealth::Unproven,
             dead_since: None,
             last_resort: false,
-            is_untried: false,
+            used_as: None,
             latency: None,
             share: ShareFactor::WHOLE,
         }
@@ -78,9 +78,11 @@ impl EndpointSnapshot {
 
     /// How the picker may use it.
     pub const fn eligibility(&self) -> Eligibility {
+        if let Some(eligibility) = self.used_as {
+            return eligibility;
+        }
         match self.state {
             _ if self.last_resort => Eligibility::LastResort,
-            EndpointState::Up | EndpointState::Degraded if self.is_untried => Eligibility::Trial,
             EndpointState::Up => Eligibility::Open,
             EndpointState::Degraded => Eligibility::Degraded(self.share),
             EndpointState::Unproven => Eligibility::Unproven,

@@ -259,7 +259,7 @@ impl Picker {
         let (key, endpoint) = (row.key, row.id);
         let why = match row.eligibility {
             Eligibility::Unproven => PickReason::Unproven,
-            Eligibility::Trial => PickReason::HalfOpen,
+            Eligibility::Trial | Eligibility::Expected => PickReason::HalfOpen,
             Eligibility::LastResort => PickReason::LastResort,
             Eligibility::Open | Eligibility::Degraded(_) | Eligibility::Closed => why,
         };
@@ -407,7 +407,7 @@ impl Picker {
 
     /// Whether the endpoint of a live connection is on trial after an ejection.
     pub fn is_on_trial(&self, key: SlotKey) -> bool {
-        self.table.row(key).eligibility == Eligibility::Trial
+        self.table.row(key).eligibility.is_on_trial()
     }
 
     /// Counts an ejection for [`EndpointTraffic::ejections_total`].

@@ -4,7 +4,7 @@ use super::cause::Cause;
 use super::good_probes::GoodProbes;
 use super::streak::Streak;
 use super::{Effects, Transition, takes_connections};
-use crate::balance::Listing;
+use crate::balance::{Eligibility, Listing};
 use crate::endpoint::{EndpointId, Target};
 use crate::event::{PeerVerdict, ProbeResult};
 use crate::health::outlier::{Outlier, OutlierPhase};
@@ -64,7 +64,7 @@ impl Candidate {
             self.health = HealthState::default();
         }
         let was_down = self.health.verdict() == ReportedHealth::Down;
-        self.good_probes.record(&result);
+        self.record_probe(&result);
         self.health.probed(result, thresholds);
         if was_down && self.health.verdict() == ReportedHealth::Up {
             self.end_outage();
@@ -72,6 +72,11 @@ impl Candidate {
         if !self.is_suspect() {
             self.good_probes.restart();
         }
+    }
+
+    fn record_probe(&mut self, result: &ProbeResult) {
+        self.good_probes.record(result);
+        self.outlier.probed(self.good_probes.is_last_good());
     }
 
     /// Whether its probes succeed, and it is shown as failing only because no client has come since the failures.
@@ -106,9 +111,23 @@ impl Candidate {
         self.outlier.phase() == OutlierPhase::Untried
     }
 
+    /// See [`EndpointSnapshot::used_as`]. Probes may have ended a trial, but its first client still comes alone.
+    fn used_as(&self, cause: Cause) -> Option<Eligibility> {
+        let trial =
+            if self.outlier.has_recovered() { Eligibility::Expected } else { Eligibility::Trial };
+        match cause {
+            Cause::Trial => Some(trial),
+            Cause::Healthy | Cause::Slowness if self.is_untried() => Some(trial),
+            _ => None,
+        }
+    }
+
     /// Failures of clients during the outage say nothing about the endpoint now.
     fn end_outage(&mut self) {
-        self.outlier.readmit("its probes answer again");
+        let because = "its probes answer again";
+        self.outlier.recover(because);
+        // Even if such a sign was wrong before.
+        self.outlier.readmit(because);
         self.streak.reset();
     }
 
@@ -137,7 +156,7 @@ impl Candidate {
     /// Takes the verdict of the members that probe it for this one.
     pub(super) fn probed_by_peers(&mut self, result: ProbeResult) {
         self.relayed = true;
-        self.good_probes.record(&result);
+        self.record_probe(&result);
         self.health.relayed(result);
     }
 
@@ -297,7 +316,7 @@ impl Candidate {
             || self.why(cause) != view.why
             || self.until(cause) != view.until
             || drained != view.drain
-            || self.is_untried() != view.is_untried
+            || self.used_as(cause) != view.used_as
             || self.reported_health() != view.reported_health
             || self.is_last_resort(cause, drained) != view.last_resort
             || self.is_dead(cause) != view.dead_since.is_some()
@@ -330,7 +349,7 @@ impl Candidate {
         let (why, until) = (self.why(cause), self.until(cause));
         let (reported_health, latency) = (self.reported_health(), self.health.latency());
         let last_resort = self.is_last_resort(cause, drained);
-        let (is_dead, is_untried) = (self.is_dead(cause), self.is_untried());
+        let (is_dead, used_as) = (self.is_dead(cause), self.used_as(cause));
         let view = &mut self.view;
         self.cause = cause;
         view.state = cause.state();
@@ -342,7 +361,7 @@ impl Candidate {
         view.drain = drained;
         view.reported_health = reported_health;
         view.last_resort = last_resort;
-        view.is_untried = is_untried;
+        view.used_as = used_as;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
         view.failing = self.streak.published;
         view.latency = latency;

@@ -28,6 +28,10 @@ impl GoodProbes {
         (self.is_accepted, self.since) = (false, None);
     }
 
+    pub(super) const fn is_last_good(&self) -> bool {
+        self.is_last_good
+    }
+
     /// Whether the broker has accepted a probe as a client.
     pub(super) const fn is_accepted(&self) -> bool {
         self.is_accepted

@@ -165,6 +165,11 @@ impl PoolState {
                 }
                 effects.notices.extend(self.record_success(id, now));
             }
+            PoolEvent::AnsweredLate(id) => {
+                if let Some(candidate) = self.candidates.get_mut(&id) {
+                    candidate.outlier.answered_late();
+                }
+            }
             PoolEvent::Ejected(id, rest, why) => {
                 // No attempt has failed here, so any failure will do.
                 let may_eject =

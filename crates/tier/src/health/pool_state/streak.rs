@@ -44,8 +44,7 @@ impl Streak {
 
     /// Whether the streak is shown, and ended with a failure to connect, which a later probe disproves.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.published.is_some()
-            && matches!(self.last, Some(ConnectFailure::Refused | ConnectFailure::DialTimeout))
+        self.published.is_some() && self.last.is_some_and(ConnectFailure::is_unreachable)
     }
 
     /// Stops showing the streak. The next failure continues it.

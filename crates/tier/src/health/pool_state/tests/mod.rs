@@ -1,6 +1,7 @@
 //! Scenarios with one pool: events in, states out.
 
 mod messages;
+mod recovery;
 mod trial;
 
 use crate::balance::Eligibility;
@@ -70,6 +71,10 @@ impl Fixture {
     fn advance(&mut self, seconds: u64) -> Effects {
         self.now += Duration::from_secs(seconds);
         self.state.tick(&self.traffic, self.now)
+    }
+
+    fn eligibilities(&self) -> Vec<Eligibility> {
+        self.state.listings().iter().map(|listing| listing.eligibility).collect()
     }
 
     fn states(&self) -> Vec<&'static str> {
@@ -382,7 +387,7 @@ fn random_events_leave_a_consistent_pool() {
                 1 => ConnectFailure::ConnackTimeout,
                 _ => ConnectFailure::ClosedBeforeConnack,
             };
-            match rng.u8(0..9) {
+            match rng.u8(0..10) {
                 0 => fixture.resolve(rng.u8(0..=6)),
                 1 | 2 => fixture.probe(index, ProbeResult::Up(Duration::from_millis(1))),
                 3 => fixture.probe(index, ProbeResult::Down("refused".into())),
@@ -390,6 +395,7 @@ fn random_events_leave_a_consistent_pool() {
                 5 => fixture.apply(PoolEvent::Drain(id(index), rng.bool())),
                 6 => fixture.apply(PoolEvent::TrialPassed(id(index))),
                 7 => fixture.apply(verdict(index, rng.u16(0..4), 4)),
+                8 => fixture.apply(PoolEvent::AnsweredLate(id(index))),
                 _ => fixture.fail(index, rng.u32(1..8), failure),
             };
             let snapshot = fixture.state.snapshot();

@@ -9,7 +9,9 @@ const UP: ProbeResult = ProbeResult::Up(Duration::from_millis(1));
 fn on_trial(failure: ConnectFailure) -> Fixture {
     let mut fixture = Fixture::up(2);
     fixture.fail(1, 5, failure);
-    fixture.probe(1, ACCEPTED);
+    if !failure.is_unreachable() {
+        fixture.probe(1, ACCEPTED);
+    }
     fixture.advance(7);
     assert_eq!(fixture.states(), ["half_open", "up"], "probes during the ejection do not count");
     fixture
