@@ -357,3 +357,18 @@ async fn a_broker_that_has_stalled_gets_the_next_clients_once_it_answers() {
     let _after = connect_each(&rig, "after", 4).await;
     assert_eq!(rig.connections().await, [4, 4]);
 }
+
+#[tokio::test]
+async fn at_the_start_a_broker_with_a_slow_probe_gets_its_share() {
+    let any = "127.0.0.1:0".parse().unwrap();
+    let quick = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let slow = FakeBroker::start(any, Script::Serve).await.unwrap();
+    slow.next(1, &Script::Mute);
+    let pool = "health = { probe = \"mqtt\", interval = \"60s\", timeout = \"60s\" }";
+    let rig = Rig::start_bare(&[quick.addr(), slow.addr()], pool);
+    slow.wait_accepted(1).await;
+    wait_state(&rig, quick.addr(), "up").await;
+    let _clients = connect_each(&rig, "early", 8).await;
+    assert_eq!(rig.connections().await, [4, 4]);
+    wait_state(&rig, slow.addr(), "unproven").await;
+}

@@ -211,7 +211,7 @@ pub enum PickReason {
     JoinCapped,
     /// No proven endpoint of its priority or a better one was eligible.
     Unproven,
-    /// On trial after an ejection.
+    /// On trial, after an ejection or before its first probe has ended.
     HalfOpen,
     /// Ejected, or reported bad by other members, and no better endpoint was available.
     LastResort,

@@ -97,7 +97,8 @@ impl EndpointSnapshot {
 
     /// Whether it serves clients, for readiness. An unproven endpoint does not count.
     pub const fn serves(&self) -> bool {
-        !matches!(self.eligibility(), Eligibility::Closed | Eligibility::Unproven)
+        !matches!(self.state, EndpointState::Unproven)
+            && !matches!(self.eligibility(), Eligibility::Closed)
     }
 
     /// Why it is in its state, and for how long: "for 3 min: connect refused", "for another 32 s: ...". Empty for an endpoint that is up

@@ -2,6 +2,7 @@
 
 use super::cause::Cause;
 use super::good_probes::GoodProbes;
+use super::newcomer::Newcomer;
 use super::streak::Streak;
 use super::{Effects, Transition, takes_connections};
 use crate::balance::{Eligibility, Listing};
@@ -31,6 +32,7 @@ pub(super) struct Candidate {
     /// Failures of clients since the last success.
     pub(super) streak: Streak,
     pub(super) good_probes: GoodProbes,
+    pub(super) newcomer: Newcomer,
     /// The cause of the last published state.
     cause: Cause,
     /// The target from discovery, without an operator's changes.
@@ -51,6 +53,7 @@ impl Candidate {
             slowness: <(ShareFactor, String)>::default(),
             streak: Streak::default(),
             good_probes: GoodProbes::default(),
+            newcomer: Newcomer::default(),
             cause: Cause::NoProbe,
             view: EndpointSnapshot::new(set.apply_to(&target), EndpointState::Unproven, now),
             discovered: target,
@@ -117,6 +120,7 @@ impl Candidate {
             if self.outlier.has_recovered() { Eligibility::Expected } else { Eligibility::Trial };
         match cause {
             Cause::Trial => Some(trial),
+            Cause::NoProbe => self.newcomer.used_as(),
             Cause::Healthy | Cause::Slowness if self.is_untried() => Some(trial),
             _ => None,
         }
@@ -129,6 +133,11 @@ impl Candidate {
         // Even if such a sign was wrong before.
         self.outlier.readmit(because);
         self.streak.reset();
+    }
+
+    /// Whether it is listed, and its first probe has not ended.
+    pub(super) fn is_unproven(&self) -> bool {
+        !self.vanished && self.health.verdict() == ReportedHealth::Unproven
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -165,6 +174,7 @@ impl Candidate {
         if std::mem::take(&mut self.vanished) {
             // Its probes stopped when it vanished, so their results are outdated.
             self.health = HealthState::default();
+            self.newcomer = Newcomer::default();
         }
         self.discovered = target;
         self.update_target()

@@ -7,6 +7,7 @@
 mod candidate;
 mod cause;
 mod good_probes;
+mod newcomer;
 mod notice;
 mod streak;
 #[cfg(test)]
@@ -162,6 +163,7 @@ impl PoolState {
             PoolEvent::TrialPassed(id) => {
                 if let Some(candidate) = self.candidates.get_mut(&id) {
                     candidate.outlier.trial_passed(now);
+                    candidate.newcomer.accepted_client();
                 }
                 effects.notices.extend(self.record_success(id, now));
             }
@@ -416,6 +418,7 @@ impl PoolState {
             candidate.outlier.tick(now);
         }
         self.keep_one_usable();
+        self.rank_newcomers();
         self.remove_vanished(traffic, effects);
         effects.notices.extend(self.record_successes(traffic));
         for (id, candidate) in &mut self.candidates {

@@ -1,6 +1,7 @@
 //! Scenarios with one pool: events in, states out.
 
 mod messages;
+mod newcomers;
 mod recovery;
 mod trial;
 

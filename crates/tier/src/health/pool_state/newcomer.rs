@@ -1,0 +1,59 @@
+//! How an endpoint is used before its first probe has ended.
+//!
+//! It yields to the endpoints that were proven when it was discovered. If there were none, as at the start, it does not yield to one whose
+//! probe is merely quicker: that one would get all clients, and keep them.
+
+use super::PoolState;
+use super::candidate::Candidate;
+use crate::balance::Eligibility;
+
+/// The standing of an endpoint without a probe result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Newcomer {
+    /// It was added to proven endpoints.
+    #[default]
+    Added,
+    /// No endpoint is proven.
+    AmongUnproven,
+    /// One of them is proven now. This one keeps its share, and its first client comes alone in case it is dead.
+    Overtaken,
+    /// It has accepted that client.
+    Serving,
+}
+
+impl Newcomer {
+    /// `None`: like any unproven endpoint.
+    pub(super) const fn used_as(self) -> Option<Eligibility> {
+        match self {
+            Self::Added | Self::AmongUnproven => None,
+            Self::Overtaken => Some(Eligibility::Expected),
+            Self::Serving => Some(Eligibility::Open),
+        }
+    }
+
+    pub(super) fn accepted_client(&mut self) {
+        if *self == Self::Overtaken {
+            *self = Self::Serving;
+        }
+    }
+}
+
+impl PoolState {
+    /// Updates the standing of the unproven endpoints. Only proven endpoints of their priority or a better one count.
+    pub(super) fn rank_newcomers(&mut self) {
+        if !self.candidates.values().any(Candidate::is_unproven) {
+            return;
+        }
+        let is_proven = |one: &&Candidate| !one.is_unproven() && one.is_usable(&self.drains);
+        let proven = self.candidates.values().filter(is_proven);
+        let best = proven.map(|one| one.view.target.priority).min();
+        for candidate in self.candidates.values_mut().filter(|one| one.is_unproven()) {
+            let has_proven = best.is_some_and(|best| best <= candidate.view.target.priority);
+            candidate.newcomer = match (candidate.newcomer, has_proven) {
+                (_, false) => Newcomer::AmongUnproven,
+                (Newcomer::AmongUnproven, true) => Newcomer::Overtaken,
+                (standing, true) => standing,
+            };
+        }
+    }
+}
