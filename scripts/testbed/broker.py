@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import os
+import re
 import signal
 import socket
 import sys
@@ -22,6 +23,8 @@ class Broker:
         self.address = f"{host}:{MQTT_PORT}"
         self._folder = folder
         self._process: Process | None = None
+        self._log = folder / f"mosquitto-{host}.log"
+        self._log_size_at_stall = 0
 
     async def start(self) -> None:
         config = self._folder / f"mosquitto-{self.host}.conf"
@@ -31,7 +34,7 @@ class Broker:
             f"listener {MQTT_PORT} {self.host}\nallow_anonymous true\nuser root\nset_tcp_nodelay true\n"
             "max_queued_messages 0\nmax_inflight_messages 0\n"
         )
-        self._process = Process(config.with_suffix(".log"), "mosquitto", "-c", str(config))
+        self._process = Process(self._log, "mosquitto", "-c", str(config))
         await until_ready(f"mosquitto listens on {self.address}", self._listens)
         try:
             _raise_backlog(self._process.pid)
@@ -47,7 +50,13 @@ class Broker:
         """Stops the process for a while. Its kernel still accepts connections and data."""
         assert self._process, "only a running broker can stall"
         self._process.send_signal(signal.SIGSTOP)
+        self._log_size_at_stall = self._log.stat().st_size
         asyncio.get_running_loop().call_later(seconds, self._process.send_signal, signal.SIGCONT)
+
+    def clients_since_stall(self) -> set[str]:
+        """Returns the ids in the CONNECTs that it has read since its last stall began, even if their connections were given up."""
+        text = self._log.read_bytes()[self._log_size_at_stall :].decode(errors="replace")
+        return set(re.findall(r"New client connected from \S+ as (\S+)", text))
 
     async def _listens(self) -> bool:
         _, writer = await asyncio.open_connection(self.host, MQTT_PORT)

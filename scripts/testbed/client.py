@@ -71,6 +71,7 @@ class Client:
             self.instance = self._tier.resolve(self.instance)
             attempt = self._ledger.begin_attempt(self.id, self.instance)
             will = self._presence("offline", attempt) if self.kind.has_will else None
+            opened = time.monotonic()
             try:
                 async with asyncio.timeout(CONNACK_TIMEOUT_S):
                     connection = await Connection.open(self._tier.hosts[self.instance], self.id, self.kind.keep_alive_s, will)
@@ -81,7 +82,7 @@ class Client:
                 if attempt.is_cut:
                     began = due
             else:
-                attempt.is_accepted = True
+                attempt.is_accepted, attempt.wait_s = True, time.monotonic() - opened
                 self._ledger.waits_s.append(time.monotonic() - began)
                 return connection, attempt
 

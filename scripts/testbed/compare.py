@@ -43,7 +43,7 @@ async def compare(title: str, script: Script, tier_type: type[Tier], folder: Pat
     """Plays each step at both sites at the same time, so that a busy machine affects both. Prints a row for each check."""
     sites = Site(0, tier_type, script.layout, folder), Site(1, HAProxy, script.layout, folder)
     candidate, reference = players = [Player(site) for site in sites]
-    rows = [HEADINGS]
+    rows = [[*HEADINGS, "exception"]]
     findings: list[str] = []
     async with sites[0].running(), sites[1].running():
         began, lag = time.monotonic(), LagMeter()
@@ -76,7 +76,9 @@ def _cells(comparison: Comparison) -> list[str]:
         ]
 
     cells = [f"{left} | {right}" for left, right in zip(figures(comparison.candidate), figures(comparison.reference), strict=True)]
-    return [*cells[:2], f"{comparison.spread_bound:.0f}", *cells[2:], f"{comparison.wait_bound_s:.2f}"]
+    balance = comparison.candidate.balance
+    exception = f"{len(balance.moved)} moved after connack_timeout, else spread {balance.unexcused_spread:.0f}" if balance.moved else ""
+    return [*cells[:2], f"{comparison.spread_bound:.0f}", *cells[2:], f"{comparison.wait_bound_s:.2f}", exception]
 
 
 def seed_range(text: str) -> range:

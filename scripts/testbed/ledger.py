@@ -13,6 +13,8 @@ class Attempt:
     # Known once the client's birth message has arrived there.
     broker: int | None = None
     is_accepted: bool = False
+    # From its start to the CONNACK.
+    wait_s: float = 0.0
     has_ended: bool = False
     client_has_left: bool = False
     instance_was_killed: bool = False

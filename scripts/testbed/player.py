@@ -28,6 +28,8 @@ from .tier import Tier
 # A check goes on as soon as all is well, so these only decide how long it takes to report that it is not.
 CONNECTED_TIMEOUT_S = 15.0
 DELIVERED_TIMEOUT_S = 5.0
+# The default of tidegate's `connack_timeout`.
+MOVED_AFTER_S = 5.0
 
 
 class Player:
@@ -36,6 +38,8 @@ class Player:
         # One for each check so far.
         self.outcomes: list[Outcomes] = []
         self._stall_end = self._outage_began = self._outage_s = 0.0
+        # The broker that has stalled since the previous check.
+        self._stalled: int | None = None
         # As of the previous check.
         self._connected: set[Attempt | None] = set()
         self._wrong_presence: set[str] = set()
@@ -56,7 +60,7 @@ class Player:
                 await site.start_broker(broker)
             case StallBroker(broker, seconds):
                 site.brokers[broker].stall(seconds)
-                self._stall_end = time.monotonic() + seconds
+                self._stalled, self._stall_end = broker, time.monotonic() + seconds
                 self._outage_s += seconds
             case KillInstance(instance):
                 site.kill_instance(instance)
@@ -86,6 +90,7 @@ class Player:
                 client.is_talking = client.is_reading_slowly = False
             await until(lambda: site.ledger.in_flight() == 0, DELIVERED_TIMEOUT_S)
         await until(lambda: site.absent() == 0, CONNECTED_TIMEOUT_S)
+        await until(lambda: len(self._moved()) == len(self._served_late()), DELIVERED_TIMEOUT_S)
         await until(lambda: site.absent() == 0 and site.wrong_presence() <= self._wrong_presence, DELIVERED_TIMEOUT_S)
 
     def _measure(self, check: Check) -> Outcomes:
@@ -104,7 +109,7 @@ class Player:
         )
         self._connected = {client.attempt for client in site.clients if client.broker is not None}
         self._wrong_presence, self._acknowledged, self._dropped = wrong_presence, acknowledged, dropped
-        self._waits, self._outage_s = len(ledger.waits_s), 0.0
+        self._waits, self._outage_s, self._stalled = len(ledger.waits_s), 0.0, None
         return outcomes
 
     def _balance(self) -> Balance:
@@ -114,4 +119,24 @@ class Player:
             endpoint.weight if broker in site.running_brokers and not endpoint.is_drained else 0
             for broker, endpoint in enumerate(site.tier.endpoints)
         ]
-        return Balance(site.counts(), [kept.count(broker) for broker in range(len(weights))], weights)
+        return Balance(site.counts(), [kept.count(broker) for broker in range(len(weights))], weights, self._moved())
+
+    def _served_late(self) -> dict[str, int]:
+        """Returns, by client id, the brokers of the new connections that took `connack_timeout` and are not on the stalled broker."""
+        return {
+            client.id: client.broker
+            for client in self._site.clients
+            if self._stalled is not None
+            and client.broker is not None
+            and client.broker != self._stalled
+            and client.attempt
+            and client.attempt not in self._connected
+            and client.attempt.wait_s >= MOVED_AFTER_S
+        }
+
+    def _moved(self) -> list[tuple[int, int]]:
+        """See `Balance.moved`. A long wait is not enough: the stalled broker must have received the client's CONNECT."""
+        if self._stalled is None:
+            return []
+        received = self._site.brokers[self._stalled].clients_since_stall()
+        return [(self._stalled, broker) for client_id, broker in self._served_late().items() if client_id in received]

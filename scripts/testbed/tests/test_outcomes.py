@@ -43,6 +43,13 @@ class BalanceTest(unittest.TestCase):
         self.assertFalse(is_less_even([50, 50, 10], [50, 50, 10], kept=[10, 10, 10], weights=(1, 1, 0)))
         self.assertTrue(is_less_even([50, 49, 11], [50, 50, 10], kept=[10, 10, 10], weights=(1, 1, 0)))
 
+    def test_only_the_clients_that_were_moved_off_a_stalled_broker_are_excused(self) -> None:
+        reference = Outcomes(Balance([100, 100, 100], [0, 0, 0], [1, 1, 1]))
+        moved = [(0, 1)] * 10 + [(0, 2)] * 10
+        for counts, is_worse in (([80, 110, 110], False), ([76, 112, 112], True), ([80, 120, 100], True), ([100, 100, 100], False)):
+            candidate = Outcomes(Balance(counts, [0, 0, 0], [1, 1, 1], moved))
+            self.assertEqual(bool(Comparison(candidate, reference, 3).worse()), is_worse, counts)
+
 
 class HarmTest(unittest.TestCase):
     def test_counts_have_no_tolerance(self) -> None:
