@@ -61,11 +61,6 @@ impl BrokerRequest<'_> {
         self.fallback.state.lock().record_unserved(self.client, cause, is_connected, now());
     }
 
-    /// The client has left, or was refused, before a broker failed it.
-    pub fn left(&self) {
-        self.fallback.state.lock().record_left();
-    }
-
     /// Whether the fallback is about to begin, unless a broker answers. The client should wait for it.
     pub fn expects_fallback(&self) -> bool {
         !self.fallback.is_on() && self.fallback.state.lock().shows_outage(now())

@@ -156,7 +156,7 @@ fn end_request(
         Err(refusal) if is_an_outage(refusal.end.reason) || search.failures().next().is_some() => {
             request.unserved(UnservedCause::Failed);
         }
-        Err(_) => request.left(),
+        Err(_) => {}
     }
 }
 

@@ -5,11 +5,14 @@
 //! [`FallbackState::needs_trial_client`] requests one of those at the fallback.
 
 use super::snapshot::{EndpointSnapshot, EndpointState};
-use super::unserved::{ClientRequest, UnservedCause, UnservedClients};
+use super::unserved::{ClientRequest, REPORT_INTERVAL, UnservedCause, UnservedClients};
 use std::time::{Duration, Instant};
 
 /// Time for a client that was sent to try a pool to connect again, perhaps to another instance.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// A trial client that has been reported neither as served nor as unserved after this time has left, or was closed.
+const TRIAL_CLIENT_GONE_AFTER: Duration = REPORT_INTERVAL.saturating_mul(4);
 
 /// `fallback_after` and `fallback_return` of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,8 +74,8 @@ pub struct FallbackState {
     outage_since: Option<Instant>,
     /// When a client was last served in this phase.
     served_at: Option<Instant>,
-    /// A trial client has arrived, and has not been reported as unserved yet.
-    is_tried: bool,
+    /// When a trial client arrived that has not been reported as unserved yet.
+    tried_at: Option<Instant>,
     /// When a client was last sent to try the pool.
     sent_at: Option<Instant>,
     /// When clients last changed between own brokers and fallback.
@@ -103,10 +106,16 @@ impl FallbackState {
         match self.phase {
             FallbackPhase::Own => true,
             FallbackPhase::Fallback => false,
+            FallbackPhase::Trial if self.is_tried(now) || self.shows_outage(now) => false,
             FallbackPhase::Trial => {
-                !self.shows_outage(now) && !std::mem::replace(&mut self.is_tried, true)
+                self.tried_at = Some(now);
+                true
             }
         }
+    }
+
+    fn is_tried(&self, now: Instant) -> bool {
+        self.tried_at.is_some_and(|at| now < at + TRIAL_CLIENT_GONE_AFTER)
     }
 
     /// A broker has answered a client. This also passes a trial for which there is no client, as none would be affected by a failure.
@@ -124,12 +133,7 @@ impl FallbackState {
         now: Instant,
     ) {
         self.unserved.record(request, cause, is_connected, now);
-        self.is_tried = false;
-    }
-
-    /// A client has left before anything was known about its request.
-    pub const fn record_left(&mut self) {
-        self.is_tried = false;
+        self.tried_at = None;
     }
 
     /// Whether the clients that are not served at present will start the fallback, if that lasts.
@@ -208,7 +212,7 @@ impl FallbackState {
             pause += times.back_after;
         }
         let is_due = self.phase == FallbackPhase::Trial
-            && !self.is_tried
+            && !self.is_tried(now)
             && self.sent_at.is_none_or(|at| now >= at + pause);
         if is_due {
             self.sent_at = Some(now);

@@ -217,6 +217,17 @@ fn one_bad_client_does_not_fail_the_trial_and_does_not_keep_others_from_it() {
     }
 }
 
+/// A kick, a ban or a lack of memory ends a connection in any state, without a report.
+#[test]
+fn a_trial_client_that_disappears_makes_room_for_the_next_one() {
+    let mut pool = Fixture::on_trial();
+    assert!(pool.state.accepts_client(pool.now));
+    assert!(!pool.state.needs_trial_client(pool.now, TIMES));
+    assert_eq!(pool.run(1, &[]), Trial);
+    assert!(pool.state.needs_trial_client(pool.now, TIMES));
+    assert_eq!([(); 2].map(|()| pool.state.accepts_client(pool.now)), [true, false]);
+}
+
 #[test]
 fn a_trial_on_brokers_that_do_not_answer_costs_two_clients() {
     let mut pool = Fixture::on_trial();
