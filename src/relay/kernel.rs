@@ -3,7 +3,7 @@
 use nix::sys::socket::getsockopt;
 use rustix::net::sockopt::{
     set_socket_keepalive, set_socket_recv_buffer_size, set_tcp_keepcnt, set_tcp_keepidle,
-    set_tcp_keepintvl, set_tcp_quickack, set_tcp_user_timeout,
+    set_tcp_keepintvl, set_tcp_quickack, set_tcp_user_timeout, tcp_user_timeout,
 };
 use socket2::SockRef;
 use std::io;
@@ -78,6 +78,13 @@ pub fn keep_alive(socket: impl AsFd, idle: Duration) -> io::Result<()> {
     TcpKeepalive::after(idle).apply(socket)
 }
 
+/// For a socket that is about to be closed. A user timeout also applies after that, in place of the kernel's limit of about 100 s
+/// (`tcp_orphan_retries`). With a long one, the socket of a dead peer would stay for hours, with its buffer and counted by no limit.
+pub(super) fn clear_long_user_timeout(socket: impl AsFd) -> io::Result<()> {
+    let timeout = Duration::from_millis(tcp_user_timeout(&socket)?.into());
+    if timeout > RETRANSMISSION_TIME { clear_user_timeout(socket) } else { Ok(()) }
+}
+
 /// Reverts [`keep_alive`].
 pub fn disable_keep_alive(socket: impl AsFd) -> io::Result<()> {
     set_socket_keepalive(&socket, false)?;
@@ -149,7 +156,7 @@ pub fn bound_unsent(socket: impl AsFd, bytes: usize) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustix::net::sockopt::{tcp_keepcnt, tcp_keepidle, tcp_keepintvl, tcp_user_timeout};
+    use rustix::net::sockopt::{tcp_keepcnt, tcp_keepidle, tcp_keepintvl};
     use std::net::TcpListener;
 
     /// Reads the options back, because the kernel refuses values out of its range.
@@ -172,6 +179,19 @@ mod tests {
                 assert_eq!(tcp_keepidle(&socket).unwrap(), idle);
                 assert!(interval <= idle && probes >= PROBES, "{keepalive:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_closed_socket_keeps_only_a_short_user_timeout() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let usual = TcpKeepalive::after(Duration::from_secs(60));
+        for (keepalive, left_ms) in
+            [(usual, 90_000), (usual.allowing(Duration::from_secs(1810)), 0)]
+        {
+            keepalive.apply(&socket).unwrap();
+            clear_long_user_timeout(&socket).unwrap();
+            assert_eq!(tcp_user_timeout(&socket).unwrap(), left_ms);
         }
     }
 }

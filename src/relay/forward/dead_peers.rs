@@ -7,7 +7,7 @@ use super::{Relay, idle};
 use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::guard::ConnectionEnd;
-use crate::relay::kernel::TcpKeepalive;
+use crate::relay::kernel::{TcpKeepalive, clear_long_user_timeout};
 use crate::relay::settings::Settings;
 use std::time::Duration;
 
@@ -35,6 +35,13 @@ impl Relay {
             silence_despite_probes(&self.guard.context.settings, self.mqtt_keep_alive_s());
         self.client.keep_alive(silence.map_or(usual, |silence| usual.allowing(silence)));
         self.broker.keep_alive(usual);
+    }
+
+    /// The connection has ended, so the kernel need not wait for the client's keep-alive any longer.
+    pub(super) fn end_keep_alive(&self) {
+        if self.watch != DeadPeerWatch::Off {
+            let _failed = clear_long_user_timeout(self.client.socket());
+        }
     }
 
     /// While one side takes nothing, the other one is not read, so a reset would go unnoticed. Returns the end if a side is too slow.

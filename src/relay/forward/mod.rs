@@ -138,6 +138,7 @@ impl Relay {
             return if has_migrated { Poll::Ready(()) } else { Poll::Pending };
         };
         self.close_or_hold_broker(admitted);
+        self.end_keep_alive();
         if let Some(code) = self.client.close_code() {
             self.guard.connection.details().close_code = Some(code);
         }
