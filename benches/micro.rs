@@ -19,6 +19,7 @@ use tidegate_tier::balance::{
     Affinity, Eligibility, Listing, PickRequest, Picker, PickerSettings, Policy, SlotKey,
 };
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::members::claims::Claim;
 use tidegate_tier::members::codec;
 use tidegate_tier::members::counts::{ConnectionCounts, KnownLists};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
@@ -93,15 +94,31 @@ impl PickerFixture {
 
     fn open(&mut self, route_key: Option<&[u8]>) {
         self.now += PACE;
-        let request = PickRequest {
-            excluded: &[],
-            source: IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)),
-            route_key,
-            allows_last_resort: false,
-        };
-        let picked = self.picker.pick(self.now, &request).expect("all are eligible");
+        let picked = self.picker.pick(self.now, &request(route_key)).expect("all are eligible");
         self.picker.established(picked.key, self.now);
         self.held.push_back(picked.key);
+    }
+
+    /// Lets clients wait for a claim, while the first endpoint is far ahead of the others.
+    fn claim(&mut self, endpoint_count: usize, members: usize, clients: u32) {
+        let mut peers = peers(endpoint_count, members, self.now);
+        peers[0].counts = counts(1, 10_000);
+        self.picker.set_peers("lb-z", peers.clone());
+        self.now += PACE;
+        let arrive = |_| self.picker.pick_or_claim(self.now, &request(None)).transpose();
+        let mut picks: Vec<_> = (0..clients).filter_map(arrive).collect();
+        let number = self.picker.publish_claims(self.now)[0].number;
+        for peer in &mut peers {
+            let claim = Claim { number, clients, evens_member: true };
+            (peer.answered, peer.claims) = (number, Some(vec![claim]));
+        }
+        self.picker.set_peers("lb-z", peers);
+        self.picker.serve_claims(self.now, &mut picks);
+        assert_eq!(picks.len(), clients as usize);
+        for pick in picks.into_iter().flatten() {
+            self.picker.established(pick.key, self.now);
+            self.picker.release(pick.key, false);
+        }
     }
 
     /// Opens a connection and closes the oldest.
@@ -111,6 +128,11 @@ impl PickerFixture {
             self.picker.release(oldest, false);
         }
     }
+}
+
+const fn request(route_key: Option<&[u8]>) -> PickRequest<'_> {
+    let source = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+    PickRequest { excluded: &[], source, route_key, allows_last_resort: false }
 }
 
 fn peers(endpoint_count: usize, members: usize, now: Instant) -> Vec<PeerCounts> {
@@ -145,6 +167,13 @@ fn pick_sticky(bencher: divan::Bencher<'_, '_>, endpoint_count: usize) {
         number += 1;
         fixture.churn(Some(&number.to_be_bytes()));
     });
+}
+
+/// A claim of twenty clients, after one of twenty at each peer: from their arrival until all have an endpoint.
+#[divan::bench(args = ENDPOINTS, consts = [3, 10])]
+fn claim_of_twenty<const MEMBERS: usize>(bencher: divan::Bencher<'_, '_>, endpoint_count: usize) {
+    let mut fixture = PickerFixture::new(endpoint_count, MEMBERS, Affinity::None);
+    bencher.bench_local(|| fixture.claim(endpoint_count, MEMBERS, 20));
 }
 
 /// The arrival of a peer's record, and the next pick.

@@ -291,7 +291,7 @@ impl Pool {
         now: Instant,
         request: &PickRequest<'_>,
     ) -> Result<(Slot, EndpointId), PickError> {
-        match self.try_pick(now, request)? {
+        match self.try_pick(now, request, false)? {
             PickOutcome::Now(slot, endpoint) => Ok((slot, endpoint)),
             PickOutcome::Queued(_) | PickOutcome::Claimed(_) => Err(PickError::Saturated),
         }
@@ -301,13 +301,19 @@ impl Pool {
         self: &Arc<Self>,
         now: Instant,
         request: &PickRequest<'_>,
+        may_claim: bool,
     ) -> Result<PickOutcome, PickRefusal> {
         let mut picker = self.picker.lock();
-        let chosen = match picker.pick_or_claim(now, request)? {
+        let pick = if may_claim {
+            picker.pick_or_claim(now, request)?
+        } else {
+            Some(picker.pick(now, request)?)
+        };
+        let chosen = match pick {
             Some(pick) => PickOutcome::new(self, pick),
             None => PickOutcome::Claimed(self.claims.join()),
         };
-        let has_new_claim = picker.has_new_claim();
+        let has_new_claim = picker.take_new_claim();
         drop(picker);
         if has_new_claim {
             self.claims.made.notify_one();
@@ -316,9 +322,9 @@ impl Pool {
         Ok(chosen)
     }
 
-    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, until `deadline` for capacity at the chosen one, and at most a second for any endpoint
-    /// to become eligible or to fall below its `max_connections`. After that second it takes a last resort, if there is one. It does not
-    /// wait when all eligible endpoints are excluded.
+    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, until `deadline` for capacity at the chosen
+    /// one, and at most a second for any endpoint to become eligible or to fall below its `max_connections`. After that second it takes a
+    /// last resort, if there is one. It does not wait when all eligible endpoints are excluded.
     ///
     /// Cancel-safe: the counts are corrected. `sleep_until` is the caller's timer, because relays have no runtime.
     pub async fn pick_until<S>(
@@ -330,10 +336,12 @@ impl Pool {
     where
         S: Future<Output = ()>,
     {
+        let mut may_claim = true;
         loop {
-            let mut chosen = self.choose_until(request, deadline, &sleep_until).await?;
+            let mut chosen = self.choose_until(request, may_claim, deadline, &sleep_until).await?;
             if let PickOutcome::Claimed(claimed) = chosen {
-                // The endpoints have changed meanwhile. The next choice finds out how.
+                may_claim = false;
+                // After a refusal, the endpoints have changed meanwhile. The next choice finds out how.
                 let Ok(outcome) = claimed.result(self, &sleep_until).await else { continue };
                 chosen = outcome;
             }
@@ -358,6 +366,7 @@ impl Pool {
     async fn choose_until<S>(
         self: &Arc<Self>,
         request: &PickRequest<'_>,
+        may_claim: bool,
         deadline: tokio::time::Instant,
         sleep_until: &impl Fn(tokio::time::Instant) -> S,
     ) -> Result<PickOutcome, PickError>
@@ -365,7 +374,7 @@ impl Pool {
         S: Future<Output = ()>,
     {
         let start = tokio::time::Instant::now();
-        match self.try_pick(start.into_std(), request) {
+        match self.try_pick(start.into_std(), request, may_claim) {
             Ok(chosen) => return Ok(chosen),
             Err(PickRefusal::Excluded) => return Err(PickError::NoEndpoint),
             Err(PickRefusal::NoEndpoint | PickRefusal::Full | PickRefusal::Pending) => {}
@@ -378,7 +387,7 @@ impl Pool {
             capacity_freed.as_mut().enable();
             let now = tokio::time::Instant::now();
             let request = PickRequest { allows_last_resort: now >= grace, ..*request };
-            let (until, error) = match self.try_pick(now.into_std(), &request) {
+            let (until, error) = match self.try_pick(now.into_std(), &request, may_claim) {
                 Ok(chosen) => return Ok(chosen),
                 Err(PickRefusal::Pending) => (deadline, PickError::Deadline),
                 Err(refusal @ PickRefusal::Excluded) => (now, refusal.into()),

@@ -67,6 +67,7 @@ pub(super) struct Claims {
     open: VecDeque<OpenClaim>,
     last_number: u64,
     numbered_at: f64,
+    has_new: bool,
     pub(super) served: ClaimedClients,
 }
 
@@ -75,28 +76,27 @@ impl Claims {
         self.open.is_empty()
     }
 
-    pub(super) fn has_unpublished(&self) -> bool {
-        self.open.back().is_some_and(|claim| claim.number.is_none())
+    /// True once for each claim.
+    pub(super) fn take_new(&mut self) -> bool {
+        std::mem::take(&mut self.has_new)
     }
 
     pub(super) fn add(&mut self, clients: u32, now: f64) {
-        match self.open.back_mut() {
-            Some(OpenClaim { number: None, clients: waiting, .. }) => *waiting += clients,
-            _ => self.open.push_back(OpenClaim {
-                number: None,
-                clients,
-                evens_member: false,
-                since: now,
-            }),
+        if let Some(OpenClaim { number: None, clients: waiting, .. }) = self.open.back_mut() {
+            *waiting += clients;
+            return;
         }
+        self.open.push_back(OpenClaim { number: None, clients, evens_member: false, since: now });
+        self.has_new = true;
     }
 
     /// The claims for a record.
     pub(super) fn publish(&mut self, peers: &Peers, now: f64) -> Vec<Claim> {
         // No client would ask for the end of these.
         self.open.retain(|claim| claim.clients > 0 || !claim.is_over(now));
-        let is_only = self.open.len() == 1;
-        if (is_only || now - self.numbered_at >= NUMBERED_APART_S)
+        // One at a time, because each can cost a connection when the peers compute it from other counts.
+        let may_even = !self.open.iter().any(|claim| claim.evens_member);
+        if (self.open.len() == 1 || now - self.numbered_at >= NUMBERED_APART_S)
             && self.open.len() <= CLAIMS_MAX
             && let Some(OpenClaim { number: number @ None, evens_member, .. }) =
                 self.open.back_mut()
@@ -104,7 +104,7 @@ impl Claims {
             let known = peers.responsive().flat_map(Peer::claims);
             let highest = known.map(|claim| claim.number).fold(self.last_number, u64::max);
             self.last_number = highest.saturating_add(1);
-            (*number, *evens_member, self.numbered_at) = (Some(self.last_number), is_only, now);
+            (*number, *evens_member, self.numbered_at) = (Some(self.last_number), may_even, now);
         }
         let published = |claim: &OpenClaim| {
             Some(Claim {
@@ -121,12 +121,7 @@ impl Claims {
         let oldest = *self.open.front()?;
         let is_over = oldest.is_over(now);
         let has_answered = |peer: &Peer, number| {
-            if peer.knows_claims() {
-                self.is_answered(number, peer)
-            } else {
-                // No client waits at a member that knows no claims, so its silence does mean that it has none.
-                is_over && peer.taken_at < oldest.since
-            }
+            self.is_answered(number, peer) || (is_over && peer.is_silently_idle(now))
         };
         let answered = oldest
             .number
@@ -134,8 +129,6 @@ impl Claims {
         let entitlement = match answered {
             Some(after) => Entitlement::All { after },
             None if !is_over => return None,
-            // This member has stalled, and has missed where the clients of the peers' claims went.
-            None if oldest.number.is_none() && peers.have_waiting_clients() => Entitlement::Nothing,
             None => Entitlement::Share,
         };
         self.open.pop_front();
@@ -145,11 +138,15 @@ impl Claims {
         Some(DueClaim { clients: oldest.clients, entitlement, evens_member: oldest.evens_member })
     }
 
-    /// Whether all peers that can answer have answered all claims so far. If not, their news is late.
-    pub(super) fn are_answered(&self, peers: &Peers) -> bool {
-        let mut answering =
-            peers.responsive().filter(|peer| peer.knows_claims() && !peer.record.is_indirect);
-        self.last_number == 0 || answering.all(|peer| self.is_answered(self.last_number, peer))
+    /// Whether the news is prompt: the peers have answered all claims so far, as far as they know claims.
+    pub(super) fn are_answered(&self, peers: &Peers, now: f64) -> bool {
+        let is_stalled =
+            self.open.back().is_some_and(|last| last.number.is_none() && last.is_over(now));
+        let has_answered = |peer: &Peer| {
+            let is_asked = peer.knows_claims() && self.last_number > 0;
+            !peer.record.is_indirect && (!is_asked || self.is_answered(self.last_number, peer))
+        };
+        !is_stalled && peers.responsive().all(has_answered)
     }
 
     /// A higher number than any of ours was meant for an earlier process, or an earlier pool with this name.

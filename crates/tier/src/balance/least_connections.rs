@@ -76,6 +76,12 @@ struct Expectation {
     at: f64,
 }
 
+impl Expectation {
+    const fn new(entitlement: Entitlement, candidates: Candidates, at: f64) -> Self {
+        Self { entitlement, group: candidates.precedence >> 1, at }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct LeastConnections {
     pub(super) claims: Claims,
@@ -84,6 +90,8 @@ pub(super) struct LeastConnections {
     /// The result of [`share::expect_shares`].
     top: f64,
     buffers: share::Buffers,
+    /// With zones: how many times its share of the connections an endpoint gets from its own zone.
+    zone_bound: Option<f64>,
     last_client_at: f64,
     is_alone: bool,
 }
@@ -95,9 +103,14 @@ impl LeastConnections {
             expectation: None,
             top: 0.0,
             buffers: share::Buffers::default(),
+            zone_bound: None,
             last_client_at: f64::NEG_INFINITY,
             is_alone: true,
         }
+    }
+
+    pub(super) const fn set_zone_bound(&mut self, bound: Option<f64>) {
+        self.zone_bound = bound;
     }
 
     /// Call this when the endpoints or the peers' records have changed.
@@ -136,7 +149,12 @@ impl LeastConnections {
                 return choose(self, table, claim.entitlement);
             };
             // The peers compute where these clients go, so only what is in the records may decide.
-            self.expect(claim.entitlement, table, peers, candidates, now);
+            self.expect(
+                Expectation::new(claim.entitlement, candidates, now),
+                claim.clients,
+                table,
+                peers,
+            );
             let part = own_part(table, peers);
             let load = |row: &Row| {
                 if claim.evens_member { row.shaped_load(row.own.into(), part) } else { row.load() }
@@ -152,7 +170,8 @@ impl LeastConnections {
                 Entitlement::Share
             };
             let choice = choose(self, table, entitlement)?;
-            if unevenness.is_among_lowest(&table.listed()[choice.row()?]) {
+            if !unevenness.is_coarse() || unevenness.is_among_lowest(&table.listed()[choice.row()?])
+            {
                 return Some(choice);
             }
         }
@@ -162,17 +181,19 @@ impl LeastConnections {
         let mut entitlement = Entitlement::Share;
         if self.is_alone {
             // It does not wait for its claim, but relies on the last one. So late news costs one connection at most.
-            if self.claims.are_answered(peers) {
+            if self.claims.are_answered(peers, now) {
                 entitlement = Entitlement::All { after: LAST };
             }
-            self.claims.add(0, now);
+            if peers.responsive().any(Peer::knows_claims) {
+                self.claims.add(0, now);
+            }
         }
         choose(self, table, entitlement)
     }
 
     /// Whether several members have a burst, on endpoints that only claims keep level enough.
     fn is_contended(&self, unevenness: &Unevenness, peers: &Peers, now: f64) -> bool {
-        let has_clients = |peer: &Peer| !self.is_alone && peer.taken_at > now - ALONE_AFTER_S;
+        let has_clients = |peer: &Peer| !self.is_alone && peer.dispatched_at > now - ALONE_AFTER_S;
         unevenness.is_coarse()
             && (peers.have_waiting_clients() || peers.responsive().any(has_clients))
             && peers.responsive().all(Peer::knows_claims)
@@ -180,7 +201,7 @@ impl LeastConnections {
 
     /// Lets the client wait for a claim, if it can, has not come alone, and all peers may answer.
     pub(super) fn claim(&mut self, client: Arrival, peers: &Peers, now: f64) -> bool {
-        let waits = client == Arrival::New && !self.is_alone && peers.can_answer();
+        let waits = client == Arrival::New && !self.is_alone && peers.can_answer(now);
         if waits {
             self.claims.add(1, now);
         }
@@ -199,7 +220,7 @@ impl LeastConnections {
         if entitlement == Entitlement::Nothing {
             return in_turn(table, peers, candidates).map(Choice::Row);
         }
-        self.expect(entitlement, table, peers, candidates, now);
+        self.expect(Expectation::new(entitlement, candidates, now), 1, table, peers);
         let (rows, last_turn) = (table.listed(), table.last_turn());
         let (first, part) = (peers.first_row(rows.len()), own_part(table, peers));
         let load = |row: &Row| {
@@ -215,15 +236,9 @@ impl LeastConnections {
         Some(if is_due { Choice::Row(index) } else { Choice::OutOfTurn(index) })
     }
 
-    fn expect(
-        &mut self,
-        entitlement: Entitlement,
-        table: &mut RowTable,
-        peers: &Peers,
-        candidates: Candidates,
-        at: f64,
-    ) {
-        let group = candidates.precedence >> 1;
+    /// Updates [`Row::expected`] before `clients` of this member get their endpoints.
+    fn expect(&mut self, wanted: Expectation, clients: u32, table: &mut RowTable, peers: &Peers) {
+        let Expectation { entitlement, group, at } = wanted;
         let is_valid = |known: Expectation| {
             (known.entitlement, known.group) == (entitlement, group)
                 && at - known.at <= EXPECT_AFTER_S
@@ -231,10 +246,13 @@ impl LeastConnections {
         if self.expectation.is_some_and(is_valid) {
             return;
         }
-        self.expectation = Some(Expectation { entitlement, group, at });
+        self.expectation = Some(wanted);
         let rows = table.listed_mut();
         if let Entitlement::All { after } = entitlement {
-            share::expect_claims(rows, group, peers, after);
+            let limit = self
+                .zone_bound
+                .map(|bound| bound * share::final_level(rows, group, peers, clients));
+            share::expect_claims(rows, group, peers, after, limit);
         } else {
             self.top = share::expect_shares(rows, group, peers, &mut self.buffers);
         }

@@ -16,6 +16,9 @@ const GOSSIP_SILENCE_S: f64 = 1.0;
 /// Upper limit of a rate in a record: no value from the network enters a formula unbounded.
 const RATE_MAX: f64 = 1e6;
 
+/// Seconds without a client after which a peer pushes the next one at once.
+const IDLE_AFTER_S: f64 = 0.25;
+
 /// The number of a claim that comes after all others.
 pub(super) const LAST: u64 = u64::MAX;
 
@@ -24,6 +27,8 @@ pub(super) struct Peer {
     pub(super) record: PeerCounts,
     /// When it took the record, on the picker's clock.
     pub(super) taken_at: f64,
+    /// When it took the last record that showed a new client.
+    pub(super) dispatched_at: f64,
     /// In this instance's zone, so it prefers the same endpoints.
     pub(super) is_near: bool,
     /// Its connections on each listed row.
@@ -35,13 +40,26 @@ impl Peer {
         self.record.claims.as_deref().unwrap_or_default()
     }
 
-    pub(super) fn has_waiting_clients(&self) -> bool {
-        self.claims().iter().any(|claim| claim.clients > 0)
-    }
-
     /// Whether it runs a release that makes and answers claims.
     pub(super) const fn knows_claims(&self) -> bool {
         self.record.claims.is_some()
+    }
+
+    /// A client raises the rate by one, which otherwise only decays.
+    fn find_dispatch(&mut self, before: Option<&Self>) {
+        let decayed =
+            before.map_or(0.0, |old| old.record.rate * decay(self.taken_at - old.taken_at));
+        self.dispatched_at = if self.record.rate > decayed + 0.5 {
+            self.taken_at
+        } else {
+            before.map_or(f64::NEG_INFINITY, |old| old.dispatched_at)
+        };
+    }
+
+    /// Whether its silence would mean that it has no clients. That holds for a member that knows no claims, because no client waits
+    /// there, and only while it is idle, because a busy one holds its changes back.
+    pub(super) fn is_silently_idle(&self, now: f64) -> bool {
+        !self.knows_claims() && now - self.dispatched_at > IDLE_AFTER_S
     }
 
     fn arrange(&mut self, rows: &[Row]) {
@@ -90,7 +108,8 @@ pub(super) struct Peers {
     rank: usize,
     /// Connections of the responsive ones on the listed rows.
     sum: f64,
-    have_waiting_clients: bool,
+    /// Clients in their claims.
+    waiting_clients: f64,
 }
 
 impl Peers {
@@ -100,8 +119,11 @@ impl Peers {
         peers.retain(|peer| *peer.record.id != *own_id);
         peers.sort_by(|a, b| a.record.id.cmp(&b.record.id).then(b.taken_at.total_cmp(&a.taken_at)));
         peers.dedup_by(|b, a| a.record.id == b.record.id);
-        for Peer { record: PeerCounts { rate, .. }, .. } in &mut peers {
+        for peer in &mut peers {
+            let rate = &mut peer.record.rate;
             *rate = if rate.is_finite() { rate.clamp(0.0, RATE_MAX) } else { 0.0 };
+            let known = self.all.binary_search_by(|old| old.record.id.cmp(&peer.record.id));
+            peer.find_dispatch(known.ok().map(|index| &self.all[index]));
         }
         self.rank = peers.partition_point(|peer| *peer.record.id < *own_id);
         let before = std::mem::replace(&mut self.all, peers);
@@ -138,8 +160,8 @@ impl Peers {
 
     fn settle(&mut self, rows: &mut [Row]) {
         rows.iter_mut().for_each(Row::update_precedence);
-        let have_waiting_clients = self.responsive().any(Peer::has_waiting_clients);
-        self.have_waiting_clients = have_waiting_clients;
+        self.waiting_clients =
+            self.claims_before(LAST).map(|(_, claim)| f64::from(claim.clients)).sum();
         self.sum = rows.iter().map(|row| row.peers).sum();
     }
 
@@ -162,13 +184,20 @@ impl Peers {
         })
     }
 
-    /// Whether there are peers, and datagrams reach them all.
-    pub(super) fn can_answer(&self) -> bool {
-        self.responsive().next().is_some() && self.responsive().all(|peer| !peer.record.is_indirect)
+    /// Whether a claim can succeed: there are peers, datagrams reach them, and each will answer or be silently idle.
+    pub(super) fn can_answer(&self, now: f64) -> bool {
+        let can_answer = |peer: &Peer| {
+            !peer.record.is_indirect && (peer.knows_claims() || peer.is_silently_idle(now))
+        };
+        self.responsive().next().is_some() && self.responsive().all(can_answer)
     }
 
     pub(super) const fn have_waiting_clients(&self) -> bool {
-        self.have_waiting_clients
+        self.waiting_clients > 0.0
+    }
+
+    pub(super) const fn waiting_clients(&self) -> f64 {
+        self.waiting_clients
     }
 
     pub(super) fn counts(&self) -> impl Iterator<Item = &ConnectionCounts> {

@@ -136,13 +136,13 @@ fn a_claim_comes_after_all_that_its_member_knows() {
 }
 
 #[test]
-fn a_member_that_has_missed_the_end_of_a_claim_fills_no_share() {
+fn a_member_that_is_too_busy_to_publish_its_claim_still_fills_its_share() {
     let mut gap = Gap::new();
-    gap.answer(0, 0, &[Claim { number: 1, clients: 300, evens_member: true }]);
+    gap.answer(0, 0, &[Claim { number: 1, clients: 100, evens_member: true }]);
     gap.after(MS);
-    gap.arrive(90);
+    gap.arrive(100);
     gap.after(CLAIM_WAIT);
-    assert_eq!(own(&gap.picker), [130, 130, 30]);
+    assert_eq!(own(&gap.picker), [100; 3]);
 }
 
 #[test]
@@ -180,6 +180,45 @@ fn a_client_that_an_endpoint_has_failed_does_not_wait_again() {
 }
 
 #[test]
+fn a_client_that_the_empty_endpoint_has_failed_does_not_enlarge_the_share_there() {
+    let mut gap = Gap::new();
+    gap.arrive(400);
+    gap.publish();
+    gap.now += CLAIM_WAIT;
+    gap.picker.pick(gap.now, &PickRequest { excluded: &[endpoint(2)], ..from(1) }).unwrap();
+    gap.picker.serve_claims(gap.now, &mut Vec::new());
+    assert!(own(&gap.picker)[2] <= 201, "{:?}", own(&gap.picker));
+}
+
+#[test]
+fn the_answers_of_idle_members_are_no_reason_for_further_claims() {
+    let mut gap = Gap::new();
+    adopt(&mut gap.picker, &[0, 0, 300]);
+    gap.arrive(1);
+    gap.answer(0, 0, &[]);
+    gap.after(MS);
+    assert_eq!(gap.arrive(30), 0);
+    gap.peers[0].rate = 1.0;
+    gap.after(MS);
+    assert_eq!(gap.arrive(30), 30, "a has clients, too");
+}
+
+#[test]
+fn clients_that_come_alone_fill_only_the_share_of_a_member_that_is_cut_off_or_stalls() {
+    for is_indirect in [true, false] {
+        let mut gap = Gap::new();
+        gap.peers[0].is_indirect = is_indirect;
+        gap.after(MS);
+        for _ in 0..250 {
+            gap.arrive(1);
+            // A member that stalls publishes nothing and reads nothing.
+            gap.now += 25 * MS;
+        }
+        gap.assert_about([150; 3]);
+    }
+}
+
+#[test]
 fn a_member_that_knows_no_claims_keeps_its_share_only_while_it_has_clients() {
     for (has_clients, expected) in [(false, [100, 100, 250]), (true, [150; 3])] {
         let mut gap = Gap::new();
@@ -189,11 +228,12 @@ fn a_member_that_knows_no_claims_keeps_its_share_only_while_it_has_clients() {
         let number = gap.publish();
         gap.answer(1, number, &[]);
         if has_clients {
-            gap.peers[0].taken_at = gap.now + MS;
+            (gap.peers[0].taken_at, gap.peers[0].rate) = (gap.now + MS, 1.0);
         }
         assert_eq!(gap.after(2 * MS), 0);
         gap.after(CLAIM_WAIT);
         gap.assert_about(expected);
+        assert_eq!(gap.arrive(5), if has_clients { 0 } else { 4 }, "no claim that cannot succeed");
     }
 }
 
@@ -339,10 +379,13 @@ fn the_counts_of_a_lost_peer_are_removed() {
 #[test]
 fn an_unresponsive_peer_is_left_out_of_the_choice_until_it_answers() {
     let now = Instant::now();
-    let mut picker = uncapped(2, now);
     let (a, c) = (record("a", now, 0.0, &[(0, 50)]), record("c", now, 0.0, &[(1, 20)]));
-    for (second, (is_unresponsive, emptier)) in (0..).zip([(false, 1), (true, 0), (false, 1)]) {
-        let now = now + Duration::from_secs(second);
+    for (is_unresponsive, emptier) in [(false, 1), (true, 0)] {
+        let mut picker = uncapped(2, now);
+        picker.set_peers(
+            "b",
+            vec![PeerCounts { is_unresponsive: !is_unresponsive, ..a.clone() }, c.clone()],
+        );
         picker.set_peers("b", vec![PeerCounts { is_unresponsive, ..a.clone() }, c.clone()]);
         assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(emptier));
         assert!(traffic(&picker).iter().map(|endpoint| endpoint.peers).eq([50, 20]));

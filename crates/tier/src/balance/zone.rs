@@ -72,8 +72,8 @@ impl OwnZone {
     }
 
     /// Whether the near endpoint at `index` may get another client. `coming`: clients that are in no counts yet, this one included.
-    /// `claimed`: those of them that the peers of this zone place first.
-    pub(super) fn has_room(&self, rows: &[Row], index: usize, coming: f64, claimed: f64) -> bool {
+    /// `expected`: those of them that earlier claims put there.
+    pub(super) fn has_room(&self, rows: &[Row], index: usize, coming: f64, expected: f64) -> bool {
         let row = &rows[index];
         let (mut all, mut weights, mut near_weights) = (coming, 0.0, 0.0);
         for other in rows.iter().filter(|other| other.belongs(row.precedence)) {
@@ -82,7 +82,7 @@ impl OwnZone {
             near_weights += if other.is_near { other.weight } else { 0.0 };
         }
         // The peers of this zone prefer the same endpoints.
-        let there = row.total() + (self.activity.unseen + claimed) * row.weight / near_weights;
+        let there = row.total() + expected + self.activity.unseen * row.weight / near_weights;
         there <= all * row.weight / weights * (1.0 + self.above)
     }
 }

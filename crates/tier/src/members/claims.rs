@@ -4,9 +4,10 @@
 //! received before the record was read. Releases without claims skip both sections.
 
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The most claims in a record. A member makes one each millisecond at most, and each lasts 20 ms at most.
+/// The most claims in a record. A member makes one every few milliseconds, and each lasts 20 ms at most.
 pub const CLAIMS_MAX: usize = 32;
 
 /// Clients that wait at a member for their endpoint. Its fields are its format on the wire.
@@ -33,6 +34,13 @@ impl Answer {
     /// Answers the claims of a pool up to this number.
     pub fn new(pool: &str, number: u64) -> Self {
         Self { pool: xxh3_64(pool.as_bytes()), number }
+    }
+
+    /// Adds `more` to `answers`, and keeps the highest number of each pool.
+    pub fn merge(answers: &mut Vec<Self>, more: Vec<Self>) {
+        answers.extend(more);
+        answers.sort_unstable_by_key(|answer| (answer.pool, Reverse(answer.number)));
+        answers.dedup_by_key(|answer| answer.pool);
     }
 
     /// Whether it is about this pool.

@@ -192,7 +192,8 @@ impl OwnRecord {
                 refreshed.needs_all = true;
             }
             refreshed.has_news |= has_news;
-            if has_news || is_faster {
+            // Claims are repeated until they end.
+            if has_news || is_faster || record.facts.last_claim().is_some() {
                 refreshed.changed.insert(pool.clone());
             }
             records.insert(pool, record);

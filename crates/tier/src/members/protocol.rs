@@ -228,7 +228,7 @@ impl MemberProtocol {
                 // The view also contains when a member was last received. That wakes no reader.
                 self.stale = self.stale.max(news).max(Staleness::Counts);
                 if !answers.is_empty() {
-                    self.unanswered.insert(other.addr, answers);
+                    Answer::merge(self.unanswered.entry(other.addr).or_default(), answers);
                 }
             }
             ApplyOutcome::Outdated => {}

@@ -320,3 +320,22 @@ fn claims_are_pushed_at_once_and_again_until_they_end() {
     }
     assert_eq!(pushed, [0, 1, 3, 5, 7]);
 }
+
+#[test]
+fn claims_in_two_pools_are_both_repeated_and_answered() {
+    let mut tier = TestTier::new(&["a", "b"]);
+    let two = |first: Vec<PoolReport>, mut second: Vec<PoolReport>| {
+        "other".clone_into(&mut second[0].pool);
+        [first, second].concat()
+    };
+    tier.instances[0].push(Push::Changes, two(claiming(0, 7), reports(0)), tier.now.at);
+    tier.instances[0].take_messages();
+    // That was lost. Only the other pool changes now.
+    tier.instances[0].push(Push::Changes, two(claiming(0, 7), reports(2)), tier.now.at);
+    tier.instances[0].push(Push::Changes, two(reports(0), claiming(2, 3)), tier.now.at);
+    tier.deliver();
+    tier.instances[1].answer(&two(reports(0), reports(0)), tier.now.at);
+    tier.deliver();
+    let view = tier.instances[0].view();
+    assert_eq!(["emqx", "other"].map(|pool| view.peer_counts(pool)[0].answered), [7, 3]);
+}

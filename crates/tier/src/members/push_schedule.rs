@@ -67,6 +67,8 @@ impl PushSchedule {
 
     /// Records whether the push that was just taken contained claims.
     pub const fn mark_claims(&mut self, has_claims: bool) {
+        // The end of a claim is news, too.
+        self.repeated &= !self.has_claims;
         self.has_claims = has_claims;
         if has_claims {
             self.claimed_at = self.last_at;

@@ -183,7 +183,7 @@ impl World {
             let request = PickRequest { allows_last_resort: true, ..request };
             result = process.picker.pick_or_claim(now, &request);
         }
-        if process.picker.has_new_claim() {
+        if process.picker.take_new_claim() {
             process.protocol.claim(now);
             process.needs_prompt_news = true;
         }

@@ -193,3 +193,19 @@ fn thirty_connections_in_three_zones_are_ten_each_and_stay_in_their_zone() {
         }
     }
 }
+
+#[test]
+fn bursts_in_all_zones_fill_an_empty_endpoint_and_keep_the_bound() {
+    for seed in 0..20 {
+        let mut world = World::new(Setup::new(4, 4, seed).with_zones(2));
+        let empty = world.rng.usize(..4);
+        world.drain(0, empty, true);
+        world.run_for(Duration::from_millis(100));
+        world.ramp(900, Duration::from_secs(1));
+        world.drain(0, empty, false);
+        world.run_for(Duration::from_millis(100));
+        (0..800).for_each(|client| world.connect(client % 4));
+        world.run_for(Duration::from_millis(100));
+        world.check_bound(4, &format!("a burst in two zones, seed {seed}"));
+    }
+}

@@ -4,13 +4,11 @@ use super::Picker;
 use crate::balance::claims::{DueClaim, Entitlement};
 use crate::balance::join_cap::JoinCap;
 use crate::balance::least_connections::{Arrival, Candidates, Choice};
-use crate::balance::peers::{LAST, Peer};
 use crate::balance::table::Survey;
 use crate::balance::zone::OwnZone;
 use crate::balance::{
     Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
 };
-use crate::members::claims::Claim;
 
 /// What decides when affinity does not. One value, so that a pick without zones does not check for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,22 +115,18 @@ impl Picker {
         self.choose_least(client, now, all)
     }
 
+    /// Call it after the choice of `index`, which updates what is expected there.
     fn has_room_in_zone(&self, client: Arrival, index: usize) -> bool {
-        let (own, number) = match client {
+        let rows = self.table.listed();
+        let (known, expected) = match client {
             Arrival::Claimed(DueClaim {
-                clients, entitlement: Entitlement::All { after }, ..
-            }) => (clients, after),
-            Arrival::Claimed(DueClaim { clients, .. }) => (clients, LAST),
-            Arrival::New | Arrival::Urgent => (1, LAST),
+                clients, entitlement: Entitlement::All { .. }, ..
+            }) => (f64::from(clients) + self.peers.waiting_clients(), rows[index].expected),
+            Arrival::Claimed(DueClaim { clients, .. }) => (clients.into(), 0.0),
+            Arrival::New | Arrival::Urgent => (1.0, 0.0),
         };
-        let clients = |(_, claim): (&Peer, Claim)| f64::from(claim.clients);
-        let waiting: f64 = self.peers.claims_before(LAST).map(clients).sum();
-        let coming = f64::from(own) + self.activity.unseen + waiting;
-        let near = self.peers.claims_before(number).filter(|(peer, _)| peer.is_near);
-        let claimed = near.map(clients).sum();
-        self.zone
-            .as_ref()
-            .is_some_and(|zone| zone.has_room(self.table.listed(), index, coming, claimed))
+        let coming = known + self.activity.unseen;
+        self.zone.as_ref().is_some_and(|zone| zone.has_room(rows, index, coming, expected))
     }
 
     fn affinity_key(&self, request: &PickRequest<'_>) -> Option<u64> {

@@ -116,6 +116,7 @@ impl Picker {
         self.observed_at = None;
         let join_rate = self.settings.join_rate;
         let zone = self.settings.zone.as_ref().filter(|_| self.strategy == Strategy::OwnZone);
+        self.least.set_zone_bound(zone.map(|zone| 1.0 + zone.above));
         self.zone = zone.map(|zone| OwnZone::new(zone.above, join_rate));
         let join_rate = if self.zone.is_some() { 0 } else { join_rate };
         self.join_cap.configure(join_rate, self.table.listed_mut());
@@ -148,6 +149,7 @@ impl Picker {
             is_near: zone.is_some_and(|zone| zone.has(record.address)),
             taken_at: self.seconds(record.taken_at),
             record,
+            dispatched_at: f64::NEG_INFINITY,
             by_row: Vec::new(),
         });
         self.peers.set(own_id, peers.collect(), self.table.listed_mut());
@@ -205,9 +207,9 @@ impl Picker {
         self.least.claims.served
     }
 
-    /// Whether there is a claim that no record contains yet. Publish one at once.
-    pub fn has_new_claim(&self) -> bool {
-        self.least.claims.has_unpublished()
+    /// True once for each new claim. Send a record at once then.
+    pub fn take_new_claim(&mut self) -> bool {
+        self.least.claims.take_new()
     }
 
     /// The claims for a record that is sent now. Read [`Picker::counts`] with them, without a pick in between.
@@ -220,7 +222,7 @@ impl Picker {
         let rows = self.table.listed();
         let is_uneven = || {
             let precedence = rows.iter().map(|row| row.precedence).min()?;
-            let candidates = Candidates { precedence, only_near: self.zone.is_some() };
+            let candidates = Candidates { precedence, only_near: false };
             let unevenness = Unevenness::of(rows, candidates, self.peers.members())?;
             Some(precedence != INELIGIBLE && unevenness.is_large())
         };

@@ -148,7 +148,7 @@ fn vanished_endpoints_stay_until_their_last_connection_ends() {
     fixture.traffic[1].own = 1;
     fixture.resolve(1);
     assert_eq!(fixture.states(), ["up", "vanished"]);
-    assert_eq!(fixture.state.listings().len(), 1, "the index of the echo policy leaves it out");
+    assert_eq!(fixture.state.listings().len(), 1, "the picker does not list it");
     fixture.traffic[1].own = 0;
     let effects = fixture.advance(0);
     assert_eq!(fixture.states(), ["up"]);
