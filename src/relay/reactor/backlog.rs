@@ -23,6 +23,7 @@ pub(super) enum Backlog {
 impl Backlog {
     /// The time up to which all events have been fetched with `events`, which are those of the turn at `now`. `None`: timers have to wait.
     /// `next_tick` is the one timer that the reactor does not know.
+    #[inline]
     pub(super) fn fetched_until(
         &mut self,
         reactor: &Reactor,
@@ -34,6 +35,17 @@ impl Backlog {
             *self = Self::Unmarked;
             return Some(now);
         }
+        self.follow_marker(reactor, events, now, next_tick)
+    }
+
+    #[cold]
+    fn follow_marker(
+        &mut self,
+        reactor: &Reactor,
+        events: &[Event],
+        now: Instant,
+        next_tick: Instant,
+    ) -> Option<Instant> {
         let (fetched_until, next) = match *self {
             Self::Unmarked => (None, Self::Clearing),
             _ if events.iter().all(|event| decode_event(event).is_some()) => return None,
