@@ -28,6 +28,8 @@ from .tier import Tier
 # A check goes on as soon as all is well, so these only decide how long it takes to report that it is not.
 CONNECTED_TIMEOUT_S = 15.0
 DELIVERED_TIMEOUT_S = 5.0
+# A message that comes late is not lost. After a closed window, TCP can take many seconds to go on.
+CAUGHT_UP_TIMEOUT_S = 30.0
 # The default of tidegate's `connack_timeout`.
 MOVED_AFTER_S = 5.0
 
@@ -88,7 +90,7 @@ class Player:
         if check.is_last:
             for client in site.clients:
                 client.is_talking = client.is_reading_slowly = False
-            await until(lambda: site.ledger.in_flight() == 0, DELIVERED_TIMEOUT_S)
+            await until(lambda: site.ledger.in_flight() == 0, CAUGHT_UP_TIMEOUT_S)
         await until(lambda: site.absent() == 0, CONNECTED_TIMEOUT_S)
         await until(lambda: len(self._moved()) == len(self._served_late()), DELIVERED_TIMEOUT_S)
         await until(lambda: site.absent() == 0 and site.wrong_presence() <= self._wrong_presence, DELIVERED_TIMEOUT_S)
