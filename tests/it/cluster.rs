@@ -33,7 +33,7 @@ impl Tier {
     pub(crate) fn new(pool: &str) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         let tier = Self {
-            net: 200 + NEXT.fetch_add(1, Ordering::Relaxed),
+            net: 150 + NEXT.fetch_add(1, Ordering::Relaxed),
             folder: Folder::new(),
             pool: pool.to_owned(),
             running: [None, None, None],

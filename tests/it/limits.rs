@@ -158,7 +158,9 @@ async fn a_throttled_client_that_leaves_is_closed_at_once_and_loses_nothing() {
 
 /// A tier of `instances` that bans after four refused logins.
 async fn tier_with_bans(broker: &FakeBroker, instances: u8) -> Tier {
-    let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
+    // A later probe could take the script that is meant for the next client.
+    let health = r#"health = { interval = "1h", fast_interval = "1h" }"#;
+    let mut tier = Tier::new(&format!("endpoints = [\"{}\"]\n{health}", broker.addr()));
     for index in (0..instances).map(usize::from) {
         tier.spawn(index, |text| {
             text.push_str("\n[bans]\nrefused_logins = 4\n");
