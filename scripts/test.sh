@@ -146,6 +146,8 @@ if engine; then wait_job image; fi
 if [ "${TEST_ACCEPTANCE:-yes}" = yes ]; then
     section "acceptance, quick"
     TIDEGATE=$debug/tidegate ./scripts/acceptance/all.sh --quick
+    section "comparison with HAProxy"
+    TIDEGATE=$debug/tidegate ./scripts/compare.sh 1 8 20
 fi
 
 section "instructions per message"
