@@ -6,9 +6,11 @@
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
 
-// Layer 5: the composition root and the command line.
+// Layer 6: the composition root and the command line.
 pub mod app;
 pub mod cli;
+// Layer 5: what is in force.
+mod running;
 // Layer 4: the configuration.
 pub mod config;
 // Layer 3: serving clients and operators.
@@ -36,4 +38,5 @@ mod encoding;
 pub mod error_chain;
 pub mod log_limit;
 pub mod secret;
+mod tasks;
 pub mod units;

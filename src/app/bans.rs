@@ -1,17 +1,18 @@
 //! Bans: applies the tier's bans to this instance's listeners and connections, and requests automatic ones.
 
-use super::tasks::Tasks;
-use super::tier::Tier;
 use crate::admin::{BanChange, BanError, BanOrder, BanView};
 use crate::app::api::clients::LiveClients;
-use crate::app::listeners::{ActiveListener, ActiveListeners, ListenerSet};
-use crate::app::pools::PoolDependencies;
-use crate::app::reload::active_config::ConfigReceiver;
+use crate::app::listeners::ListenerSet;
 use crate::clock::wall_ms;
 use crate::listener::{AddressSet, BannedAddresses};
 use crate::log_limit::{LimitedEvent, LogLimiter};
 use crate::orders::Orders;
 use crate::relay::AbuseTracker;
+use crate::running::active_config::ConfigReceiver;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::pools::PoolDependencies;
+use crate::running::tier::Tier;
+use crate::tasks::Tasks;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;

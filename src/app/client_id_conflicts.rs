@@ -2,10 +2,10 @@
 //! queried for it.
 
 use super::api::other_members;
-use super::tier::Tier;
 use crate::admin::{self, MemberResponse};
 use crate::pool::Pool;
 use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
+use crate::running::tier::Tier;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;

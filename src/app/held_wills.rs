@@ -1,9 +1,9 @@
 //! Wills that are held for clients of another instance: requests their release from other members, and serves such requests.
 
-use super::pool_set::PoolSet;
 use crate::cluster::Cluster;
 use crate::pool::Pool;
 use crate::pool::held_wills::{RELEASE_TIMEOUT, ReleaseReceiver, WillKey};
+use crate::running::pool_set::PoolSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use tokio::task::JoinSet;

@@ -1,8 +1,10 @@
 //! Compares the host's limits with what the configuration needs, for `tidegate check --host` and a log line at start. It does not change
 //! them: these settings belong to the whole machine, or to a container's network.
 
-use super::limits::{connections_with, raise_descriptor_limit, reserve_descriptors, reserved};
 use crate::config::Config;
+use crate::running::limits::{
+    connections_with, raise_descriptor_limit, reserve_descriptors, reserved,
+};
 use rustix::process::{Resource, getrlimit};
 use std::fmt;
 

@@ -4,8 +4,7 @@ use super::api::{COMMIT, InstanceBackend, VERSION, views};
 use super::control::Control;
 use super::host;
 use super::lifecycle::InstancePhase;
-use super::limits::ResourceLimits;
-use super::listeners::{self, ActiveListener, ListenerError, ListenerSet};
+use super::listeners::{self, ListenerError, ListenerSet};
 use super::start::{Signals, StartError, bind_admin};
 use super::systemd::fd_store::FdStore;
 use super::systemd::service;
@@ -15,6 +14,8 @@ use crate::listener::{WorkerSlot, Workers};
 use crate::metrics::Metrics;
 use crate::pool::Pool;
 use crate::relay::{ConnectionRegistry, WorkerClock};
+use crate::running::limits::{ResourceLimits, worker_count};
+use crate::running::listeners::ActiveListener;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -161,11 +162,4 @@ fn first(errors: Vec<ListenerError>) -> ListenerError {
 fn stopped(stop: &CancellationToken, error: io::Error) -> StartError {
     stop.cancel();
     StartError::Thread(error)
-}
-
-pub(super) fn worker_count(config: &Config) -> usize {
-    match config.instance.workers {
-        0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        workers => workers,
-    }
 }

@@ -2,13 +2,13 @@
 //! the others. An operator starts it, or `pools.NAME.level` does so automatically. Every member closes its own part.
 
 use super::api::clients::LiveClients;
-use super::lifecycle::{CloseSchedule, POLL_INTERVAL};
 use crate::client_class::ClientClass;
 use crate::clock::{system_clock, unix_ms};
 use crate::close_reason::CloseReason;
 use crate::listener::WorkerSlot;
 use crate::pool::{Affinity, EndpointReport, Policy, Pool, Zones};
 use crate::relay::{ChosenConnection, ConnectionView};
+use crate::running::pace::{CloseSchedule, POLL_INTERVAL};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -3,17 +3,18 @@
 //! A socket belongs to its address: while a listener keeps its address, clients in the socket's queue are kept, even if the listener's name
 //! changes. Reading order: [`prepare`], which may fail and changes nothing, then [`ListenerSet::commit`], which does not fail.
 
-use super::contexts::ContextDependencies;
-use super::pool_set::PoolSet;
 use super::systemd::fd_store::FdStore;
 use super::upgrade::handover::{InheritedSockets, OutgoingSockets, SocketRole};
 use crate::config::{Config, Environment as _, System, files};
 use crate::listener::{
-    self, AccessList, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts,
-    ListCollector, ListError, ListenerLimits, Settings, WorkerSlot, Workers,
+    self, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts, ListCollector,
+    ListError, ListenerLimits, Settings, WorkerSlot, Workers,
 };
 use crate::metrics::{LiveCollector, Metrics};
 use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
+use crate::running::contexts::ContextDependencies;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::pool_set::PoolSet;
 use crate::tls::{self, CertificateError, Store};
 use arc_swap::ArcSwap;
 use std::io;
@@ -45,18 +46,6 @@ pub enum ListenerError {
         source: ListError,
     },
 }
-
-#[derive(Clone, Debug)]
-pub(crate) struct ActiveListener {
-    pub(crate) settings: Settings,
-    /// The actual address, for port 0 in the configuration.
-    pub(crate) addr: SocketAddr,
-    pub(crate) store: Option<Arc<Store>>,
-    pub(crate) access_list: Arc<AccessList>,
-}
-
-/// All accepting listeners, for the admin API and for [`prepare`]. Clones share them.
-pub(crate) type ActiveListeners = Arc<ArcSwap<Vec<ActiveListener>>>;
 
 /// A listener after all steps that can fail.
 struct PreparedListener {

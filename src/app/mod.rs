@@ -2,10 +2,8 @@
 //!
 //! Reading order:
 //! - `instance` starts the threads, `control` the parts on the control thread, `signals` and `lifecycle` end it.
-//! - `listeners` accept clients, `pools` and `pool_set` hold the brokers. `own_sockets` removes brokers that are this instance itself,
-//!   `families` their second addresses. `on_down` closes the connections of brokers that are down, `retirement` removes pools.
-//! - `limits` and `memory` limit the instance, `bans` refuses clients, `client_id_conflicts` reports duplicate client ids.
-//! - `tier` connects the instance to the other members, `orders` applies and stores operators' orders.
+//! - `listeners` has the sockets that accept clients, `bans` refuses clients, `client_id_conflicts` reports duplicate client ids.
+//! - `tier` connects the instance to the other members.
 //! - `reload` and `watch` change a running instance, `upgrade` replaces its process.
 //! - `api` is the backend of the admin API, `history` has its plots, `log` the log, `systemd` the service. `start`, `host`, `sandbox` and
 //!   `peer_check` are for the start and for `tidegate check`.
@@ -13,25 +11,16 @@
 mod api;
 pub(crate) mod bans;
 mod client_id_conflicts;
-mod contexts;
 mod control;
-mod families;
 mod held_wills;
 mod history;
 mod host;
 mod instance;
 mod levelling;
 mod lifecycle;
-mod limits;
 mod listeners;
 mod log;
-mod memory;
-mod on_down;
-mod orders;
-mod own_sockets;
 mod peer_check;
-mod pool_set;
-mod pools;
 mod reassign;
 mod reload;
 mod retirement;
@@ -39,7 +28,6 @@ mod sandbox;
 mod signals;
 mod start;
 mod systemd;
-mod tasks;
 mod tier;
 mod upgrade;
 mod watch;
@@ -55,6 +43,7 @@ pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, reload_socket_pat
 pub use upgrade::handover::HandoverError;
 
 use crate::config::{ConfigError, LoadedConfig};
+use crate::running::limits;
 use std::path::PathBuf;
 
 /// Runs one instance until it has drained after SIGTERM or SIGINT.

@@ -3,12 +3,12 @@
 
 use super::api::InstanceBackend;
 use super::levelling::level_one;
-use super::listeners::ActiveListener;
-use super::pool_set::Pools;
 use crate::close_reason::CloseReason;
 use crate::listener::Settings;
 use crate::pool::{FallbackSettings, Pool};
 use crate::relay::ConnectionView;
+use crate::running::listeners::ActiveListener;
+use crate::running::pool_set::Pools;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Removes a pool that is no longer configured: waits for its connections to end, then closes the rest at a limited rate.
 
-use super::lifecycle::{ClosePacer, POLL_INTERVAL};
-use super::pool_set::{PoolSet, Pools};
-use super::pools::RunningPool;
-use super::reload::active_config::ConfigReceiver;
 use crate::close_reason::CloseReason;
 use crate::relay::ConnectionRegistry;
+use crate::running::active_config::ConfigReceiver;
+use crate::running::pace::{ClosePacer, POLL_INTERVAL};
+use crate::running::pool_set::{PoolSet, Pools};
+use crate::running::pools::RunningPool;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 

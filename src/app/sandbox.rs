@@ -4,9 +4,9 @@
 //! thread and those it starts later, so it comes before the log's thread. Core dumps are disabled, because they would
 //! contain keys and passwords. Reading is not restricted, because a reload may name any file; it depends on the user of the process.
 
-use super::orders::file::OrderFile;
 use super::systemd::service;
 use crate::config::Config;
+use crate::running::orders::file::OrderFile;
 use landlock::{
     ABI, AccessFs, RestrictionStatus, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _,
     RulesetError, RulesetStatus, path_beneath_rules,

@@ -1,7 +1,7 @@
 //! The signals of the process. Their handlers are installed before anything else, because by default each of them ends the process. A
 //! signal that arrives during the start waits until the control thread reads it.
 
-use super::tasks::Tasks;
+use crate::tasks::Tasks;
 use std::io;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};

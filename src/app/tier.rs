@@ -4,10 +4,6 @@
 use super::api::{COMMIT, VERSION, other_members};
 use super::client_id_conflicts;
 use super::held_wills;
-use super::orders::cluster_updates;
-use super::pool_set::PoolSet;
-use super::pools::{RunningPool, SharedResolver};
-use super::tasks::Tasks;
 use crate::admin;
 use crate::clock::system_clock;
 use crate::cluster::{
@@ -18,51 +14,15 @@ use crate::config::Config;
 use crate::orders::Orders;
 use crate::pool::Pool;
 use crate::relay::AbuseTracker;
+use crate::running::orders::cluster_updates;
+use crate::running::pool_set::PoolSet;
+use crate::running::pools::{RunningPool, SharedResolver};
+use crate::running::tier::Tier;
+use crate::tasks::Tasks;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::members::own_record::PoolReport;
-use tidegate_tier::members::view::ClusterView;
-use tokio::sync::watch;
-
-/// The members and the orders that they share. An instance without a cluster is the only member.
-#[derive(Clone)]
-pub(crate) struct Tier {
-    pub(crate) orders: Orders,
-    membership: Membership,
-}
-
-#[derive(Clone)]
-enum Membership {
-    Clustered(Cluster),
-    Standalone(watch::Sender<Arc<ClusterView>>),
-}
-
-impl Tier {
-    pub(crate) const fn new(orders: Orders, cluster: Cluster) -> Self {
-        Self { orders, membership: Membership::Clustered(cluster) }
-    }
-
-    pub(crate) fn alone(orders: Orders, name: &str) -> Self {
-        let now = tokio::time::Instant::now().into_std();
-        let view = watch::Sender::new(Arc::new(ClusterView::alone(name.into(), now)));
-        Self { orders, membership: Membership::Standalone(view) }
-    }
-
-    pub(crate) const fn cluster(&self) -> Option<&Cluster> {
-        match &self.membership {
-            Membership::Clustered(cluster) => Some(cluster),
-            Membership::Standalone(_) => None,
-        }
-    }
-
-    pub(crate) fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
-        match &self.membership {
-            Membership::Clustered(cluster) => cluster.view(),
-            Membership::Standalone(view) => view.subscribe(),
-        }
-    }
-}
 
 /// `socket`: that of the old process.
 pub(crate) async fn join(

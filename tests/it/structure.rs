@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Modules of the package from the top down. Each may import those on lower lines, but none on its own.
-const LAYERS: [&[&str]; 6] = [
+const LAYERS: [&[&str]; 7] = [
     &["app", "cli"],
+    &["running"],
     &["config"],
     &["listener", "relay", "admin"],
     &["pool", "cluster", "discovery", "health", "tls"],
@@ -20,6 +21,7 @@ const LAYERS: [&[&str]; 6] = [
         "error_chain",
         "log_limit",
         "secret",
+        "tasks",
         "units",
     ],
 ];

@@ -4,10 +4,6 @@ use crate::admin::{
     BusiestView, CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
     busiest,
 };
-use crate::app::lifecycle::{ClosePacer, POLL_INTERVAL};
-use crate::app::listeners::{ActiveListener, ActiveListeners};
-use crate::app::pool_set::PoolSet;
-use crate::app::reload::active_config::ConfigReceiver;
 use crate::client_class::ClientClass;
 use crate::client_query::{ClientQuery, ClientSelector, ClientSort};
 use crate::close_reason::CloseReason;
@@ -16,6 +12,10 @@ use crate::pool::client_id_conflicts::OtherClient;
 use crate::relay::busiest::ConnectStats;
 use crate::relay::refusals::RefusalSummary;
 use crate::relay::{ConnectionView, FailedAttempt};
+use crate::running::active_config::ConfigReceiver;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::pace::{ClosePacer, POLL_INTERVAL};
+use crate::running::pool_set::PoolSet;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

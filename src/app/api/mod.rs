@@ -2,7 +2,6 @@
 
 pub(crate) mod clients;
 pub(crate) mod other_members;
-pub(crate) mod outage;
 mod problems;
 pub(crate) mod views;
 
@@ -10,17 +9,9 @@ use super::bans;
 use super::history::MetricHistory;
 use super::levelling::{Levelling, UNDER_WAY};
 use super::lifecycle::InstancePhase;
-use super::listeners::{ActiveListener, ActiveListeners};
 use super::log::{self, journal};
-use super::memory::Memory;
-use super::pool_set::PoolSet;
-use super::pools::RunningPool;
-use super::reload::active_config::{ConfigReceiver, ReloadRequest};
-use super::reload::fingerprint::combine;
-use super::tasks::Tasks;
-use super::tier::Tier;
+use super::reassign;
 use super::watch::config_file::{self, ConfigDrift};
-use super::{orders, reassign};
 use crate::admin::journal::Event;
 use crate::admin::{
     AdminBackend, BanChange, BanError, BanOrder, BanView, ClientsView, DrainView, HistoryQuery,
@@ -32,6 +23,15 @@ use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
 use crate::metrics::Metrics;
 use crate::pool::EndpointReport;
+use crate::running::active_config::{ConfigReceiver, ReloadRequest};
+use crate::running::fingerprint::combine;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::memory::Memory;
+use crate::running::orders;
+use crate::running::pool_set::PoolSet;
+use crate::running::pools::RunningPool;
+use crate::running::tier::Tier;
+use crate::tasks::Tasks;
 use clients::LiveClients;
 use parking_lot::Mutex;
 use std::path::PathBuf;

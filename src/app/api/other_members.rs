@@ -3,9 +3,9 @@
 use crate::admin;
 use crate::admin::{MemberResponse, PendingResponses};
 use crate::app::held_wills;
-use crate::app::pool_set::PoolSet;
 use crate::cluster::exchange::REPLY_TIMEOUT;
 use crate::cluster::{Cluster, Inquiry, InquiryReply, REPLY_BYTES_MAX};
+use crate::running::pool_set::PoolSet;
 use std::sync::Arc;
 use tidegate_tier::members::view::MemberState;
 use tokio::sync::mpsc;

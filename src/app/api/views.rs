@@ -5,9 +5,9 @@ use crate::admin::{
     SpreadView,
 };
 use crate::app::levelling::excess_of;
-use crate::app::pools::RunningPool;
-use crate::app::reload::fingerprint::combine;
 use crate::pool::{EndpointReport, Zones, comparable};
+use crate::running::fingerprint::combine;
+use crate::running::pools::RunningPool;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::pool_state::takes_connections;

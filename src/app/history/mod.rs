@@ -7,12 +7,12 @@ mod export;
 mod points;
 mod ring;
 
-use super::pool_set::PoolSet;
 use crate::admin::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 use crate::clock::wall_ms;
 use crate::close_reason::{ByReason, CloseReason};
 use crate::metrics::{Metrics, ProcessUsage};
 use crate::pool::EndpointReport;
+use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
 use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
 use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP};

@@ -1,19 +1,13 @@
 //! Reloads after SIGHUP, an operator's request or a change of the file. They run one after another, and each succeeds completely or changes
 //! nothing. Everything that can fail is prepared on another thread ([`transaction`]), then all changes are applied at once.
 
-pub(crate) mod active_config;
-pub(crate) mod fingerprint;
 pub(crate) mod transaction;
 
 use super::api::InstanceBackend;
-use super::limits::ResourceLimits;
 use super::listeners::ListenerSet;
 use super::log;
-use super::pool_set::Pools;
-use super::pools::{PoolDependencies, RunningPool};
 use super::retirement;
 use super::systemd::notify;
-use super::tasks::Tasks;
 use super::tier;
 use super::upgrade::handover::HandoverSocket;
 use super::upgrade::migration::MigrationSender;
@@ -22,7 +16,11 @@ use crate::admin::{self, ReloadOrder, ReloadView};
 use crate::app::signals::ReceivedSignals;
 use crate::config::Config;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
-use active_config::{ActiveConfig, ReloadRequest};
+use crate::running::active_config::{ActiveConfig, ReloadRequest};
+use crate::running::limits::ResourceLimits;
+use crate::running::pool_set::Pools;
+use crate::running::pools::{PoolDependencies, RunningPool};
+use crate::tasks::Tasks;
 use std::io;
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;

@@ -1,15 +1,16 @@
 //! The part of a reload that can fail: reads the file and all files that it names, and binds new addresses. It runs on its own thread,
 //! because a file system that hangs must not block health checks or gossip. It does not change anything that is running.
 
-use super::active_config::ActiveConfig;
 use crate::admin::ChangeView;
-use crate::app::listeners::{self, ActiveListener, ListenerError, PreparedListeners};
+use crate::app::listeners::{self, ListenerError, PreparedListeners};
 use crate::app::start::bind_admin;
 use crate::app::upgrade::handover::InheritedSockets;
 use crate::clock::system_clock;
 use crate::config;
 use crate::config::{Config, ConfigError, LoadedConfig, PoolConfig, System};
 use crate::error_chain::Chain;
+use crate::running::active_config::ActiveConfig;
+use crate::running::listeners::ActiveListener;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -12,11 +12,12 @@
 //! Earlier releases send `r` for a reload, and reload after any byte. They close connections that send nothing.
 
 use crate::admin::ReloadOrder;
-use crate::app::reload::active_config::ReloadRequest;
 use crate::app::reload::refused;
-use crate::app::tasks::Tasks;
 use crate::app::upgrade::handover::HandoverSocket;
 use crate::config::InstanceSettings;
+use crate::running::active_config::ReloadRequest;
+use crate::running::folders::folder;
+use crate::tasks::Tasks;
 use rustix::process::{DumpableBehavior, dumpable_behavior};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
@@ -66,12 +67,6 @@ impl Program {
             watchdog: std::env::var_os(WATCHDOG_VARIABLE),
         })
     }
-}
-
-/// The first folder in a variable that systemd sets.
-pub(crate) fn folder(variable: &str) -> Option<PathBuf> {
-    let folders = std::env::var_os(variable)?;
-    std::env::split_paths(&folders).next()
 }
 
 /// The path of the reload socket. `None`: systemd has not provided a folder.

@@ -4,12 +4,12 @@
 use super::handover::{NewProcess, OldProcess, OldProcessEvent};
 use crate::app::api::InstanceBackend;
 use crate::app::listeners::Adopter;
-use crate::app::pool_set::PoolSet;
 use crate::app::systemd::notify;
 use crate::relay::{
     ConnectionOrigin, ConnectionRegistry, ConnectionState, MigratedConnection, MigrationSink,
     Sockets,
 };
+use crate::running::pool_set::PoolSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

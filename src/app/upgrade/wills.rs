@@ -1,7 +1,7 @@
 //! Moves held wills to the new process. Without a cluster, it cannot ask the old one to release them.
 
-use crate::app::pool_set::PoolSet;
 use crate::pool::{HeldWill, PickContext, PickReason, WillKey};
+use crate::running::pool_set::PoolSet;
 use serde::{Deserialize, Serialize};
 use std::os::fd::OwnedFd;
 use std::time::Duration;

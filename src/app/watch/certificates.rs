@@ -7,12 +7,13 @@
 //! written.
 
 use super::settled::FileState;
-use crate::app::listeners::{ActiveListener, ActiveListeners, log_certificates};
-use crate::app::pool_set::PoolSet;
-use crate::app::pools::RunningPool;
+use crate::app::listeners::log_certificates;
 use crate::config::{Environment as _, System, files};
 use crate::error_chain::Chain;
 use crate::listener::{AccessList, AddressSet, ListKind, read_list};
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::pool_set::PoolSet;
+use crate::running::pools::RunningPool;
 use crate::tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;

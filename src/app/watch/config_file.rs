@@ -4,9 +4,9 @@
 use super::settled::stamp;
 use crate::admin::ReloadOrder;
 use crate::app::api::InstanceBackend;
-use crate::app::reload::active_config::ReloadRequest;
 use crate::config::digest;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
+use crate::running::active_config::ReloadRequest;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,5 +1,5 @@
 //! Finds out which endpoint and which pools an operator's order refers to, and which pools it would leave without an endpoint.
-//! `app::orders` then writes the order.
+//! `running::orders` then writes the order.
 
 use crate::endpoint::EndpointId;
 use crate::orders::{EndpointOverride, REASON_BYTES_MAX};

@@ -1,19 +1,19 @@
 //! Starts and changes pools, and connects each one with its discovery, probes and load reports. The list of pools is in
-//! [`super::pool_set`], their connection to the cluster in [`super::tier`].
+//! [`super::pool_set`], their connection to the cluster in `app::tier`.
 
-use super::api::outage::watch_pool;
+use super::active_config::ConfigReceiver;
 use super::families;
+use super::fingerprint::{listeners_fingerprint, pool_fingerprint};
 use super::on_down;
+use super::outage::watch_pool;
 use super::own_sockets::OwnSockets;
-use super::reload::active_config::ConfigReceiver;
-use super::reload::fingerprint::{listeners_fingerprint, pool_fingerprint};
-use super::tasks::Tasks;
 use crate::config::{Config, PoolConfig};
 use crate::discovery::{self, Resolver, Source, Status};
 use crate::health::{self, LoadSettings, ProbeManager, ProbeTls};
 use crate::listener;
 use crate::pool::{Pool, Transport};
 use crate::relay::ConnectionRegistry;
+use crate::tasks::Tasks;
 use crate::tls;
 use arc_swap::ArcSwap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Stores operators' orders in a file, so that they survive a restart of all instances at once. Each member stores the orders of all.
 
-use crate::app::systemd::service;
 use crate::clock::wall_ms;
 use crate::config::Config;
 use crate::metrics::{Collector, DescriptorEncoder, Families};
+use crate::running::folders::folder;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -68,7 +68,7 @@ impl OrderFile {
             (Some(folder), _) => folder.clone(),
             (None, None) => return None,
             // The parent of a relative path such as `tidegate.toml` is empty.
-            (None, Some(file)) => service::folder(STATE_VARIABLE)
+            (None, Some(file)) => folder(STATE_VARIABLE)
                 .or_else(|| Some(std::path::absolute(file).ok()?.parent()?.to_owned()))?,
         };
         let name = format!("{}{SUFFIX}", config.instance.name);
@@ -189,7 +189,7 @@ impl OrderFile {
 
 #[cfg(test)]
 mod tests {
-    use crate::app::orders::file::*;
+    use crate::running::orders::file::*;
     use tidegate_tier::orders::{DRAIN, OrderContent};
 
     fn order() -> Order {

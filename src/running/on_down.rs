@@ -2,8 +2,8 @@
 //! one. A host that fails does not close its connections. Reports of other members do not count: they may fail to reach a broker that
 //! serves this instance's clients well.
 
-use super::lifecycle::{ClosePacer, POLL_INTERVAL};
-use super::reload::active_config::ConfigReceiver;
+use super::active_config::ConfigReceiver;
+use super::pace::{ClosePacer, POLL_INTERVAL};
 use crate::close_reason::CloseReason;
 use crate::pool::{OnDown, Pool};
 use crate::relay::ConnectionRegistry;

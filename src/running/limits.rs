@@ -1,6 +1,5 @@
 //! Limits of the whole instance: connections, buffers for slow peers, and memory.
 
-use super::instance::worker_count;
 use super::memory::Memory;
 use crate::config::{self, Config};
 use crate::listener::ConnectionLimit;
@@ -106,7 +105,7 @@ fn capacity(descriptors: u64, config: &Config) -> u64 {
     descriptors.saturating_sub(reserved(config)).max(2) / 2
 }
 
-pub(super) fn reserved(config: &Config) -> u64 {
+pub(crate) fn reserved(config: &Config) -> u64 {
     config::reserved(worker_count(config), config.listeners.len() as u64, &config.pools)
 }
 
@@ -142,6 +141,13 @@ pub(crate) fn is_out_of_descriptors(error: &(dyn std::error::Error + 'static)) -
         let io = cause.downcast_ref::<std::io::Error>();
         io.is_some_and(|io| io.raw_os_error() == Some(Errno::MFILE.raw_os_error()))
     })
+}
+
+pub(crate) fn worker_count(config: &Config) -> usize {
+    match config.instance.workers {
+        0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        workers => workers,
+    }
 }
 
 #[cfg(test)]

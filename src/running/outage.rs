@@ -1,7 +1,7 @@
 //! Tracks since when a pool has had no endpoint that is up, for the status of the instance. The pool's actor logs outages.
 
-use crate::app::tasks::Tasks;
 use crate::pool::Pool;
+use crate::tasks::Tasks;
 use std::sync::Arc;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, PoolSnapshot};
 use tokio::sync::watch;
@@ -38,7 +38,7 @@ async fn follow(
 
 #[cfg(test)]
 mod tests {
-    use crate::app::api::outage::*;
+    use crate::running::outage::*;
     use std::time::Duration;
     use tidegate_tier::endpoint::{EndpointId, Target};
     use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};

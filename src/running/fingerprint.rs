@@ -50,7 +50,7 @@ fn without(mut settings: Value, own: &[&str]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::app::reload::fingerprint::*;
+    use crate::running::fingerprint::*;
 
     /// Members of the same release compare fingerprints, so a new key must not change the fingerprint of files that do not contain it.
     #[test]

@@ -13,14 +13,14 @@ use tidegate_tier::rules::Rule;
 use tokio::sync::Semaphore;
 
 /// What the contexts of all listeners have in common.
-pub(super) struct ContextDependencies<'a> {
-    pub(super) worker_slots: &'a [WorkerSlot],
-    pub(super) metrics: &'a Metrics,
-    pub(super) abuse_tracker: &'a Arc<AbuseTracker>,
-    pub(super) config: &'a Config,
-    pub(super) pools: &'a Pools,
+pub(crate) struct ContextDependencies<'a> {
+    pub(crate) worker_slots: &'a [WorkerSlot],
+    pub(crate) metrics: &'a Metrics,
+    pub(crate) abuse_tracker: &'a Arc<AbuseTracker>,
+    pub(crate) config: &'a Config,
+    pub(crate) pools: &'a Pools,
     /// Permits to compute TLS handshakes, for each worker.
-    pub(super) handshakes: &'a [Arc<Semaphore>],
+    pub(crate) handshakes: &'a [Arc<Semaphore>],
 }
 
 /// One listener on one worker.
@@ -41,7 +41,7 @@ struct PoolRoute<'a> {
 
 impl ContextDependencies<'_> {
     /// The contexts of a listener, one for each worker.
-    pub(super) fn contexts(
+    pub(crate) fn contexts(
         &self,
         settings: &Settings,
         store: Option<&Arc<Store>>,

@@ -3,9 +3,9 @@
 pub(crate) mod cluster_updates;
 pub(crate) mod file;
 
-use super::pool_set::PoolSet;
 use crate::admin::OverrideError;
 use crate::orders::Orders;
+use crate::running::pool_set::PoolSet;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::orders::book::OrdersView;
 use tidegate_tier::orders::resolve::{Decision, KnownEndpoint, OrderRequest};

@@ -2,8 +2,8 @@
 //! clients are connected back to it, again and again, until it runs out of descriptors. `config` rejects such addresses in the file, but
 //! names are resolved later. Loops through another instance are not detected, because its listeners are not known here.
 
-use super::tasks::Tasks;
 use crate::config::{Environment, System};
+use crate::tasks::Tasks;
 use arc_swap::ArcSwap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! with a limit, the cgroup's memory counts. It includes socket buffers, which are most of the memory in a storm but not part of the
 //! process. Otherwise, the resident memory of the process is compared with the memory of the host.
 
-use super::reload::active_config::ConfigReceiver;
+use super::active_config::ConfigReceiver;
 use crate::listener::{ConnectionLimit, MemoryMax};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
