@@ -122,6 +122,23 @@ async fn the_will_of_a_client_that_stays_away_is_published_after_the_hold() {
 }
 
 #[tokio::test]
+async fn a_member_of_a_share_group_is_not_held() {
+    let broker = broker().await;
+    let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
+    rig.wait_eligible(1).await;
+    for filter in ["$share/workers/jobs", "$queue/jobs", "$exclusive/jobs"] {
+        let connect = with_will(Version::V311, "worker");
+        let mut client = Client::connect(&rig.plain(), &connect).await.unwrap();
+        client.subscribe(filter, 1).await.unwrap();
+        kick(rig.admin(), "worker").await;
+        client.closed().await.unwrap();
+        drop(client);
+        broker.wait_open(0).await;
+        assert!(!broker.received(broker.accepted() - 1).ends_with(DISCONNECT), "{filter}");
+    }
+}
+
+#[tokio::test]
 async fn no_will_is_held_after_a_disconnect_or_a_partial_packet() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));

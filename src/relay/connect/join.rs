@@ -245,7 +245,9 @@ pub(crate) async fn establish(
         boundaries = Boundaries::of(&details);
     }
     if let Boundaries { client: Some(client), broker: Some(broker) } = &mut boundaries {
-        client.pass(&leftover);
+        if client.pass_from_client(&leftover) {
+            guard.connection.details().never_hold();
+        }
         broker.pass(&reply);
     }
     guard.count_from_client(leftover.len());

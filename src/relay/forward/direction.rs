@@ -337,6 +337,9 @@ impl Direction {
 
     /// Bytes that can be forwarded without inspection.
     fn spliceable(&self, path: RelayPath, env: &ForwardEnv<'_>) -> usize {
+        if self.position.is_subscribe() {
+            return 0;
+        }
         let unchecked = env.packets.as_ref().filter(|_| path == RelayPath::ToBroker);
         let unchecked = unchecked.map_or(pipe::CAPACITY, |packets| packets.spliceable());
         let rest = if self.is_followed() { self.position.body_left() } else { u32::MAX };
@@ -362,9 +365,13 @@ impl Direction {
                         return Poll::Ready(Step::Nothing);
                     }
                 }
-                self.position.pass(data.bytes());
                 if path == RelayPath::ToBroker {
+                    if self.position.pass_from_client(data.bytes()) {
+                        env.guard.connection.details().never_hold();
+                    }
                     self.disconnect_hint = DisconnectHint::of(data.bytes());
+                } else {
+                    self.position.pass(data.bytes());
                 }
                 let length = data.bytes().len();
                 match sink.poll_send(data, &mut scratch.sealed) {

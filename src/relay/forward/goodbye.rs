@@ -66,6 +66,11 @@ impl BrokerGoodbye {
 }
 
 impl Details {
+    /// A held member of a share group would get messages that another member could have had.
+    pub(crate) const fn never_hold(&mut self) {
+        self.will_key = None;
+    }
+
     pub(crate) fn is_mqtt_5(&self) -> bool {
         self.level.is_some_and(|level| level & 0x7f == 5)
     }

@@ -21,6 +21,7 @@ pub mod deny;
 pub mod disconnect;
 pub mod fixed_header;
 pub mod guard;
+pub mod packet_part;
 pub mod pattern;
 pub mod property;
 mod protocol_guess;

@@ -3,6 +3,7 @@
 //! Limits apply to single packets, and tidegate can insert a packet of its own only between two others.
 
 use crate::mqtt::fixed_header::FixedHeader;
+use crate::mqtt::packet_part::{PacketPart, SUBSCRIBE};
 use crate::mqtt::violation::PacketViolation;
 use serde::{Deserialize, Serialize};
 
@@ -106,10 +107,25 @@ impl Framer {
     /// Processes the next bytes of the stream.
     #[inline]
     pub fn pass(&mut self, bytes: &[u8]) {
-        if self.is_lost() {
-            return;
+        if !self.is_lost() && !self.pass_whole(bytes) {
+            self.pass_parts(bytes, |_| {});
         }
-        // The usual case: the read is one whole packet.
+    }
+
+    /// Processes the next bytes of a client. Returns whether they may subscribe it to a share group.
+    #[inline]
+    pub fn pass_from_client(&mut self, bytes: &[u8]) -> bool {
+        if self.is_lost() || self.pass_whole(bytes) && !self.is_subscribe() {
+            return false;
+        }
+        let mut may_share = false;
+        self.pass_parts(bytes, |part| may_share |= part.may_join_share_group());
+        may_share
+    }
+
+    /// The usual case: the read is one whole packet. `false`: it is not, and nothing was processed.
+    #[inline]
+    fn pass_whole(&mut self, bytes: &[u8]) -> bool {
         let (first, length) = match *bytes {
             [first, length, ..] if length < 0x80 => (first, usize::from(length).wrapping_add(2)),
             [first, low, high, ..] if high < 0x80 => {
@@ -118,20 +134,36 @@ impl Framer {
             }
             _ => (0, 0),
         };
-        if self.is_between() && length == bytes.len() && length > 0 {
+        let is_whole = self.is_between() && length == bytes.len() && length > 0;
+        if is_whole {
             self.first = first;
-        } else {
-            self.pass_in_parts(bytes);
         }
+        is_whole
     }
 
-    fn pass_in_parts(&mut self, mut bytes: &[u8]) {
-        loop {
-            self.take_body(&mut bytes);
-            if !matches!(self.take_header(&mut bytes), Ok(Some(_))) {
-                return;
+    /// Processes the next bytes of the stream, and visits the part that they hold of each packet. Returns how many of them come before the
+    /// end of the last packet that they complete; `None` if they complete none.
+    pub fn pass_parts(
+        &mut self,
+        all: &[u8],
+        mut visit: impl FnMut(PacketPart<'_>),
+    ) -> Option<usize> {
+        let (mut bytes, mut boundary) = (all, None);
+        while self.body_left() > 0 || matches!(self.take_header(&mut bytes), Ok(Some(_))) {
+            let body = self.take_body(&mut bytes);
+            let is_last = self.is_between();
+            visit(PacketPart { first: self.first, body, is_last });
+            if !is_last {
+                break;
             }
+            boundary = Some(all.len().saturating_sub(bytes.len()));
         }
+        boundary
+    }
+
+    /// Whether the last packet that has begun is a SUBSCRIBE.
+    pub const fn is_subscribe(&self) -> bool {
+        self.packet_type() == SUBSCRIBE
     }
 
     /// Skips bytes that were not read, at most [`Self::body_left`].
@@ -185,6 +217,20 @@ mod tests {
                 assert_eq!(framer.is_between(), begin.contains(&at), "{at} by {piece}");
             }
             assert_eq!(framer.packet_type(), 2, "{piece}");
+        }
+    }
+
+    #[test]
+    fn the_last_boundary_in_a_read_is_found() {
+        let mut framer = Framer::begin();
+        for (read, boundary) in [
+            (&b"\xc0\0\x30\x03a"[..], Some(2)),
+            (b"b", None),
+            (b"c\xc0\0\x30", Some(3)),
+            (b"\x01x", Some(2)),
+            (b"", None),
+        ] {
+            assert_eq!(framer.pass_parts(read, |_| {}), boundary, "{read:02x?}");
         }
     }
 

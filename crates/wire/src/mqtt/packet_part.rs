@@ -1,0 +1,85 @@
+//! What one read holds of a packet, and what a planned close needs to know about it. Nothing is buffered or decoded.
+
+/// The packet type of a SUBSCRIBE.
+pub(super) const SUBSCRIBE: u8 = 8;
+
+/// The beginnings of topic filters whose messages go to one subscriber of several: MQTT 5.0 §4.8.2, and two forms of EMQX.
+const SHARING_PREFIXES: [&[u8]; 3] = [b"$share/", b"$queue/", b"$exclusive/"];
+
+/// A part of one packet.
+#[derive(Clone, Copy, Debug)]
+pub struct PacketPart<'a> {
+    /// The packet's type and flags.
+    pub(super) first: u8,
+    pub(super) body: &'a [u8],
+    /// The packet ends with this part.
+    pub(super) is_last: bool,
+}
+
+impl PacketPart<'_> {
+    /// Whether the packet may subscribe to a share group. It never misses one. It errs the other way if a prefix stands in the middle of a
+    /// filter, or if a read ends inside something that begins like one.
+    pub fn may_join_share_group(&self) -> bool {
+        let begins_prefix = |rest: &[u8]| {
+            let is_begun = |prefix: &[u8]| !self.is_last && prefix.starts_with(rest);
+            SHARING_PREFIXES.iter().any(|prefix| rest.starts_with(prefix) || is_begun(prefix))
+        };
+        self.first >> 4 == SUBSCRIBE
+            && (0..self.body.len()).filter_map(|at| self.body.get(at..)).any(begins_prefix)
+    }
+
+    /// Whether the packet is a PUBLISH that its sender does not repeat.
+    pub const fn is_publish_at_most_once(&self) -> bool {
+        self.first & 0xf6 == 0x30
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::mqtt::Framer;
+
+    fn packet(first: u8, filters: &[&str]) -> Vec<u8> {
+        let mut body = vec![0, 1];
+        for filter in filters {
+            body.extend(
+                [&[0, u8::try_from(filter.len()).unwrap()], filter.as_bytes(), &[0]].concat(),
+            );
+        }
+        [&[first, u8::try_from(body.len()).unwrap()][..], &body].concat()
+    }
+
+    fn may_share(stream: &[u8], piece: usize) -> bool {
+        let mut framer = Framer::begin();
+        stream.chunks(piece).filter(|part| framer.pass_from_client(part)).count() > 0
+    }
+
+    #[test]
+    fn a_shared_subscription_is_found_however_the_stream_is_cut() {
+        for filter in ["$share/g/t", "$queue/t", "$exclusive/t"] {
+            let subscribe = packet(0x82, &["plain/#", filter]);
+            for stream in [[b"\xc0\0", &subscribe[..], b"\xc0\0"].concat(), subscribe] {
+                assert!((1..=stream.len()).all(|piece| may_share(&stream, piece)), "{filter}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_subscriptions_and_other_packets_are_not_taken_for_one() {
+        assert!(!may_share(&packet(0x82, &["$SYS/#", "share/t", "$shared"]), 100));
+        for other in [packet(0x30, &["$share/g/t"]), packet(0x82, &["a/b"])] {
+            assert!((1..=other.len()).all(|piece| !may_share(&other, piece)));
+        }
+    }
+
+    #[test]
+    fn only_a_publish_with_qos_0_is_sent_at_most_once() {
+        for (first, expected) in
+            [(0x30, true), (0x31, true), (0x32, false), (0x34, false), (0xd0, false)]
+        {
+            let mut found = Vec::new();
+            Framer::begin()
+                .pass_parts(&[first, 0], |part| found.push(part.is_publish_at_most_once()));
+            assert_eq!(found, [expected], "{first:02x}");
+        }
+    }
+}
