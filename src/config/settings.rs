@@ -166,6 +166,8 @@ impl Default for DrainSettings {
 pub struct GoodbyeSettings {
     /// `hold`: how long the broker's connection is kept for a client with a will, 0s to 10m, default 30s; 0s = never.
     pub hold: Duration,
+    /// `disconnect`: MQTT 5.0 clients get a DISCONNECT with the reason; default false.
+    pub disconnect: bool,
 }
 
 /// `[pools.NAME]`

@@ -43,7 +43,7 @@ async fn broker() -> FakeBroker {
 #[tokio::test]
 async fn a_client_without_a_will_receives_the_reason_and_its_broker_a_disconnect() {
     let broker = broker().await;
-    let ws = "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"\n";
+    let ws = "[goodbye]\ndisconnect = true\n[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"\n";
     let rig = Rig::start_with(&[broker.addr()], "", "", ws);
     rig.wait_eligible(1).await;
     let web = Dialer::plain(rig.addr("ws")).websocket("/mqtt", &[]);
@@ -215,7 +215,7 @@ async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_a
     }
     tier.signal(1, rustix::process::Signal::TERM);
     for client in &mut clients {
-        assert_eq!(client.closed().await.unwrap(), b"\xe0\x01\x8b");
+        assert_eq!(client.closed().await.unwrap(), b"");
     }
     drop(clients);
     let mut back = Vec::new();

@@ -143,7 +143,7 @@ async fn clients_of_a_pool_without_brokers_go_to_its_fallback_and_come_back_with
     assert!(found.contains("\"instead_of\": \"new\""), "{found}");
     drop(port);
     let new = FakeBroker::start(addr, Script::Serve).await.unwrap();
-    assert_eq!(client.closed().await.unwrap()[..2], *b"\xe0\x01");
+    assert_eq!(client.closed().await.unwrap(), b"");
     drop(client);
     let back = Client::connect(&dialer, &connect).await.unwrap();
     wait::until("the own broker has it", || new.open() == 1).await;

@@ -206,7 +206,7 @@ async fn a_drained_client_receives_a_goodbye_in_both_protocols() {
         &[broker.addr()],
         "",
         "",
-        &(listener("") + "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\n"),
+        &(listener("") + "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\n[goodbye]\ndisconnect = true\n"),
     );
     rig.wait_eligible(1).await;
     let mut streams = Vec::new();

@@ -321,6 +321,12 @@ pub(super) fn goodbye(table: &ConfigTable<'_>) -> GoodbyeSettings {
              offline: its will is not published. That of a client that stays away is published after this time. Raise it when clients \
              take longer to reconnect. 0s: never, all wills are published at once.",
         ),
+        disconnect: table.key(
+            "disconnect",
+            boolean().or(false),
+            "Send MQTT 5.0 clients a DISCONNECT with the reason before their connection ends. Some libraries do not reconnect after one, \
+             such as libmosquitto up to 2.0.14.",
+        ),
     }
 }
 

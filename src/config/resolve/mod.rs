@@ -91,6 +91,7 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
     };
     for pool in &mut config.pools {
         pool.pool.hold = config.goodbye.hold;
+        pool.pool.disconnect = config.goodbye.disconnect;
     }
     zones::find_own(root.context(), &mut config);
     let mut listeners = listeners(root, &pool_names, &mut seen);

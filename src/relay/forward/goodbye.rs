@@ -77,7 +77,7 @@ impl Details {
 }
 
 /// The reason code for an MQTT 5.0 client (§3.14.2.1). `None`: closing the connection is enough.
-pub(crate) const fn reason_code(reason: CloseReason) -> Option<u8> {
+const fn reason_code(reason: CloseReason) -> Option<u8> {
     const SERVER_SHUTTING_DOWN: u8 = 0x8b;
     const KEEP_ALIVE_TIMEOUT: u8 = 0x8d;
     const ADMINISTRATIVE_ACTION: u8 = 0x98;
@@ -116,6 +116,13 @@ impl Relay {
         };
     }
 
+    /// Sends the client the reason for the end, if the operator wants that.
+    pub(super) fn send_reason(&mut self, reason: CloseReason) {
+        if self.guard.context.pool.settings().disconnect {
+            self.send_disconnect(reason_code(reason));
+        }
+    }
+
     /// Sends the client a DISCONNECT if it understands one, and if it is between two packets.
     pub(super) fn send_disconnect(&mut self, code: Option<u8>) {
         let Some(code) = code.filter(|_| self.client.unsent() == 0 && !self.down.has_ended())
@@ -124,6 +131,7 @@ impl Relay {
         };
         let can_send = self.down.is_followed()
             && self.down.is_between_packets()
+            && !self.down.is_authenticating()
             && self.guard.connection.details().is_mqtt_5();
         if can_send {
             let packet = mqtt::disconnect(code);

@@ -26,7 +26,7 @@ use crate::pool::Slot;
 use buffered::BufferedBytes;
 use dead_peers::DeadPeerWatch;
 use direction::{Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath};
-use goodbye::{Boundaries, BrokerGoodbye, reason_code};
+use goodbye::{Boundaries, BrokerGoodbye};
 use idle::IdleTimeouts;
 use packets::PacketLimiter;
 use position::RelayPosition;
@@ -222,7 +222,7 @@ impl Relay {
             if self.may_notify_client()
                 && let Some(reason) = self.guard.connection.order()
             {
-                self.send_disconnect(reason_code(reason));
+                self.send_reason(reason);
                 self.down.cut_off();
                 self.drive(RelayPath::ToClient);
             }
@@ -424,7 +424,7 @@ impl Relay {
             if reason.is_planned() && self.has_time_to_leave(reason) {
                 return None;
             }
-            self.send_disconnect(reason_code(reason));
+            self.send_reason(reason);
             self.send_close();
             return Some(match reason {
                 CloseReason::IdleTimeout if self.is_lingering => self.conclude(),
