@@ -5,28 +5,41 @@ from collections.abc import Callable, Coroutine
 
 from .connection import Connection
 from .ledger import Attempt, Ledger
-from .mqtt import Message
+from .mqtt import Connect, Message
+from .stream import open_stream
+
+# Differs from the address of the balancers, so that a firewall can tell them apart.
+SOURCE = "127.0.0.2"
 
 
 class Backend:
     def __init__(self, ledger: Ledger, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
         self._ledger, self._spawn = ledger, spawn
         self._connections: dict[int, Connection] = {}
+        self._filters = ["up/#", "presence/#"]
 
     async def attach(self, broker: int, host: str) -> None:
         """Connects to a broker that has just started. Returns when it has the subscriptions."""
-        connection = self._connections[broker] = await Connection.open(host, "backend")
-        subscribed = asyncio.Event()
-        connection.subscribe("up/#", qos=0)
-        connection.subscribe("presence/#", qos=0, on_ack=subscribed.set)
+        connection = self._connections[broker] = await Connection.open(await open_stream(host, source=SOURCE), Connect("backend"))
+        subscribed = asyncio.Semaphore(0)
+        filters = list(self._filters)
+        for topic_filter in filters:
+            connection.subscribe(topic_filter, qos=0, on_ack=subscribed.release)
         self._spawn(self._receive(broker, connection))
-        await subscribed.wait()
+        for _ in filters:
+            await subscribed.acquire()
 
-    def send_message(self, attempt: Attempt, size: int = 0) -> None:
+    def subscribe(self, topic_filter: str) -> None:
+        """Subscribes on all brokers, also on those that start later."""
+        self._filters.append(topic_filter)
+        for connection in self._connections.values():
+            connection.subscribe(topic_filter, qos=0)
+
+    def send_message(self, attempt: Attempt, size: int = 0, qos: int = 1) -> None:
         """Publishes to the client of a connection, on the broker of that connection."""
-        assert attempt.broker is not None, "only a connected client can receive"
+        assert attempt.broker is not None, "only a client that has connected can receive"
         delivery, payload = self._ledger.begin_delivery(attempt, size)
-        self._connections[attempt.broker].publish(Message(f"down/{attempt.client_id}", payload, qos=1), delivery.acknowledge)
+        self._connections[attempt.broker].publish(Message(f"down/{attempt.client_id}", payload, qos), delivery.acknowledge)
 
     async def _receive(self, broker: int, connection: Connection) -> None:
         try:

@@ -7,10 +7,12 @@ import re
 import signal
 import socket
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
-from .connection import MQTT_PORT
+from .backend import SOURCE
 from .process import Process, until_ready
+from .stream import Transport, open_stream
 
 # The same on all architectures. Python has no wrapper for it.
 SYS_PIDFD_GETFD = 438
@@ -18,24 +20,24 @@ BACKLOG = 4096
 
 
 class Broker:
-    def __init__(self, host: str, folder: Path) -> None:
-        self.host = host
-        self.address = f"{host}:{MQTT_PORT}"
-        self._folder = folder
+    """With several hosts, it stands for a cluster: each is a node, and all have the same sessions."""
+
+    def __init__(self, hosts: Sequence[str], folder: Path) -> None:
+        self.hosts = hosts
         self._process: Process | None = None
-        self._log = folder / f"mosquitto-{host}.log"
+        self._config, self._log = folder / f"mosquitto-{hosts[0]}.conf", folder / f"mosquitto-{hosts[0]}.log"
         self._log_size_at_stall = 0
 
     async def start(self) -> None:
-        config = self._folder / f"mosquitto-{self.host}.conf"
         # "user root" keeps the user, whichever it is: a change would undo `bound_to_parent`. Without limits for its queues, the broker
-        # drops no message, so every loss is the balancer's.
-        config.write_text(
-            f"listener {MQTT_PORT} {self.host}\nallow_anonymous true\nuser root\nset_tcp_nodelay true\n"
-            "max_queued_messages 0\nmax_inflight_messages 0\n"
+        # drops no message, so every loss is the balancer's. Like EMQX, it queues QoS 0 for absent sessions.
+        self._config.write_text(
+            "".join(f"listener {Transport.TCP.value} {host}\n" for host in self.hosts)
+            + "allow_anonymous true\nuser root\nset_tcp_nodelay true\n"
+            + "max_queued_messages 0\nmax_inflight_messages 0\nqueue_qos0_messages true\n"
         )
-        self._process = Process(self._log, "mosquitto", "-c", str(config))
-        await until_ready(f"mosquitto listens on {self.address}", self._listens)
+        self._process = Process(self._log, "mosquitto", "-c", str(self._config))
+        await until_ready(f"mosquitto listens on {self.hosts[-1]}", self._listens)
         try:
             _raise_backlog(self._process.pid)
         except OSError as error:
@@ -55,17 +57,19 @@ class Broker:
 
     def clients_since_stall(self) -> set[str]:
         """Returns the ids in the CONNECTs that it has read since its last stall began, even if their connections were given up."""
-        text = self._log.read_bytes()[self._log_size_at_stall :].decode(errors="replace")
-        return set(re.findall(r"New client connected from \S+ as (\S+)", text))
+        return set(self.connects(self._log_size_at_stall))
+
+    def connects(self, log_offset: int = 0) -> list[str]:
+        """Returns the client id of each CONNECT that it has accepted."""
+        return re.findall(r"New client connected from \S+ as (\S+)", self._log.read_bytes()[log_offset:].decode(errors="replace"))
 
     async def _listens(self) -> bool:
-        _, writer = await asyncio.open_connection(self.host, MQTT_PORT)
-        writer.close()
+        (await open_stream(self.hosts[-1], source=SOURCE)).close()
         return True
 
 
 def _raise_backlog(pid: int) -> None:
-    """Calls listen() again on a copy of mosquitto's socket.
+    """Calls listen() again on a copy of mosquitto's first listening socket.
 
     Its backlog is fixed at 100. In a burst the kernel would drop SYNs by chance, and their retransmissions would decide the results.
     """

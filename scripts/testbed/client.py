@@ -1,12 +1,14 @@
 """A device that connects through a tier, reports its presence, and reconnects until it leaves."""
 
 import asyncio
+import math
 import time
 
 from .connection import Connection
-from .ledger import Attempt, Ledger, presence_payload
-from .mqtt import Message
+from .ledger import BIRTH, WILL, Attempt, Ledger, presence_payload
+from .mqtt import Connect, Message
 from .script import ClientKind
+from .stream import open_stream
 from .tier import Tier
 
 # Above tidegate's `join_timeout`, as its manual requires.
@@ -15,14 +17,15 @@ SLOW_READ_PAUSE_S = 0.5
 
 
 class Client:
-    """Publishes to presence/ID and up/ID, and subscribes to down/ID if it has traffic. Its session is clean."""
+    """Publishes to presence/ID and up/ID, and subscribes to down/ID if it has traffic. If its client id changes, its topics stay."""
 
     def __init__(self, client_id: str, kind: ClientKind, instance: int, tier: Tier, ledger: Ledger) -> None:
         self.id, self.kind = client_id, kind
         self.is_talking, self.is_reading_slowly = kind.talks, kind.reads_slowly
         self.has_left = False
         # What its presence topic has to say once things have settled.
-        self.true_presence = "online"
+        self.true_presence = BIRTH
+        # The latest one that was accepted.
         self.attempt: Attempt | None = None
         self._connection: Connection | None = None
         self.instance, self._tier, self._ledger = instance, tier, ledger
@@ -41,16 +44,28 @@ class Client:
             try:
                 await self._serve(connection, attempt)
             finally:
-                attempt.has_ended = True
-                connection.close()
+                attempt.ended_at, attempt.has_received_disconnect = time.monotonic(), connection.has_received_disconnect
+                if self.kind.lingers_s:
+                    asyncio.get_running_loop().call_later(self.kind.lingers_s, connection.close)
+                else:
+                    connection.close()
+            away_s = self.kind.retry_s if self.kind.away_s is None or attempt.client_has_left else self.kind.away_s
+            if away_s == math.inf and not self.has_left:
+                self.has_left, self.true_presence = True, WILL
             if self.has_left:
                 return
-            due = time.monotonic() + self.kind.retry_s
+            due = time.monotonic() + away_s
 
     def send_message(self) -> None:
         assert self._connection and self.attempt, "only a connected client can send"
-        delivery, payload = self._ledger.begin_delivery(self.attempt)
+        delivery, payload = self._ledger.begin_delivery(self.attempt, is_to_client=False)
         self._connection.publish(Message(f"up/{self.id}", payload, qos=1), delivery.acknowledge)
+
+    def reconnect(self) -> None:
+        """Ends its connection with a DISCONNECT, and makes a new one."""
+        assert self._connection and self.attempt, "only a connected client can disconnect"
+        self.attempt.client_has_left = True
+        self._connection.disconnect()
 
     def leave(self, is_orderly: bool) -> None:
         """Leaves for good: with a last value of its own and a DISCONNECT, or by closing the socket, which publishes the will."""
@@ -61,7 +76,7 @@ class Client:
             self._connection.publish(self._presence("left", self.attempt))
             self._connection.disconnect()
         else:
-            self.true_presence = "offline"
+            self.true_presence = WILL
             self._connection.close()
 
     async def _connect(self, due: float) -> tuple[Connection, Attempt]:
@@ -70,32 +85,51 @@ class Client:
             await asyncio.sleep(due - time.monotonic())
             self.instance = self._tier.resolve(self.instance)
             attempt = self._ledger.begin_attempt(self.id, self.instance)
-            will = self._presence("offline", attempt) if self.kind.has_will else None
             opened = time.monotonic()
             try:
                 async with asyncio.timeout(CONNACK_TIMEOUT_S):
-                    connection = await Connection.open(self._tier.hosts[self.instance], self.id, self.kind.keep_alive_s, will)
+                    stream = await open_stream(self._tier.hosts[self.instance], self._tier.serves(self.kind.transport), self.kind.source)
+                    connection = await Connection.open(stream, self._connect_fields(attempt))
             except OSError:
-                attempt.has_ended = True
+                attempt.ended_at = time.monotonic()
                 due = time.monotonic() + self.kind.retry_s
                 # Chance decides whether a kill hits a client just before its CONNACK or just after. Its wait begins anew in both cases.
                 if attempt.is_cut:
                     began = due
             else:
-                attempt.is_accepted, attempt.wait_s = True, time.monotonic() - opened
-                self._ledger.waits_s.append(time.monotonic() - began)
+                attempt.accepted_at, attempt.wait_s = time.monotonic(), time.monotonic() - opened
+                attempt.whole_wait_s = time.monotonic() - began
+                self._ledger.waits_s.append(attempt.whole_wait_s)
                 return connection, attempt
+
+    def _connect_fields(self, attempt: Attempt) -> Connect:
+        kind = self.kind
+        return Connect(
+            client_id=f"{self.id}-{attempt.number}" if kind.changes_id else self.id,
+            version=kind.version,
+            keep_alive_s=kind.keep_alive_s,
+            keeps_session=kind.keeps_session,
+            will=self._presence(WILL, attempt) if kind.has_will else None,
+            will_delay_s=kind.will_delay_s,
+            password=f"token-{attempt.number}" if kind.changes_password else "secret",
+        )
 
     async def _serve(self, connection: Connection, attempt: Attempt) -> None:
         self._connection, self.attempt = connection, attempt
         # In this order, the birth message proves that the broker has the subscription.
-        if self.kind.talks or self.kind.reads_slowly:
-            connection.subscribe(f"down/{self.id}", qos=1)
-        connection.publish(self._presence("online", attempt))
+        if (self.kind.talks or self.kind.reads_slowly) and not connection.is_session_present:
+            attempt.has_joined_group = self.kind.shares
+            connection.subscribe(shared_filter(self.id) if self.kind.shares else f"down/{self.id}", self.kind.qos)
+        connection.publish(self._presence(BIRTH, attempt))
         async for message in connection.messages():
             self._ledger.record_arrival(message.payload)
             if self.is_reading_slowly:
                 await asyncio.sleep(SLOW_READ_PAUSE_S)
 
     def _presence(self, value: str, attempt: Attempt) -> Message:
-        return Message(f"presence/{self.id}", presence_payload(value, attempt), retain=True)
+        return Message(f"presence/{self.id}", presence_payload(value, attempt), retain=self.kind.retains)
+
+
+def shared_filter(client_id: str) -> str:
+    """The subscription of a share group that has two members: a client, and the backend."""
+    return f"$share/workers/down/{client_id}"

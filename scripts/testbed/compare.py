@@ -11,32 +11,14 @@ from .generator import generate
 from .haproxy import HAProxy
 from .outcomes import Comparison, Outcomes
 from .player import Player
-from .runs import add_jobs_option, run_all
+from .process import LagMeter
+from .runs import add_jobs_option, run_all, seed_range
 from .script import Check, Script
 from .site import Site
 from .tidegate import Tidegate
 from .tier import Tier
 
-LAG_SAMPLE_S = 0.02
 HEADINGS = ["check", "connections", "spread", "bound", "messages", "lost", "wrong presence", "dropped", "absent", "longest wait", "bound"]
-
-
-class LagMeter:
-    """Measures for how long this process, and so every client, does not get to run."""
-
-    def __init__(self) -> None:
-        self._longest_s = 0.0
-        self._sample(time.monotonic())
-
-    def take(self) -> float:
-        """Returns the longest lag since the previous call."""
-        longest_s, self._longest_s = self._longest_s, 0.0
-        return longest_s
-
-    def _sample(self, due: float) -> None:
-        now = time.monotonic()
-        self._longest_s = max(self._longest_s, now - due)
-        asyncio.get_running_loop().call_later(LAG_SAMPLE_S, self._sample, now + LAG_SAMPLE_S)
 
 
 async def compare(title: str, script: Script, tier_type: type[Tier], folder: Path) -> bool:
@@ -46,12 +28,14 @@ async def compare(title: str, script: Script, tier_type: type[Tier], folder: Pat
     rows = [[*HEADINGS, "exception"]]
     findings: list[str] = []
     async with sites[0].running(), sites[1].running():
-        began, lag = time.monotonic(), LagMeter()
+        began = checked = time.monotonic()
+        lag = LagMeter()
         for step in script.steps:
             await asyncio.gather(*(player.play(step) for player in players))
             if isinstance(step, Check):
                 name = f"{len(rows)} {step.after}"
-                comparison = Comparison(candidate.outcomes[-1], reference.outcomes[-1], script.layout.instances, lag.take())
+                comparison = Comparison(candidate.outcomes[-1], reference.outcomes[-1], script.layout.instances, lag.longest_s(checked))
+                checked = time.monotonic()
                 findings += [f"WORSE at check {name}: {text}" for text in comparison.worse()]
                 rows.append([name, *_cells(comparison)])
         print(f"{title}: {script.layout}; {time.monotonic() - began:.0f} s; {tier_type.name} | haproxy")
@@ -79,14 +63,6 @@ def _cells(comparison: Comparison) -> list[str]:
     balance = comparison.candidate.balance
     exception = f"{len(balance.moved)} moved after connack_timeout, else spread {balance.unexcused_spread:.0f}" if balance.moved else ""
     return [*cells[:2], f"{comparison.spread_bound:.0f}", *cells[2:], f"{comparison.wait_bound_s:.2f}", exception]
-
-
-def seed_range(text: str) -> range:
-    first, _, last = text.partition("-")
-    seeds = range(int(first), int(last or first) + 1)
-    if not seeds:
-        raise ValueError(text)
-    return seeds
 
 
 def main() -> int:

@@ -1,12 +1,14 @@
-"""Makes a script from a seed.
+"""Makes a script, or a device, from a seed.
 
 A script is a row of episodes. Each has an event, arrivals around it, and checks. It ends with all brokers and instances in service, so
 episodes can follow each other in any order. To add a kind of event, write a method and list it in `_Generator.episode`.
 """
 
 import dataclasses
+import math
 import random
 
+from .mqtt import Version
 from .script import (
     Arrive,
     Check,
@@ -25,6 +27,7 @@ from .script import (
     StartInstance,
     Step,
 )
+from .stream import Transport
 
 # Both tiers probe every 2 s and, after one success, again after 0.5 s. With jitter they have a broker back within 2.75 s.
 BROKER_BACK_S = 3.5
@@ -36,6 +39,8 @@ RETRIES_S = (0.2, 0.5, 1.0)
 STEP_S = 0.6
 # Beyond this, half of the clients leave before the next episode. It bounds CPU time and open files.
 CLIENTS_MAX = 1500
+# The addresses of most devices. An operator who closes clients by address closes these.
+TARGETS = "127.3.0.0/24"
 
 
 def generate(seed: int, seconds: float) -> Script:
@@ -45,6 +50,38 @@ def generate(seed: int, seconds: float) -> Script:
     while duration_s(generator.steps) < seconds:
         generator.episode()
     return Script(generator.layout, (*generator.steps, Pause(1.0), Check("the end", is_last=True)))
+
+
+def generate_device(rng: random.Random, hold_s: int) -> ClientKind:
+    """Returns a client with any mix of the traits that matter to a planned close."""
+
+    def chance(percent: int) -> bool:
+        return rng.randrange(100) < percent
+
+    version = rng.choice((Version.V3_1, Version.V3_1_1, Version.V3_1_1, Version.V5, Version.V5, Version.V5))
+    has_will, talks, keeps_session = chance(85), chance(50), chance(35)
+    will_delay_s = rng.choice((0, 0, 1, hold_s)) if has_will and version == Version.V5 else 0
+    return ClientKind(
+        has_will,
+        # The shortest runs out within a hold.
+        keep_alive_s=rng.choice((0, 2, 15, 60)),
+        retry_s=0.2,
+        talks=talks,
+        version=version,
+        transport=rng.choice((Transport.TCP, Transport.TLS, *Transport)),
+        source=f"127.3.{0 if chance(85) else 1}.{rng.randint(1, 250)}",
+        retains=chance(70),
+        will_delay_s=will_delay_s,
+        keeps_session=keeps_session,
+        # A session that is never resumed would only collect messages.
+        changes_id=chance(30) and not keeps_session,
+        changes_password=chance(15),
+        # mosquitto keeps a clean session in its share group until the will is published.
+        shares=chance(40) and talks and (keeps_session or not will_delay_s),
+        qos=rng.randint(0, 2) if talks else 1,
+        away_s=rng.choice((0.0, 0.0, 0.1, hold_s / 4, hold_s / 2, hold_s / 2, hold_s + 1.0, math.inf)),
+        lingers_s=rng.choice((0.0, 0.0, 0.0, 0.5)),
+    )
 
 
 def duration_s(steps: list[Step]) -> float:

@@ -10,11 +10,11 @@ launch() {
         (cd "$scripts/.." && cargo build --release --locked --bin tidegate) || exit 2
         export TIDEGATE=${CARGO_TARGET_DIR:-$scripts/../target}/release/tidegate
     fi
-    for program in "$TIDEGATE" haproxy mosquitto python3 ip setpriv unshare; do
+    for program in "$TIDEGATE" haproxy mosquitto python3 ip nft openssl setpriv unshare; do
         command -v "$program" >/dev/null || {
             printf 'missing: %s\n' "$program" >&2
             exit 2
         }
     done
-    PYTHONPATH=$scripts exec python3 -B -m "testbed.$1" "${@:2}"
+    PYTHONPATH=$scripts exec python3 -B -u -m "testbed.$1" "${@:2}"
 }

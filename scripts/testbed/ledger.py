@@ -1,24 +1,47 @@
-"""The record of a site's connections and messages, from which its outcomes are computed. No I/O."""
+"""The record of a site's connections, messages and wills, from which its outcomes are computed. No I/O."""
 
+import datetime
+import time
 from dataclasses import dataclass, field
+
+# The values of a presence topic.
+BIRTH, WILL = "online", "offline"
 
 
 @dataclass(eq=False)
 class Attempt:
-    """One try of a client to connect, and the connection that it becomes."""
+    """One try of a client to connect, and the connection that it becomes. Times are those of the monotonic clock."""
 
     number: int
     client_id: str
     instance: int
     # Known once the client's birth message has arrived there.
     broker: int | None = None
-    is_accepted: bool = False
-    # From its start to the CONNACK.
+    accepted_at: float | None = None
+    # When the backend received its birth message.
+    born_at: float | None = None
+    ended_at: float | None = None
+    # To the CONNACK: from its own start, and from that of the failed attempts before it.
     wait_s: float = 0.0
-    has_ended: bool = False
+    whole_wait_s: float = 0.0
+    has_joined_group: bool = False
+    has_received_disconnect: bool = False
     client_has_left: bool = False
     instance_was_killed: bool = False
     killed_brokers: set[int] = field(default_factory=set)
+
+    @property
+    def is_accepted(self) -> bool:
+        return self.accepted_at is not None
+
+    @property
+    def has_ended(self) -> bool:
+        return self.ended_at is not None
+
+    @property
+    def is_dropped(self) -> bool:
+        """Whether the connection has ended although its client, its instance and its broker were there."""
+        return self.is_accepted and self.has_ended and not self.is_cut
 
     @property
     def is_cut(self) -> bool:
@@ -29,42 +52,80 @@ class Attempt:
 
 @dataclass
 class Delivery:
-    """A message with QoS 1, to or from the client of a connection."""
+    """A message that its broker acknowledges, to or from a client."""
 
+    # The client's latest connection at the time.
     attempt: Attempt
-    is_acknowledged: bool = False
+    is_to_client: bool
+    sent_at: float
+    acknowledged_at: float | None = None
     has_arrived: bool = False
 
+    @property
+    def is_acknowledged(self) -> bool:
+        return self.acknowledged_at is not None
+
     def acknowledge(self) -> None:
-        self.is_acknowledged = True
+        self.acknowledged_at = time.monotonic()
+
+
+@dataclass(frozen=True)
+class Will:
+    """A will that the backend has received."""
+
+    attempt: Attempt
+    broker: int
+    at: float
 
 
 class Ledger:
     def __init__(self) -> None:
         self.attempts: list[Attempt] = []
         self.deliveries: list[Delivery] = []
+        self._forgotten = 0
+        self.wills: list[Will] = []
         # By client id: the last retained value of its will topic on any broker, and the attempt that it stems from.
         self.presence: dict[str, tuple[str, Attempt]] = {}
         # For each connection, the seconds from the client's first try to the CONNACK.
         self.waits_s: list[float] = []
 
+    def __str__(self) -> str:
+        """Lists the connections and wills in the order of time, with the clock of the logs."""
+        events = [(will.at, will.attempt, f"will on broker {will.broker}") for will in self.wills]
+        for each in self.attempts:
+            events += [(each.accepted_at, each, "accepted"), (each.born_at, each, f"birth on broker {each.broker}")]
+            events.append((each.ended_at, each, "ended" if each.is_accepted else "failed"))
+        return "".join(
+            f"{log_time(at)} {attempt.client_id}, attempt {attempt.number} at instance {attempt.instance}: {what}\n"
+            for at, attempt, what in sorted((event for event in events if event[0]), key=lambda event: event[0])
+        )
+
     def begin_attempt(self, client_id: str, instance: int) -> Attempt:
         self.attempts.append(Attempt(len(self.attempts), client_id, instance))
         return self.attempts[-1]
 
-    def begin_delivery(self, attempt: Attempt, size: int = 0) -> tuple[Delivery, bytes]:
+    def begin_delivery(self, attempt: Attempt, size: int = 0, is_to_client: bool = True) -> tuple[Delivery, bytes]:
         """Returns a new delivery, and a payload that identifies it."""
-        self.deliveries.append(Delivery(attempt))
-        return self.deliveries[-1], str(len(self.deliveries) - 1).encode().ljust(size)
+        self.deliveries.append(Delivery(attempt, is_to_client, time.monotonic()))
+        return self.deliveries[-1], str(self._forgotten + len(self.deliveries) - 1).encode().ljust(size)
 
     def record_arrival(self, payload: bytes) -> None:
-        self.deliveries[int(payload.strip())].has_arrived = True
+        if (index := int(payload.strip()) - self._forgotten) >= 0:
+            self.deliveries[index].has_arrived = True
+
+    def forget_deliveries(self) -> None:
+        """Drops the deliveries so far, once they have been judged."""
+        self._forgotten += len(self.deliveries)
+        self.deliveries.clear()
 
     def record_presence(self, broker: int, payload: bytes) -> None:
         """Records a payload of `presence_payload`, as if the brokers were one cluster with one retained value for each topic."""
         value, number = payload.decode().split()
         attempt = self.attempts[int(number)]
-        attempt.broker = broker
+        if value == WILL:
+            self.wills.append(Will(attempt, broker, time.monotonic()))
+        elif value == BIRTH:
+            attempt.broker, attempt.born_at = broker, time.monotonic()
         _, latest = self.presence.get(attempt.client_id, ("", attempt))
         # A killed instance has no say in when the broker publishes the wills of its connections. If one arrives after the client's next
         # birth message, that broker was merely slower than the other.
@@ -82,8 +143,7 @@ class Ledger:
                 attempt.killed_brokers.add(broker)
 
     def dropped(self) -> int:
-        """Counts the connections that have ended although their client, their instance and their broker were there."""
-        return sum(attempt.is_accepted and attempt.has_ended and not attempt.is_cut for attempt in self.attempts)
+        return sum(attempt.is_dropped for attempt in self.attempts)
 
     def in_flight(self) -> int:
         """Counts the messages that can still arrive or be acknowledged."""
@@ -92,6 +152,11 @@ class Ledger:
     def undelivered(self) -> int:
         """Counts the acknowledged messages that have not arrived. Those in flight on a connection that was cut are lost anywhere."""
         return sum(each.is_acknowledged and not each.has_arrived and not each.attempt.is_cut for each in self.deliveries)
+
+
+def log_time(at: float) -> str:
+    """Formats a time of the monotonic clock as tidegate's log does."""
+    return f"{datetime.datetime.fromtimestamp(time.time() - time.monotonic() + at, datetime.UTC):%H:%M:%S.%f}"[:-3]
 
 
 def presence_payload(value: str, attempt: Attempt) -> bytes:

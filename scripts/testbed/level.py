@@ -7,7 +7,7 @@ import argparse
 import sys
 from pathlib import Path
 
-from .process import SetupError, until
+from .process import until
 from .runs import add_jobs_option, run_all
 from .script import Arrive, ClientKind, Layout
 from .site import Site
@@ -25,11 +25,10 @@ async def level(number: int, folder: Path) -> bool:
         await site.tier.set_drained(2, True)
         # Slowly, so that the start is exact.
         site.arrive(Arrive(CLIENTS, (0, 1, 2), ClientKind(retry_s=1.0), over_s=3.0))
-        if not await until(lambda: site.absent() == 0, 30):
-            raise SetupError(f"{site.absent()} clients have not connected")
+        await site.all_connected()
         await site.tier.set_drained(2, False)
         before = site.counts()
-        await site.tier.command("level")
+        await site.tier.level()
         closed = -1
         while closed != site.ledger.dropped():
             closed = site.ledger.dropped()

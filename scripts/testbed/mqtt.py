@@ -1,10 +1,24 @@
-"""The packets of MQTT 3.1.1 that clients need, written from the specification. No I/O."""
+"""The packets of MQTT 3.1, 3.1.1 and 5.0 that clients need, written from the specifications. No I/O."""
 
 import enum
 from dataclasses import dataclass
 
 PINGREQ = b"\xc0\x00"
 DISCONNECT = b"\xe0\x00"
+# Properties of MQTT 5.0 (§2.2.2.2).
+SESSION_EXPIRY, WILL_DELAY = b"\x11", b"\x18"
+KEPT_SESSION_S = 3600
+
+
+class Version(enum.IntEnum):
+    """The values are the protocol levels."""
+
+    V3_1 = 3
+    V3_1_1 = 4
+    V5 = 5
+
+    def __str__(self) -> str:
+        return "MQTT " + self.name[1:].replace("_", ".")
 
 
 class PacketType(enum.IntEnum):
@@ -12,8 +26,12 @@ class PacketType(enum.IntEnum):
     CONNACK = 2
     PUBLISH = 3
     PUBACK = 4
+    PUBREC = 5
+    PUBREL = 6
+    PUBCOMP = 7
     SUBSCRIBE = 8
     SUBACK = 9
+    DISCONNECT = 14
 
 
 @dataclass(frozen=True)
@@ -24,39 +42,65 @@ class Message:
     retain: bool = False
 
 
-def connect(client_id: str, keep_alive_s: int, will: Message | None) -> bytes:
-    """A CONNECT with a clean session (§3.1)."""
-    flags, payload = 0x02, _field(client_id.encode())
+@dataclass(frozen=True)
+class Connect:
+    client_id: str
+    version: Version = Version.V3_1_1
+    keep_alive_s: int = 0
+    keeps_session: bool = False
+    will: Message | None = None
+    # Only MQTT 5.0 has it.
+    will_delay_s: int = 0
+    # Sent with the user name "device".
+    password: str | None = None
+
+
+def connect(fields: Connect) -> bytes:
+    """A CONNECT (§3.1)."""
+    version, will = fields.version, fields.will
+    flags, payload = 0 if fields.keeps_session else 0x02, _field(fields.client_id.encode())
     if will:
         flags |= 0x04 | will.qos << 3 | will.retain << 5
+        payload += _properties(version, WILL_DELAY + fields.will_delay_s.to_bytes(4) if fields.will_delay_s else b"")
         payload += _field(will.topic.encode()) + _field(will.payload)
-    return _packet(PacketType.CONNECT, 0, _field(b"MQTT") + bytes([4, flags]) + keep_alive_s.to_bytes(2) + payload)
+    if fields.password is not None:
+        flags |= 0xC0
+        payload += _field(b"device") + _field(fields.password.encode())
+    header = _field(b"MQIsdp" if version == Version.V3_1 else b"MQTT") + bytes([version, flags]) + fields.keep_alive_s.to_bytes(2)
+    header += _properties(version, SESSION_EXPIRY + KEPT_SESSION_S.to_bytes(4) if fields.keeps_session else b"")
+    return _packet(PacketType.CONNECT, 0, header + payload)
 
 
-def publish(message: Message, packet_id: int) -> bytes:
+def publish(version: Version, message: Message, packet_id: int) -> bytes:
     """A PUBLISH (§3.3). With QoS 0 it has no packet id."""
-    body = _field(message.topic.encode()) + (packet_id.to_bytes(2) if message.qos else b"") + message.payload
+    body = _field(message.topic.encode()) + (packet_id.to_bytes(2) if message.qos else b"") + _properties(version) + message.payload
     return _packet(PacketType.PUBLISH, message.qos << 1 | message.retain, body)
 
 
-def parse_publish(flags: int, body: bytes) -> tuple[Message, int]:
-    """Returns the message and its packet id, which is 0 with QoS 0."""
+def parse_publish(version: Version, flags: int, body: bytes) -> tuple[Message, int]:
+    """Returns the message and its packet id, which is 0 with QoS 0. Properties have to be shorter than 128 bytes."""
     qos = flags >> 1 & 3
     topic_end = 2 + int.from_bytes(body[:2])
     id_end = topic_end + (2 if qos else 0)
-    return Message(body[2:topic_end].decode(), body[id_end:], qos, bool(flags & 1)), int.from_bytes(body[topic_end:id_end])
+    payload = body[id_end + 1 + body[id_end] :] if version == Version.V5 else body[id_end:]
+    return Message(body[2:topic_end].decode(), payload, qos, bool(flags & 1)), int.from_bytes(body[topic_end:id_end])
 
 
-def puback(packet_id: int) -> bytes:
-    return _packet(PacketType.PUBACK, 0, packet_id.to_bytes(2))
+def acknowledgement(kind: PacketType, packet_id: int) -> bytes:
+    """A PUBACK, PUBREC, PUBREL or PUBCOMP."""
+    return _packet(kind, 2 if kind == PacketType.PUBREL else 0, packet_id.to_bytes(2))
 
 
-def subscribe(topic_filter: str, qos: int, packet_id: int) -> bytes:
-    return _packet(PacketType.SUBSCRIBE, 2, packet_id.to_bytes(2) + _field(topic_filter.encode()) + bytes([qos]))
+def subscribe(version: Version, topic_filter: str, qos: int, packet_id: int) -> bytes:
+    return _packet(PacketType.SUBSCRIBE, 2, packet_id.to_bytes(2) + _properties(version) + _field(topic_filter.encode()) + bytes([qos]))
 
 
 def _field(data: bytes) -> bytes:
     return len(data).to_bytes(2) + data
+
+
+def _properties(version: Version, data: bytes = b"") -> bytes:
+    return bytes([len(data)]) + data if version == Version.V5 else b""
 
 
 def _packet(kind: PacketType, flags: int, body: bytes) -> bytes:

@@ -1,6 +1,8 @@
 """Child processes that cannot outlive this one, and waiting for what they do."""
 
 import asyncio
+import bisect
+import math
 import os
 import signal
 import subprocess
@@ -10,6 +12,7 @@ from pathlib import Path
 
 # Generous, because it only ends a run that has failed already.
 SETUP_TIMEOUT_S = 30.0
+LAG_SAMPLE_S = 0.02
 
 
 class SetupError(Exception):
@@ -32,9 +35,39 @@ class Process:
     def send_signal(self, number: signal.Signals) -> None:
         self._child.send_signal(number)
 
+    @property
+    def exit_code(self) -> int | None:
+        return self._child.poll()
+
     def kill(self) -> None:
         self._child.kill()
         self._child.wait()
+
+    async def ended(self) -> None:
+        """Waits until it has ended by itself. Raises SetupError if it does not."""
+        if not await until(lambda: self.exit_code is not None, SETUP_TIMEOUT_S):
+            raise SetupError(f"process {self.pid} has not ended within {SETUP_TIMEOUT_S:.0f} s")
+
+
+class LagMeter:
+    """Measures for how long this process, and so every client, does not get to run. Times are those of the monotonic clock."""
+
+    def __init__(self) -> None:
+        # The beginning and the end of each lag.
+        self._lags: list[tuple[float, float]] = []
+        self._sample(time.monotonic())
+
+    def longest_s(self, begin: float, end: float = math.inf) -> float:
+        """Returns the longest lag that reaches into a period."""
+        first = bisect.bisect_left(self._lags, begin, key=lambda lag: lag[1])
+        last = bisect.bisect_right(self._lags, end, key=lambda lag: lag[0])
+        return max((until - since for since, until in self._lags[first:last]), default=0.0)
+
+    def _sample(self, due: float) -> None:
+        now = time.monotonic()
+        if now - due > LAG_SAMPLE_S:
+            self._lags.append((due, now))
+        asyncio.get_running_loop().call_later(LAG_SAMPLE_S, self._sample, now + LAG_SAMPLE_S)
 
 
 async def run(*command: str) -> str:
@@ -59,11 +92,11 @@ async def until_ready(what: str, is_ready: Callable[[], Awaitable[bool]]) -> Non
     raise SetupError(f"not within {SETUP_TIMEOUT_S:.0f} s: {what}")
 
 
-async def until(condition: Callable[[], bool], seconds: float) -> bool:
+async def until(condition: Callable[[], bool], seconds: float, interval_s: float = 0.05) -> bool:
     """Waits until the condition holds, but no longer than `seconds`. Returns whether it holds."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             return False
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(interval_s)
     return True

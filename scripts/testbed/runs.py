@@ -1,4 +1,4 @@
-"""Runs a command once for each of some numbers, each time in a process and a network namespace of its own."""
+"""Runs a command once for each of some cases, such as seeds, each time in a process and a network namespace of its own."""
 
 import argparse
 import asyncio
@@ -14,14 +14,16 @@ import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import TypeVar
 
 from .process import SetupError, bound_to_parent
 
-# Set for a child: the number of its run.
-RUN_VARIABLE = "TESTBED_RUN"
+# Set for a child: the index of its case, and whether it has a network namespace of its own.
+RUN_VARIABLE, NAMESPACE_VARIABLE = "TESTBED_RUN", "TESTBED_NAMESPACE"
 
-# Gets its number and an empty folder, prints its results, and returns whether it has passed.
-Run = Callable[[int, Path], Awaitable[bool]]
+Case = TypeVar("Case")
+# Gets its case and an empty folder, prints its results, and returns whether it has passed.
+Run = Callable[[Case, Path], Awaitable[bool]]
 
 
 class Verdict(enum.IntEnum):
@@ -32,39 +34,55 @@ class Verdict(enum.IntEnum):
     NO_RESULT = 2
 
 
-def add_jobs_option(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="runs at a time (default: one for each core)")
+def add_jobs_option(parser: argparse.ArgumentParser, per_core: int = 1) -> None:
+    jobs = per_core * (os.cpu_count() or 1)
+    parser.add_argument("--jobs", type=int, default=jobs, help=f"runs at a time (default: {per_core} for each core)")
 
 
-def run_all(run: Run, numbers: Sequence[int], jobs: int, timeout_s: float) -> Verdict:
-    """Starts this program again for each number. There, the same call carries out that one run."""
-    if own_number := os.environ.get(RUN_VARIABLE):
-        return _run_here(run, int(own_number), timeout_s)
+def seed_range(text: str) -> range:
+    first, _, last = text.partition("-")
+    seeds = range(int(first), int(last or first) + 1)
+    if not seeds:
+        raise ValueError(text)
+    return seeds
+
+
+def has_own_namespace() -> bool:
+    return os.environ.get(NAMESPACE_VARIABLE) == "yes"
+
+
+def run_all(run: Run[Case], cases: Sequence[Case], jobs: int, timeout_s: float) -> Verdict:
+    """Starts this program again for each case. There, the same call carries out that one run."""
+    if own_index := os.environ.get(RUN_VARIABLE):
+        return _run_here(run, cases[int(own_index)], timeout_s)
     # The children end with this process, and clean up by themselves.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    namespace = _namespace_command()
+    namespace = namespace_command()
     if not namespace:
         print("no right to a network namespace: one run at a time, on the plain loopback")
 
-    def run_child(number: int) -> subprocess.CompletedProcess[str]:
-        command = [*namespace, *bound_to_parent(sys.executable, *sys.orig_argv[1:], death_signal="TERM")]
-        environment = os.environ | {RUN_VARIABLE: str(number)}
-        return subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    # The output of a single run appears while it runs.
+    output = subprocess.PIPE if len(cases) > 1 else None
 
-    by_verdict: dict[Verdict, list[int]] = {verdict: [] for verdict in Verdict}
+    def run_child(index: int) -> subprocess.CompletedProcess[str]:
+        command = [*namespace, *bound_to_parent(sys.executable, *sys.orig_argv[1:], death_signal="TERM")]
+        environment = os.environ | {RUN_VARIABLE: str(index), NAMESPACE_VARIABLE: "yes" if namespace else "no"}
+        return subprocess.run(command, env=environment, stdout=output, stderr=subprocess.STDOUT, text=True, check=False)
+
+    by_verdict: dict[Verdict, list[Case]] = {verdict: [] for verdict in Verdict}
     with ThreadPoolExecutor(jobs if namespace else 1) as pool:
-        for number, child in zip(numbers, pool.map(run_child, numbers), strict=True):
-            print(child.stdout, end="", flush=True)
-            by_verdict[Verdict(child.returncode) if child.returncode in (0, 1) else Verdict.NO_RESULT].append(number)
-    summary = f"{len(by_verdict[Verdict.PASSED])} of {len(numbers)} passed"
+        for case, child in zip(cases, pool.map(run_child, range(len(cases))), strict=True):
+            print(child.stdout or "", end="", flush=True)
+            by_verdict[Verdict(child.returncode) if child.returncode in (0, 1) else Verdict.NO_RESULT].append(case)
+    summary = f"{len(by_verdict[Verdict.PASSED])} of {len(cases)} passed"
     for verdict, label in ((Verdict.FAILED, "failed"), (Verdict.NO_RESULT, "no result")):
         if by_verdict[verdict]:
-            summary += f"; {label}: {' '.join(map(str, by_verdict[verdict]))}"
+            summary += f"; {label}: {', '.join(map(str, by_verdict[verdict]))}"
     print(summary)
     return next((verdict for verdict in (Verdict.FAILED, Verdict.NO_RESULT) if by_verdict[verdict]), Verdict.PASSED)
 
 
-def _namespace_command() -> list[str]:
+def namespace_command() -> list[str]:
     """Returns the words that run a command in a new network namespace; none if that is not permitted."""
     for options in (["--net"], ["--user", "--map-root-user", "--net"]):
         command = ["unshare", *options, "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
@@ -73,13 +91,13 @@ def _namespace_command() -> list[str]:
     return []
 
 
-def _run_here(run: Run, number: int, timeout_s: float) -> Verdict:
+def _run_here(run: Run[Case], case: Case, timeout_s: float) -> Verdict:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    folder = Path(tempfile.mkdtemp(prefix=f"testbed-{number}-"))
+    folder = Path(tempfile.mkdtemp(prefix=f"testbed-{case}-".replace(" ", "-")))
 
     async def bounded() -> bool:
-        task = asyncio.ensure_future(run(number, folder))
+        task = asyncio.ensure_future(run(case, folder))
         for stop in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(stop, task.cancel)
         try:
@@ -95,7 +113,7 @@ def _run_here(run: Run, number: int, timeout_s: float) -> Verdict:
     except Exception as error:  # noqa: BLE001 - uncaught, it would exit with 1, which means a result
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
-        print(f"{number}: no result: {error if isinstance(error, SetupError) else ''.join(traceback.format_exception(error))}")
+        print(f"{case}: no result: {error if isinstance(error, SetupError) else ''.join(traceback.format_exception(error))}")
         verdict = Verdict.NO_RESULT
     if verdict == Verdict.PASSED:
         shutil.rmtree(folder)

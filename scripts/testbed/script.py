@@ -2,15 +2,26 @@
 
 from dataclasses import dataclass
 
+from .mqtt import Version
+from .stream import Transport
+
 
 @dataclass(frozen=True)
 class Layout:
     instances: int
     # Of each broker, at the start.
     weights: tuple[int, ...]
+    # Adds a pool with one more broker, as the fallback.
+    has_spare: bool = False
+    # The brokers share their sessions, because they are the listeners of one mosquitto.
+    is_cluster: bool = False
+    # For planned closes: tidegate's `goodbye.hold`, with short times for all that precedes a close, and listeners for all transports.
+    # Without it, the settings are the defaults.
+    hold_s: int | None = None
 
     def __str__(self) -> str:
-        return f"instances: {self.instances}, brokers: {len(self.weights)}, weights: {'/'.join(map(str, self.weights))}"
+        brokers = f"{len(self.weights)}{' and a spare' if self.has_spare else ''}{' in one cluster' if self.is_cluster else ''}"
+        return f"instances: {self.instances}, brokers: {brokers}, weights: {'/'.join(map(str, self.weights))}"
 
 
 @dataclass(frozen=True)
@@ -23,10 +34,43 @@ class ClientKind:
     talks: bool = False
     # Gets a backlog of messages, and reads two a second until the script ends.
     reads_slowly: bool = False
+    version: Version = Version.V3_1_1
+    transport: Transport = Transport.TCP
+    # Its address, if that matters.
+    source: str | None = None
+    # Of its will and its birth message.
+    retains: bool = True
+    will_delay_s: int = 0
+    # It does not subscribe again if the broker has its session.
+    keeps_session: bool = False
+    # With each attempt.
+    changes_id: bool = False
+    changes_password: bool = False
+    # Of its subscription: whether it is shared, and its QoS.
+    shares: bool = False
+    qos: int = 1
+    # Replaces `retry_s` after the other side has closed a connection. Infinite if it never comes back.
+    away_s: float | None = None
+    # How long it leaves its socket open after that.
+    lingers_s: float = 0.0
 
     def __str__(self) -> str:
-        habit = "slow reader" if self.reads_slowly else "talking" if self.talks else "silent"
-        return f"{habit}, {'will' if self.has_will else 'no will'}, keep-alive {self.keep_alive_s} s, retry after {self.retry_s} s"
+        words = [
+            "slow reader" if self.reads_slowly else "talking" if self.talks else "silent",
+            ("will" if self.retains else "will without retain") if self.has_will else "no will",
+            self.will_delay_s and f"will delay {self.will_delay_s} s",
+            self.version != Version.V3_1_1 and str(self.version),
+            self.transport != Transport.TCP and self.transport.name,
+            self.keeps_session and "kept session",
+            self.changes_id and "new id",
+            self.changes_password and "new password",
+            self.shares and "shared subscription",
+            self.qos != 1 and f"QoS {self.qos}",
+            f"keep-alive {self.keep_alive_s} s",
+            f"retry after {self.retry_s} s" if self.away_s is None else f"away for {self.away_s} s",
+            self.lingers_s and f"closes {self.lingers_s} s late",
+        ]
+        return ", ".join(word for word in words if word)
 
 
 @dataclass(frozen=True)

@@ -9,10 +9,11 @@ from typing import Generic, TypeVar
 
 from .backend import Backend
 from .broker import Broker
-from .client import Client
+from .client import Client, shared_filter
 from .ledger import Attempt, Ledger
-from .script import Arrive, Layout, Leave
-from .tier import Endpoint, Tier
+from .process import SETUP_TIMEOUT_S, SetupError, until
+from .script import Arrive, ClientKind, Layout, Leave
+from .tier import SPARE_POOL, Endpoint, Tier
 
 TALK_INTERVAL_S = 0.25
 # 3 MB, more than the socket buffers between a balancer and a slow reader hold.
@@ -26,13 +27,16 @@ class Site(Generic[T_co]):
         folder = folder / f"site-{number}"
         folder.mkdir()
         network = f"127.{40 + number}"
-        self.brokers = [Broker(f"{network}.2.{10 + index}", folder) for index in range(len(layout.weights))]
-        endpoints = [Endpoint(broker.address, weight) for broker, weight in zip(self.brokers, layout.weights, strict=True)]
-        self.tier = tier_type([f"{network}.1.{10 + index}" for index in range(layout.instances)], endpoints, folder)
+        endpoints = [Endpoint(f"{network}.2.{10 + index}", weight) for index, weight in enumerate(layout.weights)]
+        if layout.has_spare:
+            endpoints.append(Endpoint(f"{network}.2.{10 + len(endpoints)}", 1, SPARE_POOL))
+        hosts = [endpoint.host for endpoint in endpoints]
+        self.brokers = [Broker(hosts, folder)] if layout.is_cluster else [Broker([host], folder) for host in hosts]
+        self.tier = tier_type([f"{network}.1.{10 + index}" for index in range(layout.instances)], endpoints, folder, layout.hold_s)
         self.ledger = Ledger()
         self.clients: list[Client] = []
         self.running_brokers: set[int] = set()
-        self._backend = Backend(self.ledger, self._spawn)
+        self.backend = Backend(self.ledger, self.spawn)
         self._group = asyncio.TaskGroup()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -42,9 +46,11 @@ class Site(Generic[T_co]):
         try:
             async with self._group:
                 await asyncio.gather(*map(self.start_broker, range(len(self.brokers))))
+                if self.tier.hold_s is not None:
+                    await self.tier.renew_certificate()
                 await asyncio.gather(*map(self.tier.start, range(len(self.tier.hosts))))
                 await self.tier.formed()
-                self._spawn(self._send_messages())
+                self.spawn(self._send_messages())
                 yield
                 for task in self._tasks:
                     task.cancel()
@@ -55,11 +61,21 @@ class Site(Generic[T_co]):
                 broker.kill()
 
     def arrive(self, lot: Arrive) -> None:
-        now = time.monotonic()
         for index in range(lot.count):
-            client = Client(f"c{len(self.clients)}", lot.kind, lot.instances[index % len(lot.instances)], self.tier, self.ledger)
-            self.clients.append(client)
-            self._spawn(client.run(due=now + lot.over_s * index / lot.count))
+            self.add_client(lot.kind, lot.instances[index % len(lot.instances)], after_s=lot.over_s * index / lot.count)
+
+    def add_client(self, kind: ClientKind, instance: int, after_s: float = 0.0) -> Client:
+        client = Client(f"c{len(self.clients)}", kind, instance, self.tier, self.ledger)
+        self.clients.append(client)
+        if kind.shares:
+            self.backend.subscribe(shared_filter(client.id))
+        self.spawn(client.run(due=time.monotonic() + after_s))
+        return client
+
+    async def all_connected(self) -> None:
+        """Waits until no client is absent. Raises SetupError if some stay so."""
+        if not await until(lambda: self.absent() == 0, SETUP_TIMEOUT_S):
+            raise SetupError(f"{self.absent()} clients have not connected to {self.tier.name}")
 
     def leave(self, step: Leave) -> None:
         """Takes the same share from the clients of each instance. Slow readers stay: they would take long to reach the end."""
@@ -72,7 +88,7 @@ class Site(Generic[T_co]):
 
     async def start_broker(self, broker: int) -> None:
         await self.brokers[broker].start()
-        await self._backend.attach(broker, self.brokers[broker].host)
+        await self.backend.attach(broker, self.brokers[broker].hosts[0])
         self.running_brokers.add(broker)
 
     def kill_broker(self, broker: int) -> None:
@@ -108,15 +124,19 @@ class Site(Generic[T_co]):
         while True:
             await asyncio.sleep(TALK_INTERVAL_S)
             for client in self.clients:
-                if not (client.is_talking or client.is_reading_slowly) or client.broker is None or not client.attempt:
+                attempt = client.attempt
+                if not attempt or attempt.broker not in self.running_brokers:
                     continue
-                if client.is_talking:
+                # A kept session and a share group receive while the client is away, and the group also when it is gone.
+                if client.is_talking and (client.broker is not None or client.kind.keeps_session or client.kind.shares):
+                    self.backend.send_message(attempt, qos=max(1, client.kind.qos))
+                if client.is_talking and client.broker is not None:
                     client.send_message()
-                    self._backend.send_message(client.attempt)
-                if client.is_reading_slowly and client.attempt not in has_backlog:
-                    has_backlog.add(client.attempt)
+                if client.is_reading_slowly and client.broker is not None and attempt not in has_backlog:
+                    has_backlog.add(attempt)
                     for _ in range(BACKLOG_MESSAGES):
-                        self._backend.send_message(client.attempt, BACKLOG_MESSAGE_BYTES)
+                        self.backend.send_message(attempt, BACKLOG_MESSAGE_BYTES)
 
-    def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
+    def spawn(self, coroutine: Coroutine[None, None, None]) -> None:
+        """Runs a task until the site ends."""
         self._tasks.append(self._group.create_task(coroutine))

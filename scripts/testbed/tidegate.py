@@ -1,27 +1,41 @@
-"""A tier of the binary in TIDEGATE, with default settings, operated by its commands."""
+"""A tier of the binary in TIDEGATE, operated by its commands."""
 
 import asyncio
 import base64
 import json
 import os
+import re
 from collections.abc import Callable
 from typing import Any
 
-from .connection import MQTT_PORT
 from .process import run, until_ready
-from .tier import Tier
+from .stream import Transport
+from .tier import SPARE_POOL, Tier
 
 ADMIN_PORT, GOSSIP_PORT = 9090, 7946
 GOSSIP_KEY = base64.b64encode(os.urandom(32)).decode()
+
+# With `Layout.hold_s`, these replace the defaults. They only shorten the time until a connection is closed.
+BRISK_INSTANCE = 'handover = "handover.sock"\nhandover_drain = "1s"\n'
+BRISK_DRAIN = '[drain]\ndelay = "200ms"\ngrace = "1s"\n'
+BRISK_LISTENER = 'preface_timeout = "5s"\nhalf_closed_timeout = "5s"\n'
+BRISK_POOL = 'on_down_grace = "500ms"\nhealth = { interval = "500ms" }\noutlier = { ejection = "1s", ejection_max = "4s" }\n'
+BRISK_FALLBACK = 'fallback_after = "500ms"\nfallback_return = "500ms"\nfallback_rate = 100\n'
 
 Json = dict[str, Any]
 
 
 class Tidegate(Tier):
     name = "tidegate"
+    # Set it to start the next processes from another binary.
+    binary: str | None = None
+    # One, like the one thread of HAProxy: all instances share this machine.
+    workers = 1
+    # Adds a listener that no client uses, for a reload to open and to close.
+    has_extra_listener = False
 
     async def start(self, instance: int) -> None:
-        self._spawn(instance, os.environ["TIDEGATE"], "run", "-c", self._write_config(instance))
+        self._start_process(instance)
 
         async def is_ready() -> bool:
             return (await self._get(instance, "/readyz"))[0] == 200
@@ -44,21 +58,71 @@ class Tidegate(Tier):
 
     async def reload(self) -> None:
         for instance in sorted(self.running):
-            self._write_config(instance)
-            await self.command("reload", instance=instance)
+            self.write_config(instance)
+        await asyncio.gather(*(self.command("reload", instance=instance) for instance in self.running))
+
+    async def upgrade(self, instance: int) -> None:
+        async def generation() -> int:
+            return next(member["generation"] for member in (await self.get(instance, "members"))["members"] if member["self"])
+
+        async def has_taken_over() -> bool:
+            return await generation() != former and (await self.get(instance, "status"))["ready"]
+
+        former = await generation()
+        self._start_process(instance)
+        await until_ready(f"a new process of tidegate {instance} has taken over", has_taken_over)
+
+    async def empty(self, endpoint: int) -> None:
+        self.endpoints[endpoint].is_drained = True
+        await self.command("empty", self.endpoints[endpoint].address)
+
+    async def kick(self, addresses: str) -> None:
+        await self.command("kick", addresses)
+
+    async def set_banned(self, addresses: str, is_banned: bool) -> None:
+        await self.command("ban" if is_banned else "unban", addresses)
+
+    async def level(self) -> None:
+        await self.command("level", self.pools[0])
+
+    async def apply_rules(self) -> None:
+        await self.reload()
+        await self.command("level", "--rules", self.pools[0])
+
+    async def return_from_fallback(self) -> None:
+        pass
 
     async def command(self, *arguments: str, instance: int | None = None) -> str:
         """Runs a command, by default against the first instance that is running. Returns its output."""
         host = self.hosts[min(self.running) if instance is None else instance]
         return await run(os.environ["TIDEGATE"], "--admin", f"http://{host}:{ADMIN_PORT}", *arguments)
 
+    async def get(self, instance: int, resource: str) -> Json:
+        """Returns a resource of the API. Raises OSError if there is no such answer."""
+        status, body = await self._get(instance, f"/api/v1/{resource}")
+        if status != 200:
+            raise ConnectionError(f"{resource}: status {status}")
+        return json.loads(body)
+
+    async def held_wills(self, instance: int) -> int:
+        _, metrics = await self._get(instance, "/metrics")
+        return sum(map(int, re.findall(rb"^tidegate_held_wills\b\S* (\d+)", metrics, re.MULTILINE)))
+
+    def logged_errors(self) -> list[str]:
+        """Returns the lines of all instances that no fault of their surroundings may cause."""
+        return [
+            f"tidegate {instance} logs: {line}"
+            for instance in range(len(self.hosts))
+            for line in self.log(instance).read_text(errors="replace").splitlines()
+            if " ERROR " in line or "panicked" in line or re.search('reason="?internal', line)
+        ]
+
     async def until_all(self, what: str, resource: str, condition: Callable[[Json], bool]) -> None:
         """Waits until a resource of the API meets the condition on each running instance."""
         for instance in sorted(self.running):
 
             async def holds() -> bool:
-                status, body = await self._get(instance, f"/api/v1/{resource}")
-                return status == 200 and condition(json.loads(body))
+                return condition(await self.get(instance, resource))
 
             await until_ready(f"tidegate {instance}: {what}", holds)
 
@@ -68,7 +132,59 @@ class Tidegate(Tier):
         def has_value(pool: Json) -> bool:
             return any(view["address"] == address and view[field] == value for view in pool["endpoints"])
 
-        await self.until_all(f"{field} of {address} is {value}", "pools/brokers", has_value)
+        await self.until_all(f"{field} of {address} is {value}", f"pools/{self.endpoints[endpoint].pool}", has_value)
+
+    def write_config(self, instance: int) -> str:
+        host, is_brisk = self.hosts[instance], self.hold_s is not None
+        text = f"""\
+[admin]
+bind = "{host}:{ADMIN_PORT}"
+[cluster]
+bind = "{host}:{GOSSIP_PORT}"
+seeds = {json.dumps([f"{seed}:{GOSSIP_PORT}" for seed in self.hosts])}
+keys_file = "gossip.keys"
+[instance]
+name = "lb-{instance}"
+workers = {self.workers}
+"""
+        if is_brisk:
+            text += f'{BRISK_INSTANCE}{BRISK_DRAIN}[goodbye]\nhold = "{self.hold_s}s"\n'
+        text += "".join(self._listener(host, transport) for transport in (Transport if is_brisk else [Transport.TCP]))
+        if self.has_extra_listener:
+            text += f'[[listeners]]\nbind = "{host}:1999"\npool = "{self.pools[0]}"\n'
+        text += "".join(map(self._pool, self.pools))
+        # Renamed, because a process that starts may read it at any time.
+        new = self._file(instance, "tidegate.new")
+        new.write_text(text)
+        return str(new.rename(new.with_suffix(".toml")))
+
+    def _listener(self, host: str, transport: Transport) -> str:
+        text = f'[[listeners]]\nbind = "{host}:{transport.value}"\npool = "{self.pools[0]}"\n'
+        if self.hold_s is not None:
+            text += BRISK_LISTENER
+        if transport.is_websocket:
+            text += 'protocol = "mqtt-ws"\n'
+        if transport.has_tls:
+            text += f'tls = {{ cert = "{self.certificate}", key = "{self.certificate}" }}\n'
+        if self.range_on_spare:
+            text += f'rules = [{{ address = "{self.range_on_spare}", pool = "{SPARE_POOL}" }}]\n'
+        return text
+
+    def _pool(self, name: str) -> str:
+        endpoints = ", ".join(f'{{ address = "{each.address}", weight = {each.weight} }}' for each in self.endpoints if each.pool == name)
+        text = f"[pools.{name}]\nendpoints = [{endpoints}]\n"
+        if self.hold_s is not None:
+            text += BRISK_POOL
+        if name != self.pools[-1]:
+            text += f'fallback = "{self.pools[-1]}"\n{BRISK_FALLBACK}'
+        return text
+
+    def _start_process(self, instance: int) -> None:
+        keys = self._file(instance, "gossip.keys")
+        if not keys.exists():
+            keys.touch(mode=0o600)
+            keys.write_text(GOSSIP_KEY + "\n")
+        self._spawn(instance, self.binary or os.environ["TIDEGATE"], "run", "-c", self.write_config(instance))
 
     async def _get(self, instance: int, path: str) -> tuple[int, bytes]:
         reader, writer = await asyncio.open_connection(self.hosts[instance], ADMIN_PORT)
@@ -80,32 +196,3 @@ class Tidegate(Tier):
         if not head:
             raise ConnectionError("no response")
         return int(head.split()[1]), body
-
-    def _write_config(self, instance: int) -> str:
-        host = self.hosts[instance]
-        keys = self._file(instance, "gossip.keys")
-        keys.touch(mode=0o600)
-        keys.write_text(GOSSIP_KEY + "\n")
-        endpoints = ", ".join(f'{{ address = "{endpoint.address}", weight = {endpoint.weight} }}' for endpoint in self.endpoints)
-        config = self._file(instance, "tidegate.toml")
-        # One worker, like the one thread of HAProxy: all instances share this machine.
-        config.write_text(f"""\
-[instance]
-name = "lb-{instance}"
-workers = 1
-
-[admin]
-bind = "{host}:{ADMIN_PORT}"
-
-[cluster]
-bind = "{host}:{GOSSIP_PORT}"
-seeds = {json.dumps([f"{seed}:{GOSSIP_PORT}" for seed in self.hosts])}
-keys_file = "gossip.keys"
-
-[[listeners]]
-bind = "{host}:{MQTT_PORT}"
-
-[pools.brokers]
-endpoints = [{endpoints}]
-""")
-        return str(config)

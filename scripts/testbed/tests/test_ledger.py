@@ -9,13 +9,13 @@ class LedgerTest(unittest.TestCase):
 
     def connect(self, instance: int = 0, broker: int = 0) -> Attempt:
         attempt = self.ledger.begin_attempt("meter", instance)
-        attempt.is_accepted = True
+        attempt.accepted_at = 1.0
         self.ledger.record_presence(broker, presence_payload("online", attempt))
         return attempt
 
     def lose_with_a_message(self, attempt: Attempt) -> tuple[int, int]:
         self.ledger.begin_delivery(attempt)[0].acknowledge()
-        attempt.has_ended = True
+        attempt.ended_at = 2.0
         return self.ledger.dropped(), self.ledger.undelivered()
 
     def test_a_kill_excuses_the_connections_of_that_broker(self) -> None:

@@ -1,0 +1,99 @@
+"""The byte stream of a client: TCP, TLS, or a WebSocket (RFC 6455) on either."""
+
+import asyncio
+import base64
+import enum
+import os
+import ssl
+
+# Certificates are not what these clients test.
+TLS_CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+TLS_CONTEXT.check_hostname, TLS_CONTEXT.verify_mode = False, ssl.CERT_NONE
+
+BINARY_FRAME, CLOSE_FRAME = 2, 8
+
+
+class Transport(enum.IntEnum):
+    """The values are the ports."""
+
+    TCP = 1883
+    TLS = 8883
+    WS = 8083
+    WSS = 8084
+
+    @property
+    def has_tls(self) -> bool:
+        return self in (Transport.TLS, Transport.WSS)
+
+    @property
+    def is_websocket(self) -> bool:
+        return self in (Transport.WS, Transport.WSS)
+
+
+class Stream:
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self._writer = reader, writer
+
+    async def read(self, count: int) -> bytes:
+        """Returns exactly so many bytes. Raises OSError at the end of the stream."""
+        try:
+            return await self._reader.readexactly(count)
+        except asyncio.IncompleteReadError as error:
+            raise ConnectionError("end of the stream") from error
+
+    def write(self, data: bytes) -> None:
+        if not self._writer.is_closing():
+            self._writer.write(data)
+
+    def close(self) -> None:
+        self._writer.transport.abort()
+
+
+class WebSocket(Stream):
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        super().__init__(reader, writer)
+        self._received = b""
+
+    async def upgrade(self, host: str) -> None:
+        request = (
+            f"GET /mqtt HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
+            f"Sec-WebSocket-Key: {base64.b64encode(os.urandom(16)).decode()}\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"
+        )
+        super().write(request.encode())
+        if not (status := await self._reader.readline()).startswith(b"HTTP/1.1 101"):
+            raise ConnectionError(f"no WebSocket: {status!r}")
+        while (await self._reader.readline()).strip():
+            pass
+
+    async def read(self, count: int) -> bytes:
+        while len(self._received) < count:
+            first, length = await super().read(2)
+            if length >= 126:
+                length = int.from_bytes(await super().read(2 if length == 126 else 8))
+            payload = await super().read(length)
+            if first & 15 == CLOSE_FRAME:
+                raise ConnectionError("close frame")
+            if first & 15 <= BINARY_FRAME:
+                self._received += payload
+        data, self._received = self._received[:count], self._received[count:]
+        return data
+
+    def write(self, data: bytes) -> None:
+        length = bytes([0x80 | len(data)]) if len(data) < 126 else b"\xfe" + len(data).to_bytes(2)
+        mask = os.urandom(4)
+        super().write(bytes([0x80 | BINARY_FRAME]) + length + mask + bytes(byte ^ mask[index % 4] for index, byte in enumerate(data)))
+
+
+async def open_stream(host: str, transport: Transport = Transport.TCP, source: str | None = None) -> Stream:
+    """Connects from the address `source`, if one is given. Raises OSError if that fails."""
+    tls = TLS_CONTEXT if transport.has_tls else None
+    ends = await asyncio.open_connection(host, transport.value, ssl=tls, local_addr=(source, 0) if source else None)
+    if not transport.is_websocket:
+        return Stream(*ends)
+    websocket = WebSocket(*ends)
+    try:
+        await websocket.upgrade(host)
+    except BaseException:
+        websocket.close()
+        raise
+    return websocket
