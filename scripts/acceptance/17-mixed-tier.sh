@@ -2,7 +2,7 @@
 # Upgrades a tier of three from another release to this one and back, one instance at a time: RELEASED=path/to/other/tidegate
 #
 # The instances have different numbers of clients. After each step, all of them have to report the same members, connections, drains and
-# bans, and the brokers have to be balanced.
+# bans, and the brokers have to be balanced. Then scripts/testbed/releases.py goes the same way by takeovers, while wills are held.
 set -euo pipefail
 if [ ! -x "${RELEASED:-}" ]; then
     printf 'skipped: RELEASED names no binary of another release\n'
@@ -90,4 +90,11 @@ for binary in "$TIDEGATE" "$RELEASED"; do
 done
 quiet() { ! grep -hE "cannot be a member|panicked" "$work"/lb-?.log; }
 check "no instance logs an error" quiet
+
+wills() (
+    # shellcheck source=scripts/testbed/launch.sh
+    . "$(dirname "$0")/../testbed/launch.sh"
+    launch releases
+)
+check "held wills outlast the takeovers in both directions" wills
 finish
