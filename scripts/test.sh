@@ -56,7 +56,8 @@ trap finish EXIT
 packages() {
     need make=make mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx \
         ip=iproute2 ss=iproute2 curl=curl jq=jq openssl=openssl python3=python3 shellcheck=shellcheck pkg-config=pkg-config \
-        strace=strace taskset=util-linux valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
+        strace=strace taskset=util-linux valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils \
+        nft=nftables
     # These packages have no command to test for.
     [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || need nginx-stream-module=libnginx-mod-stream
     [ -e /usr/include/zstd.h ] || need zstd-headers=libzstd-dev
@@ -70,9 +71,10 @@ scripts() {
     ruff check scripts
     ruff format --check scripts
     # These take too long for CI. At least their imports must work.
-    for script in soak/run fairness storm gossip_acceptance cluster_cost deploy/incidents; do
+    for script in fairness storm gossip_acceptance cluster_cost deploy/incidents; do
         (cd "scripts/$(dirname "$script")" && python3 -B -c "import $(basename "$script")")
     done
+    (cd scripts && python3 -B -c 'from testbed import closing, held_wills, level, libraries, nemesis, releases')
     python3 -B -m unittest discover --quiet --start-directory scripts/testbed/tests --top-level-directory scripts
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check

@@ -1,15 +1,24 @@
 """Real brokers, balancers and clients on loopback addresses. Needs only Python's standard library.
 
-    mqtt, connection      packets, and one connection that carries them
-    client, backend       a device that connects through a tier; the application that is connected to the brokers themselves
-    process, broker       child processes; mosquitto
-    tier                  what a tier of balancers can do; tidegate and haproxy implement it
-    ledger                the record of connections, messages and presence
-    site                  brokers, a tier and clients together
-    script, generator     what happens to a site, as data; made from a seed
-    player, outcomes      plays a script and measures; compares the measurements of two sites
-    runs                  runs a command once for each seed, each in its own network namespace
-    compare, level        the commands, started by scripts/compare.sh and scripts/level.sh
+The parts:
+    mqtt, stream, connection    packets; TCP, TLS and WebSocket; one MQTT connection
+    client, backend, rude       a device that connects through a tier; the application at the brokers themselves; clients that misbehave
+    process, broker, firewall   child processes; mosquitto; faults of the network
+    tier, closes                what a tier of balancers can do, which tidegate and haproxy implement; the kinds of planned close
+    ledger                      the record of connections, messages and wills
+    site                        brokers, a tier and clients together
+    script, generator           sites, clients and what happens to them, as data; made from a seed
+    guarantees                  finds in a ledger what a planned close must not do
+    runs                        runs a command once for each seed, each in its own network namespace
 
-Everything is measured at the clients and at the brokers, never by asking the balancer.
+The commands, with their scripts and the modules that only they use:
+    compare      compare.sh           player plays a script and measures; outcomes compares two sites
+    closing      compare.sh closes
+    nemesis      soak.sh              faults, invariants, resources
+    libraries    libraries.sh         programs/ has a client for each library
+    held_wills   held-wills.sh
+    level        level.sh
+    releases     acceptance/17-mixed-tier.sh
+
+Harm is measured at the clients and at the brokers, never by asking the balancer.
 """
