@@ -125,22 +125,23 @@ async fn waiting_on_uses_up_the_attempts() {
     assert_eq!(received.collect::<Vec<_>>(), [&connect.bytes(), DISCONNECT].concat());
 }
 
-/// A broker that answers no client while another one is idle releases all but 16 of its clients after a second.
+/// If they left for the idle broker, a short stall would leave this one emptier for weeks.
 #[tokio::test]
-async fn a_stranded_client_stays_if_the_other_brokers_have_failed_it() {
+async fn many_clients_wait_for_a_stalled_broker_although_another_one_is_idle() {
     let stalled = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let full = FakeBroker::start(any(), Script::CloseAfterConnect).await.unwrap();
+    let idle = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let pool = "connack_timeout = \"60s\"\npending_max = 24";
-    let rig = Rig::start(&[stalled.addr(), full.addr()], "join_timeout = \"3s\"", pool);
+    let rig = Rig::start(&[stalled.addr(), idle.addr()], "join_timeout = \"3s\"", pool);
     rig.wait_eligible(2).await;
-    // From now on the full broker has fewer connections, and gets each client first.
-    let _served = Client::connect(&rig.plain(), &Connect::new(Version::V311, "a")).await.unwrap();
+    let mut served = Vec::new();
+    for client_id in ["a", "b"] {
+        let connect = Connect::new(Version::V311, client_id);
+        served.push(Client::connect(&rig.plain(), &connect).await.unwrap());
+    }
     stalled.set(Script::Mute);
-    let (before, mut clients) = (full.accepted(), Vec::new());
-    for index in 1..=24 {
+    let mut clients = Vec::new();
+    for index in 0..48 {
         clients.push(send_connect(&rig, &format!("c{index}")).await);
-        full.wait_accepted(before + index).await;
-        full.wait_open(0).await;
     }
     rig.wait_closed("mqtt", "connect_failed", 24.0).await;
     let released = rig.metric(&timeouts(stalled.addr())).await;

@@ -36,7 +36,7 @@ async fn an_endpoint_that_never_answers_costs_few_attempts() {
     let (failures, waited) =
         run_with_one_failing(ConnectFailure::ConnackTimeout, fails_after).await;
     assert!(failures <= 80, "{failures}");
-    assert!(waited <= Duration::from_millis(2510), "{waited:?}");
+    assert!(waited <= fails_after, "no longer than for its answer, but {waited:?}");
 }
 
 #[tokio::test(start_paused = true)]

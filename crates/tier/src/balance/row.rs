@@ -23,16 +23,15 @@ const MOMENT_S: std::ops::RangeInclusive<f64> = 0.1..=2.5;
 /// need not wait for its first answer to get more, and a slow one still answers them all before clients time out.
 const HEAD_START: u32 = 384;
 
-/// An endpoint is silent if others answer and it has not answered for this many times their longest recent pause. The factor is large
-/// because in a storm all are slow, and a broker that is left out stays emptier than the others for weeks.
-const SILENT_AFTER: f64 = 4.0;
+/// A wait is unusual if it is this many times the longest recent pause. The factor is large because in a storm all are slow.
+const UNUSUAL_PAUSES: f64 = 4.0;
 
-/// Lower limit of that time in seconds. The upper one, which also applies before the first answer, is half of `connack_timeout`.
-const SILENT_MIN_S: f64 = 1.0;
-
-/// The same for an endpoint on trial: the lower limit, and the time if it has never answered. Other clients wait for the one that tries it.
+/// Seconds after which an endpoint on trial is silent: at least, and if it has never answered. Other clients wait for the one that tries it.
 const SILENT_ON_TRIAL_MIN_S: f64 = 0.1;
 const SILENT_ON_TRIAL_S: f64 = 0.5;
+
+/// The same at least, if it is expected to work. A broker that has just started, or works off a stall, is slow with its first client.
+const SILENT_EXPECTED_MIN_S: f64 = 1.0;
 
 /// An endpoint keeps up while its latency is at most twice its best one plus this many seconds.
 const KEEPS_UP_S: f64 = 0.1;
@@ -207,7 +206,7 @@ impl Row {
     }
 
     fn window(&self, now: f64, limits: &PendingLimits) -> u32 {
-        let moment = (SILENT_AFTER * self.pause).clamp(*MOMENT_S.start(), *MOMENT_S.end());
+        let moment = (UNUSUAL_PAUSES * self.pause).clamp(*MOMENT_S.start(), *MOMENT_S.end());
         let is_quiet = match self.eligibility {
             // A last resort has to have answered recently, even if it is idle.
             Eligibility::LastResort => now - self.answered_at > moment,
@@ -292,33 +291,33 @@ impl Row {
         }
     }
 
-    /// Whether it has stopped answering: its window is full, and clients have waited much longer than on any other endpoint lately. If no
-    /// other endpoint answers or is idle, all brokers are slow and clients wait, unless a last resort is left to try.
+    /// Whether it has stopped answering. If no other endpoint answers or is idle, all brokers are slow and clients wait, unless a last
+    /// resort is left to try.
     pub(super) fn falls_silent(
         &self,
         now: f64,
         others: &ComparisonGroup,
         limits: &PendingLimits,
     ) -> bool {
-        if self.pending < self.window(now, limits) {
-            return false;
+        if others.answered_at > self.waiting_since || others.has_idle {
+            self.is_stalled(now, self.patience(others, limits))
+        } else {
+            limits.has_last_resort
+                && self.pending >= self.window(now, limits)
+                && self.is_stalled(now, LAST_RESORT_AFTER_S)
         }
-        let most = limits.connack_timeout_s / 2.0;
+    }
+
+    /// Seconds for which its clients wait without any answer while other endpoints would serve them. A broker that has worked keeps them
+    /// for all of `connack_timeout`: if they left during a shorter stall, it would stay emptier than the others for weeks.
+    fn patience(&self, others: &ComparisonGroup, limits: &PendingLimits) -> f64 {
         let (least, unknown) = match self.eligibility {
             Eligibility::Trial => (SILENT_ON_TRIAL_MIN_S, SILENT_ON_TRIAL_S),
-            // A broker that has just started, or works off a stall, is slow with its first client.
-            Eligibility::Expected => (SILENT_MIN_S, SILENT_MIN_S),
-            _ => (SILENT_MIN_S, most),
+            Eligibility::Expected => (SILENT_EXPECTED_MIN_S, SILENT_EXPECTED_MIN_S),
+            _ => return limits.connack_timeout_s,
         };
-        let timeout = if self.pause > 0.0 { SILENT_AFTER * others.pause } else { unknown };
-        let timeout = if others.answered_at > self.waiting_since || others.has_idle {
-            timeout.clamp(least, most.max(least))
-        } else if limits.has_last_resort {
-            LAST_RESORT_AFTER_S
-        } else {
-            f64::INFINITY
-        };
-        now - self.waiting_since >= timeout
+        let usual = if self.pause > 0.0 { UNUSUAL_PAUSES * others.pause } else { unknown };
+        usual.min(limits.connack_timeout_s / 2.0).max(least)
     }
 
     /// Whether it has clients that wait, and has answered none for `span` seconds.

@@ -158,13 +158,15 @@ fn the_pending_limit_does_not_grow_for_an_endpoint_that_slows_down_under_load() 
 }
 
 #[test]
-fn clients_leave_a_silent_endpoint_while_others_answer() {
+fn clients_leave_a_silent_endpoint_after_the_connack_timeout_while_others_answer() {
     let mut storm = Storm::new(&[Some(10), Some(10), Some(10)], settings());
     storm.arrive(30);
     storm.pass(Duration::from_secs(1));
     storm.latencies[0] = None;
     storm.arrive(600);
-    storm.pass(Duration::from_millis(1200));
+    storm.pass(settings().connack_timeout.saturating_sub(Duration::from_millis(10)));
+    assert_eq!(own(&storm.picker), [210; 3], "a shorter stall leaves the endpoints level");
+    storm.pass(Duration::from_millis(200));
     assert!(storm.waiting.is_empty());
     let counts = own(&storm.picker);
     assert_eq!(counts[0], 10 + 16, "no more than it may have unanswered");
@@ -175,7 +177,7 @@ fn clients_leave_a_silent_endpoint_while_others_answer() {
 }
 
 #[test]
-fn an_empty_endpoint_that_hangs_keeps_clients_from_the_others_for_a_moment_only() {
+fn an_empty_endpoint_that_hangs_keeps_clients_from_the_others_for_one_connack_timeout() {
     let mut storm = Storm::new(&[Some(10), Some(10), Some(10)], settings());
     storm.arrive(900);
     storm.pass(Duration::from_secs(1));
@@ -187,9 +189,22 @@ fn an_empty_endpoint_that_hangs_keeps_clients_from_the_others_for_a_moment_only(
     storm.latencies[0] = None;
     storm.arrive(50);
     assert_eq!(own(&storm.picker)[0], 50);
-    storm.pass(Duration::from_millis(1100));
+    storm.pass(settings().connack_timeout + Duration::from_millis(100));
     assert!(storm.waiting.is_empty());
     assert_eq!(own(&storm.picker)[0], 16);
+}
+
+#[test]
+fn a_client_that_times_out_does_not_make_room_for_a_queued_one() {
+    let settings = PickerSettings { pending_max: 4, pending_grows: false, ..settings() };
+    let timeout = settings.connack_timeout;
+    let mut storm = Storm::new(&[None, Some(10)], settings);
+    storm.arrive(20);
+    storm.pass(timeout.saturating_sub(Duration::from_millis(1)));
+    let first = storm.pending.swap_remove(0).picked;
+    storm.picker.suspected(first.key, ConnectFailure::ConnackTimeout);
+    storm.pass(Duration::from_millis(1));
+    assert_eq!(own(&storm.picker), [3, 16]);
 }
 
 #[test]
