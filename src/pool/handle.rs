@@ -429,7 +429,7 @@ impl Pool {
         self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
         self.source_limiter.apply_reports(view.members(), &view.source_usages(pool));
         self.wills.apply_filters(view.wills(pool));
-        self.picker.lock().needs_prompt_news()
+        self.picker.lock().needs_prompt_news(crate::clock::now())
     }
 
     /// The limits per source of clients.

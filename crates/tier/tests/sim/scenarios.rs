@@ -4,6 +4,7 @@
 
 use crate::world::{Behaviour, Setup, World};
 use std::time::Duration;
+use tidegate_tier::members::timing::gap;
 
 /// Whether to use all connections. A pick takes ten times as long in an unoptimised build.
 fn full() -> bool {
@@ -255,6 +256,30 @@ fn steady_churn_stays_even() {
     report("3", "churn 500/s: mean max - min", watch.spread_mean(), 8.0);
     report("3", "churn 500/s: largest max - min", f64::from(watch.spread_max), f64::INFINITY);
     assert!(watch.spread_mean() <= 8.0, "{watch:?}");
+}
+
+/// The load of `scripts/cluster-cost.sh`. On few endpoints, chance makes larger gaps, and some of them are claimed.
+#[test]
+fn steady_churn_costs_few_datagrams_beyond_the_pushes() {
+    let loads = [(3, 100, 250, 1.2), (10, 100, 150, 1.2), (3, 3, 250, 3.0)];
+    for (instances, endpoints, per_second, times_the_pushes) in loads {
+        let mut world = World::new(Setup::new(instances as usize, endpoints, 12));
+        world.ramp(100 * instances, Duration::from_secs(1));
+        // By then the allowance for bursts is used up.
+        world.churn(per_second * instances, Duration::from_secs(2));
+        let sent = |world: &World| world.traffic.iter().map(|it| it.sent).sum::<u64>();
+        let before = sent(&world);
+        world.watch(0..endpoints);
+        world.churn(per_second * instances, Duration::from_secs(2));
+        let datagrams = (sent(&world) - before) as f64 / f64::from(2 * instances);
+        let pushes = f64::from(instances - 1) / gap(instances as usize).as_secs_f64();
+        let spread = world.watch.clone().unwrap_or_default().spread_mean();
+        let what = format!("churn, {instances} members, {endpoints} endpoints");
+        report("3", &format!("{what}: datagrams/s each"), datagrams, times_the_pushes * pushes);
+        report("3", &format!("{what}: mean max - min"), spread, instances.into());
+        assert!(datagrams <= times_the_pushes * pushes, "{what}: {datagrams}");
+        assert!(spread <= f64::from(instances), "{what}: {spread}");
+    }
 }
 
 #[test]
