@@ -2,12 +2,12 @@
 //!
 //! Waking a thread costs several times as much as processing a record (docs/design.md, "Cost of the cluster"). Records contain their age,
 //! so they can wait a little. With up to five members they do not, so that clients a few milliseconds apart are distinguished. In larger
-//! tiers, a burst is read five times as often for half a second. The caller passes the interval, which is short while
+//! tiers, a burst is read five times as often for a third of a second. The caller passes the interval, which is short while
 //! clients may wait for news.
 
 use std::time::{Duration, Instant};
 
-/// How many reads a burst may take in advance: for half a second, clients that connect one after another are distinguished.
+/// How many reads a burst may take in advance: for a third of a second, clients that connect one after another are distinguished.
 const BURST: u32 = 128;
 
 /// In a burst, reads are this fraction of the interval apart.
@@ -98,8 +98,8 @@ mod tests {
         reading.expect(pace(5), start);
         assert_eq!(reading.poll_at(), None, "few are heard at once");
         reading.expect(pace(10), start);
-        assert_eq!(reading.poll_at(), Some(start + 20 * MS));
-        reading.read(9, false, pace(10), start + 20 * MS);
+        assert_eq!(reading.poll_at(), Some(start + 10 * MS));
+        reading.read(9, false, pace(10), start + 10 * MS);
         assert_eq!(reading.poll_at(), None);
     }
 
@@ -132,9 +132,9 @@ mod tests {
             }
             polls
         };
-        assert!((170..=190).contains(&polls_in(1)), "{}", polls_in(1));
+        assert!((220..=240).contains(&polls_in(1)), "{}", polls_in(1));
         let lasting = polls_in(11) - polls_in(1);
-        assert!((495..=505).contains(&lasting), "{lasting} in ten seconds");
+        assert!((995..=1005).contains(&lasting), "{lasting} in ten seconds");
     }
 
     #[test]

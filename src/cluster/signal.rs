@@ -9,7 +9,7 @@ pub(super) struct ChangeSignal {
     raised: AtomicBool,
     wake: Notify,
     read: Notify,
-    /// A pool has a new claim. Clients wait for it, so it wakes the task whether the flag is raised or not.
+    /// A pool has a new claim, or expects one. Clients wait for it, so it wakes the task whether the flag is raised or not.
     pub(super) claimed: Notify,
 }
 

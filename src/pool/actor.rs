@@ -133,6 +133,7 @@ impl Actor {
     fn update_picker(&self) {
         let listings = self.state.listings();
         self.pool.picker.lock().set_endpoints(&listings);
+        self.pool.prepare_for_claims();
     }
 
     fn log_transition(&self, transition: &Transition) {

@@ -58,9 +58,16 @@ impl ClaimedPick {
 }
 
 impl Pool {
-    /// Notified when there is a claim to publish. It wakes one waiter, the cluster.
+    /// Notified when there is a claim to publish, or the next burst will make one. It wakes one waiter, the cluster.
     pub fn claimed(&self) -> &Notify {
         &self.claims.made
+    }
+
+    /// Call this when the endpoints have changed. If they are uneven now, the cluster must not read the first claim at its usual pace.
+    pub(super) fn prepare_for_claims(&self) {
+        if self.picker.lock().needs_prompt_news(now()) {
+            self.claims.made.notify_one();
+        }
     }
 
     /// The clients that have waited for a claim since the start.

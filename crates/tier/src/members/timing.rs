@@ -80,11 +80,11 @@ pub fn gap(members: usize) -> Duration {
     Duration::from_millis(2).saturating_mul(members).clamp(GAP.0, GAP.1)
 }
 
-/// The limit of [`pace`].
-const PACE_MAX: Duration = Duration::from_millis(20);
+/// The limit of [`pace`]. With [`PUSH_DELAY`] and the network, a change is known everywhere within 20 ms.
+const PACE_MAX: Duration = Duration::from_millis(10);
 
 /// How long datagrams may wait to be read. With up to five members they do not wait, so that clients a few milliseconds apart are
-/// distinguished. With ten or more they wait for 20 ms, so that one wake-up serves many.
+/// distinguished. With eight or more they wait for 10 ms, so that one wake-up serves many.
 pub fn pace(members: usize) -> Duration {
     let gap = gap(members);
     (gap.saturating_sub(GAP.0) * 2).min(PACE_MAX)
@@ -92,7 +92,7 @@ pub fn pace(members: usize) -> Duration {
 
 /// The same while clients may wait for news.
 pub fn prompt_pace(members: usize) -> Duration {
-    pace(members) / 20
+    pace(members) / 10
 }
 
 #[cfg(test)]
@@ -105,10 +105,10 @@ mod tests {
             (0, 10, 0),
             (5, 10, 0),
             (6, 12, 4),
-            (10, 20, 20),
-            (30, 60, 20),
-            (50, 100, 20),
-            (usize::MAX, 100, 20),
+            (10, 20, 10),
+            (30, 60, 10),
+            (50, 100, 10),
+            (usize::MAX, 100, 10),
         ] {
             assert_eq!(gap(members), Duration::from_millis(gap_ms), "{members}");
             assert_eq!(pace(members), Duration::from_millis(pace_ms), "{members}");

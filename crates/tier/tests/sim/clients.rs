@@ -184,8 +184,7 @@ impl World {
             result = process.picker.pick_or_claim(now, &request);
         }
         if process.picker.take_new_claim() {
-            process.protocol.claim(now);
-            process.needs_prompt_news = true;
+            process.hurry(now);
         }
         let Some(result) = result.transpose() else {
             process.claiming.push_back(attempt);

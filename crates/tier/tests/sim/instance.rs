@@ -77,7 +77,7 @@ pub(crate) struct Process {
     pub(crate) view_read_at: Option<Duration>,
     /// The view has changed, and is applied at this time because of the reading pace.
     pub(crate) view_due_at: Option<Duration>,
-    /// [`Picker::needs_prompt_news`] at the last view or claim.
+    /// [`Picker::needs_prompt_news`] at the last view, claim or change of the endpoints.
     pub(crate) needs_prompt_news: bool,
     /// When the pool's next timer is due.
     pub(crate) timer_at: Option<Duration>,
@@ -182,6 +182,15 @@ impl Process {
         self.picker.set_endpoints(&self.state.listings());
         self.snapshot = self.state.snapshot();
         self.protocol.change(now);
+        if self.picker.needs_prompt_news(now) {
+            self.hurry(now);
+        }
+    }
+
+    /// Sends the record at once and reads promptly, like the cluster's task after `Pool::claimed`.
+    pub(crate) fn hurry(&mut self, now: Instant) {
+        self.protocol.claim(now);
+        self.needs_prompt_news = true;
     }
 
     /// The endpoints as published by the pool.
