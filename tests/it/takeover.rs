@@ -139,9 +139,11 @@ async fn a_signal_drains_a_replaced_process_and_closes_the_port_of_one_that_is_n
     let new_process = start_new_process(&tier, 0, "successor.log");
     wait::until("it is followed", || tier.log(0).contains("new process took over")).await;
     wait::until("both are members", || {
-        let (connections, members) = counted(&tier, 2);
         let is_old = |name: &String| name.starts_with("lb-0.old-");
-        connections == 4 && members.iter().any(is_old)
+        [2, 0]
+            .map(|index| counted(&tier, index))
+            .iter()
+            .all(|(connections, members)| *connections == 4 && members.iter().any(is_old))
     })
     .await;
     // Every instance finds the connections that are left with the old process, and can close them.
