@@ -6,9 +6,11 @@
 // Exceptions use `expect`, which warns when they are no longer needed.
 #![warn(clippy::allow_attributes)]
 
-// Layer 6: the composition root and the command line.
+// Layer 7: the composition root and the command line.
 pub mod app;
 pub mod cli;
+// Layer 6: planned closes.
+mod closing;
 // Layer 5: what is in force.
 mod running;
 // Layer 4: the configuration.

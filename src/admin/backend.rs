@@ -1,6 +1,7 @@
 //! The interface between the admin API and the rest of the process. `app` implements it.
 
 use super::bans::{BanChange, BanError, BanOrder, BanView};
+use super::closing::{ClosingMemberView, ClosingView};
 use super::history::{HistoryQuery, HistoryView};
 use super::live::{ClientsView, MemberResponse};
 use super::problems::ProblemView;
@@ -10,6 +11,7 @@ use super::views::{
 use crate::admin::journal::Event;
 use crate::client_query::{ClientQuery, ClientSelector};
 use std::pin::Pin;
+use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::resolve::{Decision, OrderRefusal, OrderRequest};
 use tokio::sync::oneshot;
@@ -73,10 +75,16 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// Closes this instance's part of the connections that endpoints of a pool have above their shares, at the same rate. The error is the
     /// reason why that is not possible now.
-    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, String>;
+    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle>;
 
     /// Closes this instance's connections of a pool whose clients would now go to another one, or only counts them. Returns their number.
     fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize;
+
+    /// The jobs of this instance that close connections.
+    fn closing(&self) -> ClosingView;
+
+    /// All members, this one first, as far as they are known without a query.
+    fn closing_members(&self) -> Vec<ClosingMemberView>;
 
     /// Sends a request to all other members: the path and query of an API route.
     fn query_members(&self, target: &str) -> PendingResponses;

@@ -1,6 +1,7 @@
 //! HTTP client of the admin API, for the commands that query a running instance. Blocking, with one deadline and a size limit per request.
 //! Only plain http: the token is sent unencrypted, so use it on loopback or through a tunnel.
 
+use super::closing::ClosingView;
 use super::live::client_path;
 use super::route::{FORCE, NO_SUCH_PATH};
 use super::url::encoded;
@@ -245,6 +246,12 @@ impl Client {
     /// Drains an endpoint and closes its clients, at most `rate` a second.
     pub fn empty(&self, drain: &OrderRequest<'_>, rate: Option<u32>) -> Result<Value, ClientError> {
         self.endpoint("empty", ("rate", rate.map(|rate| rate.to_string())), drain)
+    }
+
+    /// The jobs that close connections, on all members.
+    pub fn closing(&self) -> Result<ClosingView, ClientError> {
+        let response = self.get("/api/v1/closing?tier")?;
+        serde_json::from_value(response).map_err(|_| ClientError::NotJson(self.authority.clone()))
     }
 
     /// `POST /api/v1/pools/NAME/level`. `options`: of the query, such as `rules`.

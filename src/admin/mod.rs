@@ -16,6 +16,7 @@ mod busiest;
 mod cell;
 mod client;
 mod client_report;
+mod closing;
 mod columns;
 mod connection;
 mod connection_table;
@@ -48,6 +49,7 @@ pub use client::{Client, ClientError};
 pub use client_report::{
     PrintedEvents, bytes, client_reports, clients_table, clock, event_lines, kick_lines,
 };
+pub use closing::{ClosingMemberView, ClosingView, JobView};
 pub use columns::{TableStyle, Width};
 pub use history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 pub use live::{

@@ -12,6 +12,7 @@ use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::EndpointOverride;
 
@@ -128,7 +129,7 @@ impl LevelQuery {
         (query.by_rules || !query.is_dry_run).then_some(query)
     }
 
-    fn apply(self, backend: &dyn AdminBackend, pool: &str) -> Result<usize, String> {
+    fn apply(self, backend: &dyn AdminBackend, pool: &str) -> Result<usize, LevelObstacle> {
         if self.by_rules {
             Ok(backend.reassign(pool, self.rate, self.is_dry_run))
         } else {

@@ -26,6 +26,7 @@ pub(super) enum Route<'p> {
     Config,
     Problems,
     History,
+    Closing,
     Drains,
     Bans,
     Ban,
@@ -87,7 +88,7 @@ impl RouteAccess {
 /// The path, where a segment in capitals matches any segment, its query for messages, and the route, which takes that segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [RouteEntry; 28] = [
+const ROUTES: [RouteEntry; 29] = [
     (Open, "/", "", |_| Route::Page),
     (Open, "/healthz", "", |_| Route::Health),
     (Open, "/readyz", "", |_| Route::Ready),
@@ -100,6 +101,7 @@ const ROUTES: [RouteEntry; 28] = [
     (Read, "/api/v1/config", "", |_| Route::Config),
     (Read, "/api/v1/problems", "?tier", |_| Route::Problems),
     (Read, "/api/v1/history", history::QUERY, |_| Route::History),
+    (Read, "/api/v1/closing", "?tier", |_| Route::Closing),
     (Read, "/api/v1/drains", "", |_| Route::Drains),
     (Read, "/api/v1/bans", "", |_| Route::Bans),
     (Write, "/api/v1/bans", bans::QUERY, |_| Route::Ban),

@@ -3,6 +3,7 @@
 use super::backend::{AdminBackend, ReloadOrder};
 use super::bans::{self, BanOrder};
 use super::body::{EventStream, ReplyBody};
+use super::closing;
 use super::guard::{self, ForeignHeader};
 use super::history;
 use super::live::{self, EventQuery};
@@ -135,6 +136,7 @@ pub(super) async fn respond(
         Route::Config => json(StatusCode::OK, &backend.config()),
         Route::Problems => problems(backend, request).await,
         Route::History => history(backend, request).await,
+        Route::Closing => closing::respond(backend, request.uri.query().unwrap_or("")).await,
         Route::Drains => json(StatusCode::OK, &json!({ "drains": backend.drains() })),
         Route::Bans => json(StatusCode::OK, &json!({ "bans": backend.bans() })),
         Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
@@ -309,6 +311,7 @@ pub fn respond_to_member(
             let (_, query) = live::parse_events(query)?;
             Some(live::fitted_events(backend.name(), matching_events(backend, query), bytes_max))
         }
+        Route::Closing => closing::fitted(backend.closing(), bytes_max),
         Route::Problems => problems::fitted(backend.problems(), bytes_max),
         Route::History => {
             let (_, query) = history::parse(query).ok()?;

@@ -3,6 +3,7 @@
 
 use super::cell::{by_address, cell, plain, rounded, rows, span, text, yes_no};
 use super::client_report::kick_lines;
+use super::closing::job_lines;
 use super::columns::{Columns, TableStyle, Width};
 use super::misplaced::{fallback, uneven};
 use super::problems::problem_lines;
@@ -239,6 +240,9 @@ pub fn status_table(response: &Value) -> String {
         let value =
             format!("pool {} has had no healthy endpoint for {since}", text(outage, "pool"));
         table.row(["outage".to_owned(), value]);
+    }
+    for line in job_lines(response) {
+        table.row(["closing".to_owned(), line]);
     }
     table.print() + &problem_lines(response)
 }

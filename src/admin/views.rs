@@ -1,5 +1,6 @@
 //! The JSON of the admin API as plain structs, independent of where the values come from.
 
+use super::closing::JobView;
 use crate::metrics::ListenerTotals;
 use serde::Serialize;
 use std::fmt;
@@ -49,6 +50,8 @@ pub struct StatusView {
     pub short_of_memory: bool,
     /// Another instance of the tier uses the same name, so the other members count only one of the two.
     pub name_taken: bool,
+    /// The jobs of this instance that close connections.
+    pub closing: Vec<JobView>,
 }
 
 /// A pool without an endpoint that is up; its clients are refused.

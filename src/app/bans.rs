@@ -201,7 +201,7 @@ impl Bans {
         let here: HashSet<_> = bans.iter().map(key).collect();
         let before: HashSet<_> = known.iter().map(key).collect();
         let new = bans.iter().filter(|ban| !before.contains(&key(ban)));
-        let (new_automatic, new_manual): (Vec<_>, Vec<_>) = new.partition(|ban| ban.is_automatic);
+        let new_automatic: Vec<_> = new.filter(|ban| ban.is_automatic).collect();
         let now_ms = wall_ms();
         for ban in &new_automatic {
             self.abuse_tracker.record_ban(ban.network, durations(ban, now_ms));
@@ -220,9 +220,8 @@ impl Bans {
         for ban in gone.filter(|ban| ban.word.is_active(now_ms)) {
             self.abuse_tracker.reset(ban.network);
         }
-        if !new_manual.is_empty() {
-            let members = self.tier.view().borrow().members();
-            self.clients.close_banned(&self.listeners, members);
+        if here.symmetric_difference(&before).any(|(_, is_automatic)| !is_automatic) {
+            self.clients.closer.apply_bans();
         }
     }
 

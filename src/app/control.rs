@@ -4,7 +4,6 @@ use super::api::InstanceBackend;
 use super::api::clients::LiveClients;
 use super::bans;
 use super::history::MetricHistory;
-use super::levelling::Levelling;
 use super::lifecycle::{InstancePhase, Lifecycle};
 use super::listeners::{ListenerSet, PreparedListeners};
 use super::reload::{self, Reloader};
@@ -20,6 +19,7 @@ use super::watch::certificates::CertificateWatch;
 use super::watch::config_file::ConfigDrift;
 use crate::admin;
 use crate::clock::system_clock;
+use crate::closing::Closer;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::discovery::Resolver;
@@ -42,7 +42,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -199,15 +198,20 @@ impl Control {
         reloads: &mpsc::Sender<ReloadRequest>,
     ) -> Arc<InstanceBackend> {
         let (config, listeners) = (&self.config, &self.listeners);
+        let worker_slots: Arc<[_]> = listeners.worker_slots.as_slice().into();
+        let closer = Arc::new(Closer::new(
+            Arc::clone(&worker_slots),
+            pools.clone(),
+            Arc::clone(&listeners.active),
+            active_config.subscribe(),
+        ));
+        closer.register(&self.metrics);
         let clients = Arc::new(LiveClients {
             instance: config.instance.name.clone(),
-            worker_slots: listeners.worker_slots.as_slice().into(),
+            worker_slots,
             pools: pools.clone(),
-            active_config: active_config.subscribe(),
-            runtime: Handle::current(),
+            closer: Arc::clone(&closer),
         });
-        let (tier_view, runs) = (tier.view(), Mutex::default());
-        let levelling = Levelling { clients: Arc::clone(&clients), tier: tier_view, runs };
         Arc::new(InstanceBackend {
             name: config.instance.name.clone(),
             started: tokio::time::Instant::now(),
@@ -220,7 +224,7 @@ impl Control {
             listeners: Arc::clone(&listeners.active),
             reloads: self.file.as_ref().map(|_| reloads.clone()),
             file_differs: ConfigDrift::register(&self.metrics),
-            levelling: Arc::new(levelling),
+            closer,
             clients,
             connection_limit: Arc::clone(&self.limits.connection_limit),
             history: Arc::clone(&self.history),

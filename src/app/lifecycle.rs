@@ -1,10 +1,8 @@
 //! The phases of an instance, and the drain.
 
 use super::api::InstanceBackend;
-use crate::close_reason::CloseReason;
 use crate::config::DrainSettings;
 use crate::relay::ConnectionRegistry;
-use crate::running::pace::{ClosePacer, CloseSchedule, POLL_INTERVAL};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::members::view::MemberState;
@@ -45,16 +43,11 @@ pub(crate) struct Lifecycle {
     pub(crate) stop_accepting: CancellationToken,
 }
 
+/// How often a process that ends checks for connections.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The last clients are closed this long before the deadline of a drain.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
-
-/// The most members that can share `rate` so that each closes `open` clients within `left`. After that, the rest are closed at once.
-fn sharers_max(rate: u32, open: usize, left: Duration) -> u32 {
-    let left = left.saturating_sub(DEADLINE_MARGIN).as_millis();
-    let alone = u128::from(rate) * left / 1000;
-    let sharers = alone / u128::try_from(open.max(1)).unwrap_or(u128::MAX);
-    u32::try_from(sharers).unwrap_or(u32::MAX).max(1)
-}
 
 impl Lifecycle {
     /// Runs the drain to its end. Readiness changes first, so that load balancers and DNS notice before connections are refused.
@@ -94,16 +87,8 @@ impl Lifecycle {
         self.stop_accepting.cancel();
         // Connections that the kernel has just accepted are not counted yet.
         sleep(POLL_INTERVAL * 2).await;
-        let begun = Instant::now();
-        let mut schedule = CloseSchedule::over(over);
+        let _job = (!over.is_zero()).then(|| self.backend.closer.drain_after_upgrade(over));
         while self.is_needed(true) {
-            if !over.is_zero() {
-                let remaining = self.registries.iter().map(|registry| registry.remaining());
-                let mut due = schedule.due(begun.elapsed(), remaining.sum());
-                for registry in &self.registries {
-                    due -= registry.close_some(due, CloseReason::Drained);
-                }
-            }
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -124,22 +109,14 @@ impl Lifecycle {
         let grace_ends = Instant::now() + settings.grace;
         // As in `close_remaining`.
         sleep(POLL_INTERVAL * 2).await;
-        let mut pace = ClosePacer::new(settings.rate);
+        let mut job = None;
         while self.is_needed(others_serve()) {
-            if Instant::now() >= grace_ends {
+            if job.is_none() && Instant::now() >= grace_ends {
                 // The last clients that are closed need time to come back, too.
                 let hold = self.backend.active_config.borrow().config.goodbye.hold;
                 let hold = if others_serve() { hold } else { Duration::ZERO };
-                let closed_by = deadline.checked_sub(hold).unwrap_or(deadline);
-                let left = closed_by.saturating_duration_since(Instant::now());
-                let sharers = sharers_max(settings.rate, self.open(), left);
-                // Members that leave at the same time share one rate.
-                let leaving = self.backend.tier.view().borrow().leaving();
-                pace.share_among(sharers.min(leaving + 1));
-                let mut left = pace.next(POLL_INTERVAL);
-                for registry in &self.registries {
-                    left -= registry.close_some(left, CloseReason::Drained);
-                }
+                let closed_by = deadline.checked_sub(hold + DEADLINE_MARGIN).unwrap_or(grace_ends);
+                job = Some(self.backend.closer.drain(closed_by.into_std()));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -159,18 +136,5 @@ impl Lifecycle {
     fn enter(&self, phase: InstancePhase) {
         tracing::info!(phase = phase.label(), connections = self.open(), "instance phase");
         self.phase.send_replace(phase);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rate_is_shared_only_if_all_clients_are_closed_before_the_deadline() {
-        for (open, left_s, sharers) in [(150, 9, 1), (150, 16, 2), (0, 9, 160), (150, 0, 1)] {
-            let left = Duration::from_secs(left_s);
-            assert_eq!(sharers_max(20, open, left), sharers, "{open} {left_s}");
-        }
     }
 }

@@ -55,6 +55,7 @@ pub(crate) async fn join(
     )
     .await?;
     tasks.spawn(log_problems(cluster.clone()));
+    tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
     tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
     Ok(cluster)
 }
@@ -78,6 +79,7 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> FactSource {
         fingerprint: running.fingerprint,
         listeners: running.listeners,
         facts: running.pool.facts(),
+        jobs: None,
     };
     Arc::new(move || {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();
@@ -86,9 +88,10 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> FactSource {
             // Only automatic bans need this.
             report.facts.source_usage.has_clients &= bans;
         }
-        // Violations belong to a source, not to a pool, so one report is enough.
+        // Violations and jobs belong to no pool, so one report is enough.
         if let Some(first) = reports.first_mut() {
             first.facts.source_usage.violations = abuse_tracker.reports();
+            first.jobs = Some(pools.jobs().own());
         }
         reports
     })

@@ -6,6 +6,7 @@
 
 mod bans;
 mod clients;
+mod empty;
 mod import;
 mod level;
 mod manual;

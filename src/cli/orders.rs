@@ -121,8 +121,7 @@ pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let client = admin.client()?;
     let response = client.empty(&order, args.rate)?;
     admin.show(&response, empty_lines)?;
-    // For clients that connected to the endpoint before all members knew of the drain, and for members that did not reply.
-    let again = || client.empty(&order, args.rate).map(drop);
+    let again = || client.empty(&order, args.rate);
     wait(&admin, &response, args.timeout, Some(&again))
 }
 

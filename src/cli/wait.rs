@@ -1,8 +1,9 @@
 //! `tidegate drain --wait` and `empty`: wait until the endpoint has no connections, or for a timeout.
 
+use super::empty::{EmptyRequest, EmptyWatch};
 use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
-use crate::admin::ClientError;
+use crate::admin::{Client, ClientError, plain};
 use crate::units::format_duration;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
@@ -46,8 +47,8 @@ impl DrainState {
     }
 }
 
-/// How long the number of connections may stay the same before their closing is requested again.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Without `--timeout`, `empty` fails when it has waited this long for nothing but members that do not answer.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// When the number has not changed for this long, only held connections are left.
 const HELD_AFTER: Duration = Duration::from_secs(4);
@@ -55,72 +56,123 @@ const HELD_AFTER: Duration = Duration::from_secs(4);
 const HELD: &str =
     "; those of clients that stay away are held for their wills, at most for goodbye.hold";
 
-/// Requests the closing of the connections that are left.
-type CloseRequest<'a> = &'a dyn Fn() -> Result<(), ClientError>;
+/// A command that waits for a drained endpoint.
+struct DrainWait<'a> {
+    client: Client,
+    order: &'a Value,
+    /// For `empty`.
+    request: Option<EmptyRequest<'a>>,
+    watch: EmptyWatch,
+    fewest: u64,
+    /// When the number of connections has last fallen.
+    moved_at: Instant,
+    requested_at: Instant,
+}
 
-/// Waits until a drain is complete, and prints the progress.
+impl DrainWait<'_> {
+    fn poll(&mut self) -> Result<DrainState, ClientError> {
+        // This query may take a second. The drain is read after it, so that a repeated request does not undo an `undrain`.
+        if self.request.is_some() {
+            self.watch.poll(&self.client)?;
+        }
+        let state = DrainState::of(&self.client.get("/api/v1/pools")?, self.order);
+        if state.connections < self.fewest {
+            (self.fewest, self.moved_at) = (state.connections, Instant::now());
+        }
+        if let Some(request) = self.request
+            && state.is_drained
+            && state.connections > 0
+            && self.watch.needs_request(self.requested_at.elapsed(), self.moved_at.elapsed())
+        {
+            self.requested_at = Instant::now();
+            self.watch.record_response(&request()?);
+        }
+        Ok(state)
+    }
+
+    /// What the command waits for beside connections, to follow their number.
+    fn notes(&self) -> String {
+        let silent = self.watch.silent.iter().map(|name| plain(&name.as_str().into()));
+        silent
+            .flat_map(|name| {
+                ["; ".to_owned(), name, " does not answer and may have more".to_owned()]
+            })
+            .collect()
+    }
+
+    fn is_complete(&self, state: DrainState) -> bool {
+        state.connections == 0 && self.watch.silent.is_empty()
+    }
+}
+
+/// Waits until a drain is complete, and prints the progress. `request`: for `empty`.
 pub(super) fn wait(
     admin: &AdminArgs,
     order: &Value,
     timeout: Option<Duration>,
-    request_close: Option<CloseRequest<'_>>,
+    request: Option<EmptyRequest<'_>>,
 ) -> anyhow::Result<()> {
-    let client = admin.client()?;
     let endpoint = order["endpoint"].as_str().context("no endpoint in the answer")?;
     let (mut progress, began) = (Progress::new(admin.json), Instant::now());
-    let (mut left, mut was_empty) = (None, false);
-    let (mut fewest, mut moved_at, mut requested_at) = (u64::MAX, began, began);
+    let (client, watch) = (admin.client()?, EmptyWatch::new(order));
+    let mut wait = DrainWait {
+        client,
+        order,
+        request,
+        watch,
+        fewest: u64::MAX,
+        moved_at: began,
+        requested_at: began,
+    };
+    let mut left = "an unknown number of connections".to_owned();
+    let (mut was_complete, mut answered_at) = (false, began);
     loop {
-        let polled = client.get("/api/v1/pools");
+        let polled = wait.poll();
         let is_over = timeout.is_some_and(|timeout| began.elapsed() >= timeout);
         match polled {
-            Ok(pools) => {
-                let now = DrainState::of(&pools, order);
-                let on = counted(now.connections, "connection");
-                let may_be_held = request_close.is_some() && moved_at.elapsed() >= HELD_AFTER;
+            Ok(now) => {
+                left = counted(now.connections, "connection");
+                let may_be_held = request.is_some()
+                    && now.connections > 0
+                    && wait.moved_at.elapsed() >= HELD_AFTER;
                 let why = if may_be_held { HELD } else { "" };
-                let text = format!("{on} left on {endpoint}{why}");
+                let text = format!("{left} left on {endpoint}{why}{}", wait.notes());
                 progress.show(endpoint, Some(now.connections), &text)?;
                 // The pool applies the drain shortly after the response.
                 if !now.is_drained && began.elapsed() >= POLL_INTERVAL {
                     progress.end()?;
-                    bail!("the drain of {endpoint} was ended while it still had {on}");
+                    bail!("the drain of {endpoint} was ended while it still had {left}");
                 }
-                // A member may send it another client before it receives the drain, so zero has to be seen twice.
-                if now.connections == 0 && (was_empty || is_over) {
+                // A member may send it another client before it receives the drain, so this has to be seen twice.
+                if wait.is_complete(now) && (was_complete || is_over) {
                     progress.end()?;
-                    warn_of_lost_members(&client.get("/api/v1/members")?, endpoint);
+                    warn_of_lost_members(&wait.client.get("/api/v1/members")?, endpoint);
                     return Ok(());
                 }
-                was_empty = now.connections == 0;
-                if now.connections < fewest {
-                    (fewest, moved_at) = (now.connections, Instant::now());
-                    requested_at = moved_at;
-                } else if let Some(request_close) = request_close
-                    && requested_at.elapsed() >= STALL_TIMEOUT
-                {
-                    request_close()
-                        .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
-                    requested_at = Instant::now();
+                was_complete = wait.is_complete(now);
+                if now.connections > 0 || wait.watch.silent.is_empty() {
+                    answered_at = Instant::now();
                 }
-                left = Some(on);
             }
             Err(error) if error.is_transient() => {
                 let error = anyhow::Error::from(error);
                 progress.show(endpoint, None, &format!("{error:#}; retrying"))?;
+                answered_at = Instant::now();
             }
             Err(error) => return Err(error.into()),
         }
-        if is_over {
+        if is_over || timeout.is_none() && answered_at.elapsed() >= SILENCE_MAX {
             progress.end()?;
-            let left = left.as_deref().unwrap_or("an unknown number of connections");
-            let after = format_duration(timeout.unwrap_or_default());
-            let more = if request_close.is_some() {
+            let after = format_duration(timeout.unwrap_or(SILENCE_MAX));
+            let more = if request.is_some() {
                 "run this again to wait for them"
             } else {
                 "`tidegate empty` closes them"
             };
-            bail!("{left} left on {endpoint} after {after}; it stays drained, and {more}");
+            bail!(
+                "{left} left on {endpoint} after {after}{}; it stays drained, and {more}",
+                wait.notes()
+            );
         }
         let rest = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
         // There is no runtime here that this could block.

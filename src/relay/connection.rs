@@ -66,8 +66,8 @@ pub(super) struct Connection {
     requests: AtomicU8,
     /// The first [`CHECK`], which enables TCP keepalive, has been requested.
     was_checked: AtomicBool,
-    /// This process will close the connection, so it does not move to another one.
-    is_pinned: AtomicBool,
+    /// The number of jobs of this process that will close the connection. With any, it does not move to another process.
+    pins: AtomicU8,
     /// The worker's tick at which bytes were last forwarded.
     active_at: AtomicU32,
     pub(super) from_client: Tally,
@@ -219,7 +219,7 @@ impl Connection {
             broker_readiness: SocketReadiness::default(),
             requests: AtomicU8::new(0),
             was_checked: AtomicBool::new(false),
-            is_pinned: AtomicBool::new(false),
+            pins: AtomicU8::new(0),
             active_at: AtomicU32::new(clock.now()),
             from_client: Tally::default(),
             to_client: Tally::default(),
@@ -295,16 +295,29 @@ impl Connection {
 
     /// Requests a move to another process as soon as possible. `false`: it has to stay.
     pub(super) fn request_migration(&self) -> bool {
-        let may_migrate = !self.is_pinned.load(Relaxed);
+        let may_migrate = !self.is_pinned();
         if may_migrate {
             self.request(MIGRATE);
         }
         may_migrate
     }
 
-    /// Keeps the connection in this process, which will close it soon.
-    pub(super) fn pin(&self) {
-        self.is_pinned.store(true, Relaxed);
+    /// Keeps the connection in this process until [`Self::unpin`]. `false`: it has too many pins to count this one.
+    pub(super) fn pin(&self) -> bool {
+        self.pins.fetch_update(Relaxed, Relaxed, |pins| pins.checked_add(1)).is_ok()
+    }
+
+    pub(super) fn unpin(&self) {
+        self.pins.fetch_sub(1, Relaxed);
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.pins.load(Relaxed) > 0
+    }
+
+    /// Whether a move to another process was requested. Unlike [`Self::should_migrate`], this takes no lock.
+    pub(super) fn is_migration_requested(&self) -> bool {
+        self.requests.load(Relaxed) & MIGRATE != 0
     }
 
     pub(super) fn request_ping(&self) {
@@ -319,8 +332,7 @@ impl Connection {
     /// Whether the connection is to move to another process. One that is being drained may still move until the last moment; with any other
     /// order to close it stays.
     pub(super) fn should_migrate(&self) -> bool {
-        let is_requested =
-            self.requests.load(Relaxed) & MIGRATE != 0 && !self.is_pinned.load(Relaxed);
+        let is_requested = self.is_migration_requested() && !self.is_pinned();
         is_requested && self.order().is_none_or(|reason| reason == CloseReason::Drained)
     }
 

@@ -23,8 +23,19 @@ pub struct CloseRecord {
 }
 
 /// A connection that is to be closed later.
-#[derive(Clone, Debug)]
-pub struct ChosenConnection(pub(super) Arc<Connection>);
+#[derive(Debug)]
+pub struct ChosenConnection {
+    pub(super) connection: Arc<Connection>,
+    is_pinned: bool,
+}
+
+impl Drop for ChosenConnection {
+    fn drop(&mut self) {
+        if self.is_pinned {
+            self.connection.unpin();
+        }
+    }
+}
 
 /// A connection while it is being inspected. This can block its worker, so copy only what you need.
 #[derive(Debug)]
@@ -37,14 +48,32 @@ pub struct ConnectionView<'a> {
 }
 
 impl ConnectionView<'_> {
-    /// Keeps the connection in this process, which is about to close it.
-    pub fn pin(&self) {
-        self.connection.pin();
-    }
-
     /// Remembers the connection for [`super::ConnectionRegistry::close_chosen`].
     pub fn choose(&self) -> ChosenConnection {
-        ChosenConnection(Arc::clone(self.connection))
+        ChosenConnection { connection: Arc::clone(self.connection), is_pinned: false }
+    }
+
+    /// Like [`Self::choose`], and the connection does not move to another process until the result is dropped.
+    pub fn pin(&self) -> ChosenConnection {
+        ChosenConnection {
+            connection: Arc::clone(self.connection),
+            is_pinned: self.connection.pin(),
+        }
+    }
+
+    /// Whether it has an order to close.
+    pub fn is_closing(&self) -> bool {
+        self.connection.has_close_order()
+    }
+
+    /// Whether it is to move to another process.
+    pub fn is_moving(&self) -> bool {
+        self.connection.is_migration_requested()
+    }
+
+    /// When it was accepted.
+    pub fn accepted(&self) -> Instant {
+        self.connection.accepted
     }
 
     /// The client's address.

@@ -19,7 +19,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::Network;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::Instant;
@@ -47,8 +46,6 @@ pub struct ConnectionRegistry {
 #[derive(Debug)]
 struct Table {
     connections: Slab<Arc<Connection>>,
-    /// How many of them are marked for closing.
-    closing: usize,
     idle: IdleWatch,
     pings: IdleWatch,
     slow: SlowQueue,
@@ -83,7 +80,6 @@ impl ConnectionRegistry {
         Ok(Self {
             table: Mutex::new(Table {
                 connections: Slab::new(),
-                closing: 0,
                 idle: IdleWatch::default(),
                 pings: IdleWatch::default(),
                 slow: SlowQueue::new(Arc::clone(&buffers)),
@@ -169,45 +165,21 @@ impl ConnectionRegistry {
         refused.collect()
     }
 
-    /// Open connections without those marked for closing.
-    pub fn remaining(&self) -> usize {
-        self.open().saturating_sub(self.table.lock().closing)
-    }
-
-    /// Marks up to `count` connections for closing with `reason`, and returns how many. Those that are about to move to another process
-    /// come last.
-    pub fn close_some(&self, count: usize, reason: CloseReason) -> usize {
-        let mut table = self.table.lock();
-        let before = table.closing;
-        let Table { connections, closing, .. } = &mut *table;
-        for is_migrating in [false, true] {
-            for (_, connection) in &*connections {
-                if *closing - before == count {
-                    return count;
-                }
-                if connection.should_migrate() == is_migrating {
-                    close(connection, reason, closing);
-                }
-            }
-        }
-        *closing - before
-    }
-
-    /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. It may mark connections for closing,
-    /// and count them. Returns the index to continue from, or `None` at the end.
+    /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. Returns the index to continue from,
+    /// or `None` at the end.
     fn walk(
         &self,
         from: usize,
-        mut visitor: impl FnMut(&Arc<Connection>, &mut usize) -> bool,
+        mut visitor: impl FnMut(&Arc<Connection>) -> bool,
     ) -> Option<usize> {
         let mut index = from;
         loop {
-            let mut table = self.table.lock();
-            let Table { connections, closing, .. } = &mut *table;
+            let table = self.table.lock();
+            let connections = &table.connections;
             let end = connections.capacity();
             for key in index..end.min(index + BATCH) {
                 if let Some(connection) = connections.get(key)
-                    && !visitor(connection, closing)
+                    && !visitor(connection)
                 {
                     return Some(key + 1);
                 }
@@ -217,32 +189,6 @@ impl ConnectionRegistry {
                 return None;
             }
         }
-    }
-
-    /// Marks up to `count` connections of `pool` for closing, or only of those joined to `endpoint`. New ones may be left for another call.
-    pub fn close_in_pool(
-        &self,
-        pool: &str,
-        endpoint: Option<EndpointId>,
-        count: usize,
-        reason: CloseReason,
-    ) -> usize {
-        let mut closed = 0;
-        self.walk(0, |connection, closing| {
-            if closed < count
-                && connection.origin().pool == pool
-                && (endpoint.is_none() || connection.details().endpoint == endpoint)
-            {
-                closed += usize::from(close(connection, reason, closing));
-            }
-            closed < count
-        });
-        closed
-    }
-
-    /// Whether any connection belongs to `pool`.
-    pub fn has_in_pool(&self, pool: &str) -> bool {
-        self.walk(0, |connection, _| connection.origin().pool != pool).is_some()
     }
 
     /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. Returns the index to continue from,
@@ -314,33 +260,12 @@ impl ConnectionRegistry {
         }
     }
 
-    /// Marks up to `count` connections for closing for which `is_selected` is true, from index `from` on. Returns how many, and the index
-    /// to continue from, or `None` at the end.
-    pub fn close_where(
-        &self,
-        clock: &WorkerClock,
-        from: usize,
-        count: usize,
-        (reason, is_selected): (CloseReason, impl Fn(&ConnectionView<'_>) -> bool),
-    ) -> (usize, Option<usize>) {
-        let mut selected = Vec::new();
-        if count == 0 {
-            return (0, Some(from));
-        }
-        let next = self.scan(clock, from, |view| {
-            if is_selected(view) && !view.connection.has_close_order() {
-                selected.push(Arc::clone(view.connection));
-            }
-            selected.len() < count
-        });
-        let mut table = self.table.lock();
-        let closed = selected.iter().filter(|connection| table.close_if_open(connection, reason));
-        (closed.count(), next)
-    }
-
     /// Marks a connection for closing. `false`: it has ended, belongs to another worker, or was marked before.
     pub fn close_chosen(&self, chosen: &ChosenConnection, reason: CloseReason) -> bool {
-        self.table.lock().close_if_open(&chosen.0, reason)
+        let (table, connection) = (self.table.lock(), &chosen.connection);
+        // The key of a connection that has ended may have been reused.
+        let held = table.connections.get(connection.waker.key as usize);
+        held.is_some_and(|held| Arc::ptr_eq(held, connection)) && connection.order_close(reason)
     }
 
     /// Requests that connections without TLS move to `sink` if `is_selected` is true for them, from index `from` on, until `count` of them
@@ -356,7 +281,7 @@ impl ConnectionRegistry {
         self.supports_positions.store(sink.supports_positions, Relaxed);
         self.table.lock().migration_tx = Some(sink.to.clone());
         let mut requested = 0;
-        let next = self.walk(from, |connection, _| {
+        let next = self.walk(from, |connection| {
             let details = connection.details();
             let (is_joined, has_tls) = (details.endpoint.is_some(), details.tls.is_some());
             drop(details);
@@ -410,9 +335,6 @@ impl ConnectionRegistry {
         table.idle.forget(key);
         table.pings.forget(key);
         let ended = table.connections.try_remove(key as usize);
-        if ended.as_ref().is_some_and(|ended| ended.has_close_order()) {
-            table.closing -= 1;
-        }
         let mut forgotten = None;
         if let (Some(connection), Some(ending)) = (ended, ending) {
             if table.ended.len() >= ENDED_MAX / self.buffers.workers() {
@@ -485,7 +407,7 @@ impl ConnectionRegistry {
     /// Closes connections that have been idle for too long, and requests pings. `false`: idle ones are left for another call.
     pub(super) fn close_idle(&self, now: u32) -> bool {
         let mut table = self.table.lock();
-        let Table { connections, closing, idle, pings, .. } = &mut *table;
+        let Table { connections, idle, pings, .. } = &mut *table;
         for _ in 0..BATCH {
             let Some(idle::DueCheck { key, timeout: interval }) = pings.pop(now) else {
                 break;
@@ -515,7 +437,7 @@ impl ConnectionRegistry {
             } else if now.wrapping_sub(active_at) < check.timeout {
                 let at = active_at.saturating_add(check.timeout);
                 idle.watch(check.key, check.timeout, at);
-            } else if !close(connection, CloseReason::IdleTimeout, closing) {
+            } else if !connection.order_close(CloseReason::IdleTimeout) {
                 // It is closing already by another order, and may be waiting for time to pass.
                 connection.schedule();
                 idle.watch(check.key, check.timeout, now + 1);
@@ -525,26 +447,12 @@ impl ConnectionRegistry {
     }
 }
 
-/// `false`: it was marked for closing before.
-fn close(connection: &Connection, reason: CloseReason, closing: &mut usize) -> bool {
-    let is_new = connection.order_close(reason);
-    *closing += usize::from(is_new);
-    is_new
-}
-
 impl Table {
-    /// Compares the pointers, because the key of a connection that has ended may have been reused.
-    fn close_if_open(&mut self, connection: &Arc<Connection>, reason: CloseReason) -> bool {
-        let held = self.connections.get(connection.waker.key as usize);
-        held.is_some_and(|held| Arc::ptr_eq(held, connection))
-            && close(connection, reason, &mut self.closing)
-    }
-
     /// While too much is buffered, marks the connections for closing that have been slow for longest. Returns whether any are left to poll.
     fn shed(&mut self) -> bool {
         while let Some(key) = self.slow.pop_over_budget() {
             if let Some(connection) = self.connections.get(key as usize) {
-                close(connection, CloseReason::SlowConsumer, &mut self.closing);
+                connection.order_close(CloseReason::SlowConsumer);
                 self.shed.push(key);
             }
         }

@@ -5,21 +5,20 @@
 //! - `pools` and `pool_set` hold the brokers. `own_sockets` removes brokers that are this instance itself, `families` their second
 //!   addresses. `outage` dates a pool without brokers.
 //! - `listeners` accept clients, and `contexts` connects them with the pools. `limits` and `memory` limit the instance.
-//! - `tier` has the members, `orders` applies and stores operators' orders.
+//! - `tier` has the members, `orders` applies and stores operators' orders, `job_exchange` publishes what the closer does.
 
 pub(crate) mod active_config;
 pub(crate) mod contexts;
 mod families;
 pub(crate) mod fingerprint;
 pub(crate) mod folders;
+mod job_exchange;
 pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod memory;
-mod on_down;
 pub(crate) mod orders;
 mod outage;
 pub(crate) mod own_sockets;
-pub(crate) mod pace;
 pub(crate) mod pool_set;
 pub(crate) mod pools;
 pub(crate) mod tier;

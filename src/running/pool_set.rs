@@ -1,5 +1,6 @@
 //! The current pools. A reload replaces the list; readers use a snapshot.
 
+use super::job_exchange::JobExchange;
 use super::pools::RunningPool;
 use crate::discovery::DiscoveryCollector;
 use crate::health::ProbeCollector;
@@ -10,7 +11,10 @@ use std::sync::Arc;
 
 /// Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PoolSet(Arc<ArcSwap<Pools>>);
+pub(crate) struct PoolSet {
+    pools: Arc<ArcSwap<Pools>>,
+    jobs: Arc<JobExchange>,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pools {
@@ -40,17 +44,22 @@ impl Pools {
 impl PoolSet {
     /// For short use: do not hold it over an `.await`.
     pub(crate) fn load(&self) -> Guard<Arc<Pools>> {
-        self.0.load()
+        self.pools.load()
     }
 
     /// The same, to keep.
     pub(crate) fn now(&self) -> Arc<Pools> {
-        self.0.load_full()
+        self.pools.load_full()
     }
 
     /// Only for the control thread.
     pub(crate) fn store(&self, pools: Pools) {
-        self.0.store(Arc::new(pools));
+        self.pools.store(Arc::new(pools));
+    }
+
+    /// The jobs that close connections, which travel in the records of the pools.
+    pub(crate) const fn jobs(&self) -> &Arc<JobExchange> {
+        &self.jobs
     }
 
     /// Registers metrics that use the current list at each scrape.

@@ -4,7 +4,6 @@
 use super::active_config::ConfigReceiver;
 use super::families;
 use super::fingerprint::{listeners_fingerprint, pool_fingerprint};
-use super::on_down;
 use super::outage::watch_pool;
 use super::own_sockets::OwnSockets;
 use crate::config::{Config, PoolConfig};
@@ -131,10 +130,6 @@ impl PoolDependencies {
             health::watch_loads(load_rx, loads.snapshot(), &loads.dual_stack, on_load, forget)
                 .await;
         });
-        let (registries, active_config) = (self.registries.clone(), self.active_config.clone());
-        tasks.spawn(
-            on_down::OnDownWatch { pool: Arc::clone(&pool), registries, active_config }.run(),
-        );
         let running = RunningPool {
             outage: watch_pool(&pool, &tasks),
             pool,

@@ -8,6 +8,7 @@ mod support;
 mod balancer;
 mod bans;
 mod certificates;
+mod closing;
 mod cluster;
 mod command_line;
 mod config;

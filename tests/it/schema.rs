@@ -127,7 +127,7 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
             .replace("LEVEL", "info")
             .replace("ADDRESS", &two);
         let query = match path.rsplit('/').next().unwrap() {
-            "clients" | "gone" | "events" | "problems" | "history" => "?tier",
+            "clients" | "gone" | "events" | "problems" | "history" | "closing" => "?tier",
             "weight" | "max" => "?value=7",
             "bans" => "?cidr=203.0.113.9",
             "reload" => "?check",

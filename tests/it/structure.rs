@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Modules of the package from the top down. Each may import those on lower lines, but none on its own.
-const LAYERS: [&[&str]; 7] = [
+const LAYERS: [&[&str]; 8] = [
     &["app", "cli"],
+    &["closing"],
     &["running"],
     &["config"],
     &["listener", "relay", "admin"],

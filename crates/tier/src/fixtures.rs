@@ -8,6 +8,11 @@ use crate::orders::{EndpointOverride, OrderEntry, OrderSubject};
 use std::sync::Arc;
 use std::time::Instant;
 
+#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
+pub(crate) fn start() -> Instant {
+    Instant::now()
+}
+
 /// The broker at 10.0.0.`last`.
 pub(crate) fn endpoint(last: u8) -> EndpointId {
     EndpointId(([10, 0, 0, last], 1883).into())
@@ -40,6 +45,7 @@ pub(crate) fn tier(members: Vec<(&str, MemberState, PoolFacts)>, now: Instant) -
             commit: "".into(),
             last_message_at: None,
             is_unresponsive: false,
+            last_used: Arc::default(),
             pools: Arc::new([("emqx".into(), Arc::new(held))].into()),
         }
     };

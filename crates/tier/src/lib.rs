@@ -1,5 +1,5 @@
 //! What the members of a tier decide together: load balancing, the health of brokers, membership, admission,
-//! rules for clients and operators' orders.
+//! rules for clients, operators' orders and planned closes.
 //!
 //! Invariant: nothing here reads a clock, a socket, a file or ambient randomness. The simulation passes its own time and seed in.
 
@@ -9,6 +9,7 @@
 pub mod admission;
 pub mod backoff;
 pub mod balance;
+pub mod closing;
 pub mod dual_stack;
 pub mod endpoint;
 pub mod event;

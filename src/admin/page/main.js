@@ -10,6 +10,7 @@ let pools = [],
   trouble = "",
   latest = null,
   own = [],
+  tierJobs = [],
   tier = { problems: [], members: [] },
   busiest = { busiest: [], clients: [] };
 const events = { all: new Map(), groups: [], until: 0 };
@@ -68,6 +69,7 @@ const showState = () => {
   showBrokers();
   showInstances();
   showOrders(drains, bans);
+  showJobs([...status.closing || [], ...tierJobs.filter(job => job.instance !== selfName)]);
   showListeners(listeners);
 };
 
@@ -164,6 +166,7 @@ const whole = repeat(TIER_MS, async isCurrent => {
   };
   await Promise.all([
     part("problems?tier", answer => tier = answer || tier, showState),
+    part("closing?tier", answer => tierJobs = answer ? answer.jobs : [], showState),
     part("history?tier&span=1m&points=6", answer => minute = curves(answer, 0), showState),
     part(
       "history?tier&" + (day ? "span=24h&points=240" : "span=1h&points=120"),

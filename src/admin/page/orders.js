@@ -42,6 +42,25 @@ const showOrders = (drains, bans) => {
   at("reader").hidden = mayWrite;
 };
 
+const showJobs = jobs =>
+  fill(
+    "job-list",
+    jobs.length
+      ? table(
+        "Connections that are being closed",
+        [["closing", "verdict"], ["instance"], ["closed"], ["left"], ["state", "why"]],
+        jobs.map(job => [
+          [job.instance, job.cause, job.pool, job.target].join(),
+          make("div", "", make("strong", "", job.cause), " ", foreign(job.target || ""), job.pool && line("pool " + job.pool)),
+          foreign(job.instance),
+          count(job.closed),
+          count(job.left),
+          (job.phase === "closing" ? "up to " + count(job.rate) + " a second" : job.phase) + ", for " + span(job.age_s),
+        ]),
+      )
+      : "",
+  );
+
 const USUAL = ["client_closed", "health_check", "client_error"];
 const showListeners = listeners => {
   tell("listeners", counted(listeners.reduce((sum, listener) => sum + listener.open, 0), "client") + " here");

@@ -16,6 +16,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
@@ -61,6 +62,7 @@ impl AdminBackend for FakeBackend {
             config_file_differs: false,
             short_of_memory: false,
             name_taken: false,
+            closing: self.closing().jobs,
         }
     }
 
@@ -262,8 +264,34 @@ impl AdminBackend for FakeBackend {
         0
     }
 
-    fn level(&self, _pool: &str, rate: Option<u32>) -> Result<usize, String> {
-        rate.map(|rate| rate as usize).ok_or_else(|| "10.0.0.1:1883 is degraded".to_owned())
+    fn level(&self, _pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
+        let endpoint = EndpointId(([10, 0, 0, 1], 1883).into());
+        rate.map(|rate| rate as usize)
+            .ok_or(LevelObstacle::InDoubt(endpoint, EndpointState::Degraded))
+    }
+
+    fn closing(&self) -> ClosingView {
+        let job = JobView {
+            instance: "lb-1".into(),
+            cause: "empty".into(),
+            pool: Some("emqx".into()),
+            target: Some("10.0.0.1:1883".into()),
+            reason: "emptied".into(),
+            phase: "closing".into(),
+            rate: 500,
+            left: 70,
+            closed: 30,
+            age_s: 2,
+        };
+        ClosingView { jobs: vec![job], ..ClosingView::default() }
+    }
+
+    fn closing_members(&self) -> Vec<ClosingMemberView> {
+        vec![ClosingMemberView {
+            member: "lb-1".into(),
+            answered: true,
+            ..ClosingMemberView::default()
+        }]
     }
 
     fn query_members(&self, target: &str) -> PendingResponses {

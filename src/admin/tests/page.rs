@@ -66,6 +66,7 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         ("here", member.clone()),
         ("member", member),
         ("listener", get("/api/v1/listeners", "/listeners/0")),
+        ("job", get("/api/v1/closing?tier", "/jobs/0")),
         ("order", drain.clone()),
         ("drain", drain),
         ("ban", get("/api/v1/bans", "/bans/0")),

@@ -6,15 +6,12 @@ use crate::admin::{
 };
 use crate::client_class::ClientClass;
 use crate::client_query::{ClientQuery, ClientSelector, ClientSort};
-use crate::close_reason::CloseReason;
+use crate::closing::Closer;
 use crate::listener::{AddressSet, WorkerSlot};
 use crate::pool::client_id_conflicts::OtherClient;
 use crate::relay::busiest::ConnectStats;
 use crate::relay::refusals::RefusalSummary;
 use crate::relay::{ConnectionView, FailedAttempt};
-use crate::running::active_config::ConfigReceiver;
-use crate::running::listeners::{ActiveListener, ActiveListeners};
-use crate::running::pace::{ClosePacer, POLL_INTERVAL};
 use crate::running::pool_set::PoolSet;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,16 +21,14 @@ use std::time::Duration;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::Network;
-use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-/// The live connections of this instance. `runtime` is that of the control thread.
+/// The live connections of this instance.
 pub(crate) struct LiveClients {
     pub(crate) instance: String,
     pub(crate) worker_slots: Arc<[WorkerSlot]>,
     pub(crate) pools: PoolSet,
-    pub(crate) active_config: ConfigReceiver,
-    pub(crate) runtime: Handle,
+    pub(crate) closer: Arc<Closer>,
 }
 
 impl LiveClients {
@@ -208,107 +203,10 @@ impl LiveClients {
         counts
     }
 
-    /// Closes the selected connections that exist now, at `rate` per second shared by `members`. Returns their number.
-    pub(crate) fn kick(&self, selector: &ClientSelector, rate: Option<u32>, members: u32) -> usize {
-        let (selector, aliases) = (selector.clone(), self.aliases());
-        let is_selected =
-            move |connection: &ConnectionView<'_>| selects(&selector, connection, &aliases);
-        self.close(CloseReason::Kicked, is_selected, (rate, members), || true)
-    }
-
-    /// The same for the clients of an endpoint, in one pool or in all, as long as it is drained.
-    pub(crate) fn empty(
-        &self,
-        endpoint: EndpointId,
-        pool: Option<String>,
-        rate: Option<u32>,
-        members: u32,
-    ) -> usize {
-        let is_selected = move |connection: &ConnectionView<'_>| {
-            let is_of_pool = pool.as_ref().is_none_or(|pool| connection.origin().pool == *pool);
-            connection.endpoint() == Some(endpoint) && is_of_pool
-        };
-        let (pools, mut was_drained) = (self.pools.clone(), false);
-        let should_continue = move || {
-            let pools = pools.load();
-            // This member may receive the drain later than the request.
-            let is_drained = pools.counted().any(|running| {
-                let snapshot = Arc::clone(&running.pool.snapshot().borrow());
-                snapshot.endpoints.iter().any(|view| view.id() == endpoint && view.drain)
-            });
-            let is_ended = std::mem::replace(&mut was_drained, is_drained) && !is_drained;
-            !is_ended
-        };
-        self.close(CloseReason::Emptied, is_selected, (rate, members), should_continue)
-    }
-
-    /// The same for connections that their listeners would now refuse because of a ban.
-    pub(crate) fn close_banned(&self, listeners: &ActiveListeners, members: u32) -> usize {
-        let listeners = listeners.load_full();
-        let is_selected = move |connection: &ConnectionView<'_>| {
-            let is_its_listener =
-                |active: &&ActiveListener| active.settings.name == connection.origin().listener;
-            let listener = listeners.iter().find(is_its_listener);
-            listener.is_some_and(|active| active.access_list.is_banned(connection.client().ip()))
-        };
-        self.close(CloseReason::Banned, is_selected, (None, members), || true)
-    }
-
-    /// The number of selected connections.
-    pub(crate) fn count(&self, is_selected: impl Fn(&ConnectionView<'_>) -> bool) -> usize {
-        let mut count = 0;
-        for WorkerSlot { registry, clock } in &*self.worker_slots {
-            registry.scan(clock, 0, |connection| {
-                count += usize::from(is_selected(connection));
-                true
-            });
-        }
-        count
-    }
-
-    /// Closes the selected connections that exist now, as long as `should_continue` holds. Returns their number.
-    pub(crate) fn close(
-        &self,
-        reason: CloseReason,
-        is_selected: impl Fn(&ConnectionView<'_>) -> bool + Send + 'static,
-        (rate, members): (Option<u32>, u32),
-        mut should_continue: impl FnMut() -> bool + Send + 'static,
-    ) -> usize {
-        let now = Instant::now();
-        // Clients that reconnect later are not selected.
-        let is_selected = move |connection: &ConnectionView<'_>| {
-            is_selected(connection) && connection.age() >= now.elapsed()
-        };
-        let count = self.count(|connection| {
-            let is_selected = is_selected(connection);
-            // It may take hours until a connection is levelled, and an upgrade need not close it.
-            if is_selected && reason != CloseReason::Levelled {
-                connection.pin();
-            }
-            is_selected
-        });
-        let rate = rate.unwrap_or_else(|| self.active_config.borrow().config.drain.rate);
-        let worker_slots = Arc::clone(&self.worker_slots);
-        // New connections are not selected, so one pass over each registry is enough.
-        let mut positions = vec![Some(0); worker_slots.len()];
-        let mut pace = ClosePacer::shared(rate, members);
-        self.runtime.spawn(async move {
-            while positions.iter().any(Option::is_some) && should_continue() {
-                let mut left = pace.next(POLL_INTERVAL);
-                for (WorkerSlot { registry, clock }, position) in
-                    worker_slots.iter().zip(&mut positions)
-                {
-                    if let Some(from) = *position {
-                        let closed;
-                        (closed, *position) =
-                            registry.close_where(clock, from, left, (reason, &is_selected));
-                        left -= closed;
-                    }
-                }
-                sleep(POLL_INTERVAL).await;
-            }
-        });
-        count
+    /// Closes the selected connections that exist now, and returns their number.
+    pub(crate) fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
+        let aliases = self.aliases();
+        self.closer.kick(selector, rate, |connection| selects(selector, connection, &aliases))
     }
 
     fn aliases(&self) -> Vec<Arc<Aliases>> {

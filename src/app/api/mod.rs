@@ -7,18 +7,18 @@ pub(crate) mod views;
 
 use super::bans;
 use super::history::MetricHistory;
-use super::levelling::{Levelling, UNDER_WAY};
 use super::lifecycle::InstancePhase;
 use super::log::{self, journal};
-use super::reassign;
 use super::watch::config_file::{self, ConfigDrift};
 use crate::admin::journal::Event;
 use crate::admin::{
-    AdminBackend, BanChange, BanError, BanOrder, BanView, ClientsView, DrainView, HistoryQuery,
-    HistoryView, LevelView, ListenerView, MemberView, OutageView, OverrideError, PendingResponses,
-    PendingSave, PoolView, ProblemView, ReadinessView, ReloadOrder, ReloadView, StatusView,
+    AdminBackend, BanChange, BanError, BanOrder, BanView, ClientsView, ClosingMemberView,
+    ClosingView, DrainView, HistoryQuery, HistoryView, ListenerView, MemberView, OutageView,
+    OverrideError, PendingResponses, PendingSave, PoolView, ProblemView, ReadinessView,
+    ReloadOrder, ReloadView, StatusView,
 };
 use crate::client_query::{ClientQuery, ClientSelector};
+use crate::closing::Closer;
 use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
 use crate::metrics::Metrics;
@@ -34,13 +34,15 @@ use crate::running::tier::Tier;
 use crate::tasks::Tasks;
 use clients::LiveClients;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{ClusterView, MemberState};
-use tidegate_tier::orders::EndpointOrder;
 use tidegate_tier::orders::resolve::{Decision, OrderRequest};
+use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use views::{member_view, pool_view};
@@ -60,7 +62,7 @@ pub(crate) struct InstanceBackend {
     pub(crate) reloads: Option<mpsc::Sender<ReloadRequest>>,
     pub(crate) file_differs: ConfigDrift,
     pub(crate) clients: Arc<LiveClients>,
-    pub(crate) levelling: Arc<Levelling>,
+    pub(crate) closer: Arc<Closer>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) history: Arc<MetricHistory>,
     /// The cached result of the last request for problems.
@@ -85,26 +87,24 @@ impl InstanceBackend {
         tasks: &Tasks,
     ) {
         tasks.spawn(memory.watch(self.active_config.clone(), Arc::clone(&self.connection_limit)));
-        tasks.spawn(Arc::clone(&self.levelling).watch());
-        tasks.spawn(reassign::watch_fallbacks(Arc::clone(self)));
+        tasks.spawn(Arc::clone(&self.closer).run());
         tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), self.pools.clone()));
         if let Some(file) = file {
             tasks.spawn(config_file::watch(file, Arc::clone(self)));
         }
     }
 
-    /// The number of members, which share each rate.
+    /// The number of members that count.
     pub(crate) fn member_count(&self) -> u32 {
         self.tier.view().borrow().members()
     }
 
-    fn level_rate(&self, pool: &str) -> Option<u32> {
-        let settings = self.pools.load().get(pool)?.pool.settings();
-        Some(settings.level?.rate)
-    }
-
-    fn drain_rate(&self) -> u32 {
-        self.active_config.borrow().config.drain.rate
+    /// The endpoints that are drained in any pool.
+    fn drained(&self) -> BTreeSet<EndpointId> {
+        let orders = self.tier.orders.now();
+        let drains =
+            orders.of_endpoints.iter().filter(|order| order.action == EndpointOverride::Drain);
+        drains.map(|drain| drain.endpoint).collect()
     }
 
     fn view(&self) -> Option<Arc<ClusterView>> {
@@ -177,6 +177,7 @@ impl AdminBackend for InstanceBackend {
             config_file_differs: self.file_differs.get(),
             short_of_memory: self.connection_limit.is_memory_short(),
             name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
+            closing: self.closer.jobs(&self.name),
         }
     }
 
@@ -195,16 +196,8 @@ impl AdminBackend for InstanceBackend {
     fn pools(&self) -> Vec<PoolView> {
         let (view, orders) = (self.view(), self.tier.orders.now());
         let pools = self.pools.load();
-        let (current, rate) = (pools.current.iter(), self.drain_rate());
-        let view = |running: &RunningPool| {
-            let mut pool = pool_view((running, rate), &orders, view.as_deref());
-            if self.levelling.is_under_way(&pool.name) {
-                let obstacle = Some(UNDER_WAY.to_owned());
-                pool.level = LevelView { obstacle, ..LevelView::default() };
-            }
-            pool
-        };
-        current.map(view).collect()
+        let view = |running| pool_view(running, &self.closer, &orders, view.as_deref());
+        pools.current.iter().map(view).collect()
     }
 
     fn members(&self) -> Vec<MemberView> {
@@ -358,20 +351,27 @@ impl AdminBackend for InstanceBackend {
     }
 
     fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
-        self.clients.kick(selector, rate, self.member_count())
+        self.clients.kick(selector, rate)
     }
 
     fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize {
-        self.clients.empty(endpoint, pool.map(str::to_owned), rate, self.member_count())
+        self.closer.empty(endpoint, pool, rate)
     }
 
-    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, String> {
-        let rate = rate.or_else(|| self.level_rate(pool));
-        self.levelling.begin(pool, rate.unwrap_or_else(|| self.drain_rate()))
+    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
+        self.closer.level(pool, rate)
     }
 
     fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
-        reassign::by_rules(self, pool, rate.or_else(|| self.level_rate(pool)), is_dry_run)
+        self.closer.reassign(pool, rate, is_dry_run)
+    }
+
+    fn closing(&self) -> ClosingView {
+        ClosingView { jobs: self.closer.jobs(&self.name), ..ClosingView::default() }
+    }
+
+    fn closing_members(&self) -> Vec<ClosingMemberView> {
+        self.closer.members(&self.name, &self.drained())
     }
 
     fn query_members(&self, target: &str) -> PendingResponses {

@@ -4,7 +4,7 @@ use crate::admin::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenByView,
     SpreadView,
 };
-use crate::app::levelling::excess_of;
+use crate::closing::Closer;
 use crate::pool::{EndpointReport, Zones, comparable};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
@@ -17,9 +17,9 @@ use tidegate_tier::members::view::{ClusterView, Member};
 use tidegate_tier::orders::book::OrdersView;
 use tokio::time::Instant;
 
-/// `rate`: of `drain`, which applies without `level`.
 pub(crate) fn pool_view(
-    (running, rate): (&RunningPool, u32),
+    running: &RunningPool,
+    closer: &Closer,
     orders: &OrdersView,
     view: Option<&ClusterView>,
 ) -> PoolView {
@@ -30,7 +30,7 @@ pub(crate) fn pool_view(
     let reports = running.pool.report();
     let settings = running.pool.settings();
     let status = running.discovery.borrow().clone();
-    // Read outside the struct literal, which would hold the lock until its last field. `excess_of` takes the lock again, and would deadlock
+    // Read outside the struct literal, which would hold the lock until its last field. `excess` takes the lock again, and would deadlock
     // if the pool changed in between.
     let snapshot = running.pool.snapshot().borrow().number;
     PoolView {
@@ -49,13 +49,11 @@ pub(crate) fn pool_view(
             let spreads = groups.into_iter().map(SpreadView::of);
             spreads.max_by(|a, b| a.connections.total_cmp(&b.connections)).unwrap_or_default()
         },
-        level: match excess_of(&running.pool, 0.0) {
-            Ok(excess) => LevelView {
-                connections: excess.iter().map(|(_, excess)| excess).sum(),
-                rate: settings.level.map_or(rate, |level| level.rate),
-                obstacle: None,
-            },
-            Err(why) => LevelView { obstacle: Some(why), ..LevelView::default() },
+        level: match closer.excess(&running.pool) {
+            Ok(connections) => {
+                LevelView { connections, rate: closer.level_rate(name, None), obstacle: None }
+            }
+            Err(why) => LevelView { obstacle: Some(why.to_string()), ..LevelView::default() },
         },
         fallback: running.pool.fallback().status().map(|(settings, since)| {
             let now = Instant::now().into_std();

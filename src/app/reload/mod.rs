@@ -6,7 +6,6 @@ pub(crate) mod transaction;
 use super::api::InstanceBackend;
 use super::listeners::ListenerSet;
 use super::log;
-use super::retirement;
 use super::systemd::notify;
 use super::tier;
 use super::upgrade::handover::HandoverSocket;
@@ -254,16 +253,7 @@ impl Reloader {
             !current.any(|other| other.pool.name() == running.pool.name())
         };
         let leaving: Vec<_> = before.counted().filter(is_gone).cloned().collect();
-        for running in before.current.iter().filter(is_gone) {
-            let PoolDependencies { registries, active_config, tasks, .. } = &self.pool_deps;
-            let pools = self.backend.pools.clone();
-            tasks.spawn(retirement::run(
-                running.clone(),
-                pools,
-                registries.clone(),
-                active_config.clone(),
-            ));
-        }
+        // The closer ends the pools that leave.
         self.backend.pools.store(Pools { current, leaving });
     }
 }

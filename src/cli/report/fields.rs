@@ -50,7 +50,7 @@ fn content(parent: &str, key: &str) -> FieldContent {
             "le" | "quantile" | "direction" | "scope" | "how" | "result" | "outcome" | "group"
             | "session" | "will",
         ) => Word,
-        ("metrics", "reason" | "failure" | "transport") => Word,
+        ("metrics", "reason" | "failure" | "transport") | ("metrics" | "closing", "cause") => Word,
         ("events" | "orders", "module" | "location" | "thread" | "backtrace") => Code,
         (_, "generation" | "valid_until") => Number,
         (_, "version" | "release" | "commit") => Version,

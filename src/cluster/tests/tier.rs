@@ -79,7 +79,7 @@ impl TestCluster {
         let source = Arc::clone(&facts);
         let report = move || {
             let facts = source.lock().unwrap().clone();
-            vec![PoolReport { pool: "emqx".into(), fingerprint, listeners: 0, facts }]
+            vec![PoolReport { pool: "emqx".into(), fingerprint, listeners: 0, facts, jobs: None }]
         };
         let orders = Orders::new(name, Vec::new(), Arc::clone(&clock));
         let own = OwnInfo {

@@ -53,7 +53,7 @@ pub fn excess(loads: &[EndpointLoad], above: f64, near: f64) -> Vec<u64> {
 }
 
 /// Where new clients would go if all came at once: to the best priority by weight, and to the next one when that is full.
-fn shares(loads: &[EndpointLoad]) -> Vec<f64> {
+pub(crate) fn shares(loads: &[EndpointLoad]) -> Vec<f64> {
     let taking = |load: &&EndpointLoad| load.takes_clients;
     let mut left = float(loads.iter().filter(taking).map(|load| load.tier).sum());
     let mut shares = vec![0.0; loads.len()];

@@ -246,6 +246,6 @@ const fn float(count: u64) -> f64 {
     clippy::cast_sign_loss,
     reason = "sums of counts; `as` saturates"
 )]
-const fn whole(count: f64) -> u64 {
+pub(crate) const fn whole(count: f64) -> u64 {
     count as u64
 }

@@ -1,5 +1,6 @@
 //! What this instance publishes: pushes of changes, heartbeats, and its complete record on request. No I/O.
 
+use crate::closing::rate::JobReport;
 use crate::members::claims::Answer;
 use crate::members::peer::PoolFacts;
 use crate::members::push_schedule::Push;
@@ -26,12 +27,15 @@ pub struct PoolReport {
     pub listeners: u64,
     /// Counts, rate, health.
     pub facts: PoolFacts,
+    /// The jobs that close connections, of all pools. One report of a member has them.
+    pub jobs: Option<Vec<JobReport>>,
 }
 
 impl PoolReport {
     fn into_record(self, version: u64) -> (String, PoolRecord) {
         let (fingerprint, facts) = (self.fingerprint, normalized(self.facts));
-        let sections = PoolRecord::listeners_section(self.listeners);
+        let mut sections = PoolRecord::listeners_section(self.listeners);
+        sections.extend(self.jobs.as_deref().map(PoolRecord::jobs_section));
         (self.pool, PoolRecord { version, fingerprint, facts, sections })
     }
 }
@@ -302,6 +306,7 @@ mod tests {
             pool: pool.to_owned(),
             fingerprint: 1,
             listeners: 0,
+            jobs: None,
             facts: PoolFacts {
                 counts: (1..).map(endpoint).zip(counts.iter().copied()).collect(),
                 ..PoolFacts::default()

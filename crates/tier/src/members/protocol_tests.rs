@@ -32,6 +32,7 @@ fn reports(count: u32) -> Vec<PoolReport> {
         pool: "emqx".to_owned(),
         fingerprint: 1,
         listeners: 0,
+        jobs: None,
         facts: facts(1, count, &[]),
     }]
 }

@@ -3,6 +3,7 @@
 //! A higher generation replaces all data of a lower one. Within a generation, the record with the higher version wins. A version is the
 //! origin's monotonic clock in microseconds, so it gives the order and, with [`ClockOffset`](super::clock_offset::ClockOffset), the age.
 
+use crate::closing::rate::JobReport;
 use crate::members::claims::Answer;
 use crate::members::peer::PoolFacts;
 use crate::orders::Order;
@@ -15,6 +16,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub type ExtraSections = Vec<(u16, Vec<u8>)>;
 
 const LISTENERS: u16 = 16;
+
+const JOBS: u16 = 17;
 
 /// One member's facts about one pool.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +42,17 @@ impl PoolRecord {
     pub fn listeners(&self) -> Option<u64> {
         let (_, bytes) = self.sections.iter().find(|(id, _)| *id == LISTENERS)?;
         Some(u64::from_be_bytes(bytes.as_slice().try_into().ok()?))
+    }
+
+    /// The section with the member's jobs. It is empty without any, which tells this release from earlier ones.
+    pub(super) fn jobs_section(reports: &[JobReport]) -> (u16, Vec<u8>) {
+        (JOBS, JobReport::encode(reports))
+    }
+
+    /// The member's jobs that close connections. `None`: they are in the record of another pool, or its release sends none.
+    pub(super) fn jobs(&self) -> Option<Vec<JobReport>> {
+        let (_, bytes) = self.sections.iter().find(|(id, _)| *id == JOBS)?;
+        Some(JobReport::decode(bytes))
     }
 
     /// Whether the record has news for a reader of `other`. The rate alone is none, because every reader computes its decay.

@@ -1,13 +1,14 @@
 //! The tier as one member sees it: the members, their last records, and what follows for a pool.
 
 use crate::admission::DemandReport;
+use crate::closing::rate::JobReport;
 use crate::endpoint::EndpointId;
 use crate::event::PeerVerdict;
 use crate::members::incompatible::Incompatibility;
 use crate::members::peer::{PeerCounts, PoolFacts, ReportedHealth, SourceUsage};
 use crate::members::record::{MemberTag, PoolRecord};
 use crate::members::will_filter::WillFilter;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -86,9 +87,32 @@ pub struct Member {
     pub last_message_at: Option<Instant>,
     /// Its records by pool name. Views share them until there are newer ones.
     pub pools: Arc<BTreeMap<Arc<str>, Arc<HeldRecord>>>,
+    /// The endpoints to which it had connections when its records were last dropped.
+    pub last_used: Arc<BTreeSet<EndpointId>>,
 }
 
 impl Member {
+    /// Whether it has connections to an endpoint, or had when it fell silent.
+    pub fn uses(&self, endpoint: EndpointId) -> bool {
+        if self.pools.is_empty() {
+            return self.state != MemberState::Gone && self.last_used.contains(&endpoint);
+        }
+        self.pools.values().any(|held| held.record.facts.counts.get(endpoint) > Some(0))
+    }
+
+    /// Its jobs that close connections. `None`: its release reports none, or no record of it is known.
+    pub fn jobs(&self) -> Option<Vec<JobReport>> {
+        self.pools.values().find_map(|held| held.record.jobs())
+    }
+
+    /// Whether it stops and closes its clients. An old process that was taken over does so slowly, and does not count.
+    pub fn is_shutting_down(&self) -> bool {
+        let number = self.id.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
+        let is_old_process = number
+            .is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok());
+        self.state == MemberState::Leaving && !is_old_process
+    }
+
     /// Whether it was unresponsive in an earlier view and has sent a message since. The report of a witness also ends the mark, but may be
     /// older than the member's death.
     pub fn has_recovered_since(&self, old: &Self) -> bool {
@@ -210,18 +234,6 @@ impl ClusterView {
         let records = self.records(pool);
         let filters = records.map(|(member, held)| (member.addr, held.record.facts.wills));
         filters.filter(|(_, wills)| !wills.is_empty()).collect()
-    }
-
-    /// Other members that shut down and close their clients. Old processes that were taken over are left out, because they do so slowly.
-    pub fn leaving(&self) -> u32 {
-        let is_old_process = |member: &Member| {
-            let number = member.id.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
-            number
-                .is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok())
-        };
-        let leaving =
-            |member: &&Member| member.state == MemberState::Leaving && !is_old_process(member);
-        u32::try_from(self.members.iter().filter(leaving).count()).unwrap_or(u32::MAX)
     }
 
     /// Number of members that count, with this one.

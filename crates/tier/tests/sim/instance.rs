@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_tier::balance::{EndpointTraffic, Picker, Ticket};
+use tidegate_tier::closing::rate::JobReport;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::peer_reports::PeerReports;
@@ -95,6 +96,8 @@ pub(crate) struct Process {
     pub(crate) slowness: Option<Slowness>,
     /// The clients whose wills it holds.
     pub(crate) wills: CountedFilter,
+    /// The jobs that it publishes; `None`: it acts as a release that publishes none.
+    pub(crate) jobs: Option<Vec<JobReport>>,
     traffic: Vec<EndpointTraffic>,
 }
 
@@ -142,6 +145,7 @@ impl Instance {
             source_limiter: SourceLimiter::default(),
             slowness: setup.evaluate_every.map(|_| Slowness::default()),
             wills: CountedFilter::default(),
+            jobs: Some(Vec::new()),
             traffic: Vec::new(),
         });
     }
@@ -208,6 +212,7 @@ impl Process {
             pool: POOL.to_owned(),
             fingerprint: 1,
             listeners: 0,
+            jobs: self.jobs.clone(),
             facts: PoolFacts {
                 counts: self.picker.counts(),
                 rate: self.picker.rate(now),

@@ -1,11 +1,11 @@
 //! A simulated tier: several instances run the production code in virtual time, with a modelled network, endpoints and clients. Seeded and
 //! deterministic; no sockets, threads or real clock.
 //!
-//! Production code: `Picker`, `PoolState`, `MemberProtocol`, `PeerReports`, `Slowness`, `AdmissionQueue` and the limits per source.
+//! Production code: `Picker`, `PoolState`, `MemberProtocol`, `PeerReports`, `Slowness`, `AdmissionQueue`, `JobTable` and the limits per source.
 //!
 //! Reading order: `world` (the event loop) with `queue`, `clock`, `network` and `watch`; `instance` (one process); `messaging` (messages
 //! between members); `clients`, `intake`, `source_limiter`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance
-//! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `slowness`, `zones`, `floor` (generated arrivals, beside
+//! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `closing`, `slowness`, `zones`, `floor` (generated arrivals, beside
 //! other balancers) and `fuzz` (random faults).
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds.
@@ -15,6 +15,7 @@ mod bans;
 mod budgets;
 mod clients;
 mod clock;
+mod closing;
 mod faults;
 mod floor;
 mod fuzz;

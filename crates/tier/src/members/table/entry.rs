@@ -1,5 +1,6 @@
 //! One member in the table.
 
+use crate::endpoint::EndpointId;
 use crate::members::claims::Answer;
 use crate::members::clock_offset::ClockOffset;
 use crate::members::record::{
@@ -10,7 +11,7 @@ use crate::members::timing::{
     UNANSWERED_MAX, UNRESPONSIVE_AFTER,
 };
 use crate::members::view::{HeldRecord, Member, MemberState, Staleness};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,6 +63,7 @@ pub(super) struct MemberEntry {
     /// How far its wall clock is ahead.
     pub(super) clock_ahead_ms: i64,
     pools: Arc<BTreeMap<Arc<str>, Arc<HeldRecord>>>,
+    last_used: Arc<BTreeSet<EndpointId>>,
     sections: ExtraSections,
 }
 
@@ -93,6 +95,7 @@ impl MemberEntry {
             offset: ClockOffset::new(epoch, now),
             clock_ahead_ms: 0,
             pools: Arc::default(),
+            last_used: Arc::default(),
             sections: ExtraSections::new(),
         }
     }
@@ -121,8 +124,18 @@ impl MemberEntry {
         self.is_lost = true;
         self.is_indirect = false;
         self.since = now;
+        self.drop_records();
+    }
+
+    /// Remembers which brokers it used, because it may still serve their clients.
+    fn drop_records(&mut self) {
         self.received_us = 0;
-        self.pools = Arc::default();
+        let pools = std::mem::take(&mut self.pools);
+        if !pools.is_empty() {
+            let counts = pools.values().flat_map(|held| held.record.facts.counts.iter());
+            let used = counts.filter(|(_, count)| *count > 0).map(|(endpoint, _)| endpoint);
+            self.last_used = Arc::new(used.collect());
+        }
     }
 
     pub(super) const fn retention(&self) -> Duration {
@@ -201,8 +214,7 @@ impl MemberEntry {
             && !self.pools.is_empty();
         if is_noticed {
             self.is_indirect = true;
-            self.received_us = 0;
-            self.pools = Arc::default();
+            self.drop_records();
         }
         is_noticed
     }
@@ -357,6 +369,7 @@ impl MemberEntry {
             commit: Arc::clone(&self.commit),
             last_message_at: self.last_message_at,
             pools: if state.counts() { Arc::clone(&self.pools) } else { Arc::default() },
+            last_used: Arc::clone(&self.last_used),
         }
     }
 }

@@ -1,0 +1,62 @@
+//! When a member may empty a broker. The request and the drain travel separately, so either may arrive first, late or not at all.
+
+use super::job::JobPhase;
+use std::time::{Duration, Instant};
+
+/// How long a request waits for its drain. A lost push is repaired after a heartbeat, which takes a fraction of this.
+const DRAIN_WAIT: Duration = Duration::from_secs(3);
+
+/// Lets a job close only while the drain is in force on this member.
+#[derive(Clone, Copy, Debug)]
+pub struct DrainGate {
+    /// `None`: the drain has arrived.
+    waits_until: Option<Instant>,
+}
+
+impl DrainGate {
+    /// For a request that arrives now.
+    pub fn new(now: Instant) -> Self {
+        Self { waits_until: Some(now + DRAIN_WAIT) }
+    }
+
+    /// The phase of the job.
+    pub fn phase(&mut self, is_drained: bool, now: Instant) -> JobPhase {
+        // A drain that comes much later is another order, perhaps one that lets clients leave by themselves.
+        if self.waits_until.is_some_and(|until| now >= until) {
+            return JobPhase::Ended;
+        }
+        if is_drained {
+            self.waits_until = None;
+        }
+        if self.waits_until.is_some() {
+            JobPhase::AwaitingDrain
+        } else {
+            JobPhase::closing_while(is_drained)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::start;
+    use JobPhase::{AwaitingDrain, Closing, Ended};
+
+    #[test]
+    fn a_broker_is_emptied_only_while_it_is_drained() {
+        for steps in [
+            &[(0, true, Closing), (60, true, Closing), (61, false, Ended)][..],
+            &[(0, false, AwaitingDrain), (1, true, Closing), (2, false, Ended)],
+            // The member has stalled, and has received the end of the drain together with its beginning.
+            &[(0, false, AwaitingDrain), (2, false, AwaitingDrain), (3, false, Ended)],
+            &[(0, false, AwaitingDrain), (4, true, Ended)],
+        ] {
+            let begun = start();
+            let mut gate = DrainGate::new(begun);
+            for (second, is_drained, phase) in steps {
+                let now = begun + Duration::from_secs(*second);
+                assert_eq!(gate.phase(*is_drained, now), *phase, "{steps:?}");
+            }
+        }
+    }
+}

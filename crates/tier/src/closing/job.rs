@@ -1,0 +1,194 @@
+//! What identifies a job, how fast it may close, and the phases that it goes through.
+
+use std::time::{Duration, Instant};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Why a job closes connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum JobCause {
+    /// The instance stops.
+    Drain,
+    /// A new process has taken over, and these connections could not move.
+    Upgrade,
+    /// An operator empties a broker.
+    Empty,
+    /// An operator disconnects clients.
+    Kick,
+    /// An operator has banned addresses.
+    Ban,
+    /// Brokers have more than their share.
+    Level,
+    /// Rules send the clients to another pool now.
+    Rules,
+    /// Clients come back from a fallback.
+    Fallback,
+    /// One client at a fallback is to try its own pool.
+    FallbackTrial,
+    /// A broker is down.
+    EndpointDown,
+    /// A pool is no longer configured.
+    RemovedPool,
+}
+
+impl JobCause {
+    /// All causes, in label order.
+    pub const ALL: [Self; 11] = [
+        Self::Drain,
+        Self::Upgrade,
+        Self::Empty,
+        Self::Kick,
+        Self::Ban,
+        Self::Level,
+        Self::Rules,
+        Self::Fallback,
+        Self::FallbackTrial,
+        Self::EndpointDown,
+        Self::RemovedPool,
+    ];
+
+    /// The label in API and metrics, and in the tags that members exchange.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Drain => "drain",
+            Self::Upgrade => "upgrade",
+            Self::Empty => "empty",
+            Self::Kick => "kick",
+            Self::Ban => "ban",
+            Self::Level => "level",
+            Self::Rules => "rules",
+            Self::Fallback => "fallback",
+            Self::FallbackTrial => "fallback_trial",
+            Self::EndpointDown => "endpoint_down",
+            Self::RemovedPool => "removed_pool",
+        }
+    }
+}
+
+/// Identifies a job. The same request has the same key on every member.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct JobKey {
+    /// The cause.
+    pub cause: JobCause,
+    /// The pool, if the job is limited to one.
+    pub pool: Option<String>,
+    /// The broker, or the clients that an operator has named.
+    pub target: Option<String>,
+}
+
+impl JobKey {
+    /// A job of the whole instance.
+    pub const fn new(cause: JobCause) -> Self {
+        Self { cause, pool: None, target: None }
+    }
+
+    /// A job of one pool.
+    pub fn of_pool(cause: JobCause, pool: &str) -> Self {
+        Self { pool: Some(pool.to_owned()), ..Self::new(cause) }
+    }
+
+    /// The same job for one broker, or for some clients.
+    #[must_use]
+    pub fn with_target(self, target: &impl ToString) -> Self {
+        Self { target: Some(target.to_string()), ..self }
+    }
+
+    /// The key in four bytes, the same in every release. Two jobs with the same tag only close more slowly.
+    pub fn tag(&self) -> u32 {
+        let [pool, target] = [&self.pool, &self.target].map(|part| part.as_deref().unwrap_or(""));
+        let text = format!("{}\0{pool}\0{target}", self.cause.label());
+        u32::try_from(xxh3_64(text.as_bytes()) >> 32).unwrap_or(0)
+    }
+}
+
+/// How fast a job closes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobPace {
+    /// At most this many per second over the tier.
+    Rate(u32),
+    /// The same, but this member takes up to the whole rate if its share would miss the deadline.
+    RateUntil {
+        /// Connections per second.
+        rate: u32,
+        /// When the last connection should be closed.
+        deadline: Instant,
+    },
+    /// Evenly over this time, whatever other jobs do.
+    Spread(Duration),
+}
+
+/// What a job does now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobPhase {
+    /// It closes at its share of the rate.
+    Closing,
+    /// It closes single connections, until a client has reached a half-open broker.
+    Trial,
+    /// The request has arrived before the drain of its broker.
+    AwaitingDrain,
+    /// It has closed its connections, and checks that their clients come back.
+    AwaitingClients,
+    /// Clients did not come back, so no automatic job takes its place for a while.
+    Resting,
+    /// It is finished or cancelled, and leaves the table.
+    Ended,
+}
+
+impl JobPhase {
+    /// The label in the API.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Closing => "closing",
+            Self::Trial => "trial",
+            Self::AwaitingDrain => "awaiting_drain",
+            Self::AwaitingClients => "awaiting_clients",
+            Self::Resting => "resting",
+            Self::Ended => "ended",
+        }
+    }
+
+    /// [`Self::Closing`] as long as the condition holds.
+    pub const fn closing_while(holds: bool) -> Self {
+        if holds { Self::Closing } else { Self::Ended }
+    }
+}
+
+/// How far a job has come, for the rule that decides its phase.
+#[derive(Clone, Copy, Debug)]
+pub struct JobProgress {
+    /// The time.
+    pub now: Instant,
+    /// Connections that this member has yet to close.
+    pub left: usize,
+    /// Connections that it has closed.
+    pub closed: usize,
+    /// The sum of [`JobVerdict::held`] on the other members.
+    pub held_elsewhere: i64,
+    /// No member has any connection left for it.
+    pub is_finished: bool,
+}
+
+/// What that rule has decided.
+#[derive(Clone, Copy, Debug)]
+pub struct JobVerdict {
+    /// What the job does next.
+    pub phase: JobPhase,
+    /// How many more wills this member holds than at the beginning of the job, if the other members need to know.
+    pub held: i32,
+}
+
+impl From<JobPhase> for JobVerdict {
+    fn from(phase: JobPhase) -> Self {
+        Self { phase, held: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_are_a_contract_between_releases() {
+        let key = JobKey::of_pool(JobCause::Empty, "emqx").with_target(&"10.0.0.11:1883");
+        assert_eq!(key.tag(), 2_505_769_416);
+    }
+}

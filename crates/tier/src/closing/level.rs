@@ -1,0 +1,188 @@
+//! Which connections a member closes to level a pool. The shares are computed in [`crate::balance::level`].
+
+use crate::balance::level::{EndpointLoad, Rank, excess, own_part, shares};
+use crate::endpoint::EndpointId;
+use crate::health::snapshot::EndpointState;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// Automatic levelling closes no connection that is younger, and pauses this long if clients do not come back.
+pub const REST: Duration = Duration::from_secs(600);
+
+/// A client that was silent for this long is idle.
+const IDLE_FOR: Duration = Duration::from_secs(10);
+
+/// Why a pool cannot be levelled now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LevelObstacle {
+    /// Clients would come back to the same endpoints.
+    #[error("its policy source-hash decides by the clients' addresses")]
+    SourceHash,
+    /// The share of this endpoint is about to change.
+    #[error("{} is {}", .0, .1.label())]
+    InDoubt(EndpointId, EndpointState),
+    /// The counts lack the clients that are reconnecting.
+    #[error("it is being levelled, until the clients are back")]
+    UnderWay,
+    /// A reload has removed the pool.
+    #[error("it is not configured")]
+    NoSuchPool,
+}
+
+/// An endpoint as levelling sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct LevelEndpoint {
+    /// Its address.
+    pub id: EndpointId,
+    /// Its state on this member.
+    pub state: EndpointState,
+    /// Its connections.
+    pub load: EndpointLoad,
+}
+
+impl LevelEndpoint {
+    /// Sets `takes_clients` of the load. A half-open endpoint has a share: if all clients stay connected, only levelling sends it one.
+    pub const fn new(id: EndpointId, state: EndpointState, load: EndpointLoad) -> Self {
+        let takes_clients = matches!(state, EndpointState::Up | EndpointState::HalfOpen);
+        Self { id, state, load: EndpointLoad { takes_clients, ..load } }
+    }
+
+    /// The obstacle that this endpoint is.
+    pub const fn obstacle(&self) -> Option<LevelObstacle> {
+        match self.state {
+            EndpointState::Unproven | EndpointState::Degraded | EndpointState::Ejected => {
+                Some(LevelObstacle::InDoubt(self.id, self.state))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// How far above its share an endpoint may be: 0.1 for 10 %.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LevelTolerance {
+    /// Below this, none of its connections is closed.
+    pub above: f64,
+    /// This much stays, because clients of its zone would come back.
+    pub near: f64,
+}
+
+/// A connection that levelling may choose.
+#[derive(Clone, Copy, Debug)]
+pub struct LevelCandidate<C> {
+    /// The caller's handle.
+    pub connection: C,
+    /// Its endpoint.
+    pub endpoint: EndpointId,
+    /// The endpoint that affinity would give its client.
+    pub preferred: Option<EndpointId>,
+    /// 0 without a will, 1 with a delayed one, 2 with an immediate one.
+    pub will_rank: usize,
+    /// Time since the connect.
+    pub age: Duration,
+    /// Time since its last bytes.
+    pub idle_time: Duration,
+}
+
+/// What is to be closed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LevelPlan {
+    /// Over the tier.
+    pub connections: u64,
+    /// On this member, by endpoint.
+    pub own: BTreeMap<EndpointId, usize>,
+    /// The endpoints that will get the clients.
+    pub receivers: Vec<EndpointId>,
+}
+
+impl LevelPlan {
+    /// Every member computes its own part from the same counts.
+    pub fn new(
+        endpoints: &[LevelEndpoint],
+        tolerance: LevelTolerance,
+        rank: Rank,
+    ) -> Result<Self, LevelObstacle> {
+        if let Some(obstacle) = endpoints.iter().find_map(LevelEndpoint::obstacle) {
+            return Err(obstacle);
+        }
+        let loads: Vec<_> = endpoints.iter().map(|endpoint| endpoint.load).collect();
+        let excess = excess(&loads, tolerance.above, tolerance.near);
+        let parts = endpoints.iter().zip(&excess).enumerate().map(|(index, (endpoint, excess))| {
+            (endpoint.id, own_part(&endpoint.load, *excess, rank, index) as usize)
+        });
+        let receivers = endpoints.iter().zip(shares(&loads));
+        let receivers =
+            receivers.filter(|(endpoint, share)| endpoint.load.tier as f64 + 1.0 <= *share);
+        Ok(Self {
+            connections: excess.iter().sum(),
+            own: parts.filter(|(_, part)| *part > 0).collect(),
+            receivers: receivers.map(|(endpoint, _)| endpoint.id).collect(),
+        })
+    }
+
+    /// The connections to close, in their order: clients without a will first, idle ones before busy ones. Leaves out those that are younger
+    /// than `age_min`, and those that affinity would send back to the same endpoint.
+    pub fn choose<C>(&self, candidates: Vec<LevelCandidate<C>>, age_min: Duration) -> VecDeque<C> {
+        let mut by_endpoint: BTreeMap<EndpointId, Vec<_>> = BTreeMap::new();
+        for candidate in candidates {
+            if candidate.age >= age_min && candidate.preferred != Some(candidate.endpoint) {
+                by_endpoint.entry(candidate.endpoint).or_default().push(candidate);
+            }
+        }
+        // One of each endpoint in turn, so that none gets them all back at once.
+        let mut chosen = Vec::new();
+        for (endpoint, mut there) in by_endpoint {
+            there.sort_by_key(|candidate| (candidate.will_rank, candidate.idle_time < IDLE_FOR));
+            there.truncate(self.own.get(&endpoint).copied().unwrap_or(0));
+            chosen.extend(there.into_iter().map(|candidate| candidate.connection).enumerate());
+        }
+        chosen.sort_by_key(|(turn, _)| *turn);
+        chosen.into_iter().map(|(_, connection)| connection).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::closing::fixtures::{plan, pool};
+    use crate::fixtures::endpoint as id;
+    use EndpointState::{Degraded, Down, Ejected, HalfOpen, Unproven, Up};
+
+    #[test]
+    fn a_half_open_endpoint_has_a_share_and_one_in_doubt_is_an_obstacle() {
+        let with = |state| plan(&pool(&[(state, 0), (Up, 30), (Up, 30)]));
+        let own = BTreeMap::from([(id(1), 10), (id(2), 10)]);
+        assert_eq!(with(HalfOpen), Ok(LevelPlan { connections: 20, own, receivers: vec![id(0)] }));
+        assert_eq!(with(Down).unwrap().connections, 0);
+        for state in [Unproven, Degraded, Ejected] {
+            assert_eq!(with(state), Err(LevelObstacle::InDoubt(id(0), state)));
+        }
+    }
+
+    #[test]
+    fn the_least_affected_clients_are_chosen_and_none_that_rests_or_would_come_back() {
+        let plan = plan(&pool(&[(HalfOpen, 0), (Up, 9), (Up, 6)])).unwrap();
+        let candidate = |connection| LevelCandidate {
+            connection,
+            endpoint: id(1),
+            preferred: None,
+            will_rank: 0,
+            age: REST,
+            idle_time: IDLE_FOR,
+        };
+        let candidates = vec![
+            LevelCandidate { will_rank: 2, ..candidate("will") },
+            LevelCandidate { age: REST / 2, ..candidate("young") },
+            LevelCandidate { preferred: Some(id(1)), ..candidate("at home") },
+            LevelCandidate { idle_time: Duration::ZERO, ..candidate("busy") },
+            LevelCandidate { preferred: Some(id(0)), ..candidate("idle") },
+            LevelCandidate { will_rank: 1, ..candidate("delayed will") },
+            LevelCandidate { endpoint: id(2), ..candidate("other") },
+            LevelCandidate { endpoint: id(2), ..candidate("within the share") },
+        ];
+        let chosen = plan.choose(candidates.clone(), REST);
+        assert_eq!(chosen, ["idle", "other", "busy", "delayed will", "will"]);
+        let chosen = plan.choose(candidates, Duration::ZERO);
+        assert_eq!(chosen, ["young", "other", "idle", "busy", "delayed will"]);
+    }
+}

@@ -1,0 +1,157 @@
+//! Shares one rate among all jobs of the tier.
+//!
+//! Together the jobs close no faster than the fastest of them may. Each job gets an equal part of that, up to its own rate, and the members
+//! that run it share that part equally. A member that has finished no longer reports the job, which leaves its part to the others.
+
+use super::job::{JobCause, JobKey};
+use crate::members::view::ClusterView;
+use std::collections::BTreeMap;
+
+/// The most jobs that a member reports.
+pub const JOB_REPORTS_MAX: usize = 64;
+
+/// A job as its member publishes it. It has no count of connections, so it seldom changes and costs few messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JobReport {
+    /// See [`JobKey::tag`].
+    pub tag: u32,
+    /// Its rate over the tier, per second. 0: the member closes nothing for it now.
+    pub rate: u32,
+    /// See [`super::job::JobVerdict::held`].
+    pub held: i32,
+}
+
+impl JobReport {
+    /// Twelve bytes for each: its fields, big-endian.
+    pub(crate) fn encode(reports: &[Self]) -> Vec<u8> {
+        let fields = |report: &Self| [report.tag, report.rate, report.held.cast_unsigned()];
+        reports.iter().take(JOB_REPORTS_MAX).flat_map(fields).flat_map(u32::to_be_bytes).collect()
+    }
+
+    /// Ignores what exceeds the limit, and an incomplete report.
+    pub(crate) fn decode(bytes: &[u8]) -> Vec<Self> {
+        let (fields, _) = bytes.as_chunks();
+        let (reports, _) = fields.as_chunks();
+        let report = |fields: &[[u8; 4]; 3]| {
+            let [tag, rate, held] = fields.map(u32::from_be_bytes);
+            Self { tag, rate, held: held.cast_signed() }
+        };
+        reports.iter().take(JOB_REPORTS_MAX).map(report).collect()
+    }
+}
+
+/// The jobs of one other member.
+#[derive(Clone, Debug, Default)]
+pub struct MemberJobs {
+    /// `None`: its release reports none.
+    pub reports: Option<Vec<JobReport>>,
+    /// It closes all its clients, or is about to.
+    pub is_shutting_down: bool,
+}
+
+impl MemberJobs {
+    fn has(&self, tag: u32) -> bool {
+        self.reports.iter().flatten().any(|report| report.tag == tag && report.rate > 0)
+    }
+}
+
+/// The jobs of all other members that count.
+#[derive(Clone, Debug, Default)]
+pub struct PeerJobs(pub Vec<MemberJobs>);
+
+impl PeerJobs {
+    /// Reads them from the members' records.
+    pub fn of(view: &ClusterView) -> Self {
+        let members = view.counting().map(|member| MemberJobs {
+            reports: member.jobs(),
+            is_shutting_down: member.is_shutting_down(),
+        });
+        Self(members.collect())
+    }
+
+    fn reports(&self) -> impl Iterator<Item = &JobReport> {
+        self.0.iter().flat_map(|member| member.reports.iter().flatten())
+    }
+
+    /// The wills that the other members hold for a job.
+    pub(super) fn held(&self, tag: u32) -> i64 {
+        self.reports().filter(|report| report.tag == tag).map(|report| i64::from(report.held)).sum()
+    }
+
+    /// Whether another member has connections left for this job.
+    pub(super) fn has(&self, tag: u32) -> bool {
+        self.0.iter().any(|member| member.has(tag))
+    }
+
+    /// The members that run a job, with this one. A member counts if its report is missing, or may be on its way because the job `is_new`.
+    pub(super) fn sharers(&self, key: &JobKey, is_new: bool) -> u32 {
+        let tag = key.tag();
+        let runs = |member: &&MemberJobs| {
+            let is_unknown = is_new || member.reports.is_none();
+            let may_run = key.cause != JobCause::Drain || member.is_shutting_down;
+            member.has(tag) || is_unknown && may_run
+        };
+        u32::try_from(self.0.iter().filter(runs).count() + 1).unwrap_or(u32::MAX)
+    }
+
+    /// The most that one job may close per second over the tier, beside the others. `own`: the jobs of this member.
+    pub(super) fn rate_max(&self, own: impl Iterator<Item = JobReport>) -> f64 {
+        let mut by_tag = BTreeMap::new();
+        for JobReport { tag, rate, .. } in own.chain(self.reports().copied()) {
+            let known = by_tag.entry(tag).or_default();
+            *known = rate.max(*known);
+        }
+        let mut rates: Vec<u32> = by_tag.into_values().collect();
+        rates.sort_unstable();
+        let mut unused = f64::from(rates.last().copied().unwrap_or(0));
+        let mut part = unused;
+        // Slow jobs leave the rest of their part to the faster ones.
+        for (index, rate) in rates.iter().enumerate() {
+            part = unused / (rates.len() - index) as f64;
+            unused -= part.min(f64::from(*rate));
+        }
+        part
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn reports(rates: &[u32]) -> Vec<JobReport> {
+        (0..).zip(rates).map(|(tag, rate)| JobReport { tag, rate: *rate, held: 0 }).collect()
+    }
+
+    #[test]
+    fn a_member_without_reports_shares_every_job_but_a_drain() {
+        let (kick, drain) = (JobKey::new(JobCause::Kick), JobKey::new(JobCause::Drain));
+        let member = |reports, is_shutting_down| MemberJobs { reports, is_shutting_down };
+        let peers = PeerJobs(vec![
+            member(None, false),
+            member(None, true),
+            member(Some(Vec::new()), true),
+            member(Some(vec![JobReport { tag: kick.tag(), rate: 5, held: 0 }]), false),
+        ]);
+        assert_eq!([false, true].map(|is_new| peers.sharers(&kick, is_new)), [4, 5]);
+        assert_eq!([false, true].map(|is_new| peers.sharers(&drain, is_new)), [2, 3]);
+    }
+
+    proptest! {
+        #[test]
+        fn the_jobs_together_get_the_rate_of_the_fastest(rates in prop::collection::vec(1..1000_u32, 1..8), own in 0..8_usize) {
+            let all = reports(&rates);
+            let peers = PeerJobs(vec![MemberJobs { reports: Some(all.clone()), is_shutting_down: false }]);
+            let rate_max = peers.rate_max(all.into_iter().take(own));
+            let sum: f64 = rates.iter().map(|rate| rate_max.min(f64::from(*rate))).sum();
+            prop_assert!((sum - f64::from(*rates.iter().max().unwrap())).abs() < 1e-6, "{sum}");
+        }
+
+        #[test]
+        fn any_bytes_decode_to_a_limited_list_that_encodes_to_their_beginning(bytes in prop::collection::vec(any::<u8>(), 0..900)) {
+            let decoded = JobReport::decode(&bytes);
+            prop_assert_eq!(decoded.len(), JOB_REPORTS_MAX.min(bytes.len() / 12));
+            prop_assert_eq!(JobReport::encode(&decoded), &bytes[..12 * decoded.len()]);
+        }
+    }
+}

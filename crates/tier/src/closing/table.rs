@@ -1,0 +1,249 @@
+//! The jobs of one member, and how many connections each of them closes in a step.
+//!
+//! The table owns the connections that a job has selected, so a job that ends leaves nothing behind.
+
+use super::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
+use super::rate::{JobReport, PeerJobs};
+use super::schedule::CloseSchedule;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// Call [`JobTable::review`] and [`JobTable::close_due`] this often while there are jobs.
+pub const STEP: Duration = Duration::from_millis(100);
+
+/// A member that has stalled does not make up for more than this.
+const STEP_MAX: Duration = Duration::from_millis(250);
+
+/// A request reaches all members, and their reports come back, within this time.
+const NEWS_TIME: Duration = Duration::from_millis(500);
+
+/// How often the number of held wills in a report may change.
+const HELD_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause between two clients that are sent to try a broker.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A request to close connections of type `C`. `R` is the caller's rule for its phases.
+#[derive(Debug)]
+pub struct JobRequest<C, R> {
+    /// Identifies the job.
+    pub key: JobKey,
+    /// How fast it closes.
+    pub pace: JobPace,
+    /// In the order of closing.
+    pub connections: VecDeque<C>,
+    /// Is passed to the caller in each step.
+    pub rule: R,
+}
+
+/// A job in the table.
+#[derive(Debug)]
+pub struct Job<C, R> {
+    /// The connections that are left. The caller may replace them.
+    pub connections: VecDeque<C>,
+    /// The caller's rule.
+    pub rule: R,
+    pace: JobPace,
+    rate: u32,
+    phase: JobPhase,
+    since: Instant,
+    closed: usize,
+    closed_at: Option<Instant>,
+    stepped_at: Option<Instant>,
+    /// The part of a connection that earlier steps have left over.
+    credit: f64,
+    schedule: Option<CloseSchedule>,
+    held: i32,
+    held_at: Instant,
+}
+
+impl<C, R> Job<C, R> {
+    /// Its rate over the tier, per second.
+    pub const fn rate(&self) -> u32 {
+        self.rate
+    }
+
+    /// The result of the last review.
+    pub const fn phase(&self) -> JobPhase {
+        self.phase
+    }
+
+    /// When it was first requested.
+    pub const fn since(&self) -> Instant {
+        self.since
+    }
+
+    /// Connections that it has closed.
+    pub const fn closed(&self) -> usize {
+        self.closed
+    }
+
+    fn is_new(&self, now: Instant) -> bool {
+        now < self.since + NEWS_TIME
+    }
+
+    fn is_closing(&self) -> bool {
+        matches!(self.phase, JobPhase::Closing | JobPhase::Trial) && !self.connections.is_empty()
+    }
+
+    /// How many connections are due. `share`: what this member may close per second.
+    fn due(&mut self, share: f64, now: Instant) -> usize {
+        let step = self.stepped_at.replace(now).map_or(STEP, |at| now.duration_since(at));
+        let left = self.connections.len();
+        if !self.is_closing() {
+            return 0;
+        }
+        if let Some(schedule) = &mut self.schedule {
+            return schedule.due(now.duration_since(self.since), left);
+        }
+        let mut rate = share;
+        if let JobPace::RateUntil { deadline, .. } = self.pace {
+            let needed = left as f64 / deadline.duration_since(now).as_secs_f64();
+            rate = rate.max(needed.min(f64::from(self.rate)));
+        }
+        self.credit += rate * step.min(STEP_MAX).as_secs_f64();
+        let due = usize::try_from(crate::balance::whole(self.credit)).unwrap_or(usize::MAX);
+        self.credit = self.credit.fract();
+        if self.phase == JobPhase::Trial {
+            let is_paused = self.closed_at.is_some_and(|at| now < at + TRIAL_INTERVAL);
+            return due.min(usize::from(!is_paused));
+        }
+        due
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct JobTable<C, R> {
+    jobs: BTreeMap<JobKey, Job<C, R>>,
+    rng: fastrand::Rng,
+}
+
+impl<C, R> JobTable<C, R> {
+    /// The seed should differ between members, so that they do not close at the same moments.
+    pub fn new(seed: u64) -> Self {
+        Self { jobs: BTreeMap::new(), rng: fastrand::Rng::with_seed(seed) }
+    }
+
+    /// All jobs, by key.
+    pub fn iter(&self) -> impl Iterator<Item = (&JobKey, &Job<C, R>)> {
+        self.jobs.iter()
+    }
+
+    /// The job with this key.
+    pub fn get(&self, key: &JobKey) -> Option<&Job<C, R>> {
+        self.jobs.get(key)
+    }
+
+    /// The job with this key, if this member or another one has connections left for it.
+    pub fn unfinished(&self, key: &JobKey, peers: &PeerJobs) -> Option<&Job<C, R>> {
+        self.get(key).filter(|job| !job.connections.is_empty() || peers.has(key.tag()))
+    }
+
+    /// Adds a job, or replaces the one with the same key. An unfinished one keeps its progress, so repeating a request gains no speed.
+    pub fn submit(&mut self, request: JobRequest<C, R>, peers: &PeerJobs, now: Instant) {
+        let JobRequest { key, pace, connections, rule } = request;
+        let (rate, schedule) = match pace {
+            JobPace::Rate(rate) | JobPace::RateUntil { rate, .. } => (rate, None),
+            JobPace::Spread(over) => {
+                let rate = (connections.len() as u64).div_ceil(over.as_secs().max(1));
+                (u32::try_from(rate).unwrap_or(u32::MAX), Some(CloseSchedule::over(over)))
+            }
+        };
+        let mut job = Job {
+            connections,
+            rule,
+            pace,
+            rate,
+            phase: JobPhase::Closing,
+            since: now,
+            closed: 0,
+            closed_at: None,
+            stepped_at: None,
+            credit: self.rng.f64(),
+            schedule,
+            held: 0,
+            held_at: now,
+        };
+        if let Some(former) = self.unfinished(&key, peers) {
+            let Job { since, closed, closed_at, stepped_at, credit, .. } = *former;
+            job = Job { since, closed, closed_at, stepped_at, credit, ..job };
+        }
+        self.jobs.insert(key, job);
+    }
+
+    /// Removes a job.
+    pub fn cancel(&mut self, key: &JobKey) -> Option<Job<C, R>> {
+        self.jobs.remove(key)
+    }
+
+    /// All jobs, for the caller to select their connections again.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&JobKey, &mut Job<C, R>)> {
+        self.jobs.iter_mut()
+    }
+
+    /// Sets the phase of each job by its rule, and removes those that have ended.
+    pub fn review(
+        &mut self,
+        peers: &PeerJobs,
+        now: Instant,
+        mut decide: impl FnMut(&mut R, &JobProgress) -> JobVerdict,
+    ) {
+        self.jobs.retain(|key, job| {
+            let (left, is_new) = (job.connections.len(), job.is_new(now));
+            let progress = JobProgress {
+                now,
+                left,
+                closed: job.closed,
+                held_elsewhere: peers.held(key.tag()),
+                is_finished: left == 0 && !is_new && !peers.has(key.tag()),
+            };
+            let verdict = decide(&mut job.rule, &progress);
+            job.phase = verdict.phase;
+            if now >= job.held_at + HELD_INTERVAL {
+                (job.held, job.held_at) = (verdict.held, now);
+            }
+            if matches!(job.phase, JobPhase::AwaitingClients | JobPhase::Resting) {
+                job.connections = VecDeque::new();
+            }
+            job.phase != JobPhase::Ended
+        });
+    }
+
+    /// Passes the connections that are due to `close`. If that returns `false`, the connection had ended and does not count.
+    pub fn close_due(
+        &mut self,
+        peers: &PeerJobs,
+        now: Instant,
+        mut close: impl FnMut(&JobKey, C) -> bool,
+    ) {
+        let rate_max = peers.rate_max(self.reports());
+        for (key, job) in &mut self.jobs {
+            let sharers = peers.sharers(key, job.is_new(now));
+            let mut due = job.due(rate_max.min(f64::from(job.rate)) / f64::from(sharers), now);
+            while due > 0
+                && let Some(connection) = job.connections.pop_front()
+            {
+                if close(key, connection) {
+                    due -= 1;
+                    job.closed += 1;
+                    job.closed_at = Some(now);
+                }
+            }
+        }
+    }
+
+    /// What this member publishes.
+    pub fn reports(&self) -> impl Iterator<Item = JobReport> {
+        let reported = self.jobs.iter().filter(|(_, job)| job.is_closing() || job.held != 0);
+        reported.map(|(key, job)| JobReport {
+            tag: key.tag(),
+            rate: if job.is_closing() { job.rate } else { 0 },
+            held: job.held,
+        })
+    }
+}
+
+#[cfg(test)]
+#[path = "table_tests.rs"]
+mod tests;

@@ -1,0 +1,152 @@
+//! Tests of the table of jobs, on one member. The simulation has several.
+
+use super::*;
+use crate::closing::job::JobCause;
+use crate::closing::rate::MemberJobs;
+use crate::fixtures::start;
+use std::rc::Rc;
+
+const KICK: JobKey = JobKey::new(JobCause::Kick);
+const BAN: JobKey = JobKey::new(JobCause::Ban);
+
+/// A connection is whether it is still open, and a rule is the phase that it returns.
+struct Member {
+    table: JobTable<Rc<bool>, JobPhase>,
+    peers: PeerJobs,
+    now: Instant,
+}
+
+impl Member {
+    fn new() -> Self {
+        Self { table: JobTable::new(1), peers: PeerJobs::default(), now: start() }
+    }
+
+    fn submit(&mut self, key: JobKey, pace: JobPace, count: usize, rule: JobPhase) -> Rc<bool> {
+        let open = Rc::new(true);
+        let connections = vec![Rc::clone(&open); count].into();
+        self.table.submit(JobRequest { key, pace, connections, rule }, &self.peers, self.now);
+        open
+    }
+
+    /// Returns how many connections were closed.
+    fn step(&mut self, after: Duration) -> usize {
+        let mut closed = 0;
+        self.now += after;
+        self.table.review(&self.peers, self.now, |rule, progress| {
+            if progress.is_finished { JobPhase::Ended } else { *rule }.into()
+        });
+        self.table.close_due(&self.peers, self.now, |_, is_open| {
+            closed += usize::from(*is_open);
+            *is_open
+        });
+        closed
+    }
+
+    fn run(&mut self, seconds: usize) -> usize {
+        (0..seconds * 10).map(|_| self.step(STEP)).sum()
+    }
+
+    fn add_peers(&mut self, count: usize, key: &JobKey, rate: u32) {
+        let reports = Some(vec![JobReport { tag: key.tag(), rate, held: 0 }]);
+        self.peers.0.extend(vec![MemberJobs { reports, is_shutting_down: false }; count]);
+    }
+}
+
+#[test]
+fn a_rate_is_kept_however_small_its_steps_are() {
+    for (rate, peers, expected) in [(1, 0, 30), (19, 0, 570), (500, 0, 15_000), (1, 2, 10)] {
+        let mut member = Member::new();
+        member.add_peers(peers, &KICK, rate);
+        member.submit(KICK, JobPace::Rate(rate), 20_000, JobPhase::Closing);
+        assert_eq!(member.run(30), expected, "{rate}");
+    }
+}
+
+#[test]
+fn a_repeated_request_gains_no_speed() {
+    let mut member = Member::new();
+    let steps = (0..1000).map(|_| {
+        member.submit(KICK, JobPace::Rate(5), 100, JobPhase::Closing);
+        member.step(STEP / 10)
+    });
+    assert!((50..=51).contains(&steps.sum::<usize>()));
+}
+
+#[test]
+fn two_jobs_close_no_faster_than_the_faster_one() {
+    let mut member = Member::new();
+    member.submit(KICK, JobPace::Rate(100), 5000, JobPhase::Closing);
+    member.submit(BAN, JobPace::Rate(10), 5000, JobPhase::Closing);
+    assert_eq!(member.run(10), 1000);
+    assert_eq!(member.table.get(&BAN).unwrap().closed(), 100);
+}
+
+#[test]
+fn a_member_that_has_stalled_does_not_catch_up() {
+    let mut member = Member::new();
+    member.submit(KICK, JobPace::Rate(20), 5000, JobPhase::Closing);
+    member.run(1);
+    assert_eq!(member.step(Duration::from_secs(3600)), 5);
+}
+
+#[test]
+fn connections_that_have_ended_take_nothing_from_the_rate() {
+    let mut member = Member::new();
+    member.submit(KICK, JobPace::Rate(10), 50, JobPhase::Closing);
+    let (_, job) = member.table.iter_mut().next().unwrap();
+    (0..1000).for_each(|_| job.connections.push_front(Rc::new(false)));
+    assert_eq!(member.run(1), 10);
+}
+
+#[test]
+fn a_job_that_ends_or_rests_keeps_no_connection() {
+    for phase in [JobPhase::Ended, JobPhase::Resting] {
+        let mut member = Member::new();
+        let connection = member.submit(KICK, JobPace::Rate(10), 50, phase);
+        assert_eq!(member.step(STEP), 0);
+        assert_eq!(Rc::strong_count(&connection), 1);
+        assert_eq!(member.table.reports().count(), 0);
+    }
+}
+
+#[test]
+fn a_job_is_unfinished_as_long_as_any_member_runs_it() {
+    let mut member = Member::new();
+    member.add_peers(1, &KICK, 10);
+    member.submit(KICK, JobPace::Rate(10), 1, JobPhase::Closing);
+    assert_eq!(member.run(5), 1);
+    assert!(member.table.unfinished(&KICK, &member.peers).is_some());
+    member.peers.0.clear();
+    assert!(member.table.unfinished(&KICK, &member.peers).is_none());
+    member.step(STEP);
+    assert_eq!(member.table.iter().count(), 0);
+}
+
+#[test]
+fn a_member_exceeds_its_share_only_as_far_as_its_deadline_requires() {
+    // The share is 5 of 20 a second.
+    for (deadline_s, per_second) in [(100, 5), (20, 10), (2, 20), (0, 20)] {
+        let mut member = Member::new();
+        member.add_peers(3, &KICK, 20);
+        let deadline = member.now + STEP + Duration::from_secs(deadline_s);
+        member.submit(KICK, JobPace::RateUntil { rate: 20, deadline }, 200, JobPhase::Closing);
+        assert!(member.run(5).abs_diff(5 * per_second) <= 1, "{deadline_s}");
+    }
+}
+
+#[test]
+fn a_job_with_a_duration_keeps_it_and_slows_the_others() {
+    let mut member = Member::new();
+    member.submit(KICK, JobPace::Spread(Duration::from_secs(10)), 100, JobPhase::Closing);
+    member.submit(BAN, JobPace::Rate(50), 5000, JobPhase::Closing);
+    assert_eq!(member.run(10), 500);
+    assert_eq!(member.table.get(&KICK).unwrap().closed(), 100);
+}
+
+#[test]
+fn a_trial_closes_one_connection_at_a_time() {
+    let mut member = Member::new();
+    member.submit(KICK, JobPace::Rate(500), 100, JobPhase::Trial);
+    assert_eq!(member.step(STEP), 1);
+    assert_eq!(member.run(10), 5);
+}

@@ -1,0 +1,194 @@
+//! What `tidegate empty` waits for beside the count of connections, which lacks the members that are silent.
+
+use crate::admin::{Client, ClientError, ClosingMemberView, ClosingView};
+use serde::Deserialize as _;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::members::view::MemberState;
+
+/// The shortest pause before the closing is requested again.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// A member of an earlier release starts one more loop for each request, which multiplies the rate. So it gets another one only when the
+/// count has not fallen for longer than wills are held by default.
+const EARLIER_RELEASE_STALL: Duration = Duration::from_secs(35);
+
+/// Sends the request, and returns the response.
+pub(super) type EmptyRequest<'a> = &'a dyn Fn() -> Result<Value, ClientError>;
+
+/// Follows the members that have had connections to the broker.
+#[derive(Debug, Default)]
+pub(super) struct EmptyWatch {
+    addresses: Vec<EndpointId>,
+    /// The members that have had connections there.
+    involved: BTreeSet<String>,
+    /// The members that have answered a request.
+    requested: BTreeSet<String>,
+    /// The involved members that have not answered the last query.
+    pub(super) silent: BTreeSet<String>,
+    last: ClosingView,
+}
+
+fn is(member: &ClosingMemberView, state: MemberState) -> bool {
+    member.state == state.label()
+}
+
+/// It does not know the query, but its counts arrive.
+fn has_earlier_release(member: &ClosingMemberView) -> bool {
+    !member.reports_jobs && (is(member, MemberState::Alive) || is(member, MemberState::Leaving))
+}
+
+impl EmptyWatch {
+    /// `response`: to the first request.
+    pub(super) fn new(response: &Value) -> Self {
+        // Earlier releases do not send `addresses`.
+        let addresses = response["addresses"].as_array().into_iter().flatten();
+        let addresses = addresses.chain([&response["endpoint"]]);
+        let addresses = addresses.filter_map(|address| EndpointId::deserialize(address).ok());
+        let mut watch = Self { addresses: addresses.collect(), ..Self::default() };
+        watch.record_response(response);
+        watch
+    }
+
+    pub(super) fn record_response(&mut self, response: &Value) {
+        for member in response["members"].as_array().into_iter().flatten() {
+            let name = member["member"].as_str().unwrap_or_default();
+            if member["answered"] == true {
+                self.requested.insert(name.to_owned());
+            }
+            if member["connections"].as_u64() > Some(0) {
+                self.involved.insert(name.to_owned());
+            }
+        }
+    }
+
+    /// Queries all members.
+    pub(super) fn poll(&mut self, client: &Client) -> Result<(), ClientError> {
+        let view = match client.closing() {
+            Err(ClientError::OtherRelease(_)) => {
+                self.view_of_members(&client.get("/api/v1/members")?)
+            }
+            view => view?,
+        };
+        self.record_view(view);
+        Ok(())
+    }
+
+    /// An instance of an earlier release does not know which brokers a member uses, so each may use this one.
+    fn view_of_members(&self, response: &Value) -> ClosingView {
+        let members = response["members"].as_array().into_iter().flatten();
+        let members = members.map(|member| ClosingMemberView {
+            member: member["id"].as_str().unwrap_or_default().to_owned(),
+            state: member["state"].as_str().unwrap_or_default().to_owned(),
+            uses: self.addresses.clone(),
+            ..ClosingMemberView::default()
+        });
+        ClosingView { members: members.collect(), ..ClosingView::default() }
+    }
+
+    /// A silent member that is no longer listed stays silent.
+    fn record_view(&mut self, view: ClosingView) {
+        for member in &view.members {
+            if self.is_used_by(member) {
+                self.involved.insert(member.member.clone());
+            }
+            if member.answered || has_earlier_release(member) || is(member, MemberState::Gone) {
+                self.silent.remove(&member.member);
+            } else if self.involved.contains(&member.member) {
+                self.silent.insert(member.member.clone());
+            }
+        }
+        self.last = view;
+    }
+
+    fn is_used_by(&self, member: &ClosingMemberView) -> bool {
+        member.uses.iter().any(|endpoint| self.addresses.contains(endpoint))
+    }
+
+    /// Whether a member has connections there and no job for them: it has missed the request, or is a new process. `stalled_for`: since
+    /// the count has last fallen.
+    pub(super) fn needs_request(&self, requested_for: Duration, stalled_for: Duration) -> bool {
+        let has_job = |member: &ClosingMemberView| {
+            let mut jobs = self.last.jobs.iter().filter(|job| job.instance == member.member);
+            jobs.any(|job| {
+                let target = job.target.as_deref().and_then(|target| target.parse().ok());
+                job.cause == "empty"
+                    && target.is_some_and(|at| self.addresses.contains(&EndpointId(at)))
+            })
+        };
+        let needs_it = |member: &ClosingMemberView| {
+            if has_earlier_release(member) {
+                !self.requested.contains(&member.member)
+                    || stalled_for.min(requested_for) >= EARLIER_RELEASE_STALL
+            } else {
+                member.answered && !has_job(member)
+            }
+        };
+        let mut users = self.last.members.iter().filter(|member| self.is_used_by(member));
+        requested_for >= REPEAT_AFTER && users.any(needs_it)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const BROKER: &str = "10.0.0.1:1883";
+
+    fn watch() -> EmptyWatch {
+        EmptyWatch::new(&json!({ "endpoint": BROKER, "members": [
+            { "member": "a", "answered": true, "connections": 3 },
+            { "member": "b", "answered": false, "connections": 0 },
+        ]}))
+    }
+
+    fn view(view: &Value) -> ClosingView {
+        ClosingView::deserialize(view).unwrap()
+    }
+
+    #[test]
+    fn a_member_that_has_had_connections_there_has_to_answer() {
+        let mut watch = watch();
+        for (members, silent) in [
+            (json!([{ "member": "a", "state": "alive", "reports_jobs": true }]), &["a"][..]),
+            (json!([{ "member": "a", "state": "alive", "answered": true }]), &[]),
+            (json!([{ "member": "b", "state": "lost", "uses": ["10.0.0.2:1883"] }]), &[]),
+            (json!([{ "member": "b", "state": "lost", "uses": [BROKER] }]), &["b"]),
+            (json!([]), &["b"]),
+            // An earlier release, whose counts arrive again.
+            (json!([{ "member": "b", "state": "alive" }]), &[]),
+            (json!([{ "member": "b", "state": "lost" }]), &["b"]),
+            (json!([{ "member": "b", "state": "gone" }]), &[]),
+        ] {
+            watch.record_view(view(&json!({ "members": members })));
+            assert_eq!(Vec::from_iter(&watch.silent), silent, "{members}");
+        }
+        let members =
+            json!({ "members": [{ "id": "c", "state": "lost" }, { "id": "d", "state": "alive" }] });
+        watch.record_view(watch.view_of_members(&members));
+        assert_eq!(Vec::from_iter(&watch.silent), ["c"]);
+    }
+
+    #[test]
+    fn the_request_is_repeated_only_for_a_member_that_lacks_it() {
+        let job = json!([{ "instance": "a", "cause": "empty", "target": BROKER }]);
+        for (name, is_current, jobs, seconds, expected) in [
+            ("a", true, &job, 60, false),
+            ("a", true, &json!([]), 5, true),
+            ("b", true, &job, 5, true),
+            ("b", true, &job, 4, false),
+            ("a", false, &json!([]), 30, false),
+            ("a", false, &json!([]), 35, true),
+            ("b", false, &json!([]), 5, true),
+        ] {
+            let member = json!({ "member": name, "state": "alive", "uses": [BROKER],
+                                 "answered": is_current, "reports_jobs": is_current });
+            let (mut watch, span) = (watch(), Duration::from_secs(seconds));
+            watch.record_view(view(&json!({ "members": [member], "jobs": jobs })));
+            assert_eq!(watch.needs_request(span, span), expected, "{member} {jobs} {seconds}");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The table of jobs, and the task that runs it.
+
+use super::level::LevelTimer;
+use super::removed_pool::RemovedPools;
+use super::selection::{SelectedConnection, Selection, Selector};
+use crate::clock::now;
+use crate::listener::WorkerSlot;
+use crate::running::active_config::ConfigReceiver;
+use crate::running::listeners::ActiveListeners;
+use crate::running::pool_set::PoolSet;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tidegate_tier::closing::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
+use tidegate_tier::closing::rate::PeerJobs;
+use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
+use tokio::sync::Notify;
+
+/// How often an instance without jobs checks for brokers that are down, fallbacks that end, and removed pools.
+const IDLE_STEP: Duration = Duration::from_millis(250);
+
+/// Decides the phase of a job in each step, under the lock of the table.
+pub(super) type Until = Box<dyn FnMut(&JobProgress) -> JobVerdict + Send>;
+
+/// What a cause submits.
+pub(super) struct CloseJob {
+    pub(super) key: JobKey,
+    pub(super) selection: Selection,
+    pub(super) pace: JobPace,
+    pub(super) until: Until,
+}
+
+/// The part of a job that the table keeps for the closer.
+pub(super) struct JobRule {
+    until: Until,
+    /// For jobs that also close later connections: the selector, and when to apply it again.
+    repeated: Option<(Selector, Instant)>,
+}
+
+/// See the module. Jobs may be submitted from any thread.
+pub(crate) struct Closer {
+    pub(super) worker_slots: Arc<[WorkerSlot]>,
+    pub(super) pools: PoolSet,
+    pub(super) listeners: ActiveListeners,
+    pub(super) active_config: ConfigReceiver,
+    /// Locked before any registry.
+    pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
+    submitted: Notify,
+}
+
+/// Ends a job when no member has a connection left for it.
+pub(super) fn until_finished() -> Until {
+    Box::new(|progress| JobPhase::closing_while(!progress.is_finished).into())
+}
+
+/// Keeps a job until it is cancelled.
+pub(super) fn until_cancelled() -> Until {
+    Box::new(|_| JobPhase::Closing.into())
+}
+
+impl Closer {
+    pub(crate) fn new(
+        worker_slots: Arc<[WorkerSlot]>,
+        pools: PoolSet,
+        listeners: ActiveListeners,
+        active_config: ConfigReceiver,
+    ) -> Self {
+        let table = Mutex::new(JobTable::new(fastrand::u64(..)));
+        Self { worker_slots, pools, listeners, active_config, table, submitted: Notify::new() }
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (mut removed_pools, mut level_timer) = (RemovedPools::default(), LevelTimer::new());
+        loop {
+            self.watch_endpoints();
+            self.watch_fallbacks();
+            self.watch_removed_pools(&mut removed_pools);
+            self.watch_levels(&mut level_timer);
+            let pause = if self.step() { STEP } else { IDLE_STEP };
+            tokio::select! {
+                () = tokio::time::sleep(pause.min(level_timer.due_in())) => {}
+                () = self.submitted.notified() => {}
+            }
+        }
+    }
+
+    /// Closes what is due. Returns whether there are jobs.
+    fn step(&self) -> bool {
+        let mut table = self.table.lock();
+        let has_jobs = table.iter().next().is_some();
+        if has_jobs {
+            let (peers, now) = (self.peers(), now());
+            for (key, job) in table.iter_mut() {
+                if let Some((selector, due_at)) = &mut job.rule.repeated
+                    && now >= *due_at
+                {
+                    job.connections = self.select(key.cause, &*selector);
+                    *due_at = now + self.selection_interval();
+                }
+            }
+            table.review(&peers, now, |rule, progress| (rule.until)(progress));
+            table.close_due(&peers, now, |key, connection| self.close(key.cause, &connection));
+        }
+        self.pools.jobs().publish(table.reports().collect());
+        has_jobs
+    }
+
+    /// Starts a job, or replaces the one with its key. Returns how many connections it has selected on this instance.
+    pub(super) fn submit(&self, job: CloseJob) -> usize {
+        let CloseJob { key, selection, pace, until } = job;
+        let (connections, repeated) = match selection {
+            Selection::Once(connections) => (connections, None),
+            Selection::Repeated(selector) => {
+                let connections = self.select(key.cause, &selector);
+                (connections, Some((selector, now() + self.selection_interval())))
+            }
+        };
+        let (count, rule) = (connections.len(), JobRule { until, repeated });
+        let peers = self.peers();
+        // The time is read under the lock, so that it is not before the last step.
+        let mut table = self.table.lock();
+        table.submit(JobRequest { key, pace, connections, rule }, &peers, now());
+        drop(table);
+        self.submitted.notify_one();
+        count
+    }
+
+    /// Ends a job. Returns how many connections it has closed.
+    pub(super) fn cancel(&self, key: &JobKey) -> usize {
+        self.table.lock().cancel(key).map_or(0, |job| job.closed())
+    }
+
+    pub(super) fn has_job(&self, key: &JobKey) -> bool {
+        self.table.lock().get(key).is_some()
+    }
+
+    pub(super) fn peers(&self) -> PeerJobs {
+        self.pools.jobs().view().map(|view| PeerJobs::of(&view)).unwrap_or_default()
+    }
+
+    /// The rate that an operator has given, or `drain.rate`.
+    pub(super) fn rate(&self, given: Option<u32>) -> u32 {
+        given.unwrap_or_else(|| self.active_config.borrow().config.drain.rate)
+    }
+}

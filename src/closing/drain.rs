@@ -1,0 +1,43 @@
+//! Closes all connections of a process that ends: after a signal, or after a new process has taken over. This includes connections without
+//! a broker. The phases of the process are in `app::lifecycle`.
+
+use super::closer::{CloseJob, Closer, until_cancelled};
+use super::selection::Selection;
+use std::time::{Duration, Instant};
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
+
+/// Cancels its job when it is dropped.
+#[must_use]
+pub(crate) struct JobGuard<'a> {
+    closer: &'a Closer,
+    cause: JobCause,
+}
+
+impl Drop for JobGuard<'_> {
+    fn drop(&mut self) {
+        self.closer.cancel(&JobKey::new(self.cause));
+    }
+}
+
+impl Closer {
+    /// Closes at `drain.rate`, which members that stop at the same time share as far as each can finish by its `deadline`.
+    pub(crate) fn drain(&self, deadline: Instant) -> JobGuard<'_> {
+        self.close_all(JobCause::Drain, JobPace::RateUntil { rate: self.rate(None), deadline })
+    }
+
+    /// Closes evenly over this time.
+    pub(crate) fn drain_after_upgrade(&self, over: Duration) -> JobGuard<'_> {
+        self.close_all(JobCause::Upgrade, JobPace::Spread(over))
+    }
+
+    fn close_all(&self, cause: JobCause, pace: JobPace) -> JobGuard<'_> {
+        let selection = Selection::Repeated(Box::new(|_| true));
+        self.submit(CloseJob {
+            key: JobKey::new(cause),
+            selection,
+            pace,
+            until: until_cancelled(),
+        });
+        JobGuard { closer: self, cause }
+    }
+}

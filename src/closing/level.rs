@@ -1,0 +1,252 @@
+//! Levels a pool: closes connections on endpoints that have more than their share, so that their clients connect to the others. An operator
+//! starts it, or `pools.NAME.level` does so automatically. Every member closes its own part.
+
+use super::closer::{CloseJob, Closer};
+use super::selection::{SelectedConnection, Selection};
+use crate::client_class::ClientClass;
+use crate::clock::{now, wall_ms};
+use crate::pool::{EndpointReport, Policy, Pool, Zones};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, Rank, preferred_endpoint};
+use tidegate_tier::closing::brake::{LevelBrake, LevelState, LevelStop};
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
+use tidegate_tier::closing::level::{
+    LevelCandidate, LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance, REST,
+};
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::members::peer::PeerCounts;
+
+/// All members check at the same time of the wall clock, so that they compute their parts from the same counts.
+const CHECK_INTERVAL_MS: u64 = 60_000;
+
+/// Endpoints and members have to be unchanged for this long before connections are levelled without an operator.
+const STABLE_FOR: Duration = Duration::from_secs(60);
+
+/// When the tier levels by itself.
+pub(super) struct LevelTimer {
+    due_at: Instant,
+    members: u32,
+    members_since: Instant,
+}
+
+impl LevelTimer {
+    pub(super) fn new() -> Self {
+        Self { due_at: next_check(), members: 0, members_since: now() }
+    }
+
+    pub(super) fn due_in(&self) -> Duration {
+        self.due_at.saturating_duration_since(now())
+    }
+
+    /// True once a minute, unless members have come or gone.
+    fn is_due(&mut self, members: u32) -> bool {
+        if members != std::mem::replace(&mut self.members, members) {
+            self.members_since = now();
+        }
+        if now() < self.due_at {
+            return false;
+        }
+        self.due_at = next_check();
+        now() >= self.members_since + STABLE_FOR
+    }
+}
+
+fn next_check() -> Instant {
+    now() + Duration::from_millis(CHECK_INTERVAL_MS - wall_ms() % CHECK_INTERVAL_MS)
+}
+
+fn key(pool: &str) -> JobKey {
+    JobKey::of_pool(JobCause::Level, pool)
+}
+
+/// A run that has not begun.
+struct LevelRun {
+    state: LevelState,
+    plan: LevelPlan,
+}
+
+impl Closer {
+    /// Closes this instance's part of a pool's excess, and returns how many connections that is. After an error it has closed none.
+    pub(crate) fn level(&self, name: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
+        let pools = self.pools.now();
+        let pool = &pools.get(name).ok_or(LevelObstacle::NoSuchPool)?.pool;
+        let run = self.plan(pool, 0.0)?;
+        if run.plan.connections == 0 {
+            return Ok(0);
+        }
+        // Also if this instance closes none, because another run would count clients that are still reconnecting.
+        let connections = self.choose(pool, &run, Duration::ZERO);
+        Ok(self.start(pool, run, connections, self.level_rate(name, rate)))
+    }
+
+    /// How many connections of the tier [`Self::level`] would move.
+    pub(crate) fn excess(&self, pool: &Pool) -> Result<u64, LevelObstacle> {
+        self.plan(pool, 0.0).map(|run| run.plan.connections)
+    }
+
+    /// The rate that an operator has given, or that of the pool's `level`, or `drain.rate`.
+    pub(crate) fn level_rate(&self, pool: &str, given: Option<u32>) -> u32 {
+        let of_pool = || Some(self.pools.load().get(pool)?.pool.settings().level?.rate);
+        self.rate(given.or_else(of_pool))
+    }
+
+    /// Levels the pools that have `level`.
+    pub(super) fn watch_levels(&self, timer: &mut LevelTimer) {
+        if !timer.is_due(self.rank().members) {
+            return;
+        }
+        for pool in self.pools.now().current.iter().map(|running| &running.pool) {
+            let Some(level) = pool.settings().level else {
+                continue;
+            };
+            let snapshot = Arc::clone(&pool.snapshot().borrow());
+            let is_stable = snapshot.endpoints.iter().all(|view| now() >= view.since + STABLE_FOR);
+            // A job that rests is still in the table. Obstacles are temporary, and the next check is in a minute.
+            if is_stable
+                && !self.has_job(&key(pool.name()))
+                && let Ok(run) = self.plan(pool, level.above)
+                && run.state.held == 0
+            {
+                let connections = self.choose(pool, &run, REST);
+                if !connections.is_empty() {
+                    self.start(pool, run, connections, level.rate);
+                }
+            }
+        }
+    }
+
+    fn plan(&self, pool: &Pool, above: f64) -> Result<LevelRun, LevelObstacle> {
+        let settings = pool.settings();
+        if settings.policy == Policy::SourceHash {
+            return Err(LevelObstacle::SourceHash);
+        }
+        if self
+            .table
+            .lock()
+            .get(&key(pool.name()))
+            .is_some_and(|job| job.phase() != JobPhase::Resting)
+        {
+            return Err(LevelObstacle::UnderWay);
+        }
+        let (mut state, zones) = (state_of(pool), settings.preferring_zones());
+        if let Some(zones) = zones {
+            let view = self.pools.jobs().view();
+            let peers = view.map(|view| view.peer_counts(pool.name())).unwrap_or_default();
+            for endpoint in &mut state.endpoints {
+                endpoint.load = by_zone(endpoint.load, endpoint.id, zones, &peers);
+            }
+        }
+        let tolerance = LevelTolerance { above, near: zones.map_or(0.0, |zones| zones.above) };
+        let plan = LevelPlan::new(&state.endpoints, tolerance, self.rank())?;
+        Ok(LevelRun { state, plan })
+    }
+
+    fn rank(&self) -> Rank {
+        self.pools.jobs().view().map_or(Rank { position: 0, members: 1 }, |view| {
+            let before = view.counting().filter(|member| member.id < view.own_id).count();
+            Rank { position: u32::try_from(before).unwrap_or(0), members: view.members() }
+        })
+    }
+
+    fn choose(
+        &self,
+        pool: &Pool,
+        run: &LevelRun,
+        age_min: Duration,
+    ) -> VecDeque<SelectedConnection> {
+        if run.plan.own.is_empty() {
+            // Automatic levelling comes here every minute, and need not visit all connections.
+            return VecDeque::new();
+        }
+        let taking = run.state.endpoints.iter().filter(|endpoint| endpoint.load.takes_clients);
+        let taking: Vec<_> = taking.map(|endpoint| (endpoint.id, endpoint.load.weight)).collect();
+        let (affinity, mut candidates) = (pool.settings().affinity, Vec::new());
+        self.visit(|worker, connection| {
+            if let Some(endpoint) = connection.endpoint()
+                && run.plan.own.contains_key(&endpoint)
+                && connection.origin().pool == pool.name()
+            {
+                let client = AffinityKey {
+                    source: connection.client().ip(),
+                    client_id: connection.client_id().unwrap_or_default(),
+                    user: connection.facts().username,
+                };
+                candidates.push(LevelCandidate {
+                    connection: SelectedConnection { worker, chosen: connection.choose() },
+                    endpoint,
+                    preferred: preferred_endpoint(affinity, &client, &taking),
+                    will_rank: connection.class().map_or(0, ClientClass::will_rank),
+                    age: connection.age(),
+                    idle_time: connection.idle_time(),
+                });
+            }
+        });
+        run.plan.choose(candidates, age_min)
+    }
+
+    fn start(
+        &self,
+        pool: &Arc<Pool>,
+        LevelRun { state, plan }: LevelRun,
+        connections: VecDeque<SelectedConnection>,
+        rate: u32,
+    ) -> usize {
+        if !connections.is_empty() {
+            let (pool, connections, of_tier) = (pool.name(), connections.len(), plan.connections);
+            tracing::info!(pool, connections, of_tier, "levelling connections");
+        }
+        let mut brake = LevelBrake::new(state, plan, rate, pool.settings().hold, now());
+        let levelled = Arc::clone(pool);
+        let until = move |progress: &JobProgress| {
+            let verdict = brake.review(&state_of(&levelled), progress);
+            if let Some(stop) = brake.take_stop() {
+                let away = if let LevelStop::ClientsAway(away) = stop { Some(away) } else { None };
+                let (pool, why) = (levelled.name(), stop.to_string());
+                tracing::warn!(pool, left = progress.left, away, why, "levelling stopped");
+            }
+            verdict
+        };
+        self.submit(CloseJob {
+            key: key(pool.name()),
+            selection: Selection::Once(connections),
+            pace: JobPace::Rate(rate),
+            until: Box::new(until),
+        })
+    }
+}
+
+fn state_of(pool: &Pool) -> LevelState {
+    let max = pool.settings().max_connections;
+    let endpoint = |report: &EndpointReport| {
+        let load = EndpointLoad {
+            own: report.traffic.own,
+            tier: report.cluster,
+            weight: report.weight,
+            priority: report.view.target.priority,
+            max: report.view.target.max_connections.or(max),
+            ..EndpointLoad::default()
+        };
+        LevelEndpoint::new(report.view.id(), report.view.state, load)
+    };
+    LevelState {
+        endpoints: pool.report().iter().map(endpoint).collect(),
+        held: pool.wills().counts().held,
+    }
+}
+
+/// Adds which part of the connections crosses zones.
+fn by_zone(
+    load: EndpointLoad,
+    endpoint: EndpointId,
+    zones: &Zones,
+    peers: &[PeerCounts],
+) -> EndpointLoad {
+    let zone = zones.of(endpoint.addr().ip());
+    let is_far = zones.own.as_deref() != zone;
+    let far = peers.iter().filter(|peer| zones.of(peer.address) != zone);
+    let there = far.flat_map(|peer| peer.counts.iter()).filter(|(id, _)| *id == endpoint);
+    let of_peers: u64 = there.map(|(_, count)| u64::from(count)).sum();
+    EndpointLoad { is_far, far: of_peers + if is_far { load.own.into() } else { 0 }, ..load }
+}

@@ -1,0 +1,21 @@
+//! Closes connections on purpose. One task runs a table of jobs, and each cause has a file that says what its job selects and when it ends.
+//!
+//! The decisions are in `tidegate_tier::closing`. What a close means for client, broker and will is in `relay`.
+//!
+//! Reading order: `closer`, `selection`, then any cause. A new cause needs a `JobCause`, its close reason in `selection`, and a file that
+//! submits a [`closer::CloseJob`].
+
+mod ban;
+mod closer;
+mod down;
+mod drain;
+mod empty;
+mod fallback;
+mod kick;
+mod level;
+mod removed_pool;
+mod report;
+mod rules;
+mod selection;
+
+pub(crate) use closer::Closer;

@@ -1,0 +1,71 @@
+//! Ends a pool that is no longer configured: waits `drain.grace` for its connections to end, then closes the rest.
+
+use super::closer::{CloseJob, Closer, until_cancelled};
+use super::selection::Selection;
+use crate::clock::now;
+use crate::listener::WorkerSlot;
+use crate::running::pool_set::Pools;
+use crate::running::pools::RunningPool;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
+
+/// Clients that are connecting to a broker are not counted for a moment.
+const UNCOUNTED_FOR: Duration = Duration::from_millis(200);
+
+/// When each pool was found removed, by name.
+pub(super) type RemovedPools = BTreeMap<String, Instant>;
+
+fn key(pool: &str) -> JobKey {
+    JobKey::of_pool(JobCause::RemovedPool, pool)
+}
+
+impl Closer {
+    pub(super) fn watch_removed_pools(&self, removed: &mut RemovedPools) {
+        let pools = self.pools.now();
+        removed.retain(|name, _| {
+            // A reload may have added it again.
+            let is_removed = pools.leaving.iter().any(|running| running.pool.name() == name);
+            if !is_removed {
+                self.cancel(&key(name));
+            }
+            is_removed
+        });
+        for running in &pools.leaving {
+            let name = running.pool.name().to_owned();
+            let since = *removed.entry(name.clone()).or_insert_with(now);
+            let grace = self.active_config.borrow().config.drain.grace;
+            if now() >= since + UNCOUNTED_FOR && !self.has_connections(running) {
+                self.end_pool(running);
+            } else if now() >= since + grace && !self.has_job(&key(&name)) {
+                self.submit(CloseJob {
+                    key: key(&name),
+                    selection: Selection::Repeated(Box::new(move |connection| {
+                        connection.origin().pool == name
+                    })),
+                    pace: JobPace::Rate(self.rate(None)),
+                    until: until_cancelled(),
+                });
+            }
+        }
+    }
+
+    /// Clients that have not sent CONNECT yet have no broker, but belong to the pool.
+    fn has_connections(&self, RunningPool { pool, .. }: &RunningPool) -> bool {
+        let has_one = |WorkerSlot { registry, clock }: &WorkerSlot| {
+            registry.scan(clock, 0, |connection| connection.origin().pool != pool.name()).is_some()
+        };
+        pool.report().iter().any(|report| report.traffic.own > 0)
+            || self.worker_slots.iter().any(has_one)
+    }
+
+    fn end_pool(&self, running: &RunningPool) {
+        let pool = running.pool.name();
+        let closed = self.cancel(&key(pool));
+        tracing::info!(pool, closed, "removed pool drained");
+        let mut pools = Pools::clone(&self.pools.now());
+        pools.leaving.retain(|leaving| leaving.pool.name() != pool);
+        self.pools.store(pools);
+        running.tasks.end.cancel();
+    }
+}

@@ -1,0 +1,72 @@
+//! `tidegate level --rules`: closes the clients that belong to another pool by now, so that they reconnect to it.
+
+use super::closer::{CloseJob, Closer, until_finished};
+use super::selection::Selection;
+use crate::listener::Settings;
+use crate::relay::ConnectionView;
+use crate::running::listeners::ActiveListener;
+use crate::running::pool_set::Pools;
+use std::collections::HashMap;
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
+use tidegate_tier::rules::Rule;
+use tidegate_wire::server_names::ServerNames;
+
+/// Pools by the server name of TLS that is passed through.
+type PoolsByServerName = ServerNames<Option<String>>;
+
+impl Closer {
+    /// Closes this instance's connections of a pool whose clients now belong to another one, and returns their number. In a dry run they
+    /// are counted and stay.
+    pub(crate) fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
+        let pools = self.pools.now();
+        let of_listener = |active: &ActiveListener| {
+            let mut names = PoolsByServerName::default();
+            for (name, pool) in active.settings.routes.iter().flatten() {
+                *names.entry(name) = Some(pool.clone());
+            }
+            (active.settings.name.clone(), (active.settings.clone(), names))
+        };
+        let listeners: HashMap<_, _> = self.listeners.load().iter().map(of_listener).collect();
+        let is_selected = |connection: &ConnectionView<'_>| {
+            let origin = connection.origin();
+            // Connections of a listener that is gone belong nowhere else.
+            let belongs = |(settings, names)| {
+                pools_of(connection, settings, names, &pools).any(|one| one == pool)
+            };
+            origin.pool == pool
+                && connection.endpoint().is_some()
+                && listeners
+                    .get(&origin.listener)
+                    .is_some_and(|(settings, names)| !belongs((settings, names)))
+        };
+        let connections = self.select(JobCause::Rules, is_selected);
+        if is_dry_run {
+            return connections.len();
+        }
+        self.submit(CloseJob {
+            key: JobKey::of_pool(JobCause::Rules, pool),
+            selection: Selection::Once(connections),
+            pace: JobPace::Rate(self.level_rate(pool, rate)),
+            until: until_finished(),
+        })
+    }
+}
+
+/// The pool that a new connection of the client would go to, and the fallbacks that replace it now.
+fn pools_of<'a>(
+    connection: &ConnectionView<'_>,
+    settings: &'a Settings,
+    names: &'a PoolsByServerName,
+    pools: &'a Pools,
+) -> impl Iterator<Item = &'a str> {
+    let facts = connection.facts();
+    let by_rule = settings.rules.iter().find(|rule: &&Rule| rule.matches(&facts));
+    let by_name = || names.find(facts.sni?)?.as_deref();
+    let first = by_rule.map(|rule| rule.pool.as_str()).or_else(by_name).unwrap_or(&settings.pool);
+    let next = move |name: &&'a str| {
+        let running = pools.get(name)?;
+        let fallback = running.settings.pool.fallback.as_ref()?;
+        running.pool.fallback().is_on().then_some(fallback.pool.as_str())
+    };
+    std::iter::successors(Some(first), next)
+}

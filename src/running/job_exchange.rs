@@ -1,0 +1,45 @@
+//! Connects the closer with the cluster. The closer outlives the cluster: after a takeover, the old process joins again under another name.
+
+use crate::cluster::Cluster;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tidegate_tier::closing::rate::JobReport;
+use tidegate_tier::members::view::ClusterView;
+use tokio::sync::{Notify, watch};
+
+/// The jobs of this instance for the other members, and the view that has theirs.
+#[derive(Debug, Default)]
+pub(crate) struct JobExchange {
+    own: Mutex<Vec<JobReport>>,
+    changed: Notify,
+    view: Mutex<Option<watch::Receiver<Arc<ClusterView>>>>,
+}
+
+impl JobExchange {
+    /// Replaces the jobs of this instance.
+    pub(crate) fn publish(&self, reports: Vec<JobReport>) {
+        let mut own = self.own.lock();
+        if *own != reports {
+            *own = reports;
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn own(&self) -> Vec<JobReport> {
+        self.own.lock().clone()
+    }
+
+    /// `None`: there is no cluster.
+    pub(crate) fn view(&self) -> Option<Arc<ClusterView>> {
+        self.view.lock().as_ref().map(|view| Arc::clone(&view.borrow()))
+    }
+
+    /// Uses this cluster from now on, and notifies it of changes. Never returns.
+    pub(crate) async fn connect(self: Arc<Self>, cluster: Cluster) {
+        *self.view.lock() = Some(cluster.view());
+        loop {
+            self.changed.notified().await;
+            cluster.notify_change().await;
+        }
+    }
+}

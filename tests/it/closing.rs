@@ -1,0 +1,349 @@
+//! The jobs that close connections: their shared rate, how they end, and what `empty` and `level` wait for.
+//!
+//! A rate is tested by the least time that it takes, which a busy machine cannot shorten.
+
+use crate::cluster::Tier;
+use crate::live::run_cli;
+use crate::rig::http_request;
+use crate::running::RunningBinary;
+use crate::support::client::{Client, Dialer};
+use crate::support::fake::{FakeBroker, Script};
+use crate::support::packet::{Connect, Version};
+use crate::support::wait;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Clients that count how often they were closed.
+#[derive(Default)]
+struct Fleet {
+    closed: Arc<AtomicUsize>,
+    tasks: JoinSet<()>,
+    comes_back: bool,
+}
+
+impl Fleet {
+    async fn add(&mut self, dialer: &Dialer, connect: Connect) {
+        let mut client = Client::connect(dialer, &connect).await.unwrap();
+        let (dialer, closed, comes_back) =
+            (dialer.clone(), Arc::clone(&self.closed), self.comes_back);
+        self.tasks.spawn(async move {
+            loop {
+                while client.stream().read(&mut [0; 64]).await.is_ok_and(|bytes| bytes > 0) {}
+                drop(client);
+                closed.fetch_add(1, Relaxed);
+                if !comes_back {
+                    return;
+                }
+                client = Client::connect(&dialer, &connect).await.unwrap();
+            }
+        });
+    }
+
+    /// Adds clients with the ids `PREFIX-0` and so on.
+    async fn join(&mut self, dialer: &Dialer, prefix: &str, count: usize) {
+        for number in 0..count {
+            self.add(dialer, Connect::new(Version::V311, &format!("{prefix}-{number}"))).await;
+        }
+    }
+
+    fn closed(&self) -> usize {
+        self.closed.load(Relaxed)
+    }
+
+    async fn wait_closed(&self, count: usize) {
+        wait::until("clients are closed", || self.closed() >= count).await;
+    }
+}
+
+async fn brokers() -> [FakeBroker; 2] {
+    let start = || FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve);
+    [start().await.unwrap(), start().await.unwrap()]
+}
+
+async fn api(tier: &Tier, index: usize, method: &str, path: &str) -> (u16, Value) {
+    let admin = SocketAddr::from((tier.ip(index), 9090));
+    let (status, body) = http_request(admin, method, &format!("/api/v1/{path}")).await;
+    (status, serde_json::from_str(&body).unwrap())
+}
+
+async fn post(tier: &Tier, path: &str) -> Value {
+    let (status, response) = api(tier, 0, "POST", path).await;
+    assert_eq!(status, 200, "{path}: {response}");
+    response
+}
+
+/// Polls a route of the first member.
+async fn wait_for(
+    tier: &Tier,
+    path: &str,
+    timeout: Duration,
+    is: impl Fn(&Value) -> bool,
+) -> Value {
+    let began = Instant::now();
+    loop {
+        let (_, response) = api(tier, 0, "GET", path).await;
+        if is(&response) {
+            return response;
+        }
+        assert!(began.elapsed() < timeout, "{path}: {response}");
+        sleep(SECOND / 20).await;
+    }
+}
+
+/// Starts members in front of two brokers. The second is drained, so that all clients go to the first.
+async fn start(members: usize, brokers: [SocketAddr; 2], more: &str) -> Tier {
+    let [first, second] = brokers;
+    let mut tier = Tier::new(&format!("endpoints = [\"{first}\", \"{second}\"]\n{more}"));
+    for index in 0..members {
+        tier.spawn(index, |text| {
+            let handover =
+                format!("workers = 1, handover = \"{index}.sock\", handover_drain = \"1s\"");
+            *text = text.replace("workers = 1", &handover).replace("rate = 1000000", "rate = 10");
+        });
+    }
+    for index in 0..members {
+        tier.wait_members(index, members as u64).await;
+        tier.wait_eligible(index, 2).await;
+    }
+    set_drain(&tier, members, second, true).await;
+    tier
+}
+
+async fn set_drain(tier: &Tier, members: usize, broker: SocketAddr, is_on: bool) {
+    post(tier, &format!("endpoints/{broker}/{}", if is_on { "drain" } else { "undrain" })).await;
+    for index in 0..members {
+        tier.wait_eligible(index, if is_on { 1 } else { 2 }).await;
+    }
+}
+
+/// The first broker has `count` clients of the last member, and the second has none.
+async fn tilted(members: usize, count: usize, fleet: &mut Fleet) -> (Tier, [FakeBroker; 2]) {
+    let brokers = brokers().await;
+    let tier = start(members, brokers.each_ref().map(FakeBroker::addr), "").await;
+    fleet.join(&tier.dialer(members - 1), "c", count).await;
+    set_drain(&tier, members, brokers[1].addr(), false).await;
+    (tier, brokers)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_is_shown_and_leaves_no_mark_when_it_is_called_off() {
+    let mut fleet = Fleet::default();
+    let (mut tier, [broker, _other]) = tilted(2, 60, &mut fleet).await;
+    let address = broker.addr();
+    post(&tier, &format!("endpoints/{address}/empty?rate=1")).await;
+    fleet.wait_closed(1).await;
+    let (_, closing) = api(&tier, 0, "GET", "closing?tier").await;
+    let (_, status) = run_cli(&tier, 1, &["status"]);
+    let left = tier.metric(1, "tidegate_closing_connections{cause=\"empty\"}").await;
+    set_drain(&tier, 2, address, false).await;
+    wait_for(&tier, "closing?tier", wait::DEADLINE, |now| now["jobs"][0].is_null()).await;
+    let counts_the_rest =
+        |pools: &Value| pools["pools"][0]["cluster_connections"] == 60 - fleet.closed();
+    wait_for(&tier, "pools", wait::DEADLINE, counts_the_rest).await;
+
+    let (closed, folder) = (fleet.closed(), tier.folder().path());
+    let _new = RunningBinary::start_with_log(&folder.join("lb-1.toml"), &folder.join("new.log"));
+    wait::until("the old process ends", || tier.has_ended(1)).await;
+    assert_eq!(fleet.closed(), closed, "the others have moved to the new process");
+
+    let job = &closing["jobs"][0];
+    let shown =
+        ["instance", "cause", "pool", "target", "reason"].map(|key| job[key].as_str().unwrap());
+    assert_eq!(shown, ["lb-1", "empty", "brokers", &address.to_string(), "emptied"]);
+    assert_eq!(job["left"].as_u64().unwrap() + job["closed"].as_u64().unwrap(), 60);
+    assert!(status.contains(&format!("empty {address} in pool brokers: ")), "{status}");
+    assert!((1.0..60.0).contains(&left), "{left}");
+}
+
+#[tokio::test]
+async fn repeated_requests_and_further_jobs_gain_no_speed() {
+    let mut fleet = Fleet::default();
+    let (tier, [broker, _other]) = tilted(1, 30, &mut fleet).await;
+    let began = Instant::now();
+    for _ in 0..5 {
+        post(&tier, &format!("endpoints/{}/empty", broker.addr())).await;
+        post(&tier, "clients/127.0.0.0%2F8/kick").await;
+    }
+    fleet.wait_closed(30).await;
+    assert!(began.elapsed() >= 5 * SECOND / 2, "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn a_repeated_kick_spares_the_clients_that_have_come_back() {
+    let mut fleet = Fleet { comes_back: true, ..Fleet::default() };
+    let (tier, _brokers) = tilted(1, 60, &mut fleet).await;
+    post(&tier, "clients/127.0.0.0%2F8/kick?rate=2").await;
+    fleet.wait_closed(3).await;
+    let left = post(&tier, "clients/127.0.0.0%2F8/kick?rate=1000").await["connections"].take();
+    assert!(left.as_u64().unwrap() <= 57, "{left}");
+    fleet.wait_closed(60).await;
+    wait_for(&tier, "closing", wait::DEADLINE, |now| now["jobs"][0].is_null()).await;
+    assert_eq!(fleet.closed(), 60);
+}
+
+#[tokio::test]
+async fn the_members_share_the_rate_for_a_broker_that_is_down() {
+    // Its connections stay open when it stops listening.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, [other, _]) = (listener.local_addr().unwrap(), brokers().await);
+    let (mut tasks, listening) = (JoinSet::new(), CancellationToken::new());
+    let end = listening.clone();
+    tasks.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Some(Ok((mut stream, _))) = end.run_until_cancelled(listener.accept()).await {
+            connections.spawn(async move {
+                while stream.read(&mut [0; 64]).await.is_ok_and(|bytes| bytes > 0) {
+                    stream.write_all(b"\x20\x02\0\0").await.ok();
+                }
+            });
+        }
+        drop(listener);
+        connections.join_all().await;
+    });
+    let health =
+        "health = { probe = \"tcp\", interval = \"100ms\", fast_interval = \"100ms\", fall = 1 }";
+    let tier =
+        start(3, [address, other.addr()], &format!("on_down_grace = \"0s\"\n{health}")).await;
+    let mut fleet = Fleet::default();
+    for index in 0..3 {
+        fleet.join(&tier.dialer(index), &format!("m{index}"), 15).await;
+    }
+    set_drain(&tier, 3, other.addr(), false).await;
+    let began = Instant::now();
+    listening.cancel();
+    fleet.wait_closed(45).await;
+    assert!(began.elapsed() >= 3 * SECOND, "{:?}", began.elapsed());
+}
+
+/// The order in which the member reads its messages varies, so this has several rounds.
+#[tokio::test]
+async fn undrain_stops_an_empty_on_a_member_that_has_stalled() {
+    let mut fleet = Fleet::default();
+    let (tier, [broker, _other]) = tilted(2, 60, &mut fleet).await;
+    for _ in 0..5 {
+        tier.signal(1, Signal::STOP);
+        post(&tier, &format!("endpoints/{}/empty", broker.addr())).await;
+        post(&tier, &format!("endpoints/{}/undrain", broker.addr())).await;
+        tier.signal(1, Signal::CONT);
+        tier.wait_members(0, 2).await;
+        sleep(SECOND).await;
+    }
+    let closed = fleet.closed();
+    sleep(SECOND).await;
+    assert!(closed < 30 && fleet.closed() == closed, "{closed}, then {}", fleet.closed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_succeeds_only_when_the_members_that_used_the_broker_have_answered() {
+    let mut fleet = Fleet::default();
+    let (tier, [broker, _other]) = tilted(3, 5, &mut fleet).await;
+    let address = broker.addr().to_string();
+    let counts_all = |pools: &Value| pools["pools"][0]["cluster_connections"] == 5;
+    wait_for(&tier, "pools", wait::DEADLINE, counts_all).await;
+    tier.signal(1, Signal::STOP);
+    tier.signal(2, Signal::STOP);
+    tier.wait_members(0, 1).await;
+    let (is_ok, output) = run_cli(&tier, 0, &["empty", &address, "--timeout", "2s"]);
+    assert!(!is_ok && output.contains("; lb-2 does not answer"), "{output}");
+    assert!(!output.contains("; lb-1 does not answer"), "{output}");
+    tier.signal(2, Signal::CONT);
+    let (is_ok, output) = run_cli(&tier, 0, &["empty", &address, "--timeout", "30s"]);
+    assert!(is_ok && output.contains("warning: lb-1 does not answer"), "{output}");
+    fleet.wait_closed(5).await;
+}
+
+/// Lets the second broker refuse clients until it is ejected, and waits until it is half-open.
+async fn make_half_open(tier: &Tier, broker: &FakeBroker) {
+    let state = |pools: &Value| {
+        let mut endpoints = pools["pools"][0]["endpoints"].as_array().unwrap().iter();
+        endpoints.find(|one| one["address"] == broker.addr().to_string()).unwrap()["state"].clone()
+    };
+    broker.set(Script::Connack(3));
+    for number in 0.. {
+        assert!(number < 200, "it is not ejected");
+        let connect = Connect::new(Version::V311, &format!("refused-{number}"));
+        drop(Client::connect(&tier.dialer(0), &connect).await);
+        if state(&api(tier, 0, "GET", "pools").await.1) != "up" {
+            break;
+        }
+    }
+    broker.set(Script::Serve);
+    wait_for(tier, "pools", wait::DEADLINE, |pools| state(pools) == "half_open").await;
+}
+
+const SHORT_EJECTION: &str = "outlier = { ejection = \"1s\" }\nhealth = { probe = \"tcp\" }";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn level_gets_past_a_half_open_broker_at_the_first_call() {
+    let (brokers, mut fleet) = (brokers().await, Fleet { comes_back: true, ..Fleet::default() });
+    let tier = start(1, brokers.each_ref().map(FakeBroker::addr), SHORT_EJECTION).await;
+    fleet.join(&tier.dialer(0), "c", 20).await;
+    set_drain(&tier, 1, brokers[1].addr(), false).await;
+    make_half_open(&tier, &brokers[1]).await;
+    let (is_ok, output) = run_cli(&tier, 0, &["level"]);
+    assert!(is_ok && output.contains("10 connections are being closed"), "{output}");
+    wait::until("they are level", || brokers.iter().all(|broker| broker.open() == 10)).await;
+    assert_eq!(fleet.closed(), 10);
+}
+
+#[tokio::test]
+async fn level_sends_no_client_to_a_half_open_broker_that_affinity_would_send_back() {
+    let (brokers, mut fleet) = (brokers().await, Fleet::default());
+    let more = format!("affinity = \"client-id\"\n{SHORT_EJECTION}");
+    let tier = start(1, brokers.each_ref().map(FakeBroker::addr), &more).await;
+    set_drain(&tier, 1, brokers[1].addr(), false).await;
+    let mut at_home = Vec::new();
+    for number in 0..40 {
+        let connect = Connect::new(Version::V311, &format!("device-{number}"));
+        let client = Client::connect(&tier.dialer(0), &connect).await.unwrap();
+        let (_, found) = api(&tier, 0, "GET", &format!("clients/{}", connect.client_id)).await;
+        if found["clients"][0]["endpoint"] == brokers[0].addr().to_string() {
+            at_home.push(connect);
+        }
+        client.disconnect().await.unwrap();
+        wait_for(&tier, "status", wait::DEADLINE, |status| status["connections"] == 0).await;
+    }
+    set_drain(&tier, 1, brokers[1].addr(), true).await;
+    for connect in at_home.drain(..4) {
+        fleet.add(&tier.dialer(0), connect).await;
+    }
+    set_drain(&tier, 1, brokers[1].addr(), false).await;
+    make_half_open(&tier, &brokers[1]).await;
+    for expected in [200, 409] {
+        let (status, response) = api(&tier, 0, "POST", "pools/brokers/level").await;
+        assert_eq!(status, expected, "{response}");
+    }
+    wait_for(&tier, "closing", wait::DEADLINE, |now| now["jobs"][0]["phase"] == "awaiting_clients")
+        .await;
+    assert_eq!(fleet.closed(), 0);
+}
+
+/// The brake allows for 15 s of the rate and a twentieth of the pool, so this takes 17 s.
+#[tokio::test]
+async fn level_stops_when_clients_with_wills_stay_away() {
+    let (brokers, mut fleet) = (brokers().await, Fleet::default());
+    let tier = start(1, brokers.each_ref().map(FakeBroker::addr), "[goodbye]\nhold = \"5m\"").await;
+    for number in 0..80 {
+        let will = Some(("status".to_owned(), b"offline".to_vec()));
+        let connect = Connect { will, ..Connect::new(Version::V311, &format!("c-{number}")) };
+        fleet.add(&tier.dialer(0), connect).await;
+    }
+    set_drain(&tier, 1, brokers[1].addr(), false).await;
+    assert_eq!(post(&tier, "pools/brokers/level?rate=2").await["connections"], 40);
+    let has_stopped = |now: &Value| now["jobs"][0]["phase"] != "closing";
+    let closing = wait_for(&tier, "closing", 60 * SECOND, has_stopped).await;
+    assert_eq!(closing["jobs"][0]["phase"], "resting", "{closing}");
+    fleet.wait_closed(35).await;
+    assert!(fleet.closed() < 40, "{}", fleet.closed());
+}
