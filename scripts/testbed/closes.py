@@ -104,4 +104,6 @@ async def _on_first_broker(tier: Tier) -> AsyncIterator[None]:
 CLOSES: dict[str, Close] = {
     close.__name__: close for close in (drain, upgrade, empty, kick, ban, level, rules, fallback, down, removed, renamed)
 }
+# After these, tidegate holds no will.
+PLAIN = ("ban", "down")
 NEED_FIREWALL = ("fallback", "down")

@@ -2,7 +2,7 @@
 
 import argparse
 import asyncio
-import math
+import ipaddress
 import random
 import signal
 import sys
@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from .closes import CLOSES, NEED_FIREWALL
+from .closes import CLOSES, NEED_FIREWALL, PLAIN
 from .generator import TARGETS, generate_device
 from .guarantees import BROKER_CLOCK_S, Finding, Harm, Judge, worse
 from .haproxy import HAProxy
@@ -53,121 +53,119 @@ class Round:
 
 async def play(round_: Round, folder: Path) -> bool:
     layout, kinds = round_.generate()
-    sites = candidate, reference = Site(0, Tidegate, layout, folder), Site(1, HAProxy, layout, folder)
-    async with candidate.running(), reference.running():
+    sites = Site(0, Tidegate, layout, folder), Site(1, HAProxy, layout, folder)
+    async with sites[0].running(), sites[1].running():
         lag, ready = LagMeter(), asyncio.Barrier(len(sites))
-
-        async def close(site: Site[Tier]) -> None:
-            async with CLOSES[round_.close](site.tier, TARGETS):
-                await _connect(site, kinds, is_at_one_instance=round_.close in ("drain", "upgrade"))
-                await ready.wait()
-                for client in site.clients:
-                    client.is_talking = client.kind.talks
-                await asyncio.sleep(TALK_S)
-
+        candidate, reference = sides = [Side(site, round_.close, lag) for site in sites]
         async with asyncio.TaskGroup() as group:
-            for site in sites:
-                group.create_task(close(site))
-                group.create_task(_settle(site))
-        await until(lambda: not any(each.harm != Harm.CLOSED for each in _worse(sites, lag)), CATCH_UP_S, interval_s=1.0)
-        lines = _describe(_worse(sites, lag), candidate) + _longer_waits(sites, lag) + candidate.tier.logged_errors()
-        print(f"seed {round_}: {layout}; {_figures(sites, lag)}: {'FAILED' if lines else 'ok'}")
-        for line in lines:
+            for side in sides:
+                group.create_task(side.close(kinds, ready))
+                group.create_task(side.settle())
+        await until(lambda: all(each.harm == Harm.CLOSED for each in worse(candidate.harm(), reference.harm())), CATCH_UP_S, interval_s=1.0)
+        lines = candidate.describe(worse(candidate.harm(), reference.harm())) + sites[0].tier.logged_errors()
+        lag_s = lag.longest_s(min(at for at, _ in candidate.closes()))
+        if candidate.longest_wait_s() > (bound_s := reference.longest_wait_s() + WAIT_TOLERANCE_S + lag_s):
+            lines.append(f"guarantee 3: a client that came back waited {candidate.longest_wait_s():.2f} s, at most {bound_s:.2f} s")
+        figures = ", ".join(f"{name} {value} | {reference.figures()[name]}" for name, value in candidate.figures().items())
+        print(f"seed {round_}: {layout}; {figures}, lag {lag_s:.1f} s: {'FAILED' if lines else 'ok'}")
+        remarks = reference.describe([each for each in reference.harm() if each.harm not in (Harm.CLOSED, Harm.FALSE_WILL)])
+        for line in [*lines, *(f"behind HAProxy: {remark}" for remark in remarks)]:
             print(f"  {line}")
-        for line in _describe([each for each in _findings(reference, lag) if each.harm not in (Harm.CLOSED, Harm.FALSE_WILL)], reference):
-            print(f"  behind HAProxy: {line}")
         for site in sites:
             (folder / f"clients-of-{site.tier.name}.log").write_text(str(site.ledger))
     return not lines
 
 
-async def _connect(site: Site[Tier], kinds: list[ClientKind], is_at_one_instance: bool) -> None:
-    instances = len(site.tier.hosts)
-    for index, kind in enumerate(kinds):
-        site.add_client(kind, 0 if is_at_one_instance else index % instances).is_talking = False
-    await site.all_connected()
-    # Half of the kept sessions have their subscription from an earlier connection, so the tier does not see it.
-    for client in [client for client in site.clients if client.kind.keeps_session][::2]:
-        client.reconnect()
-    await site.all_connected()
-    # As with DNS round-robin, they come back to any instance.
-    for index, client in enumerate(site.clients):
-        client.instance = index // instances % instances
+class Side:
+    """Plays a round at one site, and judges it."""
 
+    def __init__(self, site: Site[Tier], close: str, lag: LagMeter) -> None:
+        self._site, self._close, self._lag = site, close, lag
+        self._hold_s = 0 if close in PLAIN else HOLD_S
+        self._kinds: dict[str, ClientKind] = {}
+        self._banned_until = 0.0
 
-async def _settle(site: Site[Tier]) -> None:
-    """Waits for the closes, for the returns, and until no will can come any more."""
+    async def close(self, kinds: list[ClientKind], ready: asyncio.Barrier) -> None:
+        async with CLOSES[self._close](self._site.tier, TARGETS):
+            await self._connect(kinds)
+            await ready.wait()
+            for client in self._site.clients:
+                client.is_talking = client.kind.talks
+            await asyncio.sleep(TALK_S)
+        if self._close == "ban":
+            self._banned_until = time.monotonic()
 
-    def is_over() -> bool:
-        kinds = {client.id: client.kind for client in site.clients}
-        closed = [(attempt.ended_at or math.inf, kinds[attempt.client_id]) for attempt in site.ledger.attempts if attempt.is_dropped]
-        first, last = min(at for at, _ in closed), max(at for at, _ in closed)
-        for client in site.clients:
-            back_at = client.attempt.accepted_at if client.attempt and client.broker is not None else None
-            if back_at and first < back_at < time.monotonic() - TALK_S or (back_at or client.has_left) and time.monotonic() > last + HOLD_S:
-                client.is_talking = False
-        due = max(at + HOLD_S + (kind.will_delay_s and kind.will_delay_s + BROKER_CLOCK_S) for at, kind in closed)
-        return site.absent() == 0 and time.monotonic() > due + SLACK_S
+    async def settle(self) -> None:
+        """Waits for the closes, for the returns, and until no will can come any more."""
+        site = self._site
+        if not await until(lambda: site.ledger.dropped() > 0, 2 * SETUP_TIMEOUT_S):
+            raise SetupError(f"{site.tier.name} has closed no connection")
 
-    if not await until(lambda: site.ledger.dropped() > 0, 2 * SETUP_TIMEOUT_S):
-        raise SetupError(f"{site.tier.name} has closed no connection")
-    await until(is_over, SETUP_TIMEOUT_S, interval_s=0.25)
+        def is_over() -> bool:
+            now, closes = time.monotonic(), self.closes()
+            first, last = min(at for at, _ in closes), max(at for at, _ in closes)
+            for client in site.clients:
+                is_back = client.broker is not None and first < client.attempt.accepted_at < now - TALK_S
+                if is_back or (now > last + HOLD_S and (client.broker is not None or client.has_left)):
+                    client.is_talking = False
+            due = max(at + HOLD_S + (kind.will_delay_s and kind.will_delay_s + BROKER_CLOCK_S) for at, kind in closes)
+            return site.absent() == 0 and now > due + SLACK_S
 
+        await until(is_over, SETUP_TIMEOUT_S, interval_s=0.25)
 
-def _first_close_at(site: Site[Tier]) -> float:
-    return min(attempt.ended_at or math.inf for attempt in site.ledger.attempts if attempt.is_dropped)
+    def closes(self) -> list[tuple[float, ClientKind]]:
+        """Returns the time and the client of each close."""
+        return [(each.ended_at, self._kinds[each.client_id]) for each in self._site.ledger.attempts if each.is_dropped and each.ended_at]
 
+    def harm(self) -> list[Finding]:
+        findings = list(self._judge().findings())
+        # A ban also closes a client that is back on another instance before the ban is.
+        return [each for each in findings if each.harm != Harm.CLOSED or not self._is_banned(each.client_id)]
 
-def _judge(site: Site[Tier], lag: LagMeter) -> Judge:
-    return Judge(site.ledger, {client.id: client.kind for client in site.clients}, HOLD_S, lag.longest_s)
+    def longest_wait_s(self) -> float:
+        """Of the clients that came back, without the time for which they were banned."""
+        judge = self._judge()
+        returns = [later for attempt in self._site.ledger.attempts if attempt.is_dropped for later in judge.later(attempt)]
+        return max((min(each.whole_wait_s, each.accepted_at - self._banned_until) for each in returns), default=0.0)
 
-
-def _findings(site: Site[Tier], lag: LagMeter) -> list[Finding]:
-    return list(_judge(site, lag).findings())
-
-
-def _worse(sites: tuple[Site[Tier], Site[Tier]], lag: LagMeter) -> list[Finding]:
-    return worse(*(_findings(site, lag) for site in sites))
-
-
-def _longer_waits(sites: tuple[Site[Tier], Site[Tier]], lag: LagMeter) -> list[str]:
-    def longest_s(site: Site[Tier]) -> float:
-        closed = {attempt.client_id: attempt.number for attempt in reversed(site.ledger.attempts) if attempt.is_dropped}
-        return max((each.whole_wait_s for each in site.ledger.attempts if each.number > closed.get(each.client_id, math.inf)), default=0.0)
-
-    candidate_s, reference_s = map(longest_s, sites)
-    bound_s = reference_s + WAIT_TOLERANCE_S + lag.longest_s(_first_close_at(sites[0]))
-    return [f"guarantee 3: a client that came back waited {candidate_s:.2f} s, at most {bound_s:.2f} s"] if candidate_s > bound_s else []
-
-
-def _describe(findings: list[Finding], site: Site[Tier]) -> list[str]:
-    kinds = {client.id: client.kind for client in site.clients}
-    lines = []
-    for harm in Harm:
-        details = {each.client_id: each.detail for each in findings if each.harm == harm}
-        if details:
-            lines.append(f"guarantee {harm.value}: {sum(each.harm == harm for each in findings)} times, {len(details)} clients, such as")
-            lines += [f"  {client_id} {detail} ({kinds[client_id]})" for client_id, detail in list(details.items())[:EXAMPLES]]
-    return lines
-
-
-def _figures(sites: tuple[Site[Tier], Site[Tier]], lag: LagMeter) -> str:
-    """Shows how much was put to the test, as tidegate | haproxy."""
-
-    def figures(site: Site[Tier]) -> dict[str, int]:
-        judge, closed = _judge(site, lag), [attempt for attempt in site.ledger.attempts if attempt.is_dropped]
+    def figures(self) -> dict[str, int]:
+        """Shows how much was put to the test."""
+        judge, ledger = self._judge(), self._site.ledger
         return {
-            "closed": len(closed),
-            "messages owed": sum(each.is_acknowledged and judge.is_owed(each) for each in site.ledger.deliveries),
-            "wills to cancel": sum(map(judge.must_cancel_will, closed)),
+            "closed": ledger.dropped(),
+            "messages owed": sum(each.is_acknowledged and judge.is_owed(each) for each in ledger.deliveries),
+            "wills to cancel": sum(each.is_dropped and judge.must_cancel_will(each) for each in ledger.attempts),
             "false wills": sum(each.harm == Harm.FALSE_WILL for each in judge.findings()),
         }
 
-    candidate, reference = map(figures, sites)
-    return (
-        ", ".join(f"{name} {candidate[name]} | {reference[name]}" for name in candidate)
-        + f", lag {lag.longest_s(_first_close_at(sites[0])):.1f} s"
-    )
+    def describe(self, findings: list[Finding]) -> list[str]:
+        lines = []
+        for harm in Harm:
+            if details := {each.client_id: each.detail for each in findings if each.harm == harm}:
+                count = sum(each.harm == harm for each in findings)
+                lines.append(f"guarantee {harm.value}: {count} times, {len(details)} clients, such as")
+                lines += [f"  {client_id} {detail} ({self._kinds[client_id]})" for client_id, detail in list(details.items())[:EXAMPLES]]
+        return lines
+
+    async def _connect(self, kinds: list[ClientKind]) -> None:
+        site, instances = self._site, len(self._site.tier.hosts)
+        for index, kind in enumerate(kinds):
+            client = site.add_client(kind, 0 if self._close in ("drain", "upgrade") else index % instances)
+            client.is_talking, self._kinds[client.id] = False, kind
+        await site.all_connected()
+        # Half of the kept sessions have their subscription from an earlier connection, so the tier does not see it.
+        for client in [client for client in site.clients if client.kind.keeps_session][::2]:
+            client.reconnect()
+        await site.all_connected()
+        # As with DNS round-robin, they come back to any instance.
+        for index, client in enumerate(site.clients):
+            client.instance = index // instances % instances
+
+    def _is_banned(self, client_id: str) -> bool:
+        return self._close == "ban" and ipaddress.ip_address(self._kinds[client_id].source) in ipaddress.ip_network(TARGETS)
+
+    def _judge(self) -> Judge:
+        return Judge(self._site.ledger, self._kinds, self._hold_s, self._lag.longest_s)
 
 
 def main() -> int:

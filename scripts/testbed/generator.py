@@ -80,7 +80,7 @@ def generate_device(rng: random.Random, hold_s: int) -> ClientKind:
         shares=chance(40) and talks and (keeps_session or not will_delay_s),
         qos=rng.randint(0, 2) if talks else 1,
         away_s=rng.choice((0.0, 0.0, 0.1, hold_s / 4, hold_s / 2, hold_s / 2, hold_s + 1.0, math.inf)),
-        lingers_s=rng.choice((0.0, 0.0, 0.0, 0.5)),
+        lingers_s=rng.choice((0.0, 0.0, 0.0, 1.5)),
     )
 
 

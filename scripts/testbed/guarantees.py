@@ -55,7 +55,7 @@ class Judge:
             if late_s := self.lateness_s(will):
                 yield Finding(Harm.LATE_WILL, will.attempt.client_id, f"{late_s:.2f} s after its birth message")
         for attempt in self._ledger.attempts:
-            if attempt.is_dropped:
+            if attempt.is_dropped and not self._has_missed_ping(attempt):
                 yield from self._judge_close(attempt)
 
     def is_owed(self, delivery: Delivery) -> bool:
@@ -80,13 +80,10 @@ class Judge:
         attempt, kind = will.attempt, self._kinds[will.attempt.client_id]
         if kind.changes_id and not kind.retains:
             return 0.0
-        # After a plain close, too, a delayed will follows a return unless the session is resumed.
-        if kind.will_delay_s and self._earliest(will.at) < (attempt.ended_at or math.inf) + kind.will_delay_s + BROKER_CLOCK_S:
-            return 0.0
         # One attempt reaches two brokers if the first does not answer in time.
         for other in [attempt, *self.later(attempt)] if attempt.broker != will.broker else self.later(attempt):
             if other.born_at and (will.at if other.broker == will.broker else self._earliest(will.at)) > other.born_at:
-                return will.at - other.born_at
+                return 0.0 if self._is_only_delayed(will, other.born_at) else will.at - other.born_at
         return 0.0
 
     def must_cancel_will(self, attempt: Attempt) -> bool:
@@ -114,6 +111,17 @@ class Judge:
                 yield Finding(Harm.MISSING_WILL, client_id)
         if will and attempt.ended_at and self.must_cancel_will(attempt):
             yield Finding(Harm.FALSE_WILL, client_id, f"{will.at - attempt.ended_at:.2f} s after the close")
+
+    def _has_missed_ping(self, attempt: Attempt) -> bool:
+        """Whether the clients did not run for a whole keep-alive before a connection ended. Then its broker has closed it."""
+        keep_alive_s, ended_at = self._kinds[attempt.client_id].keep_alive_s, attempt.ended_at or math.inf
+        return 0 < keep_alive_s < self._lag_s(ended_at - keep_alive_s, ended_at)
+
+    def _is_only_delayed(self, will: Will, back_at: float) -> bool:
+        """Whether a will's own delay has put it after the return. The delay counts from the close, or from a hold that has run out."""
+        delay_s, ended_at = self._kinds[will.attempt.client_id].will_delay_s, will.attempt.ended_at or math.inf
+        held_s = self._hold_s if back_at > self._earliest(ended_at) + self._hold_s else 0.0
+        return delay_s > 0 and self._earliest(will.at) < ended_at + held_s + delay_s + BROKER_CLOCK_S
 
     def _earliest(self, noticed_at: float) -> float:
         """Returns the earliest time at which something may have happened."""

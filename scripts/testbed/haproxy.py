@@ -33,8 +33,8 @@ class HAProxy(Tier):
         self.endpoints[endpoint].weight = weight
         await self._apply_weight(endpoint)
 
-    async def reload(self) -> None:
-        await asyncio.gather(*map(self.upgrade, sorted(self.running)))
+    async def _reload(self, instance: int) -> None:
+        await self.upgrade(instance)
 
     async def upgrade(self, instance: int) -> None:
         # The new process takes the listening socket. The old one keeps its connections, which the new one does not count.

@@ -94,7 +94,7 @@ class Nemesis:
             kind = dataclasses.replace(kind, keep_alive_s=kind.keep_alive_s and max(15, kind.keep_alive_s), retry_s=0.5)
             if sum(client.kind.talks for client in present) >= TALKERS:
                 kind = dataclasses.replace(kind, talks=False, shares=False, qos=1)
-            present.append(site.add_client(kind, self._devices.randrange(len(site.tier.hosts))))
+            present.append(site.add_client(kind, 0, after_s=self._devices.uniform(0, 2)))
         for client in present:
             client.is_talking, client.instance = client.kind.talks, self._devices.randrange(len(site.tier.hosts))
 

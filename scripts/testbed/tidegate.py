@@ -56,10 +56,9 @@ class Tidegate(Tier):
         await self.command("weight", self.endpoints[endpoint].address, str(weight))
         await self.until_endpoint(endpoint, "weight", weight)
 
-    async def reload(self) -> None:
-        for instance in sorted(self.running):
-            self.write_config(instance)
-        await asyncio.gather(*(self.command("reload", instance=instance) for instance in self.running))
+    async def _reload(self, instance: int) -> None:
+        self.write_config(instance)
+        await self.command("reload", instance=instance)
 
     async def upgrade(self, instance: int) -> None:
         async def generation() -> int:

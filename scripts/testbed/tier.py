@@ -44,6 +44,7 @@ class Tier(abc.ABC):
         self.range_on_spare: str | None = None
         self._folder = folder
         self.certificate = folder / "listener.pem"
+        self._reloading: set[int] = set()
         self._turn = 0
 
     @property
@@ -59,10 +60,12 @@ class Tier(abc.ABC):
 
     def resolve(self, preferred: int) -> int:
         """Returns the instance that a client connects to: the one that it knows or, if that is down, the others in turn."""
-        if preferred in self.running or not self.running:
+        # An instance with the former pools would close the client again. How often that happens is chance.
+        usable = self.running - self._reloading or self.running
+        if preferred in usable or not usable:
             return preferred
         self._turn += 1
-        return sorted(self.running)[self._turn % len(self.running)]
+        return sorted(usable)[self._turn % len(usable)]
 
     def serves(self, transport: Transport) -> Transport:
         """Returns the transport that a client uses here in place of its own."""
@@ -80,6 +83,16 @@ class Tier(abc.ABC):
             process.send_signal(signal.SIGTERM)
         await asyncio.gather(*(process.ended() for process in self.processes[instance]))
         self.processes[instance].clear()
+
+    async def reload(self) -> None:
+        """Writes the present pools, weights and rule into the configuration files, and reloads all instances."""
+
+        async def reload_one(instance: int) -> None:
+            await self._reload(instance)
+            self._reloading.remove(instance)
+
+        self._reloading = set(self.running)
+        await asyncio.gather(*map(reload_one, sorted(self.running)))
 
     async def renew_certificate(self) -> None:
         """Writes the certificate and the key of the TLS listeners."""
@@ -103,8 +116,7 @@ class Tier(abc.ABC):
     async def set_weight(self, endpoint: int, weight: int) -> None: ...
 
     @abc.abstractmethod
-    async def reload(self) -> None:
-        """Writes the present pools, weights and rule into the configuration files, and reloads all instances."""
+    async def _reload(self, instance: int) -> None: ...
 
     # Planned closes. Ranges of addresses are in CIDR notation.
 

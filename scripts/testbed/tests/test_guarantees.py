@@ -54,6 +54,9 @@ class WillsTest(unittest.TestCase):
     def test_a_delayed_will_may_be_as_late_as_after_a_plain_close(self) -> None:
         self.assertEqual([harm(will_at=at, will_delay_s=3, changes_id=True) for at in (4, 7)], [set(), {Harm.LATE_WILL}])
 
+    def test_the_delay_only_counts_from_the_end_of_the_hold_if_the_client_came_later(self) -> None:
+        self.assertEqual([harm(back_at=5, will_at=at, will_delay_s=3) for at in (7, 9)], [set(), {Harm.LATE_WILL}])
+
     def test_a_will_is_false_if_a_held_client_is_back_in_time(self) -> None:
         self.assertEqual(harm(will_at=0), {Harm.FALSE_WILL})
         for traits in ({"shares": True}, {"changes_id": True}, {"changes_password": True}, {"keeps_session": True, "qos": 0}):
