@@ -19,6 +19,8 @@ pub mod config;
 pub mod admin;
 pub mod listener;
 pub mod relay;
+// Between layers 3 and 2: broker connections that outlive their clients.
+pub mod wills;
 // Layer 2: brokers, members and certificates. These modules do not import each other.
 pub mod cluster;
 pub mod discovery;

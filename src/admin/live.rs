@@ -170,7 +170,8 @@ pub struct ClientView {
     pub protocol: Option<&'static str>,
     /// "kept" if its session outlives the connection, else "clean".
     pub session: Option<&'static str>,
-    /// Its will: "none", "immediate" if the broker publishes it as soon as the connection is lost, else "delayed".
+    /// Its will: "none", "immediate" if the broker publishes it as soon as the connection is lost, else "delayed". "unknown" for a
+    /// connection that was taken over from an earlier release.
     pub will: Option<&'static str>,
     /// "TLSv1.3", or none.
     pub tls: Option<&'static str>,

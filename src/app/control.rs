@@ -133,7 +133,7 @@ impl Control {
         let signals = ReceivedSignals::start(handlers, &pool_deps.tasks);
         let cluster = Tasks::default();
         let pools = PoolSet::default();
-        pools.register(metrics);
+        pools.register(metrics, Arc::clone(&self.listeners.wills));
         let tasks = (&pool_deps, &cluster);
         let (tier, store_error, old_process) = tokio::select! {
             biased;
@@ -153,7 +153,7 @@ impl Control {
         };
         backend.start_tasks(path.clone(), Arc::clone(&self.limits.memory), &pool_deps.tasks);
         let api: Arc<dyn admin::AdminBackend> = Arc::<InstanceBackend>::clone(&backend);
-        tier::serve_queries(tier.cluster(), (&api, &pools), &cluster).await;
+        tier::serve_queries(tier.cluster(), &api, &cluster).await;
         let admin_socket = self.admin_socket.try_clone().map_err(StartError::Thread)?;
         let admin = admin::start(config.admin.clone(), api, self.admin_socket)
             .map_err(StartError::Admin)?;
@@ -204,6 +204,7 @@ impl Control {
             pools.clone(),
             Arc::clone(&listeners.active),
             active_config.subscribe(),
+            Arc::clone(&listeners.wills),
         ));
         closer.register(&self.metrics);
         let clients = Arc::new(LiveClients {
@@ -246,8 +247,13 @@ impl Control {
             current: configured.map(|settings| pool_deps.start(config, settings)).collect(),
             leaving: Vec::new(),
         });
-        let (old_process, inherited_orders) =
-            takeover::take_over(old_process, pools, (&self.metrics, &self.history)).await?;
+        let (old_process, inherited_orders) = takeover::take_over(
+            old_process,
+            pools,
+            &self.listeners.wills,
+            (&self.metrics, &self.history),
+        )
+        .await?;
         let file = OrderFile::of(config, path);
         let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
         stored.orders.extend(inherited_orders);
@@ -257,7 +263,7 @@ impl Control {
         let tier = if let Some(settings) = &config.cluster {
             let former = (orders.clone(), socket);
             let (settings, resolver) = (settings.clone(), &pool_deps.resolver);
-            let counted = (pools, self.listeners.abuse_tracker());
+            let counted = (pools, &self.listeners);
             let joined = tier::join(settings, config, counted, resolver, former, tasks);
             let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
             self.metrics.collector(Box::new(cluster.collector()));

@@ -16,6 +16,7 @@ use crate::pool::Pool;
 use crate::relay::{ConnectionRegistry, WorkerClock};
 use crate::running::limits::{ResourceLimits, worker_count};
 use crate::running::listeners::ActiveListener;
+use crate::wills::{WillHost, Wills};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,6 +71,7 @@ impl Instance {
         let stop_accepting = stop.child_token();
         let (workers, threads) =
             Workers::start(&worker_slots, &stop).map_err(|error| stopped(&stop, error))?;
+        let wills = start_wills(config, worker_slots, &limits, &stop)?;
         let control = Control {
             config: config.clone(),
             metrics: metrics.clone(),
@@ -84,7 +86,7 @@ impl Instance {
             prepared,
             listeners: ListenerSet::new(
                 workers,
-                worker_slots,
+                wills,
                 metrics,
                 Arc::clone(&limits.connection_limit),
                 stop_accepting,
@@ -162,4 +164,29 @@ fn first(errors: Vec<ListenerError>) -> ListenerError {
 fn stopped(stop: &CancellationToken, error: io::Error) -> StartError {
     stop.cancel();
     StartError::Thread(error)
+}
+
+fn start_wills(
+    config: &Config,
+    workers: Vec<WorkerSlot>,
+    limits: &ResourceLimits,
+    stop: &CancellationToken,
+) -> Result<Arc<Wills>, StartError> {
+    let connection_limit = Arc::clone(&limits.connection_limit);
+    let host = WillHost {
+        is_full: Box::new(move || connection_limit.is_full()),
+        scan_clients: Box::new(move |visit| {
+            for WorkerSlot { registry, clock } in &workers {
+                registry.scan(clock, 0, |connection| {
+                    if let Some(client_id) =
+                        connection.client_id().filter(|_| connection.is_accepted())
+                    {
+                        visit(client_id, connection.age());
+                    }
+                    true
+                });
+            }
+        }),
+    };
+    Wills::start(config.goodbye.clone(), host, stop.clone()).map_err(|error| stopped(stop, error))
 }

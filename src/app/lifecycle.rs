@@ -128,9 +128,7 @@ impl Lifecycle {
 
     /// Whether there are connections, or brokers' connections that are held for wills.
     fn is_needed(&self, others_serve: bool) -> bool {
-        let pools = self.backend.pools.load();
-        let mut wills = pools.counted().map(|running| running.pool.wills().counts());
-        self.open() > 0 || others_serve && wills.any(|wills| wills.held > 0)
+        self.open() > 0 || others_serve && self.backend.closer.wills.held() > 0
     }
 
     fn enter(&self, phase: InstancePhase) {

@@ -16,6 +16,7 @@ use crate::running::contexts::ContextDependencies;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
 use crate::tls::{self, CertificateError, Store};
+use crate::wills::Wills;
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -221,6 +222,7 @@ fn address(sockets: &[Arc<TcpListener>], settings: &Settings) -> SocketAddr {
 pub(crate) struct ListenerSet {
     pub(crate) workers: Workers,
     pub(crate) worker_slots: Vec<WorkerSlot>,
+    pub(crate) wills: Arc<Wills>,
     pub(crate) metrics: Metrics,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) stop_accepting: CancellationToken,
@@ -241,7 +243,7 @@ struct OpenListener {
 impl ListenerSet {
     pub(crate) fn new(
         workers: Workers,
-        worker_slots: Vec<WorkerSlot>,
+        wills: Arc<Wills>,
         metrics: Metrics,
         connection_limit: Arc<ConnectionLimit>,
         stop_accepting: CancellationToken,
@@ -262,8 +264,9 @@ impl ListenerSet {
             ListCollector(listeners.iter().map(access_list).collect())
         })));
         Self {
+            worker_slots: workers.slots.clone(),
             workers,
-            worker_slots,
+            wills,
             metrics,
             connection_limit,
             stop_accepting,
@@ -279,6 +282,7 @@ impl ListenerSet {
     pub(crate) fn commit(&mut self, prepared: PreparedListeners, config: &Config, pools: &PoolSet) {
         let violations = config.bans.as_ref().map(|bans| bans.violations.clone());
         self.abuse_tracker.configure(violations);
+        self.wills.configure(config.goodbye.clone());
         let before = self.active.load_full();
         let mut open: Vec<_> = self.open.drain(..).map(Some).collect();
         let mut active = Vec::with_capacity(prepared.0.len());
@@ -295,6 +299,7 @@ impl ListenerSet {
                 worker_slots: &self.worker_slots,
                 metrics: &self.metrics,
                 abuse_tracker: &self.abuse_tracker,
+                wills: &self.wills,
                 config,
                 pools: &pools,
                 handshakes: &handshakes,

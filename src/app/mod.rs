@@ -12,7 +12,6 @@ mod api;
 pub(crate) mod bans;
 mod client_id_conflicts;
 mod control;
-mod held_wills;
 mod history;
 mod host;
 mod instance;

@@ -1,9 +1,9 @@
 //! Connects the instance to the cluster: sends the state of its pools, and applies what the other members report. Invariant: gossip is
-//! advisory. A connection waits 20 ms at most for its news, and without a cluster there is none.
+//! advisory. A connection waits 20 ms at most for its news, and 200 ms for a member that holds its will.
 
 use super::api::{COMMIT, VERSION, other_members};
 use super::client_id_conflicts;
-use super::held_wills;
+use super::listeners::ListenerSet;
 use crate::admin;
 use crate::clock::system_clock;
 use crate::cluster::{
@@ -19,6 +19,7 @@ use crate::running::pool_set::PoolSet;
 use crate::running::pools::{RunningPool, SharedResolver};
 use crate::running::tier::Tier;
 use crate::tasks::Tasks;
+use crate::wills::Wills;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +29,13 @@ use tidegate_tier::members::own_record::PoolReport;
 pub(crate) async fn join(
     settings: cluster::Settings,
     config: &Config,
-    (pools, abuse_tracker): (&PoolSet, &Arc<AbuseTracker>),
+    (pools, listeners): (&PoolSet, &ListenerSet),
     resolver: &SharedResolver,
     (orders, socket): (Orders, Option<UdpSocket>),
     tasks: &Tasks,
 ) -> Result<Cluster, ClusterError> {
+    let (abuse_tracker, wills) = (listeners.abuse_tracker(), &listeners.wills);
+    let serving = Arc::clone(wills);
     orders.book().set_member(&config.instance.name);
     let own = OwnInfo {
         name: config.instance.name.clone(),
@@ -47,13 +50,15 @@ pub(crate) async fn join(
         own,
         seed_resolver(Arc::clone(resolver)),
         PoolSide {
-            facts: fact_source(pools.clone(), Arc::clone(abuse_tracker)),
-            counts: count_sink(pools.clone(), Arc::clone(abuse_tracker)),
+            facts: fact_source(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+            counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+            urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
         },
         &tasks.tracker,
         tasks.end.clone(),
     )
     .await?;
+    wills.join(cluster.clone());
     tasks.spawn(log_problems(cluster.clone()));
     tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
     tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
@@ -73,7 +78,7 @@ pub(crate) fn seed_resolver(resolver: SharedResolver) -> SeedResolver {
     })
 }
 
-fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> FactSource {
+fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> FactSource {
     let report = |running: &RunningPool| PoolReport {
         pool: running.pool.name().to_owned(),
         fingerprint: running.fingerprint,
@@ -84,25 +89,30 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> FactSource {
     Arc::new(move || {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();
         let bans = abuse_tracker.is_on();
+        let (logins, keys) = wills.filters();
         for report in &mut reports {
+            // An earlier release looks for a client's will only in the pools that it has.
+            report.facts.wills = logins;
             // Only automatic bans need this.
             report.facts.source_usage.has_clients &= bans;
         }
-        // Violations and jobs belong to no pool, so one report is enough.
+        // Violations, jobs and holds belong to no pool, so one report is enough.
         if let Some(first) = reports.first_mut() {
             first.facts.source_usage.violations = abuse_tracker.reports();
             first.jobs = Some(pools.jobs().own());
+            first.facts.will_keys = keys;
         }
         reports
     })
 }
 
 /// Passes the counts directly to the pools, without waking a task.
-fn count_sink(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>) -> CountSink {
+fn count_sink(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> CountSink {
     Arc::new(move |view| {
         let records = view.counting().flat_map(|member| member.pools.values());
         abuse_tracker
             .receive_reports(records.flat_map(|held| &held.record.facts.source_usage.violations));
+        wills.apply_view(view);
         let mut needs_prompt_news = false;
         for running in pools.load().counted() {
             needs_prompt_news |= running.pool.apply_cluster_view(view);
@@ -162,19 +172,18 @@ pub(crate) fn connect(running: &RunningPool, tier: &Tier) {
     tasks.spawn(client_id_conflicts::report(pool(), tier.clone()));
     if let Some(cluster) = tier.cluster() {
         tasks.spawn(publish_changes(pool(), cluster.clone()));
-        tasks.spawn(held_wills::request_releases(pool(), cluster.clone()));
     }
 }
 
 pub(crate) async fn serve_queries(
     cluster: Option<&Cluster>,
-    (api, pools): (&Arc<dyn admin::AdminBackend>, &PoolSet),
+    api: &Arc<dyn admin::AdminBackend>,
     tasks: &Tasks,
 ) {
     if let Some(cluster) = cluster
         && let Some(inquiries) = cluster.inquiries().await
     {
-        tasks.spawn(other_members::serve(inquiries, Arc::clone(api), pools.clone()));
+        tasks.spawn(other_members::serve(inquiries, Arc::clone(api)));
     }
 }
 

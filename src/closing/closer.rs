@@ -8,6 +8,7 @@ use crate::listener::WorkerSlot;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
+use crate::wills::Wills;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,6 +44,7 @@ pub(crate) struct Closer {
     pub(super) pools: PoolSet,
     pub(super) listeners: ActiveListeners,
     pub(super) active_config: ConfigReceiver,
+    pub(crate) wills: Arc<Wills>,
     /// Locked before any registry.
     pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
     submitted: Notify,
@@ -64,9 +66,18 @@ impl Closer {
         pools: PoolSet,
         listeners: ActiveListeners,
         active_config: ConfigReceiver,
+        wills: Arc<Wills>,
     ) -> Self {
         let table = Mutex::new(JobTable::new(fastrand::u64(..)));
-        Self { worker_slots, pools, listeners, active_config, table, submitted: Notify::new() }
+        Self {
+            worker_slots,
+            pools,
+            listeners,
+            active_config,
+            wills,
+            table,
+            submitted: Notify::new(),
+        }
     }
 
     /// Never returns.

@@ -6,6 +6,7 @@ use super::selection::{SelectedConnection, Selection};
 use crate::client_class::ClientClass;
 use crate::clock::{now, wall_ms};
 use crate::pool::{EndpointReport, Policy, Pool, Zones};
+use crate::wills::Wills;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -130,7 +131,7 @@ impl Closer {
         {
             return Err(LevelObstacle::UnderWay);
         }
-        let (mut state, zones) = (state_of(pool), settings.preferring_zones());
+        let (mut state, zones) = (state_of(pool, &self.wills), settings.preferring_zones());
         if let Some(zones) = zones {
             let view = self.pools.jobs().view();
             let peers = view.map(|view| view.peer_counts(pool.name())).unwrap_or_default();
@@ -197,10 +198,10 @@ impl Closer {
             let (pool, connections, of_tier) = (pool.name(), connections.len(), plan.connections);
             tracing::info!(pool, connections, of_tier, "levelling connections");
         }
-        let mut brake = LevelBrake::new(state, plan, rate, pool.settings().hold, now());
-        let levelled = Arc::clone(pool);
+        let mut brake = LevelBrake::new(state, plan, rate, self.wills.settings().hold, now());
+        let (levelled, wills) = (Arc::clone(pool), Arc::clone(&self.wills));
         let until = move |progress: &JobProgress| {
-            let verdict = brake.review(&state_of(&levelled), progress);
+            let verdict = brake.review(&state_of(&levelled, &wills), progress);
             if let Some(stop) = brake.take_stop() {
                 let away = if let LevelStop::ClientsAway(away) = stop { Some(away) } else { None };
                 let (pool, why) = (levelled.name(), stop.to_string());
@@ -217,7 +218,7 @@ impl Closer {
     }
 }
 
-fn state_of(pool: &Pool) -> LevelState {
+fn state_of(pool: &Pool, wills: &Wills) -> LevelState {
     let max = pool.settings().max_connections;
     let endpoint = |report: &EndpointReport| {
         let load = EndpointLoad {
@@ -232,7 +233,7 @@ fn state_of(pool: &Pool) -> LevelState {
     };
     LevelState {
         endpoints: pool.report().iter().map(endpoint).collect(),
-        held: pool.wills().counts().held,
+        held: wills.held_in(pool.name()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::core::{Core, CoreChannels, CountSink, FactSource};
 use super::gossip::Gossip;
-use super::inquiry::{ClusterCommand, Inquiries, Inquiry, InquiryReply};
+use super::inquiry::{ClusterCommand, Inquiries, Inquiry, InquiryReply, UrgentInquiries};
 use super::keyring::KeyError;
 use super::seeds::{AdvertisedAddress, SeedResolver, Seeds};
 use super::settings::{Seed, Settings};
@@ -75,6 +75,8 @@ pub struct PoolSide {
     pub facts: FactSource,
     /// Receives what the peers count.
     pub counts: CountSink,
+    /// Serves the queries about held wills.
+    pub urgent: UrgentInquiries,
 }
 
 pub(super) struct Inner {
@@ -275,7 +277,8 @@ impl Startup {
         let changed = Arc::new(ChangeSignal::default());
 
         let own_record = self.own_record(now);
-        let (inquiries, received) = Inquiries::new(Arc::clone(&self.transport), commands.clone());
+        let (inquiries, received) =
+            Inquiries::new(Arc::clone(&self.transport), commands.clone(), pools.urgent);
         let channels = CoreChannels {
             commands: command_queue,
             found: found_queue,

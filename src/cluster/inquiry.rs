@@ -33,7 +33,11 @@ impl Inquiry {
     }
 }
 
+/// Takes the queries that clients wait for, in the cluster's task, and returns the others. It must never block.
+pub type UrgentInquiries = Arc<dyn Fn(Inquiry) -> Option<Inquiry> + Send + Sync>;
+
 pub(super) struct Inquiries {
+    urgent: UrgentInquiries,
     pub(super) exchange: QueryExchange<mpsc::Sender<InquiryReply>>,
     received: mpsc::Sender<Inquiry>,
     commands: mpsc::Sender<ClusterCommand>,
@@ -48,10 +52,11 @@ impl Inquiries {
     pub(super) fn new(
         transport: Arc<ClusterTransport>,
         commands: mpsc::Sender<ClusterCommand>,
+        urgent: UrgentInquiries,
     ) -> (Self, mpsc::Receiver<Inquiry>) {
         let (received, inquiries) = mpsc::channel(WAITING_MAX);
         let exchange = QueryExchange::new(fastrand::u64(..));
-        (Self { exchange, received, commands, transport }, inquiries)
+        (Self { urgent, exchange, received, commands, transport }, inquiries)
     }
 
     pub(super) fn reply(&mut self, to: SocketAddr, id: QueryId, text: &str) {
@@ -78,7 +83,9 @@ impl Inquiries {
         match self.exchange.on_query(from, id) {
             QueryStatus::New => {
                 let inquiry = Inquiry { text, from, id, commands: self.commands.clone() };
-                if self.received.try_send(inquiry).is_err() {
+                if (self.urgent)(inquiry)
+                    .is_some_and(|other| self.received.try_send(other).is_err())
+                {
                     // The queue is full: the next repetition of the query is another chance.
                     self.exchange.forget(from, id);
                 }

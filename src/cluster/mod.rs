@@ -29,7 +29,7 @@ mod transport;
 pub use core::{CountSink, FactSource};
 pub use datagram::RejectReason;
 pub use handle::{Cluster, ClusterError, OwnInfo, PoolSide};
-pub use inquiry::{Inquiry, InquiryReply, REPLY_BYTES_MAX};
+pub use inquiry::{Inquiry, InquiryReply, REPLY_BYTES_MAX, UrgentInquiries};
 pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key};
 pub use ping::{PingReply, ping_members};
 pub use seeds::{SeedFuture, SeedResolver};

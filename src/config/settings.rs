@@ -24,7 +24,7 @@ pub struct Config {
     /// `[drain]`
     pub drain: DrainSettings,
     /// `[goodbye]`
-    pub goodbye: GoodbyeSettings,
+    pub goodbye: crate::wills::Settings,
     /// `[dns]`
     pub dns: discovery::DnsSettings,
     /// `[cluster]`; `None`: a standalone instance.
@@ -159,15 +159,6 @@ impl Default for DrainSettings {
             timeout: Duration::from_secs(60),
         }
     }
-}
-
-/// `[goodbye]`: connections that are closed on purpose.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GoodbyeSettings {
-    /// `hold`: how long the broker's connection is kept for a client with a will, 0s to 10m, default 30s; 0s = never.
-    pub hold: Duration,
-    /// `disconnect`: MQTT 5.0 clients get a DISCONNECT with the reason; default false.
-    pub disconnect: bool,
 }
 
 /// `[pools.NAME]`

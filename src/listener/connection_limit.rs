@@ -59,7 +59,8 @@ impl ConnectionLimit {
         self.is_memory_short.swap(is_short, Relaxed)
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    /// Whether the limit is reached.
+    pub fn is_full(&self) -> bool {
         self.taken.load(SeqCst) >= self.max()
     }
 

@@ -24,6 +24,8 @@ pub struct WorkerSlot {
 /// A handle to all workers.
 #[derive(Clone, Debug)]
 pub struct Workers {
+    /// One for each worker.
+    pub slots: Vec<WorkerSlot>,
     inboxes: Arc<Inboxes>,
 }
 
@@ -46,7 +48,7 @@ impl Workers {
         };
         let threads = slots.iter().enumerate().map(start_one);
         let threads = threads.collect::<io::Result<_>>()?;
-        Ok((Self { inboxes }, threads))
+        Ok((Self { slots: slots.to_vec(), inboxes }, threads))
     }
 
     /// Starts accepting on the sockets of a listener. They are bound and non-blocking, ideally one per worker; if there are more, some

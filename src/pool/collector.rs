@@ -1,6 +1,5 @@
 //! The metrics of the pools, read at the scrape. An endpoint that is gone has no series.
 
-use super::held_wills::WillCounts;
 use super::{EndpointReport, Pool, comparable};
 use crate::local;
 use crate::metrics::{Collector, DescriptorEncoder, Families};
@@ -148,7 +147,7 @@ fn states(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result {
     )
 }
 
-/// Clients that wait, whose wills are held, or that are with the fallback.
+/// Clients that wait, or that are with the fallback.
 fn clients(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result {
     families.gauge(
         "tidegate_pool_admission_waiting",
@@ -164,21 +163,6 @@ fn clients(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result {
         "tidegate_pool_source_excused",
         "Clients that a limit per source would have refused without shadow mode",
         each_pool(scrapes, |pool| Some(pool.source_limiter().exempted())),
-    )?;
-    let wills: Vec<_> = each_pool(scrapes, |pool| Some(pool.wills().counts())).collect();
-    families.gauge(
-        "tidegate_held_wills",
-        "Connections to brokers that are held after a planned close, so that the clients' wills are not published yet",
-        wills.iter().map(|(labels, counts)| (*labels, counts.held as u64)),
-    )?;
-    families.counter(
-        "tidegate_held_wills_ended",
-        "Held connections that ended: the client came back (released), it stayed away (published), or the broker ended them (lost)",
-        wills.iter().flat_map(|([pool], counts)| {
-            let WillCounts { released, published, lost, .. } = *counts;
-            let ended = [("released", released), ("published", published), ("lost", lost)];
-            ended.map(|(how, count)| ([*pool, ("how", how)], count))
-        }),
     )?;
     let fallbacks: Vec<_> = each_pool(scrapes, |pool| pool.fallback().status()).collect();
     families.gauge(

@@ -10,8 +10,7 @@ use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, SourceAddresses};
 use super::turns::{PickOutcome, Turns};
 use super::{
-    ClientIdConflicts, Fallback, HeldWills, PickContext, PickReason, PickRequest, Settings, Slot,
-    Zones,
+    ClientIdConflicts, Fallback, PickContext, PickReason, PickRequest, Settings, Slot, Zones,
 };
 use crate::dual_stack::DualStack;
 use arc_swap::ArcSwap;
@@ -26,7 +25,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
-use tidegate_tier::health::snapshot::PoolSnapshot;
+use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::members::peer::{PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Notify, mpsc, watch};
@@ -63,7 +62,6 @@ pub struct Pool {
     waiting: AtomicUsize,
     pub(super) emptied: Notify,
     conflicts: ClientIdConflicts,
-    wills: HeldWills,
     fallback: Fallback,
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
@@ -140,7 +138,6 @@ impl Pool {
             waiting: AtomicUsize::new(0),
             emptied: Notify::new(),
             conflicts: ClientIdConflicts::default(),
-            wills: HeldWills::default(),
             fallback: Fallback::default(),
             blocked: Mutex::default(),
             sources: Arc::default(),
@@ -159,20 +156,10 @@ impl Pool {
             let report_usage = serving.source_limiter.run(changed);
             let compare = serving.comparison.run(serving.events());
             let wake = serving.run_turns();
-            let hold = serving.wills.run(name, changed);
             let fall_back = serving.fallback.run(&serving);
             let watch = Box::pin(serving.run_late_answers());
             let all = async {
-                tokio::join!(
-                    serve,
-                    serve_handshakes,
-                    report_usage,
-                    compare,
-                    wake,
-                    hold,
-                    fall_back,
-                    watch
-                )
+                tokio::join!(serve, serve_handshakes, report_usage, compare, wake, fall_back, watch)
             };
             cancel.run_until_cancelled(all).await;
         });
@@ -428,7 +415,6 @@ impl Pool {
         self.intake.apply_reports(&view.demands(pool, |facts| facts.demand));
         self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
         self.source_limiter.apply_reports(view.members(), &view.source_usages(pool));
-        self.wills.apply_filters(view.wills(pool));
         self.picker.lock().needs_prompt_news(crate::clock::now())
     }
 
@@ -443,10 +429,8 @@ impl Pool {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let reported_health =
             snapshot.endpoints.iter().map(|view| (view.id(), view.reported_health));
-        let wills = self.wills.filter();
         let mut picker = self.picker.lock();
         PoolFacts {
-            wills,
             claims: Some(picker.publish_claims(now)),
             counts: picker.counts(),
             rate: picker.rate(now),
@@ -456,6 +440,7 @@ impl Pool {
             demand: self.intake.report(),
             handshakes: self.handshakes.report(),
             source_usage: self.source_limiter.report(),
+            ..PoolFacts::default()
         }
     }
 
@@ -486,9 +471,10 @@ impl Pool {
         &self.conflicts
     }
 
-    /// The wills of clients that were disconnected on purpose.
-    pub const fn wills(&self) -> &HeldWills {
-        &self.wills
+    /// Whether any endpoint takes new clients, if it has room.
+    pub fn has_open_endpoint(&self) -> bool {
+        let is_open = |view: &EndpointSnapshot| view.serves() || view.state == EndpointState::Full;
+        self.snapshot.borrow().endpoints.iter().any(is_open)
     }
 
     /// Whether clients go to another pool, because no broker of this one takes them.

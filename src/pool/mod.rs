@@ -5,7 +5,7 @@
 //! `tidegate_tier::health::pool_state`.
 //!
 //! Reading order: `settings`, `handle`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
-//! `late_answers`, `comparison`, `client_id_conflicts`, `held_wills`, `sources`, `zones`, `report`, `collector`.
+//! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
 mod claims;
@@ -14,7 +14,6 @@ mod collector;
 mod comparison;
 pub mod fallback;
 mod handle;
-pub mod held_wills;
 mod intake;
 mod late_answers;
 mod report;
@@ -31,7 +30,6 @@ pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
 pub use fallback::{Fallback, FallbackSettings};
 pub use handle::{PickError, Pool};
-pub use held_wills::{HeldWill, HeldWills, WillKey};
 pub use intake::Overloaded;
 pub use report::{EndpointReport, comparable};
 pub use settings::{

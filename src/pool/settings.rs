@@ -60,10 +60,6 @@ pub struct Settings {
     pub fallback: Option<FallbackSettings>,
     /// `zones`; `None`: the zone of an endpoint does not matter.
     pub zones: Option<Zones>,
-    /// `goodbye.hold`: how long the broker's connection is kept for a client with a will after a planned close, 0s to 10m, default 30s.
-    pub hold: Duration,
-    /// `goodbye.disconnect`: MQTT 5.0 clients that are closed get a DISCONNECT with the reason; default false.
-    pub disconnect: bool,
 }
 
 impl Settings {
@@ -98,8 +94,6 @@ impl Settings {
             level: None,
             fallback: None,
             zones: None,
-            hold: Duration::from_secs(30),
-            disconnect: false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The limits that a connection counts towards, as far as they depend on what the client sends.
 
 use crate::close_reason::CloseReason;
-use crate::pool::held_wills::BoxedPermit;
+use crate::wills::BoxedPermit;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use tidegate_wire::mqtt;

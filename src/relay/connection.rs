@@ -9,7 +9,7 @@ use crate::client_class::ClientClass;
 use crate::client_query::ID_BYTES;
 use crate::close_reason::CloseReason;
 use crate::metrics::Tally;
-use crate::pool::{PickContext, PickReason, WillKey};
+use crate::pool::{PickContext, PickReason};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -23,6 +23,8 @@ use std::time::Instant;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::rules::ClientFacts;
+use tidegate_tier::wills::{ClientKeys, WillKey};
+use tidegate_wire::mqtt::Will;
 use tidegate_wire::websocket::CloseCode;
 
 /// Check for what no read reports: a failed side that is not being read, or a slow peer.
@@ -88,9 +90,12 @@ pub(super) struct Details {
     pub(super) level: Option<u8>,
     #[serde(default)]
     pub(super) session_and_will: SessionAndWill,
-    /// For clients whose will may be held, or has been.
-    #[serde(default)]
-    pub(super) will_key: Option<WillKey>,
+    /// For a client that has a will, or may end the hold of one.
+    #[serde(flatten)]
+    pub(super) will: Option<Box<WillRecord>>,
+    /// An earlier release accepted it, and recorded neither its will's topic nor its subscriptions.
+    #[serde(default = "is_from_earlier_release")]
+    pub(super) is_will_unknown: bool,
     #[serde(skip)]
     pub(super) tls: Option<TlsVersion>,
     pub(super) identity: ClientNames,
@@ -112,6 +117,40 @@ pub(super) struct Details {
     /// Another thread has ordered to close it for this reason.
     #[serde(skip)]
     order: Option<CloseReason>,
+}
+
+const fn is_from_earlier_release() -> bool {
+    true
+}
+
+/// What a hold needs to know about a client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct WillRecord {
+    /// `None`: a later CONNECT would not show that it is the same client.
+    #[serde(rename = "will_key")]
+    pub(super) login: Option<WillKey>,
+    /// Required, so that a connection from an earlier release has no record and is not held.
+    #[serde(rename = "will_topic", deserialize_with = "Option::deserialize")]
+    pub(super) topic: Option<WillTopic>,
+}
+
+/// Where a client's will would be published.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct WillTopic {
+    key: WillKey,
+    /// Truncated like a client id. A reload may add exceptions for it.
+    pub(super) text: Box<str>,
+    pub(super) is_retained: bool,
+}
+
+impl WillTopic {
+    pub(super) fn of(will: &Will<'_>) -> Self {
+        Self {
+            key: WillKey::of_topic(will.topic),
+            text: displayed_id(will.topic),
+            is_retained: will.retain,
+        }
+    }
 }
 
 /// One byte, because every connection stores it.
@@ -189,11 +228,21 @@ impl Details {
 
     /// `None` before the CONNECT, and for other protocols.
     pub(super) fn class(&self) -> Option<ClientClass> {
-        Some(ClientClass::new(
+        let class = ClientClass::new(
             self.level?,
             self.session_and_will.has_session(),
             self.session_and_will.will_delay_s(),
-        ))
+        );
+        Some(if self.is_will_unknown { class.with_unknown_will() } else { class })
+    }
+
+    /// What the client is recognised by when it comes back.
+    pub(super) fn keys(&self) -> ClientKeys {
+        ClientKeys {
+            id: self.client_id.as_deref().and_then(WillKey::of_id),
+            login: self.will.as_ref().and_then(|will| will.login),
+            topic: self.will.as_ref().and_then(|will| Some(will.topic.as_ref()?.key)),
+        }
     }
 
     pub(super) fn set_client_id(&mut self, client_id: &[u8]) {

@@ -4,7 +4,8 @@ use super::connection::{Connection, ConnectionOrigin, Details, FailedAttempt, Tl
 use super::reactor::event_loop::WorkerClock;
 use crate::client_class::ClientClass;
 use crate::close_reason::CloseReason;
-use crate::pool::{HeldWills, PickContext, PickReason};
+use crate::pool::{PickContext, PickReason};
+use crate::wills::Wills;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -106,9 +107,9 @@ impl ConnectionView<'_> {
         self.details.class()
     }
 
-    /// For how much longer its will is held after a planned close. `wills`: of its pool.
-    pub fn will_held_for(&self, wills: &HeldWills) -> Option<Duration> {
-        wills.held_for(self.details.will_key?)
+    /// For how much longer its will is held after a planned close.
+    pub fn will_held_for(&self, wills: &Wills) -> Option<Duration> {
+        wills.held_for(self.details.will.as_ref()?.login?)
     }
 
     /// "TLSv1.3"; `None` without TLS.
@@ -121,13 +122,18 @@ impl ConnectionView<'_> {
         self.details.endpoint
     }
 
+    /// Whether this is an MQTT client that a broker has accepted.
+    pub const fn is_accepted(&self) -> bool {
+        self.details.level.is_some()
+            && self.details.endpoint.is_some()
+            && self.details.connack.is_none()
+    }
+
     /// Whether this is an MQTT client that a broker has accepted and that has stayed connected. Others may not be legitimate.
     pub fn is_settled(&self) -> bool {
         /// Brokers also accept some connections of a flood, but those are soon replaced by new ones.
         const AGE_MIN: Duration = Duration::from_secs(3);
-        self.details.level.is_some()
-            && self.details.endpoint.is_some()
-            && self.details.connack.is_none()
+        self.is_accepted()
             && self.now.saturating_duration_since(self.connection.accepted) >= AGE_MIN
     }
 

@@ -9,6 +9,7 @@ use super::settings::{AccessLog, Settings};
 use crate::metrics::{ListenerTallies, RuleTallies};
 use crate::pool::{Pool, Zones};
 use crate::tls;
+use crate::wills::Wills;
 use std::sync::Arc;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::rules::{ClientFacts, Rule};
@@ -55,8 +56,8 @@ pub struct ListenerContext {
     pub rules: Vec<(Rule, Arc<Self>)>,
     /// The same listener with the pool that clients go to while this one accepts none.
     pub fallback: Option<Arc<Self>>,
-    /// All pools: each may hold the will of a client that now belongs to this one.
-    pub all_pools: Arc<[Arc<Pool>]>,
+    /// The held wills of the instance.
+    pub wills: Arc<Wills>,
     /// Use TLS towards the brokers.
     pub outbound: Option<tls::OutboundTls>,
     /// The worker's counters for the listener.
@@ -100,10 +101,5 @@ impl ListenerContext {
 
     fn with_fallbacks(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
         std::iter::successors(Some(self), |context| context.fallback.as_ref())
-    }
-
-    /// The pools that hold wills of clients, on this instance or another one.
-    pub(super) fn pools_with_wills(&self) -> impl Iterator<Item = &Arc<Pool>> {
-        self.all_pools.iter().filter(|pool| pool.wills().is_any())
     }
 }

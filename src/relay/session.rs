@@ -1,7 +1,9 @@
 //! A connection as a state machine: set up, forward, close.
 
 use super::admission::Admission;
+use super::connect::comeback::ComebackState;
 use super::connect::pending_client::{JoinRefusal, PendingClient};
+use super::connect::search::FoundBroker;
 use super::connect::{join, preface, reject, route};
 use super::connection::Connection;
 use super::context::ListenerContext;
@@ -197,14 +199,26 @@ async fn find_broker(
     guard: &mut ConnectionGuard,
     admitted: &mut impl Admission,
     accepted: Instant,
-) -> Result<super::connect::search::FoundBroker, JoinRefusal> {
+) -> Result<FoundBroker, JoinRefusal> {
     preface::read(client, guard, admitted, accepted).await?;
+    let comeback = ComebackState::default();
+    let mut outcome = join_any_pool(client, guard, admitted, &comeback).await;
+    comeback.conclude(&mut outcome, guard);
+    outcome
+}
+
+async fn join_any_pool(
+    client: &mut PendingClient,
+    guard: &mut ConnectionGuard,
+    admitted: &mut impl Admission,
+    comeback: &ComebackState,
+) -> Result<FoundBroker, JoinRefusal> {
     let mut found = loop {
         if !guard.context.pool.fallback().accepts_client() && route::fall_back(client, guard)? {
             continue;
         }
         // Boxed because it is large: thousands of clients may be connected that have not sent anything yet.
-        match Box::pin(join::join(client, guard)).await {
+        match Box::pin(join::join(client, guard, comeback)).await {
             Err(refusal)
                 if route::may_fall_back(refusal.end.reason) && route::fall_back(client, guard)? => {
             }

@@ -8,6 +8,7 @@ use crate::metrics::Metrics;
 use crate::pool::Pool;
 use crate::relay::{AbuseTracker, ConnectionOrigin, ListenerContext, SniRoutes, ZoneContexts};
 use crate::tls::Store;
+use crate::wills::Wills;
 use std::sync::Arc;
 use tidegate_tier::rules::Rule;
 use tokio::sync::Semaphore;
@@ -17,6 +18,7 @@ pub(crate) struct ContextDependencies<'a> {
     pub(crate) worker_slots: &'a [WorkerSlot],
     pub(crate) metrics: &'a Metrics,
     pub(crate) abuse_tracker: &'a Arc<AbuseTracker>,
+    pub(crate) wills: &'a Arc<Wills>,
     pub(crate) config: &'a Config,
     pub(crate) pools: &'a Pools,
     /// Permits to compute TLS handshakes, for each worker.
@@ -29,7 +31,6 @@ struct Builder<'a> {
     settings: &'a Settings,
     store: Option<&'a Arc<Store>>,
     worker: usize,
-    all_pools: &'a Arc<[Arc<Pool>]>,
 }
 
 /// What led a client to a pool.
@@ -46,12 +47,7 @@ impl ContextDependencies<'_> {
         settings: &Settings,
         store: Option<&Arc<Store>>,
     ) -> Vec<Arc<ListenerContext>> {
-        let all_pools: Arc<[_]> =
-            self.pools.counted().map(|running| Arc::clone(&running.pool)).collect();
-        let of_worker = |worker| {
-            let all_pools = &all_pools;
-            Builder { shared: self, settings, store, worker, all_pools }.listener()
-        };
+        let of_worker = |worker| Builder { shared: self, settings, store, worker }.listener();
         (0..self.worker_slots.len()).map(of_worker).collect()
     }
 
@@ -81,8 +77,15 @@ impl Builder<'_> {
 
     /// The context of one pool, with its fallbacks: the configuration was checked to have no loop of them.
     fn context(&self, name: &str, route: PoolRoute<'_>) -> ListenerContext {
-        let ContextDependencies { worker_slots, metrics, abuse_tracker, config, pools, handshakes } =
-            self.shared;
+        let ContextDependencies {
+            worker_slots,
+            metrics,
+            abuse_tracker,
+            wills,
+            config,
+            pools,
+            handshakes,
+        } = self.shared;
         let Self { settings, worker, .. } = *self;
         let pool = self.shared.pool(name);
         let of_pool = pools.get(name).map(|running| &running.settings);
@@ -116,7 +119,7 @@ impl Builder<'_> {
             routes: None,
             rules: Vec::new(),
             fallback: None,
-            all_pools: Arc::clone(self.all_pools),
+            wills: Arc::clone(wills),
             outbound: outbound.clone(),
             tallies,
             by_rule: by_rule.clone(),

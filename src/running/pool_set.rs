@@ -6,6 +6,7 @@ use crate::discovery::DiscoveryCollector;
 use crate::health::ProbeCollector;
 use crate::metrics::{LiveCollector, Metrics};
 use crate::pool::{Pool, PoolCollector};
+use crate::wills::{WillCollector, Wills};
 use arc_swap::{ArcSwap, Guard};
 use std::sync::Arc;
 
@@ -63,7 +64,11 @@ impl PoolSet {
     }
 
     /// Registers metrics that use the current list at each scrape.
-    pub(crate) fn register(&self, metrics: &Metrics) {
+    pub(crate) fn register(&self, metrics: &Metrics, wills: Arc<Wills>) {
+        let set = self.clone();
+        metrics.collector(Box::new(LiveCollector(move || {
+            WillCollector::new(&wills, set.load().counted().map(|running| running.pool.name()))
+        })));
         let set = self.clone();
         metrics.collector(Box::new(LiveCollector(move || {
             let pools = set.load();

@@ -22,6 +22,7 @@ mod faulty;
 mod faulty_peers;
 mod generated;
 mod goodbye;
+mod hold;
 mod import;
 mod keep_alive;
 mod limits;

@@ -9,9 +9,9 @@ use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use std::net::SocketAddr;
 
-const DISCONNECT: &[u8] = b"\xe0\0";
+pub(crate) const DISCONNECT: &[u8] = b"\xe0\0";
 
-async fn kick(admin: SocketAddr, client_id: &str) {
+pub(crate) async fn kick(admin: SocketAddr, client_id: &str) {
     let id = client_id.to_owned();
     let kick = move || {
         let client = tidegate::admin::Client::new(&format!("http://{admin}"), None).unwrap();
@@ -21,7 +21,7 @@ async fn kick(admin: SocketAddr, client_id: &str) {
     assert_eq!(response["connections"], 1, "{response}");
 }
 
-fn with_will(version: Version, client_id: &str) -> Connect {
+pub(crate) fn with_will(version: Version, client_id: &str) -> Connect {
     let will = Some(("status".to_owned(), b"offline".to_vec()));
     let username = Some("meters".to_owned());
     Connect {
@@ -32,7 +32,7 @@ fn with_will(version: Version, client_id: &str) -> Connect {
     }
 }
 
-fn hold(span: &str) -> String {
+pub(crate) fn hold(span: &str) -> String {
     format!("[goodbye]\nhold = \"{span}\"\n")
 }
 
@@ -80,12 +80,6 @@ async fn the_will_of_a_client_that_reconnects_is_not_published() {
             drop(client);
             let held = "tidegate_held_wills{pool=\"brokers\"}";
             rig.wait_metric(held, |held| held > 0.5).await;
-            let another = Connect { username: Some("other".into()), ..connect.clone() };
-            let guess = Connect { password: Some(b"wrong".to_vec()), ..connect.clone() };
-            for impostor in [another, guess] {
-                drop(Client::connect(&rig.plain(), &impostor).await.unwrap());
-                assert!(!broker.received(old).ends_with(DISCONNECT), "it releases nothing");
-            }
             let again = Client::connect(&dialer, &connect).await.unwrap();
             let received = broker.received(old);
             assert!(received.ends_with(DISCONNECT), "{received:02x?}");
@@ -139,9 +133,9 @@ async fn a_member_of_a_share_group_is_not_held() {
 }
 
 #[tokio::test]
-async fn no_will_is_held_after_a_disconnect_or_a_partial_packet() {
+async fn no_will_is_held_after_a_disconnect_or_a_packet_that_never_ends() {
     let broker = broker().await;
-    let rig = Rig::start_with(&[broker.addr()], "", "", &hold("1m"));
+    let rig = Rig::start_with(&[broker.addr()], "", "", &hold("2s"));
     rig.wait_eligible(1).await;
     let half = &publish(Version::V311, "t", b"half", 0, 0)[..5];
     for (name, last) in [("polite", DISCONNECT), ("torn", half)] {
@@ -202,11 +196,7 @@ fn without_cluster(text: &mut String) {
 #[tokio::test]
 async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_alarm() {
     let broker = broker().await;
-    let pool = format!(
-        "endpoints = [\"{}\"]\nhealth = {{ probe = \"tcp\", interval = \"1h\", fast_interval = \"1h\", fall = 100 }}",
-        broker.addr()
-    );
-    let mut tier = Tier::start(&pool, 1).await;
+    let mut tier = Tier::start(&unprobed_pool(&broker), 1).await;
     let connects: Vec<_> = (0..20).map(|n| with_will(Version::V5, &format!("c{n}"))).collect();
     let mut clients = Vec::new();
     let first = broker.accepted();
@@ -230,7 +220,7 @@ async fn a_client_of_a_member_that_leaves_comes_back_elsewhere_without_a_false_a
 
 /// The connection cannot move to the new process, because that has no listener of its name. The same applies to TLS connections.
 #[tokio::test]
-async fn an_upgrade_without_a_cluster_hands_over_held_wills() {
+async fn an_upgrade_without_a_cluster_releases_the_will_of_a_client_that_is_back_at_once() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     tier.spawn(0, |text| {
@@ -249,10 +239,60 @@ async fn an_upgrade_without_a_cluster_hands_over_held_wills() {
     let new_process =
         RunningBinary::start_with_log(&file, &tier.folder().path().join("successor.log"));
     client.closed().await.unwrap();
-    drop(client);
-    wait::until("the old process has nothing left", || tier.has_ended(0)).await;
     assert!(!broker.received(first).ends_with(DISCONNECT));
     drop(Client::connect(&tier.dialer(0), &connect).await.unwrap());
     let received = broker.received(first);
     assert!(received.ends_with(DISCONNECT), "{received:02x?} {}", new_process.log());
+    wait::until("the old process has nothing left", || tier.has_ended(0)).await;
+}
+
+/// Returns the broker's number of the connection.
+async fn hold_on_first_member(tier: &Tier, broker: &FakeBroker, connect: &Connect) -> usize {
+    let mut client = Client::connect(&tier.dialer(0), connect).await.unwrap();
+    let number = broker.accepted() - 1;
+    kick((tier.ip(0), 9090).into(), &connect.client_id).await;
+    client.closed().await.unwrap();
+    number
+}
+
+fn unprobed_pool(broker: &FakeBroker) -> String {
+    let health = "probe = \"tcp\", interval = \"1h\", fast_interval = \"1h\", fall = 100";
+    format!("endpoints = [\"{}\"]\nhealth = {{ {health} }}", broker.addr())
+}
+
+#[tokio::test]
+async fn a_holder_that_stalled_publishes_no_will_of_a_client_that_is_back() {
+    let broker = broker().await;
+    let tier = Tier::start(&unprobed_pool(&broker), 1).await;
+    let mut held = Vec::new();
+    for name in ["same", "token"] {
+        held.push(hold_on_first_member(&tier, &broker, &with_will(Version::V311, name)).await);
+    }
+    tier.signal(0, rustix::process::Signal::STOP);
+    let token = Connect { password: Some(b"new".to_vec()), ..with_will(Version::V311, "token") };
+    let _token = Client::connect(&tier.dialer(1), &token).await.unwrap();
+    tier.wait_members(1, 2).await;
+    let _same = Client::connect(&tier.dialer(1), &with_will(Version::V311, "same")).await.unwrap();
+    tier.signal(0, rustix::process::Signal::CONT);
+    broker.wait_open(2).await;
+    for number in held {
+        assert!(broker.received(number).ends_with(DISCONNECT), "{number}");
+    }
+}
+
+#[tokio::test]
+async fn a_will_is_released_by_a_member_whose_pool_has_another_name() {
+    let broker = broker().await;
+    let mut tier = Tier::new(&unprobed_pool(&broker));
+    tier.spawn(0, |_| {});
+    tier.spawn(1, |text| *text = text.replace("[pools.", "[pools.renamed-"));
+    for member in [0, 1] {
+        tier.wait_eligible(member, 1).await;
+        tier.wait_members(member, 2).await;
+    }
+    let connect = with_will(Version::V311, "meter");
+    let number = hold_on_first_member(&tier, &broker, &connect).await;
+    let _back = Client::connect(&tier.dialer(1), &connect).await.unwrap();
+    broker.wait_open(1).await;
+    assert!(broker.received(number).ends_with(DISCONNECT));
 }

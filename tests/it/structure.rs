@@ -5,12 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Modules of the package from the top down. Each may import those on lower lines, but none on its own.
-const LAYERS: [&[&str]; 8] = [
+const LAYERS: [&[&str]; 9] = [
     &["app", "cli"],
     &["closing"],
     &["running"],
     &["config"],
     &["listener", "relay", "admin"],
+    &["wills"],
     &["pool", "cluster", "discovery", "health", "tls"],
     &["dual_stack", "faults", "local", "metrics", "orders"],
     &[

@@ -65,7 +65,7 @@ impl Setup {
 
 fn connect() -> Vec<u8> {
     let will = Some(("state".into(), b"offline".to_vec()));
-    Connect { will, ..Connect::new(Version::V311, "orderly") }.bytes()
+    Connect { will, keep_alive_s: 0, ..Connect::new(Version::V311, "orderly") }.bytes()
 }
 
 fn last_packets() -> Vec<u8> {

@@ -19,3 +19,4 @@ pub mod health;
 pub mod members;
 pub mod orders;
 pub mod rules;
+pub mod wills;

@@ -213,13 +213,6 @@ impl LiveClients {
         self.pools.load().counted().map(|running| running.pool.dual_stack.aliases()).collect()
     }
 
-    fn will_held_for(&self, connection: &ConnectionView<'_>) -> Option<Duration> {
-        let pools = self.pools.load();
-        let mut pools = pools.counted().map(|running| &running.pool);
-        let pool = pools.find(|pool| pool.name() == connection.origin().pool)?;
-        connection.will_held_for(pool.wills())
-    }
-
     /// The zone of the client's broker, if the pool has zones, and that of this instance if it is another one.
     fn zone_of(&self, connection: &ConnectionView<'_>) -> Option<String> {
         let pools = self.pools.load();
@@ -269,7 +262,7 @@ impl LiveClients {
             keep_alive_s: connection.keep_alive_s(),
             rival: None,
             ended: connection.ending().map(|ending| EndView {
-                will_in_s: self.will_held_for(connection).map(|span| span.as_secs()),
+                will_in_s: connection.will_held_for(&self.closer.wills).map(|span| span.as_secs()),
                 reason: ending.reason.label(),
                 error: text(ending.cause.as_deref()),
                 ago_s: Instant::now().into_std().saturating_duration_since(ending.at).as_secs(),

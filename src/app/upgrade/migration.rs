@@ -10,17 +10,15 @@ use crate::relay::{
     Sockets,
 };
 use crate::running::pool_set::PoolSet;
+use crate::wills::{ExportedWill, Wills};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// A worker releases a connection in its next turn, or cannot release it now.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(20);
-
-/// The polling interval for held wills. Clients take at least a second to come back.
-const WILLS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pause before the remaining connections are tried again. It doubles each time, up to the maximum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,8 +31,8 @@ pub(crate) struct MigrationSender {
     registries: Vec<Arc<ConnectionRegistry>>,
     /// For connections that were refused.
     adopter: Adopter,
-    /// The pools whose held wills are moved; `None`: they stay.
-    wills: Option<PoolSet>,
+    /// Held wills that have to move, because the new process is of an earlier release and there is no cluster.
+    wills: Option<Arc<Wills>>,
     sink: MigrationSink,
     /// Connections that have left their worker. If this queue is full, further ones stay with their worker and are tried again.
     queue: mpsc::Receiver<MigratedConnection>,
@@ -47,11 +45,13 @@ impl MigrationSender {
         new_process: NewProcess,
         registries: Vec<Arc<ConnectionRegistry>>,
         adopter: Adopter,
-        wills: Option<PoolSet>,
+        mut wills: Option<Arc<Wills>>,
     ) -> Self {
         let (to, queue) = mpsc::channel(NewProcess::CONNECTIONS);
         let sink = MigrationSink { to, supports_positions: new_process.reads_positions() };
-        let wills = wills.filter(|_| new_process.takes_wills);
+        if let Some(wills) = wills.take_if(|_| !new_process.takes_wills) {
+            wills.stop_holding();
+        }
         let new_process = Some(new_process);
         Self { new_process, registries, adopter, wills, sink, queue, moved: 0 }
     }
@@ -60,14 +60,15 @@ impl MigrationSender {
     pub(crate) async fn run(&mut self) {
         let mut pause = RETRY_INTERVAL;
         let mut retry_at = Instant::now() + pause;
-        let mut poll = interval(WILLS_POLL_INTERVAL);
         while self.new_process.is_some() {
             let mut migrated = Vec::new();
             tokio::select! {
                 _ = self.queue.recv_many(&mut migrated, NewProcess::CONNECTIONS) => {
                     self.send_connections(migrated).await;
                 }
-                _ = poll.tick(), if self.wills.is_some() => self.send_wills().await,
+                Some(wills) = async { Some(self.wills.as_ref()?.export(NewProcess::WILLS).await) } => {
+                    self.send_wills(wills).await;
+                }
                 () = sleep_until(retry_at) => {
                     self.move_all().await;
                     pause = RETRY_INTERVAL_MAX.min(pause * 2);
@@ -75,6 +76,7 @@ impl MigrationSender {
                 }
             }
         }
+        self.wills.iter().for_each(|wills| wills.stop_holding());
         std::future::pending::<()>().await;
     }
 
@@ -133,39 +135,19 @@ impl MigrationSender {
         }
     }
 
-    async fn send_wills(&mut self) {
-        let Some(pools) = &self.wills else {
+    async fn send_wills(&mut self, wills: Vec<ExportedWill>) {
+        let Some(new_process) = self.new_process.take() else {
             return;
         };
-        let pools: Vec<_> =
-            pools.load().counted().map(|running| Arc::clone(&running.pool)).collect();
-        for pool in pools {
-            let Some(new_process) = self.new_process.take() else {
-                return;
-            };
-            let wills = pool.wills().take_some(NewProcess::WILLS);
-            if wills.is_empty() {
-                self.new_process = Some(new_process);
-                continue;
+        let sending = tokio::task::spawn_blocking(move || {
+            let (new_process, is_taken) = new_process.send_wills(&wills);
+            if is_taken {
+                wills.into_iter().for_each(ExportedWill::confirm);
             }
-            let name = pool.name().to_owned();
-            let sending = tokio::task::spawn_blocking(move || {
-                let (new_process, is_taken) = new_process.send_wills(&name, &wills);
-                (new_process, is_taken, wills)
-            });
-            // The task cannot panic.
-            let Ok((new_process, is_taken, wills)) = sending.await else {
-                return;
-            };
-            for (key, will) in wills {
-                if is_taken {
-                    pool.wills().forget(key);
-                } else {
-                    pool.wills().hold(key, will);
-                }
-            }
-            self.continue_with(new_process).await;
-        }
+            new_process
+        });
+        // The task cannot panic.
+        self.continue_with(sending.await.unwrap_or_default()).await;
     }
 }
 
@@ -193,8 +175,10 @@ impl MigrationReceiver {
                 OldProcessEvent::Connections(connections) => connections,
                 OldProcessEvent::Wills(wills) => {
                     if old_process.confirm(Vec::new()) {
+                        let pools = self.backend.pools.load();
                         for (will, socket) in wills {
-                            will.hold(socket, &self.backend.pools);
+                            let pool = pools.get(&will.pool).map(|running| &running.pool);
+                            self.backend.closer.wills.import(will, socket, pool);
                         }
                     }
                     continue;

@@ -22,6 +22,7 @@ use crate::running::active_config::ReloadRequest;
 use crate::running::pool_set::PoolSet;
 use crate::running::tier::Tier;
 use crate::tasks::Tasks;
+use crate::wills::Wills;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -36,6 +37,9 @@ use tokio::time::{Instant, sleep};
 /// How long a new process waits for its first probes before it takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long it then waits for the keys of the wills that the old process holds. They were sent before, so it hardly ever does.
+const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Events passed on for `tidegate events`.
 const EVENTS_MAX: usize = 500;
 
@@ -45,11 +49,13 @@ const API_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn take_over(
     old_process: Option<OldProcess>,
     pools: &PoolSet,
+    wills: &Arc<Wills>,
     (metrics, history): (&Metrics, &MetricHistory),
 ) -> Result<(Option<OldProcess>, Vec<Order>), StartError> {
-    let Some(old_process) = old_process else {
+    let Some(mut old_process) = old_process else {
         return Ok((None, Vec::new()));
     };
+    let has_keys = old_process.link.take().map(|link| wills.link_predecessor(link));
     let serve = async {
         for running in &pools.now().current {
             // An error means that the pool has ended.
@@ -62,6 +68,9 @@ pub(crate) async fn take_over(
     let taking = tokio::task::spawn_blocking(move || old_process.take_over(without));
     let taken = taking.await.map_err(|error| StartError::Thread(io::Error::other(error)))?;
     let (old_process, inherited_state) = taken?;
+    if let Some(has_keys) = has_keys.filter(|_| inherited_state.links_wills) {
+        drop(tokio::time::timeout(KEYS_TIMEOUT, has_keys).await);
+    }
     metrics.inherit(&inherited_state.counters);
     journal::resume(inherited_state.events);
     history.resume(&inherited_state.history);
@@ -148,7 +157,8 @@ impl Reloader {
             let running = pools.get(name);
             running.is_some_and(|running| running.outage.borrow().is_none())
         };
-        let handshake = move || NewProcess::handshake(stream, &name, outgoing, has_brokers);
+        let wills = Arc::clone(&self.listeners.wills);
+        let handshake = move || NewProcess::handshake(stream, &name, outgoing, &wills, has_brokers);
         let new_process = tokio::select! {
             result = tokio::task::spawn_blocking(handshake) => result.map_err(io::Error::other)??,
             () = refuse_reloads(&mut self.requests) => return Err(io::ErrorKind::BrokenPipe.into()),
@@ -159,7 +169,7 @@ impl Reloader {
         let inherited_state = self.inherited_state();
         let serving = tokio::task::spawn_blocking(move || new_process.hand_over(inherited_state));
         let served = serving.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        let new_process = match served {
+        let mut new_process = match served {
             Ok(new_process) => new_process,
             Err(error) => {
                 if let Some(cluster) = &cluster {
@@ -172,9 +182,20 @@ impl Reloader {
         };
         let registries = self.pool_deps.registries.clone();
         let adopter = self.listeners.adopter();
-        // In a cluster the wills stay here: any member can request a release from this process, also of a will that it is about to hold.
-        let wills = cluster.is_none().then(|| self.backend.pools.clone());
-        self.migration_sender = Some(MigrationSender::new(new_process, registries, adopter, wills));
+        let (wills, link) = (Arc::clone(&self.listeners.wills), new_process.link.take());
+        let exported = (link.is_none() && cluster.is_none()).then(|| Arc::clone(&wills));
+        let is_alone = cluster.is_none();
+        if let Some(link) = link {
+            self.pool_deps.tasks.spawn(async move {
+                link.ended().await;
+                // In a cluster, the members still find this process.
+                if is_alone {
+                    wills.stop_holding();
+                }
+            });
+        }
+        self.migration_sender =
+            Some(MigrationSender::new(new_process, registries, adopter, exported));
         tracing::info!("new process took over; draining the connections that cannot be moved");
         // If the new process dies, the next one can bind the addresses.
         self.listeners.close();
@@ -220,6 +241,7 @@ impl Reloader {
             history: String::new(),
             position_layout: POSITION_LAYOUT,
             passes_wills: true,
+            links_wills: true,
         };
         // The history gets the bytes that are left in the message.
         let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());
@@ -298,7 +320,7 @@ impl Reloader {
         let joined = tier::join(
             settings,
             &config,
-            (pools, self.listeners.abuse_tracker()),
+            (pools, &self.listeners),
             &pool_deps.resolver,
             (self.backend.tier.orders.clone(), None),
             tasks,
@@ -311,7 +333,7 @@ impl Reloader {
             }
         };
         let api: Arc<dyn admin::AdminBackend> = Arc::clone(&self.backend) as _;
-        tier::serve_queries(Some(&cluster), (&api, pools), tasks).await;
+        tier::serve_queries(Some(&cluster), &api, tasks).await;
         // The cluster's bans now arrive here. They also apply to the remaining connections.
         let tier = Tier::new(self.backend.tier.orders.clone(), cluster.clone());
         self.bans.end.cancel();

@@ -95,7 +95,11 @@ impl TestCluster {
             settings,
             own,
             resolver,
-            PoolSide { facts: Arc::new(report), counts: Arc::new(|_| false) },
+            PoolSide {
+                facts: Arc::new(report),
+                counts: Arc::new(|_| false),
+                urgent: Arc::new(Some),
+            },
             &tracker,
             cancel.clone(),
         )

@@ -7,14 +7,12 @@ use crate::config::key::{
     path, secret, size, word,
 };
 use crate::config::settings::{
-    AccessLog, DrainSettings, GoodbyeSettings, InstanceSettings, LogFormat, LogSettings,
-    TicketMode, TlsSettings,
+    AccessLog, DrainSettings, InstanceSettings, LogFormat, LogSettings, TicketMode, TlsSettings,
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::{ConfigValue, unknown_word};
 use crate::discovery::DnsSettings;
 use crate::listener::{LimitSettings, MemoryMax};
-use crate::pool;
 use crate::units::format_size;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -311,24 +309,6 @@ pub(super) fn drain(table: &ConfigTable<'_>) -> DrainSettings {
         table.warning("timeout", message);
     }
     settings
-}
-
-pub(super) fn goodbye(table: &ConfigTable<'_>) -> GoodbyeSettings {
-    GoodbyeSettings {
-        hold: table.key(
-            "hold",
-            duration_or_zero(s(1)..=s(10 * MINUTE)).or(pool::Settings::named("").hold),
-            "How long the connection to the broker is kept for a client with a will. A client that is back within this time was never \
-             offline: its will is not published. That of a client that stays away is published after this time. Raise it when clients \
-             take longer to reconnect. 0s: never, all wills are published at once.",
-        ),
-        disconnect: table.key(
-            "disconnect",
-            boolean().or(false),
-            "Send MQTT 5.0 clients a DISCONNECT with the reason before their connection ends. Some libraries do not reconnect after one, \
-             such as libmosquitto up to 2.0.14.",
-        ),
-    }
 }
 
 pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {

@@ -8,6 +8,7 @@ mod bans;
 pub(super) mod capacity;
 mod cluster;
 mod cross;
+mod goodbye;
 mod health;
 mod host;
 mod instance;
@@ -69,7 +70,7 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
             "goodbye",
             "Connections that are closed on purpose: an instance drains, a broker is emptied, connections are levelled, an operator \
              disconnects a client.",
-            instance::goodbye,
+            goodbye::goodbye,
         ),
         dns: root.section(
             "dns",
@@ -89,10 +90,6 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
         instance,
         shown: Json::Null,
     };
-    for pool in &mut config.pools {
-        pool.pool.hold = config.goodbye.hold;
-        pool.pool.disconnect = config.goodbye.disconnect;
-    }
     zones::find_own(root.context(), &mut config);
     let mut listeners = listeners(root, &pool_names, &mut seen);
     let ticket_keys = config.tls.ticket_keys(config.cluster.as_ref());

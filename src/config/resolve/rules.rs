@@ -79,16 +79,23 @@ pub(super) fn rules(
     rules
 }
 
+/// A key with one pattern or several. Empty without the key.
+pub(super) fn patterns(
+    table: &ConfigTable<'_>,
+    key: &'static str,
+    example: &'static str,
+    text: &'static str,
+) -> Vec<Pattern> {
+    let one = |value: &ConfigValue<'_>| parse::text(value).map(Pattern::new);
+    let one = ValueType::shown(TEXT, one, |pattern| pattern.as_str().to_owned());
+    let kind = one_or_more(one).non_empty("a pattern such as \"canary-*\", or an array of them");
+    table.key(key, kind.option(example), text).unwrap_or_default()
+}
+
 fn rule(table: &ConfigTable<'_>, pool_names: &[String], known: ClientAttributes) -> Option<Rule> {
     const ADDRESSES: &str = "an address or a range such as \"10.0.0.0/8\", or an array of them";
     table.order(&["percent", "pool", "client_id", "username", "cn", "sni"]);
-    let patterns = |key, example, text| {
-        let one = |value: &ConfigValue<'_>| parse::text(value).map(Pattern::new);
-        let one = ValueType::shown(TEXT, one, |pattern| pattern.as_str().to_owned());
-        let kind =
-            one_or_more(one).non_empty("a pattern such as \"canary-*\", or an array of them");
-        table.key(key, kind.option(example), text).unwrap_or_default()
-    };
+    let patterns = |key, example, text| patterns(table, key, example, text);
     let share = table.key(
         "percent",
         number(0.0..=100.0).option("10"),

@@ -1,5 +1,6 @@
 //! One attempt at one endpoint: connect, send PROXY header and CONNECT, wait for the CONNACK.
 
+use super::comeback::ComebackState;
 use super::handshake;
 use super::handshake::HandshakeError;
 use super::pending_client::ConnectInfo;
@@ -7,7 +8,6 @@ use super::retries::Retries;
 use crate::dual_stack::ATTEMPT_DELAY;
 use crate::error_chain::Chain;
 use crate::local;
-use crate::pool::held_wills::RELEASE_TIMEOUT;
 use crate::pool::{Lease, ProxyProtocol, Settings as PoolSettings, Slot, Transport, WsUpstream};
 use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
@@ -89,6 +89,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) upgrade: Option<&'a Upgrade>,
     /// The client has closed its sending side.
     pub(crate) client_ended: &'a AtomicBool,
+    pub(crate) comeback: &'a ComebackState,
 }
 
 /// Why a client stopped waiting for a broker's answer.
@@ -222,7 +223,7 @@ impl Attempt<'_> {
                 Err(_elapsed) => return Err(ConnectFailure::ConnackTimeout.into()),
             };
         }
-        let waited = self.release_will().await;
+        let waited = self.comeback.release(&self.context.wills, self.connection).await;
         let dialled_at = Instant::now();
         let waiting_since = self.context.outbound.as_ref().map_or(started, |_| dialled_at);
         let exchange = async {
@@ -273,23 +274,6 @@ impl Attempt<'_> {
                 })
             }
         }
-    }
-
-    /// A broker that gets the new CONNECT while the client's former connection is held would publish its will.
-    async fn release_will(&self) -> Duration {
-        let mut holding = self.context.pools_with_wills().peekable();
-        let key = holding.peek().and_then(|_| self.connection.details().will_key);
-        let Some(key) = key else {
-            return Duration::ZERO;
-        };
-        let begun = Instant::now();
-        let releasing = async {
-            for pool in holding {
-                pool.wills().release(key).await;
-            }
-        };
-        let _late = self.connection.waker.timeout_at(begun + RELEASE_TIMEOUT, releasing).await;
-        begun.elapsed()
     }
 
     /// Waits for `connack_timeout`, or until the endpoint turns out to answer no client while others do. With no other endpoint to try, the

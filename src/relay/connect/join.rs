@@ -1,10 +1,12 @@
 //! Joins a client to a broker. The client gets one CONNACK, however many brokers were tried.
 
 use super::attempt::{Attempt, BrokerAnswer, BrokerVerdict, KeepAlive};
+use super::comeback::ComebackState;
 use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
 use super::search::{BrokerSearch, FoundBroker};
 use crate::close_reason::CloseReason;
 use crate::pool::fallback::BrokerRequest;
+use crate::relay::context::ListenerContext;
 use crate::relay::forward::direction::DisconnectHint;
 use crate::relay::forward::goodbye::Boundaries;
 use crate::relay::forward::packets::PacketLimiter;
@@ -28,6 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn join(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
+    comeback: &ComebackState,
 ) -> Result<FoundBroker, JoinRefusal> {
     let started = Instant::now();
     let context = Arc::clone(&guard.context);
@@ -42,6 +45,7 @@ pub(crate) async fn join(
     let (ended, is_queued) = (AtomicBool::new(false), AtomicBool::new(true));
     let attempt = Attempt {
         client_ended: &ended,
+        comeback,
         connection: &connection,
         context: &context,
         pool,
@@ -106,7 +110,12 @@ async fn serve(
     started: Instant,
 ) -> Result<FoundBroker, JoinRefusal> {
     let sleep = |span| attempt.connection.waker.sleep_until(Instant::now() + span);
+    let ListenerContext { wills, pool, .. } = attempt.context;
     loop {
+        // Before the pick, because the held connection may have the last place at a broker. But a client that finds no broker keeps its will.
+        if wills.is_any() && pool.has_open_endpoint() {
+            attempt.comeback.release(wills, attempt.connection).await;
+        }
         let outcome = search.run().await;
         let has_failed = outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason));
         let Some(request) = request.filter(|_| has_failed) else {

@@ -2,9 +2,10 @@
 //!
 //! Reading order: `preface` reads PROXY header, TLS, WebSocket upgrade and CONNECT into a `pending_client`. `join` finds a broker by a
 //! `search`, which makes one `attempt` after the other, as far as the client's `retries` allow. `handshake` is the TLS handshake with
-//! either side, `reject` closes a refused client.
+//! either side, `comeback` ends the hold of its will, `reject` closes a refused client.
 
 pub(super) mod attempt;
+pub(super) mod comeback;
 pub(super) mod handshake;
 pub(super) mod join;
 pub(super) mod pending_client;

@@ -3,6 +3,7 @@
 //! A message costs one read and one write: no other system call, timer, allocation or lock. For back-pressure the source is read only when
 //! the sink has taken everything.
 
+use super::gate::PacketGate;
 use super::goodbye::BrokerGoodbye;
 use super::packets::PacketLimiter;
 use super::pipe::{self, SpliceOutcome};
@@ -26,6 +27,7 @@ const BULK_AFTER: u8 = 4;
 pub(crate) struct ForwardEnv<'a> {
     pub(crate) guard: &'a ConnectionGuard,
     pub(crate) packets: Option<&'a mut PacketLimiter>,
+    pub(crate) gate: Option<&'a mut PacketGate>,
 }
 
 /// How far this direction has ended.
@@ -166,7 +168,11 @@ impl Direction {
         loop {
             let step = match self.state {
                 State::Over => return Poll::Ready(DirectionEvent::Over),
-                State::Discarding => self.poll_discard(source),
+                // What a broker sends from now on is left for the hold to read.
+                State::Discarding if path == RelayPath::ToClient && env.gate.is_some() => {
+                    return Poll::Pending;
+                }
+                State::Discarding => self.poll_discard(path, source),
                 State::SourceEnded | State::Cut => self.poll_forward_end(sink, conditions),
                 State::Open => self.poll_move(path, (source, sink), &mut env),
             };
@@ -199,7 +205,7 @@ impl Direction {
                     return Poll::Ready(Err(DirectionEvent::SinkFailed(error)));
                 }
             }
-            BrokerGoodbye::Hold(_) => {
+            BrokerGoodbye::Hold => {
                 let flushed = ready!(sink.poll_flush());
                 self.state = State::Over;
                 return Poll::Ready(flushed.map(|()| 0).map_err(DirectionEvent::SinkFailed));
@@ -224,11 +230,21 @@ impl Direction {
         Poll::Ready(Ok(0))
     }
 
-    fn poll_discard(&mut self, source: &mut Stream) -> Poll<Result<usize, DirectionEvent>> {
+    fn poll_discard(
+        &mut self,
+        path: RelayPath,
+        source: &mut Stream,
+    ) -> Poll<Result<usize, DirectionEvent>> {
         let read = with_scratch(|scratch| {
             let read = ready!(source.poll_read(&mut scratch.inbound));
             Poll::Ready(match read {
-                Ok(ReadOutcome::Data(data)) => Some(data.bytes().len()),
+                Ok(ReadOutcome::Data(data)) => {
+                    if path == RelayPath::ToClient {
+                        // A hold continues from here.
+                        self.position.pass(data.bytes());
+                    }
+                    Some(data.bytes().len())
+                }
                 Ok(ReadOutcome::Nothing) => Some(0),
                 Ok(ReadOutcome::End) | Err(_) => None,
             })
@@ -249,6 +265,9 @@ impl Direction {
         let (source, sink) = streams;
         if let Err(error) = ready!(sink.poll_flush()) {
             return Poll::Ready(Err(self.sink_failed(error)));
+        }
+        if env.gate.as_ref().is_some_and(|gate| gate.is_shut(path, self.position)) {
+            return Poll::Pending;
         }
         if path == RelayPath::ToBroker
             && let Some(packets) = &mut env.packets
@@ -343,7 +362,7 @@ impl Direction {
 
     /// Bytes that can be forwarded without inspection.
     fn spliceable(&self, path: RelayPath, env: &ForwardEnv<'_>) -> usize {
-        if self.position.is_subscribe() {
+        if self.position.is_subscribe() || env.gate.is_some() {
             return 0;
         }
         let unchecked = env.packets.as_ref().filter(|_| path == RelayPath::ToBroker);
@@ -371,14 +390,17 @@ impl Direction {
                         return Poll::Ready(Step::Nothing);
                     }
                 }
-                if path == RelayPath::ToBroker {
-                    if self.position.pass_from_client(data.bytes()) {
-                        env.guard.connection.details().never_hold();
-                    }
-                    self.disconnect_hint = DisconnectHint::of(data.bytes());
-                } else {
-                    self.position.pass(data.bytes());
+                if let Some(gate) = &mut env.gate {
+                    let passed = gate.admit(data.bytes(), self.position);
+                    return Poll::Ready(self.send_passed(
+                        path,
+                        &passed,
+                        sink,
+                        env.guard,
+                        &mut scratch.sealed,
+                    ));
                 }
+                self.follow(path, data.bytes(), env.guard);
                 let length = data.bytes().len();
                 match sink.poll_send(data, &mut scratch.sealed) {
                     Ok(()) => Step::Bytes(length),
@@ -389,6 +411,36 @@ impl Direction {
             Ok(ReadOutcome::End) => Step::End,
             Err(error) => Step::SourceFailed(error),
         })
+    }
+
+    /// Processes bytes that are about to be forwarded.
+    #[inline]
+    fn follow(&mut self, path: RelayPath, bytes: &[u8], guard: &ConnectionGuard) {
+        if path == RelayPath::ToClient {
+            return self.position.pass(bytes);
+        }
+        if self.position.pass_from_client(bytes) {
+            guard.connection.details().never_hold();
+        }
+        self.disconnect_hint = DisconnectHint::of(bytes);
+    }
+
+    /// Sends what has passed a gate.
+    #[cold]
+    fn send_passed(
+        &mut self,
+        path: RelayPath,
+        passed: &[u8],
+        sink: &mut Stream,
+        guard: &ConnectionGuard,
+        sealed: &mut Vec<u8>,
+    ) -> Step {
+        if passed.is_empty() {
+            return Step::Nothing;
+        }
+        self.follow(path, passed, guard);
+        sink.poll_send_copy(passed, sealed)
+            .map_or_else(Step::SinkFailed, |()| Step::Bytes(passed.len()))
     }
 }
 

@@ -1,26 +1,39 @@
 //! A planned close: an instance drains, a broker is emptied, an operator kicks a client.
 //!
-//! 1. The broker's last packet is forwarded to its end. Then an MQTT 5.0 client gets a DISCONNECT with the reason, others just the end.
-//! 2. What the client still sends reaches its broker, until it closes or a second has passed.
-//! 3. The broker gets a DISCONNECT, so that it sees no failure. If the client has a will, the connection is held instead
-//!    ([`crate::pool::held_wills`]), because the broker would forget the will.
+//! 1. If the client's will is to be held, the other members get time to learn that, and the packet that the client is sending is forwarded
+//!    to its end.
+//! 2. The broker's last packet is forwarded to its end. Then the client sees the end of the stream.
+//! 3. What the client still sends reaches its broker, until it closes, is back, or a second has passed.
+//! 4. The broker gets a DISCONNECT if the client has no will, so that it sees no failure. Otherwise its connection is held
+//!    ([`crate::wills`]), or just ends.
 //!
 //! For this, both directions are followed packet by packet. MQTT 3.x clients without a will are not followed: a broker treats the end of
 //! their connection like a DISCONNECT.
 
 use super::Relay;
-use super::stream::Stream;
+use super::direction::RelayPath;
+use super::gate::PacketGate;
 use crate::close_reason::CloseReason;
-use crate::pool::HeldWill;
 use crate::relay::admission::Admission;
 use crate::relay::connection::Details;
+use crate::relay::identity::NameField;
+use crate::relay::reactor::event_loop::WorkerClock;
+use crate::wills::{self, HeldConnection, HoldTicket};
 use serde::{Deserialize, Serialize};
-use std::io;
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
+use tidegate_tier::wills::ClosedClient;
+use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::guard::Framer;
-use tidegate_wire::mqtt::{self, DISCONNECT, PINGREQ};
-use tokio::time::Instant;
+use tidegate_wire::mqtt::{self, DISCONNECT};
+
+/// Time for the client to take the rest of a packet, and then to notice the end.
+const STEP_TIME: Duration = Duration::from_secs(1);
+
+/// Time for the other members to learn that the will is held, before the client is notified: it may be back within a millisecond.
+const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 
 /// Where both sides are within their packets; `None`: not followed.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -47,32 +60,71 @@ pub(crate) enum BrokerGoodbye {
     End,
     /// A DISCONNECT.
     Disconnect,
-    /// Nothing yet: the connection is held for this many milliseconds. Not a `Duration`, because every connection stores it.
-    Hold(u32),
+    /// Nothing yet: the connection is held.
+    Hold,
 }
 
-impl BrokerGoodbye {
-    /// `hold`: `goodbye.hold`. A will with a delay of its own is held for the rest of that time only.
-    fn of(details: &Details, hold: Duration) -> Self {
-        let Some(delay_s) = details.session_and_will.will_delay_s() else {
-            return Self::Disconnect;
-        };
-        let rest = hold.saturating_sub(Duration::from_secs(delay_s.into()));
-        match u32::try_from(rest.as_millis()) {
-            Ok(0) => Self::End,
-            rest => Self::Hold(rest.unwrap_or(u32::MAX)),
+/// A planned close that has begun. Times are ticks of the worker.
+#[derive(Debug)]
+pub(super) struct Leaving {
+    /// The client is not notified before this.
+    notify_at: u32,
+    /// The end of the current step.
+    leave_by: u32,
+    goodbye: BrokerGoodbye,
+    hold: Option<PlannedHold>,
+}
+
+#[derive(Debug)]
+struct PlannedHold {
+    ticket: HoldTicket,
+    /// `goodbye.hold`
+    span: Duration,
+    /// The client's last packet has to reach the broker by then.
+    complete_by: u32,
+    to_broker: PacketGate,
+    /// From the moment at which the client may be notified.
+    to_client: Option<PacketGate>,
+}
+
+impl Leaving {
+    pub(super) fn gate(&mut self, path: RelayPath) -> Option<&mut PacketGate> {
+        let hold = self.hold.as_mut()?;
+        match path {
+            RelayPath::ToBroker => Some(&mut hold.to_broker),
+            RelayPath::ToClient => hold.to_client.as_mut(),
         }
+    }
+
+    /// Whether everything that was read has been forwarded.
+    pub(super) fn withholds_nothing(&self) -> bool {
+        let gates =
+            self.hold.iter().flat_map(|hold| hold.to_client.iter().chain([&hold.to_broker]));
+        gates.into_iter().all(PacketGate::is_empty)
     }
 }
 
 impl Details {
     /// A held member of a share group would get messages that another member could have had.
-    pub(crate) const fn never_hold(&mut self) {
-        self.will_key = None;
+    pub(crate) fn never_hold(&mut self) {
+        self.will = None;
     }
 
     pub(crate) fn is_mqtt_5(&self) -> bool {
         self.level.is_some_and(|level| level & 0x7f == 5)
+    }
+
+    /// `None`: its will is not to be held, or it has none.
+    fn to_hold(&self, settings: &wills::Settings) -> Option<ClosedClient> {
+        let (record, client_id) = (self.will.as_ref()?, self.client_id.as_deref()?);
+        let will = record.topic.as_ref()?;
+        let is_held = record.login.is_some()
+            && settings.holds(&will.text, client_id, self.identity.get(NameField::User));
+        is_held.then(|| ClosedClient {
+            keys: self.keys(),
+            is_retained: will.is_retained,
+            has_delay: self.session_and_will.will_delay_s() > Some(0),
+        })
     }
 }
 
@@ -94,31 +146,113 @@ const fn reason_code(reason: CloseReason) -> Option<u8> {
 }
 
 impl Relay {
-    /// Decides what the broker will be sent. If the will has to be held, the client's next CONNECT waits from now on.
-    pub(super) fn plan_goodbye(&mut self) {
-        let context = &self.guard.context;
-        if !context.parse_mqtt || !self.up.is_followed() {
-            return;
-        }
-        let details = self.guard.connection.details();
-        let goodbye = BrokerGoodbye::of(&details, context.pool.settings().hold);
-        let key = details.will_key;
-        drop(details);
-        self.goodbye = match (goodbye, key) {
-            (BrokerGoodbye::Hold(_), None) => BrokerGoodbye::End,
-            (BrokerGoodbye::Hold(_), Some(key)) => {
-                if context.pool.wills().expect(key) {
-                    context.pool.changed().notify_one();
-                }
-                goodbye
-            }
-            _ => goodbye,
+    /// Begins or continues a planned close. `false`: its time is up.
+    ///
+    /// Until the client leaves, what it sends still reaches its broker; closing the socket at once would discard that.
+    pub(super) fn has_time_to_leave(&mut self, reason: CloseReason) -> bool {
+        let now = self.guard.context.clock.now();
+        let is_incomplete =
+            !self.up.is_between_packets() && !self.up.has_ended() || self.broker.unsent() > 0;
+        let Some(leaving) = &mut self.leaving else {
+            self.begin_leaving(reason, now);
+            return true;
         };
+        if let Some(hold) = leaving.hold.as_ref().filter(|_| is_incomplete) {
+            let later = now.saturating_add(WorkerClock::ticks(STEP_TIME));
+            leaving.leave_by = leaving.leave_by.max(later.min(hold.complete_by));
+        }
+        now < leaving.leave_by
+    }
+
+    fn begin_leaving(&mut self, reason: CloseReason, now: u32) {
+        if !self.guard.has_end() {
+            self.first_end.get_or_insert(reason);
+        }
+        let (connection, wills) = (&self.guard.connection, &self.guard.context.wills);
+        let (settings, details) = (wills.settings(), connection.details());
+        let (client, has_will) =
+            (details.to_hold(&settings), details.session_and_will.will_delay_s().is_some());
+        let has_session = details.session_and_will.has_session();
+        let session = details.keys().id.zip(details.endpoint).filter(|_| has_session);
+        drop(details);
+        if let Some((id, endpoint)) = session.filter(|_| reason == CloseReason::Emptied) {
+            wills.expect_session(id, endpoint, connection.accepted);
+        }
+        let hold = client.zip(self.up.position()).and_then(|(client, position)| {
+            Some(PlannedHold {
+                ticket: wills.expect(
+                    &connection.origin().pool,
+                    client,
+                    Some(connection.accepted),
+                )?,
+                span: settings.hold,
+                complete_by: now.saturating_add(WorkerClock::ticks(settings.hold)),
+                to_broker: PacketGate::new(position),
+                to_client: None,
+            })
+        });
+        let (goodbye, notify_at, first_check) = match hold {
+            Some(_) => (
+                BrokerGoodbye::Hold,
+                now.saturating_add(WorkerClock::ticks(WILL_PROPAGATION)),
+                WILL_PROPAGATION,
+            ),
+            None if has_will || !self.up.is_followed() => (BrokerGoodbye::End, now, STEP_TIME),
+            None => (BrokerGoodbye::Disconnect, now, STEP_TIME),
+        };
+        let leave_by = notify_at.saturating_add(WorkerClock::ticks(STEP_TIME));
+        self.leaving = Some(Box::new(Leaving { notify_at, leave_by, goodbye, hold }));
+        if self.is_mqtt() {
+            self.release_slot();
+        }
+        // From then on, it is polled in every tick.
+        self.guard.close_after(first_check);
+    }
+
+    /// What the broker is to be sent.
+    pub(super) fn goodbye(&self) -> BrokerGoodbye {
+        self.leaving.as_ref().map_or(BrokerGoodbye::End, |leaving| leaving.goodbye)
+    }
+
+    /// Notifies the client when that is possible. `true`: the connection is to end now, because the client has left or is back.
+    pub(super) fn continue_leaving(&mut self) -> bool {
+        let (Some(leaving), Some(reason)) = (&mut self.leaving, self.guard.connection.order())
+        else {
+            return false;
+        };
+        let now = self.guard.context.clock.now();
+        let mut may_notify = now >= leaving.notify_at && !self.down.has_ended();
+        let mut is_back = false;
+        if let Some(hold) = &mut leaving.hold {
+            let waker = Waker::from(Arc::clone(&self.guard.connection));
+            is_back = hold.ticket.poll_ending(&mut Context::from_waker(&waker)).is_ready();
+            may_notify &= self.up.is_between_packets();
+            if may_notify && hold.to_client.is_none() {
+                hold.to_client = self.down.position().map(PacketGate::new);
+            }
+        } else {
+            // The client first gets all that its broker has sent. The event loop polls again if there is more to read.
+            may_notify &= !self.guard.connection.is_scheduled();
+        }
+        if may_notify
+            && self.client.unsent() == 0
+            && (!self.down.is_followed() || self.down.is_between_packets())
+        {
+            leaving.leave_by =
+                leaving.leave_by.max(now.saturating_add(WorkerClock::ticks(STEP_TIME) - 1));
+            self.send_reason(reason);
+            self.down.cut_off();
+            self.drive(RelayPath::ToClient);
+        }
+        if is_back {
+            self.send_close();
+        }
+        is_back || self.up.is_over() && self.up.goodbye(self.goodbye()) == BrokerGoodbye::Hold
     }
 
     /// Sends the client the reason for the end, if the operator wants that.
     pub(super) fn send_reason(&mut self, reason: CloseReason) {
-        if self.guard.context.pool.settings().disconnect {
+        if self.guard.context.wills.settings().disconnect {
             self.send_disconnect(reason_code(reason));
         }
     }
@@ -140,77 +274,60 @@ impl Relay {
         }
     }
 
-    /// Ends or holds the broker connection after a planned close, once the client has left or its time is up.
+    /// Ends or holds the broker's connection after a planned close, once the client has left or its time is up.
     pub(super) fn close_or_hold_broker(&mut self, admitted: Option<&impl Admission>) {
-        let planned = if self.broker.unsent() == 0 { self.goodbye } else { BrokerGoodbye::End };
-        match self.up.goodbye(planned) {
-            BrokerGoodbye::End => {}
+        let Some(leaving) = self.leaving.take() else {
+            return;
+        };
+        let planned = if self.broker.unsent() == 0 { leaving.goodbye } else { BrokerGoodbye::End };
+        let goodbye = self.up.goodbye(planned);
+        if goodbye == BrokerGoodbye::Disconnect {
             // Best effort: without a will, closing the connection has the same effect.
-            BrokerGoodbye::Disconnect => {
-                let _gone = with_scratch(|scratch| {
-                    self.broker.poll_send_copy(DISCONNECT, &mut scratch.sealed)
-                });
-            }
-            BrokerGoodbye::Hold(ms) => {
-                let details = self.guard.connection.details();
-                let (key, keep_alive_s) = (details.will_key, details.keep_alive_s);
-                drop(details);
-                let hold = Duration::from_millis(ms.into());
-                let keep_alive = Duration::from_secs(keep_alive_s.into());
-                // On a full instance, waiting clients have priority for the permit.
-                if let Some(permit) = admitted.and_then(Admission::try_acquire_permit)
-                    && let Some(key) = key
-                    && let Ok(mut will) = held_will(&mut self.broker, hold, keep_alive)
-                {
-                    will.slot = self.slot.take();
-                    will.permit = Some(permit);
-                    self.guard.context.pool.wills().hold(key, will);
-                    self.goodbye = BrokerGoodbye::End;
-                }
-            }
+            let _gone =
+                with_scratch(|scratch| self.broker.poll_send_copy(DISCONNECT, &mut scratch.sealed));
         }
-        self.cancel_goodbye();
+        let Some(PlannedHold { mut ticket, span, to_client, .. }) = leaving.hold else {
+            return;
+        };
+        let position = to_client.map(|gate| gate.read()).or_else(|| self.down.position());
+        if goodbye == BrokerGoodbye::Hold
+            && let Some(connection) = self.detach_broker(position, admitted)
+        {
+            return ticket.hold(connection, span);
+        }
+        // Before the ticket lets the client's next CONNECT go on.
+        let _best_effort = self.broker.poll_shutdown();
+        self.slot = None;
+        ticket.outcome = (!self.disconnect_sent()).then_some(HoldOutcome::Published);
     }
 
-    /// Nothing will be held: the broker has been sent what it needs, or the connection continues in another process.
-    pub(super) fn cancel_goodbye(&mut self) {
-        if let BrokerGoodbye::Hold(_) = std::mem::take(&mut self.goodbye)
-            && let Some(key) = self.guard.connection.details().will_key
-        {
-            self.guard.context.pool.wills().forget(key);
-        }
+    /// `position`: in what was read from the broker. `None`: the connection cannot be held after all.
+    fn detach_broker(
+        &mut self,
+        position: Option<Framer>,
+        admitted: Option<&impl Admission>,
+    ) -> Option<HeldConnection> {
+        let details = self.guard.connection.details();
+        // The client may have joined a share group since the close began.
+        details.will.as_ref()?;
+        let (keep_alive_s, has_session) =
+            (details.keep_alive_s, details.session_and_will.has_session());
+        drop(details);
+        // On a full instance, waiting clients have priority for the permit.
+        let permit = admitted?.try_acquire_permit()?;
+        let (socket, layers) = self.broker.detach().ok()?;
+        Some(HeldConnection {
+            socket,
+            transport: Box::new(layers),
+            keep_alive: Duration::from_secs(keep_alive_s.into()),
+            position: position.filter(|_| has_session).unwrap_or_else(Framer::untracked),
+            slot: self.slot.take(),
+            permit: Some(permit),
+        })
     }
 
     /// Whether the last packet to the broker was a DISCONNECT, from the client or on its behalf.
     pub(super) fn disconnect_sent(&self) -> bool {
         self.up.ended_with_disconnect()
     }
-}
-
-/// Takes the socket out of the event loop.
-fn held_will(broker: &mut Stream, hold: Duration, keep_alive: Duration) -> io::Result<HeldWill> {
-    // A broker waits for one and a half keep-alives, and the client may have been silent for one.
-    let needs_pings = !keep_alive.is_zero() && keep_alive / 2 < hold;
-    let pings = if needs_pings { hold.as_secs() / keep_alive.as_secs().max(1) + 2 } else { 0 };
-    let pings = usize::try_from(pings).unwrap_or(0);
-    let mut messages = Vec::new();
-    for _ in 0..pings {
-        messages.extend(broker.seal_for_later(PINGREQ)?);
-    }
-    let goodbye_at = messages.len();
-    messages.extend(broker.seal_for_later(DISCONNECT)?);
-    messages.extend(broker.seal_end()?);
-    let socket = broker.socket().duplicate()?;
-    broker.socket().unwatch();
-    Ok(HeldWill {
-        socket,
-        messages: messages.into(),
-        sent: 0,
-        goodbye_at,
-        pings,
-        keep_alive,
-        until: Instant::now().into_std() + hold,
-        slot: None,
-        permit: None,
-    })
 }

@@ -8,8 +8,10 @@ pub(super) mod buffered;
 mod dead_peers;
 pub(super) mod direction;
 pub(super) mod framing;
+mod gate;
 pub(super) mod goodbye;
 pub(super) mod idle;
+mod layers;
 pub(super) mod packets;
 pub(super) mod pipe;
 pub(super) mod position;
@@ -20,29 +22,24 @@ use super::admission::Admission;
 use super::connection::Connection;
 use super::guard::{ConnectionEnd, ConnectionGuard, panicked};
 use super::migration::{MigratedConnection, Sockets};
-use super::reactor::event_loop::WorkerClock;
 use crate::close_reason::CloseReason;
 use crate::pool::Slot;
 use buffered::BufferedBytes;
 use dead_peers::DeadPeerWatch;
 use direction::{Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath};
-use goodbye::{Boundaries, BrokerGoodbye};
+use goodbye::{Boundaries, BrokerGoodbye, Leaving};
 use idle::IdleTimeouts;
 use packets::PacketLimiter;
 use position::RelayPosition;
 use std::io;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use stream::Stream;
 use tidegate_wire::mqtt::guard::Breach;
 
-/// After a failure: time for the other side to read what is left and to close. In a drain: time for the client to notice the end.
+/// After a failure: time for the other side to read what is left and to close.
 const LINGER: Duration = Duration::from_secs(1);
-
-/// Time for the other members to learn that the will is held, before the client is notified: it may be back within a millisecond.
-const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 
 /// If a client has sent no more than this in all, its broker's socket is closed as soon as the client has ended, because so much is sent at
 /// once. More may still be in the kernel, which discards it if the broker sends something to the closed socket.
@@ -84,9 +81,7 @@ pub(super) struct Relay {
     awaits_reply: bool,
     /// Something has failed, and the connection will end within seconds.
     is_lingering: bool,
-    /// The client has been notified that the connection ends, and has until this tick to close.
-    leave_by: Option<NonZeroU32>,
-    goodbye: BrokerGoodbye,
+    leaving: Option<Box<Leaving>>,
     /// Last field: dropping it counts and logs the end.
     guard: ConnectionGuard,
 }
@@ -110,8 +105,7 @@ impl Relay {
             watch: DeadPeerWatch::Off,
             awaits_reply: joined.awaits_reply,
             is_lingering: false,
-            leave_by: None,
-            goodbye: BrokerGoodbye::default(),
+            leaving: None,
             guard,
         }
     }
@@ -154,6 +148,7 @@ impl Relay {
             || is_ending
             || self.client.unsent() > 0
             || self.broker.unsent() > 0
+            || self.leaving.as_ref().is_some_and(|leaving| !leaving.withholds_nothing())
         {
             return false;
         }
@@ -199,7 +194,6 @@ impl Relay {
         }
         client.unwatch();
         broker.unwatch();
-        self.cancel_goodbye();
         true
     }
 
@@ -218,18 +212,8 @@ impl Relay {
                 return Poll::Ready(self.conclude());
             }
         }
-        if self.leave_by.is_some() {
-            if self.may_notify_client()
-                && let Some(reason) = self.guard.connection.order()
-            {
-                self.send_reason(reason);
-                self.down.cut_off();
-                self.drive(RelayPath::ToClient);
-            }
-            if self.up.is_over() && matches!(self.up.goodbye(self.goodbye), BrokerGoodbye::Hold(_))
-            {
-                return Poll::Ready(self.conclude());
-            }
+        if self.leaving.is_some() && self.continue_leaving() {
+            return Poll::Ready(self.conclude());
         }
         let buffered = self.buffered();
         self.guard.charge(buffered);
@@ -243,7 +227,7 @@ impl Relay {
             self.send_close();
             return Poll::Ready(self.conclude());
         }
-        if self.guard.has_end() && !self.is_lingering && self.leave_by.is_none() {
+        if self.guard.has_end() && !self.is_lingering && self.leaving.is_none() {
             self.is_lingering = true;
             let timeout = match buffered.bytes {
                 // The client closed in order, and its broker still has to read what it sent.
@@ -307,7 +291,7 @@ impl Relay {
                 other_is_over: self.down.is_over(),
                 may_close: is_mqtt && self.client.unsent() == 0 && self.sent_little(),
                 awaits_reply: self.awaits_reply,
-                goodbye: self.goodbye,
+                goodbye: self.goodbye(),
             },
             // A broker that has closed waits for no answer.
             RelayPath::ToClient => EndConditions {
@@ -322,7 +306,8 @@ impl Relay {
             RelayPath::ToClient => (&mut self.down, (&mut self.broker, &mut self.client)),
         };
         let had_ended = direction.has_ended();
-        let env = ForwardEnv { guard: &self.guard, packets: self.packets.as_deref_mut() };
+        let gate = self.leaving.as_mut().and_then(|leaving| leaving.gate(path));
+        let env = ForwardEnv { guard: &self.guard, packets: self.packets.as_deref_mut(), gate };
         let polled = direction.poll(path, streams, conditions, env);
         if direction.take_moved() {
             self.awaits_reply = path == RelayPath::ToBroker;
@@ -355,7 +340,7 @@ impl Relay {
 
     /// The connection no longer counts at its broker, unless it is going to be held.
     fn release_slot(&mut self) {
-        if !matches!(self.goodbye, BrokerGoodbye::Hold(_)) {
+        if self.goodbye() != BrokerGoodbye::Hold {
             self.slot = None;
         }
     }
@@ -398,17 +383,6 @@ impl Relay {
         self.guard.connection.from_client.get() <= SENT_AT_ONCE_MAX
     }
 
-    /// Whether the client can be notified now that the connection ends: it has taken all that its broker has sent, and no packet is
-    /// incomplete.
-    fn may_notify_client(&self) -> bool {
-        let now = self.guard.context.clock.now();
-        let is_time = self.leave_by.is_some_and(|by| now + WorkerClock::ticks(LINGER) >= by.get());
-        let is_between = !self.down.is_followed() || self.down.is_between_packets();
-        // The event loop is expected to poll again if there is more to read.
-        let has_all = self.client.unsent() == 0 && !self.guard.connection.is_scheduled();
-        !self.down.has_ended() && is_time && is_between && has_all
-    }
-
     /// Sends the client `close_notify` or a close frame, as far as its socket takes it now. Without `close_notify` the end would look like
     /// an attack.
     fn send_close(&mut self) {
@@ -448,31 +422,6 @@ impl Relay {
             self.enable_keep_alive();
         }
         self.check_stalled_sides(admitted)
-    }
-
-    /// Gives the client time to leave. Until it does, what it sends still reaches its broker; closing the socket at once would discard
-    /// that.
-    fn has_time_to_leave(&mut self, reason: CloseReason) -> bool {
-        let now = self.guard.context.clock.now();
-        if let Some(by) = self.leave_by {
-            return now < by.get();
-        }
-        if !self.guard.has_end() {
-            self.first_end.get_or_insert(reason);
-        }
-        self.plan_goodbye();
-        if self.is_mqtt() {
-            self.release_slot();
-        }
-        let (first_check, notify_at) = match self.goodbye {
-            BrokerGoodbye::Hold(_) => {
-                (WILL_PROPAGATION, now.saturating_add(WorkerClock::ticks(WILL_PROPAGATION)))
-            }
-            _ => (LINGER, now),
-        };
-        self.leave_by = NonZeroU32::new(notify_at.saturating_add(WorkerClock::ticks(LINGER)));
-        self.guard.close_after(first_check);
-        true
     }
 
     /// The client has sent too much and has not been read since.

@@ -1,6 +1,7 @@
 //! One side of a connection, client or broker: its socket, unsent bytes, and TLS and WebSocket if it uses them.
 
 use super::framing::{Framing, FramingEnd};
+use super::layers::TransportLayers;
 use super::pipe::SpliceOutcome;
 use super::position::FramingPosition;
 use super::send_buffer::SendBuffer;
@@ -14,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tidegate_wire::buffers::{Payload, ReadBuffers, with_scratch};
@@ -24,34 +26,7 @@ use tokio::time::Instant;
 pub(crate) struct Stream {
     socket: Socket,
     out: SendBuffer,
-    /// One pointer for both layers, because most connections have neither.
     transport: TransportLayers,
-}
-
-/// The layers between the application's bytes and the socket.
-#[derive(Debug, Default)]
-struct TransportLayers(Option<Box<Layers>>);
-
-#[derive(Debug, Default)]
-struct Layers {
-    /// TLS that is terminated here.
-    tls: Option<Box<TlsState>>,
-    /// WebSocket frames inside TLS.
-    framing: Option<Box<Framing>>,
-}
-
-impl TransportLayers {
-    fn tls(&mut self) -> Option<&mut TlsState> {
-        self.0.as_mut()?.tls.as_deref_mut()
-    }
-
-    fn framing(&mut self) -> Option<&mut Framing> {
-        self.0.as_mut()?.framing.as_deref_mut()
-    }
-
-    fn layers(&mut self) -> &mut Layers {
-        self.0.get_or_insert_default()
-    }
 }
 
 #[derive(Debug)]
@@ -195,42 +170,17 @@ impl Stream {
         if bytes.is_empty() {
             return Ok(());
         }
-        let sealed = self.sealed(bytes)?;
+        let sealed = self.transport.seal(bytes)?;
         self.out.append(sealed);
         let _pending = self.out.poll_flush(&self.socket)?;
         Ok(())
     }
 
-    /// Encrypts the bytes if the stream uses TLS.
-    fn sealed(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        let Some(tls) = self.transport.tls() else {
-            return Ok(bytes.to_vec());
-        };
-        let mut sealed = Vec::new();
-        let end = tls.seal(bytes, &mut sealed, 0)?;
-        sealed.truncate(end);
-        Ok(sealed)
-    }
-
-    /// The bytes that send `data` later, after everything that was sealed before. Nothing else may be sent in between.
-    pub(crate) fn seal_for_later(&mut self, data: &[u8]) -> io::Result<Vec<u8>> {
-        match self.transport.framing() {
-            None => self.sealed(data),
-            Some(framing) => {
-                let framed = framing.wrap_copy(data);
-                self.sealed(&framed)
-            }
-        }
-    }
-
-    /// The same for the closing messages of WebSocket and TLS.
-    pub(crate) fn seal_end(&mut self) -> io::Result<Vec<u8>> {
-        let closing = self.transport.framing().map_or_else(Vec::new, Framing::close);
-        let mut end = if closing.is_empty() { closing } else { self.sealed(&closing)? };
-        if let Some(tls) = self.transport.tls() {
-            tls.send_close_notify(&mut end);
-        }
-        Ok(end)
+    /// The socket and the layers of a broker's connection, for a hold. This stream must not be used any more.
+    pub(crate) fn detach(&mut self) -> io::Result<(OwnedFd, TransportLayers)> {
+        let socket = self.socket.duplicate()?;
+        self.socket.unwatch();
+        Ok((socket, std::mem::take(&mut self.transport)))
     }
 
     /// Reads the socket once and decrypts into [`ReadBuffers::plain`].
@@ -331,7 +281,7 @@ impl Stream {
 
     /// Closes the sending direction in order, with `close_notify`, and a close frame for a client.
     pub(crate) fn poll_shutdown(&mut self) -> Poll<io::Result<()>> {
-        let goodbye = self.seal_end()?;
+        let goodbye = self.transport.seal_end()?;
         let Self { socket, out, .. } = self;
         if !goodbye.is_empty() {
             let kept = out.unsent();

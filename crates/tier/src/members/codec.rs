@@ -16,6 +16,7 @@ use crate::admission::reported_violations::ReportedViolations;
 use crate::admission::{DemandReport, TopSource};
 use crate::endpoint::EndpointId;
 use crate::orders::Order;
+use crate::wills::filter::KeyFilter;
 use bincode::Options as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,8 @@ const HANDSHAKES: u16 = 3;
 const WILLS: u16 = 4;
 
 const CLAIMS: u16 = 5;
+
+const WILL_KEYS: u16 = 6;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -274,6 +277,7 @@ fn pack_pool(name: &str, record: &PoolRecord, sent_us: u64, with_endpoints: bool
                 .chain(source_usage)
                 .chain(wills)
                 .chain(claims)
+                .chain(facts.will_keys.as_bytes().map(|bytes| (WILL_KEYS, bytes.to_vec())))
                 .chain(others)
                 .collect()
         },
@@ -333,6 +337,7 @@ fn unpack_pool(
             handshakes,
             source_usage: source_usage.unwrap_or_default(),
             wills: wills.transpose()?.unwrap_or_default(),
+            will_keys: KeyFilter::from_bytes(&take(&mut sections, WILL_KEYS).unwrap_or_default()),
             claims,
         },
         sections,

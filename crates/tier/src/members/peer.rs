@@ -6,6 +6,7 @@ use crate::endpoint::EndpointId;
 use crate::members::claims::Claim;
 use crate::members::counts::{ConnectionCounts, EndpointList};
 use crate::members::will_filter::WillFilter;
+use crate::wills::filter::KeyFilter;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -48,8 +49,10 @@ pub struct PoolFacts {
     pub handshakes: Option<DemandReport>,
     /// Usage by the sources of its clients.
     pub source_usage: SourceUsage,
-    /// The clients whose wills the member holds after a planned close.
+    /// The logins of the clients whose wills the member holds after a planned close, for earlier releases.
     pub wills: WillFilter,
+    /// Their client ids and topics, for all pools; sent with the member's first pool only.
+    pub will_keys: KeyFilter,
     /// Its clients that wait for the answers of the other members, oldest first. `None`: its release makes and answers no claims.
     pub claims: Option<Vec<Claim>>,
 }

@@ -62,6 +62,7 @@ impl PoolRecord {
             || self.facts.handshakes != other.facts.handshakes
             || self.facts.source_usage != other.facts.source_usage
             || self.facts.wills != other.facts.wills
+            || self.facts.will_keys != other.facts.will_keys
             || self.facts.claims != other.facts.claims
             || self.differs_beside_counts(other)
     }

@@ -7,7 +7,6 @@ use crate::event::PeerVerdict;
 use crate::members::incompatible::Incompatibility;
 use crate::members::peer::{PeerCounts, PoolFacts, ReportedHealth, SourceUsage};
 use crate::members::record::{MemberTag, PoolRecord};
-use crate::members::will_filter::WillFilter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -227,13 +226,6 @@ impl ClusterView {
     pub fn source_usages<'a>(&'a self, pool: &'a str) -> Vec<&'a SourceUsage> {
         let records = self.records(pool);
         records.map(|(_, held)| &held.record.facts.source_usage).collect()
-    }
-
-    /// The members that hold wills of a pool's clients, with their addresses.
-    pub fn wills(&self, pool: &str) -> Vec<(SocketAddr, WillFilter)> {
-        let records = self.records(pool);
-        let filters = records.map(|(member, held)| (member.addr, held.record.facts.wills));
-        filters.filter(|(_, wills)| !wills.is_empty()).collect()
     }
 
     /// Number of members that count, with this one.

@@ -1,8 +1,7 @@
-//! The set of clients whose wills a member may hold, published to the other members, in 64 bytes for any number of them.
+//! The logins of the clients whose wills a member may hold, in 64 bytes for any number of them. A login selects one of 512 bits.
 //!
-//! A client's key selects one of 512 bits. A member that has its bit set is queried before the client's CONNECT is forwarded; it may turn
-//! out that the bit is another client's. So a planned close of some clients costs others nothing, and a drain of thousands costs one query
-//! per client.
+//! Earlier releases publish and read only this filter. Later ones use [`crate::wills::filter`] among themselves, because this one is full
+//! at 2000 holds.
 
 const BITS: usize = 512;
 
@@ -66,13 +65,12 @@ impl CountedFilter {
         self.filter
     }
 
-    /// Adds a client. `true`: the filter has changed.
-    pub fn add(&mut self, key: u64) -> bool {
+    /// Adds a client.
+    pub fn add(&mut self, key: u64) {
         let (word, bit) = position(key);
         let count = &mut self.counts[word * 64 + bit];
         *count += 1;
         self.filter.0[word] |= 1 << bit;
-        *count == 1
     }
 
     /// Removes a client that was added.
@@ -100,7 +98,7 @@ mod tests {
         for key in &keys {
             held.add(*key);
         }
-        assert!(!held.add(keys[0]), "known before");
+        held.add(keys[0]);
         held.remove(keys[0]);
         let decoded = WillFilter::from_bytes(&held.filter().to_bytes()).unwrap();
         assert!(keys.iter().all(|key| decoded.may_hold(*key)));

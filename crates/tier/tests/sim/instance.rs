@@ -22,8 +22,9 @@ use tidegate_tier::members::own_record::{OwnRecord, PoolReport};
 use tidegate_tier::members::peer::{PoolFacts, ReportedHealth};
 use tidegate_tier::members::protocol::{ClockReading, MemberProtocol};
 use tidegate_tier::members::view::ClusterView;
-use tidegate_tier::members::will_filter::CountedFilter;
 use tidegate_tier::orders::book::OrderBook;
+use tidegate_tier::wills::holders::WillHolder;
+use tidegate_tier::wills::table::WillTable;
 
 pub(crate) const POOL: &str = "brokers";
 
@@ -95,7 +96,9 @@ pub(crate) struct Process {
     /// Compares endpoints by their latency to clients of this instance, if enabled.
     pub(crate) slowness: Option<Slowness>,
     /// The clients whose wills it holds.
-    pub(crate) wills: CountedFilter,
+    pub(crate) wills: WillTable,
+    /// The other members that hold some.
+    pub(crate) holders: Vec<WillHolder>,
     /// The jobs that it publishes; `None`: it acts as a release that publishes none.
     pub(crate) jobs: Option<Vec<JobReport>>,
     traffic: Vec<EndpointTraffic>,
@@ -144,7 +147,8 @@ impl Instance {
             intake: setup.budget.map(|budget| Intake::new(budget, setup.seed, at)),
             source_limiter: SourceLimiter::default(),
             slowness: setup.evaluate_every.map(|_| Slowness::default()),
-            wills: CountedFilter::default(),
+            wills: WillTable::default(),
+            holders: Vec::new(),
             jobs: Some(Vec::new()),
             traffic: Vec::new(),
         });
@@ -222,7 +226,8 @@ impl Process {
                 demand,
                 handshakes: None,
                 source_usage: self.source_limiter.report(now),
-                wills: self.wills.filter(),
+                wills: self.wills.login_filter(),
+                will_keys: self.wills.key_filter(),
                 claims,
             },
         }]
@@ -231,6 +236,7 @@ impl Process {
     /// Applies the cluster view: counts for the picker, demands and sources for the limits, the rest as events for the pool.
     pub(crate) fn read_view(&mut self, own_id: &str, now: Instant) -> Vec<PoolEvent> {
         let view: ClusterView = self.protocol.view();
+        self.holders = WillHolder::all(&view, &self.holders);
         self.picker.set_peers(own_id, view.peer_counts(POOL));
         if let Some(intake) = &mut self.intake {
             intake.admission_queue.apply_reports(&view.demands(POOL, |facts| facts.demand), now);

@@ -220,6 +220,11 @@ impl<'a> Properties<'a> {
         self.four(id::SESSION_EXPIRY_INTERVAL)
     }
 
+    /// CONNECT: whether the client uses enhanced authentication. §3.1.2.11.9.
+    pub fn has_authentication_method(&self) -> bool {
+        self.find(id::AUTHENTICATION_METHOD).is_some()
+    }
+
     /// Will: how many seconds the broker waits before it publishes the will. §3.1.3.2.2.
     pub fn will_delay_interval(&self) -> Option<u32> {
         self.four(id::WILL_DELAY_INTERVAL)

@@ -1,9 +1,9 @@
 //! The messages between the old and the new process: lines of JSON on a Unix socket, with descriptors attached.
 
 use crate::admin::journal::Event;
-use crate::app::upgrade::wills::WillState;
 use crate::relay::ConnectionState;
 use crate::secret::Secret;
+use crate::wills::SealedWill;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -30,7 +30,8 @@ pub(crate) const LINE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum HandoverMessage {
-    /// The new process's first message: its protocol, name and release.
+    /// The new process's first message: its protocol, name and release. With the descriptor of a link for held wills, except in earlier
+    /// releases.
     Hello(u32, String, String),
     /// The old process's first message: the key of its session tickets, if no other instance has it.
     Tickets(#[serde(with = "exposed")] Secret),
@@ -45,8 +46,8 @@ pub(crate) enum HandoverMessage {
     ServingWith(u32),
     /// Like `ServingWith`, and the new process takes held wills. Only sent if the old process has reported that it passes them on.
     ServingAndHolding(u32),
-    /// Held wills, with one descriptor each. The reply is `Taken`.
-    Wills(Vec<WillState>),
+    /// Held wills, with one descriptor each, if there is neither a link nor a cluster. The reply is `Taken`.
+    Wills(Vec<SealedWill>),
     /// The old process's connections, with two descriptors each: the client's and the broker's. The first list is empty: it checks that the
     /// new process is alive, and the reply makes the takeover final.
     Connections(Vec<ConnectionState>),
@@ -86,6 +87,8 @@ pub(crate) struct InheritedState {
     /// The [`crate::relay::POSITION_LAYOUT`] of the connections to come; 0: they only move between packets and frames.
     pub(crate) position_layout: u32,
     pub(crate) passes_wills: bool,
+    /// The old process serves the link for held wills.
+    pub(crate) links_wills: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,16 +4,16 @@ use super::messages::{
     HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo, SocketRole,
 };
 use crate::app::listeners::share_port;
-use crate::app::upgrade::wills::WillState;
 use crate::listener;
 use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
 use crate::tls;
+use crate::wills::SealedWill;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::process::geteuid;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -47,6 +47,8 @@ pub(crate) struct OldProcess {
     /// It reports positions in packets and frames, and needs to know whether this process can read them.
     sends_positions: bool,
     passes_wills: bool,
+    /// This end of the link for held wills, until it is used.
+    pub(crate) link: Option<OwnedFd>,
 }
 
 /// What the old process does after the takeover.
@@ -55,7 +57,7 @@ pub(crate) enum OldProcessEvent {
     /// It passes on these connections.
     Connections(Vec<(ConnectionState, Sockets)>),
     /// It passes on these held wills.
-    Wills(Vec<(WillState, OwnedFd)>),
+    Wills(Vec<(SealedWill, OwnedFd)>),
     /// It may be alive, and keeps its connections.
     Keeps,
     /// It has ended.
@@ -84,9 +86,10 @@ impl OldProcess {
         let mut channel = HandoverChannel::new(stream)?;
         channel.set_timeout(TIMEOUT)?;
         let hello = HandoverMessage::Hello(PROTOCOL, name.to_owned(), release.to_owned());
+        let (link, other_end) = UnixStream::pair()?;
         // If the old process has ended, the next read fails.
-        channel.send(&hello, &[]).ok();
-        match Self::inherit(channel, path) {
+        channel.send(&hello, &[other_end.as_fd()]).ok();
+        match Self::inherit(channel, path, link.into()) {
             Err(HandoverError::Io(error)) if is_end(&error) => {
                 log_end();
                 Ok(None)
@@ -98,6 +101,7 @@ impl OldProcess {
     fn inherit(
         mut channel: HandoverChannel,
         path: &Path,
+        link: OwnedFd,
     ) -> Result<(Self, InheritedSockets), HandoverError> {
         let mut sockets = Vec::new();
         loop {
@@ -116,6 +120,7 @@ impl OldProcess {
                     path: path.to_owned(),
                     sends_positions: false,
                     passes_wills: false,
+                    link: Some(link),
                 };
                 return Ok((old_process, InheritedSockets(sockets)));
             }
@@ -290,7 +295,6 @@ mod tests {
     use crate::app::upgrade::handover::new_process::*;
     use std::io::Write as _;
     use std::net::Shutdown;
-    use std::os::fd::AsFd as _;
     use std::os::unix::net::UnixListener;
 
     #[test]
@@ -326,7 +330,10 @@ mod tests {
         other.shutdown(Shutdown::Read).unwrap();
         other.write_all(bytes).unwrap();
         let (channel, path) = (HandoverChannel::new(own).unwrap(), path.to_owned());
-        (OldProcess { channel, path, sends_positions: false, passes_wills: false }, other)
+        (
+            OldProcess { channel, path, sends_positions: false, passes_wills: false, link: None },
+            other,
+        )
     }
 
     #[test]

@@ -4,16 +4,16 @@ use super::messages::{
     FDS_PER_MESSAGE, HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo,
     SocketRole,
 };
-use crate::app::upgrade::wills::WillState;
-use crate::pool::{HeldWill, WillKey};
 use crate::relay::{MigratedConnection, POSITION_LAYOUT, Sockets};
 use crate::tls;
+use crate::wills::{ExportedWill, SuccessorLink, Wills};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixListener;
 
@@ -39,6 +39,8 @@ pub(crate) struct NewProcess {
     /// The layout of positions that it reads; 0: none.
     position_layout: u32,
     pub(crate) takes_wills: bool,
+    /// `None`: it is of an earlier release.
+    pub(crate) link: Option<SuccessorLink>,
 }
 
 impl OutgoingSockets {
@@ -99,7 +101,7 @@ impl NewProcess {
     pub(crate) const WILLS: usize = FDS_PER_MESSAGE;
 
     const fn new(channel: HandoverChannel) -> Self {
-        Self { channel, position_layout: 0, takes_wills: false }
+        Self { channel, position_layout: 0, takes_wills: false, link: None }
     }
 
     /// Whether connections can move in the middle of a packet or frame.
@@ -119,10 +121,11 @@ impl NewProcess {
         stream: UnixStream,
         own_name: &str,
         outgoing: OutgoingSockets,
+        wills: &Arc<Wills>,
         serves: impl Fn(&str) -> bool,
     ) -> io::Result<Self> {
         let mut new_process = Self::new(HandoverChannel::new(stream)?);
-        let prepared = new_process.prepare(own_name, outgoing);
+        let prepared = new_process.prepare(own_name, outgoing, wills);
         let lost = prepared.map(|without| without.into_iter().find(|pool| serves(pool)));
         match lost {
             Ok(None) => Ok(new_process),
@@ -145,6 +148,7 @@ impl NewProcess {
         &mut self,
         own_name: &str,
         OutgoingSockets(sockets): OutgoingSockets,
+        wills: &Arc<Wills>,
     ) -> io::Result<Vec<String>> {
         let channel = &mut self.channel;
         channel.set_timeout(PREPARE_TIMEOUT)?;
@@ -156,6 +160,7 @@ impl NewProcess {
                 )));
             }
         };
+        self.link = channel.next_fd().map(|socket| wills.link_successor(socket));
         tracing::info!(release, sockets = sockets.len(), "a new process prepares to take over");
         channel.send(&HandoverMessage::Tickets(tls::local_secret().clone()), &[])?;
         for part in sockets.chunks(FDS_PER_MESSAGE) {
@@ -198,14 +203,10 @@ impl NewProcess {
         }
     }
 
-    /// Passes on up to [`NewProcess::WILLS`] held wills. `false`: they stay here. Blocks.
-    pub(crate) fn send_wills(
-        self,
-        pool: &str,
-        wills: &[(WillKey, HeldWill)],
-    ) -> (Option<Self>, bool) {
-        let state = wills.iter().map(|(key, will)| WillState::of(pool, *key, will));
-        let sockets: Vec<_> = wills.iter().map(|(_, will)| will.socket.as_fd()).collect();
+    /// Passes on up to [`NewProcess::WILLS`] held wills. `false`: it has not taken them. Blocks.
+    pub(crate) fn send_wills(self, wills: &[ExportedWill]) -> (Option<Self>, bool) {
+        let state = wills.iter().map(|will| will.state.clone());
+        let sockets: Vec<_> = wills.iter().map(AsFd::as_fd).collect();
         let (new_process, taken) =
             self.transfer(&HandoverMessage::Wills(state.collect()), &sockets);
         (new_process, taken.is_some())

@@ -1,15 +1,15 @@
 //! Reads the CONNECT, applies the operator's rules, and keeps it for the broker.
 
 use crate::close_reason::CloseReason;
-use crate::pool::WillKey;
 use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{ConnectInfo, JoinRefusal, PendingClient, route_key};
 use crate::relay::connect::preface::closed_in_backlog;
 use crate::relay::connect::route;
-use crate::relay::connection::SessionAndWill;
+use crate::relay::connection::{SessionAndWill, WillRecord, WillTopic};
 use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
 use crate::relay::identity::NameField;
 use std::io;
+use tidegate_tier::wills::WillKey;
 use tidegate_wire::mqtt;
 use tidegate_wire::mqtt::{
     Connect, ConnectError, Decoded, RewriteContext, Version, decode_connect, packet_bytes_max,
@@ -129,9 +129,11 @@ fn handle_connect(
 ) -> Result<(), JoinRefusal> {
     record_connect(guard, connect);
     route::by_rules(client, guard)?;
-    if connect.will.is_some() || guard.context.pools_with_wills().next().is_some() {
+    if connect.will.is_some() || guard.context.wills.is_any() {
         let mut details = guard.connection.details();
-        details.will_key = will_key(connect, details.identity.get(NameField::Certificate));
+        let login = will_key(connect, details.identity.get(NameField::Certificate));
+        details.will =
+            Some(Box::new(WillRecord { login, topic: connect.will.as_ref().map(WillTopic::of) }));
     }
     client.connect_info = Some(ConnectInfo {
         version: connect.version,
@@ -165,12 +167,13 @@ fn record_connect(guard: &ConnectionGuard, connect: &Connect<'_>) {
     }
 }
 
-/// Identifies the client when it comes back. `None`: it has no client id. The broker assigns another one each time, and the client does not
-/// take over its former session.
+/// The client's login. `None`: a later CONNECT would not show that it is the same client, because it has no client id, or proves who it is
+/// by enhanced authentication.
 fn will_key(connect: &Connect<'_>, common_name: Option<&str>) -> Option<WillKey> {
     let Connect { client_id, username, password, .. } = *connect;
     let common_name = common_name.map(str::as_bytes);
-    (!client_id.is_empty()).then(|| WillKey::of([Some(client_id), username, password, common_name]))
+    let is_identified = !client_id.is_empty() && !connect.properties.has_authentication_method();
+    is_identified.then(|| WillKey::of([Some(client_id), username, password, common_name]))
 }
 
 fn refuse(error: ConnectError, bytes: &[u8]) -> JoinRefusal {

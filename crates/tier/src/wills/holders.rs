@@ -1,0 +1,81 @@
+//! The other members that hold wills, and which of them a comeback concerns.
+
+use super::filter::KeyFilter;
+use super::{Comeback, ComebackStage};
+use crate::members::view::{ClusterView, Member, MemberState};
+use crate::members::will_filter::WillFilter;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// A member that holds wills, or waits for clients with kept sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WillHolder {
+    /// Where queries go.
+    pub addr: SocketAddr,
+    /// Whether a reply can be expected now. If not, no client waits for it.
+    pub is_responsive: bool,
+    /// What it has published.
+    pub filter: HolderFilter,
+    id: Arc<str>,
+}
+
+/// What a holder has published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HolderFilter {
+    /// Client ids and topics, over all pools.
+    Keys(KeyFilter),
+    /// An earlier release: the logins of each pool.
+    Logins(Vec<(Arc<str>, WillFilter)>),
+}
+
+impl WillHolder {
+    /// The holders in a view. A member without records stays as it was `before`: a lost one may only be stalled, and a new process stands in
+    /// for the holds of its old one.
+    pub fn all(view: &ClusterView, before: &[Self]) -> Vec<Self> {
+        let of_member = |member: &Member| {
+            if member.state == MemberState::Gone || !member.pools.is_empty() {
+                return Self::of(member);
+            }
+            let earlier = before.iter().find(|earlier| earlier.id == member.id)?;
+            let is_responsive = member.state.counts() && !member.is_unresponsive;
+            Some(Self { addr: member.addr, is_responsive, ..earlier.clone() })
+        };
+        view.members.iter().filter_map(of_member).collect()
+    }
+
+    fn of(member: &Member) -> Option<Self> {
+        let facts = || member.pools.iter().map(|(pool, held)| (pool, &held.record.facts));
+        facts()
+            .find(|(_, facts)| !facts.wills.is_empty() || facts.will_keys.as_bytes().is_some())?;
+        let keys =
+            facts().map(|(_, facts)| &facts.will_keys).find(|keys| keys.as_bytes().is_some());
+        let logins = || {
+            let holding = facts().filter(|(_, facts)| !facts.wills.is_empty());
+            HolderFilter::Logins(
+                holding.map(|(pool, facts)| (Arc::clone(pool), facts.wills)).collect(),
+            )
+        };
+        Some(Self {
+            addr: member.addr,
+            is_responsive: !member.is_unresponsive,
+            filter: keys.cloned().map_or_else(logins, HolderFilter::Keys),
+            id: Arc::clone(&member.id),
+        })
+    }
+
+    /// Whether the comeback may change anything at this member.
+    pub fn is_concerned(&self, comeback: &Comeback) -> bool {
+        let Comeback { keys, stage } = comeback;
+        match &self.filter {
+            HolderFilter::Keys(filter) => {
+                let topic = keys.topic.filter(|_| *stage == ComebackStage::Accepted);
+                [keys.id, topic].into_iter().flatten().any(|key| filter.may_have(key))
+            }
+            // All that it can do is to send a DISCONNECT.
+            HolderFilter::Logins(_) if *stage == ComebackStage::Refused => false,
+            HolderFilter::Logins(pools) => keys
+                .login
+                .is_some_and(|login| pools.iter().any(|(_, wills)| wills.may_hold(login.0.get()))),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! When the hold of a will ends, and how. A hold keeps a broker's connection open after a planned close, until the client is back.
+//!
+//! The last word must be true: in doubt before the client is back, the will is published, and once it is back, never.
+//!
+//! | a CONNECT has | the hold ends |
+//! |---|---|
+//! | its client id, credentials and will topic | with a DISCONNECT, before the CONNECT goes on |
+//! | its client id, and anything else differs | with the will, before the CONNECT goes on |
+//! | the same, if the will has a delay or the CONNECT has no will | with a DISCONNECT, once a broker has accepted the client |
+//! | another client id, and the topic of its retained will | the same |
+//!
+//! Reading order: [`ClosedClient::ending`] (this rule), [`table`] (the holds of one instance), [`filter`] (what it publishes about them),
+//! [`holders`] (which members to query).
+
+pub mod filter;
+pub mod holders;
+pub mod table;
+
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
+use xxhash_rust::xxh3::Xxh3Default;
+
+/// A hash of something by which a client is recognised. It is the same in all processes and releases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct WillKey(pub NonZeroU64);
+
+impl WillKey {
+    /// Of a client id. `None`: it is empty, so it identifies no client.
+    pub fn of_id(client_id: &str) -> Option<Self> {
+        (!client_id.is_empty()).then(|| Self::of([Some(client_id.as_bytes())]))
+    }
+
+    /// Of a will's topic.
+    pub fn of_topic(topic: &[u8]) -> Self {
+        Self::of([None, Some(topic)])
+    }
+
+    /// Of these parts, in order.
+    pub fn of<const PARTS: usize>(parts: [Option<&[u8]>; PARTS]) -> Self {
+        let mut hasher = Xxh3Default::new();
+        for part in parts {
+            // With its length, so that no two clients have the same text in different parts.
+            let length = part.map_or(u64::MAX, |part| part.len() as u64);
+            hasher.update(&length.to_le_bytes());
+            hasher.update(part.unwrap_or_default());
+        }
+        Self(NonZeroU64::new(hasher.digest()).unwrap_or(NonZeroU64::MIN))
+    }
+}
+
+/// What a client is recognised by. An earlier release knows only `login`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientKeys {
+    /// Its client id.
+    pub id: Option<WillKey>,
+    /// Client id, user name, password and the common name of its certificate. With the password, an attacker cannot suppress a will by a
+    /// CONNECT that the broker then refuses.
+    pub login: Option<WillKey>,
+    /// The topic of its will.
+    pub topic: Option<WillKey>,
+}
+
+impl ClientKeys {
+    fn is_same_client(&self, other: &Self) -> bool {
+        is_same(self.id, other.id) || is_same(self.login, other.login)
+    }
+}
+
+fn is_same(one: Option<WillKey>, other: Option<WillKey>) -> bool {
+    one.is_some() && one == other
+}
+
+/// A client that was closed on purpose.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClosedClient {
+    /// What it is recognised by.
+    pub keys: ClientKeys,
+    /// Its will is retained.
+    pub is_retained: bool,
+    /// The broker would publish its will some time after the end of the connection.
+    pub has_delay: bool,
+}
+
+/// A connection that may be the return of a closed client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comeback {
+    /// From its CONNECT.
+    pub keys: ClientKeys,
+    /// How far it has come.
+    pub stage: ComebackStage,
+}
+
+/// How far a [`Comeback`] has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ComebackStage {
+    /// Its CONNECT waits for the end of the hold.
+    Connecting,
+    /// A broker has accepted it.
+    Accepted,
+    /// No broker has.
+    Refused,
+}
+
+/// How a hold ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldEnding {
+    /// The broker gets a DISCONNECT, and forgets the will.
+    Disconnect,
+    /// The connection just ends, and the broker publishes the will.
+    Will,
+}
+
+impl ClosedClient {
+    /// How this client's hold ends because of a comeback. `None`: it goes on.
+    pub fn ending(&self, comeback: &Comeback) -> Option<HoldEnding> {
+        let (own, new) = (&self.keys, &comeback.keys);
+        let is_client = own.is_same_client(new);
+        let knows_topics = own.id.is_some() && new.id.is_some();
+        let is_unchanged =
+            is_same(own.login, new.login) && (own.topic == new.topic || !knows_topics);
+        let replaces_will = self.is_retained && is_same(own.topic, new.topic);
+        match comeback.stage {
+            ComebackStage::Connecting if is_unchanged => Some(HoldEnding::Disconnect),
+            // A delayed will would follow the client's new connection.
+            ComebackStage::Connecting if is_client && !self.has_delay => Some(HoldEnding::Will),
+            ComebackStage::Accepted if is_client || replaces_will => Some(HoldEnding::Disconnect),
+            ComebackStage::Refused if is_client => Some(HoldEnding::Will),
+            _ => None,
+        }
+    }
+
+    /// The keys by which a comeback can end its hold.
+    fn lookup_keys(&self) -> ClientKeys {
+        ClientKeys { topic: self.keys.topic.filter(|_| self.is_retained), ..self.keys }
+    }
+}
+
+#[cfg(test)]
+mod tests;

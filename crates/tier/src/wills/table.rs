@@ -1,0 +1,424 @@
+//! The closed clients that one process waits for, over all pools: held wills, and kept sessions on a broker that is being emptied.
+//!
+//! During an upgrade, the table also has the keys of the old process's entries, so that members and clients find those here.
+
+use super::filter::{KeyFilter, KeyFilterBuilder};
+use super::{ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey, is_same};
+use crate::endpoint::EndpointId;
+use crate::members::will_filter::{CountedFilter, WillFilter};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::BitOrAssign;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a cancelled will waits for the broker's answer to its client. Without one it counts as released.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a session is remembered after its client was due.
+const OVERDUE_FOR: Duration = Duration::from_secs(600);
+
+/// Identifies an entry. Later entries have higher numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct EntryNumber(u64);
+
+/// What became of a held will.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldOutcome {
+    /// The broker has read a DISCONNECT.
+    Released,
+    /// The connection ended without one.
+    Published,
+    /// The broker ended the connection first, or did not confirm the DISCONNECT.
+    Lost,
+}
+
+/// The holds of one pool: now, and their outcomes since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WillCounts {
+    /// Held now, or about to be.
+    pub held: usize,
+    /// The client came back, and the will was not published.
+    pub released: u64,
+    /// The will was cancelled for a client that no broker then accepted.
+    pub refused: u64,
+    /// See [`HoldOutcome::Published`].
+    pub published: u64,
+    /// See [`HoldOutcome::Lost`].
+    pub lost: u64,
+}
+
+/// Clients with kept sessions that were closed on a broker and are not back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionsAway {
+    /// They still have time.
+    pub awaited: usize,
+    /// They have had their time.
+    pub overdue: usize,
+}
+
+/// What a table knew about a comeback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recognition {
+    /// It waited for this client id, so the client does not replace another one with the same will topic.
+    pub is_known: bool,
+    /// The client's will is cancelled.
+    pub is_cancelled: bool,
+}
+
+impl BitOrAssign for Recognition {
+    fn bitor_assign(&mut self, other: Self) {
+        self.is_known |= other.is_known;
+        self.is_cancelled |= other.is_cancelled;
+    }
+}
+
+/// What has to be done about a comeback.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ComebackEffects {
+    /// What the table knew.
+    pub recognition: Recognition,
+    /// Holds that end, now or since earlier, and how. A CONNECT waits for them.
+    pub ending: Vec<(EntryNumber, HoldEnding)>,
+    /// Holds that would end with the will if the comeback were fresh.
+    pub doubtful: Vec<EntryNumber>,
+    /// The old process has to be informed.
+    pub concerns_predecessor: bool,
+}
+
+/// A change of the keys, for the next process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyChange {
+    /// There is a new entry.
+    Added(EntryNumber, ClientKeys),
+    /// It is gone.
+    Removed(EntryNumber),
+}
+
+#[derive(Debug)]
+struct Entry {
+    keys: ClientKeys,
+    /// When the closed connection began. A comeback from before is an old message about an earlier connection.
+    connected_at: Option<Instant>,
+    kind: EntryKind,
+}
+
+#[derive(Debug)]
+enum EntryKind {
+    Hold(Hold),
+    /// A hold of this pool has ended with a DISCONNECT, and the client waits for its broker's answer.
+    Cancelled(Arc<str>),
+    Session {
+        endpoint: EndpointId,
+        due_at: Instant,
+    },
+    Predecessor,
+}
+
+#[derive(Debug)]
+struct Hold {
+    pool: Arc<str>,
+    client: ClosedClient,
+    ending: Option<HoldEnding>,
+    /// How far the client has come whose CONNECT cancelled the will.
+    verdict: Option<ComebackStage>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct WillTable {
+    /// Counts insertions and removals.
+    version: u64,
+    entries: BTreeMap<EntryNumber, Entry>,
+    by_key: BTreeSet<(WillKey, EntryNumber)>,
+    /// When entries are forgotten. Holds are not: their connections end them.
+    expiries: BTreeSet<(Instant, EntryNumber)>,
+    keys: KeyFilterBuilder,
+    logins: CountedFilter,
+    counts: BTreeMap<Arc<str>, WillCounts>,
+    /// `None`: no other process follows this table.
+    changes: Option<Vec<KeyChange>>,
+}
+
+impl WillTable {
+    /// Adds a hold, which stays until [`Self::finish`].
+    pub fn add_hold(
+        &mut self,
+        pool: &str,
+        client: ClosedClient,
+        connected_at: Option<Instant>,
+    ) -> EntryNumber {
+        let pool = self
+            .counts
+            .get_key_value(pool)
+            .map_or_else(|| pool.into(), |(pool, _)| Arc::clone(pool));
+        self.counts_of(&pool).held += 1;
+        let kind = EntryKind::Hold(Hold { pool, client, ending: None, verdict: None });
+        self.insert(Entry { keys: client.lookup_keys(), connected_at, kind })
+    }
+
+    /// Adds a kept session whose client should be back by `due_at`.
+    pub fn add_session(
+        &mut self,
+        id: WillKey,
+        endpoint: EndpointId,
+        connected_at: Instant,
+        due_at: Instant,
+    ) {
+        let keys = ClientKeys { id: Some(id), ..ClientKeys::default() };
+        let kind = EntryKind::Session { endpoint, due_at };
+        let number = self.insert(Entry { keys, connected_at: Some(connected_at), kind });
+        self.expiries.insert((due_at + OVERDUE_FOR, number));
+    }
+
+    /// Adds the keys of an entry of the old process. They stay until [`Self::finish`].
+    pub fn add_predecessor(&mut self, keys: ClientKeys) -> EntryNumber {
+        self.insert(Entry { keys, connected_at: None, kind: EntryKind::Predecessor })
+    }
+
+    fn insert(&mut self, entry: Entry) -> EntryNumber {
+        let (number, keys) = (EntryNumber(self.version), entry.keys);
+        self.version += 1;
+        self.by_key.extend(
+            [keys.id, keys.login, keys.topic].into_iter().flatten().map(|key| (key, number)),
+        );
+        [keys.id, keys.topic].into_iter().flatten().for_each(|key| self.keys.add(key));
+        if let Some(login) = keys.login {
+            self.logins.add(login.0.get());
+        }
+        if let Some(changes) = &mut self.changes {
+            changes.push(KeyChange::Added(number, keys));
+        }
+        self.entries.insert(number, entry);
+        number
+    }
+
+    fn remove(&mut self, number: EntryNumber) -> Option<EntryKind> {
+        let Entry { keys, kind, .. } = self.entries.remove(&number)?;
+        self.version += 1;
+        for key in [keys.id, keys.login, keys.topic].into_iter().flatten() {
+            self.by_key.remove(&(key, number));
+        }
+        [keys.id, keys.topic].into_iter().flatten().for_each(|key| self.keys.remove(key));
+        if let Some(login) = keys.login {
+            self.logins.remove(login.0.get());
+        }
+        if let Some(changes) = &mut self.changes {
+            changes.push(KeyChange::Removed(number));
+        }
+        if self.entries.is_empty() {
+            self.expiries.clear();
+        }
+        Some(kind)
+    }
+
+    fn counts_of(&mut self, pool: &Arc<str>) -> &mut WillCounts {
+        self.counts.entry(Arc::clone(pool)).or_default()
+    }
+
+    fn with_key(&self, key: Option<WillKey>) -> impl Iterator<Item = EntryNumber> {
+        let all = |key| self.by_key.range((key, EntryNumber(0))..=(key, EntryNumber(u64::MAX)));
+        key.into_iter().flat_map(all).map(|(_, number)| *number)
+    }
+
+    /// Applies a comeback whose connection began `at`. `is_fresh`: its client cannot have been accepted since it was sent.
+    pub fn on_comeback(
+        &mut self,
+        comeback: &Comeback,
+        at: Instant,
+        is_fresh: bool,
+    ) -> ComebackEffects {
+        let is_earlier = |number: &EntryNumber| {
+            self.entries[number].connected_at.is_none_or(|connected_at| connected_at < at)
+        };
+        let ClientKeys { id, login, topic } = comeback.keys;
+        let mut found: BTreeSet<_> =
+            self.with_key(id).chain(self.with_key(login)).filter(is_earlier).collect();
+        if comeback.stage == ComebackStage::Accepted && found.is_empty() {
+            // A client replaces one other. If many share a topic, the wills of those that stay away are still published.
+            let is_open = |number: &EntryNumber| match &self.entries[number].kind {
+                EntryKind::Hold(hold) => hold.ending.is_none(),
+                kind => matches!(kind, EntryKind::Predecessor),
+            };
+            found.extend(self.with_key(topic).filter(is_earlier).find(is_open));
+        }
+        let mut effects = ComebackEffects::default();
+        for number in found {
+            self.apply(number, comeback, is_fresh, &mut effects);
+        }
+        effects
+    }
+
+    fn apply(
+        &mut self,
+        number: EntryNumber,
+        comeback: &Comeback,
+        is_fresh: bool,
+        effects: &mut ComebackEffects,
+    ) {
+        let Some(Entry { keys, kind, .. }) = self.entries.get_mut(&number) else {
+            return;
+        };
+        let (stage, has_login) = (comeback.stage, is_same(keys.login, comeback.keys.login));
+        let is_verdict = has_login && stage != ComebackStage::Connecting;
+        effects.recognition.is_known |= keys.is_same_client(&comeback.keys);
+        match kind {
+            EntryKind::Predecessor => effects.concerns_predecessor = true,
+            EntryKind::Session { .. } if stage == ComebackStage::Accepted => {
+                drop(self.remove(number));
+            }
+            EntryKind::Cancelled(_) if is_verdict => self.settle(number, stage),
+            EntryKind::Session { .. } | EntryKind::Cancelled(_) => {}
+            EntryKind::Hold(hold) => {
+                if is_verdict && hold.verdict.is_some() {
+                    hold.verdict = Some(stage);
+                }
+                match (hold.ending, hold.client.ending(comeback)) {
+                    (None, Some(HoldEnding::Will)) if !is_fresh => effects.doubtful.push(number),
+                    (None, Some(ending)) => {
+                        hold.ending = Some(ending);
+                        // An earlier release reports no verdict.
+                        let awaits_verdict =
+                            stage == ComebackStage::Connecting && comeback.keys.id.is_some();
+                        hold.verdict = awaits_verdict.then_some(stage);
+                    }
+                    _ => {}
+                }
+                effects.recognition.is_cancelled |=
+                    has_login && hold.ending == Some(HoldEnding::Disconnect);
+                effects.ending.extend(hold.ending.map(|ending| (number, ending)));
+            }
+        }
+    }
+
+    fn settle(&mut self, number: EntryNumber, verdict: ComebackStage) {
+        if let Some(EntryKind::Cancelled(pool)) = self.remove(number) {
+            let counts = self.counts_of(&pool);
+            match verdict {
+                ComebackStage::Refused => counts.refused += 1,
+                ComebackStage::Accepted | ComebackStage::Connecting => counts.released += 1,
+            }
+        }
+    }
+
+    /// Decides how a hold ends. Returns its pool, or `None` if that was decided before.
+    pub fn end(&mut self, number: EntryNumber, ending: HoldEnding) -> Option<Arc<str>> {
+        match &mut self.entries.get_mut(&number)?.kind {
+            EntryKind::Hold(hold) if hold.ending.is_none() => {
+                hold.ending = Some(ending);
+                Some(Arc::clone(&hold.pool))
+            }
+            _ => None,
+        }
+    }
+
+    /// Removes a hold whose connection has ended, or an entry of the old process. Without an outcome, nothing is counted.
+    pub fn finish(&mut self, number: EntryNumber, outcome: Option<HoldOutcome>, now: Instant) {
+        let Some(Entry { kind, .. }) = self.entries.get_mut(&number) else {
+            return;
+        };
+        let EntryKind::Hold(Hold { pool, verdict, .. }) = kind else {
+            return drop(self.remove(number));
+        };
+        let (pool, verdict) = (Arc::clone(pool), *verdict);
+        *kind = EntryKind::Cancelled(Arc::clone(&pool));
+        let counts = self.counts_of(&pool);
+        counts.held -= 1;
+        counts.published += u64::from(outcome == Some(HoldOutcome::Published));
+        counts.lost += u64::from(outcome == Some(HoldOutcome::Lost));
+        match (outcome, verdict.unwrap_or(ComebackStage::Accepted)) {
+            (Some(HoldOutcome::Released), ComebackStage::Connecting) => {
+                self.expiries.insert((now + VERDICT_TIMEOUT, number));
+            }
+            (Some(HoldOutcome::Released), verdict) => self.settle(number, verdict),
+            _ => drop(self.remove(number)),
+        }
+    }
+
+    /// Forgets what has been waited for long enough.
+    pub fn expire(&mut self, now: Instant) {
+        while let Some((_, number)) = self.expiries.first().copied().filter(|(at, _)| *at <= now) {
+            self.expiries.pop_first();
+            self.settle(number, ComebackStage::Accepted);
+        }
+    }
+
+    /// Changes whenever an entry is added or removed.
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether there is no entry.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The holds whose ending is not decided, oldest first.
+    pub fn open_holds(&self) -> impl Iterator<Item = EntryNumber> {
+        let is_open = |kind: &EntryKind| matches!(kind, EntryKind::Hold(Hold { ending: None, .. }));
+        self.entries
+            .iter()
+            .filter(move |(_, entry)| is_open(&entry.kind))
+            .map(|(number, _)| *number)
+    }
+
+    /// The client id of an entry, and when its connection began.
+    pub fn client_of(&self, number: EntryNumber) -> Option<(WillKey, Instant)> {
+        let entry = self.entries.get(&number)?;
+        entry.keys.id.zip(entry.connected_at)
+    }
+
+    /// The pool of a hold, and its client's login.
+    pub fn login_of(&self, number: EntryNumber) -> Option<(String, WillKey)> {
+        match &self.entries.get(&number)?.kind {
+            EntryKind::Hold(hold) => Some((hold.pool.to_string(), hold.client.keys.login?)),
+            _ => None,
+        }
+    }
+
+    /// The latest entry with this key.
+    pub fn find(&self, key: WillKey) -> Option<EntryNumber> {
+        self.with_key(Some(key)).last()
+    }
+
+    /// The counts of the pools that have had a hold.
+    pub const fn counts(&self) -> &BTreeMap<Arc<str>, WillCounts> {
+        &self.counts
+    }
+
+    /// The clients with kept sessions on this broker that are not back.
+    pub fn sessions_away(&self, broker: EndpointId, now: Instant) -> SessionsAway {
+        let mut away = SessionsAway::default();
+        for entry in self.entries.values() {
+            match entry.kind {
+                EntryKind::Session { endpoint, due_at } if endpoint == broker && now < due_at => {
+                    away.awaited += 1;
+                }
+                EntryKind::Session { endpoint, .. } if endpoint == broker => away.overdue += 1,
+                _ => {}
+            }
+        }
+        away
+    }
+
+    /// The filter for other members.
+    pub fn key_filter(&mut self) -> KeyFilter {
+        self.keys.filter()
+    }
+
+    /// The filter for members of earlier releases.
+    pub const fn login_filter(&self) -> WillFilter {
+        self.logins.filter()
+    }
+
+    /// Starts or stops recording changes. A start records all entries as added.
+    pub fn record_changes(&mut self, is_on: bool) {
+        let all = self.entries.iter().map(|(number, entry)| KeyChange::Added(*number, entry.keys));
+        self.changes = is_on.then(|| all.collect());
+    }
+
+    /// The changes since the last call.
+    pub fn take_changes(&mut self) -> Vec<KeyChange> {
+        self.changes.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}

@@ -1,0 +1,195 @@
+//! Tests of the rule and of the table.
+
+#![expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
+
+use super::ComebackStage::{Accepted, Connecting, Refused};
+use super::HoldEnding::{Disconnect, Will};
+use super::table::{HoldOutcome, KeyChange, SessionsAway, WillCounts, WillTable};
+use super::*;
+use crate::endpoint::EndpointId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn keys(id: &str, password: &str, topic: &str) -> ClientKeys {
+    ClientKeys {
+        id: WillKey::of_id(id),
+        login: Some(WillKey::of([Some(id.as_bytes()), Some(password.as_bytes())])),
+        topic: (!topic.is_empty()).then(|| WillKey::of_topic(topic.as_bytes())),
+    }
+}
+
+fn retained(id: &str, topic: &str) -> ClosedClient {
+    ClosedClient { keys: keys(id, "pw", topic), is_retained: true, has_delay: false }
+}
+
+fn counts(table: &WillTable) -> WillCounts {
+    table.counts()["p"]
+}
+
+#[test]
+fn a_hold_ends_as_the_table_of_the_module_says() {
+    let plain = ClosedClient { is_retained: false, ..retained("a", "t") };
+    let delayed = ClosedClient { has_delay: true, ..plain };
+    let released = ClientKeys { id: None, topic: None, ..plain.keys };
+    let handed_over = ClosedClient { keys: released, ..plain };
+    let (cancel, will) = (Some(Disconnect), Some(Will));
+    for (closed, new, endings) in [
+        (plain, keys("a", "pw", "t"), [cancel, cancel, will]),
+        (delayed, keys("a", "pw", "t"), [cancel, cancel, will]),
+        (plain, keys("a", "new", "t"), [will, cancel, will]),
+        (plain, keys("a", "pw", "other"), [will, cancel, will]),
+        (delayed, keys("a", "new", "t"), [None, cancel, will]),
+        (retained("a", "t"), keys("b", "pw", "t"), [None, cancel, None]),
+        (retained("a", "t"), keys("b", "pw", "other"), [None; 3]),
+        (plain, keys("b", "pw", "t"), [None; 3]),
+        (plain, released, [cancel, cancel, will]),
+        (handed_over, keys("a", "pw", "t"), [cancel, cancel, will]),
+        (handed_over, ClientKeys::default(), [None; 3]),
+    ] {
+        let found = [Connecting, Accepted, Refused]
+            .map(|stage| closed.ending(&Comeback { keys: new, stage }));
+        assert_eq!(found, endings, "{closed:?} {new:?}");
+    }
+}
+
+#[test]
+fn keys_are_a_contract_between_releases() {
+    let login = WillKey::of([Some(b"meter"), Some(b"user"), None, None]);
+    let all = [WillKey::of_id("meter").unwrap(), WillKey::of_topic(b"meter"), login];
+    assert_eq!(
+        all.map(|key| key.0.get()),
+        [5_525_219_842_276_109_961, 7_001_260_599_978_897_416, 7_978_441_886_704_359_973]
+    );
+}
+
+#[test]
+fn a_cancelled_will_is_counted_by_the_answer_to_its_client() {
+    let (now, client) = (Instant::now(), retained("a", "t"));
+    for (verdict, is_early) in
+        [(Accepted, true), (Accepted, false), (Refused, true), (Refused, false)]
+    {
+        let mut table = WillTable::default();
+        let number = table.add_hold("p", client, None);
+        let effects =
+            table.on_comeback(&Comeback { keys: client.keys, stage: Connecting }, now, true);
+        assert!(effects.recognition.is_cancelled);
+        if !is_early {
+            table.finish(number, Some(HoldOutcome::Released), now);
+            assert_eq!(counts(&table), WillCounts::default());
+        }
+        table.on_comeback(&Comeback { keys: keys("a", "guess", "t"), stage: Refused }, now, true);
+        table.on_comeback(&Comeback { keys: client.keys, stage: verdict }, now, true);
+        if is_early {
+            table.finish(number, Some(HoldOutcome::Released), now);
+        }
+        let (released, refused) = (u64::from(verdict == Accepted), u64::from(verdict == Refused));
+        assert_eq!(counts(&table), WillCounts { released, refused, ..WillCounts::default() });
+        assert!(table.is_empty());
+    }
+}
+
+#[test]
+fn a_stale_comeback_publishes_no_will_and_an_old_one_ends_no_later_hold() {
+    let (now, mut table) = (Instant::now(), WillTable::default());
+    let number = table.add_hold("p", retained("a", "t"), Some(now + SECOND));
+    let comeback = |stage| Comeback { keys: keys("a", "new", "t"), stage };
+    assert_eq!(table.on_comeback(&comeback(Accepted), now, true).ending, []);
+    let stale = table.on_comeback(&comeback(Connecting), now + 2 * SECOND, false);
+    assert_eq!((stale.ending, stale.doubtful), (vec![], vec![number]));
+    let accepted = table.on_comeback(&comeback(Accepted), now + 2 * SECOND, false);
+    assert_eq!(accepted.ending, [(number, Disconnect)]);
+    assert_eq!(table.end(number, Will), None);
+}
+
+#[test]
+fn a_client_replaces_one_of_several_with_its_will_topic() {
+    let (now, mut table) = (Instant::now(), WillTable::default());
+    let numbers = ["a", "b", "c", "d"].map(|id| table.add_hold("p", retained(id, "all"), None));
+    for (id, ended) in [("c", 2), ("new", 0), ("newer", 1)] {
+        let comeback = Comeback { keys: keys(id, "pw", "all"), stage: Accepted };
+        assert_eq!(table.on_comeback(&comeback, now, true).ending, [(numbers[ended], Disconnect)]);
+    }
+    assert_eq!(table.open_holds().collect::<Vec<_>>(), [numbers[3]]);
+}
+
+#[test]
+fn a_session_is_away_until_a_broker_accepts_its_client() {
+    let (now, mut table) = (Instant::now(), WillTable::default());
+    let [broker, other] =
+        ["10.0.0.1:1", "10.0.0.2:1"].map(|addr| EndpointId(addr.parse().unwrap()));
+    for id in ["a", "b"] {
+        table.add_session(WillKey::of_id(id).unwrap(), broker, now, now + 30 * SECOND);
+    }
+    for (id, stage) in [("a", Accepted), ("b", Connecting), ("b", Refused)] {
+        table.on_comeback(&Comeback { keys: keys(id, "pw", ""), stage }, now + SECOND, true);
+    }
+    assert_eq!(table.sessions_away(broker, now), SessionsAway { awaited: 1, overdue: 0 });
+    assert_eq!(
+        table.sessions_away(broker, now + 30 * SECOND),
+        SessionsAway { awaited: 0, overdue: 1 }
+    );
+    assert_eq!(table.sessions_away(other, now), SessionsAway::default());
+    table.expire(now + 630 * SECOND);
+    assert!(table.is_empty());
+}
+
+/// Few names, so that entries share their keys.
+#[test]
+fn in_any_order_of_events_each_hold_ends_one_way_and_is_counted_once() {
+    for seed in 0..100 {
+        let (mut rng, now) = (fastrand::Rng::with_seed(seed), Instant::now());
+        let (mut table, mut added) = (WillTable::default(), 0);
+        let (mut holds, mut followed) = (BTreeMap::new(), BTreeSet::new());
+        table.record_changes(true);
+        for _ in 0..200 {
+            let [id, password, topic] = [5, 2, 3].map(|names| rng.u8(..names).to_string());
+            let keys = keys(&id, &password, &topic);
+            if rng.u8(..3) == 0 {
+                let client = ClosedClient { keys, is_retained: rng.bool(), has_delay: rng.bool() };
+                holds.insert(table.add_hold("p", client, None), (keys, None));
+                added += 1;
+            } else if rng.bool() {
+                let stage = [Connecting, Accepted, Refused][rng.usize(..3)];
+                for (number, ending) in
+                    table.on_comeback(&Comeback { keys, stage }, now, rng.bool()).ending
+                {
+                    assert_eq!(
+                        *holds.get_mut(&number).unwrap().1.get_or_insert(ending),
+                        ending,
+                        "{seed}"
+                    );
+                }
+                let is_open =
+                    holds.values().any(|(held, ending)| held.id == keys.id && ending.is_none());
+                assert!(stage != Accepted || !is_open, "{seed}: a will could follow its client");
+            } else if let Some((number, (_, ending))) = holds.pop_first() {
+                let is_released = ending == Some(Disconnect);
+                table.finish(
+                    number,
+                    Some(if is_released { HoldOutcome::Released } else { HoldOutcome::Published }),
+                    now,
+                );
+            }
+        }
+        let filter = table.key_filter();
+        assert!(holds.values().all(|(keys, _)| filter.may_have(keys.id.unwrap())), "{seed}");
+        for number in holds.into_keys() {
+            table.finish(number, Some(HoldOutcome::Lost), now);
+        }
+        table.expire(now + 30 * SECOND);
+        let WillCounts { held, released, refused, published, lost } = counts(&table);
+        assert_eq!((held, released + refused + published + lost), (0, added), "{seed}");
+        for change in table.take_changes() {
+            assert!(match change {
+                KeyChange::Added(number, _) => followed.insert(number),
+                KeyChange::Removed(number) => followed.remove(&number),
+            });
+        }
+        assert!(
+            table.is_empty() && followed.is_empty() && table.login_filter().is_empty(),
+            "{seed}"
+        );
+    }
+}

@@ -1,0 +1,80 @@
+//! `[goodbye]`: connections that are closed on purpose.
+
+use super::ConfigValue;
+use super::parse::{MINUTE, s};
+use super::rules::patterns;
+use crate::config::key::{ValueForm, ValueType, boolean, duration_or_zero};
+use crate::config::table::ConfigTable;
+use crate::wills::{HoldException, Settings};
+
+pub(super) fn goodbye(table: &ConfigTable<'_>) -> Settings {
+    let default = Settings::default();
+    Settings {
+        hold: table.key(
+            "hold",
+            duration_or_zero(s(1)..=s(10 * MINUTE)).or(default.hold),
+            "How long the connection to the broker is kept for a client with a will. A client that is back within this time was never \
+             offline: its will is not published. That of a client that stays away is published after this time. Raise it when clients \
+             take longer to reconnect. 0s: never, all wills are published at once.",
+        ),
+        disconnect: table.key(
+            "disconnect",
+            boolean().or(default.disconnect),
+            "Send MQTT 5.0 clients a DISCONNECT with the reason before their connection ends. Some libraries do not reconnect after one, \
+             such as libmosquitto up to 2.0.14.",
+        ),
+        except: exceptions(table),
+    }
+}
+
+fn exceptions(table: &ConfigTable<'_>) -> Vec<HoldException> {
+    let mut shown = Vec::new();
+    let all = |value: &ConfigValue<'_>| {
+        let items = value.items("write an array of tables, [{ will_topic = \"control/*\" }]")?;
+        let mut exceptions = Vec::new();
+        for item in &items {
+            let read = |table: &ConfigTable<'_>| {
+                let exception = exception(table);
+                if !["will_topic", "client_id", "username"].iter().any(|key| table.has(key)) {
+                    item.mistake::<()>("has no condition; write will_topic, client_id or username, or hold = \"0s\" for all clients");
+                }
+                shown.push(table.shown());
+                exception
+            };
+            exceptions.extend(item.table(read));
+        }
+        Some(exceptions)
+    };
+    let form = ValueForm::List(Box::new(ValueForm::Table));
+    let exceptions = table.key(
+        "except",
+        ValueType::shown(form, all, |_: &Vec<HoldException>| ())
+            .or_empty("[{ will_topic = \"control/*\" }, { client_id = \"scada-*\" }]"),
+        "Clients that are never held, so that their wills are published at once. Every condition of an entry has to hold. List clients \
+         whose absence others must notice, and those that the broker adds to a shared subscription by itself. Sparkplug hosts, with a \
+         will on spBv1.0/STATE/* or STATE/*, and clients that subscribe to a share group are never held either.",
+    );
+    if exceptions.is_empty() {
+        table.hide(&["except"]);
+    } else {
+        table.show("except", shown);
+    }
+    exceptions
+}
+
+fn exception(table: &ConfigTable<'_>) -> HoldException {
+    let exception = HoldException {
+        will_topic: patterns(
+            table,
+            "will_topic",
+            "\"control/*\"",
+            "Pattern of the will's topic, or an array of patterns. * stands for any text, ? for one byte.",
+        ),
+        client_id: patterns(table, "client_id", "\"scada-*\"", "The same for the client id."),
+        username: patterns(table, "username", "\"backend\"", "The same for the user name."),
+    };
+    if exception.will_topic.iter().any(|pattern| pattern.as_str().contains(['#', '+'])) {
+        table.mistake("will_topic", "is a pattern and no topic filter; write * instead of # and +");
+    }
+    exception
+}

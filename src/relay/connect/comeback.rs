@@ -1,0 +1,83 @@
+//! Ends the hold of a client that comes back after a planned close. See [`tidegate_tier::wills`] for the rule.
+
+use super::attempt::KeepAlive;
+use super::pending_client::JoinRefusal;
+use super::search::FoundBroker;
+use crate::relay::connection::Connection;
+use crate::relay::guard::ConnectionGuard;
+use crate::wills::{RELEASE_TIMEOUT, Wills};
+use parking_lot::Mutex;
+use std::time::Duration;
+use tidegate_tier::wills::table::Recognition;
+use tidegate_tier::wills::{Comeback, ComebackStage};
+use tokio::time::Instant;
+
+/// For `why` and the access log.
+const WILL_IS_GONE: &str = "its held will was cancelled for this connect, and is not published";
+
+/// What the holds knew about a client. `None`: its CONNECT was not reported.
+#[derive(Debug, Default)]
+pub(crate) struct ComebackState(Mutex<Option<Recognition>>);
+
+impl ComebackState {
+    /// Ends the client's hold before its CONNECT goes on, because a broker would take that for a takeover and publish the will. Returns the
+    /// time that this took. A CONNECT without a will never waits, and none waits twice.
+    pub(crate) async fn release(&self, wills: &Wills, connection: &Connection) -> Duration {
+        if !wills.is_any() || self.0.lock().is_some() {
+            return Duration::ZERO;
+        }
+        let keys = connection.details().keys();
+        if keys.topic.is_none() {
+            return Duration::ZERO;
+        }
+        let begun = Instant::now();
+        let mut release =
+            wills.report(Comeback { keys, stage: ComebackStage::Connecting }, connection.accepted);
+        *self.0.lock() = Some(release.recognition);
+        let _late = connection.waker.timeout_at(begun + RELEASE_TIMEOUT, release.ended()).await;
+        *self.0.lock() = Some(release.recognition);
+        begun.elapsed()
+    }
+
+    /// Reports whether a broker has accepted the client.
+    pub(crate) fn conclude(
+        self,
+        outcome: &mut Result<FoundBroker, JoinRefusal>,
+        guard: &ConnectionGuard,
+    ) {
+        let (wills, recognition) = (&guard.context.wills, self.0.into_inner());
+        if !guard.context.parse_mqtt || recognition.is_none() && !wills.is_any() {
+            return;
+        }
+        let mut keys = guard.connection.details().keys();
+        let stage = match outcome {
+            // Enhanced authentication goes on, and may fail.
+            Ok(found) if matches!(found.answer.keep_alive, KeepAlive::Unknown) => {
+                ComebackStage::Refused
+            }
+            Ok(_) => ComebackStage::Accepted,
+            // No broker was there to try. The hold goes on, because the client will try again.
+            Err(_) if keys.topic.is_some() && recognition.is_none() => return,
+            Err(_) => ComebackStage::Refused,
+        };
+        let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
+        if is_known {
+            keys.topic = None;
+        }
+        drop(wills.report(Comeback { keys, stage }, guard.connection.accepted));
+        if let Err(JoinRefusal { end, .. }) = outcome
+            && is_cancelled
+        {
+            let cause = end.cause.take().map_or_else(String::new, |cause| format!("{cause}; "));
+            end.cause = Some(format!("{cause}{WILL_IS_GONE}").into());
+            let client_id = guard.connection.details().client_id.clone();
+            let (pool, reason) = (guard.context.pool.name(), end.reason.label());
+            tracing::warn!(
+                pool,
+                client_id = client_id.as_deref(),
+                reason,
+                "a client that came back got no broker, and its will is gone"
+            );
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Ends the holds of clients that stay away.
+//!
+//! A comeback can be lost, or reach a member that does not know the holder. So the members are asked for a client before its will is
+//! published.
+
+use super::{RELEASE_TIMEOUT, Wills, members};
+use crate::clock::now;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tidegate_tier::wills::HoldEnding;
+use tokio::time::sleep;
+
+/// The interval of [`watch`] while wills are held, and while there are only other entries.
+const TICK: Duration = Duration::from_millis(50);
+const SLOW_TICK: Duration = Duration::from_secs(1);
+
+/// How long after a stall a message may be from its time.
+const BACKLOG_TIME: Duration = Duration::from_secs(1);
+
+/// Holds that end in one tick to make room for clients.
+const YIELDED_MAX: usize = 16;
+
+/// Each query makes the members visit all their connections, so there is a pause between two.
+const QUERY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Notices that this process did not run for so long that a CONNECT has stopped waiting for it.
+#[derive(Debug, Default)]
+pub(super) struct StallWatch {
+    /// `None` while no will is held.
+    ticked_at: Option<Instant>,
+    resumed_at: Option<Instant>,
+}
+
+impl StallWatch {
+    fn is_late(&self, now: Instant) -> bool {
+        self.ticked_at.is_some_and(|at| now.saturating_duration_since(at) > RELEASE_TIMEOUT)
+    }
+
+    fn tick(&mut self, is_holding: bool, now: Instant) {
+        if self.is_late(now) {
+            self.resumed_at = Some(now);
+        }
+        self.ticked_at = is_holding.then_some(now);
+    }
+
+    /// Whether what is read now may have waited during a stall.
+    pub(super) fn has_stalled(&self, now: Instant) -> bool {
+        self.is_late(now) || self.resumed_at.is_some_and(|at| now < at + BACKLOG_TIME)
+    }
+}
+
+/// Watches for stalls, forgets old entries, and makes room for clients. Sleeps while the table is empty.
+pub(super) async fn watch(wills: Arc<Wills>) {
+    let mut was_full = false;
+    loop {
+        let is_holding = wills.held() > 0;
+        let is_empty = wills.change(|state| {
+            state.stall.tick(is_holding, now());
+            state.table.expire(now());
+            state.table.is_empty()
+        });
+        // A client that comes back fills the instance for a moment, before its own hold ends.
+        let is_full = is_holding && (wills.host.is_full)();
+        if std::mem::replace(&mut was_full, is_full) && is_full {
+            let oldest: Vec<_> = wills.state.lock().table.open_holds().take(YIELDED_MAX).collect();
+            for number in oldest {
+                wills.end(number, HoldEnding::Will);
+            }
+        }
+        if is_holding {
+            sleep(TICK).await;
+            continue;
+        }
+        tokio::select! {
+            () = sleep(SLOW_TICK), if !is_empty => {}
+            () = wills.signals.for_watch.notified() => {}
+        }
+    }
+}
+
+/// Ends doubtful holds: with a DISCONNECT if a member has the client, else with the will.
+pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
+    loop {
+        while wills.state.lock().doubtful.is_empty() {
+            wills.signals.doubted.notified().await;
+        }
+        // After a stall, the comebacks that have waited are read first.
+        sleep(TICK).await;
+        let (numbers, clients): (Vec<_>, Vec<_>) = {
+            let state = &mut *wills.state.lock();
+            let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
+            taken.map(|number| (number, state.table.client_of(number))).unzip()
+        };
+        let connected = members::find_clients(&wills, &clients).await;
+        let mut published = BTreeMap::new();
+        for (number, client) in numbers.into_iter().zip(clients) {
+            if client.is_some_and(|(id, _)| connected.contains(&id)) {
+                wills.end(number, HoldEnding::Disconnect);
+            } else if let Some(pool) = wills.end(number, HoldEnding::Will) {
+                *published.entry(pool).or_insert(0_u64) += 1;
+            }
+        }
+        for (pool, wills) in published {
+            tracing::info!(
+                pool = &*pool,
+                wills,
+                "clients did not come back, so the brokers publish their wills"
+            );
+        }
+        sleep(QUERY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_is_noticed_before_and_after_the_next_tick_and_a_pause_without_holds_is_none() {
+        let (start, mut watch) = (now(), StallWatch::default());
+        let at = |ms| start + Duration::from_millis(ms);
+        watch.tick(true, at(0));
+        assert!(!watch.has_stalled(at(100)) && watch.has_stalled(at(3000)));
+        watch.tick(false, at(3000));
+        assert!(watch.has_stalled(at(3900)) && !watch.has_stalled(at(4000)));
+        watch.tick(true, at(60_000));
+        assert!(!watch.has_stalled(at(60_000)));
+    }
+}

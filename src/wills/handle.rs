@@ -1,0 +1,411 @@
+//! The table of an instance's holds, shared by all threads.
+
+use super::expiry::{self, StallWatch};
+use super::held::HeldConnection;
+use super::sealed::ExportedWill;
+use super::{Settings, members};
+use crate::clock::now;
+use crate::cluster::Cluster;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::members::view::ClusterView;
+use tidegate_tier::members::will_filter::WillFilter;
+use tidegate_tier::wills::filter::KeyFilter;
+use tidegate_tier::wills::holders::WillHolder;
+use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, SessionsAway, WillTable};
+use tidegate_tier::wills::{ClosedClient, Comeback, HoldEnding, WillKey};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+/// The longest that a CONNECT waits for the end of its client's hold.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Comebacks that wait to be sent to other members, or to the old process. Further ones are dropped.
+pub(super) const QUEUED_MAX: usize = 16 * 1024;
+
+type ClientScan = dyn Fn(&mut dyn FnMut(&str, Duration)) + Send + Sync;
+
+/// What the holds need from the rest of the instance.
+pub struct WillHost {
+    /// Whether the instance is at its limit of connections.
+    pub is_full: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Visits the client id and the age of each connection that a broker has accepted. May block.
+    pub scan_clients: Box<ClientScan>,
+}
+
+/// The holds of this process, and the way to those of others.
+pub struct Wills {
+    settings: ArcSwap<Settings>,
+    pub(super) state: Mutex<HoldState>,
+    /// The table has entries. Without these two flags, a CONNECT checks nothing else.
+    has_own: AtomicBool,
+    has_holders: AtomicBool,
+    /// No client that comes back would find this process.
+    is_unreachable: AtomicBool,
+    pub(super) holders: ArcSwap<Vec<WillHolder>>,
+    pub(super) cluster: ArcSwapOption<Cluster>,
+    pub(super) host: WillHost,
+    /// Limits the scans for other members.
+    pub(super) scans: Semaphore,
+    pub(super) runtime: Handle,
+    pub(super) signals: WillSignals,
+    to_members: mpsc::Sender<ComebackRequest>,
+}
+
+/// Each wakes one task.
+#[derive(Default)]
+pub(super) struct WillSignals {
+    /// There are doubtful holds.
+    pub(super) doubted: Notify,
+    /// The entries have changed.
+    pub(super) for_watch: Notify,
+    pub(super) for_members: Notify,
+    pub(super) for_successor: Notify,
+    /// Held connections go to a process of an earlier release, and one is ready for that.
+    pub(super) exporting: CancellationToken,
+    pub(super) exported: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct HoldState {
+    pub(super) table: WillTable,
+    holds: BTreeMap<EntryNumber, HoldChannels>,
+    /// Holds that end with the will, unless another member has their client.
+    pub(super) doubtful: Vec<EntryNumber>,
+    pub(super) stall: StallWatch,
+    pub(super) to_predecessor: Option<mpsc::Sender<ComebackRequest>>,
+    pub(super) exported: Vec<ExportedWill>,
+}
+
+struct HoldChannels {
+    ending: Option<oneshot::Sender<HoldEnding>>,
+    /// Dropped when CONNECTs may go on; `None` from then on.
+    waiters: Option<Vec<oneshot::Sender<Recognition>>>,
+    /// `None` until the client has left.
+    until: Option<Instant>,
+}
+
+/// A comeback for another process.
+#[derive(Debug)]
+pub(super) struct ComebackRequest {
+    pub(super) comeback: Comeback,
+    /// When its connection began.
+    pub(super) at: Instant,
+    pub(super) reply: oneshot::Sender<Recognition>,
+}
+
+/// The ends of holds that a comeback has caused.
+#[derive(Debug, Default)]
+pub struct PendingRelease {
+    /// As far as known.
+    pub recognition: Recognition,
+    pending: Vec<oneshot::Receiver<Recognition>>,
+}
+
+impl PendingRelease {
+    /// Returns when the holds have ended. Cancel-safe; give it no more than [`RELEASE_TIMEOUT`].
+    pub async fn ended(&mut self) {
+        while let Some(pending) = self.pending.last_mut() {
+            self.recognition |= pending.await.unwrap_or_default();
+            self.pending.pop();
+        }
+    }
+}
+
+impl fmt::Debug for WillHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WillHost").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Wills {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Wills").finish_non_exhaustive()
+    }
+}
+
+impl Wills {
+    /// Starts the thread. When `stop` ends it, all held connections end and brokers publish their wills.
+    ///
+    /// # Errors
+    /// The system has no thread or no descriptors.
+    pub fn start(
+        settings: Settings,
+        host: WillHost,
+        stop: CancellationToken,
+    ) -> io::Result<Arc<Self>> {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
+        let (to_members, requests) = mpsc::channel(QUEUED_MAX);
+        let wills = Arc::new(Self {
+            settings: ArcSwap::from_pointee(settings),
+            state: Mutex::default(),
+            has_own: AtomicBool::new(false),
+            has_holders: AtomicBool::new(false),
+            is_unreachable: AtomicBool::new(false),
+            holders: ArcSwap::default(),
+            cluster: ArcSwapOption::empty(),
+            host,
+            scans: Semaphore::new(members::SCANS_MAX),
+            runtime: runtime.handle().clone(),
+            signals: WillSignals::default(),
+            to_members,
+        });
+        runtime.spawn(expiry::watch(Arc::clone(&wills)));
+        runtime.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
+        runtime.spawn(members::publish_filters(Arc::clone(&wills)));
+        runtime.spawn(members::send_comebacks(Arc::clone(&wills), requests));
+        let thread = std::thread::Builder::new().name("tidegate-wills".into());
+        thread.spawn(move || runtime.block_on(stop.cancelled()))?;
+        Ok(wills)
+    }
+
+    /// The current settings.
+    pub fn settings(&self) -> Arc<Settings> {
+        self.settings.load_full()
+    }
+
+    /// Applies the settings of a reload to later closes.
+    pub fn configure(&self, settings: Settings) {
+        self.settings.store(Arc::new(settings));
+    }
+
+    /// From now on, holds are shared with the members of this cluster.
+    pub fn join(&self, cluster: Cluster) {
+        self.cluster.store(Some(Arc::new(cluster)));
+    }
+
+    /// Applies what the other members report.
+    pub fn apply_view(&self, view: &ClusterView) {
+        let before = self.holders.load();
+        let holders = WillHolder::all(view, &before);
+        if holders != **before {
+            self.has_holders.store(!holders.is_empty(), Relaxed);
+            self.holders.store(Arc::new(holders));
+        }
+    }
+
+    /// What this member reports: the filter of logins for earlier releases, and that of keys.
+    pub fn filters(&self) -> (WillFilter, KeyFilter) {
+        if !self.has_own.load(Relaxed) {
+            return Default::default();
+        }
+        let table = &mut self.state.lock().table;
+        (table.login_filter(), table.key_filter())
+    }
+
+    /// Changes the table, and informs the tasks that publish its keys.
+    pub(super) fn change<R>(&self, change: impl FnOnce(&mut HoldState) -> R) -> R {
+        let mut state = self.state.lock();
+        let before = state.table.version();
+        let result = change(&mut state);
+        let has_changed = state.table.version() != before;
+        self.has_own.store(!state.table.is_empty(), Relaxed);
+        drop(state);
+        if has_changed {
+            self.signals.for_watch.notify_one();
+            self.signals.for_members.notify_one();
+            self.signals.for_successor.notify_one();
+        }
+        result
+    }
+
+    /// A client is about to be closed and held: from now on, its next CONNECT waits for the ticket. `connected_at`: when its connection
+    /// began. `None`: this process holds no wills any more.
+    pub fn expect(
+        self: &Arc<Self>,
+        pool: &str,
+        client: ClosedClient,
+        connected_at: Option<Instant>,
+    ) -> Option<HoldTicket> {
+        let (sender, ending) = oneshot::channel();
+        let number = self.change(|state| {
+            if self.is_unreachable.load(Relaxed) {
+                return None;
+            }
+            let number = state.table.add_hold(pool, client, connected_at);
+            let channels =
+                HoldChannels { ending: Some(sender), waiters: Some(Vec::new()), until: None };
+            state.holds.insert(number, channels);
+            Some(number)
+        })?;
+        Some(HoldTicket { wills: Arc::clone(self), number, ending, decided: None, outcome: None })
+    }
+
+    /// A client with a kept session is about to be closed, because its broker is being emptied.
+    pub fn expect_session(&self, id: WillKey, endpoint: EndpointId, connected_at: Instant) {
+        let due_at = now() + self.settings.load().hold;
+        self.change(|state| state.table.add_session(id, endpoint, connected_at, due_at));
+    }
+
+    /// Whether this process or another one waits for any client.
+    pub fn is_any(&self) -> bool {
+        self.has_own.load(Relaxed) || self.has_holders.load(Relaxed)
+    }
+
+    /// Reports a connection that began `at` to the holds of its client, wherever they are.
+    pub fn report(&self, comeback: Comeback, at: Instant) -> PendingRelease {
+        let mut release = self.report_here(comeback, at, true);
+        if self.holders.load().iter().any(|holder| holder.is_concerned(&comeback)) {
+            let (reply, pending) = oneshot::channel();
+            // If the queue is full, the client does not wait. The holder asks for it before it publishes the will.
+            self.to_members.try_send(ComebackRequest { comeback, at, reply }).ok();
+            release.pending.push(pending);
+        }
+        release
+    }
+
+    /// The same for this process and its predecessor. `is_own`: the connection is here, so the comeback has not been on its way.
+    pub(super) fn report_here(
+        &self,
+        comeback: Comeback,
+        at: Instant,
+        is_own: bool,
+    ) -> PendingRelease {
+        if !self.has_own.load(Relaxed) {
+            return PendingRelease::default();
+        }
+        let (mut pending, mut endings) = (Vec::new(), Vec::new());
+        let (effects, to_predecessor) = self.change(|state| {
+            let is_fresh = is_own || !state.stall.has_stalled(now());
+            let effects = state.table.on_comeback(&comeback, at, is_fresh);
+            for (number, ending) in &effects.ending {
+                let Some(hold) = state.holds.get_mut(number) else { continue };
+                endings.extend(hold.ending.take().map(|sender| (sender, *ending)));
+                if let Some(waiters) = &mut hold.waiters {
+                    let (waiter, ended) = oneshot::channel();
+                    waiters.retain(|waiter| !waiter.is_closed());
+                    waiters.push(waiter);
+                    pending.push(ended);
+                }
+            }
+            let to_predecessor = effects.concerns_predecessor.then(|| state.to_predecessor.clone());
+            (effects, to_predecessor.flatten())
+        });
+        for (sender, ending) in endings {
+            // The connection may have ended since.
+            sender.send(ending).ok();
+        }
+        for number in effects.doubtful {
+            self.doubt(number);
+        }
+        if let Some(to_predecessor) = to_predecessor {
+            let (reply, ended) = oneshot::channel();
+            // The queue is only full if the old process does not run.
+            to_predecessor.try_send(ComebackRequest { comeback, at, reply }).ok();
+            pending.push(ended);
+        }
+        PendingRelease { recognition: effects.recognition, pending }
+    }
+
+    /// Ends a hold with the will, unless another member has its client.
+    pub(super) fn doubt(&self, number: EntryNumber) {
+        self.state.lock().doubtful.push(number);
+        self.signals.doubted.notify_one();
+    }
+
+    /// Ends a hold. Returns its pool, or `None` if it ends already.
+    pub(super) fn end(&self, number: EntryNumber, ending: HoldEnding) -> Option<Arc<str>> {
+        let mut state = self.state.lock();
+        let pool = state.table.end(number, ending)?;
+        let sender = state.holds.get_mut(&number)?.ending.take()?;
+        drop(state);
+        sender.send(ending).ok().map(|()| pool)
+    }
+
+    /// No client that comes back would find this process any more. It publishes its wills before they are back, and holds no others.
+    pub fn stop_holding(&self) {
+        self.is_unreachable.store(true, Relaxed);
+        let open: Vec<_> = self.state.lock().table.open_holds().collect();
+        for number in open {
+            self.end(number, HoldEnding::Will);
+        }
+        // Dropping them locks the table.
+        let exported = std::mem::take(&mut self.state.lock().exported);
+        drop(exported);
+    }
+
+    /// The connections that this process holds, or is about to.
+    pub fn held(&self) -> usize {
+        self.state.lock().holds.len()
+    }
+
+    /// The same for one pool.
+    pub fn held_in(&self, pool: &str) -> usize {
+        self.state.lock().table.counts().get(pool).map_or(0, |counts| counts.held)
+    }
+
+    /// The clients with kept sessions that this process closed to empty this broker, and that are not back on any member.
+    pub fn sessions_away(&self, endpoint: EndpointId) -> SessionsAway {
+        self.state.lock().table.sessions_away(endpoint, now())
+    }
+
+    /// For how much longer the will of the client with this login is held here.
+    pub fn held_for(&self, login: WillKey) -> Option<Duration> {
+        let state = self.state.lock();
+        let until = state.holds.get(&state.table.find(login)?)?.until?;
+        Some(until.saturating_duration_since(now()))
+    }
+}
+
+/// A hold's entry in the table. The owner of the broker's connection has the ticket; dropping it counts the outcome and lets the client's
+/// next CONNECT go on.
+#[derive(Debug)]
+pub struct HoldTicket {
+    pub(super) wills: Arc<Wills>,
+    pub(super) number: EntryNumber,
+    ending: oneshot::Receiver<HoldEnding>,
+    decided: Option<HoldEnding>,
+    /// `None`: the client has cancelled its will itself, or another process has the connection.
+    pub outcome: Option<HoldOutcome>,
+}
+
+impl HoldTicket {
+    /// Ready when it is decided how the hold ends.
+    pub fn poll_ending(&mut self, task: &mut Context<'_>) -> Poll<HoldEnding> {
+        if self.decided.is_none()
+            && let Poll::Ready(ending) = Pin::new(&mut self.ending).poll(task)
+        {
+            self.decided = Some(ending.unwrap_or(HoldEnding::Will));
+        }
+        self.decided.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// The client has left: holds its broker's connection for `span`.
+    pub fn hold(mut self, connection: HeldConnection, span: Duration) {
+        let (until, runtime) = (now() + span, self.wills.runtime.clone());
+        if let Some(hold) = self.wills.state.lock().holds.get_mut(&self.number) {
+            hold.until = Some(until);
+        }
+        self.outcome = Some(HoldOutcome::Published);
+        runtime.spawn(connection.run(self, until));
+    }
+
+    /// Lets CONNECTs go on although the connection has not ended.
+    pub(super) fn release_waiters(&self) {
+        let mut state = self.wills.state.lock();
+        let waiters = state.holds.get_mut(&self.number).and_then(|hold| hold.waiters.take());
+        drop(state);
+        drop(waiters);
+    }
+}
+
+impl Drop for HoldTicket {
+    fn drop(&mut self) {
+        let channels = self.wills.change(|state| {
+            state.table.finish(self.number, self.outcome, now());
+            state.holds.remove(&self.number)
+        });
+        // Waking the waiters is a system call, so it happens after the lock.
+        drop(channels);
+    }
+}

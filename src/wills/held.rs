@@ -1,0 +1,269 @@
+//! One held connection: keeps it alive, discards what the broker sends, and ends it.
+//!
+//! Nothing is acknowledged, so a broker sends messages with QoS 1 and 2 again when the client is back.
+
+use super::HoldTicket;
+use super::sealed;
+use crate::clock::now;
+use crate::pool::Slot;
+use rustix::event::{PollFd, PollFlags, Timespec};
+use std::fmt::Debug;
+use std::future::poll_fn;
+use std::io;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tidegate_tier::wills::HoldEnding;
+use tidegate_tier::wills::table::HoldOutcome;
+use tidegate_wire::buffers::{ReadBuffers, with_scratch};
+use tidegate_wire::mqtt::Framer;
+use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::task::yield_now;
+use tokio::time::{sleep_until, timeout};
+
+/// How long a CONNECT waits for the broker to close. Leaves the rest of [`super::RELEASE_TIMEOUT`] for the round trip between members.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// How much longer a slow broker is read. A closed socket would answer its next packet with a reset, which discards our DISCONNECT.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// For a broker that sends WebSocket pings and does not read the answers.
+const UNSENT_BYTES_MAX: usize = 64 * 1024;
+
+/// A permit of the connection limit, released on drop.
+pub type BoxedPermit = Box<dyn Debug + Send + Sync>;
+
+/// Reads a socket once. The end of the stream is an error.
+pub type SocketReader<'a> = &'a mut dyn FnMut(&mut [u8]) -> io::Result<usize>;
+
+/// The layers between MQTT and a broker's socket. What is returned must be sent in that order.
+pub trait BrokerTransport: Debug + Send {
+    /// The bytes of a PINGREQ. Empty if there can be none.
+    fn ping(&mut self) -> Vec<u8>;
+
+    /// The last bytes before the end of the stream.
+    fn close(&mut self, ending: HoldEnding) -> Vec<u8>;
+
+    /// Reads once. Returns the part of [`ReadBuffers::plain`] that has MQTT packets, and appends to `replies` what the layers answer.
+    ///
+    /// # Errors
+    /// That of the socket, or any other if the broker has ended the connection.
+    fn read(
+        &mut self,
+        socket: SocketReader<'_>,
+        inbound: &mut ReadBuffers,
+        replies: &mut Vec<u8>,
+    ) -> io::Result<Range<usize>>;
+}
+
+/// A broker's connection without its client. The broker has only got whole packets.
+#[derive(Debug)]
+pub struct HeldConnection {
+    /// Non-blocking.
+    pub socket: OwnedFd,
+    /// Its layers.
+    pub transport: Box<dyn BrokerTransport>,
+    /// Zero: the broker expects no pings.
+    pub keep_alive: Duration,
+    /// For a kept session, the position in the broker's packets. Its hold ends at the first message with QoS 0: the broker may queue
+    /// those for an absent client, or give them to another member of a share group that the session joined earlier.
+    pub position: Framer,
+    /// The broker counts the connection, and so does the tier: a broker is not empty as long as it may publish a will.
+    pub slot: Option<Slot>,
+    /// The socket counts towards the limit of connections of this instance, which follows from that of open files.
+    pub permit: Option<BoxedPermit>,
+}
+
+struct BrokerSocket {
+    socket: TcpStream,
+    transport: Box<dyn BrokerTransport>,
+    position: Framer,
+    unsent: Vec<u8>,
+    sending: Sending,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sending {
+    Open,
+    /// The end of the stream follows what is unsent.
+    Closing,
+    Closed,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Received {
+    Bytes,
+    /// Among them a message that is now lost.
+    Unrepeatable,
+    End,
+}
+
+enum KeptUntil {
+    Ending(HoldEnding),
+    BrokerClosed,
+    Export,
+}
+
+impl HeldConnection {
+    pub(super) async fn run(self, mut ticket: HoldTicket, until: Instant) {
+        let Self { socket, transport, keep_alive, position, slot, permit } = self;
+        let Ok(socket) = TcpStream::from_std(socket.into()) else {
+            return;
+        };
+        let mut broker = BrokerSocket {
+            socket,
+            transport,
+            position,
+            unsent: Vec::new(),
+            sending: Sending::Open,
+        };
+        let ending = match broker.keep(&mut ticket, keep_alive, until).await {
+            KeptUntil::Ending(ending) => ending,
+            KeptUntil::Export if broker.unsent.is_empty() => {
+                let BrokerSocket { socket, transport, .. } = broker;
+                if let Ok(socket) = socket.into_std() {
+                    let socket = socket.into();
+                    sealed::export(
+                        Self { socket, transport, keep_alive, position, slot, permit },
+                        ticket,
+                        until,
+                    );
+                }
+                return;
+            }
+            KeptUntil::Export => HoldEnding::Will,
+            KeptUntil::BrokerClosed => {
+                ticket.outcome = Some(HoldOutcome::Lost);
+                return;
+            }
+        };
+        broker.unsent.extend(broker.transport.close(ending));
+        broker.sending = Sending::Closing;
+        let mut has_closed = timeout(CLOSE_TIMEOUT, broker.read_to_end()).await.is_ok();
+        // Before the client picks a broker.
+        drop(slot);
+        if !has_closed {
+            ticket.release_waiters();
+            has_closed = timeout(LINGER, broker.read_to_end()).await.is_ok();
+        }
+        ticket.outcome = Some(match ending {
+            HoldEnding::Will => HoldOutcome::Published,
+            HoldEnding::Disconnect if has_closed && broker.sending == Sending::Closed => {
+                HoldOutcome::Released
+            }
+            HoldEnding::Disconnect => HoldOutcome::Lost,
+        });
+    }
+}
+
+impl BrokerSocket {
+    async fn keep(
+        &mut self,
+        ticket: &mut HoldTicket,
+        keep_alive: Duration,
+        until: Instant,
+    ) -> KeptUntil {
+        let (wills, number) = (Arc::clone(&ticket.wills), ticket.number);
+        // At once, because the last packet of the client may be as old as its keep-alive.
+        let mut ping_at = (!keep_alive.is_zero()).then(now);
+        let mut expires_at = Some(until);
+        loop {
+            let wake_at = ping_at.into_iter().chain(expires_at).min();
+            tokio::select! {
+                // A client that waits comes first.
+                biased;
+                ending = poll_fn(|task| ticket.poll_ending(task)) => {
+                    return if self.has_ended() { KeptUntil::BrokerClosed } else { KeptUntil::Ending(ending) };
+                }
+                () = wills.signals.exporting.cancelled() => return KeptUntil::Export,
+                () = sleep_until(wake_at.unwrap_or(until).into()), if wake_at.is_some() => {
+                    if expires_at.take_if(|at| *at <= now()).is_some() {
+                        wills.doubt(number);
+                    } else {
+                        self.unsent.extend(self.transport.ping());
+                        ping_at = Some(now() + keep_alive);
+                    }
+                }
+                received = poll_fn(|task| self.poll_transfer(task)) => {
+                    match received {
+                        Received::End => return KeptUntil::BrokerClosed,
+                        Received::Bytes => {}
+                        // After a stall, the client may be back.
+                        Received::Unrepeatable if wills.state.lock().stall.has_stalled(now()) => {
+                            expires_at = expires_at.map(|at| at.min(now()));
+                        }
+                        Received::Unrepeatable => drop(wills.end(number, HoldEnding::Will)),
+                    }
+                    yield_now().await;
+                }
+            }
+        }
+    }
+
+    /// Whether the broker has ended the connection, even if that has not been read yet.
+    fn has_ended(&self) -> bool {
+        let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
+        rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    /// Cancel-safe.
+    async fn read_to_end(&mut self) {
+        while poll_fn(|task| self.poll_transfer(task)).await != Received::End {
+            yield_now().await;
+        }
+    }
+
+    /// Sends what it can, and reads once.
+    fn poll_transfer(&mut self, task: &mut Context<'_>) -> Poll<Received> {
+        if self.send(task).is_err() || self.unsent.len() > UNSENT_BYTES_MAX {
+            return Poll::Ready(Received::End);
+        }
+        let Self { socket, transport, position, unsent, sending } = self;
+        let mut read = |buffer: &mut [u8]| {
+            let mut buffer = ReadBuf::new(buffer);
+            match Pin::new(&mut *socket).poll_read(task, &mut buffer) {
+                Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+                Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                }
+                Poll::Ready(result) => result.map(|()| buffer.filled().len()),
+            }
+        };
+        with_scratch(|scratch| {
+            let mut replies = Vec::new();
+            let packets = match transport.read(&mut read, &mut scratch.inbound, &mut replies) {
+                Ok(packets) => packets,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
+                Err(_) => return Poll::Ready(Received::End),
+            };
+            if *sending == Sending::Open {
+                unsent.extend(replies);
+            }
+            let mut is_lost = false;
+            position.pass_parts(&scratch.inbound.plain()[packets], |part| {
+                is_lost |= part.is_publish_at_most_once();
+            });
+            Poll::Ready(if is_lost { Received::Unrepeatable } else { Received::Bytes })
+        })
+    }
+
+    fn send(&mut self, task: &mut Context<'_>) -> io::Result<()> {
+        while !self.unsent.is_empty() {
+            let Poll::Ready(sent) = Pin::new(&mut self.socket).poll_write(task, &self.unsent)
+            else {
+                return Ok(());
+            };
+            self.unsent.drain(..sent?);
+        }
+        if self.sending == Sending::Closing {
+            self.sending = Sending::Closed;
+            // A broker may have closed since it read the last bytes.
+            rustix::net::shutdown(&self.socket, rustix::net::Shutdown::Write).ok();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,176 @@
+//! Holds in the old process of an upgrade. They stay there, and the new process stands in for them: it has their keys in its table, and
+//! passes on the comebacks that concern them. So neither a cluster nor a way through the firewall to the old process is needed.
+//!
+//! The link is a socket pair with lines of JSON. The new process attaches one end to the first message of the hand-over, where earlier
+//! releases ignore it.
+
+use super::Wills;
+use super::handle::{ComebackRequest, QUEUED_MAX};
+use super::members::AgedComeback;
+use crate::clock::now;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use tidegate_tier::wills::table::{EntryNumber, KeyChange, Recognition};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{JoinHandle, JoinSet};
+
+/// From the old process. The new one sends a number and an [`AgedComeback`].
+#[derive(Debug, Serialize, Deserialize)]
+enum LinkMessage {
+    /// The first of these has all entries.
+    Keys(Vec<KeyChange>),
+    /// The reply to the comeback with this number.
+    Ended(u64, Recognition),
+}
+
+type LinkReader = Lines<BufReader<OwnedReadHalf>>;
+
+/// The old process's end of the link. Dropping it ends the link.
+#[derive(Debug)]
+pub struct SuccessorLink {
+    wills: Arc<Wills>,
+    task: JoinHandle<()>,
+}
+
+impl SuccessorLink {
+    /// Returns when the new process has ended.
+    pub async fn ended(mut self) {
+        // It is only aborted on drop.
+        (&mut self.task).await.ok();
+    }
+}
+
+impl Drop for SuccessorLink {
+    fn drop(&mut self) {
+        self.task.abort();
+        self.wills.state.lock().table.record_changes(false);
+    }
+}
+
+impl Wills {
+    /// Lets a new process stand in for the holds of this one.
+    pub fn link_successor(self: &Arc<Self>, socket: OwnedFd) -> SuccessorLink {
+        self.state.lock().table.record_changes(true);
+        let wills = Arc::clone(self);
+        // Any error means that the other process has ended.
+        let task = self.runtime.spawn(async move { drop(serve_successor(&wills, socket).await) });
+        SuccessorLink { wills: Arc::clone(self), task }
+    }
+
+    /// Stands in for the holds of the old process, until it ends. The result is ready when their keys are here.
+    pub fn link_predecessor(self: &Arc<Self>, socket: OwnedFd) -> oneshot::Receiver<()> {
+        let (synced, has_keys) = oneshot::channel();
+        let (to_predecessor, requests) = mpsc::channel(QUEUED_MAX);
+        self.state.lock().to_predecessor = Some(to_predecessor);
+        self.runtime.spawn(follow_predecessor(Arc::clone(self), socket, requests, synced));
+        has_keys
+    }
+
+    /// `entries`: the numbers in this table, by those in the old process's.
+    fn apply_change(&self, change: KeyChange, entries: &mut HashMap<EntryNumber, EntryNumber>) {
+        match change {
+            KeyChange::Added(number, keys) => {
+                entries.insert(number, self.change(|state| state.table.add_predecessor(keys)));
+            }
+            KeyChange::Removed(number) => {
+                if let Some(own) = entries.remove(&number) {
+                    self.change(|state| state.table.finish(own, None, now()));
+                }
+            }
+        }
+    }
+}
+
+fn open(socket: OwnedFd) -> io::Result<(LinkReader, OwnedWriteHalf)> {
+    let socket = std::os::unix::net::UnixStream::from(socket);
+    socket.set_nonblocking(true)?;
+    let (reader, writer) = UnixStream::from_std(socket)?.into_split();
+    Ok((BufReader::new(reader).lines(), writer))
+}
+
+/// Cancel-safe.
+async fn receive<T: DeserializeOwned>(lines: &mut LinkReader) -> io::Result<T> {
+    let line = lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(serde_json::from_str(&line)?)
+}
+
+async fn send(writer: &mut OwnedWriteHalf, message: impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(&message)?;
+    line.push(b'\n');
+    writer.write_all(&line).await
+}
+
+async fn serve_successor(wills: &Arc<Wills>, socket: OwnedFd) -> io::Result<()> {
+    let (mut lines, mut writer) = open(socket)?;
+    let mut releases = JoinSet::new();
+    wills.signals.for_successor.notify_one();
+    loop {
+        let message = tokio::select! {
+            () = wills.signals.for_successor.notified() => LinkMessage::Keys(wills.state.lock().table.take_changes()),
+            Some(ended) = releases.join_next() => ended?,
+            received = receive::<(u64, AgedComeback)>(&mut lines) => {
+                let ((number, comeback), wills) = (received?, Arc::clone(wills));
+                releases.spawn(async move {
+                    LinkMessage::Ended(number, wills.receive(vec![comeback]).await.pop().unwrap_or_default())
+                });
+                continue;
+            }
+        };
+        send(&mut writer, message).await?;
+    }
+}
+
+async fn follow_predecessor(
+    wills: Arc<Wills>,
+    socket: OwnedFd,
+    mut requests: mpsc::Receiver<ComebackRequest>,
+    synced: oneshot::Sender<()>,
+) {
+    let Ok((mut lines, mut writer)) = open(socket) else {
+        return;
+    };
+    let (waiting, mut entries, mut synced) =
+        (Mutex::new(HashMap::new()), HashMap::new(), Some(synced));
+    let write = async {
+        let mut number = 0_u64;
+        while let Some(ComebackRequest { comeback, at, reply }) = requests.recv().await {
+            number += 1;
+            waiting.lock().insert(number, reply);
+            send(&mut writer, (number, AgedComeback::new(comeback, at))).await?;
+        }
+        io::Result::Ok(())
+    };
+    // Reading never waits for writing, so the two processes cannot block each other.
+    let read = async {
+        while let Ok(message) = receive(&mut lines).await {
+            match message {
+                LinkMessage::Keys(changes) => {
+                    for change in changes {
+                        wills.apply_change(change, &mut entries);
+                    }
+                    drop(synced.take());
+                }
+                LinkMessage::Ended(number, recognition) => {
+                    // The client may have stopped waiting.
+                    waiting.lock().remove(&number).and_then(|reply| reply.send(recognition).ok());
+                }
+            }
+        }
+    };
+    tokio::select! {
+        _ = write => {}
+        () = read => {}
+    }
+    wills.state.lock().to_predecessor = None;
+    for own in entries.into_values() {
+        wills.change(|state| state.table.finish(own, None, now()));
+    }
+}

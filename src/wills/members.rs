@@ -1,0 +1,332 @@
+//! Holds on other members: sends them comebacks, asks them for clients, and replies to the same from them.
+//!
+//! | query | meaning | reply |
+//! |---|---|---|
+//! | `comebacks JSON` | connections that may end holds, with their ages | what was recognised, once those holds have ended |
+//! | `connected JSON` | client ids, with the ages of their closed connections | the ids that have a younger connection |
+//! | `wills POOL LOGIN...` | an earlier release: cancel these wills | empty |
+//!
+//! Times are sent as ages, because the members' clocks differ.
+
+use super::Wills;
+use super::handle::{ComebackRequest, QUEUED_MAX, RELEASE_TIMEOUT};
+use crate::clock::now;
+use crate::cluster::Inquiry;
+use serde::{Deserialize, Serialize};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tidegate_tier::members::view::MemberState;
+use tidegate_tier::wills::holders::{HolderFilter, WillHolder};
+use tidegate_tier::wills::table::Recognition;
+use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, WillKey};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+const COMEBACKS: &str = "comebacks";
+const CONNECTED: &str = "connected";
+const LOGINS: &str = "wills";
+
+/// Comebacks in one query: some six datagrams.
+const BATCH_MAX: usize = 64;
+
+/// Client ids in one query.
+pub(super) const CLIENTS_MAX: usize = 1024;
+
+/// Batches in flight. The cluster allows more queries, which are left to operators.
+const IN_FLIGHT_MAX: usize = 16;
+
+/// Queries of other members for which connections are visited at a time. Further ones get no reply.
+pub(super) const SCANS_MAX: usize = 8;
+
+/// How often comebacks without a reply are sent again.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a will waits for members that do not reply whether they have its client.
+const FIND_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// A comeback on its way to another process, with the milliseconds since its connection began.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct AgedComeback(Comeback, u64);
+
+impl AgedComeback {
+    pub(super) fn new(comeback: Comeback, at: Instant) -> Self {
+        Self(comeback, age_ms(at))
+    }
+
+    /// When its connection began, on this process's clock.
+    fn at(self) -> Instant {
+        now().checked_sub(Duration::from_millis(self.1)).unwrap_or_else(now)
+    }
+}
+
+fn age_ms(at: Instant) -> u64 {
+    u64::try_from(now().saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
+}
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("numbers and lists of them are valid JSON")
+}
+
+/// Has the cluster push the filters when they change.
+pub(super) async fn publish_filters(wills: Arc<Wills>) {
+    loop {
+        wills.signals.for_members.notified().await;
+        if let Some(cluster) = wills.cluster.load_full() {
+            tokio::select! {
+                () = cluster.notify_change() => {}
+                () = cluster.ended() => {}
+            }
+        }
+    }
+}
+
+/// A comeback, and when its connection began.
+type Report = (Comeback, Instant);
+
+/// The reports that holders have not confirmed.
+type Unconfirmed = Vec<(SocketAddr, Report)>;
+
+/// Sends comebacks to the members that they concern. Those that a member does not confirm are repeated until it does, or has no hold for
+/// them any more.
+pub(super) async fn send_comebacks(
+    wills: Arc<Wills>,
+    mut requests: mpsc::Receiver<ComebackRequest>,
+) {
+    let mut in_flight = JoinSet::<Unconfirmed>::new();
+    let mut unconfirmed = HashMap::<SocketAddr, VecDeque<Report>>::new();
+    let mut repeat = interval(REPEAT_INTERVAL);
+    repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let (mut batch, has_room) = (Vec::new(), in_flight.len() < IN_FLIGHT_MAX);
+        tokio::select! {
+            1.. = requests.recv_many(&mut batch, BATCH_MAX), if has_room => {
+                in_flight.spawn(send_batch(Arc::clone(&wills), batch));
+            }
+            Some(sent) = in_flight.join_next() => {
+                // A later stage follows every CONNECT, so only that is repeated.
+                let is_final = |(_, (comeback, _)): &(_, Report)| comeback.stage != ComebackStage::Connecting;
+                for (addr, report) in sent.unwrap_or_default().into_iter().filter(is_final) {
+                    let queue = unconfirmed.entry(addr).or_default();
+                    queue.extend((queue.len() < QUEUED_MAX).then_some(report));
+                }
+            }
+            _ = repeat.tick(), if has_room && !unconfirmed.is_empty() => {
+                let holders = wills.holders.load();
+                unconfirmed.retain(|addr, reports| {
+                    let Some(holder) = holders.iter().find(|holder| holder.addr == *addr) else {
+                        return false;
+                    };
+                    reports.retain(|(comeback, _)| holder.is_concerned(comeback));
+                    // A holder that is back gets all of them at once.
+                    let count = if holder.is_responsive { reports.len() } else { reports.len().min(BATCH_MAX) };
+                    in_flight.spawn(send_again(Arc::clone(&wills), holder.clone(), reports.drain(..count).collect()));
+                    !reports.is_empty()
+                });
+            }
+            else => return,
+        }
+    }
+}
+
+async fn send_again(
+    wills: Arc<Wills>,
+    holder: WillHolder,
+    mut reports: Vec<Report>,
+) -> Unconfirmed {
+    while !reports.is_empty() {
+        let rest = reports.len().saturating_sub(BATCH_MAX);
+        if query(&wills, &holder, &reports[rest..]).await.is_none() {
+            break;
+        }
+        reports.truncate(rest);
+    }
+    reports.into_iter().map(|report| (holder.addr, report)).collect()
+}
+
+/// A client that waits for the replies of holders.
+struct WaitingClient {
+    reply: Option<oneshot::Sender<Recognition>>,
+    recognition: Recognition,
+    missing: usize,
+}
+
+impl WaitingClient {
+    fn reply_if_complete(&mut self) {
+        if let Some(reply) = self.reply.take_if(|_| self.missing == 0) {
+            // The client may have stopped waiting.
+            reply.send(self.recognition).ok();
+        }
+    }
+}
+
+/// Sends each holder the requests that concern it. A client waits only for its own holders.
+async fn send_batch(wills: Arc<Wills>, requests: Vec<ComebackRequest>) -> Unconfirmed {
+    let (reports, mut clients): (Vec<Report>, Vec<_>) = requests
+        .into_iter()
+        .map(|ComebackRequest { comeback, at, reply }| {
+            (
+                (comeback, at),
+                WaitingClient {
+                    reply: Some(reply),
+                    recognition: Recognition::default(),
+                    missing: 0,
+                },
+            )
+        })
+        .unzip();
+    let (mut queries, mut unconfirmed) = (JoinSet::new(), Vec::new());
+    for holder in wills.holders.load_full().iter() {
+        let indices: Vec<_> =
+            (0..reports.len()).filter(|index| holder.is_concerned(&reports[*index].0)).collect();
+        let own: Vec<_> = indices.iter().map(|index| reports[*index]).collect();
+        if !holder.is_responsive {
+            unconfirmed.extend(own.into_iter().map(|report| (holder.addr, report)));
+        } else if !own.is_empty() {
+            for index in &indices {
+                clients[*index].missing += 1;
+            }
+            let (wills, holder) = (Arc::clone(&wills), holder.clone());
+            queries
+                .spawn(async move { (holder.addr, indices, query(&wills, &holder, &own).await) });
+        }
+    }
+    clients.iter_mut().for_each(WaitingClient::reply_if_complete);
+    while let Some(Ok((addr, indices, replied))) = queries.join_next().await {
+        if replied.is_none() {
+            unconfirmed.extend(indices.iter().map(|index| (addr, reports[*index])));
+        }
+        let mut recognitions = replied.into_iter().flatten();
+        for index in indices {
+            let client = &mut clients[index];
+            client.recognition |= recognitions.next().unwrap_or_default();
+            client.missing -= 1;
+            client.reply_if_complete();
+        }
+    }
+    unconfirmed
+}
+
+/// `None`: the holder did not reply in time. The reply of an earlier release is empty.
+async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option<Vec<Recognition>> {
+    let texts: Vec<_> = match &holder.filter {
+        HolderFilter::Keys(_) => {
+            let aged = reports.iter().map(|(comeback, at)| AgedComeback::new(*comeback, *at));
+            vec![format!("{COMEBACKS} {}", json(&aged.collect::<Vec<_>>()))]
+        }
+        HolderFilter::Logins(pools) => {
+            let logins = reports.iter().filter_map(|(comeback, _)| comeback.keys.login);
+            let logins = logins.map(|login| login.0.to_string()).collect::<Vec<_>>().join(" ");
+            pools.iter().map(|(pool, _)| format!("{LOGINS} {pool} {logins}")).collect()
+        }
+    };
+    let cluster = wills.cluster.load_full()?;
+    let send = |text| cluster.inquire(text, vec![holder.addr], RELEASE_TIMEOUT).ok();
+    let mut recognitions = Vec::new();
+    for mut replies in texts.into_iter().map(send).collect::<Option<Vec<_>>>()? {
+        let reply = timeout(RELEASE_TIMEOUT, replies.recv()).await.ok()??;
+        recognitions = serde_json::from_str(&reply.text).unwrap_or_default();
+    }
+    Some(recognitions)
+}
+
+/// Which of these client ids have connected to another member since the given time. Lost members are asked, too: after a stall of this
+/// process, all seem lost.
+pub(super) async fn find_clients(
+    wills: &Wills,
+    clients: &[Option<(WillKey, Instant)>],
+) -> HashSet<WillKey> {
+    let clients: Vec<_> =
+        clients.iter().flatten().map(|(id, since)| (*id, age_ms(*since))).collect();
+    let mut connected = HashSet::new();
+    let Some(cluster) = wills.cluster.load_full().filter(|_| !clients.is_empty()) else {
+        return connected;
+    };
+    let view = Arc::clone(&cluster.view().borrow());
+    let members = view.members.iter().filter(|member| member.state != MemberState::Gone);
+    let to = members.map(|member| member.addr).collect();
+    if let Ok(mut replies) =
+        cluster.inquire(format!("{CONNECTED} {}", json(&clients)), to, FIND_TIMEOUT)
+    {
+        while let Ok(Some(reply)) = timeout(FIND_TIMEOUT, replies.recv()).await {
+            connected.extend(serde_json::from_str::<Vec<WillKey>>(&reply.text).unwrap_or_default());
+        }
+    }
+    connected
+}
+
+impl Wills {
+    /// Replies to another member's query. Returns it if it is not about wills.
+    pub fn serve(self: &Arc<Self>, inquiry: Inquiry) -> Option<Inquiry> {
+        let wills = Arc::clone(self);
+        match inquiry.text.split_once(' ') {
+            Some((COMEBACKS, text)) => {
+                let comebacks = serde_json::from_str(text).ok()?;
+                self.runtime.spawn(async move {
+                    let recognitions = wills.receive(comebacks).await;
+                    inquiry.reply(json(&recognitions)).await;
+                });
+            }
+            Some((LOGINS, text)) => {
+                let of_login = |login: &str| {
+                    let keys = ClientKeys {
+                        login: Some(WillKey(login.parse().ok()?)),
+                        ..ClientKeys::default()
+                    };
+                    Some(AgedComeback(Comeback { keys, stage: ComebackStage::Connecting }, 0))
+                };
+                let comebacks = text.split(' ').skip(1).filter_map(of_login).collect();
+                self.runtime.spawn(async move {
+                    wills.receive(comebacks).await;
+                    inquiry.reply(String::new()).await;
+                });
+            }
+            Some((CONNECTED, text)) => {
+                let clients = serde_json::from_str(text).ok()?;
+                self.runtime.spawn(async move {
+                    if let Some(connected) = wills.connected(clients).await {
+                        inquiry.reply(json(&connected)).await;
+                    }
+                });
+            }
+            _ => return Some(inquiry),
+        }
+        None
+    }
+
+    /// Applies comebacks from another process. Returns when the holds that they end have ended.
+    pub(super) async fn receive(&self, comebacks: Vec<AgedComeback>) -> Vec<Recognition> {
+        let report =
+            |aged: AgedComeback| (aged.0.stage, self.report_here(aged.0, aged.at(), false));
+        let mut releases: Vec<_> = comebacks.into_iter().map(report).collect();
+        let ended = async {
+            for (stage, release) in &mut releases {
+                if *stage == ComebackStage::Connecting {
+                    release.ended().await;
+                }
+            }
+        };
+        // The clients have stopped waiting by then.
+        drop(timeout(RELEASE_TIMEOUT, ended).await);
+        releases.iter().map(|(_, release)| release.recognition).collect()
+    }
+
+    /// The client ids that have a connection here which is younger than the given milliseconds.
+    async fn connected(self: &Arc<Self>, clients: Vec<(WillKey, u64)>) -> Option<HashSet<WillKey>> {
+        let _permit = self.scans.try_acquire().ok()?;
+        let (wills, clients) = (Arc::clone(self), clients.into_iter().collect::<HashMap<_, _>>());
+        let scan = move || {
+            let mut connected = HashSet::new();
+            (wills.host.scan_clients)(&mut |client_id, age| {
+                let is_younger = |id: &WillKey| {
+                    clients.get(id).is_some_and(|ms| age < Duration::from_millis(*ms))
+                };
+                connected.extend(WillKey::of_id(client_id).filter(is_younger));
+            });
+            connected
+        };
+        tokio::task::spawn_blocking(scan).await.ok()
+    }
+}
