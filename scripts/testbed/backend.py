@@ -1,6 +1,7 @@
 """The application behind the brokers. It is connected to each of them directly, so no balancer affects what it receives."""
 
 import asyncio
+import re
 from collections.abc import Callable, Coroutine
 
 from .connection import Connection
@@ -10,6 +11,9 @@ from .stream import open_stream
 
 # Differs from the address of the balancers, so that a firewall can tell them apart.
 SOURCE = "127.0.0.2"
+LOG_TOPIC = "$SYS/broker/log/N"
+# A line of mosquitto about the end of a connection.
+CLOSE_LINE = re.compile(rb"[Cc]lient ([\w-]+)(?: closed| disconnected| has exceeded|, disconnecting)")
 
 
 class Backend:
@@ -29,6 +33,11 @@ class Backend:
         for _ in filters:
             await subscribed.acquire()
 
+    def record_closes(self) -> None:
+        """Has the ledger record when the brokers see the end of connections."""
+        if LOG_TOPIC not in self._filters:
+            self.subscribe(LOG_TOPIC)
+
     def subscribe(self, topic_filter: str) -> None:
         """Subscribes on all brokers, also on those that start later."""
         self._filters.append(topic_filter)
@@ -46,6 +55,9 @@ class Backend:
             async for message in connection.messages():
                 if message.topic.startswith("presence/"):
                     self._ledger.record_presence(broker, message.payload)
+                elif message.topic == LOG_TOPIC:
+                    if line := CLOSE_LINE.search(message.payload):
+                        self._ledger.record_close(broker, line[1].decode())
                 else:
                     self._ledger.record_arrival(message.payload)
         finally:

@@ -34,7 +34,7 @@ class Broker:
         self._config.write_text(
             "".join(f"listener {Transport.TCP.value} {host}\n" for host in self.hosts)
             + "allow_anonymous true\nuser root\nset_tcp_nodelay true\n"
-            + "max_queued_messages 0\nmax_inflight_messages 0\nqueue_qos0_messages true\n"
+            + "max_queued_messages 0\nmax_inflight_messages 0\nqueue_qos0_messages true\nlog_dest stderr\nlog_dest topic\n"
         )
         self._process = Process(self._log, "mosquitto", "-c", str(self._config))
         await until_ready(f"mosquitto listens on {self.hosts[-1]}", self._listens)

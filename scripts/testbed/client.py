@@ -85,6 +85,7 @@ class Client:
             await asyncio.sleep(due - time.monotonic())
             self.instance = self._tier.resolve(self.instance)
             attempt = self._ledger.begin_attempt(self.id, self.instance)
+            attempt.connect_id = f"{self.id}-{attempt.number}" if self.kind.changes_id else self.id
             opened = time.monotonic()
             try:
                 async with asyncio.timeout(CONNACK_TIMEOUT_S):
@@ -105,7 +106,7 @@ class Client:
     def _connect_fields(self, attempt: Attempt) -> Connect:
         kind = self.kind
         return Connect(
-            client_id=f"{self.id}-{attempt.number}" if kind.changes_id else self.id,
+            client_id=attempt.connect_id,
             version=kind.version,
             keep_alive_s=kind.keep_alive_s,
             keeps_session=kind.keeps_session,

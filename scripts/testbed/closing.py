@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import collections
 import ipaddress
 import random
 import signal
@@ -119,8 +120,14 @@ class Side:
 
     def harm(self) -> list[Finding]:
         findings = list(self._judge().findings())
-        # A ban also closes a client that is back on another instance before the ban is.
-        return [each for each in findings if each.harm != Harm.CLOSED or not self._is_banned(each.client_id)]
+        closes = [each for each in findings if each.harm == Harm.CLOSED]
+        if self._close == "ban":
+            # It also closes a client that is back on another instance before the ban is.
+            closes = [each for each in closes if not self._is_target(each.client_id)]
+        elif self._close == "fallback":
+            # Each instance ends its fallback by itself, so a client may be closed once by each. Only more than that counts.
+            closes = list((collections.Counter(closes) - collections.Counter(set(closes))).elements())
+        return [*closes, *(each for each in findings if each.harm != Harm.CLOSED)]
 
     def longest_wait_s(self) -> float:
         """Of the clients that came back, without the time for which they were banned."""
@@ -161,8 +168,8 @@ class Side:
         for index, client in enumerate(site.clients):
             client.instance = index // instances % instances
 
-    def _is_banned(self, client_id: str) -> bool:
-        return self._close == "ban" and ipaddress.ip_address(self._kinds[client_id].source) in ipaddress.ip_network(TARGETS)
+    def _is_target(self, client_id: str) -> bool:
+        return ipaddress.ip_address(self._kinds[client_id].source) in ipaddress.ip_network(TARGETS)
 
     def _judge(self) -> Judge:
         return Judge(self._site.ledger, self._kinds, self._hold_s, self._lag.longest_s)

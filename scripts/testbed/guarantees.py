@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from .ledger import Attempt, Delivery, Ledger, Will
 from .script import ClientKind
 
-# Events at two sockets that are closer than this have no certain order. A message within this time of a close is in flight. That
-# includes the one with QoS 0 that ends the hold of a kept session.
+# Events at two sockets that are closer than this have no certain order. A message within this time of a close is in flight.
 DOUBT_S = 0.5
 # mosquitto counts will delays in whole seconds.
 BROKER_CLOCK_S = 1.0
@@ -73,7 +72,9 @@ class Judge:
         if not kind.keeps_session:
             return kind.shares and not is_in_flight
         is_resumed = any(later.broker == attempt.broker for later in self.later(attempt))
-        return is_resumed and (kind.qos > 0 or not is_in_flight)
+        if kind.qos == 0 and (is_in_flight or delivery.sent_at <= attempt.ended_at + self._first_message_s(attempt) + DOUBT_S):
+            return False
+        return is_resumed
 
     def lateness_s(self, will: Will) -> float:
         """Returns how long a will came after the birth message of another connection; 0 if it did not, or if that is a listed cost."""
@@ -101,7 +102,7 @@ class Judge:
 
     def _judge_close(self, attempt: Attempt) -> Iterator[Finding]:
         client_id, kind, will = attempt.client_id, self._kinds[attempt.client_id], self._wills.get(attempt)
-        yield Finding(Harm.CLOSED, client_id)
+        yield Finding(Harm.CLOSED, client_id, f"by instance {attempt.instance}")
         if attempt.has_received_disconnect:
             yield Finding(Harm.DISCONNECT, client_id)
         if not self.later(attempt):
@@ -118,10 +119,23 @@ class Judge:
         return 0 < keep_alive_s < self._lag_s(ended_at - keep_alive_s, ended_at)
 
     def _is_only_delayed(self, will: Will, back_at: float) -> bool:
-        """Whether a will's own delay has put it after the return. The delay counts from the close, or from a hold that has run out."""
-        delay_s, ended_at = self._kinds[will.attempt.client_id].will_delay_s, will.attempt.ended_at or math.inf
-        held_s = self._hold_s if back_at > self._earliest(ended_at) + self._hold_s else 0.0
-        return delay_s > 0 and self._earliest(will.at) < ended_at + held_s + delay_s + BROKER_CLOCK_S
+        """Whether a will's own delay has put it after the return: the delay began with the close, or with a hold that had run out.
+
+        The time of the will itself shows little, because mosquitto lets a delayed will wait for others that are due later.
+        """
+        attempt = will.attempt
+        if not self._kinds[attempt.client_id].will_delay_s or attempt.ended_at is None:
+            return False
+        held_s = self._hold_s if back_at > self._earliest(attempt.ended_at) + self._hold_s else 0.0
+        return self._earliest(attempt.closed_at or will.at) < attempt.ended_at + held_s + self._first_message_s(attempt)
+
+    def _first_message_s(self, attempt: Attempt) -> float:
+        """Returns how long after the close a message with QoS 0 has ended the hold of a kept session; 0 if none has."""
+        kind, ended_at = self._kinds[attempt.client_id], attempt.ended_at or math.inf
+        if not (kind.has_will and kind.keeps_session and kind.qos == 0) or attempt.has_joined_group:
+            return 0.0
+        lost = (each for each in self._ledger.deliveries if each.attempt is attempt and each.is_to_client and not each.has_arrived)
+        return next((each.sent_at - ended_at for each in lost if each.sent_at > ended_at), 0.0)
 
     def _earliest(self, noticed_at: float) -> float:
         """Returns the earliest time at which something may have happened."""

@@ -71,7 +71,7 @@ def harm(site: Site[Tidegate], judge: Judge, periods: Sequence[Period], since: f
 
     for will in ledger.wills:
         late_s = judge.lateness_s(will) if will.at > since else 0.0
-        if late_s and not _is_excused(will, kinds[will.attempt.client_id].will_delay_s, judge.later(will.attempt), periods):
+        if late_s and not _is_excused(will, judge.later(will.attempt), periods):
             yield f"a will on broker {will.broker} came {late_s:.2f} s after the return, at {log_time(will.at)}: {story(will.attempt)}"
     with_will = {will.attempt for will in ledger.wills}
     for client in site.clients:
@@ -94,14 +94,14 @@ def harm(site: Site[Tidegate], judge: Judge, periods: Sequence[Period], since: f
     yield from (f"{count} acknowledged messages have not arrived: {story(attempt)}" for attempt, count in lost.items())
 
 
-def _is_excused(will: Will, delay_s: int, later: Sequence[Attempt], periods: Sequence[Period]) -> bool:
+def _is_excused(will: Will, later: Sequence[Attempt], periods: Sequence[Period]) -> bool:
     """Whether the holder was killed or cut off from the client's new instance, or the broker could not have published sooner."""
-    attempt, recently = will.attempt, will.at - WILLS_AFTER_S
+    attempt, recently = will.attempt, min(will.attempt.closed_at or will.at, will.at) - WILLS_AFTER_S
     ended_at = min(attempt.ended_at or will.at, will.at)
     instances = {attempt.instance, *(each.instance for each in later[:1])}
     return (
         _overlaps(periods, Effect.INSTANCE_KILLED, attempt.instance, ended_at - WILLS_AFTER_S, will.at)
-        or _overlaps(periods, Effect.BROKER_SILENT, will.broker, recently - delay_s, will.at)
+        or _overlaps(periods, Effect.BROKER_SILENT, will.broker, recently, will.at)
         or any(_overlaps(periods, Effect.INSTANCE_CUT_OFF, each, ended_at - LIVENESS_S, will.at) for each in instances)
     )
 

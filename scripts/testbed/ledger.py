@@ -17,10 +17,14 @@ class Attempt:
     instance: int
     # Known once the client's birth message has arrived there.
     broker: int | None = None
+    # The client id in its CONNECT, which some clients change.
+    connect_id: str = ""
     accepted_at: float | None = None
     # When the backend received its birth message.
     born_at: float | None = None
     ended_at: float | None = None
+    # When its broker saw the end, if that is recorded. A will delay counts from here.
+    closed_at: float | None = None
     # To the CONNACK: from its own start, and from that of the failed attempts before it.
     wait_s: float = 0.0
     whole_wait_s: float = 0.0
@@ -83,6 +87,8 @@ class Ledger:
         self.attempts: list[Attempt] = []
         self.deliveries: list[Delivery] = []
         self._forgotten = 0
+        # By broker and the client id of its CONNECT: the latest connection, until its end is recorded.
+        self._open: dict[tuple[int, str], Attempt] = {}
         self.wills: list[Will] = []
         # By client id: the last retained value of its will topic on any broker, and the attempt that it stems from.
         self.presence: dict[str, tuple[str, Attempt]] = {}
@@ -126,11 +132,16 @@ class Ledger:
             self.wills.append(Will(attempt, broker, time.monotonic()))
         elif value == BIRTH:
             attempt.broker, attempt.born_at = broker, time.monotonic()
+            self._open[broker, attempt.connect_id] = attempt
         _, latest = self.presence.get(attempt.client_id, ("", attempt))
         # A killed instance has no say in when the broker publishes the wills of its connections. If one arrives after the client's next
         # birth message, that broker was merely slower than the other.
         if not (attempt.instance_was_killed and latest.number > attempt.number):
             self.presence[attempt.client_id] = (value, attempt)
+
+    def record_close(self, broker: int, connect_id: str) -> None:
+        if attempt := self._open.pop((broker, connect_id), None):
+            attempt.closed_at = time.monotonic()
 
     def record_instance_killed(self, instance: int) -> None:
         for attempt in self.attempts:

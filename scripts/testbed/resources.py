@@ -29,7 +29,8 @@ class Resources:
 
 def read(pid: int) -> Resources:
     folder = Path(f"/proc/{pid}")
-    (rss_kib,) = re.findall(r"VmRSS:\s+(\d+)", (folder / "status").read_text())
+    # Without the pages of the program, which become resident as its code first runs.
+    (rss_kib,) = re.findall(r"RssAnon:\s+(\d+)", (folder / "status").read_text())
     names = []
     for task in (folder / "task").iterdir():
         with contextlib.suppress(OSError):

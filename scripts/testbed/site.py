@@ -67,6 +67,8 @@ class Site(Generic[T_co]):
     def add_client(self, kind: ClientKind, instance: int, after_s: float = 0.0) -> Client:
         client = Client(f"c{len(self.clients)}", kind, instance, self.tier, self.ledger)
         self.clients.append(client)
+        if kind.will_delay_s:
+            self.backend.record_closes()
         if kind.shares:
             self.backend.subscribe(shared_filter(client.id))
         self.spawn(client.run(due=time.monotonic() + after_s))

@@ -8,35 +8,35 @@ from ..script import ClientKind
 HOLD_S = 4
 
 
-def harm(back_at=2.0, will_at=None, lost_at=None, new_broker=1, lag_s=0.0, **traits):
+def harm(back_at=2.0, will_at=None, closed_at=0, lost_at=(), new_broker=1, lag_s=0.0, **traits):
     """Judges a client that is closed on broker 0 at the time 100. The other times count from there."""
     ledger = Ledger()
     kind = ClientKind(**{"has_will": True, "talks": True, "away_s": math.inf if back_at is None else back_at} | traits)
     first = ledger.begin_attempt("meter", 0)
     first.broker, first.accepted_at, first.born_at, first.ended_at, first.has_joined_group = 0, 90, 90, 100, kind.shares
+    first.closed_at = 100 + closed_at
     if back_at is not None:
         second = ledger.begin_attempt("meter", 0)
         second.broker, second.accepted_at, second.born_at = new_broker, 100 + back_at, 100 + back_at
     if will_at is not None:
         ledger.wills.append(Will(first, 0, 100 + will_at))
-    if lost_at is not None:
-        ledger.deliveries.append(Delivery(first, True, 100 + lost_at, 100 + lost_at))
+    ledger.deliveries += [Delivery(first, True, 100 + at, 100 + at) for at in lost_at]
     return {each.harm for each in Judge(ledger, {"meter": kind}, HOLD_S, lambda *_: lag_s).findings()} - {Harm.CLOSED}
 
 
 class MessagesTest(unittest.TestCase):
     def test_a_clean_session_is_owed_what_was_sent_before_the_close(self) -> None:
-        self.assertEqual([harm(lost_at=at) for at in (-1, -0.1, 1)], [{Harm.LOST_MESSAGE}, set(), set()])
+        self.assertEqual([harm(lost_at=[at]) for at in (-1, -0.1, 1)], [{Harm.LOST_MESSAGE}, set(), set()])
 
     def test_a_share_group_is_also_owed_what_was_sent_while_its_member_was_away(self) -> None:
-        self.assertEqual([harm(lost_at=at, shares=True) for at in (0.1, 1)], [set(), {Harm.LOST_MESSAGE}])
+        self.assertEqual([harm(lost_at=[at], shares=True) for at in (0.1, 1)], [set(), {Harm.LOST_MESSAGE}])
 
     def test_a_kept_session_is_owed_everything_if_it_is_resumed(self) -> None:
-        self.assertEqual(harm(lost_at=0.1, keeps_session=True, new_broker=0), {Harm.LOST_MESSAGE})
-        self.assertEqual(harm(lost_at=0.1, keeps_session=True, new_broker=1), set())
+        self.assertEqual(harm(lost_at=[0.1], keeps_session=True, new_broker=0), {Harm.LOST_MESSAGE})
+        self.assertEqual(harm(lost_at=[0.1], keeps_session=True, new_broker=1), set())
 
-    def test_a_kept_session_may_lose_qos_0_only_at_the_close(self) -> None:
-        self.assertEqual([harm(lost_at=at, keeps_session=True, new_broker=0, qos=0) for at in (0.1, 1)], [set(), {Harm.LOST_MESSAGE}])
+    def test_a_kept_session_may_lose_qos_0_only_until_the_first_has_ended_its_hold(self) -> None:
+        self.assertEqual([harm(lost_at=at, keeps_session=True, new_broker=0, qos=0) for at in ([1], [1, 2])], [set(), {Harm.LOST_MESSAGE}])
 
 
 class WillsTest(unittest.TestCase):
@@ -52,10 +52,10 @@ class WillsTest(unittest.TestCase):
         self.assertEqual([harm(will_at=2.01, changes_id=True, new_broker=broker) for broker in (0, 1)], [{Harm.LATE_WILL}, set()])
 
     def test_a_delayed_will_may_be_as_late_as_after_a_plain_close(self) -> None:
-        self.assertEqual([harm(will_at=at, will_delay_s=3, changes_id=True) for at in (4, 7)], [set(), {Harm.LATE_WILL}])
+        self.assertEqual([harm(will_at=7, closed_at=at, will_delay_s=3, changes_id=True) for at in (0, 2)], [set(), {Harm.LATE_WILL}])
 
     def test_the_delay_only_counts_from_the_end_of_the_hold_if_the_client_came_later(self) -> None:
-        self.assertEqual([harm(back_at=5, will_at=at, will_delay_s=3) for at in (7, 9)], [set(), {Harm.LATE_WILL}])
+        self.assertEqual([harm(back_at=5, will_at=9, closed_at=at, will_delay_s=3) for at in (4, 6)], [set(), {Harm.LATE_WILL}])
 
     def test_a_will_is_false_if_a_held_client_is_back_in_time(self) -> None:
         self.assertEqual(harm(will_at=0), {Harm.FALSE_WILL})
