@@ -11,7 +11,7 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -45,7 +45,11 @@ impl Fleet {
                 if !comes_back {
                     return;
                 }
-                client = Client::connect(&dialer, &connect).await.unwrap();
+                // This fails when the test has ended.
+                let Ok(again) = Client::connect(&dialer, &connect).await else {
+                    return;
+                };
+                client = again;
             }
         });
     }
@@ -226,22 +230,23 @@ async fn the_members_share_the_rate_for_a_broker_that_is_down() {
     assert!(began.elapsed() >= 3 * SECOND, "{:?}", began.elapsed());
 }
 
-/// The order in which the member reads its messages varies, so this has several rounds.
+/// The member reads the drain, the request and the end of the drain together.
 #[tokio::test]
 async fn undrain_stops_an_empty_on_a_member_that_has_stalled() {
     let mut fleet = Fleet::default();
     let (tier, [broker, _other]) = tilted(2, 60, &mut fleet).await;
-    for _ in 0..5 {
-        tier.signal(1, Signal::STOP);
-        post(&tier, &format!("endpoints/{}/empty", broker.addr())).await;
-        post(&tier, &format!("endpoints/{}/undrain", broker.addr())).await;
+    let [empty, undrain] = ["empty", "undrain"].map(|verb| format!("endpoints/{}/{verb}", broker.addr()));
+    tier.signal(1, Signal::STOP);
+    tokio::join!(post(&tier, &empty), async {
+        wait_for(&tier, "drains", wait::DEADLINE, |now| now["drains"] != json!([])).await;
+        post(&tier, &undrain).await;
+        sleep(SECOND / 10).await;
         tier.signal(1, Signal::CONT);
-        tier.wait_members(0, 2).await;
-        sleep(SECOND).await;
-    }
-    let closed = fleet.closed();
-    sleep(SECOND).await;
-    assert!(closed < 30 && fleet.closed() == closed, "{closed}, then {}", fleet.closed());
+    });
+    // Time for ten closes, if the member went on.
+    sleep(2 * SECOND).await;
+    wait_for(&tier, "closing?tier", wait::DEADLINE, |now| now["jobs"][0].is_null()).await;
+    assert!(fleet.closed() < 5, "{}", fleet.closed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -341,9 +346,12 @@ async fn level_stops_when_clients_with_wills_stay_away() {
     }
     set_drain(&tier, 1, brokers[1].addr(), false).await;
     assert_eq!(post(&tier, "pools/brokers/level?rate=2").await["connections"], 40);
-    let has_stopped = |now: &Value| now["jobs"][0]["phase"] != "closing";
-    let closing = wait_for(&tier, "closing", 60 * SECOND, has_stopped).await;
+    let began = Instant::now();
+    while !tier.log(0).contains("clients do not come back") {
+        assert!(fleet.closed() < 40 && began.elapsed() < 60 * SECOND, "it has not stopped");
+        sleep(SECOND / 10).await;
+    }
+    let (_, closing) = api(&tier, 0, "GET", "closing").await;
     assert_eq!(closing["jobs"][0]["phase"], "resting", "{closing}");
-    fleet.wait_closed(35).await;
-    assert!(fleet.closed() < 40, "{}", fleet.closed());
+    assert!(closing["jobs"][0]["closed"].as_u64().unwrap() < 40, "{closing}");
 }
