@@ -34,6 +34,19 @@ pub struct JobView {
     pub age_s: u64,
 }
 
+/// The clients with kept sessions that one instance has closed to empty a broker, and that are not back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionsView {
+    /// The instance.
+    pub instance: String,
+    /// The broker.
+    pub endpoint: EndpointId,
+    /// Those that were closed less than `goodbye.hold` ago.
+    pub awaited: usize,
+    /// The others.
+    pub overdue: usize,
+}
+
 /// A member, for a command that waits until a broker is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -58,6 +71,8 @@ pub struct ClosingMemberView {
 pub struct ClosingView {
     /// The jobs.
     pub jobs: Vec<JobView>,
+    /// For drained brokers, where there are any.
+    pub sessions: Vec<SessionsView>,
     /// Jobs were left out, because the response to another member is limited.
     pub is_cut: bool,
     /// With `?tier`: all members, this one first.
@@ -85,6 +100,9 @@ async fn of_tier(backend: &dyn AdminBackend) -> ClosingView {
             let instance = || member.member.clone();
             all.jobs
                 .extend(view.jobs.into_iter().map(|job| JobView { instance: instance(), ..job }));
+            let sessions = view.sessions.into_iter();
+            all.sessions
+                .extend(sessions.map(|sessions| SessionsView { instance: instance(), ..sessions }));
         }
     }
     all

@@ -49,7 +49,7 @@ pub use client::{Client, ClientError};
 pub use client_report::{
     PrintedEvents, bytes, client_reports, clients_table, clock, event_lines, kick_lines,
 };
-pub use closing::{ClosingMemberView, ClosingView, JobView};
+pub use closing::{ClosingMemberView, ClosingView, JobView, SessionsView};
 pub use columns::{TableStyle, Width};
 pub use history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 pub use live::{

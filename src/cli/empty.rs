@@ -1,9 +1,10 @@
-//! What `tidegate empty` waits for beside the count of connections, which lacks the members that are silent.
+//! What `tidegate empty` waits for beside the count of connections: members that are silent, and clients whose sessions are still on
+//! the broker. A kept session moves only when its client connects to another broker.
 
 use crate::admin::{Client, ClientError, ClosingMemberView, ClosingView};
 use serde::Deserialize as _;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::MemberState;
@@ -18,6 +19,15 @@ const EARLIER_RELEASE_STALL: Duration = Duration::from_secs(35);
 /// Sends the request, and returns the response.
 pub(super) type EmptyRequest<'a> = &'a dyn Fn() -> Result<Value, ClientError>;
 
+/// Clients with kept sessions that were closed and are not back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct MissingSessions {
+    /// The command waits for these.
+    pub(super) awaited: usize,
+    /// These, and those that it has given up on.
+    pub(super) at_risk: usize,
+}
+
 /// Follows the members that have had connections to the broker.
 #[derive(Debug, Default)]
 pub(super) struct EmptyWatch {
@@ -28,6 +38,8 @@ pub(super) struct EmptyWatch {
     requested: BTreeSet<String>,
     /// The involved members that have not answered the last query.
     pub(super) silent: BTreeSet<String>,
+    /// The last answer of each member.
+    sessions: BTreeMap<String, MissingSessions>,
     last: ClosingView,
 }
 
@@ -91,7 +103,19 @@ impl EmptyWatch {
     /// A silent member that is no longer listed stays silent.
     fn record_view(&mut self, view: ClosingView) {
         for member in &view.members {
-            if self.is_used_by(member) {
+            let sessions = self.sessions.entry(member.member.clone()).or_default();
+            if member.answered {
+                *sessions = MissingSessions::default();
+                let of_member = view.sessions.iter().filter(|away| away.instance == member.member);
+                for away in of_member.filter(|away| self.addresses.contains(&away.endpoint)) {
+                    sessions.awaited += away.awaited;
+                    sessions.at_risk += away.awaited + away.overdue;
+                }
+            } else if is(member, MemberState::Gone) {
+                // No other member knows when its clients are back.
+                sessions.awaited = 0;
+            }
+            if sessions.at_risk > 0 || self.is_used_by(member) {
                 self.involved.insert(member.member.clone());
             }
             if member.answered || has_earlier_release(member) || is(member, MemberState::Gone) {
@@ -101,6 +125,24 @@ impl EmptyWatch {
             }
         }
         self.last = view;
+    }
+
+    /// Over all members.
+    pub(super) fn sessions(&self) -> MissingSessions {
+        MissingSessions {
+            awaited: self.sessions.values().map(|sessions| sessions.awaited).sum(),
+            at_risk: self.sessions.values().map(|sessions| sessions.at_risk).sum(),
+        }
+    }
+
+    /// The members that have closed clients and do not count their sessions.
+    pub(super) fn uncounted(&self) -> impl Iterator<Item = &str> {
+        let earlier = self
+            .last
+            .members
+            .iter()
+            .filter(|member| !member.answered && has_earlier_release(member));
+        earlier.map(|member| member.member.as_str()).filter(|name| self.involved.contains(*name))
     }
 
     fn is_used_by(&self, member: &ClosingMemberView) -> bool {
@@ -170,6 +212,23 @@ mod tests {
             json!({ "members": [{ "id": "c", "state": "lost" }, { "id": "d", "state": "alive" }] });
         watch.record_view(watch.view_of_members(&members));
         assert_eq!(Vec::from_iter(&watch.silent), ["c"]);
+    }
+
+    #[test]
+    fn sessions_are_summed_over_the_members_and_stay_at_risk_when_their_member_stops() {
+        let mut watch = watch();
+        let away = |instance, endpoint| json!({ "instance": instance, "endpoint": endpoint, "awaited": 2, "overdue": 1 });
+        let answered = |name| json!({ "member": name, "state": "alive", "answered": true });
+        let sessions = [away("b", BROKER), away("c", BROKER), away("c", "10.0.0.2:1883")];
+        watch.record_view(view(
+            &json!({ "members": [answered("b"), answered("c")], "sessions": sessions }),
+        ));
+        assert_eq!(watch.sessions(), MissingSessions { awaited: 4, at_risk: 6 });
+        let (gone, earlier) =
+            (json!({ "member": "c", "state": "gone" }), json!({ "member": "a", "state": "alive" }));
+        watch.record_view(view(&json!({ "members": [earlier, answered("b"), gone] })));
+        assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3 });
+        assert_eq!(watch.uncounted().collect::<Vec<_>>(), ["a"]);
     }
 
     #[test]

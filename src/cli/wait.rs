@@ -92,16 +92,44 @@ impl DrainWait<'_> {
 
     /// What the command waits for beside connections, to follow their number.
     fn notes(&self) -> String {
+        let mut notes = vec![String::new()];
+        let awaited = self.watch.sessions().awaited;
+        if awaited > 0 {
+            notes.push(format!(
+                "waiting for the clients of {}",
+                counted(awaited as u64, "kept session")
+            ));
+        }
         let silent = self.watch.silent.iter().map(|name| plain(&name.as_str().into()));
-        silent
-            .flat_map(|name| {
-                ["; ".to_owned(), name, " does not answer and may have more".to_owned()]
-            })
-            .collect()
+        notes.extend(silent.map(|name| format!("{name} does not answer and may have more")));
+        notes.join("; ")
+    }
+
+    /// Prints what the operator should know before the broker is stopped.
+    fn conclude(&self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
+        warn_of_lost_members(&self.client.get("/api/v1/members")?, endpoint);
+        if self.request.is_none() {
+            return Ok(());
+        }
+        for name in self.watch.uncounted() {
+            let name = plain(&name.into());
+            eprint_line(&format!(
+                "warning: {name} runs an earlier release: the kept sessions of its clients are not counted"
+            ));
+        }
+        let at_risk = self.watch.sessions().at_risk;
+        if is_json {
+            return print_line(
+                &json!({ "endpoint": endpoint, "connections": 0, "sessions_at_risk": at_risk })
+                    .to_string(),
+            );
+        }
+        let why = if at_risk > 0 { ": closed, and not seen on another broker since" } else { "" };
+        print_line(&format!("{} at risk{why}", counted(at_risk as u64, "kept session")))
     }
 
     fn is_complete(&self, state: DrainState) -> bool {
-        state.connections == 0 && self.watch.silent.is_empty()
+        state.connections == 0 && self.watch.silent.is_empty() && self.watch.sessions().awaited == 0
     }
 }
 
@@ -146,8 +174,7 @@ pub(super) fn wait(
                 // A member may send it another client before it receives the drain, so this has to be seen twice.
                 if wait.is_complete(now) && (was_complete || is_over) {
                     progress.end()?;
-                    warn_of_lost_members(&wait.client.get("/api/v1/members")?, endpoint);
-                    return Ok(());
+                    return wait.conclude(endpoint, admin.json);
                 }
                 was_complete = wait.is_complete(now);
                 if now.connections > 0 || wait.watch.silent.is_empty() {

@@ -2,9 +2,10 @@
 
 use super::Closer;
 use super::selection::close_reason;
-use crate::admin::{ClosingMemberView, JobView};
+use crate::admin::{ClosingMemberView, JobView, SessionsView};
 use crate::clock::now;
 use crate::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
+use crate::wills::SessionsAway;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -60,6 +61,19 @@ impl Closer {
             age_s: now().saturating_duration_since(job.since()).as_secs(),
         });
         views.collect()
+    }
+
+    /// The kept sessions that this instance has left on the `drained` endpoints.
+    pub(crate) fn sessions(
+        &self,
+        instance: &str,
+        drained: &BTreeSet<EndpointId>,
+    ) -> Vec<SessionsView> {
+        let views = drained.iter().map(|endpoint| {
+            let SessionsAway { awaited, overdue } = self.wills.sessions_away(*endpoint);
+            SessionsView { instance: instance.to_owned(), endpoint: *endpoint, awaited, overdue }
+        });
+        views.filter(|view| view.awaited + view.overdue > 0).collect()
     }
 
     /// This instance and all others, with those of the `drained` endpoints that each of them uses.

@@ -5,7 +5,7 @@
 use crate::cluster::Tier;
 use crate::live::run_cli;
 use crate::rig::http_request;
-use crate::running::RunningBinary;
+use crate::running::{BINARY, RunningBinary};
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -13,6 +13,7 @@ use crate::support::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -235,7 +236,8 @@ async fn the_members_share_the_rate_for_a_broker_that_is_down() {
 async fn undrain_stops_an_empty_on_a_member_that_has_stalled() {
     let mut fleet = Fleet::default();
     let (tier, [broker, _other]) = tilted(2, 60, &mut fleet).await;
-    let [empty, undrain] = ["empty", "undrain"].map(|verb| format!("endpoints/{}/{verb}", broker.addr()));
+    let [empty, undrain] =
+        ["empty", "undrain"].map(|verb| format!("endpoints/{}/{verb}", broker.addr()));
     tier.signal(1, Signal::STOP);
     tokio::join!(post(&tier, &empty), async {
         wait_for(&tier, "drains", wait::DEADLINE, |now| now["drains"] != json!([])).await;
@@ -266,6 +268,34 @@ async fn empty_succeeds_only_when_the_members_that_used_the_broker_have_answered
     let (is_ok, output) = run_cli(&tier, 0, &["empty", &address, "--timeout", "30s"]);
     assert!(is_ok && output.contains("warning: lb-1 does not answer"), "{output}");
     fleet.wait_closed(5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_waits_for_clients_with_kept_sessions_and_counts_those_that_stay_away() {
+    let brokers = brokers().await;
+    let tier = start(2, brokers.each_ref().map(FakeBroker::addr), "[goodbye]\nhold = \"5s\"").await;
+    let kept = |id| Connect { clean: false, ..Connect::new(Version::V311, id) };
+    let mut fleet = Fleet::default();
+    for connect in [kept("back"), kept("away"), Connect::new(Version::V311, "clean")] {
+        fleet.add(&tier.dialer(1), connect).await;
+    }
+    set_drain(&tier, 2, brokers[1].addr(), false).await;
+    let mut command = Command::new(BINARY);
+    command.args([
+        "empty",
+        &brokers[0].addr().to_string(),
+        "--admin",
+        &format!("{}:9090", tier.ip(0)),
+    ]);
+    let began = Instant::now();
+    let emptying = tokio::task::spawn_blocking(move || command.output().unwrap());
+    fleet.wait_closed(3).await;
+    brokers[0].wait_open(0).await;
+    let _back = Client::connect(&tier.dialer(0), &kept("back")).await.unwrap();
+    let output = emptying.await.unwrap();
+    assert!(output.status.success() && began.elapsed() >= 5 * SECOND, "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.lines().last().unwrap().starts_with("1 kept session at risk"), "{text}");
 }
 
 /// Lets the second broker refuse clients until it is ejected, and waits until it is half-open.

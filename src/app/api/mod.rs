@@ -367,7 +367,8 @@ impl AdminBackend for InstanceBackend {
     }
 
     fn closing(&self) -> ClosingView {
-        ClosingView { jobs: self.closer.jobs(&self.name), ..ClosingView::default() }
+        let sessions = self.closer.sessions(&self.name, &self.drained());
+        ClosingView { jobs: self.closer.jobs(&self.name), sessions, ..ClosingView::default() }
     }
 
     fn closing_members(&self) -> Vec<ClosingMemberView> {
