@@ -114,7 +114,7 @@ impl DrainWait<'_> {
         for name in self.watch.uncounted() {
             let name = plain(&name.into());
             eprint_line(&format!(
-                "warning: {name} runs an earlier release: the kept sessions of its clients are not counted"
+                "warning: kept sessions on {name} are not counted: it or the instance that was asked runs an earlier release"
             ));
         }
         let at_risk = self.watch.sessions().at_risk;
