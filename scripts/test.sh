@@ -150,6 +150,7 @@ if [ "${TEST_ACCEPTANCE:-yes}" = yes ]; then
     TIDEGATE=$debug/tidegate ./scripts/acceptance/all.sh --quick
     section "comparison with HAProxy"
     TIDEGATE=$debug/tidegate ./scripts/compare.sh 1 8 20
+    TIDEGATE=$debug/tidegate ./scripts/compare.sh closes 1
 fi
 
 section "instructions per message"

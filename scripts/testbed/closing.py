@@ -124,9 +124,10 @@ class Side:
         if self._close == "ban":
             # It also closes a client that is back on another instance before the ban is.
             closes = [each for each in closes if not self._is_target(each.client_id)]
-        elif self._close == "fallback":
-            # Each instance ends its fallback by itself, so a client may be closed once by each. Only more than that counts.
-            closes = list((collections.Counter(closes) - collections.Counter(set(closes))).elements())
+        elif self._close in ("kick", "fallback"):
+            # The instances do not act at the same moment, so a client may be closed once by each. Only more than that counts.
+            once = {each for each in closes if self._close == "fallback" or self._is_target(each.client_id)}
+            closes = list((collections.Counter(closes) - collections.Counter(once)).elements())
         return [*closes, *(each for each in findings if each.harm != Harm.CLOSED)]
 
     def longest_wait_s(self) -> float:
