@@ -57,6 +57,8 @@ impl AcceptLoop {
         let mut shortage = ResourceShortage::default();
         let mut stopped = pin!(stop.cancelled());
         let background = Arc::clone(&self.queue.background);
+        // Clients wait in the kernel's queue meanwhile.
+        self.limits.access_list().filled().await;
         loop {
             let review = self.silent_drop.next_review();
             let accepted = tokio::select! {

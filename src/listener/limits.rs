@@ -1,6 +1,6 @@
 //! Limits at accept. At the instance's limit, clients wait in the kernel's queue; at a listener's limits, they are accepted and closed.
 
-use super::access::access_list::{AccessList, AddressAccess, BannedAddresses};
+use super::access::access_list::{AccessList, AddressAccess, AddressLists, BannedAddresses};
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::settings::Settings;
 use super::source::{NameClaim, SourcePermit, SourcePolicy};
@@ -54,6 +54,9 @@ impl ListenerLimits {
             has_balancers: AtomicBool::new(false),
             settings: ArcSwap::default(),
         };
+        if settings.lists.paths().next().is_none() {
+            limits.access_list.replace_lists(AddressLists::default());
+        }
         limits.configure(settings, source_limiter);
         Arc::new(limits)
     }

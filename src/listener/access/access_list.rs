@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tidegate_wire::network::Network;
+use tokio_util::sync::CancellationToken;
 
 /// The list files of a listener, with one address or range per line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -136,6 +137,8 @@ pub struct AccessList {
     /// Changed files that cannot be used, by [`ListKind`].
     refused: [AtomicBool; 2],
     banned: Arc<BannedAddresses>,
+    /// Cancelled when the lists have been set for the first time.
+    is_filled: CancellationToken,
 }
 
 /// Which limits apply to an address that may connect.
@@ -148,7 +151,17 @@ pub(crate) enum AddressAccess {
 
 impl AccessList {
     pub(crate) fn new(banned: Arc<BannedAddresses>) -> Self {
-        Self { lists: ArcSwap::default(), refused: Default::default(), banned }
+        Self {
+            lists: ArcSwap::default(),
+            refused: Default::default(),
+            banned,
+            is_filled: CancellationToken::new(),
+        }
+    }
+
+    /// Waits for the first [`Self::replace_lists`]. Until then the lists are empty, and would let every address in. Cancel-safe.
+    pub(crate) async fn filled(&self) {
+        self.is_filled.cancelled().await;
     }
 
     /// Replaces both lists. Existing connections stay.
@@ -157,6 +170,7 @@ impl AccessList {
         for refused in &self.refused {
             refused.store(false, Relaxed);
         }
+        self.is_filled.cancel();
     }
 
     /// The current lists.
@@ -247,6 +261,16 @@ mod tests {
 
     fn set(text: &str) -> AddressSet {
         address_list::parse(text).unwrap()
+    }
+
+    #[test]
+    fn a_listener_waits_for_its_first_lists() {
+        let access_list = AccessList::new(Arc::default());
+        let mut filled = std::pin::pin!(access_list.filled());
+        let mut task = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(filled.as_mut().poll(&mut task).is_pending());
+        access_list.replace_lists(AddressLists::default());
+        assert!(filled.as_mut().poll(&mut task).is_ready());
     }
 
     #[test]
