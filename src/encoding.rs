@@ -79,6 +79,11 @@ pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, String> {
     Ok(chars.collect())
 }
 
+/// The lines of a text, whether they end with LF, CRLF or CR. With `str::lines`, a comment would swallow what follows a single CR.
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().flat_map(|line| line.split('\r'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,6 +107,11 @@ mod tests {
             let found = text(content.to_vec());
             assert_eq!(found.as_deref(), expected.as_ref().copied(), "{content:?}");
         }
+    }
+
+    #[test]
+    fn all_three_line_ends_may_be_mixed() {
+        assert!(lines("a\rb\r\n\nc\r\rd\n").eq(["a", "b", "", "c", "", "d"]));
     }
 
     #[test]

@@ -20,7 +20,7 @@ impl ResolvConf {
     pub(super) fn parse(content: &[u8], host_name: &str) -> Self {
         let mut conf =
             Self { servers: Vec::new(), search: Vec::new(), ndots: 1, warnings: Vec::new() };
-        for line in String::from_utf8_lossy(content).lines() {
+        for line in crate::encoding::lines(&String::from_utf8_lossy(content)) {
             let line = line.split(['#', ';']).next().unwrap_or_default();
             let mut words = line.split_whitespace();
             match words.next() {

@@ -128,7 +128,7 @@ fn keys(value: &ConfigValue<'_>) -> Option<(PathBuf, Vec<Secret>)> {
     let (path, text) = parse::secret_text(value)?;
     let mut keys = Vec::new();
     let mut all_good = true;
-    for (index, line) in text.lines().enumerate() {
+    for (index, line) in crate::encoding::lines(&text).enumerate() {
         let line_number = index + 1;
         let key = line.split('#').next().unwrap_or_default().trim();
         if key.is_empty() {

@@ -1,7 +1,9 @@
 //! The format of allow and deny lists: one address or range per line, such as `203.0.113.0/24`.
 //!
-//! A `#` or `;` begins a comment, also after an entry. Blank lines, spaces around an entry, CRLF and a byte-order mark are ignored.
+//! A `#` or `;` begins a comment, also after an entry. Blank lines, spaces around an entry and a byte-order mark are ignored. Lines
+//! end with LF, CRLF or CR.
 
+use crate::encoding;
 use crate::listener::AddressSet;
 use std::fmt;
 use tidegate_wire::network::{InvalidNetwork, Network};
@@ -51,7 +53,7 @@ impl std::error::Error for InvalidLines {}
 pub(super) fn parse(text: &str) -> Result<AddressSet, InvalidLines> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut invalid = InvalidLines::default();
-    let entries = text.lines().zip(1..).filter_map(|(line, number)| {
+    let entries = encoding::lines(text).zip(1..).filter_map(|(line, number)| {
         let entry = line.split(['#', ';']).next().unwrap_or_default().trim();
         if entry.is_empty() {
             return None;
@@ -76,6 +78,12 @@ mod tests {
             assert!(set.contains(address.parse().unwrap()), "{address}");
         }
         assert_eq!(parse("\n# none\n").unwrap().ranges(), 0);
+    }
+
+    #[test]
+    fn a_comment_ends_at_a_single_cr() {
+        let set = parse("# unwanted\r192.0.2.1 # one\r192.0.2.9\r").unwrap();
+        assert_eq!(set.ranges(), 2);
     }
 
     #[test]
