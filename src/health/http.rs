@@ -12,7 +12,7 @@ use super::tcp;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderValue, USER_AGENT};
+use hyper::header::{CONNECTION, HOST, HeaderMap, HeaderValue, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
@@ -37,6 +37,7 @@ pub(super) struct HttpProbe<'a> {
     pub(super) expected_status: u16,
     pub(super) drain_status: Option<u16>,
     pub(super) fallback_path: Option<&'a str>,
+    pub(super) headers: Option<&'a HeaderMap>,
     /// The pool's; only used for the pool's own port, because no other port of a broker expects it.
     pub(super) connect_options: ConnectOptions<'a>,
 }
@@ -132,7 +133,8 @@ async fn get(
         deadline.within_grace(read_body_text(body, &mut body_text)).await;
         ProbeResponse { status, took, body_text: printable(&body_text) }
     };
-    let options = RequestOptions { port, connect_options, path, authorization: None };
+    let headers = http_probe.headers.cloned().unwrap_or_default();
+    let options = RequestOptions { port, connect_options, path, headers };
     request(target, options, deadline, read).await
 }
 
@@ -140,7 +142,8 @@ pub(super) struct RequestOptions<'a> {
     pub(super) port: u16,
     pub(super) connect_options: ConnectOptions<'a>,
     pub(super) path: &'a str,
-    pub(super) authorization: Option<HeaderValue>,
+    /// They replace the usual headers of the same name.
+    pub(super) headers: HeaderMap,
 }
 
 /// One request on its own connection. `read` gets the status, the time until it arrived, and the body.
@@ -150,7 +153,7 @@ pub(super) async fn request<T>(
     deadline: &ProbeDeadline,
     read: impl AsyncFnOnce(u16, Duration, Incoming) -> T,
 ) -> Result<T, ProbeError> {
-    let RequestOptions { port, connect_options, path, authorization } = options;
+    let RequestOptions { port, connect_options, path, headers } = options;
     let addr = SocketAddr::new(target.id.addr().ip(), port);
     let mut request = Request::get(path)
         .header(HOST, host(&target.name, addr))
@@ -158,9 +161,7 @@ pub(super) async fn request<T>(
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|_| ProbeError::Local(format!("{path} is no path of a URL")))?;
-    if let Some(authorization) = authorization {
-        request.headers_mut().insert(AUTHORIZATION, authorization);
-    }
+    request.headers_mut().extend(headers);
 
     let stream = dial::open(addr, connect_options, deadline).await?;
     let mut builder = http1::Builder::new();
@@ -228,6 +229,7 @@ mod tests {
         expected_status: 200,
         drain_status: Some(503),
         fallback_path: Some("/status"),
+        headers: None,
         connect_options: ConnectOptions {
             header: ProxyHeader::None,
             tls: None,
@@ -274,6 +276,20 @@ mod tests {
             format!(
                 "GET /check HTTP/1.1\r\nhost: emqx.internal:{port}\r\nuser-agent: tidegate\r\nconnection: close\r\n\r\n"
             )
+        );
+    }
+
+    #[tokio::test]
+    async fn configured_headers_are_sent_and_replace_the_usual_ones() {
+        let mut headers = HeaderMap::new();
+        headers.insert("authorization", HeaderValue::from_static("Basic abc"));
+        headers.insert(HOST, HeaderValue::from_static("api.example"));
+        let http_probe = HttpProbe { headers: Some(&headers), ..HTTP_PROBE };
+        let (received, _) =
+            run_probe(http_probe, b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+        assert_eq!(
+            received,
+            "GET /check HTTP/1.1\r\nhost: api.example\r\nuser-agent: tidegate\r\nconnection: close\r\nauthorization: Basic abc\r\n\r\n"
         );
     }
 

@@ -11,6 +11,7 @@ use super::outcome::ProbeError;
 use crate::dual_stack::DualStack;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use hyper::header::AUTHORIZATION;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -197,7 +198,7 @@ async fn query(
             ..ConnectOptions::default()
         },
         path: &settings.url_path,
-        authorization,
+        headers: authorization.into_iter().map(|value| (AUTHORIZATION, value)).collect(),
     };
     request(&Target { id: address.into(), ..target.clone() }, options, &deadline, read).await?
 }

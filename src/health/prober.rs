@@ -42,13 +42,14 @@ impl NetworkProber {
         };
         match &self.settings.probe {
             Probe::Tcp => tcp::probe(target.id.addr(), connect_options, &deadline).await.into(),
-            Probe::Http { path, port, expected_status, drain_status, fallback_path } => {
+            Probe::Http { path, port, expected_status, drain_status, fallback_path, headers } => {
                 let http_probe = HttpProbe {
                     path,
                     port: *port,
                     expected_status: *expected_status,
                     drain_status: *drain_status,
                     fallback_path: fallback_path.as_deref(),
+                    headers: Some(headers),
                     connect_options,
                 };
                 // hyper's state is ten times the size of the rest. Boxed, it takes no memory between probes.
@@ -79,6 +80,7 @@ mod tests {
             expected_status: 200,
             drain_status: None,
             fallback_path: None,
+            headers: hyper::HeaderMap::new(),
         };
         let mqtt = Probe::Mqtt {
             version: 5,

@@ -1,5 +1,6 @@
 //! Settings of health checks.
 
+use hyper::HeaderMap;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::fmt;
@@ -129,6 +130,8 @@ pub enum Probe {
         drain_status: Option<u16>,
         /// `fallback_path`: requested when `path` returns 404, default `/status` (there 200 = up, everything else = down).
         fallback_path: Option<String>,
+        /// `headers`: they replace the probe's own ones of the same name. The values are marked as sensitive, and never printed.
+        headers: HeaderMap,
     },
     /// CONNECT, CONNACK, DISCONNECT.
     Mqtt {

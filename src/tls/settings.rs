@@ -61,6 +61,8 @@ pub struct ClientSettings {
     pub ca: Option<PathBuf>,
     /// `client_auth`: `required` (default with `client_ca`), `optional` or `off`.
     pub auth: ClientAuth,
+    /// `client_intermediates_max`: most intermediates between a client's certificate and a CA. `None`: as many as webpki allows.
+    pub intermediates_max: Option<u8>,
     /// `crl`: PEM files with lists of revoked certificates.
     pub crl: Vec<PathBuf>,
     /// `crl_expired`: whether clients are accepted when a list has expired.

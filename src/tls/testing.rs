@@ -281,6 +281,7 @@ pub(super) fn settings() -> ServerSettings {
         clients: ClientSettings {
             ca: None,
             auth: ClientAuth::Off,
+            intermediates_max: None,
             crl: Vec::new(),
             crl_expired: CrlExpired::Accept,
         },

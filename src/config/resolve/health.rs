@@ -11,7 +11,9 @@ use crate::health::{Probe, ProxyHeader, Settings};
 use crate::pool::ProxyProtocol;
 use crate::secret::Secret;
 use crate::units::format_duration;
+use hyper::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
 use serde::Serialize;
+use serde_json::Value as Json;
 use std::time::Duration;
 
 /// EMQX's own HTTP API.
@@ -20,6 +22,9 @@ const HTTP_PORT: u16 = 18_083;
 const HTTP_PATH: &str = "/api/v5/load_rebalance/availability_check";
 /// Returns 200 while the broker runs.
 const HTTP_FALLBACK_PATH: &str = "/status";
+
+/// Servers refuse requests with many more headers.
+const HEADERS_MAX: usize = 32;
 
 /// Longest client id of a probe; brokers must take 23 bytes and usually take far more.
 const CLIENT_ID_BYTES_MAX: usize = 256;
@@ -231,13 +236,43 @@ fn http(keys: &ProbeKeys<'_, '_>) -> Probe {
         integer(100..=599).or(200),
         "For the http probe: status of a broker that is up.",
     );
+    let names = |headers: &HeaderMap| {
+        headers.keys().map(|name| (name.as_str(), REDACTED)).collect::<Json>()
+    };
+    let headers = keys.key(
+        "headers",
+        ValueType::shown(ValueForm::Members(Box::new(TEXT)), headers, names).or_empty("{ authorization = \"Basic ${EMQX_API_KEY}\" }"),
+        "For the http probe: more headers of the request, by name. Their values are never shown. Default: none. Set it where the API \
+         requires a login.",
+    );
     Probe::Http {
         path,
+        headers,
         port: (port != 0).then_some(port),
         expected_status,
         drain_status: (drain_status != 0).then_some(drain_status),
         fallback_path: (!fallback_path.is_empty()).then_some(fallback_path),
     }
+}
+
+fn headers(value: &ConfigValue<'_>) -> Option<HeaderMap> {
+    let header = |(name, value): (&str, ConfigValue<'_>)| {
+        let name = HeaderName::try_from(name)
+            .ok()
+            .filter(|name| name != CONTENT_LENGTH && name != TRANSFER_ENCODING);
+        let name =
+            name.or_else(|| value.mistake("not the name of a header that a GET request can have"))?;
+        let text = HeaderValue::try_from(parse::secret(&value)?.expose()).ok();
+        let mut text =
+            text.or_else(|| value.mistake("has a line break or another control character"))?;
+        text.set_sensitive(true);
+        Some((name, text))
+    };
+    let members = value.members()?;
+    if members.len() > HEADERS_MAX {
+        return value.mistake(format_args!("has more than {HEADERS_MAX} headers"));
+    }
+    Some(members.into_iter().filter_map(header).collect())
 }
 
 fn status_or_zero(value: &ConfigValue<'_>) -> Option<u16> {

@@ -4,7 +4,8 @@ use super::ConfigValue;
 use super::parse;
 use crate::config::environment::files;
 use crate::config::key::{
-    KeyDefault, KeyReader, TEXT, ValueForm, ValueType, file, list, one_or_more, path, size, word,
+    KeyDefault, KeyReader, TEXT, ValueForm, ValueType, file, integer, list, one_or_more, path,
+    size, word,
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::unknown_word;
@@ -242,7 +243,18 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
             "has no effect, because no client certificates are requested; write client_ca";
         table.mistake("crl", message);
     }
-    ClientSettings { ca, auth: auth.unwrap_or(ClientAuth::Required), crl, crl_expired }
+    let (auth, intermediates_max) =
+        (auth.unwrap_or(ClientAuth::Required), intermediates_max(table));
+    ClientSettings { ca, auth, intermediates_max, crl, crl_expired }
+}
+
+fn intermediates_max(table: &ConfigTable<'_>) -> Option<u8> {
+    table.key(
+        "client_intermediates_max",
+        integer(0..=6_u8).option("1"),
+        "Maximum number of intermediate certificates between a client's certificate and a CA in client_ca, like ssl_verify_depth in \
+         NGINX. Default: 6. Lower it to refuse clients of further CAs that an intermediate has signed.",
+    )
 }
 
 fn check_files(table: &ConfigTable<'_>, settings: &ServerSettings) {

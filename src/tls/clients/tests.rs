@@ -276,6 +276,20 @@ fn the_newer_list_of_an_intermediate_counts_in_either_order() {
 }
 
 #[test]
+fn a_path_with_more_intermediates_than_allowed_is_refused() {
+    let root = Ca::new("root");
+    let inter = Ca::until(2040, "inter", Some((&root, 1)));
+    let mut fixture = Fixture::new(&[&root], &[]);
+    for (most, is_accepted) in [(1, true), (0, false)] {
+        fixture.settings.clients.intermediates_max = Some(most);
+        fixture.clients = None;
+        fixture.read();
+        assert_eq!(fixture.verify(&inter.chain(1)).is_ok(), is_accepted);
+        assert!(fixture.accepts(&root.client(2)));
+    }
+}
+
+#[test]
 fn at_most_six_intermediates_of_a_chain_are_used() {
     let root = Ca::new("root");
     let inter = Ca::until(2040, "inter", Some((&root, 1)));

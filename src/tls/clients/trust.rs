@@ -72,7 +72,13 @@ impl ClientTrust {
         let trusted = ca.trusted(&authorities, revocation, &rules.algorithms, report);
         let refuses = settings.crl_expired == CrlExpired::Refuse;
         Self {
-            fingerprint: Fingerprint::of(listener, settings.auth, &trusted, revocation),
+            fingerprint: Fingerprint::of(
+                listener,
+                settings.auth,
+                settings.intermediates_max,
+                &trusted,
+                revocation,
+            ),
             expiry: SessionExpiry {
                 good_until: revocation.good_until().filter(|_| refuses),
                 authorities: ends(&trusted).into(),
@@ -81,7 +87,7 @@ impl ClientTrust {
                 trusted.into_iter(),
                 revocation.clone(),
                 rules,
-                settings.auth == ClientAuth::Optional,
+                settings,
             )),
             authorities,
         }
@@ -112,12 +118,13 @@ impl Fingerprint {
 
     /// For a listener that requests no certificates.
     pub(crate) fn of_listener(listener: &str) -> Self {
-        Self::of(listener, ClientAuth::Off, &[], &Revocation::default())
+        Self::of(listener, ClientAuth::Off, None, &[], &Revocation::default())
     }
 
     fn of(
         listener: &str,
         auth: ClientAuth,
+        intermediates_max: Option<u8>,
         authorities: &[&CertificateFacts],
         revocation: &Revocation,
     ) -> Self {
@@ -133,7 +140,9 @@ impl Fingerprint {
         let listener = port.as_deref().unwrap_or(listener);
         let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("its name says TLS 1.3");
         let mut hash = suite.common.hash_provider.start();
-        let parts = [listener.as_bytes(), auth].into_iter();
+        // Without a limit there is no part for it, so that the tickets of earlier releases stay valid.
+        let limit = intermediates_max.as_ref().map(std::slice::from_ref);
+        let parts = [listener.as_bytes(), auth].into_iter().chain(limit);
         for part in parts.chain(authorities).chain(revocation.parts()) {
             // With its length, so that different parts cannot yield the same bytes.
             hash.update(&(part.len() as u64).to_be_bytes());

@@ -10,6 +10,7 @@ use super::revocation::{Revocation, RevocationRules};
 use crate::tls::anchors::{Anchors, PeerChain};
 use crate::tls::files::facts::CertificateFacts;
 use crate::tls::files::validity::unix_time;
+use crate::tls::settings::{ClientAuth, ClientSettings};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -39,6 +40,7 @@ pub(crate) struct ClientVerifier {
     rules: RevocationRules,
     /// Clients without a certificate are accepted.
     is_optional: bool,
+    intermediates_max: usize,
 }
 
 /// An error that webpki does not have. `tls::describe` finds it by its name.
@@ -51,7 +53,7 @@ impl ClientVerifier {
         authorities: impl Iterator<Item = &'a CertificateFacts>,
         revocation: Revocation,
         rules: RevocationRules,
-        is_optional: bool,
+        settings: &ClientSettings,
     ) -> Self {
         let end = |facts: &CertificateFacts| Some(unix_time(facts.validity?.1));
         let usable = authorities.filter_map(|facts| Some((facts.anchor().ok()?, end(facts))));
@@ -59,7 +61,15 @@ impl ClientVerifier {
         let anchors = Anchors::new(anchors);
         let names = anchors.as_written().iter();
         let names = names.map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
-        Self { names: names.collect(), anchors, ends, revocation, rules, is_optional }
+        Self {
+            names: names.collect(),
+            anchors,
+            ends,
+            revocation,
+            rules,
+            is_optional: settings.auth == ClientAuth::Optional,
+            intermediates_max: settings.intermediates_max.map_or(INTERMEDIATES_MAX, usize::from),
+        }
     }
 
     /// Checks a path that webpki has verified.
@@ -69,6 +79,9 @@ impl ClientVerifier {
         now: UnixTime,
         is_ca_expired: &Cell<bool>,
     ) -> Result<(), Error> {
+        if path.intermediate_certificates().count() > self.intermediates_max {
+            return Err(Error::MaximumPathDepthExceeded);
+        }
         let at = self.anchors.position(path.anchor());
         let end = at.and_then(|at| *self.ends.get(at)?);
         if let Some(not_after) = end.filter(|end| *end < now) {
