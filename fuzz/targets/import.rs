@@ -1,4 +1,5 @@
-//! Configurations of other balancers: whatever they contain, the result is valid TOML, and the same each time.
+//! Configurations of other balancers: whatever they contain, the result is valid TOML without its closed listeners, and the same each
+//! time.
 
 #![no_main]
 
@@ -31,8 +32,11 @@ fuzz_target!(|text: &str| {
     let Ok(imported) = convert() else {
         return;
     };
-    if let Err(error) = toml::from_str::<toml::Table>(&imported.text) {
-        panic!("{error}\n{}", imported.text);
+    let table = toml::from_str::<toml::Table>(&imported.text);
+    let table = table.unwrap_or_else(|error| panic!("{error}\n{}", imported.text));
+    for listener in table.get("listeners").and_then(toml::Value::as_array).into_iter().flatten() {
+        let name = listener.get("name").and_then(toml::Value::as_str);
+        assert!(imported.closed.iter().all(|closed| Some(&*closed.name) != name), "{name:?}");
     }
     let todos = imported.text.lines().filter(|line| line.starts_with("# TODO ")).count();
     assert!(todos >= imported.todos, "{todos} of {}", imported.todos);

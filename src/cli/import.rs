@@ -10,7 +10,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use tidegate_import::{AddressList, FileAccess, ImportError, ImportOutput};
+use tidegate_import::{AddressList, ClosedListener, FileAccess, ImportError, ImportOutput};
 
 /// The name of the printed file in messages.
 const NAME: &str = "tidegate.toml";
@@ -52,7 +52,7 @@ pub fn convert(
     Ok(Conversion { imported, checked })
 }
 
-/// Prints the result in any case. It fails if `check` would.
+/// Prints the result in any case. It fails if `check` would, or if a listener is commented out.
 pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
     let name = |path: &PathBuf| {
         let name = path.to_str().map(str::to_owned);
@@ -67,7 +67,18 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
         write_lists(folder, &imported.lists)?;
     }
     print_line(imported.text.trim_end())?;
+    let closed = imported.closed.iter().flat_map(|listener| {
+        let ClosedListener { name, bind, reasons } = listener;
+        reasons
+            .iter()
+            .map(move |reason| format!("listener {name} ({bind}) is commented out: {reason}"))
+    });
+    let mut problems: Vec<_> = closed.collect();
     match checked {
+        Ok(_) if !problems.is_empty() => {
+            problems.push("the result is printed all the same; resolve the TODOs of these listeners, then remove their # signs".to_owned());
+            Err(CliError::Refused(problems))
+        }
         Ok(loaded) => {
             for warning in &loaded.warnings {
                 eprint_line(&format!("warning: {warning}"));
@@ -88,7 +99,8 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
             } else {
                 "the result is printed all the same; with --lists FOLDER, the command also writes the address lists that it needs"
             };
-            Err(CliError::Refused(vec![errors.to_string(), remedy.to_owned()]))
+            problems.extend([errors.to_string(), remedy.to_owned()]);
+            Err(CliError::Refused(problems))
         }
     }
 }
@@ -136,8 +148,9 @@ impl FileAccess for EnvironmentFiles<'_> {
         if !self.0.is_folder(folder) {
             return None;
         }
-        let paths = self.0.list(folder).unwrap_or_default();
-        Some(paths.iter().filter_map(|path| path.to_str().map(str::to_owned)).collect())
+        let paths = self.0.list(folder).ok()?;
+        // A name that is not UTF-8 stays in the list, so that the attempt to read it is reported.
+        Some(paths.iter().map(|path| path.to_string_lossy().into_owned()).collect())
     }
 }
 

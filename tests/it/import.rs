@@ -41,7 +41,11 @@ impl Environment for Host {
                 return Ok([read("other.crt")?, read("other.key")?].concat());
             }
             Some("pem") => "combined.pem",
-            Some("crt") if is_authority => "two-cas.crt",
+            // One CA, as there is one list in clients.crl.
+            Some("crt") if is_authority => {
+                let both = std::fs::read_to_string(Path::new(TLS).join("two-cas.crt"))?;
+                return Ok(both.split_inclusive("END CERTIFICATE-----\n").next().unwrap().into());
+            }
             Some("crt") => "server.crt",
             Some("key") if !name.ends_with(".pem.key") => "server.key",
             Some("crl") => "clients.crl",
@@ -107,9 +111,20 @@ fn published_configurations_are_converted_and_accepted() {
         for list in converted.imported.lists {
             write!(printed, "\n==> {} <==\n{}", list.name, list.text).unwrap();
         }
-        let loaded = converted.checked.unwrap_or_else(|errors| panic!("{printed}\n{errors}"));
-        for warning in &loaded.warnings {
-            writeln!(printed, "\nwarning: {warning}").unwrap();
+        match converted.checked {
+            Ok(loaded) => {
+                for warning in &loaded.warnings {
+                    writeln!(printed, "\nwarning: {warning}").unwrap();
+                }
+            }
+            // All of its listeners are commented out.
+            Err(errors)
+                if !printed.contains("\n[[listeners]]")
+                    && !converted.imported.closed.is_empty() =>
+            {
+                writeln!(printed, "\nerror: {errors}").unwrap();
+            }
+            Err(errors) => panic!("{printed}\n{errors}"),
         }
         assert!(!printed.contains("hunter2"), "{name} shows a password");
         let expected = PathBuf::from(format!("{name}.expected"));
@@ -178,6 +193,22 @@ fn the_exit_code_is_that_of_check_and_the_result_is_printed_in_any_case() {
     assert!(
         errors.contains("cannot read gone.pem") && errors.contains("printed all the same"),
         "{errors}"
+    );
+}
+
+#[test]
+fn a_listener_with_an_inexact_rule_is_commented_out_and_named() {
+    let folder = Folder::new();
+    let guarded = "listen guarded\n bind 127.0.0.1:1884 interface eth1\n server a 127.0.0.2:1883\n";
+    folder.write("haproxy.cfg", &format!("{PLAIN}{guarded}"));
+    let (code, text, errors) = run(&folder, &["haproxy.cfg"]);
+    assert_eq!(code, Some(64), "{errors}");
+    let named = "listener guarded (127.0.0.1:1884) is commented out: haproxy.cfg:5: interface: ";
+    assert!(errors.starts_with(named), "{errors}");
+    assert!(
+        text.contains("\nbind = \"127.0.0.1:1883\"")
+            && text.contains("\n#bind = \"127.0.0.1:1884\""),
+        "{text}"
     );
 }
 

@@ -1,21 +1,10 @@
-//! TLS settings that HAProxy and NGINX have in common: versions, cipher suites, groups.
+//! TLS settings that HAProxy and NGINX have in common: versions, cipher suites, groups, revocation.
 
-use crate::note::{Notes, SourcePos};
+use crate::ciphers::{self, CipherChoice, TLS13_SUITES};
+use crate::ledger::Line;
+use crate::note::NoteLevel;
+use crate::sources::FileAccess;
 use crate::value::{TomlTable, TomlValue};
-
-/// Cipher suites that tidegate has for TLS 1.2, by their names in OpenSSL.
-const TLS12_SUITES: [&str; 6] = [
-    "ECDHE-ECDSA-AES128-GCM-SHA256",
-    "ECDHE-ECDSA-AES256-GCM-SHA384",
-    "ECDHE-ECDSA-CHACHA20-POLY1305",
-    "ECDHE-RSA-AES128-GCM-SHA256",
-    "ECDHE-RSA-AES256-GCM-SHA384",
-    "ECDHE-RSA-CHACHA20-POLY1305",
-];
-
-/// The same for TLS 1.3.
-const TLS13_SUITES: [&str; 3] =
-    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
 /// Key exchange groups: the name in OpenSSL, and the name in tidegate.
 const GROUPS: [(&str, &str); 9] = [
@@ -30,62 +19,121 @@ const GROUPS: [(&str, &str); 9] = [
     ("x25519mlkem768", "X25519MLKEM768"),
 ];
 
-/// Sets `ciphers` if the two lists of the source allow only some of those that tidegate has.
-pub(crate) fn ciphers(
-    tls: &mut TomlTable,
-    notes: &mut Notes,
-    tls12: Option<(SourcePos, &str)>,
-    tls13: Option<(SourcePos, &str)>,
-) {
-    // HIGH and the like are groups of suites that include all of ours.
-    let is_group = |word: &str| {
-        !word.starts_with(['!', '-', '+', '@']) && !word.contains('-') && !word.contains('_')
-    };
-    let chosen = |list: Option<(SourcePos, &str)>, known: &'static [&'static str]| {
-        let words = list?.1.split([':', ',', ' ']).filter(|word| !word.is_empty());
-        if words.clone().any(is_group) {
-            return None;
+/// A value that has been carried over, and its line for comments.
+pub(crate) type LineValue<'a> = (&'a Line<'a>, &'a str);
+
+/// What the source lets a handshake negotiate.
+pub(crate) struct Negotiable<'a> {
+    /// The line for comments about versions.
+    pub(crate) line: &'a Line<'a>,
+    /// TLS 1.0 or 1.1.
+    pub(crate) has_old_versions: bool,
+    pub(crate) has_tls12: bool,
+    pub(crate) has_tls13: bool,
+    pub(crate) tls12_suites: Option<LineValue<'a>>,
+    pub(crate) tls13_suites: Option<LineValue<'a>>,
+}
+
+impl Negotiable<'_> {
+    /// Sets `ciphers` and `min_version`. tidegate does not offer a version for which `ciphers` has no suite.
+    pub(crate) fn apply(&self, tls: &mut TomlTable) {
+        let all = ciphers::tls12_suites();
+        let choice = self.tls12_suites.filter(|_| self.has_tls12).and_then(tls12_choice);
+        if self.has_old_versions {
+            let allows = choice.as_ref().is_some_and(|choice| choice.allows_old_versions);
+            let (level, text) = if allows {
+                (NoteLevel::Todo, "not supported; find out first whether devices still use them")
+            } else {
+                (
+                    NoteLevel::Explains,
+                    "not supported; OpenSSL 3 refuses them as well, but older releases do not",
+                )
+            };
+            self.line.note(level, "TLS 1.0, TLS 1.1", text);
         }
-        let named =
-            words.filter_map(|word| known.iter().find(|name| name.eq_ignore_ascii_case(word)));
-        Some(named.copied().collect::<Vec<_>>())
-    };
-    if let (Some((pos, _)), Some([])) = (tls12, chosen(tls12, &TLS12_SUITES).as_deref()) {
-        let text = "tidegate has none of these cipher suites; devices that support no other need a change (docs/certificates.md)";
-        return notes.todo(pos, "ciphers", text);
-    }
-    let names = |list, known: &'static [&'static str]| {
-        chosen(list, known).filter(|named| !named.is_empty()).unwrap_or_else(|| known.to_vec())
-    };
-    let (old, new) = (names(tls12, &TLS12_SUITES), names(tls13, &TLS13_SUITES));
-    if old.len() < TLS12_SUITES.len() || new.len() < TLS13_SUITES.len() {
-        tls.set("ciphers", new.into_iter().chain(old).collect::<Vec<_>>());
+        let mut old = choice.map_or_else(|| all.clone(), |choice| choice.suites);
+        old.retain(|_| self.has_tls12);
+        let mut new = TLS13_SUITES.to_vec();
+        if let Some((_, list)) = self.tls13_suites {
+            new.retain(|suite| list.split(':').any(|word| word == *suite));
+        }
+        new.retain(|_| self.has_tls13);
+        if old.is_empty() && new.is_empty() {
+            let text = "tidegate has none of the versions and cipher suites that are allowed here";
+            return self.line.note(NoteLevel::Closes, "TLS", text);
+        }
+        if new.len() < TLS13_SUITES.len() || (!old.is_empty() && old.len() < all.len()) {
+            tls.set("ciphers", [&*new, &*old].concat());
+        }
+        if old.is_empty() {
+            tls.set("min_version", "1.3");
+        }
     }
 }
 
-pub(crate) fn groups(tls: &mut TomlTable, notes: &mut Notes, pos: SourcePos, text: &str) {
+fn tls12_choice((line, list): LineValue<'_>) -> Option<CipherChoice<'_>> {
+    let unknown = |word: &&str| {
+        line.note(
+            NoteLevel::Closes,
+            word,
+            "its effect on the cipher suites is unknown; write ciphers",
+        );
+    };
+    let choice = ciphers::evaluate(list).inspect_err(unknown).ok()?;
+    // Clients with DHE and an AEAD also have ECDHE. Those with CBC suites often have nothing else.
+    let is_replaced = |name: &str| {
+        name.starts_with("DHE-") && (name.contains("GCM") || name.contains("CHACHA20"))
+    };
+    let text = "tidegate does not have these cipher suites; devices that support no other need a change (docs/certificates.md)";
+    for name in choice.missing.iter().filter(|name| !is_replaced(name)) {
+        line.note(NoteLevel::Todo, name, text);
+    }
+    if choice.suites.is_empty() {
+        line.note(NoteLevel::Todo, "ciphers", text);
+    }
+    Some(choice)
+}
+
+pub(crate) fn groups(tls: &mut TomlTable, (line, list): LineValue<'_>) {
+    if list == "auto" {
+        return;
+    }
     let mut groups: Vec<&str> = Vec::new();
-    for word in text.split([':', ',']) {
-        let name = word.trim().to_ascii_lowercase();
-        match GROUPS.iter().find(|(theirs, _)| *theirs == name) {
-            Some((_, ours)) if !groups.contains(ours) => groups.push(ours),
-            Some(_) => {}
-            None if name == "auto" || name.is_empty() => return,
-            None => {
-                let text = "tidegate does not have this group for the key exchange";
-                notes.explain(pos, word, text);
-            }
+    for word in list.split([':', ',']) {
+        match GROUPS.iter().find(|(theirs, _)| theirs.eq_ignore_ascii_case(word.trim())) {
+            Some((_, ours)) if groups.contains(ours) => {}
+            Some((_, ours)) => groups.push(ours),
+            None => line.note(
+                NoteLevel::Todo,
+                word,
+                "tidegate does not have this group for the key exchange",
+            ),
         }
     }
-    if !groups.is_empty() {
+    if groups.is_empty() {
+        line.note(NoteLevel::Closes, "groups", "tidegate has none of these groups");
+    } else {
         tls.set("groups", groups);
     }
 }
 
-/// Reports TLS versions that the source accepts and tidegate does not.
-pub(crate) fn report_old_versions(notes: &mut Notes, pos: SourcePos) {
-    let text = "not supported; find out first whether devices still use them";
-    notes.todo(pos, "TLS 1.0, TLS 1.1", text);
+/// Sets `crl`, after `client_ca`. OpenSSL refuses a client unless each CA on its path has a valid list. tidegate does not demand lists.
+pub(crate) fn revocation(tls: &mut TomlTable, (line, path): LineValue<'_>, files: &dyn FileAccess) {
+    let count = |path: &str, label: &str| Some(files.read(path).ok()?.matches(label).count());
+    let authorities = tls.get("client_ca").and_then(TomlValue::text);
+    let authorities = authorities.and_then(|path| count(path, "BEGIN CERTIFICATE"));
+    match authorities.zip(count(path, "BEGIN X509 CRL")) {
+        // No list is left for an intermediate that a client sends.
+        Some((authorities, lists)) if authorities == lists => {
+            tls.set("client_intermediates_max", 0);
+        }
+        _ => {
+            let text = "cannot be read, or does not have one list for each CA in client_ca; clients of a CA without a list were refused, and tidegate would serve them";
+            line.note(NoteLevel::Closes, path, text);
+        }
+    }
+    tls.set("crl", path);
+    tls.set("crl_expired", "refuse");
 }
 
 /// A certificate and its key.
@@ -94,38 +142,4 @@ pub(crate) fn pair(cert: impl Into<TomlValue>, key: impl Into<TomlValue>) -> Tom
     pair.set("cert", cert);
     pair.set("key", key);
     pair
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ciphers_are_only_set_where_they_exclude_some_of_ours() {
-        for (tls12, tls13, expected) in [
-            ("HIGH:!aNULL:!MD5", "", None),
-            ("ECDHE+AESGCM:!DSS", "", None),
-            (
-                "ECDHE-RSA-AES128-GCM-SHA256:AES128-SHA",
-                "TLS_AES_128_GCM_SHA256",
-                Some(r#"["TLS_AES_128_GCM_SHA256", "ECDHE-RSA-AES128-GCM-SHA256"]"#),
-            ),
-        ] {
-            let (mut tls, mut notes) = (TomlTable::default(), Notes::default());
-            let given = |text| {
-                Some((SourcePos::default(), text)).filter(|(_, text): &(_, &str)| !text.is_empty())
-            };
-            ciphers(&mut tls, &mut notes, given(tls12), given(tls13));
-            assert_eq!(tls.get("ciphers").map(ToString::to_string).as_deref(), expected, "{tls12}");
-            assert_eq!(notes.sorted(), []);
-        }
-        let (mut tls, mut notes) = (TomlTable::default(), Notes::default());
-        ciphers(
-            &mut tls,
-            &mut notes,
-            Some((SourcePos::default(), "AES128-SHA:DES-CBC3-SHA")),
-            None,
-        );
-        assert!(tls.is_empty() && notes.sorted()[0].is_todo);
-    }
 }

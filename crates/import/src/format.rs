@@ -23,16 +23,23 @@ pub(crate) fn of_section(word: &str) -> Option<SourceFormat> {
 }
 
 pub(crate) fn detect(path: &str, text: &str) -> Result<SourceFormat, ImportError> {
+    let lines = text.lines().map(str::trim);
+    let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
+    if lines.peek().is_none() {
+        return Err(ImportError::Empty(path.to_owned()));
+    }
     let is_yaml = [".yaml", ".yml", ".json"].iter().any(|ending| path.ends_with(ending));
     if is_yaml || text.trim_start().starts_with('{') {
         return Ok(SourceFormat::Ingress);
     }
-    let lines = text.lines().map(str::trim);
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     for line in lines {
         let first = line.split_whitespace().next().unwrap_or_default();
         if first.starts_with(".if") {
             return Ok(SourceFormat::HaProxy);
+        }
+        // Both have `listen`.
+        if line.split('#').next().is_some_and(|code| code.trim_end().ends_with(';')) {
+            return Ok(SourceFormat::Nginx);
         }
         if let Some(format) = of_section(first) {
             return Ok(format);
@@ -64,6 +71,7 @@ mod tests {
             (".if defined(A)\nlisten mqtt\n.endif", Some(SourceFormat::HaProxy)),
             ("events {}\nstream {\n", Some(SourceFormat::Nginx)),
             ("upstream emqx\n{\n", Some(SourceFormat::Nginx)),
+            ("listen 1883; # mqtt\n", Some(SourceFormat::Nginx)),
             ("user nginx;", Some(SourceFormat::Nginx)),
             ("apiVersion: v1\n", Some(SourceFormat::Ingress)),
             ("---\nkind: ConfigMap\n", Some(SourceFormat::Ingress)),
@@ -73,6 +81,9 @@ mod tests {
         ] {
             assert_eq!(detect("f", text).ok(), expected, "{text}");
         }
-        assert_eq!(detect("tcp.yaml", "# none yet\n"), Ok(SourceFormat::Ingress));
+        assert_eq!(
+            detect("tcp.yaml", "# none yet\n"),
+            Err(ImportError::Empty("tcp.yaml".to_owned()))
+        );
     }
 }

@@ -1,18 +1,21 @@
 //! Converts the configuration of HAProxy, NGINX or ingress-nginx to that of tidegate.
 //!
-//! Reading order: [`import`], then `model` (what all formats are converted to) and `writer` (how it is printed). `haproxy`, `nginx` and
+//! Reading order: [`import`], then `ledger` (which accounts for every word), `model` (what all formats are converted to) and `writer` (how it is printed). `haproxy`, `nginx` and
 //! `ingress` have one format each. Files and environment variables come from the caller ([`FileAccess`]).
 //!
-//! Nothing is dropped silently: a line becomes a setting, a comment beside the table that it would belong to, or a count at the end.
+//! A word becomes a setting, a comment, or a count at the end. A listener that may serve other clients than before is commented out.
 
 // Use `expect`, which reports an exception that is no longer needed.
 #![warn(clippy::allow_attributes)]
 
 mod access;
 mod certificates;
+mod ciphers;
+mod conflicts;
 mod format;
 mod haproxy;
 mod ingress;
+mod ledger;
 mod model;
 mod nginx;
 mod note;
@@ -38,6 +41,19 @@ pub struct ImportOutput {
     pub lists: Vec<AddressList>,
     /// Number of comments that begin with TODO.
     pub todos: usize,
+    /// The listeners that are commented out.
+    pub closed: Vec<ClosedListener>,
+}
+
+/// A listener that is commented out, because something that decides which clients it serves has no exact counterpart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClosedListener {
+    /// Its `name`.
+    pub name: String,
+    /// Its `bind`.
+    pub bind: String,
+    /// Each with file and line.
+    pub reasons: Vec<String>,
 }
 
 /// A file for `allow_file` or `deny_file`.
@@ -66,7 +82,10 @@ pub fn import(paths: &[String], files: &dyn FileAccess) -> Result<ImportOutput, 
             // All files together are one configuration, as for `haproxy -f`.
             SourceFormat::HaProxy => haproxy.push((file, text)),
             SourceFormat::Nginx => nginx::import(&mut config, file, &text)?,
-            SourceFormat::Ingress => ingress::import(&mut config, file, &text)?,
+            SourceFormat::Ingress => {
+                let embedded = ingress::import(&mut config, file, &text)?;
+                haproxy.extend(embedded.into_iter().map(|text| (file, text)));
+            }
         }
     }
     if !haproxy.is_empty() {

@@ -1,7 +1,8 @@
 //! What all formats are converted to: listeners and pools, with tidegate's settings and comments.
 
 use crate::AddressList;
-use crate::note::{LeftOutLines, Note, Notes, SourcePos};
+use crate::conflicts;
+use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
 use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
 use std::collections::{HashMap, HashSet};
@@ -23,11 +24,14 @@ pub(crate) struct DraftConfig<'f> {
     pub(crate) pools: Vec<DraftPool>,
     pub(crate) lists: Vec<AddressList>,
     pub(crate) left_out: LeftOutLines,
+    /// Addresses that the source listens on, and that did not become a listener.
+    pub(crate) unconverted_binds: Vec<String>,
     listener_names: HashSet<String>,
     pool_names: HashSet<String>,
     /// Indices in `pools` by name.
     by_name: HashMap<String, usize>,
-    binds: HashSet<String>,
+    /// Indices in `entries` by the address of the first listener that has it.
+    by_bind: HashMap<String, usize>,
     /// Indices in `pools` by the name in the source.
     by_source: HashMap<String, Vec<usize>>,
 }
@@ -58,41 +62,53 @@ pub(crate) struct DraftListener {
     pub(crate) name: String,
     pub(crate) bind: String,
     pub(crate) protocol: DraftProtocol,
-    /// Empty if the routes select all pools.
+    /// Empty only if the listener is closed.
     pub(crate) pool: String,
     /// Pools for some of the clients: `client_id`, `username`, `cn`, `sni`, `address` or `percent`, all of which have to hold, and `pool`.
     pub(crate) rules: Vec<TomlTable>,
     pub(crate) settings: TomlTable,
+    /// The stick tables or zones in which the source counts for this listener's limits.
+    pub(crate) counters: Vec<String>,
     pub(crate) notes: Notes,
 }
 
 impl DraftListener {
+    /// The pools of its rules, and its own.
+    pub(crate) fn pool_names(&self) -> Vec<&str> {
+        let of_rules = self.rules.iter().filter_map(|rule| rule.get("pool")?.text());
+        of_rules.chain([&*self.pool]).collect()
+    }
+
+    /// The rules as `routes`, if they are for passthrough and have only whole server names. Wildcards in `routes` match just one label.
+    pub(crate) fn routes(&self) -> Option<TomlTable> {
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        };
+        let (mut routes, mut known) = (TomlTable::default(), HashSet::new());
+        for rule in &self.rules {
+            let names = match rule.get("sni").filter(|_| rule.entries().len() == 2)? {
+                TomlValue::List(names) => names.as_slice(),
+                name => std::slice::from_ref(name),
+            };
+            for name in names {
+                let name = name.text()?.to_ascii_lowercase();
+                if !name.split('.').all(is_label) || name == "default" {
+                    return None;
+                }
+                if known.insert(name.clone()) {
+                    routes.add(name, rule.get("pool")?.clone());
+                }
+            }
+        }
+        (self.protocol == DraftProtocol::Passthrough && !routes.is_empty()).then_some(routes)
+    }
+
     /// Accepts PROXY headers from all addresses, as the source does.
     pub(crate) fn accept_proxy(&mut self, keyword: &str) {
         self.settings.set("accept_proxy.from", vec!["0.0.0.0/0", "::/0"]);
         let text = "as before, whoever connects can claim any address; write only the balancers in front into accept_proxy.from";
         self.notes.todo(self.pos, keyword, text);
-    }
-}
-
-/// Pools by server name, for TLS passthrough. Of two entries for a name, the first one wins.
-#[derive(Default)]
-pub(crate) struct DraftRoutes {
-    pub(crate) pools: TomlTable,
-    names: HashSet<String>,
-}
-
-impl DraftRoutes {
-    pub(crate) fn add(&mut self, name: &str, pool: &str) {
-        let name = name.to_ascii_lowercase();
-        if self.names.insert(name.clone()) {
-            self.pools.add(name, pool.into());
-        }
-    }
-
-    /// The value of a listener's `routes`, if there are any.
-    pub(crate) fn value(self) -> Option<TomlTable> {
-        Some(self.pools).filter(|pools| !pools.is_empty())
     }
 }
 
@@ -104,7 +120,7 @@ pub(crate) struct DraftPool {
     pub(crate) endpoints: Vec<DraftEndpoint>,
     /// URLs for `discover`.
     pub(crate) names: Vec<String>,
-    /// The pool to use while this one has no broker. A frontend adds it, so it is ignored when pools are compared.
+    /// The pool to use while this one has no broker.
     pub(crate) fallback: Option<String>,
     pub(crate) settings: TomlTable,
     pub(crate) notes: Notes,
@@ -116,6 +132,8 @@ pub(crate) struct DraftEndpoint {
     pub(crate) weight: Option<u64>,
     pub(crate) max_connections: Option<u64>,
     pub(crate) is_backup: bool,
+    /// The URL for `discover`, if the address is a name of several brokers.
+    pub(crate) url: Option<String>,
 }
 
 impl DraftEndpoint {
@@ -155,6 +173,23 @@ impl DraftPool {
         addresses.chain(&self.names).filter_map(|address| port_of(address)).collect()
     }
 
+    /// Moves names of several brokers to `discover`. That excludes fixed endpoints, and settings for single ones.
+    pub(crate) fn separate_names(&mut self, keyword: &str) {
+        let is_plain = |endpoint: &DraftEndpoint| {
+            let url = endpoint.url.clone().filter(|_| !endpoint.is_backup)?;
+            endpoint.weight.or(endpoint.max_connections).is_none().then_some(url)
+        };
+        if let Some(names) = self.endpoints.iter().map(is_plain).collect() {
+            self.names = names;
+            self.endpoints.clear();
+        } else if self.endpoints.iter().any(|endpoint| endpoint.url.is_some()) {
+            let text = "discover cannot be combined with fixed brokers or with settings for some names: host names are endpoints now, and SRV names are left out";
+            self.notes.todo(self.pos, keyword, text);
+            let is_service = |url: &String| url.starts_with("dns+srv");
+            self.endpoints.retain(|endpoint| !endpoint.url.as_ref().is_some_and(is_service));
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.endpoints.is_empty() && self.names.is_empty()
     }
@@ -169,6 +204,7 @@ impl DraftPool {
         self.endpoints == other.endpoints
             && self.names == other.names
             && self.settings == other.settings
+            && self.fallback == other.fallback
     }
 }
 
@@ -185,7 +221,8 @@ impl<'f> DraftConfig<'f> {
             listener_names: HashSet::new(),
             pool_names: HashSet::new(),
             by_name: HashMap::new(),
-            binds: HashSet::new(),
+            by_bind: HashMap::new(),
+            unconverted_binds: Vec::new(),
             by_source: HashMap::new(),
         }
     }
@@ -202,16 +239,36 @@ impl<'f> DraftConfig<'f> {
         self.add_comments(notes);
     }
 
-    /// Adds a listener under a free name, or a comment if another one has its address.
+    /// Adds a listener under a free name, or merges it into an equal one with the same address. What closes one of its pools closes it.
     pub(crate) fn add_listener(&mut self, mut listener: DraftListener) {
-        if !self.binds.insert(listener.bind.clone()) {
-            let text =
-                "another listener has this address already; write another port, or merge the two";
-            listener.notes.todo(listener.pos, &listener.origin, text);
-            return self.add_comments(listener.notes);
+        let mut closers = Notes::default();
+        for pool in self.pools_of(&listener) {
+            closers.extend(pool.notes.closers());
+        }
+        listener.notes.extend(closers);
+        let index = *self.by_bind.entry(listener.bind.clone()).or_insert(self.entries.len());
+        if let Some(DraftEntry::Listener(first)) = self.entries.get_mut(index)
+            && conflicts::merge(first, &listener)
+        {
+            return;
         }
         listener.name = free_name(&listener.name, &mut self.listener_names);
         self.entries.push(DraftEntry::Listener(Box::new(listener)));
+    }
+
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = &DraftListener> {
+        self.entries.iter().filter_map(|entry| match entry {
+            DraftEntry::Listener(listener) => Some(&**listener),
+            DraftEntry::Comments(_) => None,
+        })
+    }
+
+    /// The pools that a listener's clients can reach.
+    fn pools_of(&self, listener: &DraftListener) -> Vec<&DraftPool> {
+        let own = listener.pool_names().into_iter().filter_map(|name| self.pool(name));
+        let with_fallback = own
+            .flat_map(|pool| [Some(pool), pool.fallback.as_ref().and_then(|name| self.pool(name))]);
+        with_fallback.flatten().collect()
     }
 
     /// Adds a pool, or finds the one that was made of the same source with the same settings. Returns its name.
@@ -232,16 +289,6 @@ impl<'f> DraftConfig<'f> {
         name
     }
 
-    pub(crate) fn listener_at(&mut self, bind: &str) -> Option<&mut DraftListener> {
-        if !self.binds.contains(bind) {
-            return None;
-        }
-        self.entries.iter_mut().find_map(|entry| match entry {
-            DraftEntry::Listener(listener) if listener.bind == bind => Some(&mut **listener),
-            _ => None,
-        })
-    }
-
     /// Whether something of the source with this name became a pool.
     pub(crate) fn has_pool_of(&self, source: &str) -> bool {
         self.by_source.contains_key(source)
@@ -257,6 +304,7 @@ impl<'f> DraftConfig<'f> {
 
     /// Moves comments that several tables share to the top, and resolves conflicts between tables.
     pub(crate) fn finish(&mut self) {
+        conflicts::report(self);
         self.drop_unusable_affinity();
         self.drop_unused_pools();
         let mut counts = HashMap::new();
@@ -267,7 +315,9 @@ impl<'f> DraftConfig<'f> {
         }
         let mut common = Notes::default();
         for notes in self.all_notes() {
-            let is_common = |note: &Note, _| !note.is_todo && counts.get(&note.text) > Some(&1);
+            let is_common = |note: &Note, _| {
+                note.level == NoteLevel::Explains && counts.get(&note.text) > Some(&1)
+            };
             common.extend(notes.split_off(is_common));
         }
         self.notes.extend(common);
@@ -275,27 +325,15 @@ impl<'f> DraftConfig<'f> {
 
     /// Leaves out the pools of listeners that could not be converted.
     fn drop_unused_pools(&mut self) {
-        let mut next = Vec::new();
-        for entry in &self.entries {
-            if let DraftEntry::Listener(listener) = entry {
-                next.push(listener.pool.clone());
-                let mut pools: Vec<_> =
-                    listener.rules.iter().map(|rule| rule.get("pool")).collect();
-                if let Some(TomlValue::Table(routes)) = listener.settings.get("routes") {
-                    pools.extend(routes.entries().iter().map(|(_, pool)| Some(pool)));
-                }
-                next.extend(pools.into_iter().filter_map(|pool| Some(pool?.text()?.to_owned())));
-            }
-        }
-        let mut used = HashSet::new();
-        while let Some(name) = next.pop() {
-            if used.insert(name.clone()) {
-                next.extend(self.pool(&name).and_then(|pool| pool.fallback.clone()));
-            }
-        }
+        let used = self.listeners().flat_map(|listener| self.pools_of(listener));
+        let used: HashSet<_> = used.map(|pool| pool.name.clone()).collect();
         let pools = std::mem::take(&mut self.pools).into_iter();
         let (kept, unused): (Vec<_>, Vec<_>) = pools.partition(|pool| used.contains(&pool.name));
         self.pools = kept;
+        for pool in &mut self.pools {
+            // They are printed with the listeners that they close.
+            pool.notes.split_off(|note, _| note.level == NoteLevel::Closes);
+        }
         for DraftPool { pos, origin, mut notes, .. } in unused {
             notes.explain(pos, &origin, "no listener above uses it, so it is left out");
             self.add_comments(notes);
@@ -320,10 +358,6 @@ impl<'f> DraftConfig<'f> {
 
     pub(crate) fn pool(&self, name: &str) -> Option<&DraftPool> {
         self.by_name.get(name).and_then(|index| self.pools.get(*index))
-    }
-
-    pub(crate) fn pool_mut(&mut self, name: &str) -> Option<&mut DraftPool> {
-        self.by_name.get(name).and_then(|index| self.pools.get_mut(*index))
     }
 }
 

@@ -10,6 +10,17 @@ pub(crate) struct SourcePos {
     pub(crate) line: u32,
 }
 
+/// How much a comment matters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum NoteLevel {
+    /// It needs no action.
+    Explains,
+    /// The operator has to decide or do something.
+    Todo,
+    /// A TODO about which clients are served. The listener is written commented out.
+    Closes,
+}
+
 /// A comment about lines with the same effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Note {
@@ -17,8 +28,7 @@ pub(crate) struct Note {
     /// The keywords that it is about. Never whole lines, which may have a password.
     pub(crate) keywords: Vec<String>,
     pub(crate) text: String,
-    /// Something to decide or to do. The others only explain.
-    pub(crate) is_todo: bool,
+    pub(crate) level: NoteLevel,
 }
 
 /// Longest text from a source file in a comment.
@@ -38,17 +48,32 @@ pub(crate) struct Notes {
 impl Notes {
     /// Explains a difference that needs no action.
     pub(crate) fn explain(&mut self, pos: SourcePos, what: &str, text: impl Into<String>) {
-        self.add(pos, what, text.into(), false);
+        self.add(pos, what, text.into(), NoteLevel::Explains);
     }
 
     /// Reports something that the operator has to decide or do.
     pub(crate) fn todo(&mut self, pos: SourcePos, what: &str, text: impl Into<String>) {
-        self.add(pos, what, text.into(), true);
+        self.add(pos, what, text.into(), NoteLevel::Todo);
     }
 
-    fn add(&mut self, pos: SourcePos, what: &str, text: String, is_todo: bool) {
+    /// Whether a comment closes the listener.
+    pub(crate) fn closes(&self) -> bool {
+        self.notes.iter().any(|note| note.level == NoteLevel::Closes)
+    }
+
+    /// The comments that close the listener.
+    pub(crate) fn closers(&self) -> Self {
+        let mut closers = Self::default();
+        for note in self.notes.iter().filter(|note| note.level == NoteLevel::Closes) {
+            closers.add_all(note, &note.positions);
+        }
+        closers
+    }
+
+    pub(crate) fn add(&mut self, pos: SourcePos, what: &str, text: String, level: NoteLevel) {
         let keyword = sanitize(what);
         if let Some(note) = self.known.get(&text).and_then(|index| self.notes.get_mut(*index)) {
+            note.level = note.level.max(level);
             if note.positions.last() != Some(&pos) {
                 note.positions.push(pos);
             }
@@ -58,7 +83,7 @@ impl Notes {
             return;
         }
         self.known.insert(text.clone(), self.notes.len());
-        self.notes.push(Note { positions: vec![pos], keywords: vec![keyword], text, is_todo });
+        self.notes.push(Note { positions: vec![pos], keywords: vec![keyword], text, level });
     }
 
     pub(crate) fn extend(&mut self, other: Self) {
@@ -72,12 +97,12 @@ impl Notes {
         let last = note.keywords.last().map_or("", String::as_str);
         let keywords = note.keywords.iter().map(String::as_str).chain(std::iter::repeat(last));
         for (pos, keyword) in positions.iter().zip(keywords) {
-            self.add(*pos, keyword, note.text.clone(), note.is_todo);
+            self.add(*pos, keyword, note.text.clone(), note.level);
         }
         // Several keywords of one line.
         if let Some(pos) = positions.last().filter(|_| positions.len() == note.positions.len()) {
             for keyword in note.keywords.iter().skip(positions.len()) {
-                self.add(*pos, keyword, note.text.clone(), note.is_todo);
+                self.add(*pos, keyword, note.text.clone(), note.level);
             }
         }
     }
@@ -95,15 +120,22 @@ impl Notes {
         taken
     }
 
-    /// Whether it has the same comment for this line.
-    pub(crate) fn has(&self, note: &Note, pos: SourcePos) -> bool {
-        let known = self.known.get(&note.text).and_then(|index| self.notes.get(*index));
-        known.is_some_and(|known| known.positions.contains(&pos))
+    /// Removes the comments that are in `seen`, and adds the others to it. Each closed listener keeps its reasons.
+    pub(crate) fn drop_repeated(&mut self, seen: &mut HashSet<(SourcePos, String)>) {
+        self.split_off(|note, pos| {
+            note.level != NoteLevel::Closes && seen.contains(&(pos, note.text.clone()))
+        });
+        for note in &self.notes {
+            seen.extend(note.positions.iter().map(|pos| (*pos, note.text.clone())));
+        }
     }
 
     /// The texts of the comments that are not TODOs.
     pub(crate) fn explanations(&self) -> impl Iterator<Item = &str> {
-        self.notes.iter().filter(|note| !note.is_todo).map(|note| note.text.as_str())
+        self.notes
+            .iter()
+            .filter(|note| note.level == NoteLevel::Explains)
+            .map(|note| note.text.as_str())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

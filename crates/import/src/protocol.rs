@@ -1,20 +1,22 @@
-//! Guesses the protocol of a port where the source forwards bytes without naming it.
+//! Decides on the protocol of a port where the source forwards bytes without naming it. Without evidence, tidegate does the same.
 
+use crate::ledger::is_listed;
 use crate::model::{DraftConfig, DraftListener, DraftPool, DraftProtocol, port_of};
-
-/// What is known of a listener besides its address and its pool.
-#[derive(Default)]
-pub(crate) struct ProtocolHints<'a> {
-    /// The source reads the CONNECT itself.
-    pub(crate) reads_connect: bool,
-    /// The name that the operator gave.
-    pub(crate) name: &'a str,
-    /// The source terminates the clients' TLS.
-    pub(crate) terminates_tls: bool,
-}
 
 /// Why the time-outs for silent connections are gone.
 pub(crate) const NO_IDLE_TIMEOUT: &str = "not needed for MQTT: TCP keepalive finds dead connections; idle = \"strict\" closes silent clients by their own keep-alive";
+
+/// The comment for a source that forwards all paths.
+pub(crate) const ONE_PATH: &str =
+    "all paths were served; tidegate serves one, so write the clients' path into ws.path";
+
+/// The comment for a port that also has other web traffic.
+pub(crate) const SHARED_PORT: &str = "has other web traffic, too: the former proxy has to keep this port and forward the WebSocket to tidegate on another one (docs/behind-a-balancer.md)";
+
+/// WebSocket ports of EMQX, Mosquitto, `RabbitMQ` and `HiveMQ`. Web applications use them, too.
+const WEBSOCKET_PORTS: [u16; 5] = [8083, 8084, 9001, 15_675, 8000];
+
+const DASHBOARD_PORTS: [u16; 3] = [18_083, 18_084, 15_672];
 
 /// The comment for a source that matches only the prefix of a path.
 pub(crate) fn path_prefix_note(path: &str) -> String {
@@ -24,52 +26,69 @@ pub(crate) fn path_prefix_note(path: &str) -> String {
     )
 }
 
-/// WebSocket ports of EMQX, Mosquitto, `RabbitMQ` and `HiveMQ`.
-pub(crate) const WEBSOCKET_PORTS: [u16; 5] = [8083, 8084, 9001, 15_675, 8000];
+pub(crate) fn has_websocket_port(pool: &DraftPool) -> bool {
+    pool.ports().iter().any(|port| WEBSOCKET_PORTS.contains(port))
+}
 
-const DASHBOARD_PORTS: [u16; 3] = [18_083, 18_084, 15_672];
+/// Whether HTTP requests to this pool carry MQTT. That takes a path with `mqtt`, or a WebSocket port and a second sign.
+pub(crate) fn is_mqtt_over_websocket(pool: &DraftPool, path: &str, upgrades: bool) -> bool {
+    let name = pool.name.to_ascii_lowercase();
+    let has_word = |list| name.split(['-', '_', '.']).any(|word| is_listed(list, word));
+    let is_named =
+        has_word("mqtt* ws wss websocket* broker* emqx* mosquitto* vernemq* hivemq* nanomq*")
+            && !has_word("api dashboard http ui");
+    let is_likely = is_named || (upgrades && !pool.ports().contains(&8000));
+    path.to_ascii_lowercase().contains("mqtt") || (has_websocket_port(pool) && is_likely)
+}
 
-/// Words in names of MQTT listeners and brokers.
-const BROKERS: [&str; 8] =
-    ["mqtt", "emqx", "mosquitto", "vernemq", "hivemq", "nanomq", "rabbitmq", "broker"];
-
-/// Sets the protocol of a listener that has its pool, and explains the choice if it is not obvious.
+/// Sets the protocol of a listener that has its pools, and explains the choice if it is not obvious. `known`: the source reads it.
 pub(crate) fn set(
     listener: &mut DraftListener,
     what: &str,
-    hints: &ProtocolHints<'_>,
+    known: Option<DraftProtocol>,
     config: &DraftConfig<'_>,
 ) {
-    if listener.settings.has("routes") {
-        listener.protocol = DraftProtocol::Passthrough;
+    let (port, has_tls) = (port_of(&listener.bind), listener.settings.has("tls"));
+    let pools = listener.pool_names().into_iter().filter_map(|name| config.pool(name));
+    let guesses: Vec<_> = pools.map(|pool| guess(port, has_tls, pool)).collect();
+    if let Some(protocol) = known {
+        listener.protocol = protocol;
+        let is_plain = |(found, _): &(DraftProtocol, _)| *found == DraftProtocol::Mqtt;
+        if protocol == DraftProtocol::Passthrough && guesses.iter().any(is_plain) {
+            let text = "clients without TLS are refused now; give them a listener of their own";
+            listener.notes.todo(listener.pos, what, text);
+        }
         return;
     }
-    let (protocol, why) = guess(port_of(&listener.bind), config.pool(&listener.pool), hints);
+    let (protocol, why) = match &*guesses {
+        [first, others @ ..] if others.iter().all(|other| other.0 == first.0) => *first,
+        _ => (DraftProtocol::Tcp, None),
+    };
     listener.protocol = protocol;
     if let Some(why) = why {
         listener.notes.explain(listener.pos, what, why);
     }
 }
 
-fn guess(
+/// The protocol between a port and a pool, with a comment if it is not obvious. `has_tls`: the port terminates TLS.
+pub(crate) fn guess(
     port: Option<u16>,
-    brokers: Option<&DraftPool>,
-    hints: &ProtocolHints<'_>,
+    has_tls: bool,
+    pool: &DraftPool,
 ) -> (DraftProtocol, Option<&'static str>) {
-    let ports = brokers.map(DraftPool::ports).unwrap_or_default();
+    let ports = pool.ports();
     let has_port = |wanted: &[u16]| ports.iter().any(|port| wanted.contains(port));
-    let passes_tls = !hints.terminates_tls && !brokers.is_some_and(|pool| pool.settings.has("tls"));
-    let names = brokers.into_iter().flat_map(|pool| pool.names.iter().chain([&pool.name]));
-    let names = names.map(String::as_str).chain([hints.name]).map(str::to_ascii_lowercase);
-    let names: Vec<_> = names.collect();
-    let is_named =
-        |words: &[&str]| names.iter().any(|name| words.iter().any(|word| name.contains(word)));
-    let has_affinity = brokers.is_some_and(DraftPool::needs_connect);
-    if hints.reads_connect || has_affinity || has_port(&[1883]) {
+    let passes_tls = !has_tls && !pool.settings.has("tls");
+    let is_service = pool.names.iter().any(|name| name.starts_with("dns+srv://_mqtt."));
+    let probes_mqtt = pool.settings.get("health.probe") == Some(&"mqtt".into());
+    if pool.needs_connect() || is_service || has_port(&[1883]) {
         return (DraftProtocol::Mqtt, None);
     }
     if has_port(&[8883]) {
         return (if passes_tls { DraftProtocol::Passthrough } else { DraftProtocol::Mqtt }, None);
+    }
+    if probes_mqtt {
+        return (DraftProtocol::Mqtt, None);
     }
     if has_port(&WEBSOCKET_PORTS) {
         let text = "WebSocket: forwarded without reading, as before; with protocol = \"mqtt-ws\", tidegate reads the CONNECTs (docs/websocket.md)";
@@ -84,10 +103,6 @@ fn guess(
     }
     if matches!(port, Some(1883 | 8883)) {
         return (DraftProtocol::Mqtt, None);
-    }
-    if is_named(&BROKERS) && !is_named(&["http", "dashboard", "stats", "api", "ws"]) {
-        let text = "taken for MQTT because of its name; otherwise write protocol = \"tcp\"";
-        return (DraftProtocol::Mqtt, Some(text));
     }
     let text =
         "no port of MQTT: forwarded without reading; if clients speak MQTT here, remove protocol";

@@ -1,5 +1,6 @@
 //! Sets of IP addresses, for first-match access rules.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tidegate_wire::network::{Network, NetworkBounds};
 
@@ -32,9 +33,25 @@ impl IpRangeSet {
         self.v4.is_empty() && self.v6.is_empty()
     }
 
-    pub(crate) fn with(&self, other: &Self) -> Self {
-        let both = |a: &Ranges, b: &Ranges| merged(a.iter().chain(b).copied().collect());
-        Self { v4: both(&self.v4, &other.v4), v6: both(&self.v6, &other.v6) }
+    pub(crate) fn union<'a>(sets: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut all = Self::default();
+        for set in sets {
+            all.v4.extend(&set.v4);
+            all.v6.extend(&set.v6);
+        }
+        Self { v4: merged(all.v4), v6: merged(all.v6) }
+    }
+
+    pub(crate) fn complement(&self) -> Self {
+        Self::all().without(self)
+    }
+
+    pub(crate) fn within(&self, other: &Self) -> Self {
+        self.without(&other.complement())
+    }
+
+    pub(crate) fn texts(&self) -> Vec<String> {
+        self.networks().iter().map(ToString::to_string).collect()
     }
 
     pub(crate) fn without(&self, other: &Self) -> Self {
@@ -55,6 +72,55 @@ impl IpRangeSet {
         });
         v4.chain(v6).collect()
     }
+}
+
+/// The addresses that no rule has matched so far. Removing a range takes logarithmic time, so that long lists of rules stay fast.
+pub(crate) struct UndecidedRanges {
+    /// The last address of each range by its first one.
+    v4: BTreeMap<u128, u128>,
+    v6: BTreeMap<u128, u128>,
+}
+
+impl Default for UndecidedRanges {
+    fn default() -> Self {
+        let IpRangeSet { v4, v6 } = IpRangeSet::all();
+        Self { v4: v4.into_iter().collect(), v6: v6.into_iter().collect() }
+    }
+}
+
+impl UndecidedRanges {
+    /// Removes addresses, and returns those that were there.
+    pub(crate) fn take(&mut self, set: &IpRangeSet) -> IpRangeSet {
+        IpRangeSet { v4: take(&mut self.v4, &set.v4), v6: take(&mut self.v6, &set.v6) }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.v4.is_empty() && self.v6.is_empty()
+    }
+
+    pub(crate) fn to_set(&self) -> IpRangeSet {
+        let ranges = |map: &BTreeMap<u128, u128>| map.clone().into_iter().collect();
+        IpRangeSet { v4: ranges(&self.v4), v6: ranges(&self.v6) }
+    }
+}
+
+fn take(left: &mut BTreeMap<u128, u128>, wanted: &Ranges) -> Ranges {
+    let mut taken = Vec::new();
+    for (first, last) in wanted.iter().copied() {
+        while let Some((&start, &end)) = left.range(..=last).next_back()
+            && end >= first
+        {
+            left.remove(&start);
+            if start < first {
+                left.insert(start, first - 1);
+            }
+            if end > last {
+                left.insert(last + 1, end);
+            }
+            taken.push((start.max(first), end.min(last)));
+        }
+    }
+    merged(taken)
 }
 
 fn merged(mut ranges: Ranges) -> Ranges {
@@ -160,7 +226,11 @@ mod tests {
                 let address = Ipv4Addr::new(10, 0, 0, low).into();
                 set.networks().iter().any(|network| network.contains(address))
             };
-            let (less, both) = (left.without(&right), left.with(&right));
+            let (less, both) = (left.without(&right), IpRangeSet::union([&left, &right]));
+            let mut undecided = UndecidedRanges::default();
+            prop_assert_eq!(&undecided.take(&right), &right);
+            prop_assert_eq!(&undecided.take(&left), &less);
+            prop_assert_eq!(undecided.to_set(), both.complement());
             for low in 0..=17 {
                 prop_assert_eq!(has(&less, low), has(&left, low) && !has(&right, low));
                 prop_assert_eq!(has(&both, low), has(&left, low) || has(&right, low));

@@ -23,7 +23,7 @@ pub trait FileAccess {
     /// Whether there is a file at this path.
     fn exists(&self, path: &str) -> bool;
 
-    /// The paths in a folder; `None` if it is no folder.
+    /// The paths in a folder; `None` if it is no folder, or cannot be read.
     fn list(&self, folder: &str) -> Option<Vec<String>>;
 }
 
@@ -40,7 +40,7 @@ pub enum ImportError {
     },
     /// None of the formats.
     #[error(
-        "{0}: not recognised; `tidegate import` reads haproxy.cfg, nginx.conf, and the ConfigMap tcp-services of ingress-nginx as YAML or JSON"
+        "{0}: not recognised; `tidegate import` reads haproxy.cfg (also in a ConfigMap), nginx.conf, and the ConfigMap tcp-services of ingress-nginx as YAML or JSON"
     )]
     UnknownFormat(String),
     /// The folder has no file that its program would read.
@@ -56,6 +56,21 @@ pub enum ImportError {
         /// What is wrong there.
         what: &'static str,
     },
+    /// The file is neither YAML nor JSON.
+    #[error(
+        "{path}:{line}: {what}; if this is a template, import what `helm template` makes of it"
+    )]
+    Yaml {
+        /// The file.
+        path: String,
+        /// From 1.
+        line: u32,
+        /// The key in that line, and the message of the parser.
+        what: String,
+    },
+    /// The file has nothing but comments and white space.
+    #[error("{0}: the file is empty, or has only comments")]
+    Empty(String),
     /// The input is larger than any real configuration of a balancer.
     #[error("{path}: more than {limit}; name only the files of the balancer")]
     LimitExceeded {

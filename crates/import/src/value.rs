@@ -43,13 +43,19 @@ impl TomlTable {
     /// Sets a duration to the nearest value that its key allows.
     pub(crate) fn set_time(&mut self, path: &str, milliseconds: Option<u64>) {
         let (min, max) = match path {
-            "connect_timeout" | "health.timeout" => (10, 60_000),
-            "health.interval" | "health.fast_interval" => (50, 3_600_000),
+            "connect_timeout" => (10, 60_000),
+            "health.interval" => (50, 3_600_000),
             "idle_timeout" => (1000, 30 * 86_400_000),
             "tcp_keepalive" => (1000, 86_400_000),
             _ => (100, 300_000),
         };
-        self.set_some(path, milliseconds.map(|time| time::format(time.clamp(min, max))));
+        // In the sources, 0 means no limit.
+        let nearest = |time: u64| match (time, path) {
+            (0, "idle_timeout") => 0,
+            (0, _) => max,
+            _ => time.clamp(min, max),
+        };
+        self.set_some(path, milliseconds.map(|time| time::format(nearest(time))));
     }
 
     /// Adds to a list, which is created if needed.
@@ -111,6 +117,11 @@ impl TomlTable {
 }
 
 impl TomlValue {
+    /// One text, or an array of several.
+    pub(crate) fn one_or_more(mut texts: Vec<String>) -> Self {
+        if texts.len() == 1 { texts.remove(0).into() } else { texts.into() }
+    }
+
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),

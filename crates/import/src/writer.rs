@@ -1,12 +1,12 @@
 //! Prints a configuration as TOML, with the comments beside their tables.
 
-use crate::ImportOutput;
 use crate::model::{
     DraftConfig, DraftEndpoint, DraftEntry, DraftListener, DraftPool, DraftProtocol,
 };
-use crate::note::{LeftOutLines, Notes, SourcePos};
+use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
 use crate::sources::InputFiles;
 use crate::value::{TomlKey, TomlTable, TomlValue};
+use crate::{ClosedListener, ImportOutput};
 use std::fmt::Write as _;
 
 /// Longest line of a comment, as in the reference file.
@@ -22,10 +22,12 @@ struct Writer<'f> {
     out: String,
     sources: InputFiles<'f>,
     todos: usize,
+    closed: Vec<ClosedListener>,
 }
 
 pub(crate) fn write(config: DraftConfig<'_>) -> ImportOutput {
-    let mut writer = Writer { out: String::new(), sources: config.sources, todos: 0 };
+    let mut writer =
+        Writer { out: String::new(), sources: config.sources, todos: 0, closed: Vec::new() };
     writer.comment(
         "Made by `tidegate import`. A comment with a file and a line is about what stands there; TODO marks what is left to do. To run \
          several instances as one balancer, add a [cluster] table (docs/tier.md).",
@@ -56,7 +58,33 @@ pub(crate) fn write(config: DraftConfig<'_>) -> ImportOutput {
         writer.pool(pool);
     }
     writer.left_out(&config.left_out);
-    ImportOutput { text: writer.out, lists: config.lists, todos: writer.todos }
+    ImportOutput {
+        text: writer.out,
+        lists: config.lists,
+        todos: writer.todos,
+        closed: writer.closed,
+    }
+}
+
+fn listener_keys(listener: &DraftListener, has_choice: bool) -> TomlTable {
+    let mut keys = TomlTable::default();
+    keys.set("name", &*listener.name);
+    keys.set("bind", &*listener.bind);
+    match listener.protocol {
+        DraftProtocol::Mqtt => {}
+        DraftProtocol::MqttWs => keys.set("protocol", "mqtt-ws"),
+        DraftProtocol::Tcp => keys.set("protocol", "tcp"),
+        DraftProtocol::Passthrough => keys.set("tls", "passthrough"),
+    }
+    if has_choice && !listener.pool.is_empty() {
+        keys.set("pool", &*listener.pool);
+    }
+    match listener.routes() {
+        Some(routes) => keys.set("routes", routes),
+        None => keys.append("rules", listener.rules.iter().cloned().map(Into::into).collect()),
+    }
+    keys.extend(listener.settings.clone());
+    keys
 }
 
 impl Writer<'_> {
@@ -87,15 +115,17 @@ impl Writer<'_> {
 
     fn notes(&mut self, notes: Notes) {
         for note in notes.sorted() {
-            let mark = if note.is_todo { "TODO " } else { "" };
-            self.todos += usize::from(note.is_todo);
-            let positions = self.sources.format_positions(&note.positions);
-            self.comment(&format!(
-                "{mark}{positions}: {}: {}",
-                note.keywords.join(", "),
-                note.text
-            ));
+            let is_todo = note.level != NoteLevel::Explains;
+            self.todos += usize::from(is_todo);
+            let mark = if is_todo { "TODO " } else { "" };
+            self.comment(&format!("{mark}{}", self.describe(&note)));
         }
+    }
+
+    fn describe(&self, note: &Note) -> String {
+        let positions = self.sources.format_positions(&note.positions);
+        let text = format!("{positions}: {}: {}", note.keywords.join(", "), note.text);
+        text.replace(char::is_control, "?")
     }
 
     fn origin(&mut self, pos: SourcePos, origin: &str) {
@@ -104,23 +134,28 @@ impl Writer<'_> {
     }
 
     fn listener(&mut self, listener: DraftListener, has_choice: bool) {
-        let mut keys = TomlTable::default();
-        keys.set("name", listener.name);
-        keys.set("bind", listener.bind);
-        match listener.protocol {
-            DraftProtocol::Mqtt => {}
-            DraftProtocol::MqttWs => keys.set("protocol", "mqtt-ws"),
-            DraftProtocol::Tcp => keys.set("protocol", "tcp"),
-            DraftProtocol::Passthrough => keys.set("tls", "passthrough"),
+        let keys = listener_keys(&listener, has_choice);
+        if !listener.notes.closes() {
+            self.origin(listener.pos, &listener.origin);
+            self.line(format_args!("[[listeners]]"));
+            return self.keys("listeners", &keys, Some(listener.notes));
         }
-        if has_choice && !listener.pool.is_empty() {
-            keys.set("pool", listener.pool);
+        let reasons = listener.notes.closers().sorted();
+        let reasons = reasons.iter().map(|note| self.describe(note)).collect();
+        self.closed.push(ClosedListener { name: listener.name, bind: listener.bind, reasons });
+        let why = "commented out, because it might not refuse the same clients as before; resolve its TODOs first";
+        self.origin(listener.pos, &format!("{}: {why}", listener.origin));
+        self.notes(listener.notes);
+        let start = self.out.len();
+        self.table_of_array("listeners", &keys);
+        for line in self.out.split_off(start).lines().filter(|line| !line.is_empty()) {
+            self.line(format_args!("#{line}"));
         }
-        keys.set_some("rules", Some(listener.rules).filter(|rules| !rules.is_empty()));
-        keys.extend(listener.settings);
-        self.origin(listener.pos, &listener.origin);
-        self.line(format_args!("[[listeners]]"));
-        self.keys("listeners", &keys, Some(listener.notes));
+    }
+
+    fn table_of_array(&mut self, header: &str, table: &TomlTable) {
+        self.line(format_args!("[[{header}]]"));
+        self.keys(header, table, None);
     }
 
     fn pool(&mut self, pool: DraftPool) {

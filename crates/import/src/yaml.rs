@@ -1,301 +1,174 @@
-//! Keys with plain values in YAML and JSON, with the line and the keys around them.
-//!
-//! Enough for a `ConfigMap`, whose values are strings. Anchors, tags and multi-line strings are skipped: no library for YAML is worth
-//! its dependencies for a list of ports.
+//! YAML and JSON as a tree with line numbers. `saphyr-parser` does the parsing.
 
-/// Maximum nesting depth of tables and lists.
-const DEPTH_MAX: usize = 32;
+use saphyr_parser::{Event, Parser, ScalarStyle};
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
 
-/// A key with a plain value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct YamlEntry {
-    /// The keys from the outside in; `[0]` for the first item of a list.
-    pub(crate) path: Vec<String>,
-    pub(crate) value: String,
+const DEPTH_MAX: usize = 64;
+
+/// Maximum number of nodes, with each alias counted as its content: aliases of aliases multiply.
+const NODES_MAX: usize = 2_000_000;
+
+#[derive(Debug)]
+pub(crate) struct YamlNode {
     /// From 1.
     pub(crate) line: u32,
+    pub(crate) content: YamlContent,
+    size: usize,
+    depth: usize,
 }
 
-/// Reads all documents of a file. Those after the first have their number as the first key.
-pub(crate) fn read(text: &str) -> Vec<YamlEntry> {
-    let mut reader = Reader::default();
-    let lines: Vec<&str> = text.lines().collect();
-    let mut at = 0;
-    while let Some(line) = lines.get(at) {
-        at = reader.line(line, at, &lines);
+#[derive(Debug)]
+pub(crate) enum YamlContent {
+    Text(String),
+    List(Vec<Rc<YamlNode>>),
+    /// Keys and values in turn.
+    Map(Vec<Rc<YamlNode>>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct YamlError {
+    pub(crate) line: u32,
+    pub(crate) what: String,
+}
+
+impl YamlNode {
+    /// Empty for a list or a map.
+    pub(crate) fn text(&self) -> &str {
+        if let YamlContent::Text(text) = &self.content { text } else { "" }
     }
-    reader.entries
-}
 
-/// A key whose value is below it.
-struct Level {
-    /// Twice the number of spaces.
-    indent: usize,
-    key: String,
-    /// Items of a list so far.
-    items: usize,
-}
-
-#[derive(Default)]
-struct Reader {
-    entries: Vec<YamlEntry>,
-    document: usize,
-    levels: Vec<Level>,
-}
-
-impl Reader {
-    /// Reads a line and what belongs to it. Returns the position of the next one.
-    fn line(&mut self, line: &str, at: usize, lines: &[&str]) -> usize {
-        let mut content = line.trim_start_matches([' ', '\t']);
-        let mut indent = line.len() - content.len();
-        if content.is_empty() || content.starts_with('#') {
-            return at + 1;
-        }
-        if line.starts_with("---") {
-            self.document += 1;
-            self.levels.clear();
-            return at + 1;
-        }
-        if content.starts_with(['{', '[']) {
-            return self.flow(content, at, lines);
-        }
-        // An item of a list may have the same indentation as the key of the list, so it counts as half a step deeper.
-        for _ in 0..DEPTH_MAX {
-            let Some(item) = content.strip_prefix("- ") else { break };
-            self.item(2 * indent + 1);
-            let inner = item.trim_start();
-            indent += content.len() - inner.len();
-            content = inner;
-        }
-        self.levels.retain(|level| level.indent < 2 * indent);
-        let Some((key, value)) = split(content) else {
-            return at + 1;
+    /// The keys and values of a map, with those that `<<` merges into it.
+    pub(crate) fn entries(&self) -> Vec<(&Self, &Self)> {
+        let YamlContent::Map(items) = &self.content else {
+            return Vec::new();
         };
-        let value = value.trim();
-        if value.starts_with(['|', '>']) {
-            return skip_block(indent, at, lines);
-        }
-        self.levels.truncate(DEPTH_MAX);
-        self.levels.push(Level { indent: 2 * indent, key, items: 0 });
-        if value.starts_with(['{', '[']) {
-            return self.flow(value, at, lines);
-        }
-        let value = scalar(value);
-        if !value.is_empty() {
-            self.add(&[], value, at);
-            self.levels.pop();
-        }
-        at + 1
-    }
-
-    fn item(&mut self, indent: usize) {
-        self.levels.retain(|level| level.indent <= indent);
-        match self.levels.last_mut().filter(|level| level.indent == indent) {
-            Some(level) => {
-                level.key = format!("[{}]", level.items);
-                level.items += 1;
-            }
-            None => self.levels.push(Level { indent, key: "[0]".to_owned(), items: 1 }),
-        }
-    }
-
-    fn add(&mut self, inner: &[String], value: String, at: usize) {
-        let document = (self.document > 1).then(|| self.document.to_string());
-        let outer = self.levels.iter().map(|level| level.key.clone());
-        let path = document.into_iter().chain(outer).chain(inner.iter().cloned()).collect();
-        self.entries.push(YamlEntry {
-            path,
-            value,
-            line: u32::try_from(at + 1).unwrap_or(u32::MAX),
-        });
-    }
-
-    /// `{ "key": "value", ... }`, which may span several lines.
-    fn flow(&mut self, first: &str, at: usize, lines: &[&str]) -> usize {
-        let mut path: Vec<(String, usize)> = Vec::new();
-        let mut key: Option<String> = None;
-        let mut text = first;
-        let mut at = at;
-        loop {
-            text = text.trim_start();
-            if text.is_empty() || text.starts_with('#') {
-                at += 1;
-                match lines.get(at) {
-                    Some(line) => text = line,
-                    None => return at,
+        let (mut own, mut merged) = (Vec::new(), Vec::new());
+        for [key, value] in items.as_chunks().0 {
+            match (key.text(), &value.content) {
+                ("<<", YamlContent::Map(_)) => merged.extend(value.entries()),
+                ("<<", YamlContent::List(maps)) => {
+                    merged.extend(maps.iter().flat_map(|map| map.entries()));
                 }
+                _ => own.push((&**key, &**value)),
+            }
+        }
+        let mut keys: HashSet<_> = own.iter().map(|(key, _)| key.text()).collect();
+        own.extend(merged.into_iter().filter(|(key, _)| keys.insert(key.text())));
+        own
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        self.entries().into_iter().find(|(name, _)| name.text() == key).map(|(_, value)| value)
+    }
+}
+
+/// A list or a map that has not ended yet.
+struct OpenNode {
+    line: u32,
+    anchor: usize,
+    items: Vec<Rc<YamlNode>>,
+}
+
+/// The documents of a file.
+pub(crate) fn read(text: &str) -> Result<Vec<Rc<YamlNode>>, YamlError> {
+    let number = |line: usize| u32::try_from(line).unwrap_or(u32::MAX);
+    let mut documents = Vec::new();
+    let mut open: Vec<OpenNode> = Vec::new();
+    let mut anchors: HashMap<usize, Rc<YamlNode>> = HashMap::new();
+    let mut nodes = 0_usize;
+    let text = without_surrogates(text);
+    for event in Parser::new_from_str(&text) {
+        let (event, span) = event.map_err(|error| YamlError {
+            line: number(error.marker().line()),
+            what: error.info().to_owned(),
+        })?;
+        let line = number(span.start.line());
+        let error = |what: &str| YamlError { line, what: what.to_owned() };
+        let (node, anchor) = match event {
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                open.push(OpenNode { line, anchor, items: Vec::new() });
                 continue;
             }
-            let (token, rest) = flow_token(text);
-            text = rest;
-            match token {
-                "{" | "[" => {
-                    if path.len() >= DEPTH_MAX {
-                        return lines.len();
-                    }
-                    let items = path.last_mut().map_or(0, |(_, items)| {
-                        *items += 1;
-                        *items - 1
-                    });
-                    path.push((key.take().unwrap_or_else(|| format!("[{items}]")), 0));
-                }
-                "}" | "]" => {
-                    self.flow_value(&path, key.take(), "", at);
-                    path.pop();
-                    if path.is_empty() {
-                        return at + 1;
-                    }
-                }
-                "," => key = None,
-                ":" => {}
-                token if key.is_none() => key = Some(scalar(token)),
-                token => self.flow_value(&path, key.take(), token, at),
+            Event::SequenceEnd | Event::MappingEnd => {
+                let Some(OpenNode { line, anchor, items }) = open.pop() else { continue };
+                let size = items.iter().map(|item| item.size).sum::<usize>() + 1;
+                let depth = items.iter().map(|item| item.depth).max().unwrap_or(0) + 1;
+                let kind =
+                    if event == Event::MappingEnd { YamlContent::Map } else { YamlContent::List };
+                (Rc::new(YamlNode { line, content: kind(items), size, depth }), anchor)
             }
-        }
-    }
-
-    fn flow_value(
-        &mut self,
-        path: &[(String, usize)],
-        key: Option<String>,
-        token: &str,
-        at: usize,
-    ) {
-        if let Some(key) = key.filter(|_| !token.is_empty()) {
-            // The outermost has no key of its own.
-            let outer = path.iter().skip(1).map(|(key, _)| key.clone());
-            let inner: Vec<_> = outer.chain([key]).collect();
-            self.add(&inner, scalar(token), at);
-        }
-    }
-}
-
-/// The first token of a flow collection: a bracket, a comma, a colon, or a scalar.
-fn flow_token(text: &str) -> (&str, &str) {
-    let first = text.chars().next().unwrap_or(' ');
-    let end = match first {
-        '{' | '}' | '[' | ']' | ',' | ':' => 1,
-        '"' | '\'' => quoted_end(text),
-        _ => {
-            let ends = |c: char| ",[]{}".contains(c);
-            // A colon only ends a key if a space follows: `emqx/emqx:1883` is one word.
-            let colon = text.find(": ").unwrap_or(text.len());
-            text.find(ends).unwrap_or(text.len()).min(colon)
-        }
-    };
-    text.split_at_checked(end.max(1)).unwrap_or((text, ""))
-}
-
-/// The offset after the closing quote.
-fn quoted_end(text: &str) -> usize {
-    let quote = text.chars().next();
-    let mut is_escaped = false;
-    for (at, c) in text.char_indices().skip(1) {
-        if is_escaped {
-            is_escaped = false;
-        } else if c == '\\' && quote == Some('"') {
-            is_escaped = true;
-        } else if Some(c) == quote {
-            return at + 1;
-        }
-    }
-    text.len()
-}
-
-/// `key: value`
-fn split(content: &str) -> Option<(String, &str)> {
-    let end = if content.starts_with(['"', '\'']) {
-        let end = quoted_end(content);
-        content.get(end..)?.trim_start().starts_with(':').then_some(end)?
-    } else {
-        let is_end = |(at, _): &(usize, &str)| {
-            content
-                .get(at + 1..)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t']))
+            Event::Scalar(text, style, anchor, _) => {
+                // The text of a block begins below its `|`.
+                let line = line.saturating_add(u32::from(style == ScalarStyle::Literal));
+                // A long text may be parsed again, once for each alias.
+                let size = 1 + text.len() / 64;
+                let content = YamlContent::Text(text.into_owned());
+                (Rc::new(YamlNode { line, content, size, depth: 0 }), anchor)
+            }
+            Event::Alias(anchor) => {
+                let node =
+                    anchors.get(&anchor).ok_or_else(|| error("an alias within its anchor"))?;
+                (Rc::clone(node), 0)
+            }
+            _ => continue,
         };
-        content.match_indices(':').find(is_end)?.0
-    };
-    let (key, rest) = content.split_at_checked(end)?;
-    Some((scalar(key), rest.trim_start().strip_prefix(':')?))
-}
-
-/// A plain or quoted text, without a comment behind it.
-fn scalar(text: &str) -> String {
-    let text = text.trim();
-    if text.starts_with(['"', '\'']) {
-        let inner = text.get(1..quoted_end(text).saturating_sub(1).max(1)).unwrap_or_default();
-        return inner.replace("\\\"", "\"").replace("''", "'");
+        nodes += if Rc::strong_count(&node) > 1 { node.size } else { 1 };
+        if nodes > NODES_MAX || node.depth > DEPTH_MAX {
+            return Err(error("too many values, or too many levels"));
+        }
+        if anchor != 0 {
+            anchors.insert(anchor, Rc::clone(&node));
+        }
+        open.last_mut().map_or(&mut documents, |parent| &mut parent.items).push(node);
     }
-    text.split(" #").next().unwrap_or_default().trim_end().to_owned()
+    Ok(documents)
 }
 
-/// The first line that is not indented more than the key of a block.
-fn skip_block(indent: usize, at: usize, lines: &[&str]) -> usize {
-    let is_inside = |line: &&&str| {
-        let content = line.trim_start();
-        content.is_empty() || line.len() - content.len() > indent
-    };
-    at + 1 + lines.get(at + 1..).unwrap_or_default().iter().take_while(is_inside).count()
+/// JSON may escape a character as two surrogates, which YAML does not allow. No name that matters here has such a character.
+fn without_surrogates(text: &str) -> String {
+    let mut parts = text.split("\\u");
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_surrogate =
+            |code: &str| matches!(u16::from_str_radix(code, 16), Ok(0xd800..=0xdfff));
+        match part.split_at_checked(4).filter(|(code, _)| is_surrogate(code)) {
+            Some((_, rest)) => result.extend(["\\ufffd", rest]),
+            None => result.extend(["\\u", part]),
+        }
+    }
+    result
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fmt::Write as _;
 
-    fn check(text: &str, expected: &[(&str, &str, u32)]) {
-        let found: Vec<_> = read(text)
-            .into_iter()
-            .map(|entry| (entry.path.join("."), entry.value, entry.line))
-            .collect();
-        let found: Vec<_> = found
-            .iter()
-            .map(|(path, value, line)| (path.as_str(), value.as_str(), *line))
-            .collect();
-        assert_eq!(found, expected, "{text}");
+    #[test]
+    fn aliases_and_merged_maps_are_resolved() {
+        let documents =
+            read("a: &a {x: 1, y: &two 2}\nb:\n  <<: *a\n  x: *two\n---\nc: 3").unwrap();
+        let entries = documents[0].get("b").unwrap().entries();
+        let entries: Vec<_> =
+            entries.iter().map(|(key, value)| (key.text(), value.text())).collect();
+        assert_eq!(entries, [("x", "2"), ("y", "2")]);
+        assert_eq!(documents[1].get("c").unwrap().line, 6);
     }
 
     #[test]
-    fn an_entry_has_the_path_of_its_parent_keys() {
-        check(
-            "# ours\nkind: ConfigMap\nmetadata:\n  name: tcp  # TCP\n  note: |\n    a: b\n\n    c: d\ndata:\n  \"1883\": 'ns/emqx:1883'\n  8883: ns/emqx:8883\n---\nkind: Other\n",
-            &[
-                ("kind", "ConfigMap", 2),
-                ("metadata.name", "tcp", 4),
-                ("data.1883", "ns/emqx:1883", 10),
-                ("data.8883", "ns/emqx:8883", 11),
-                ("kind", "Other", 13),
-            ],
-        );
-        check(
-            "items:\n- data:\n    a: 1\n  kind: x\n- data:\n    a: 2\nlast: 3\n",
-            &[
-                ("items.[0].data.a", "1", 3),
-                ("items.[0].kind", "x", 4),
-                ("items.[1].data.a", "2", 6),
-                ("last", "3", 7),
-            ],
-        );
+    fn json_may_have_surrogate_pairs() {
+        let documents = read(r#"{"a": "\ud83d\ude00", "b": "\u0041"}"#).unwrap();
+        assert_eq!(documents[0].get("b").unwrap().text(), "A");
     }
 
     #[test]
-    fn json_is_read_as_well() {
-        check(
-            "{\"data\": {\n  \"1883\": \"ns/emqx:1883\"\n}, \"n\": 5, \"l\": [{\"a\": \"b\"}]}",
-            &[("data.1883", "ns/emqx:1883", 2), ("n", "5", 3), ("l.[0].a", "b", 3)],
-        );
-        check(
-            "data: { 1883: ns/emqx:1883, b: \"}\" }\nc: d",
-            &[("data.1883", "ns/emqx:1883", 1), ("data.b", "}", 1), ("c", "d", 2)],
-        );
-    }
-
-    #[test]
-    fn parsing_malformed_input_terminates() {
-        for text in ["{", "[[[[", "{\"a", "a: {", "- - - a: b", "\"a\" b", "'", "\t: :", "é: \"é"]
-        {
-            read(text);
+    fn aliases_of_aliases_and_deep_nesting_are_refused() {
+        let mut text = "a0: &a0 x\n".to_owned();
+        for level in 1..40 {
+            writeln!(text, "a{level}: &a{level} [*a{0}, *a{0}]", level - 1).unwrap();
         }
-        read(&"[".repeat(100_000));
-        read(&"- ".repeat(100_000));
+        assert!(read(&text).is_err());
+        assert!(read(&"- ".repeat(1000)).is_err());
     }
 }

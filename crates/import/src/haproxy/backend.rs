@@ -1,110 +1,139 @@
 //! Converts the servers of a backend and their balancing to a pool.
 
-use super::condition;
 use super::global::Global;
-use super::health;
 use super::parameters::Parameters;
-use super::proxy::Proxy;
-use super::requests;
-use super::section::HaproxyLine;
+use super::section::Proxy;
+use super::{ImportContext, acl, health, keywords};
 use crate::certificates::pair;
+use crate::ledger::{Line, WordLedger, is_listed};
 use crate::model::{DraftEndpoint, DraftPool};
-use crate::note::{Notes, SourcePos};
+use crate::note::{LeftOutLines, NoteLevel};
+use crate::protocol::NO_IDLE_TIMEOUT;
 use crate::time;
 use crate::value::TomlTable;
 
-/// Parameters of servers that need no counterpart.
-const NOT_NEEDED: [(&str, &str); 6] = [
+/// Parameters of servers that tidegate has in another form.
+const EXPLAINED: [(&str, &str); 5] = [
     ("slowstart", "not needed: join_rate limits the new connections of a broker that comes back"),
     ("observe", "not needed: outlier detection is always on"),
     ("agent-check", "a load table in the pool reads the load of the brokers (docs/emqx.md)"),
-    ("maxqueue", "clients do not wait for a full broker, but go to another one"),
-    ("minconn", "clients do not wait for a full broker, but go to another one"),
+    ("maxqueue minconn", "clients do not wait for a full broker, but go to another one"),
     ("track", "has no counterpart: each pool checks its own brokers"),
 ];
 
+/// Parameters of servers that need no counterpart.
+const NO_EFFECT: &str = "agent-* cookie guid hash-key id init-addr init-state max-reuse no-agent-check no-ssl-reuse no-tfo no-tls-tickets \
+    non-stick on-error on-marked-* pool-* proxy-v2-options resolve-* resolvers ssl-reuse stick tcp-ut tfo tls-tickets";
+
+/// Parameters for TLS to the servers that have no counterpart.
+const OTHER_TLS: &str =
+    "alpn ciphers ciphersuites crl-file force-* no-sslv3 no-tlsv* npn ssl-max-ver ssl-min-ver";
+
 const NO_AFFINITY: &str = "affinity can use the client id, the user name or the address";
 
-/// A `server` line with the defaults of its section.
-pub(super) struct ServerLine<'a, 's> {
-    pub(super) proxy: &'a Proxy<'s>,
-    line: &'s HaproxyLine,
-    pub(super) parameters: Parameters,
-}
-
 /// The pool of a section. `listen_port` is the default for servers without a port.
-pub(super) fn pool(proxy: &Proxy<'_>, global: &Global<'_>, listen_port: Option<u16>) -> DraftPool {
-    let section = proxy.section;
-    let mut pool = DraftPool {
-        pos: section.pos,
-        origin: format!("{} {}", section.kind, section.name),
-        name: section.name.clone(),
-        ..DraftPool::default()
-    };
-    if section.kind == "backend" {
-        pool.notes.extend(proxy.notes.clone());
-        requests::of_backend(proxy, &mut pool.notes);
-    }
-    let mut common: Option<TomlTable> = None;
-    let mut defaults = Parameters::default();
-    for line in proxy.all(&["default-server"]) {
-        defaults.read(line.from(1));
-    }
-    for line in proxy.servers() {
-        let mut parameters = defaults.clone();
-        parameters.read(line.from(3 + template_offset(line)));
-        let server = ServerLine { proxy, line, parameters };
-        add_server(&mut pool, &server, listen_port);
-        let settings = settings(&server, global, &mut pool.notes);
-        if *common.get_or_insert_with(|| settings.clone()) != settings {
-            let text =
-                "differs from the first server; a pool has the same settings for all brokers";
-            pool.notes.todo(line.pos, line.word(1), text);
-        }
-    }
-    pool.settings = common.unwrap_or_default();
+pub(super) fn pool(
+    proxy: &Proxy<'_>,
+    context: &ImportContext<'_>,
+    listen_port: Option<u16>,
+    left_out: &mut LeftOutLines,
+) -> DraftPool {
+    let lines = proxy.lines.iter().copied().filter(|line| keywords::is_for_backend(line));
+    let ledger = WordLedger::new([proxy.header].into_iter().chain(lines));
+    ledger.value(proxy.header.keyword());
+    let (pos, name) = (proxy.header.pos, proxy.name().to_owned());
+    let mut pool = DraftPool { pos, origin: proxy.origin(), name, ..DraftPool::default() };
+    servers(&mut pool, &ledger, &context.global, listen_port);
     simplify(&mut pool);
-    policy(&mut pool, proxy);
-    if let Some((pos, milliseconds)) = proxy.timeout("connect") {
+    pool.separate_names("server-template");
+    policy(&mut pool, &ledger, context);
+    if let Some((line, milliseconds)) = keywords::timeout(&ledger, "connect") {
         pool.settings.set_time("connect_timeout", Some(milliseconds));
         if pool.settings.get("connect_timeout") != Some(&time::format(milliseconds).into()) {
-            pool.notes.explain(pos, "timeout connect", "the nearest possible value");
+            line.note(NoteLevel::Explains, "timeout connect", "the nearest possible value");
         }
     }
+    for name in ["server", "tunnel"] {
+        // The listener converts them. It has also explained those that it shares with this section.
+        let own = keywords::timeout(&ledger, name)
+            .filter(|(line, _)| line.pos > pos && proxy.last("bind").is_none());
+        if let Some((line, _)) = own {
+            line.note(NoteLevel::Explains, &line.label(), NO_IDLE_TIMEOUT);
+        }
+    }
+    keywords::mode(&ledger);
+    ledger.ignore(|line| line.keyword() == "disabled");
+    keywords::ignore_the_rest(&ledger);
+    pool.notes.extend(ledger.finish(left_out));
     pool
 }
 
-/// `server-template` has a number in front of its address.
-fn template_offset(line: &HaproxyLine) -> usize {
-    usize::from(line.word(0) == "server-template")
+fn servers(
+    pool: &mut DraftPool,
+    ledger: &WordLedger<'_>,
+    global: &Global<'_>,
+    listen_port: Option<u16>,
+) {
+    let (probe, timeout) = (health::probe(ledger, pool.pos), health::timeout(ledger));
+    // A `default-server` applies to the servers after it. `source` of the section has the form of that parameter.
+    let (mut defaults, mut unused) = (Parameters::default(), Vec::new());
+    if let Some(line) = ledger.last("source") {
+        defaults.read(line, 0);
+    }
+    let mut common: Option<TomlTable> = None;
+    for line in ledger.all(&["default-server", "server", "server-template"]) {
+        if line.keyword() == "default-server" {
+            defaults.read(line, 1);
+            unused.push(line);
+            continue;
+        }
+        for default in unused.drain(..) {
+            default.carry(0..1);
+        }
+        // `server-template` has a number in front of its address.
+        let at = 2 + usize::from(line.keyword() == "server-template");
+        let mut parameters = defaults.clone();
+        parameters.read(line, at + 1);
+        line.carry(0..at + 1);
+        let mut settings = settings(&parameters, global);
+        let health = health::settings(&probe, &parameters, timeout);
+        settings.set_some("health", Some(health).filter(|health| !health.is_empty()));
+        let Some(endpoint) = endpoint(line, line.word(at), &parameters, listen_port) else {
+            continue;
+        };
+        pool.endpoints.push(endpoint);
+        if *common.get_or_insert_with(|| settings.clone()) != settings {
+            let text =
+                "differs from the first server; a pool has the same settings for all brokers";
+            line.note(NoteLevel::Todo, line.word(1), text);
+        }
+    }
+    unused.into_iter().for_each(Line::ignore);
+    pool.settings = common.unwrap_or_default();
 }
 
-fn add_server(pool: &mut DraftPool, server: &ServerLine<'_, '_>, listen_port: Option<u16>) {
-    let ServerLine { line, parameters, .. } = server;
-    let (name, pos) = (line.word(1), line.pos);
-    if parameters.has("disabled") || parameters.get("weight") == Some("0") {
+fn endpoint(
+    line: &Line<'_>,
+    address: &str,
+    parameters: &Parameters<'_>,
+    listen_port: Option<u16>,
+) -> Option<DraftEndpoint> {
+    let (weight, max_connections) = (parameters.number("weight"), parameters.number("maxconn"));
+    let is_backup = parameters.is_on("backup", "no-backup");
+    if parameters.is_on("disabled", "enabled") || parameters.take("weight") == Some("0") {
         let text = "left out, because it gets no clients; add it to endpoints when it should";
-        return pool.notes.todo(pos, name, text);
+        line.note(NoteLevel::Explains, line.word(1), text);
+        return None;
     }
-    let address = match server_address(line.word(2 + template_offset(line)), listen_port) {
-        Ok(address) => address,
-        Err(why) => return pool.notes.todo(pos, name, why),
-    };
-    if template_offset(line) == 1 {
-        let is_service = address.starts_with('_');
-        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
-        let url =
-            if is_service { format!("dns+srv://{host}") } else { format!("dns+a://{address}") };
-        pool.names.push(url);
-        return;
-    }
-    let number = |name| parameters.get(name)?.parse::<u64>().ok().filter(|number| *number > 0);
-    pool.endpoints.push(DraftEndpoint {
-        address,
-        weight: number("weight"),
-        max_connections: number("maxconn"),
-        is_backup: parameters.has("backup"),
+    let address = server_address(address, listen_port);
+    let address = address.inspect_err(|why| line.note(NoteLevel::Todo, line.word(1), *why)).ok()?;
+    let url = (line.keyword() == "server-template" || address.starts_with('_')).then(|| {
+        match address.rsplit_once(':') {
+            Some((host, _)) if host.starts_with('_') => format!("dns+srv://{host}"),
+            _ => format!("dns+a://{address}"),
+        }
     });
+    Some(DraftEndpoint { address, weight, max_connections, is_backup, url })
 }
 
 /// `10.0.0.11:1883`, `emqx-1:1883`, `fd00::11:1883`; without a port, it is the one that the client used.
@@ -124,6 +153,7 @@ fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, &'stat
         }
         _ => match listen_port {
             Some(port) => (text.trim_end_matches(':'), port.to_string()),
+            None if text.starts_with('_') => (text, String::new()),
             None => return Err("has no port, and there are several listeners; write the port"),
         },
     };
@@ -132,63 +162,77 @@ fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, &'stat
 }
 
 /// The pool settings that follow from one server. They are usually the same for all servers.
-fn settings(server: &ServerLine<'_, '_>, global: &Global<'_>, notes: &mut Notes) -> TomlTable {
-    let ServerLine { proxy, line, parameters } = server;
+fn settings(parameters: &Parameters<'_>, global: &Global<'_>) -> TomlTable {
     let mut settings = TomlTable::default();
-    let has = |name: &str| parameters.has(name);
-    if ["send-proxy-v2", "send-proxy-v2-ssl", "send-proxy-v2-ssl-cn"].into_iter().any(has) {
+    let v2 = parameters.last_of(&[
+        "send-proxy-v2",
+        "send-proxy-v2-ssl",
+        "send-proxy-v2-ssl-cn",
+        "no-send-proxy-v2",
+        "no-send-proxy-v2-ssl",
+        "no-send-proxy-v2-ssl-cn",
+    ]);
+    let has_v1 = parameters.is_on("send-proxy", "no-send-proxy");
+    if v2.is_some_and(|last| !last.name.starts_with("no-")) {
         settings.set("proxy_protocol", "v2");
-    } else if has("send-proxy") {
+    } else if has_v1 {
         settings.set("proxy_protocol", "v1");
     }
-    if has("ssl") {
-        settings.set("tls", tls(parameters, global, line.pos, notes));
+    if parameters.is_on("ssl", "no-ssl") {
+        settings.set("tls", tls(parameters, global));
+    } else {
+        parameters.ignore(OTHER_TLS);
+        parameters.ignore("ca-file crt sni verify verifyhost");
     }
-    let source = parameters.get("source").or_else(|| proxy.value("source"));
-    let address = source.map(|source| source.rsplit_once(':').map_or(source, |(host, _)| host));
+    let address = parameters
+        .take("source")
+        .map(|source| source.rsplit_once(':').map_or(source, |(host, _)| host));
     let address = address.filter(|address| !["0.0.0.0", "*", ""].contains(address));
     settings.set_some("source_addresses", address.map(|address| vec![address]));
-    if has("usesrc") {
-        let text = "brokers see the clients' addresses by proxy_protocol instead";
-        notes.todo(line.pos, "usesrc", text);
+    parameters.report(
+        "usesrc",
+        NoteLevel::Todo,
+        "brokers see the clients' addresses by proxy_protocol instead",
+    );
+    settings.set_some(
+        "outlier.failures",
+        parameters.number("error-limit").map(|count| count.min(1000)),
+    );
+    for (names, text) in EXPLAINED {
+        parameters.report(names, NoteLevel::Explains, text);
     }
-    let limit = parameters.get("error-limit").and_then(|count| count.parse::<u64>().ok());
-    settings.set_some("outlier.failures", limit.map(|count| count.clamp(1, 1000)));
-    for (name, text) in NOT_NEEDED.into_iter().filter(|(name, _)| has(name)) {
-        notes.explain(line.pos, name, text);
-    }
-    health::settings(&mut settings, server, notes);
+    parameters.ignore(NO_EFFECT);
     settings
 }
 
 /// TLS to the servers, which HAProxy verifies by default.
-fn tls(
-    parameters: &Parameters,
-    global: &Global<'_>,
-    pos: SourcePos,
-    notes: &mut Notes,
-) -> TomlTable {
+fn tls(parameters: &Parameters<'_>, global: &Global<'_>) -> TomlTable {
     let mut tls = TomlTable::default();
-    let skips_verification = match parameters.get("verify") {
-        Some(verify) => verify == "none",
-        None => global.value("ssl-server-verify") == "none",
-    };
-    if skips_verification {
+    let verifies =
+        parameters.take("verify").map_or(global.verifies_servers, |verify| verify != "none");
+    let authority = parameters.take("ca-file").filter(|path| !path.starts_with('@'));
+    if verifies {
+        tls.set_some("ca", authority.map(|path| global.authority(path)));
+    } else {
         tls.set("verify", false);
-    } else if let Some(authority) = parameters.get("ca-file").filter(|path| !path.starts_with('@'))
-    {
-        tls.set("ca", global.authority(authority));
     }
-    let name = parameters.get("sni").and_then(|sni| sni.strip_prefix("str(")?.strip_suffix(')'));
-    if let Some(name) = name.or_else(|| parameters.get("verifyhost")) {
-        tls.set("server_name", name);
-    } else if parameters.has("sni") {
-        notes.todo(pos, "sni", "brokers get one server name for all clients: tls.server_name");
+    let (sni, host) = (parameters.take("sni"), parameters.take("verifyhost"));
+    let sent = sni.and_then(|sni| sni.strip_prefix("str(")?.strip_suffix(')'));
+    if sni.is_some() && sent.is_none() {
+        parameters.report(
+            "sni",
+            NoteLevel::Todo,
+            "brokers get one server name for all clients: tls.server_name",
+        );
+    } else if verifies && sent.or(host).is_none() {
+        let text = "HAProxy verifies no name without verifyhost, but tidegate does; write the name in the brokers' certificates into tls.server_name";
+        parameters.report("ssl", NoteLevel::Todo, text);
     }
-    if let Some(certificate) = parameters.get("crt") {
-        let path = global.certificate(certificate);
+    tls.set_some("server_name", sent.or(host));
+    if let Some(path) = parameters.take("crt").map(|path| global.certificate(path)) {
         tls.extend(pair(path.as_str(), path.as_str()));
     }
+    parameters.report(OTHER_TLS, NoteLevel::Todo, "has no counterpart in TLS to the brokers");
     tls
 }
 
@@ -208,67 +252,53 @@ fn simplify(pool: &mut DraftPool) {
 }
 
 /// `balance` and `stick`.
-fn policy(pool: &mut DraftPool, proxy: &Proxy<'_>) {
-    for line in proxy.all(&["stick"]) {
-        let (expression, _) = condition::expression(line.from(2));
-        match affinity(&expression) {
-            Some(affinity) => pool.settings.set("affinity", affinity),
-            None => pool.notes.todo(line.pos, "stick", NO_AFFINITY),
+fn policy(pool: &mut DraftPool, ledger: &WordLedger<'_>, context: &ImportContext<'_>) {
+    // The value of `affinity` for the expression at the third word, if nothing but the name of a table follows.
+    let affinity = |line: &Line<'_>| {
+        let (expression, rest) = acl::expression(line.from(2));
+        let name = expression.strip_prefix("var(").and_then(|name| name.strip_suffix(')'));
+        let assigned = name.and_then(|name| context.variables.get(&*format!("set-var({name})")));
+        let expression = assigned.unwrap_or(&expression);
+        let affinity = match acl::mqtt_field(expression) {
+            Some(("client_id", _)) => Some("client-id"),
+            Some(_) => Some("username"),
+            None => (expression == "src").then_some("source"),
+        };
+        let affinity =
+            affinity.filter(|_| rest.is_empty() || matches!(rest, [word, _] if word == "table"));
+        match affinity {
+            Some(_) => line.carry_all(),
+            None if expression.contains('，') => {
+                line.todo(line.keyword(), "has full-width commas");
+            }
+            None => line.todo(line.keyword(), NO_AFFINITY),
         }
+        affinity
+    };
+    for line in ledger.all(&["stick"]) {
+        pool.settings.set_some("affinity", affinity(line));
     }
-    let Some(line) = proxy.get("balance") else {
+    let Some(line) = ledger.last("balance") else {
         if pool.endpoints.len() + pool.names.len() > 1 {
             let text = "not set, so HAProxy takes the servers in turn; here, the one with the fewest connections is next, unless policy = \"round-robin\"";
-            pool.notes.explain(proxy.section.pos, "balance", text);
+            pool.notes.explain(pool.pos, "balance", text);
         }
         return;
     };
-    let algorithm = line.word(1);
-    let policy = match algorithm.split('(').next().unwrap_or_default() {
-        "leastconn" => return,
-        "roundrobin" | "static-rr" => "round-robin",
-        "source" => "source-hash",
-        "random" => "random-two",
-        "hash" => {
-            let (expression, _) = condition::expression(line.from(2));
-            let resolved = variable(&expression, proxy).unwrap_or(expression);
-            match affinity(&resolved) {
-                Some("source") => "source-hash",
-                Some(affinity) => return pool.settings.set("affinity", affinity),
-                None => return pool.notes.todo(line.pos, "balance hash", NO_AFFINITY),
-            }
-        }
-        _ => {
-            let text =
-                "has no counterpart; the broker with the fewest connections gets the next client";
-            return pool.notes.todo(line.pos, algorithm, text);
-        }
-    };
-    pool.settings.set("policy", policy);
-}
-
-/// The value of `affinity` for a sample expression.
-fn affinity(expression: &str) -> Option<&'static str> {
-    match condition::mqtt_field(expression) {
-        Some("client_id") => Some("client-id"),
-        Some(_) => Some("username"),
-        None => (expression == "src" || expression.starts_with("src,")).then_some("source"),
+    match line.value() {
+        "leastconn" => {}
+        "roundrobin" | "static-rr" => pool.settings.set("policy", "round-robin"),
+        "source" => pool.settings.set("policy", "source-hash"),
+        name if is_listed("random*", name) => pool.settings.set("policy", "random-two"),
+        "hash" => match affinity(line) {
+            Some("source") => pool.settings.set("policy", "source-hash"),
+            affinity => pool.settings.set_some("affinity", affinity),
+        },
+        name => line.todo(
+            name,
+            "has no counterpart; the broker with the fewest connections gets the next client",
+        ),
     }
-}
-
-/// The expression behind `var(sess.name)`, which a `set-var` of the section defines.
-fn variable(expression: &str, proxy: &Proxy<'_>) -> Option<String> {
-    let name = expression.strip_prefix("var(")?.split([',', ')']).next()?;
-    let action = format!("set-var({name})");
-    let found = proxy.requests().find_map(|line| {
-        let at = line.words.iter().position(|word| *word == action)?;
-        Some(condition::expression(line.from(at + 1)).0)
-    });
-    // The frontend may set the variable. Its name often shows what it holds.
-    found.or_else(|| {
-        let name = name.to_ascii_lowercase().replace(['_', '-', '.'], "");
-        name.contains("clientid").then(|| "mqtt_field_value(connect,client_identifier)".to_owned())
-    })
 }
 
 #[cfg(test)]

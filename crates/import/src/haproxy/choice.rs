@@ -1,254 +1,186 @@
-//! `use_backend` and `default_backend`: which pool a client gets.
+//! `use_backend` and `default_backend`: which backend a client gets.
 
-use super::Port;
-use super::condition::{self, AclTest, Globs, Term};
-use super::requests::without_constant_terms;
-use super::section::HaproxyLine;
-use crate::model::{DraftConfig, DraftListener, DraftRoutes};
+use super::acl::{self, AclTest};
+use super::condition::{Acls, Alternative, Received};
+use super::section::Proxy;
+use crate::ledger::{Line, WordLedger};
+use crate::note::NoteLevel;
 use crate::sources::FileAccess;
 use crate::value::{TomlTable, TomlValue};
+use std::collections::HashSet;
 
-const MAP_MAX: usize = 10_000;
-
-struct Chooser<'a, 's, 'f> {
-    port: Port<'a, 's>,
-    config: &'a mut DraftConfig<'f>,
-    listener: &'a mut DraftListener,
-    routes: DraftRoutes,
-    default: Option<&'s str>,
-    /// The pool of the first backend, for clients that HAProxy would not serve.
-    first: Option<String>,
+/// The backends of a listener, by their names.
+#[derive(Default)]
+pub(super) struct BackendChoice {
+    /// The conditions of `rules`, each with its backend.
+    pub(super) rules: Vec<(TomlTable, String)>,
+    pub(super) default: Option<String>,
+    /// For the time in which `default` has no server.
+    pub(super) fallback: Option<String>,
+    /// A `use_backend` line could not be converted.
+    pub(super) is_incomplete: bool,
 }
 
-/// Sets the pools that the clients of a port go to.
-pub(super) fn choose(
-    listener: &mut DraftListener,
-    port: Port<'_, '_>,
-    config: &mut DraftConfig<'_>,
-) {
-    let (default, routes) = (port.proxy.default_backend(), DraftRoutes::default());
-    let mut chooser = Chooser { port, config, listener, routes, default, first: None };
-    if !port.proxy.all(&["use_backend"]).any(|line| chooser.line(line)) {
-        chooser.set_default_pool();
+impl BackendChoice {
+    /// All backends once, in the order of their first use.
+    pub(super) fn names(&self) -> Vec<&str> {
+        let all =
+            self.rules.iter().map(|(_, name)| name).chain(&self.default).chain(&self.fallback);
+        let mut seen = HashSet::new();
+        all.map(String::as_str).filter(|name| seen.insert(*name)).collect()
     }
-    let routes = chooser.routes.value();
-    listener.settings.set_some("routes", routes);
 }
 
-impl Chooser<'_, '_, '_> {
-    fn pool(&mut self, name: &str) -> Option<String> {
-        let pool = self.port.pool(name, self.config);
-        if self.first.is_none() {
-            self.first.clone_from(&pool);
-        }
-        pool
-    }
+pub(super) struct BackendChooser<'a, 'r> {
+    pub(super) proxy: &'a Proxy<'a>,
+    pub(super) acls: &'r mut Acls<'a>,
+    pub(super) received: Received,
+    pub(super) files: &'a dyn FileAccess,
+    /// The expressions for the server name that work on this listener.
+    pub(super) sni_fetches: &'a [&'a str],
+}
 
-    /// Sets the pool for clients that match no `use_backend`.
-    fn set_default_pool(&mut self) {
-        let pos = self.port.proxy.section.pos;
-        let pool = if let Some(name) = self.default {
-            let pool = self.pool(name);
-            if pool.is_none() {
-                let text = "no such backend, or no server in it; write a pool";
-                self.listener.notes.todo(pos, name, text);
+impl<'a> BackendChooser<'a, '_> {
+    pub(super) fn choose(mut self, ledger: &'a WordLedger<'a>) -> BackendChoice {
+        ledger.value("default_backend");
+        let default = self.proxy.default_backend().map(str::to_owned);
+        let mut choice = BackendChoice { default, ..BackendChoice::default() };
+        let mut is_decided = false;
+        for line in ledger.all(&["use_backend"]) {
+            if is_decided {
+                line.ignore();
+                continue;
             }
-            pool
-        } else {
-            if self.first.is_some() {
-                let text = "there is none: clients that no rule matches get to the first backend; HAProxy refuses them";
-                self.listener.notes.todo(pos, "default_backend", text);
-            }
-            self.first.take()
-        };
-        self.listener.pool = pool.unwrap_or_default();
-    }
-
-    /// Converts one `use_backend`. Returns `true` if it matches all clients, so that later ones have no effect.
-    fn line(&mut self, line: &HaproxyLine) -> bool {
-        let backend = line.word(1);
-        if let Some(expression) = backend.strip_prefix("%[") {
-            return self.route_by_map(line, expression);
-        }
-        let port = self.port;
-        let files = self.config.sources.files();
-        let condition = condition::condition(line.from(2), &port.proxy.acls, files);
-        for terms in condition.iter().filter_map(|terms| without_constant_terms(terms, port)) {
-            // Tests for TLS always hold: a client without TLS or data does not get this far.
-            let matters = |term: &Term| term.is_negated || *term.tests != [AclTest::Tls];
-            let terms: Vec<_> = terms.into_iter().filter(matters).collect();
-            match &*terms {
-                [] => {
-                    self.listener.pool = self.pool(backend).unwrap_or_default();
-                    return true;
+            match self.line(line, &mut choice) {
+                Ok(matches_all) => is_decided = matches_all,
+                Err(by) => {
+                    choice.is_incomplete = true;
+                    line.close(
+                        &format!("use_backend {}", line.word(1)),
+                        &format!("tidegate cannot choose a pool by {by}"),
+                    );
                 }
-                [Term { is_negated: false, tests }] => {
-                    for test in tests {
-                        self.apply(line, backend, test);
+            }
+        }
+        choice
+    }
+
+    /// Returns whether the line decides about all clients. The error names what is not supported.
+    fn line(&mut self, line: &'a Line<'a>, choice: &mut BackendChoice) -> Result<bool, String> {
+        let backend = line.value();
+        let condition = self.acls.condition(line, self.received);
+        let is_always = condition.alternatives.iter().any(Alternative::is_always);
+        if condition.tests_protocol
+            && (is_always || condition.alternatives.is_empty())
+            && choice.default.is_some()
+        {
+            let text = "chooses by protocol, but a listener has one; give the other clients a port of their own";
+            line.note(NoteLevel::Todo, &format!("use_backend {backend}"), text);
+        }
+        if choice.fallback.is_some() && !condition.alternatives.is_empty() {
+            return Err("a rule after one with nbsrv".to_owned());
+        }
+        if backend.contains('%') && !condition.alternatives.is_empty() {
+            self.by_map(backend, choice)
+                .filter(|()| is_always)
+                .ok_or("this expression or its map")?;
+            return Ok(true);
+        }
+        if is_always {
+            choice.default = Some(backend.to_owned());
+            return Ok(true);
+        }
+        for alternative in &condition.alternatives {
+            match &*alternative.tests {
+                [(AclTest::NoServer(first), true)]
+                    if choice.default.as_ref() == Some(first)
+                        && condition.alternatives.len() == 1
+                        && alternative.addresses.is_everyone() =>
+                {
+                    choice.fallback = Some(backend.to_owned());
+                }
+                _ if alternative.addresses.set.is_empty() => {}
+                _ => {
+                    let rule = rule(alternative).ok_or_else(|| alternative.describe())?;
+                    if rule.has("percent") {
+                        note_share(line, choice);
                     }
-                }
-                terms => {
-                    let tests = terms.iter().map(|term| match &*term.tests {
-                        [test] if !term.is_negated => Some(test),
-                        _ => None,
-                    });
-                    match tests.collect::<Option<Vec<_>>>() {
-                        Some(tests) => self.rule(line, backend, &tests),
-                        None => self.report_unsupported(line, backend, "such a combination"),
-                    }
+                    choice.rules.push((rule, backend.to_owned()));
                 }
             }
         }
-        false
+        Ok(false)
     }
 
-    fn apply(&mut self, line: &HaproxyLine, backend: &str, test: &AclTest) {
-        match test {
-            AclTest::PassthroughSni(names) if !self.port.bind.has_tls() => {
-                let Some(pool) = self.pool(backend) else {
-                    return self.report_missing_pool(line, backend);
-                };
-                for name in names {
-                    self.route(line, name, &pool);
-                }
-            }
-            AclTest::ServersBelow { backend: first, count } => {
-                self.fallback(line, (first, *count), backend);
-            }
-            test => self.rule(line, backend, &[test]),
+    /// `%[req.ssl_sni,lower,map(FILE,DEFAULT)]`. Clients without a result go to `default_backend`, as do those without a server name.
+    fn by_map(&self, backend: &str, choice: &mut BackendChoice) -> Option<()> {
+        let expression = backend.strip_prefix("%[")?.strip_suffix(")]")?;
+        let (fetch, converter) = expression.split_once(',')?;
+        let (method, arguments) = converter
+            .strip_prefix("lower,")
+            .unwrap_or(converter)
+            .strip_prefix("map")?
+            .split_once('(')?;
+        if !self.sni_fetches.contains(&fetch) || arguments.contains(')') {
+            return None;
         }
-    }
-
-    fn report_missing_pool(&mut self, line: &HaproxyLine, backend: &str) {
-        let text = "no such backend, or no server in it: this rule is left out";
-        self.listener.notes.todo(line.pos, backend, text);
-    }
-
-    /// A server name with at most a wildcard as its first label.
-    fn route(&mut self, line: &HaproxyLine, name: &str, pool: &str) {
-        let host = name.strip_prefix("*.").unwrap_or(name);
-        if host.contains(['*', '?']) {
-            let text = "a route has a server name, or a wildcard as its first label: *.example";
-            return self.listener.notes.todo(line.pos, name, text);
-        }
-        self.routes.add(name, pool);
-    }
-
-    /// Adds a rule for clients that pass all tests.
-    fn rule(&mut self, line: &HaproxyLine, backend: &str, tests: &[&AclTest]) {
-        let mut conditions = TomlTable::default();
-        for test in tests {
-            match condition_of(test, self.config.sources.files()) {
-                // A second one with the same key would replace the first.
-                Ok((key, _)) if conditions.has(key) => {
-                    return self.report_unsupported(line, backend, "such a combination");
-                }
-                Ok((key, value)) => conditions.set(key, value),
-                Err(by) => return self.report_unsupported(line, backend, &by),
-            }
-            if matches!(test, AclTest::Field(_, Globs { ignores_case: true, .. })) {
-                let text = "upper and lower case differ in rules: this one does not match clients in another case";
-                self.listener.notes.todo(line.pos, "case", text);
-            }
-        }
-        if conditions.has("percent") {
-            let text = "the same clients each time; HAProxy chooses anew for each connection";
-            self.listener.notes.explain(line.pos, "rand", text);
-        }
-        match self.pool(backend) {
-            Some(pool) => {
-                conditions.set("pool", pool);
-                self.listener.rules.push(conditions);
-            }
-            None => self.report_missing_pool(line, backend),
-        }
-    }
-
-    /// `use_backend SECOND if { nbsrv(FIRST) lt 1 }`
-    fn fallback(&mut self, line: &HaproxyLine, (first, count): (&str, u64), second: &str) {
-        if count > 1 {
-            let text = "fallback begins when no server is left, not before";
-            self.listener.notes.todo(line.pos, "nbsrv", text);
-        }
-        let Some((first, second)) = self.pool(first).zip(self.pool(second)) else {
-            return self.report_missing_pool(line, second);
-        };
-        if let Some(pool) = self.config.pool_mut(&first) {
-            pool.fallback = Some(second);
-        }
-    }
-
-    /// `use_backend %[req.ssl_sni,lower,map(FILE,DEFAULT)]`. `true` if there is a default, which takes all other clients.
-    fn route_by_map(&mut self, line: &HaproxyLine, expression: &str) -> bool {
-        let is_by_name =
-            ["req.ssl_sni", "req_ssl_sni"].iter().any(|name| expression.starts_with(name));
-        let arguments = ["map(", "map_str(", "map_dom(", "map_end("]
-            .iter()
-            .find_map(|name| expression.split_once(name))
-            .and_then(|(_, rest)| rest.split(')').next());
-        let (Some(arguments), true) = (arguments, is_by_name && !self.port.bind.has_tls()) else {
-            let text = "a pool cannot be computed; write routes or a listener for each";
-            self.listener.notes.todo(line.pos, "use_backend", text);
-            return false;
-        };
         let (file, default) = arguments.split_once(',').unwrap_or((arguments, ""));
-        let text = match self.config.sources.files().read(file.trim()) {
-            Ok(text) => text,
-            Err(why) => {
-                let text = format!("{file}: {why}; write its lines into routes");
-                self.listener.notes.todo(line.pos, "use_backend", text);
-                return false;
-            }
+        let text = self.files.read(file).ok()?;
+        let mut add = |pattern: String, backend: &str| {
+            let mut rule = TomlTable::default();
+            rule.set("sni", pattern);
+            choice.rules.push((rule, backend.to_owned()));
         };
-        let has_subdomains = ["map_dom(", "map_end("].iter().any(|name| expression.contains(name));
-        let lines = text.lines().map(str::trim);
-        let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        if lines.clone().nth(MAP_MAX).is_some() {
-            let text = format!("only the first {MAP_MAX} lines of {file} are converted");
-            self.listener.notes.todo(line.pos, "use_backend", text);
+        for entry in acl::entries(&text) {
+            let (name, backend) = entry.split_once(char::is_whitespace)?;
+            // Names in upper case match only some clients, and with map_beg the longest prefix wins.
+            let is_exact = !name.contains(char::is_uppercase) && method != "_beg";
+            add(
+                acl::glob(name, method.trim_start_matches('_')).filter(|_| is_exact)?,
+                backend.trim(),
+            );
         }
-        for entry in lines.take(MAP_MAX) {
-            let (name, backend) = entry.split_once(char::is_whitespace).unwrap_or((entry, ""));
-            match self.pool(backend.trim()) {
-                Some(pool) => {
-                    let name = name.trim_start_matches('.');
-                    self.route(line, name, &pool);
-                    if has_subdomains {
-                        self.route(line, &format!("*.{name}"), &pool);
-                    }
-                }
-                None => self.listener.notes.todo(line.pos, name, "its backend does not exist"),
-            }
+        if !default.is_empty() && self.proxy.default_backend() != Some(default) {
+            add("?*".to_owned(), default);
         }
-        if !default.is_empty() {
-            self.listener.pool = self.pool(default.trim()).unwrap_or_default();
-        }
-        !self.listener.pool.is_empty()
-    }
-
-    fn report_unsupported(&mut self, line: &HaproxyLine, backend: &str, by: &str) {
-        let text = match self.default {
-            Some(default) => format!("pools are not chosen by {by}: these clients go to {default}"),
-            None => format!("pools are not chosen by {by}"),
-        };
-        self.listener.notes.todo(line.pos, &format!("use_backend {backend}"), text);
+        Some(())
     }
 }
 
-/// A condition of `rules`. The error names the unsupported criterion.
-fn condition_of(
-    test: &AclTest,
-    files: &dyn FileAccess,
-) -> Result<(&'static str, TomlValue), String> {
-    let one_or_more = |mut texts: Vec<String>| match texts.len() {
-        1 => TomlValue::from(texts.remove(0)),
-        _ => texts.into(),
-    };
-    match test {
-        AclTest::Field(key, texts) => Ok((key, one_or_more(texts.patterns.clone()))),
-        AclTest::Source(addresses) => Ok(("address", one_or_more(addresses.texts(files)?))),
-        AclTest::Percent(share) => Ok(("percent", (*share).into())),
-        AclTest::Other(name) => Err(name.clone()),
-        _ => Err("this condition".to_owned()),
+fn note_share(line: &Line<'_>, choice: &BackendChoice) {
+    if choice.rules.iter().any(|(rule, _)| rule.has("percent")) {
+        line.note(
+            NoteLevel::Todo,
+            "rand",
+            "in HAProxy it is a share of the clients that earlier rules have left; here, of all",
+        );
+    } else {
+        line.note(
+            NoteLevel::Explains,
+            "rand",
+            "the same clients each time; HAProxy chooses anew for each connection",
+        );
     }
+}
+
+/// The conditions of an entry in `rules`, which has each key once and cannot negate.
+fn rule(alternative: &Alternative) -> Option<TomlTable> {
+    let mut rule = TomlTable::default();
+    for test in &alternative.tests {
+        let (key, value) = match test {
+            (AclTest::Field(key, patterns), true) => {
+                (*key, TomlValue::one_or_more(patterns.clone()))
+            }
+            (AclTest::Percent(share), true) => ("percent", (*share).into()),
+            _ => return None,
+        };
+        if rule.has(key) {
+            return None;
+        }
+        rule.set(key, value);
+    }
+    if !alternative.addresses.is_everyone() {
+        rule.set("address", TomlValue::one_or_more(alternative.addresses.set.texts()));
+    }
+    Some(rule)
 }

@@ -1,130 +1,371 @@
-//! Listeners for the ports of a section.
+//! A listener for each address of a section.
 
-use super::bind::{self, Bind};
-use super::proxy::Proxy;
-use super::{ImportContext, Port, choice, health, requests, web};
-use crate::access;
+use super::choice::{BackendChoice, BackendChooser};
+use super::condition::{Acls, Received, ServedClients};
+use super::parameters::Parameters;
+use super::requests::{RequestRules, Stage};
+use super::section::Proxy;
+use super::web::{self, WebSocketRoute};
+use super::{ImportContext, backend, bind, keywords, tls};
+use crate::ledger::{Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, port_of};
-use crate::note::Notes;
-use crate::protocol::{self, NO_IDLE_TIMEOUT, ProtocolHints};
-use std::collections::BTreeSet;
+use crate::note::{LeftOutLines, NoteLevel, Notes};
+use crate::protocol::{self, NO_IDLE_TIMEOUT};
+use crate::time;
+use std::collections::{HashMap, HashSet};
 
-pub(super) fn listeners(
-    proxy: &Proxy<'_>,
-    context: &ImportContext<'_, '_>,
+/// An address that a section listens on.
+struct Port<'a> {
+    context: &'a ImportContext<'a>,
+    proxy: &'a Proxy<'a>,
+    bind: &'a Statement,
+    address: &'a str,
+    /// Only with `mode http`.
+    route: Option<&'a WebSocketRoute<'a>>,
+}
+
+pub(super) fn listeners<'a>(
+    proxy: &'a Proxy<'a>,
+    context: &'a ImportContext<'a>,
     config: &mut DraftConfig<'_>,
 ) {
-    let mut notes = proxy.notes.clone();
-    let binds = proxy.all(&["bind"]).map(|line| Bind::read(line, &mut notes));
-    let binds: Vec<_> = binds.collect();
-    let addresses = binds.iter().flat_map(|bind| &bind.addresses);
-    let numbers: BTreeSet<_> = addresses.map(|address| port_of(address)).collect();
-    let has_ports = numbers.len() > 1;
+    let mut notes = Notes::default();
+    let binds = proxy.lines.iter().copied().filter(|line| line.keyword() == "bind");
+    let binds: Vec<_> = binds.map(|line| (line, bind::addresses(line, &mut notes))).collect();
+    let all = || binds.iter().flat_map(|(_, addresses)| addresses);
+    let route = proxy.is_http().then(|| web::find(proxy, context, config.sources.files()));
+    if matches!(route, Some(None)) || all().next().is_none() {
+        config.unconverted_binds.extend(all().cloned());
+        report_unconverted(proxy, context, &mut notes);
+        return config.add_comments(notes);
+    }
+    let has_ports = all().map(|address| port_of(address)).collect::<HashSet<_>>().len() > 1;
     // Most comments are about the section, so only its first listener gets them.
-    let mut reported = Notes::default();
-    for bind in &binds {
-        for address in &bind.addresses {
-            let Some(mut listener) = listener(Port { context, proxy, bind, address }, config)
-            else {
-                return;
+    let mut seen = HashSet::new();
+    let mut unserved = Vec::new();
+    for (bind, addresses) in &binds {
+        for address in addresses {
+            let port = Port {
+                context,
+                proxy,
+                bind,
+                address,
+                route: route.as_ref().and_then(Option::as_ref),
             };
-            listener.name = name(proxy, bind, address, has_ports);
-            listener.notes.extend(std::mem::take(&mut notes));
-            listener.notes.split_off(|note, pos| reported.has(note, pos));
-            reported.extend(listener.notes.clone());
+            let Some(mut listener) = port.listener(has_ports, all().nth(1).is_some(), config)
+            else {
+                config.unconverted_binds.push(address.clone());
+                unserved.push((bind.pos, address));
+                continue;
+            };
+            if address.starts_with("[::]") && addresses.len() > 1 {
+                listener.name.push_str("-v6");
+            }
+            listener.notes.drop_repeated(&mut seen);
             config.add_listener(listener);
         }
+        bind.settle();
+    }
+    // Beside a port that serves clients, one that only redirects them is usual.
+    let level = if unserved.len() < all().count() { NoteLevel::Explains } else { NoteLevel::Todo };
+    for (pos, address) in unserved {
+        let text = "its rules and use_backend lines let no request for the WebSocket's path through, so this port is left to HAProxy";
+        notes.add(pos, address, text.to_owned(), level);
     }
     config.add_comments(notes);
 }
 
-fn name(proxy: &Proxy<'_>, bind: &Bind<'_>, address: &str, has_ports: bool) -> String {
-    let own = bind.parameters.get("name");
-    let mut name = own.unwrap_or(&proxy.section.name).to_owned();
-    if let Some(port) = port_of(address).filter(|_| has_ports && own.is_none()) {
-        name = format!("{name}-{port}");
-    }
-    if address.starts_with("[::]") && bind.addresses.len() > 1 {
-        name.push_str("-v6");
-    }
-    name
-}
-
-/// `None`: the section has no MQTT.
-fn listener(port: Port<'_, '_>, config: &mut DraftConfig<'_>) -> Option<DraftListener> {
-    let Port { proxy, bind, address, .. } = port;
-    let requests = requests::read(port, config.sources.files());
-    let mut listener = DraftListener {
-        pos: bind.line.pos,
-        origin: format!("{} {}", proxy.section.kind, proxy.section.name),
-        bind: address.to_owned(),
-        settings: requests.settings,
-        notes: requests.notes,
-        ..DraftListener::default()
-    };
-    if proxy.is_http() {
-        web::choose(&mut listener, port, config)?;
+fn report_unconverted(proxy: &Proxy<'_>, context: &ImportContext<'_>, notes: &mut Notes) {
+    let (pos, origin) = (proxy.header.pos, proxy.origin());
+    let default = proxy.default_backend().and_then(|name| context.backends.get(name));
+    let pool = default
+        .map(|default| backend::pool(default, context, Some(0), &mut LeftOutLines::default()));
+    if !proxy.is_http() {
+        notes.todo(pos, &origin, "has no address that tidegate can listen on: not converted");
+    } else if let Some(pool) = pool.filter(protocol::has_websocket_port) {
+        let port = pool.ports().first().copied().unwrap_or_default();
+        let text = format!(
+            "HTTP to port {port} without another sign of MQTT, such as a path with mqtt: not converted; if it is MQTT, write a listener with protocol = \"mqtt-ws\""
+        );
+        notes.todo(pos, &origin, text);
+    } else if proxy.last("stats").is_some() {
+        notes.explain(
+            pos,
+            &origin,
+            "statistics are at admin.bind, for browsers and for Prometheus (docs/monitoring.md)",
+        );
     } else {
-        choice::choose(&mut listener, port, config);
-        let probes_mqtt = config.pool(&listener.pool).is_some_and(health::probes_mqtt);
-        let hints = ProtocolHints {
-            reads_connect: requests.reads_connect || probes_mqtt,
-            name: &proxy.section.name,
-            terminates_tls: bind.has_tls(),
-        };
-        protocol::set(&mut listener, address, &hints, config);
+        notes.explain(
+            pos,
+            &origin,
+            "HTTP without MQTT over WebSocket: not converted; leave it to HAProxy",
+        );
     }
-    complete(&mut listener, port, config);
-    access::apply(&requests.access, &proxy.section.name, &mut listener, config);
-    Some(listener)
+    proxy.header.settle();
 }
 
-/// TLS, PROXY protocol, limits and time-outs, which do not depend on the brokers.
-fn complete(listener: &mut DraftListener, port: Port<'_, '_>, config: &mut DraftConfig<'_>) {
-    let Port { proxy, bind, .. } = port;
-    let reads = matches!(listener.protocol, DraftProtocol::Mqtt | DraftProtocol::MqttWs);
-    if !reads {
-        listener.settings.remove("preface_timeout");
-    }
-    if bind.has_tls() {
-        let mut tls = bind::tls(port, listener, config.sources.files());
-        if listener.settings.has("preface_timeout") {
-            // It would apply to the handshake as well.
-            tls.set("handshake_timeout", "15s");
+impl<'a> Port<'a> {
+    /// `None`: the port has `mode http`, and no request gets from it to the brokers.
+    fn listener(
+        &self,
+        has_ports: bool,
+        has_siblings: bool,
+        config: &mut DraftConfig<'_>,
+    ) -> Option<DraftListener> {
+        let is_own =
+            |line: &&Statement| keywords::is_for_frontend(line) && line.keyword() != "bind";
+        let has_tls = self.bind.words.iter().any(|word| word == "ssl");
+        let tls_lines = self.context.global.tls_lines.iter().copied().filter(|_| has_tls);
+        let own = self.proxy.lines.iter().copied().filter(is_own);
+        let ledger = WordLedger::new(tls_lines.chain([self.proxy.header, self.bind]).chain(own));
+        let mut listener = DraftListener {
+            pos: self.bind.pos,
+            origin: self.proxy.origin(),
+            bind: self.address.to_owned(),
+            notes: self.context.global.closers.clone(),
+            ..DraftListener::default()
+        };
+        let mut parameters = Parameters::default();
+        for line in ledger.all(&["frontend", "listen", "bind"]) {
+            line.carry(0..2);
+            parameters.read(line, 2);
         }
-        listener.settings.set("tls", tls);
+        listener.name = match (parameters.take("name"), port_of(self.address).filter(|_| has_ports))
+        {
+            (Some(name), _) => name.to_owned(),
+            (None, Some(port)) => format!("{}-{port}", self.proxy.name()),
+            (None, None) => self.proxy.name().to_owned(),
+        };
+        if parameters.take("ssl").is_some() {
+            let tls =
+                tls::settings(&ledger, &parameters, &self.context.global, config.sources.files());
+            listener.settings.set("tls", tls);
+        }
+        if parameters.take("accept-proxy").is_some() {
+            listener.accept_proxy("accept-proxy");
+        }
+        let is_served = self.clients(&ledger, &parameters, &mut listener, config);
+        tls::set_alpn(&parameters, &mut listener);
+        bind::socket(&ledger, &parameters, has_siblings, &mut listener);
+        self.timeouts(&ledger, &mut listener, config);
+        self.other_lines(&ledger, &mut listener);
+        listener.notes.extend(ledger.finish(&mut config.left_out));
+        is_served.then_some(listener)
     }
-    if bind.parameters.has("accept-proxy") && !listener.settings.has("accept_proxy") {
-        listener.accept_proxy("accept-proxy");
-    }
-    let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number > 0);
-    let own = bind.parameters.get("maxconn").and_then(number);
-    if let Some(most) = own.or_else(|| number(proxy.value("maxconn")?)) {
-        listener.settings.set("max_connections", most);
-        if own.is_none() && (proxy.all(&["bind"]).count() > 1 || bind.addresses.len() > 1) {
-            let text = "HAProxy counts the clients of all ports of this section together; here, each listener has the limit";
-            listener.notes.explain(proxy.section.pos, "maxconn", text);
+
+    /// The protocol, if the rules show it.
+    fn protocol(&self, has_tls: bool) -> Option<DraftProtocol> {
+        let default = self.proxy.default_backend().and_then(|name| self.context.backends.get(name));
+        let mentions = |text| {
+            self.proxy.mentions(text) || default.is_some_and(|default| default.mentions(text))
+        };
+        let is_plain = || {
+            let port = port_of(self.address);
+            let pool = default.map(|default| {
+                backend::pool(default, self.context, port, &mut LeftOutLines::default())
+            });
+            pool.is_some_and(|pool| protocol::guess(port, has_tls, &pool).0 == DraftProtocol::Mqtt)
+        };
+        if self.route.is_some() {
+            Some(DraftProtocol::MqttWs)
+        } else if mentions("mqtt_is_valid") || mentions("mqtt_field_value") {
+            Some(DraftProtocol::Mqtt)
+        } else if has_tls {
+            None
+        } else if mentions("ssl_sni") {
+            Some(DraftProtocol::Passthrough)
+        } else if mentions("ssl_hello_type") || mentions("req.ssl_ver") || mentions("req_ssl_ver") {
+            Some(if is_plain() { DraftProtocol::Mqtt } else { DraftProtocol::Passthrough })
+        } else {
+            None
         }
     }
-    let backlog = bind.parameters.get("backlog").or_else(|| proxy.value("backlog"));
-    let backlog = backlog.and_then(number).map(|backlog| backlog.min(65_535));
-    listener.settings.set_some("backlog", backlog);
-    for name in ["interface", "namespace", "transparent"] {
-        if bind.parameters.has(name) {
-            let text = "has no counterpart; bind an address of this host instead";
-            listener.notes.todo(listener.pos, name, text);
-        }
-    }
-    if reads {
-        for name in ["client", "server", "tunnel"] {
-            if let Some((pos, _)) = proxy.timeout(name) {
-                config.notes.explain(pos, &format!("timeout {name}"), NO_IDLE_TIMEOUT);
+
+    /// Sets which clients are served, and by which pools. `false` if it is a port for HTTP that serves none.
+    fn clients(
+        &self,
+        ledger: &WordLedger<'_>,
+        parameters: &Parameters<'_>,
+        listener: &mut DraftListener,
+        config: &mut DraftConfig<'_>,
+    ) -> bool {
+        let (files, has_tls) = (config.sources.files(), listener.settings.has("tls"));
+        let clients = ServedClients {
+            port: port_of(self.address),
+            protocol: self.protocol(has_tls),
+            has_tls,
+            verify: parameters.named(&["verify"]).last().map_or("", |verify| verify.value),
+            path: self.route.map_or("", |route| &route.path),
+        };
+        let mut acls = Acls::new(ledger, clients, files);
+        let mut rules = RequestRules { has_data: self.route.is_some(), ..RequestRules::default() };
+        rules.read(self.proxy, ledger, &mut acls);
+        let received = if rules.has_data { Received::Data } else { Received::Handshake };
+        let sni_fetches: &[&str] = match clients.protocol {
+            _ if has_tls => &["ssl_fc_sni"],
+            Some(DraftProtocol::Passthrough) if rules.has_data => &["req.ssl_sni", "req_ssl_sni"],
+            _ => &[],
+        };
+        let choice =
+            BackendChooser { proxy: self.proxy, acls: &mut acls, received, files, sni_fetches }
+                .choose(ledger);
+        let names = choice.names();
+        let backends = names.iter().filter_map(|name| self.context.backends.get(name).copied());
+        let backends = backends.filter(|backend| !std::ptr::eq(*backend, self.proxy));
+        let rules_of = |backend: &'a Proxy<'a>| {
+            (
+                backend,
+                WordLedger::new(
+                    backend.lines.iter().copied().filter(|line| keywords::is_backend_rule(line)),
+                ),
+            )
+        };
+        let backends: Vec<_> = backends.map(rules_of).collect();
+        for (backend, ledger) in &backends {
+            let known = rules.refusals.len();
+            rules.read(backend, ledger, &mut Acls::new(ledger, clients, files));
+            for (_, line) in rules.refusals.iter().skip(known).filter(|_| names.len() > 1) {
+                line.note(NoteLevel::Closes, line.keyword(), "refuses only clients of this backend; the rules of tidegate are for all clients of a listener");
             }
+            self.stats(ledger);
         }
-        return;
+        let is_served = self.route.is_none_or(|route| {
+            (choice.is_incomplete || names.contains(&route.backend))
+                && !rules.access.refused().complement().is_empty()
+        });
+        if is_served {
+            self.add_pools(&choice, listener, config);
+            protocol::set(listener, self.address, clients.protocol, config);
+            self.apply(rules, listener, config);
+        }
+        for (_, ledger) in backends {
+            listener.notes.extend(ledger.finish(&mut config.left_out));
+        }
+        is_served
     }
-    // `tunnel` replaces the other two, of which the shorter one decides.
-    let time = |name| proxy.timeout(name).map(|(_, milliseconds)| milliseconds);
-    let shortest = time("client").into_iter().chain(time("server")).min();
-    listener.settings.set_time("idle_timeout", time("tunnel").or(shortest));
+
+    fn apply(
+        &self,
+        mut rules: RequestRules<'_>,
+        listener: &mut DraftListener,
+        config: &mut DraftConfig<'_>,
+    ) {
+        if matches!(listener.protocol, DraftProtocol::Tcp | DraftProtocol::Passthrough) {
+            rules.settings.remove("preface_timeout");
+        } else if rules.settings.has("preface_timeout") && listener.settings.has("tls") {
+            // It would apply to the handshake as well.
+            listener.settings.set("tls.handshake_timeout", "15s");
+        }
+        listener.settings.extend(rules.settings);
+        if let Some(balancers) =
+            rules.balancers.filter(|set| !set.is_empty() && !listener.settings.has("accept_proxy"))
+        {
+            listener.settings.set("accept_proxy.from", balancers.texts());
+        }
+        let early = rules.refusals.iter().filter(|(stage, _)| *stage == Stage::Connection);
+        for (_, line) in early.filter(|_| listener.settings.has("accept_proxy")) {
+            let text = "tests the address of the balancer in front, but the rules of tidegate test that in the PROXY header; accept_proxy.from names the balancers";
+            line.note(NoteLevel::Closes, &format!("connection {}", line.word(2)), text);
+        }
+        rules.access.limited = rules.limits.apply(listener, self.context);
+        rules.access.apply(self.proxy.name(), listener, config);
+    }
+
+    fn add_pools(
+        &self,
+        choice: &BackendChoice,
+        listener: &mut DraftListener,
+        config: &mut DraftConfig<'_>,
+    ) {
+        let pos = self.proxy.header.pos;
+        let mut add = |name: &str, fallback: Option<String>| {
+            let backend = self.context.backends.get(name);
+            let pool = backend.map(|backend| {
+                backend::pool(backend, self.context, port_of(self.address), &mut config.left_out)
+            });
+            let mut pool = pool.unwrap_or_default();
+            if pool.is_empty() {
+                let text = "no such backend, or no server in it, so HAProxy refuses its clients"
+                    .to_owned();
+                listener.notes.add(pos, name, text, NoteLevel::Closes);
+                listener.notes.extend(pool.notes);
+                return String::new();
+            }
+            if self.route.is_some() {
+                pool.settings.set("transport", "ws");
+            }
+            pool.fallback = fallback;
+            config.add_pool(name, pool)
+        };
+        let mut pools: HashMap<&str, String> = HashMap::new();
+        let mut rules = Vec::new();
+        for (conditions, name) in &choice.rules {
+            let mut rule = conditions.clone();
+            rule.set("pool", pools.entry(name).or_insert_with(|| add(name, None)).as_str());
+            rules.push(rule);
+        }
+        let fallback = choice.fallback.as_ref().map(|name| add(name, None));
+        let default = choice.default.as_ref().map(|name| add(name, fallback));
+        if default.is_none() {
+            let text = "there is none, so HAProxy refuses the clients that no rule matches; tidegate needs a pool for them";
+            listener.notes.add(pos, "default_backend", text.to_owned(), NoteLevel::Closes);
+        }
+        (listener.rules, listener.pool) = (rules, default.unwrap_or_default());
+    }
+
+    fn timeouts(
+        &self,
+        ledger: &WordLedger<'_>,
+        listener: &mut DraftListener,
+        config: &mut DraftConfig<'_>,
+    ) {
+        let [client, server, tunnel] =
+            ["client", "server", "tunnel"].map(|name| keywords::timeout(ledger, name));
+        if matches!(listener.protocol, DraftProtocol::Mqtt | DraftProtocol::MqttWs) {
+            for (line, _) in [client, server, tunnel].into_iter().flatten() {
+                config.notes.explain(line.pos, &line.label(), NO_IDLE_TIMEOUT);
+            }
+            return;
+        }
+        // The time-outs towards the servers are those of the backend. `tunnel` replaces the other two, of which the shorter one decides.
+        let default = self.proxy.default_backend().and_then(|name| self.context.backends.get(name));
+        let lines = default.map_or(&self.proxy.lines, |default| &default.lines);
+        let of_backend = |name| {
+            let line =
+                lines.iter().rfind(|line| line.keyword() == "timeout" && line.word(1) == name)?;
+            time::haproxy(line.word(2))
+        };
+        let both = client.map(|(_, time)| time).into_iter().chain(of_backend("server"));
+        let shortest = both.min_by_key(|time| (*time == 0, *time));
+        listener.settings.set_time("idle_timeout", of_backend("tunnel").or(shortest));
+    }
+
+    /// The statistics page takes the requests whose path begins with its own.
+    fn stats(&self, ledger: &WordLedger<'_>) {
+        let path = self.route.map_or("", |route| &route.path);
+        ledger.ignore(|line| match line.keyword() {
+            "stats" => line.word(1) != "uri" || !path.starts_with(line.word(2)),
+            // No rule uses it.
+            keyword => keyword == "acl",
+        });
+    }
+
+    fn other_lines(&self, ledger: &WordLedger<'_>, listener: &mut DraftListener) {
+        keywords::mode(ledger);
+        if let Some(route) = self.route {
+            route.apply(listener, self.proxy);
+            listener.settings.set_some("ws.health_path", ledger.value("monitor-uri"));
+        }
+        for line in ledger.all(&["rate-limit", "monitor"]) {
+            let text = if line.keyword() == "monitor" {
+                "ws.health_path fails only while tidegate is shutting down; /readyz at admin.bind also looks at the brokers"
+            } else {
+                "pools.NAME.admission limits new connections, over the whole tier (docs/storms-and-bans.md)"
+            };
+            line.todo(line.keyword(), text);
+        }
+        self.stats(ledger);
+        ledger.ignore(|line| is_listed("monitor-uri disabled", line.keyword()));
+        keywords::ignore_the_rest(ledger);
+    }
 }

@@ -1,82 +1,131 @@
-//! The sections `global` and `resolvers`.
+//! The sections other than `defaults`, `frontend`, `backend` and `listen`.
 
-use super::section::{HaproxyLine, HaproxySection};
+use super::section::HaproxySections;
+use crate::ledger::{Statement, WordLedger, is_listed};
 use crate::model::DraftConfig;
+use crate::note::{NoteLevel, Notes};
 use crate::sources::join;
-use std::collections::HashMap;
 
-/// Defaults of `bind` and `server` lines from `global`, by keyword.
-#[derive(Default)]
-pub(super) struct Global<'s>(HashMap<&'s str, &'s HaproxyLine>);
+/// Keywords about the process of HAProxy.
+const NO_EFFECT: &str = "busy-polling chroot close-spread-time cluster-secret cpu-* daemon debug description expose-* external-check fd-hard-limit gid grace group \
+    h1-* hard-stop-after httpclient.* insecure-* issuers-chain-path limited-quic localpeer log log-* master-worker max-spread-checks maxcomp* maxpipes maxzlibmem \
+    mworker-max-reloads nbproc no no-quic node noepoll nogetaddrinfo nokqueue nopoll noreuseport nosplice numa-cpu-mapping \
+    ocsp-update.* pidfile pp2-never-send-local profiling.* quiet server-state-* set-dumpable setcap \
+    spread-checks ssl-default-server-* ssl-dh-param-file ssl-engine ssl-load-extra-* ssl-mode-async ssl-provider* ssl-skip-self-issued-ca \
+    stats-file strict-limits \
+    thread-group* tune.* uid ulimit-n unix-bind user zero-warning";
+
+/// Sections that have no effect unless a line of a proxy refers to them, which is then reported.
+const SECTIONS_WITHOUT_EFFECT: &str =
+    "userlist mailers program http-errors ring cache fcgi-app log-forward log-profile traces acme";
+
+/// What `bind` and `server` lines get from `global`.
+pub(super) struct Global<'s> {
+    certificate_base: &'s str,
+    authority_base: &'s str,
+    pub(super) verifies_servers: bool,
+    /// Lines that go into the ledger of each listener with TLS.
+    pub(super) tls_lines: Vec<&'s Statement>,
+    /// Comments that close all listeners.
+    pub(super) closers: Notes,
+}
 
 impl<'s> Global<'s> {
-    pub(super) fn get(&self, keyword: &str) -> Option<&'s HaproxyLine> {
-        self.0.get(keyword).copied()
-    }
-
-    pub(super) fn value(&self, keyword: &str) -> &'s str {
-        self.get(keyword).map_or("", |line| line.word(1))
-    }
-
     /// Path of a certificate.
     pub(super) fn certificate(&self, path: &str) -> String {
-        join(self.value("crt-base"), path)
+        join(self.certificate_base, path)
     }
 
     /// Path of a file with CAs or revoked certificates.
     pub(super) fn authority(&self, path: &str) -> String {
-        join(self.value("ca-base"), path)
+        join(self.authority_base, path)
     }
 
-    pub(super) fn read(&mut self, section: &'s HaproxySection, config: &mut DraftConfig<'_>) {
-        for line in &section.lines {
-            let keyword = line.word(0);
-            let number = line.word(1).parse::<u64>().ok().filter(|number| *number > 0);
-            match (keyword, number) {
-                (
-                    "crt-base"
-                    | "ca-base"
-                    | "ssl-default-bind-options"
-                    | "ssl-default-bind-ciphers"
-                    | "ssl-default-bind-ciphersuites"
-                    | "ssl-default-bind-curves"
-                    | "ssl-server-verify",
-                    _,
-                ) => {
-                    self.0.insert(keyword, line);
-                }
-                ("maxconn", Some(most)) => config.global.set("limits.max_connections", most),
-                ("nbthread", Some(threads)) => {
-                    config.global.set("instance.workers", threads.min(1024));
-                }
-                ("lua-load" | "lua-load-per-thread", _) => {
-                    let text = "there are no scripts; what it does is lost";
-                    config.notes.todo(line.pos, keyword, text);
-                }
-                ("stats", _) => {
-                    let text = "the statistics and commands are at admin.bind (docs/commands.md)";
-                    config.notes.explain(line.pos, "stats", text);
-                }
-                _ => config.left_out.count(line.pos, keyword),
-            }
-        }
+    pub(super) fn read(sections: &'s HaproxySections, config: &mut DraftConfig<'_>) -> Self {
+        let lines = sections.of_kind("global").flat_map(|section| &section.block);
+        let is_for_tls = |line: &&Statement| {
+            let keyword = line.keyword();
+            keyword.starts_with("ssl-")
+                && keyword != "ssl-server-verify"
+                && !is_listed(NO_EFFECT, keyword)
+        };
+        let (tls_lines, others): (Vec<_>, Vec<_>) = lines.partition(is_for_tls);
+        let ledger = WordLedger::new(others);
+        convert(&ledger, config);
+        let certificate_base = ledger.value("crt-base").unwrap_or_default();
+        let authority_base = ledger.value("ca-base").unwrap_or_default();
+        let verifies_servers = ledger.value("ssl-server-verify") != Some("none");
+        let mut notes = ledger.finish(&mut config.left_out);
+        let closers = notes.split_off(|note, _| note.level == NoteLevel::Closes);
+        config.notes.extend(notes);
+        sections.of_kind("global").for_each(Statement::settle);
+        other_sections(sections, config);
+        Self { certificate_base, authority_base, verifies_servers, tls_lines, closers }
     }
 }
 
-/// `[dns]`, if a server uses this section.
-pub(super) fn resolvers(section: &HaproxySection, config: &mut DraftConfig<'_>) {
-    let mut servers = Vec::new();
-    for line in &section.lines {
-        match line.word(0) {
-            "nameserver" => {
-                let address = line.word(2);
-                let address = address.rsplit_once('@').map_or(address, |(_, address)| address);
-                servers.push(address.to_owned());
+fn convert(ledger: &WordLedger<'_>, config: &mut DraftConfig<'_>) {
+    let number = |keyword| ledger.last(keyword)?.number();
+    config.global.set_some("limits.max_connections", number("maxconn"));
+    config.global.set_some("instance.workers", number("nbthread").map(|count| count.min(1024)));
+    for line in ledger.lines() {
+        let keyword = line.keyword();
+        match keyword {
+            "stats" => line.explain(
+                keyword,
+                "the statistics and commands are at admin.bind (docs/commands.md)",
+            ),
+            "maxconnrate" | "maxsessrate" | "maxsslrate" => {
+                line.todo(keyword, "not converted; pools.NAME.admission limits new connections, over the whole tier (docs/storms-and-bans.md)");
             }
-            keyword => config.left_out.count(line.pos, keyword),
+            "maxsslconn" => {
+                line.todo(keyword, "not converted; max_connections limits each listener");
+            }
+            _ if is_listed("lua-* set-var*", keyword) => {
+                line.todo(
+                    keyword,
+                    "there are no scripts and no variables; rules that use them are reported",
+                );
+            }
+            _ => {}
         }
     }
-    if !servers.is_empty() {
-        config.global.set("dns.servers", servers);
+    ledger.ignore(|line| is_listed(NO_EFFECT, line.keyword()));
+}
+
+fn other_sections(sections: &HaproxySections, config: &mut DraftConfig<'_>) {
+    let mut lines = sections.all().flat_map(|section| &section.block);
+    let uses_resolvers = lines.any(|line| {
+        line.keyword().contains("server") && line.words.iter().any(|word| word == "resolvers")
+    });
+    let mut servers = Vec::new();
+    for section in sections.all() {
+        match section.keyword() {
+            "resolvers" if uses_resolvers => {
+                let ledger = WordLedger::new(&section.block);
+                for line in ledger.all(&["nameserver"]) {
+                    line.carry(0..3);
+                    servers.push(line.word(2).rsplit('@').next().unwrap_or_default().to_owned());
+                }
+                ledger.ignore(|line| {
+                    is_listed(
+                        "accepted_payload_size hold parse-resolv-conf resolve_retries timeout",
+                        line.keyword(),
+                    )
+                });
+                config.notes.extend(ledger.finish(&mut config.left_out));
+                section.settle();
+            }
+            "peers" => {
+                let text = "the instances share their counts with a [cluster] table (docs/tier.md)";
+                config.notes.explain(section.pos, "peers", text);
+                section.settle();
+            }
+            kind if kind == "resolvers" || is_listed(SECTIONS_WITHOUT_EFFECT, kind) => {
+                section.leave_out(&mut config.left_out);
+            }
+            _ => {}
+        }
     }
+    config.global.set_some("dns.servers", Some(servers).filter(|servers| !servers.is_empty()));
 }

@@ -1,148 +1,187 @@
-//! Health checks of servers.
+//! Health checks of servers. They decide about brokers and not about clients, so a difference is a TODO and closes nothing.
 
-use super::backend::ServerLine;
-use super::proxy::Proxy;
-use super::section::HaproxyLine;
-use crate::model::DraftPool;
-use crate::note::Notes;
+use super::keywords::{self, CHECK_OPTIONS};
+use super::parameters::Parameters;
+use crate::ledger::{Line, WordLedger, is_listed};
+use crate::note::{NoteLevel, SourcePos};
 use crate::time;
 use crate::value::TomlTable;
 use tidegate_wire::mqtt::Version;
 use tidegate_wire::mqtt::connect::decode_connect;
 use tidegate_wire::reader::Decoded;
 
-const CHECKS: [&str; 2] = ["tcp-check", "http-check"];
-
 /// Longest CONNECT of a check.
 const CONNECT_BYTES_MAX: usize = 65_536;
 
-/// Whether the probe sends a CONNECT.
-pub(super) fn probes_mqtt(pool: &DraftPool) -> bool {
-    pool.settings.get("health.probe") == Some(&"mqtt".into())
+/// The keys of `health` that are the same for all servers. `section`: where its own lines begin.
+pub(super) fn probe(ledger: &WordLedger<'_>, section: SourcePos) -> TomlTable {
+    let mut option: Option<&Line<'_>> = None;
+    for line in ledger.all(&["option", "no"]) {
+        if line.keyword() == "no" && is_listed(CHECK_OPTIONS, line.word(2)) {
+            line.carry_all();
+            option
+                .take_if(|option| option.word(1) == line.word(2))
+                .inspect(|option| option.ignore());
+        } else if is_listed(CHECK_OPTIONS, line.word(1)) {
+            option.replace(line).inspect(|earlier| earlier.carry_all());
+        }
+    }
+    // Rules of the section replace those of its defaults.
+    let rules = |keyword| {
+        let mut lines = ledger.all(&[keyword]);
+        if lines.iter().any(|line| line.pos > section) {
+            lines.retain(|line| line.pos > section);
+        }
+        lines
+    };
+    let mut health = TomlTable::default();
+    match option.map(|line| (line, line.value())) {
+        Some((line, "httpchk")) => http(&mut health, line, &rules("http-check")),
+        Some((_, "tcp-check")) => tcp(&mut health, &rules("tcp-check")),
+        Some((line, name)) => {
+            line.todo(name, "no check of an MQTT broker: they are probed by a TCP connection");
+        }
+        None => {}
+    }
+    ledger.ignore(|line| is_listed("http-check tcp-check external-check", line.keyword()));
+    health
 }
 
-/// Sets the keys of `health`. Without `check`, HAProxy does not probe a server, and tidegate does it with its defaults.
-pub(super) fn settings(settings: &mut TomlTable, server: &ServerLine<'_, '_>, notes: &mut Notes) {
-    let ServerLine { proxy, parameters, .. } = server;
-    if !parameters.has("check") {
-        return;
+/// The keys of `health` for one server. Without `check`, HAProxy does not probe it, and tidegate does it with its defaults.
+pub(super) fn settings(
+    probe: &TomlTable,
+    parameters: &Parameters<'_>,
+    timeout: Option<u64>,
+) -> TomlTable {
+    if !parameters.is_on("check", "no-check") {
+        parameters.ignore("addr check-* no-check-* downinter fall fastinter inter port rise");
+        return TomlTable::default();
     }
-    probe(settings, server, notes);
-    let time = |name| parameters.get(name).and_then(time::haproxy);
-    settings.set_time("health.interval", time("inter"));
-    settings.set_time("health.fast_interval", time("fastinter"));
-    settings.set_time("health.timeout", proxy.timeout("check").map(|(_, time)| time));
-    for name in ["rise", "fall"] {
-        let count = parameters.get(name).and_then(|count| count.parse::<u64>().ok());
-        settings.set_some(&format!("health.{name}"), count.map(|count| count.clamp(1, 100)));
-    }
-}
-
-fn probe(settings: &mut TomlTable, server: &ServerLine<'_, '_>, notes: &mut Notes) {
-    let ServerLine { proxy, parameters, .. } = server;
-    let option = proxy.check.map_or("", |line| line.word(1));
-    if parameters.has("port") && option != "httpchk" {
+    let mut health = probe.clone();
+    let port = parameters.number("port");
+    if !health.has("path") {
         let text =
             "only the http probe can use another port: the port of the broker itself is probed";
-        notes.explain(proxy.section.pos, "check port", text);
+        parameters.report("port", NoteLevel::Explains, text);
+    } else if health.get("port") == Some(&0.into()) {
+        health.set_some("port", port);
     }
-    let Some(line) = proxy.check else {
-        return;
-    };
-    match option {
-        "httpchk" => http(settings, server, line, notes),
-        "tcp-check" => {
-            let mut checks = proxy.all(&CHECKS);
-            if !tcp(settings, proxy) && checks.any(|line| line.word(1) != "connect") {
-                let text = "not a CONNECT of MQTT: brokers are probed by a TCP connection; health.probe = \"mqtt\" sends a CONNECT";
-                notes.todo(line.pos, "tcp-check", text);
-            }
-        }
-        option => {
-            let text = "no check of an MQTT broker: they are probed by a TCP connection";
-            notes.todo(line.pos, option, text);
+    for (name, key) in [("inter", "interval"), ("fastinter", "fast_interval")] {
+        let Some(parameter) = parameters.last_of(&[name]) else { continue };
+        match time::haproxy(parameter.value) {
+            Some(time) => health.set(key, time::format(time.clamp(50, 3_600_000))),
+            None => parameter.report(NoteLevel::Todo, "the time cannot be read"),
         }
     }
+    health.set_some("timeout", timeout.map(|time| time::format(time.clamp(10, 60_000))));
+    for name in ["rise", "fall"] {
+        health.set_some(name, parameters.number(name).map(|count| count.min(100)));
+    }
+    parameters.ignore("check-send-proxy no-check-send-proxy downinter");
+    let text = "probes go to the broker's address, with the pool's TLS on its own port and without TLS on others";
+    parameters.report(
+        "addr check-alpn check-proto check-sni check-ssl no-check-ssl",
+        NoteLevel::Todo,
+        text,
+    );
+    health
+}
+
+pub(super) fn timeout(ledger: &WordLedger<'_>) -> Option<u64> {
+    keywords::timeout(ledger, "check").map(|(_, time)| time)
 }
 
 /// `option httpchk` and `http-check`.
-fn http(
-    settings: &mut TomlTable,
-    server: &ServerLine<'_, '_>,
-    option: &HaproxyLine,
-    notes: &mut Notes,
-) {
-    let ServerLine { proxy, parameters, .. } = server;
-    settings.set("health.probe", "http");
-    let port = parameters.get("port").and_then(|port| port.parse::<u64>().ok());
-    // 0 is the port of the broker itself.
-    settings.set("health.port", port.unwrap_or(0));
+fn http(health: &mut TomlTable, option: &Line<'_>, rules: &[&Line<'_>]) {
+    option.carry_all();
     let (mut method, mut path) = match (option.word(2), option.word(3)) {
         (path, "") => ("", path),
         (method, path) => (method, path),
     };
-    let mut status = None;
-    for line in proxy.all(&CHECKS) {
-        let after = |name: &str| {
-            let at = line.words.iter().position(|word| word == name)?;
-            line.words.get(at + 1).map(String::as_str)
-        };
-        match line.word(1) {
-            "send" => {
-                method = after("meth").unwrap_or(method);
-                path = after("uri").unwrap_or(path);
+    // The former way to add headers: after the version.
+    let version = option.from(4).join(" ");
+    let mut headers = TomlTable::default();
+    for (name, value) in version.lines().filter_map(|line| line.split_once(':')) {
+        headers.put(name.trim(), value.trim().into());
+    }
+    // 0 is the port of the broker itself.
+    let (mut port, mut status) = (0, None);
+    let mut seen = Vec::new();
+    for line in rules {
+        let (verb, mut rest) = (line.word(1), line.from(2));
+        let is_first = !seen.contains(&verb) && is_listed("connect send expect comment", verb);
+        seen.extend(Some(verb).filter(|_| is_first));
+        while let (true, [name, value, after @ ..]) = (is_first, rest) {
+            match (verb, &**name, value.parse::<u64>(), after) {
+                ("send", "meth", ..) => method = value,
+                ("send", "uri", ..) => path = value,
+                ("send", "ver", ..) | (_, "comment", ..) => {}
+                ("send", "hdr", _, [text, ..]) if !text.contains('%') => {
+                    headers.put(value, text.as_str().into());
+                }
+                ("connect", "port", Ok(number), _) => port = number,
+                ("expect", "status", Ok(number), _) => status = Some(number),
+                _ => break,
             }
-            "expect" => match after("status").and_then(|status| status.parse::<u64>().ok()) {
-                Some(expected) if !line.words.iter().any(|word| word == "!") => {
-                    status = Some(expected);
-                }
-                _ => {
-                    let text = "only one status can be expected: health.expected_status";
-                    notes.todo(line.pos, "http-check expect", text);
-                }
-            },
-            _ => {}
+            rest = after.get(usize::from(name == "hdr")..).unwrap_or_default();
+        }
+        match rest.first().map(String::as_str) {
+            None | Some("default") if is_first => line.carry_all(),
+            word => {
+                let what =
+                    format!("http-check {verb} {}", word.filter(|_| is_first).unwrap_or_default());
+                line.todo(what.trim_end(), "the probe is one GET request to the broker's address that expects one status; see [pools.NAME.health]");
+            }
         }
     }
-    settings.set("health.path", if path.is_empty() { "/" } else { path });
+    health.set("probe", "http");
+    health.set("port", port);
+    health.set("path", if path.is_empty() { "/" } else { path });
     // A broker that answers 404 is down for HAProxy, whatever it returns at another path.
-    settings.set("health.fallback_path", "");
-    settings.set_some("health.expected_status", status);
-    if status.is_none() && !proxy.all(&CHECKS).any(|line| line.word(1) == "expect") {
+    health.set("fallback_path", "");
+    health.set_some("expected_status", status);
+    health.set_some("headers", Some(headers).filter(|headers| !headers.is_empty()));
+    if !seen.contains(&"expect") {
         let text = "HAProxy takes every status from 200 to 399; here, only 200 means up, unless health.expected_status has another";
-        notes.explain(option.pos, "httpchk", text);
+        option.note(NoteLevel::Explains, "httpchk", text);
     }
     if !["", "GET", "HEAD", "OPTIONS"].contains(&method) {
-        notes.todo(option.pos, method, "the probe sends GET");
+        option.note(NoteLevel::Todo, method, "the probe sends GET");
     }
 }
 
-/// `tcp-check send-binary` with a CONNECT. `false` if it sends something else, or nothing.
-fn tcp(settings: &mut TomlTable, proxy: &Proxy<'_>) -> bool {
-    let mut bytes = Vec::new();
-    for line in proxy.all(&CHECKS).filter(|line| line.word(1) == "send-binary") {
-        let digits: Vec<u8> =
-            line.word(2).chars().filter_map(|c| u8::try_from(c.to_digit(16)?).ok()).collect();
-        bytes.extend(
-            digits.chunks_exact(2).map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | digit)),
-        );
-    }
-    let Ok(Decoded::Complete { value: connect, .. }) = decode_connect(&bytes, CONNECT_BYTES_MAX)
-    else {
-        return false;
+/// `tcp-check`: a connection, or `send-binary` with a CONNECT.
+fn tcp(health: &mut TomlTable, rules: &[&Line<'_>]) {
+    let sent = rules.iter().filter(|line| line.word(1) == "send-binary");
+    let digits: Vec<u8> = sent
+        .flat_map(|line| line.word(2).chars())
+        .filter_map(|c| u8::try_from(c.to_digit(16)?).ok())
+        .collect();
+    let bytes: Vec<u8> = digits.as_chunks().0.iter().map(|[high, low]| high << 4 | low).collect();
+    let connect = match decode_connect(&bytes, CONNECT_BYTES_MAX) {
+        Ok(Decoded::Complete { value, .. }) => Some(value),
+        _ => None,
     };
-    settings.set("health.probe", "mqtt");
-    if connect.version != Version::V5 {
-        settings.set("health.version", 4);
+    for line in rules {
+        match line.word(1) {
+            "connect" if line.words.len() == 2 => line.carry_all(),
+            "connect" => line.todo("tcp-check connect", "probes go to the address and port of the broker itself"),
+            "comment" => line.carry_all(),
+            "send-binary" | "expect" if connect.is_some() => line.carry_all(),
+            _ => line.todo("tcp-check", "not a CONNECT of MQTT: brokers are probed by a TCP connection; health.probe = \"mqtt\" sends a CONNECT"),
+        }
     }
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let Some(connect) = connect else { return };
+    health.set("probe", "mqtt");
+    if connect.version != Version::V5 {
+        health.set("version", 4);
+    }
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace("${", "$${");
     for (key, value) in [
         ("client_id", Some(connect.client_id)),
         ("username", connect.username),
         ("password", connect.password),
     ] {
-        let value = value.filter(|value| !value.is_empty());
-        settings.set_some(&format!("health.{key}"), value.map(text));
+        health.set_some(key, value.filter(|value| !value.is_empty()).map(text));
     }
-    true
 }

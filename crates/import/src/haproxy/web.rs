@@ -1,115 +1,107 @@
-//! Sections in HTTP mode: MQTT over WebSocket is converted, and other web traffic is left to HAProxy.
+//! Finds MQTT over WebSocket in a section with `mode http`. This only proposes a path; the rules are then evaluated for it.
 
-use super::condition::{self, AclTest, Globs, Term};
-use super::{Port, backend};
-use crate::model::{DraftConfig, DraftListener, DraftProtocol};
-use crate::note::SourcePos;
-use crate::protocol::{WEBSOCKET_PORTS, path_prefix_note};
+use super::acl::{self, AclTest};
+use super::section::Proxy;
+use super::{ImportContext, backend};
+use crate::ledger::Statement;
+use crate::model::DraftListener;
+use crate::note::LeftOutLines;
+use crate::protocol::{self, ONE_PATH, SHARED_PORT};
 use crate::sources::FileAccess;
 
-struct Route<'s> {
-    backend: &'s str,
-    path: Option<Globs>,
-    /// The line whose condition tests more than the path.
-    other: Option<SourcePos>,
+pub(super) struct WebSocketRoute<'s> {
+    pub(super) backend: &'s str,
+    /// Patterns of the paths that lead to it. Empty: all do.
+    paths: Vec<String>,
+    ignores_case: bool,
+    pub(super) path: String,
+    /// The section has other backends, too.
+    has_others: bool,
 }
 
-/// Sets what WebSocket clients need. `None`: the section has no MQTT, which is reported in a comment.
-pub(super) fn choose(
-    listener: &mut DraftListener,
-    port: Port<'_, '_>,
-    config: &mut DraftConfig<'_>,
-) -> Option<()> {
-    let proxy = port.proxy;
-    let pos = proxy.section.pos;
-    let (route, has_others) = route(port, config.sources.files());
-    let pool = route.as_ref().and_then(|route| port.pool(route.backend, config));
-    let (Some(route), Some(pool)) = (route, pool) else {
-        let has_stats = |word| ["enable", "uri"].contains(&word);
-        let text = if proxy.all(&["stats"]).any(|line| has_stats(line.word(1))) {
-            "statistics are at admin.bind, for browsers and for Prometheus (docs/monitoring.md)"
-        } else {
-            "HTTP without MQTT over WebSocket: not converted; leave it to HAProxy"
-        };
-        config.explain(pos, &listener.origin, text);
-        return None;
+/// The tests in the condition of a line, whatever their role.
+fn tests_of(line: &Statement, proxy: &Proxy<'_>, files: &dyn FileAccess) -> Vec<AclTest> {
+    let groups = line.words.split(|word| word.trim_start_matches('!') == "{").skip(1);
+    let inline = groups.filter_map(|words| words.split(|word| word == "}").next());
+    let is_used = |acl: &&&Statement| {
+        acl.keyword() == "acl"
+            && line.words.iter().any(|word| word.trim_start_matches('!') == acl.word(1))
     };
-    listener.protocol = DraftProtocol::MqttWs;
-    listener.pool = pool;
-    set_path(listener, &route, pos);
-    listener.settings.set_some("ws.health_path", proxy.value("monitor-uri"));
-    if has_others {
-        let text = "has other backends, too: HAProxy has to keep this port and forward the WebSocket to tidegate on another one (docs/behind-a-balancer.md)";
-        listener.notes.todo(pos, &proxy.section.name, text);
-    }
-    Some(())
+    let named = proxy.lines.iter().filter(is_used).map(|acl| acl.from(2));
+    let is_about_request = |words: &&[String]| words.first().is_some_and(|fetch| fetch != "src");
+    inline.chain(named).filter(is_about_request).map(|words| acl::test(words, files)).collect()
 }
 
-/// Sets `ws.path`, which holds a single path, and reports the other paths.
-fn set_path(listener: &mut DraftListener, route: &Route<'_>, pos: SourcePos) {
-    if let Some(pos) = route.other {
-        let text = "more than the path decides in HAProxy; here, all clients of this listener get to the brokers";
-        listener.notes.todo(pos, "use_backend", text);
+/// The first backend with evidence of MQTT, and its path.
+pub(super) fn find<'s>(
+    proxy: &Proxy<'s>,
+    context: &ImportContext<'s>,
+    files: &dyn FileAccess,
+) -> Option<WebSocketRoute<'s>> {
+    let with = |keyword| proxy.lines.iter().copied().filter(move |line| line.keyword() == keyword);
+    let mut routes: Vec<_> =
+        with("use_backend").map(|line| (line.word(1), tests_of(line, proxy, files))).collect();
+    if let Some(default) = proxy.default_backend() {
+        // `deny unless { path /x }`
+        let is_inverted = |line: &&Statement| {
+            line.words.iter().any(|word| word == "unless" || word.starts_with('!'))
+        };
+        let tests =
+            with("http-request").filter(is_inverted).flat_map(|line| tests_of(line, proxy, files));
+        routes.push((default, tests.collect()));
     }
-    let Some(texts) = &route.path else {
-        let text = "HAProxy forwards every path; tidegate only /mqtt, unless ws.path has another";
-        return listener.notes.explain(pos, "path", text);
-    };
-    let Some(path) = texts.patterns.iter().find(|path| path.starts_with('/')) else {
-        let text = "tidegate only has the path /mqtt, unless ws.path has another";
-        return listener.notes.todo(pos, &texts.patterns.join(", "), text);
-    };
-    let whole = path.trim_end_matches('*');
-    listener.settings.set("ws.path", whole);
-    if whole != path {
-        listener.notes.explain(pos, "path_beg", path_prefix_note(whole));
-    }
-    if texts.patterns.len() > 1 {
-        let text = "a listener has one path; write another listener for the others";
-        listener.notes.todo(pos, &texts.patterns.join(", "), text);
-    }
-    if texts.ignores_case {
-        listener.notes.todo(pos, "case", "upper and lower case differ in ws.path");
-    }
+    let first = routes.first().map(|(backend, _)| *backend);
+    let has_others = routes.iter().any(|(backend, _)| Some(*backend) != first);
+    routes.into_iter().find_map(|(backend, tests)| {
+        let (mut paths, mut ignores_case) = (Vec::new(), false);
+        for test in &tests {
+            if let AclTest::Path(globs, any_case) = test {
+                paths.extend(globs.iter().cloned());
+                ignores_case |= any_case;
+            }
+        }
+        let whole = paths
+            .iter()
+            .map(|path| path.trim_end_matches('*'))
+            .filter(|path| path.starts_with('/'));
+        let path = whole.min_by_key(|path| !path.contains("mqtt")).map(str::to_owned);
+        let pool = backend::pool(
+            context.backends.get(backend)?,
+            context,
+            Some(0),
+            &mut LeftOutLines::default(),
+        );
+        let upgrades = tests.contains(&AclTest::Upgrade(true));
+        let is_mqtt = protocol::is_mqtt_over_websocket(&pool, &paths.concat(), upgrades);
+        // RabbitMQ has its own default.
+        let usual = if pool.ports().contains(&15_675) { "/ws" } else { "/mqtt" };
+        let path = path.unwrap_or_else(|| usual.to_owned());
+        is_mqtt.then_some(WebSocketRoute { backend, paths, ignores_case, path, has_others })
+    })
 }
 
-/// The backend for WebSocket clients, and whether there are others.
-fn route<'s>(port: Port<'_, 's>, files: &dyn FileAccess) -> (Option<Route<'s>>, bool) {
-    let proxy = port.proxy;
-    let mut routes = Vec::new();
-    for line in proxy.all(&["use_backend"]) {
-        let condition = condition::condition(line.from(2), &proxy.acls, files);
-        let is_known = |test: &AclTest| {
-            matches!(
-                test,
-                AclTest::Path(_)
-                    | AclTest::WebSocket
-                    | AclTest::Always(_)
-                    | AclTest::Port(_)
-                    | AclTest::TerminatedTls
-            )
-        };
-        let is_other = |term: &Term| term.is_negated || !term.tests.iter().all(is_known);
-        let other = condition.iter().flatten().any(is_other).then_some(line.pos);
-        let tests = condition.iter().flatten().filter(|term| !term.is_negated);
-        let path = tests.flat_map(|term| &term.tests).find_map(|test| match test {
-            AclTest::Path(paths) => Some(paths.clone()),
-            _ => None,
-        });
-        routes.push(Route { backend: line.word(1), path, other });
+impl WebSocketRoute<'_> {
+    /// Sets `ws.path`, which holds a single path, and reports the other paths.
+    pub(super) fn apply(&self, listener: &mut DraftListener, proxy: &Proxy<'_>) {
+        let (pos, notes) = (proxy.header.pos, &mut listener.notes);
+        listener.settings.set("ws.path", &*self.path);
+        match &*self.paths {
+            [one] if *one == self.path => {}
+            [one] if one.trim_end_matches('*') == self.path && self.path != "/" => {
+                notes.explain(pos, "path_beg", protocol::path_prefix_note(&self.path));
+            }
+            [] => notes.todo(pos, "path", ONE_PATH),
+            all => notes.todo(
+                pos,
+                &all.join(", "),
+                "a listener has one path; write another listener for the others",
+            ),
+        }
+        if self.ignores_case {
+            notes.todo(pos, "case", "upper and lower case differ in ws.path");
+        }
+        if self.has_others {
+            notes.todo(pos, proxy.name(), SHARED_PORT);
+        }
     }
-    let default = proxy.default_backend();
-    routes.extend(default.map(|backend| Route { backend, path: None, other: None }));
-    let count = routes.len();
-    let is_mqtt = |route: &Route<'_>| {
-        let mut paths = route.path.iter().flat_map(|texts| &texts.patterns);
-        let Some(backend) = port.context.backend(route.backend) else {
-            return false;
-        };
-        let pool = backend::pool(backend, &port.context.global, port.number());
-        paths.any(|path| path.to_ascii_lowercase().contains("mqtt"))
-            || pool.ports().iter().any(|port| WEBSOCKET_PORTS.contains(port))
-    };
-    let found = routes.into_iter().find(is_mqtt);
-    (found, count > 1)
 }

@@ -3,12 +3,34 @@
 use std::iter::Peekable;
 use std::str::CharIndices;
 
+/// The value of a variable.
+#[derive(Clone)]
+pub(super) struct VariableValue {
+    pub(super) text: String,
+    /// It is a default, which the environment of HAProxy may override.
+    pub(super) is_guess: bool,
+}
+
+/// A variable that may have another value where HAProxy runs.
+pub(super) struct VariableGuess {
+    /// Index of the word that has it.
+    pub(super) word: usize,
+    pub(super) name: String,
+    /// A default stands for it.
+    pub(super) has_value: bool,
+}
+
+pub(super) struct SplitLine {
+    pub(super) words: Vec<String>,
+    pub(super) guesses: Vec<VariableGuess>,
+}
+
 /// Splits a line. A variable that is not set stays as `${NAME}`, which tidegate replaces when it starts.
 pub(super) fn split(
     line: &str,
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<String>, &'static str> {
-    let mut words = Vec::new();
+    variable: &dyn Fn(&str) -> Option<VariableValue>,
+) -> Result<SplitLine, &'static str> {
+    let (mut words, mut guesses) = (Vec::new(), Vec::new());
     let mut word: Option<String> = None;
     let mut is_quoted = false;
     let mut chars = line.char_indices().peekable();
@@ -30,7 +52,8 @@ pub(super) fn split(
                 word.get_or_insert_default().push_str(&text);
             }
             '$' => {
-                let text = expanded(line, at, &mut chars, variable)?;
+                let (text, guess) = expanded(line, at, &mut chars, variable)?;
+                guesses.extend(guess.map(|guess| VariableGuess { word: words.len(), ..guess }));
                 word.get_or_insert_default().push_str(&text);
             }
             '#' if !is_quoted => break,
@@ -42,12 +65,13 @@ pub(super) fn split(
         return Err("a double quote without an end");
     }
     words.extend(word);
-    Ok(words)
+    Ok(SplitLine { words, guesses })
 }
 
 fn escaped(chars: &mut Peekable<CharIndices<'_>>) -> String {
     let Some((_, c)) = chars.next() else {
-        return String::new();
+        // HAProxy has no continuation lines.
+        return "\\".to_owned();
     };
     match c {
         'n' => "\n".to_owned(),
@@ -73,8 +97,8 @@ fn expanded(
     line: &str,
     at: usize,
     chars: &mut Peekable<CharIndices<'_>>,
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<String, &'static str> {
+    variable: &dyn Fn(&str) -> Option<VariableValue>,
+) -> Result<(String, Option<VariableGuess>), &'static str> {
     let rest = line.get(at + 1..).unwrap_or_default();
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (name, default, end) = if let Some(inner) = rest.strip_prefix('{') {
@@ -88,11 +112,20 @@ fn expanded(
         (rest.get(..end).unwrap_or_default(), None, end)
     };
     if name.is_empty() {
-        return Ok("$".to_owned());
+        return Ok(("$".to_owned(), None));
     }
     while chars.next_if(|(next, _)| *next <= at + end).is_some() {}
-    let value = variable(name).or_else(|| default.map(str::to_owned));
-    Ok(value.unwrap_or_else(|| format!("${{{name}}}")))
+    let value = variable(name);
+    // `${NAME[*]}` would be several words.
+    let is_known = value.as_ref().is_some_and(|value| !value.is_guess)
+        && !rest.get(..end).is_some_and(|text| text.contains('['));
+    let text = value.map(|value| value.text).or_else(|| default.map(str::to_owned));
+    let guess = (!is_known).then(|| VariableGuess {
+        word: 0,
+        name: name.to_owned(),
+        has_value: text.is_some(),
+    });
+    Ok((text.unwrap_or_else(|| format!("${{{name}}}")), guess))
 }
 
 #[cfg(test)]
@@ -100,8 +133,10 @@ mod tests {
     use super::*;
 
     fn check(line: &str, expected: Result<&[&str], &str>) {
-        let variable = |name: &str| (name == "PORT").then(|| "1883".to_owned());
-        let words = split(line, &variable);
+        let variable = |name: &str| {
+            (name == "PORT").then(|| VariableValue { text: "1883".to_owned(), is_guess: false })
+        };
+        let words = split(line, &variable).map(|split| split.words);
         let words =
             words.as_ref().map(|words| words.iter().map(String::as_str).collect::<Vec<_>>());
         assert_eq!(words.as_deref().map_err(|error| **error), expected, "{line}");

@@ -1,144 +1,245 @@
-//! Which pools the clients of a server go to.
+//! Which pools the clients of a server go to: `proxy_pass`, and the `set`, `map`, `geo` or `split_clients` behind its variable.
 
-use super::scope::BlockScope;
-use super::upstream;
-use super::variable::{MapKey, ProxyTarget};
-use crate::model::{DraftConfig, DraftListener, DraftRoutes};
-use crate::note::{Notes, SourcePos};
+use super::scope::Definitions;
+use super::{listen, upstream};
+use crate::ledger::{Line, Statement, WordLedger};
+use crate::model::{DraftConfig, DraftListener};
+use crate::note::NoteLevel;
 use crate::value::{TomlTable, TomlValue};
+use std::collections::HashMap;
+use tidegate_wire::network::NetworkBounds;
 
-struct Chooser<'a, 't, 'f> {
-    /// Position of `proxy_pass`.
-    pos: SourcePos,
-    scope: &'a BlockScope<'t>,
-    config: &'a mut DraftConfig<'f>,
-    notes: &'a mut Notes,
-    listener: DraftListener,
-    routes: DraftRoutes,
-    /// Upstreams that are selected by an unsupported criterion.
-    unsupported: Vec<&'a str>,
+/// What NGINX has read of a client when it chooses.
+#[derive(Clone, Copy)]
+pub(super) struct Readable {
+    pub(super) connect: bool,
+    /// The `ClientHello` of TLS that is passed through.
+    pub(super) hello: bool,
+    /// It has terminated TLS.
+    pub(super) tls: bool,
 }
 
-/// A listener with the pools for a target, and nothing else. `None`: there is no pool, which is reported in a comment.
-pub(super) fn choose(
-    target: &ProxyTarget,
-    pos: SourcePos,
-    scope: &BlockScope<'_>,
-    config: &mut DraftConfig<'_>,
-    notes: &mut Notes,
-) -> Option<DraftListener> {
-    let (listener, routes) = (DraftListener::default(), DraftRoutes::default());
-    let mut chooser =
-        Chooser { pos, scope, config, notes, listener, routes, unsupported: Vec::new() };
-    match target {
-        ProxyTarget::One(name) => chooser.listener.pool = chooser.pool(name)?,
-        ProxyTarget::Several { pos, key, branches, default } => {
-            chooser.default(*pos, default.as_deref());
-            for (value, branch) in branches {
-                chooser.branch(*pos, key, value, branch);
-            }
-            chooser.without_default(*pos);
-            chooser.report_unsupported(*pos, key);
-        }
-    }
-    let mut listener = chooser.listener;
-    listener.settings.set_some("routes", chooser.routes.value());
-    (!listener.pool.is_empty()).then_some(listener)
+pub(super) struct UpstreamChooser<'a, 'f> {
+    pub(super) ledger: &'a WordLedger<'a>,
+    pub(super) definitions: &'a Definitions<'a>,
+    /// The settings of all its pools.
+    pub(super) settings: &'a TomlTable,
+    pub(super) readable: Readable,
+    pub(super) config: &'a mut DraftConfig<'f>,
 }
 
-impl<'a> Chooser<'a, '_, '_> {
-    fn pool(&mut self, name: &str) -> Option<String> {
-        let left_out = &mut self.config.left_out;
-        match upstream::pool(name, self.pos, self.scope, left_out) {
-            Ok(pool) => Some(self.config.add_pool(name, pool)),
-            Err(why) => {
-                self.notes.todo(self.pos, &format!("proxy_pass {name}"), why);
-                None
+/// An entry of a map as a condition of `rules`. NGINX prefers the one with the lowest rank, wherever it is.
+struct Branch<'t> {
+    rank: (u8, u128),
+    condition: TomlValue,
+    value: &'t str,
+}
+
+/// The first variable of a text with its dollar sign, and what is around it.
+fn split(text: &str) -> Option<(&str, String, &str)> {
+    let (before, rest) = text.split_once('$')?;
+    let (name, after) = match rest.strip_prefix('{') {
+        Some(rest) => rest.split_once('}')?,
+        None => rest.split_at(
+            rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len()),
+        ),
+    };
+    Some((before, format!("${name}"), after))
+}
+
+/// Replaces the variables that `set` defines, from the last one backwards.
+pub(super) fn substitute(text: &str, ledger: &WordLedger<'_>) -> String {
+    /// Longer than any host name. Variables that repeat each other would grow without bounds.
+    const BYTES_MAX: usize = 1024;
+    let mut text = text.to_owned();
+    for line in ledger.all(&["set"]).into_iter().rev() {
+        let (mut done, mut rest) = (String::new(), &*text);
+        while let Some((before, name, after)) = split(rest).filter(|_| done.len() < BYTES_MAX) {
+            if name == line.word(1) {
+                line.carry(0..3);
+                done.extend([before, line.word(2)]);
+            } else {
+                done.push_str(rest.get(..rest.len() - after.len()).unwrap_or_default());
             }
+            rest = after;
+        }
+        text = done + rest;
+    }
+    text
+}
+
+impl UpstreamChooser<'_, '_> {
+    pub(super) fn choose(self, listener: &mut DraftListener) {
+        if let Some(pass) = self.ledger.last("proxy_pass") {
+            self.choose_for(pass, pass.value(), listener);
         }
     }
 
-    fn default(&mut self, pos: SourcePos, default: Option<&ProxyTarget>) {
-        match default {
-            Some(ProxyTarget::One(name)) if !name.is_empty() => {
-                self.listener.pool = self.pool(name).unwrap_or_default();
-            }
-            Some(ProxyTarget::Several { .. }) => {
-                let text = "the default depends on a second variable, which is not supported";
-                self.notes.todo(pos, "map", text);
-            }
-            _ => {}
-        }
-    }
-
-    fn branch(&mut self, pos: SourcePos, key: &MapKey, value: &str, branch: &'a ProxyTarget) {
-        let ProxyTarget::One(name) = branch else {
-            let text = "depends on a second variable, which is not supported";
-            return self.notes.todo(pos, value, text);
+    pub(super) fn choose_for(
+        mut self,
+        pass: &Line<'_>,
+        target: &str,
+        listener: &mut DraftListener,
+    ) {
+        let target = substitute(target, self.ledger);
+        let Some((before, name, after)) = split(&target) else {
+            listener.pool = self.pool(pass, &target);
+            return;
         };
-        let (key, value) = match key {
-            MapKey::PassthroughSni => return self.route(value, name),
-            MapKey::Field(key) => (*key, value.into()),
-            MapKey::Percent => {
-                ("percent", TomlValue::Number(value.trim_end_matches('%').to_owned()))
-            }
-            MapKey::Other(_) => return self.unsupported.push(name),
+        let variables = &self.definitions.variables;
+        let definition = variables.get(&*name).copied();
+        let Some((definition, key)) =
+            definition.and_then(|definition| Some((definition, self.key(definition)?)))
+        else {
+            let text = "tidegate cannot choose a pool by this variable; write rules, or a listener for each pool";
+            return pass.note(NoteLevel::Closes, &name, text);
         };
-        let has_case =
-            value.text().is_some_and(|text| text.contains(|c: char| c.is_ascii_alphabetic()));
-        if ["client_id", "username"].contains(&key) && has_case {
-            let text = "NGINX ignores case; upper and lower case differ in rules, which do not match clients in another case";
-            self.notes.todo(pos, "map", text);
-        }
-        if let Some(pool) = self.pool(name) {
+        let entries = WordLedger::new([definition].into_iter().chain(&definition.block));
+        let (branches, default) = branches(&entries, key);
+        let mut pools: HashMap<&str, String> = HashMap::new();
+        let mut pool = |value| {
+            pools
+                .entry(value)
+                .or_insert_with(|| self.pool(pass, &format!("{before}{value}{after}")))
+                .clone()
+        };
+        listener.pool = default.map(&mut pool).unwrap_or_default();
+        for Branch { condition, value, .. } in branches {
             let mut rule = TomlTable::default();
-            rule.set(key, value);
-            rule.set("pool", pool);
-            self.listener.rules.push(rule);
+            rule.set(key, condition);
+            rule.set("pool", pool(value));
+            listener.rules.push(rule);
+        }
+        if default.is_none() {
+            let text = "has no default, so NGINX refuses all other clients; tidegate needs a pool for them";
+            listener.notes.add(
+                definition.pos,
+                definition.keyword(),
+                text.to_owned(),
+                NoteLevel::Closes,
+            );
+        }
+        listener.notes.extend(entries.finish(&mut self.config.left_out));
+    }
+
+    /// The key in `rules` for what a definition looks at.
+    fn key(&self, definition: &Statement) -> Option<&'static str> {
+        let source = if definition.words.len() > 2 { definition.word(1) } else { "$remote_addr" };
+        match (definition.keyword(), source) {
+            ("split_clients", _) => Some("percent"),
+            ("geo" | "map", "$remote_addr") => Some("address"),
+            ("map", "$ssl_preread_server_name") if self.readable.hello => Some("sni"),
+            ("map", "$ssl_server_name") if self.readable.tls => Some("sni"),
+            ("map", "$mqtt_preread_clientid") if self.readable.connect => Some("client_id"),
+            ("map", "$mqtt_preread_username") if self.readable.connect => Some("username"),
+            _ => None,
         }
     }
 
-    /// `.example` is the name itself and all below it.
-    fn route(&mut self, value: &str, name: &str) {
-        let Some(pool) = self.pool(name) else {
-            return;
-        };
-        let name = value.strip_prefix('.').unwrap_or(value);
-        self.routes.add(name, &pool);
-        if name != value {
-            self.routes.add(&format!("*.{name}"), &pool);
+    /// Adds the pool for a target. If there is none, the name is empty and the listener is closed.
+    fn pool(&mut self, pass: &Line<'_>, target: &str) -> String {
+        match upstream::pool(target, pass.pos, self.definitions, &mut self.config.left_out) {
+            Ok(mut pool) => {
+                pool.settings.extend(self.settings.clone());
+                // By default, NGINX expects the name of the upstream in the brokers' certificates.
+                let verifies = pool.settings.has("tls.ca") && !pool.settings.has("tls.server_name");
+                if verifies && self.definitions.upstreams.contains_key(target) {
+                    pool.settings.set("tls.server_name", target);
+                }
+                self.config.add_pool(target, pool)
+            }
+            Err(why) => {
+                pass.note(NoteLevel::Closes, &format!("proxy_pass {target}"), why);
+                String::new()
+            }
         }
     }
+}
 
-    /// A listener needs a pool for the clients that match no branch.
-    fn without_default(&mut self, pos: SourcePos) {
-        let route = self.routes.pools.entries().first().map(|(_, pool)| pool);
-        let first = route.or_else(|| self.listener.rules.first()?.get("pool"));
-        if let (true, Some(pool)) = (self.listener.pool.is_empty(), first.and_then(TomlValue::text))
-        {
-            let text =
-                format!("has no default: all other clients go to {pool}; NGINX refuses them");
-            self.notes.todo(pos, "map", text);
-            self.listener.pool = pool.to_owned();
-        }
+/// The entries of a definition, which is the first line, in the order in which NGINX prefers them; and its default.
+fn branches<'t>(entries: &WordLedger<'t>, key: &str) -> (Vec<Branch<'t>>, Option<&'t str>) {
+    let (mut branches, mut default) = (Vec::new(), None);
+    let Some((definition, lines)) = entries.lines().split_first() else {
+        return (branches, default);
+    };
+    definition.carry_all();
+    if key == "percent" && definition.word(1) != "$mqtt_preread_clientid" {
+        let text = format!(
+            "a share of the client ids, the same ones each time; NGINX divides by {}",
+            definition.word(1)
+        );
+        definition.note(NoteLevel::Explains, "split_clients", text);
     }
+    let mut has_wildcards = false;
+    for line in lines.iter().filter(|line| line.doubts.is_empty()) {
+        match (line.keyword(), line.words.len()) {
+            ("hostnames", 1) => has_wildcards = true,
+            ("volatile", 1) => {}
+            ("default", 2) => default = Some(line.value()),
+            ("*", 2) if key == "percent" => default = Some(line.value()),
+            (text, 2) => {
+                let Some((rank, condition)) =
+                    condition(text, key, definition.keyword(), has_wildcards)
+                else {
+                    line.close(text, "no rule of tidegate matches exactly the same clients; regular expressions and both cases are not supported");
+                    continue;
+                };
+                branches.push(Branch { rank, condition, value: line.value() });
+            }
+            _ => continue,
+        }
+        line.carry(0..1);
+    }
+    // Of two equal ranges, `geo` takes the last.
+    if key == "address" {
+        let mut last: HashMap<String, &str> =
+            branches.iter().map(|branch| (branch.condition.to_string(), branch.value)).collect();
+        branches.retain_mut(|branch| {
+            last.remove(&branch.condition.to_string()).map(|value| branch.value = value).is_some()
+        });
+    }
+    branches.sort_by_key(|branch| branch.rank);
+    (branches, default)
+}
 
-    fn report_unsupported(&mut self, pos: SourcePos, key: &MapKey) {
-        self.unsupported.dedup();
-        if self.unsupported.is_empty() {
-            return;
+fn condition(
+    text: &str,
+    key: &str,
+    keyword: &str,
+    has_wildcards: bool,
+) -> Option<((u8, u128), TomlValue)> {
+    let is_plain = |text: &str| !text.is_empty() && !text.contains(['*', '?', '~', '\\', '$']);
+    let longest_first = u128::MAX - text.len() as u128;
+    match key {
+        "percent" => {
+            let share = text
+                .strip_suffix('%')?
+                .parse::<f64>()
+                .ok()
+                .filter(|share| (0.0..=100.0).contains(share))?;
+            Some(((0, 0), TomlValue::Number(share.to_string())))
         }
-        if self.listener.pool.is_empty() {
-            let first = self.unsupported.remove(0);
-            self.listener.pool = self.pool(first).unwrap_or_default();
+        "address" => {
+            let network = listen::network(text).filter(|network| {
+                keyword == "geo" || (network.to_string() == text && !text.contains('/'))
+            })?;
+            let size = match network.bounds() {
+                NetworkBounds::V4(first, last) => u128::from(last - first),
+                NetworkBounds::V6(first, last) => last - first,
+            };
+            Some(((0, size), network.to_string().into()))
         }
-        let by = match key {
-            MapKey::Field(key) => key.replace('_', " "),
-            MapKey::Other(name) => name.clone(),
-            MapKey::Percent | MapKey::PassthroughSni => "percentage".to_owned(),
-        };
-        let pool = &self.listener.pool;
-        let text = format!("pools are not chosen by {by}: all clients go to {pool}");
-        self.notes.todo(pos, &self.unsupported.join(", "), text);
+        "sni" if has_wildcards && text.starts_with('.') && is_plain(text) => {
+            Some(((1, longest_first), vec![text.get(1..)?.to_owned(), format!("*{text}")].into()))
+        }
+        "sni" if has_wildcards && text.strip_prefix("*.").is_some_and(is_plain) => {
+            Some(((1, longest_first + 1), text.into()))
+        }
+        "sni" if has_wildcards && text.strip_suffix(".*").is_some_and(is_plain) => {
+            Some(((2, longest_first), text.into()))
+        }
+        // NGINX ignores case, and tidegate does only in server names.
+        _ => (is_plain(text) && (key == "sni" || !text.contains(char::is_alphabetic)))
+            .then(|| ((0, 0), text.into())),
     }
 }

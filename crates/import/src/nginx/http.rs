@@ -1,260 +1,208 @@
-//! The `http` block: MQTT over WebSocket is converted, and other web traffic is left to NGINX.
+//! Servers of the `http` block: MQTT over WebSocket is converted, and other web traffic is left to NGINX.
 
-use super::listen;
-use super::scope::BlockScope;
-use super::tree::Directive;
-use super::upstream;
-use super::variable::ProxyTarget;
-use crate::certificates::pair;
-use crate::model::{DraftConfig, DraftListener, DraftPool, DraftProtocol};
-use crate::note::{Notes, SourcePos};
-use crate::protocol::{self, WEBSOCKET_PORTS};
+use super::scope::Definitions;
+use super::{choice, listen, upstream};
+use crate::ledger::{Statement, WordLedger, is_listed};
+use crate::model::{DraftConfig, DraftListener, DraftProtocol};
+use crate::note::{LeftOutLines, NoteLevel, Notes};
+use crate::protocol::{self, ONE_PATH, SHARED_PORT};
+use crate::value::TomlTable;
 
-/// Directives that are converted elsewhere.
-const CONVERTED: [&str; 14] = [
-    "allow",
-    "deny",
-    "geo",
-    "limit_conn",
-    "limit_conn_zone",
-    "listen",
-    "location",
-    "map",
-    "proxy_pass",
-    "real_ip_header",
-    "server",
-    "set_real_ip_from",
-    "split_clients",
-    "upstream",
-];
+/// Directives that never refuse the request that opens a WebSocket.
+const NO_EFFECT: &str = "absolute_redirect add_header add_trailer aio alias auth_basic_user_file auth_delay auth_jwt_key* auth_request_set \
+    autoindex* brotli* charset* chunked_transfer_encoding client_body_* client_header_* client_max_body_size connection_pool_size \
+    default_type directio error_page etag expires fastcgi_* gunzip gzip* http2 http2_* http3 if_modified_since ignore_invalid_headers \
+    index js_import js_path keepalive_* large_client_header_buffers limit_conn_status limit_req_log_level limit_req_status lingering_* \
+    log_not_found max_ranges merge_slashes open_file_cache* output_buffers port_in_redirect postpone_output proxy_buffer* \
+    proxy_busy_buffers_size proxy_cache* proxy_cookie_* proxy_headers_hash_* proxy_hide_header proxy_http_version proxy_ignore_* \
+    proxy_intercept_errors proxy_max_temp_file_size proxy_no_cache proxy_pass_header proxy_read_timeout proxy_redirect \
+    proxy_request_buffering proxy_send_timeout proxy_temp_* quic_* reset_timedout_connection resolver root scgi_* send_timeout sendfile* \
+    server_name server_name_in_redirect server_names_hash_* server_tokens tcp_nopush types types_hash_* underscores_in_headers uwsgi_*";
 
-/// Prefixes of directives that never reject a client. All others are reported, because any module may control access.
-const NOT_NEEDED: [&str; 62] = [
-    "absolute_redirect",
-    "access_log",
-    "add_header",
-    "add_trailer",
-    "aio",
-    "alias",
-    "auth_basic_user_file",
-    "auth_delay",
-    "auth_jwt_key",
-    "auth_request_set",
-    "autoindex",
-    "brotli",
-    "charset",
-    "chunked_transfer_encoding",
-    "client_",
-    "connection_pool_size",
-    "default_type",
-    "directio",
-    "error_",
-    "etag",
-    "expires",
-    "fastcgi_",
-    "gunzip",
-    "gzip",
-    "http2",
-    "http3",
-    "if_modified_since",
-    "ignore_invalid_headers",
-    "include",
-    "index",
-    "keepalive_",
-    "large_client_header_buffers",
-    "limit_conn_",
-    "limit_req_",
-    "lingering_",
-    "log_",
-    "map_hash_",
-    "max_ranges",
-    "merge_slashes",
-    "open_",
-    "output_buffers",
-    "port_in_redirect",
-    "postpone_output",
-    "proxy_",
-    "quic_",
-    "real_ip_recursive",
-    "reset_timedout_connection",
-    "resolver",
-    "root",
-    "scgi_",
-    "send_timeout",
-    "sendfile",
-    "server_",
-    "set",
-    "ssl",
-    "status_zone",
-    "tcp_",
-    "try_files",
-    "types",
-    "underscores_in_headers",
-    "uwsgi_",
-    "variables_hash_",
-];
+/// Headers of the handshake, and those with the client's address, which tidegate sets in its own way.
+const OWN_HEADERS: &str =
+    "connection host remote-host sec-websocket-* upgrade x-forwarded-* x-nginx-proxy x-real-ip";
 
-fn is_converted(name: &str) -> bool {
-    CONVERTED.contains(&name) || name.starts_with("ssl")
-}
-
-fn is_needed(name: &str) -> bool {
-    !NOT_NEEDED.iter().any(|beginning| name.starts_with(beginning))
-}
-
-pub(super) fn import(block: &[Directive], scope: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
-    for directive in block {
-        match &*directive.name {
-            "server" => server(directive, scope, config),
-            // Servers inherit those that are needed.
-            name if is_converted(name) || is_needed(name) => {}
-            name => config.left_out.count(directive.pos, name),
-        }
-    }
-}
-
+/// A location that forwards MQTT over WebSocket.
 struct Location<'t> {
-    path: String,
-    /// `=`: other locations are for all paths that begin like this.
-    is_exact: bool,
-    scope: BlockScope<'t>,
-    pool: DraftPool,
-    /// The upstream.
-    source: String,
+    statement: &'t Statement,
+    /// The path that the listener gets.
+    path: &'t str,
 }
 
-fn server(server: &Directive, outer: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
-    let scope = outer.within(&server.block);
+/// The modifier and the path of a location.
+fn selector(location: &Statement) -> (&str, &str) {
+    match location.from(1) {
+        [modifier, path] => (modifier, path),
+        _ => location.word(1).split_at(location.word(1).find('/').unwrap_or(0)),
+    }
+}
+
+/// Whether the scheme is `https`, the host, and the path.
+fn split_url(url: &str) -> Option<(bool, &str, &str)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let (host, uri) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    Some((scheme == "https", host, uri))
+}
+
+pub(super) fn server<'t>(
+    server: &'t Statement,
+    definitions: &Definitions<'t>,
+    config: &mut DraftConfig<'_>,
+) {
     let mut notes = Notes::default();
+    let default = Statement::new(server.pos, vec!["listen".to_owned(), "80".to_owned()]);
+    let sockets = listen::sockets(server, Some(&default), &mut notes);
     let locations: Vec<_> =
-        server.block.iter().filter(|directive| directive.name == "location").collect();
-    let mut found =
-        locations.iter().filter_map(|location| websocket(location, &scope, config, &mut notes));
-    let first = found.next();
-    let more = found.count();
-    let Some(location) = first else {
-        let text = "HTTP without MQTT over WebSocket: not converted; leave it to NGINX";
-        notes.explain(server.pos, "server", text);
-        return config.add_comments(notes);
-    };
-    report_conditions(&location.scope, config, &mut notes);
-    if more > 0 {
-        let text = "a listener has one path; write another listener for the others";
-        notes.todo(server.pos, "location", text);
-    }
-    if locations.len() > 1 + more {
-        let text = "has other locations, too: NGINX has to keep this port and forward the WebSocket to tidegate on another one (docs/behind-a-balancer.md)";
-        notes.todo(server.pos, "server", text);
-    }
-    let pool = config.add_pool(&format!("http {}", location.source), location.pool.clone());
-    for directive in scope.all(&["listen"]) {
-        let has_tls = listen::has_tls(directive, &scope);
-        let default_port = if has_tls { 443 } else { 80 };
-        let addresses = match listen::addresses(directive, Some(default_port)) {
-            Ok(addresses) => addresses,
-            Err(why) => {
-                notes.todo(directive.pos, "listen", why);
-                continue;
-            }
-        };
-        for address in addresses {
-            let mut listener = DraftListener {
-                protocol: DraftProtocol::MqttWs,
-                pool: pool.clone(),
-                ..DraftListener::default()
-            };
-            set_path(&mut listener, &location, directive.pos);
-            let mut listener =
-                listen::listener(listener, directive, &address, &location.scope, config);
-            listener.notes.extend(std::mem::take(&mut notes));
-            add(config, listener);
+        server.block.iter().filter(|directive| directive.keyword() == "location").collect();
+    let found = locations.iter().find_map(|location| websocket(server, location, definitions));
+    if let Some(location) = found.filter(|_| !sockets.is_empty()) {
+        listen::add_listeners(sockets, config, |directive, listener, config| {
+            let ledger = definitions.ledger(&[server, location.statement], directive);
+            location.convert(&ledger, definitions, listener, config);
+            location.report_others(&locations, listener);
+            ledger.finish(&mut config.left_out)
+        });
+    } else {
+        config.unconverted_binds.extend(sockets.into_iter().map(|(_, address)| address));
+        if could_be_mqtt(server) {
+            notes.todo(server.pos, "server", "not converted, but it has an include that was not read, or `mqtt` in a form that is not supported");
+        } else {
+            notes.explain(
+                server.pos,
+                "server",
+                "HTTP without MQTT over WebSocket: not converted; leave it to NGINX",
+            );
         }
     }
+    // The comments above cover its other locations, and the directives that the converted one overrides.
+    server.settle();
     config.add_comments(notes);
 }
 
-/// Reports directives that may restrict access to a location, including inherited ones.
-fn report_conditions(scope: &BlockScope<'_>, config: &mut DraftConfig<'_>, notes: &mut Notes) {
-    for directive in scope.each() {
-        let name = &*directive.name;
-        // `auth_basic off`, `satisfy all`
-        let has_effect = !["off", "all"].contains(&directive.argument(0));
-        if is_converted(name) {
-            continue;
-        }
-        if is_needed(name) && has_effect {
-            let text = "has no counterpart on a WebSocket listener: clients that it keeps out are served now";
-            notes.todo(directive.pos, name, text);
-        } else {
-            config.left_out.count(directive.pos, name);
-        }
-    }
+fn could_be_mqtt(directive: &Statement) -> bool {
+    let names_mqtt = is_listed("location proxy_pass", directive.keyword())
+        && directive.words.iter().any(|word| word.contains("mqtt"));
+    names_mqtt || !directive.doubts.is_empty() || directive.block.iter().any(could_be_mqtt)
 }
 
-/// A location that forwards MQTT over WebSocket.
+/// Looks for evidence of MQTT in a location. Its ledger is only for that.
 fn websocket<'t>(
-    location: &'t Directive,
-    outer: &BlockScope<'t>,
-    config: &mut DraftConfig<'_>,
-    notes: &mut Notes,
+    server: &'t Statement,
+    location: &'t Statement,
+    definitions: &Definitions<'t>,
 ) -> Option<Location<'t>> {
-    let scope = outer.within(&location.block);
-    let pass = location.block.iter().find(|directive| directive.name == "proxy_pass")?;
-    let (scheme, rest) = pass.argument(0).split_once("://")?;
-    let (target, uri) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let ProxyTarget::One(target) = scope.variables.target(target, notes) else {
-        return None;
-    };
-    let mut pool = upstream::pool(&target, pass.pos, &scope, &mut config.left_out).ok()?;
-    let path = location.arguments.last().map_or("/", String::as_str);
-    // `~ /mqtt` is a regular expression, and no path.
-    let is_expression = location.argument(0).starts_with('~');
-    let is_mqtt = path.to_ascii_lowercase().contains("mqtt")
-        || uri.contains("mqtt")
-        || pool.ports().iter().any(|port| WEBSOCKET_PORTS.contains(port));
-    let headers = scope.all(&["proxy_set_header"]);
-    let upgrades = headers.iter().any(|header| header.argument(0).eq_ignore_ascii_case("upgrade"));
-    if !is_mqtt || !upgrades {
-        return None;
-    }
-    pool.settings.set("transport", "ws");
-    if scheme == "https" {
-        pool.settings.set("tls", upstream::tls(&scope, &mut pool.notes));
-    }
-    if uri.len() > 1 && uri != path {
-        pool.settings.set("ws.path", uri);
-    }
-    let is_exact = location.argument(0) == "=";
-    let path = if is_expression { format!("~ {path}") } else { path.to_owned() };
-    Some(Location { path, is_exact, scope, pool, source: target })
+    let pass = location.block.iter().find(|directive| directive.keyword() == "proxy_pass")?;
+    let (_, host, uri) = split_url(pass.word(1))?;
+    let ledger = definitions.ledger(&[server, location], pass);
+    let upgrades = ledger
+        .all(&["proxy_set_header"])
+        .iter()
+        .any(|line| line.word(1).eq_ignore_ascii_case("upgrade"));
+    let is_incomplete = !ledger.all(&["include"]).is_empty();
+    let host = choice::substitute(host, &ledger);
+    let pool = upstream::pool(&host, pass.pos, definitions, &mut LeftOutLines::default())
+        .unwrap_or_default();
+    let (modifier, path) = selector(location);
+    let is_mqtt = protocol::is_mqtt_over_websocket(&pool, &format!("{path}{uri}"), upgrades);
+    let path = if path == "/" || modifier.starts_with('~') { "/mqtt" } else { path };
+    (is_mqtt && (upgrades || is_incomplete)).then_some(Location { statement: location, path })
 }
 
-/// Sets `ws.path`, which holds a single path.
-fn set_path(listener: &mut DraftListener, location: &Location<'_>, pos: SourcePos) {
-    let path = &location.path;
-    let what = format!("location {path}");
-    if path == "/" || !path.starts_with('/') {
-        let text = "tidegate only has the path /mqtt, unless ws.path has another";
-        return listener.notes.todo(pos, &what, text);
+impl Location<'_> {
+    fn convert(
+        &self,
+        ledger: &WordLedger<'_>,
+        definitions: &Definitions<'_>,
+        listener: &mut DraftListener,
+        config: &mut DraftConfig<'_>,
+    ) {
+        listener.protocol = DraftProtocol::MqttWs;
+        listener.settings.set("ws.path", self.path);
+        listen::socket(ledger, definitions, listener, config);
+        let (modifier, prefix) = selector(self.statement);
+        let what = format!("location {prefix}");
+        if modifier.starts_with('~')
+            || !prefix.starts_with('/')
+            || (modifier == "=" && prefix != self.path)
+        {
+            listener.notes.add(
+                self.statement.pos,
+                &what,
+                "cannot be converted; write the clients' path into ws.path".to_owned(),
+                NoteLevel::Closes,
+            );
+        } else if prefix != self.path {
+            listener.notes.todo(listener.pos, &what, ONE_PATH);
+        } else if modifier != "=" {
+            listener.notes.explain(listener.pos, &what, protocol::path_prefix_note(prefix));
+        }
+        if let Some(pass) = ledger.last("proxy_pass")
+            && let Some((has_tls, host, uri)) = split_url(pass.value())
+        {
+            let mut settings = upstream::settings(ledger, definitions, has_tls, config);
+            settings.set("transport", "ws");
+            // NGINX replaces the location's part of the path, or all of it if there are variables.
+            let rest =
+                self.path.strip_prefix(prefix).filter(|_| !host.contains('$')).unwrap_or_default();
+            if uri.contains('$') {
+                pass.note(
+                    NoteLevel::Todo,
+                    "proxy_pass",
+                    "brokers get one path for all clients: ws.path of the pool",
+                );
+            } else if !uri.is_empty() && format!("{uri}{rest}") != self.path {
+                settings.set("ws.path", format!("{uri}{rest}"));
+            }
+            headers(ledger, &mut settings);
+            let readable = choice::Readable {
+                connect: false,
+                hello: false,
+                tls: listener.settings.has("tls"),
+            };
+            choice::UpstreamChooser { ledger, definitions, settings: &settings, readable, config }
+                .choose_for(pass, host, listener);
+        }
+        listen::access(ledger, definitions, listener, config);
+        ledger.ignore(|line| match line.keyword() {
+            "auth_basic" | "auth_jwt" | "auth_request" | "limit_req" => line.word(1) == "off",
+            "satisfy" => line.word(1) == "all",
+            keyword => is_listed(NO_EFFECT, keyword),
+        });
     }
-    listener.settings.set("ws.path", path.as_str());
-    if !location.is_exact {
-        listener.notes.explain(pos, &what, protocol::path_prefix_note(path));
+
+    /// Reports the other locations of the server. One that may get the requests for our path closes the listener.
+    fn report_others(&self, all: &[&Statement], listener: &mut DraftListener) {
+        let (own_modifier, own_prefix) = selector(self.statement);
+        for other in all.iter().filter(|other| !std::ptr::eq(**other, self.statement)) {
+            let (modifier, path) = selector(other);
+            let prevails = match modifier {
+                _ if own_modifier == "=" => false,
+                "=" => path == self.path,
+                "~" | "~*" => own_modifier != "^~",
+                _ => self.path.starts_with(path) && path.len() > own_prefix.len(),
+            };
+            if prevails {
+                let text = format!("may get the requests for {} instead", self.path);
+                listener.notes.add(other.pos, "location", text, NoteLevel::Closes);
+            }
+            listener.notes.todo(other.pos, "location", SHARED_PORT);
+        }
     }
 }
 
-/// Adds a listener, or its certificate to the one with the same address: servers of NGINX share a port by their names.
-fn add(config: &mut DraftConfig<'_>, listener: DraftListener) {
-    let Some(first) = config.listener_at(&listener.bind) else {
-        return config.add_listener(listener);
-    };
-    let is_same = first.pool == listener.pool
-        && first.settings.get("ws.path") == listener.settings.get("ws.path");
-    let files = ["tls.cert", "tls.key"].map(|key| listener.settings.get(key).cloned());
-    let ([Some(cert), Some(key)], true) = (files, is_same) else {
-        return config.add_listener(listener);
-    };
-    if first.settings.get("tls.cert") != Some(&cert) {
-        first.settings.append("tls.certificates", vec![pair(cert, key).into()]);
+/// `proxy_set_header`
+fn headers(ledger: &WordLedger<'_>, settings: &mut TomlTable) {
+    for line in ledger.all(&["proxy_set_header"]) {
+        let name = line.word(1).to_ascii_lowercase();
+        if is_listed(OWN_HEADERS, &name) || line.word(2).is_empty() {
+            line.ignore();
+        } else if line.word(2) == format!("$http_{}", name.replace('-', "_")) {
+            line.carry(0..3);
+            settings.append("ws.headers", vec![name.into()]);
+        } else {
+            let text = "brokers get only the headers of the handshake, X-Forwarded-*, and the client's own ones in ws.headers of the pool";
+            line.todo(&format!("proxy_set_header {}", line.word(1)), text);
+        }
     }
 }

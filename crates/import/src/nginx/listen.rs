@@ -1,26 +1,71 @@
 //! `listen`, and what `stream` and `http` have in common for its clients.
 
-use super::scope::BlockScope;
-use super::tree::Directive;
-use crate::access::{self, AccessRules, AccessVerdict, AddressMatch, network_of_line};
-use crate::certificates;
+use super::scope::{self, Definitions};
+use super::tls;
+use crate::access::{AccessRules, AccessVerdict, AddressMatch};
+use crate::ledger::{Line, Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, each_port};
-use crate::note::Notes;
-use crate::protocol::{self, NO_IDLE_TIMEOUT, ProtocolHints};
-use crate::sources::join;
+use crate::note::{NoteLevel, Notes};
+use crate::protocol;
+use crate::ranges::IpRangeSet;
 use crate::time;
-use crate::value::{TomlTable, TomlValue};
+use std::collections::HashSet;
+use tidegate_wire::network::Network;
 
-/// The sockets of a `listen` directive. `default_port` is that of an address without one.
-pub(super) fn addresses(
-    directive: &Directive,
+/// Directives of both kinds of servers that need no counterpart.
+const NO_EFFECT: &str = "access_log error_log limit_conn_log_level map_hash_* open_log_file_cache proxy_next_upstream* \
+    proxy_socket_keepalive resolver_timeout set status_zone tcp_nodelay variables_hash_*";
+
+/// The addresses of a server, each with its `listen`. `default` stands for a missing one in `http`, where the port may be left out, too.
+pub(super) fn sockets<'t>(
+    server: &'t Statement,
+    default: Option<&'t Statement>,
+    notes: &mut Notes,
+) -> Vec<(&'t Statement, String)> {
+    let mut directives: Vec<_> =
+        server.block.iter().filter(|directive| directive.keyword() == "listen").collect();
+    if directives.is_empty() {
+        directives.extend(default);
+    }
+    let mut sockets = Vec::new();
+    for directive in directives {
+        match addresses(directive, default.map(|_| 80)) {
+            Ok(found) => sockets.extend(found.into_iter().map(|address| (directive, address))),
+            Err(why) => notes.todo(directive.pos, "listen", why),
+        }
+    }
+    sockets
+}
+
+/// Adds a listener for each socket. `convert` fills it in, and returns the comments of its ledger.
+pub(super) fn add_listeners<'t>(
+    sockets: Vec<(&'t Statement, String)>,
+    config: &mut DraftConfig<'_>,
+    convert: impl Fn(&'t Statement, &mut DraftListener, &mut DraftConfig<'_>) -> Notes,
+) {
+    // Most comments are about the server, so only its first listener gets them.
+    let mut seen = HashSet::new();
+    for (directive, bind) in sockets {
+        let origin = format!("listen {}", directive.word(1));
+        let mut listener =
+            DraftListener { pos: directive.pos, origin, bind, ..DraftListener::default() };
+        let notes = convert(directive, &mut listener, config);
+        listener.notes.extend(notes);
+        listener.notes.drop_repeated(&mut seen);
+        config.add_listener(listener);
+    }
+}
+
+fn addresses(
+    directive: &Statement,
     default_port: Option<u16>,
 ) -> Result<Vec<String>, &'static str> {
-    let text = directive.argument(0);
+    let has = |wanted: &str| directive.words.iter().any(|word| word == wanted);
+    let text = directive.word(1);
     if text.starts_with("unix:") {
         return Err("a Unix socket; tidegate only listens on TCP");
     }
-    if directive.has("udp") || directive.has("quic") {
+    if has("udp") || has("quic") {
         return Err("UDP and QUIC are not supported");
     }
     let is_port = |text: &str| {
@@ -34,7 +79,7 @@ pub(super) fn addresses(
     };
     let hosts = match host {
         "*" | "" => vec!["0.0.0.0"],
-        "[::]" if directive.parameter("ipv6only") == Some("off") => vec!["0.0.0.0", "[::]"],
+        "[::]" if has("ipv6only=off") => vec!["0.0.0.0", "[::]"],
         "localhost" => vec!["127.0.0.1"],
         host => vec![host],
     };
@@ -43,252 +88,198 @@ pub(super) fn addresses(
     each_port(&hosts, range.ok_or("not a port")?)
 }
 
-pub(super) fn has_tls(directive: &Directive, scope: &BlockScope<'_>) -> bool {
-    directive.has("ssl") || scope.is_on("ssl")
-}
-
-/// Completes the listener of a socket, which has its pools and, for WebSocket, its protocol.
-pub(super) fn listener(
-    mut listener: DraftListener,
-    directive: &Directive,
-    address: &str,
-    scope: &BlockScope<'_>,
-    config: &mut DraftConfig<'_>,
-) -> DraftListener {
-    let has_tls = has_tls(directive, scope);
-    let is_web = listener.protocol == DraftProtocol::MqttWs;
-    listener.pos = directive.pos;
-    listener.origin = format!("listen {}", directive.argument(0));
-    address.clone_into(&mut listener.bind);
-    if !is_web {
-        let reads_connect = scope.is_on("mqtt_preread") || scope.is_on("mqtt");
-        let hints =
-            ProtocolHints { reads_connect, terminates_tls: has_tls, ..ProtocolHints::default() };
-        protocol::set(&mut listener, "listen", &hints, config);
-    }
-    listener.name = protocol::listener_name(listener.protocol, address, has_tls);
-    if has_tls {
-        let tls = tls(scope, &mut listener);
+/// The parameters of `listen`, and TLS.
+pub(super) fn socket(
+    ledger: &WordLedger<'_>,
+    definitions: &Definitions<'_>,
+    listener: &mut DraftListener,
+    config: &DraftConfig<'_>,
+) {
+    let Some(line) = ledger.last("listen") else { return };
+    line.value();
+    if scope::parameter(line, "ssl").is_some() | scope::is_on(ledger, "ssl") {
+        let mut tls = tls::settings(line, ledger, definitions, config.sources.files());
+        // WebSocket needs HTTP/1.1, which is the default there. The default for MQTT refuses clients that only offer another protocol.
+        if listener.protocol != DraftProtocol::MqttWs {
+            let alpn = ledger.last("ssl_alpn").inspect(|line| line.carry_all());
+            tls.set("alpn", alpn.map(|line| line.from(1).to_vec()).unwrap_or_default());
+        }
         listener.settings.set("tls", tls);
-    }
-    socket(&mut listener, directive, scope);
-    if is_web {
-        forwarded(&mut listener, scope);
+        scope::ignore_parameters(line, "http2");
     } else {
-        timeouts(&mut listener, scope, config);
+        ledger.ignore(|line| {
+            line.keyword().starts_with("ssl_")
+                && line.keyword() != "ssl_preread"
+                && !demands_tls(line, listener)
+        });
     }
-    limits(&mut listener, scope);
-    if !is_web {
-        connect(&mut listener, scope);
-    }
-    let base = listener.name.clone();
-    access::apply(&rules(scope), &base, &mut listener, config);
-    listener
+    let backlog = scope::parameter(line, "backlog").and_then(|text| text.parse::<u64>().ok());
+    listener.settings.set_some("backlog", backlog.map(|backlog| backlog.clamp(1, 65_535)));
+    let idle = scope::parameter(line, "so_keepalive").and_then(|text| text.split(':').next());
+    listener.settings.set_time("tcp_keepalive", idle.and_then(time::nginx));
+    scope::ignore_parameters(
+        line,
+        "bind default default_server deferred fastopen ipv6only rcvbuf reuseport sndbuf",
+    );
 }
 
-/// Parameters of `listen`, and PROXY headers of balancers in front.
-fn socket(listener: &mut DraftListener, directive: &Directive, scope: &BlockScope<'_>) {
-    if directive.has("proxy_protocol") {
-        let from = trusted(scope);
-        if from.is_empty() {
-            listener.accept_proxy("proxy_protocol");
-        } else {
-            listener.settings.set("accept_proxy.from", from);
+/// Whether a directive may refuse clients on a port without TLS. That depends on the release of NGINX.
+fn demands_tls(line: &Statement, listener: &DraftListener) -> bool {
+    listener.protocol == DraftProtocol::MqttWs
+        && line.keyword() == "ssl_verify_client"
+        && line.word(1) == "on"
+}
+
+/// Completes a listener that has its protocol and its pools: its name, limits, rules, and the balancers in front.
+pub(super) fn access(
+    ledger: &WordLedger<'_>,
+    definitions: &Definitions<'_>,
+    listener: &mut DraftListener,
+    config: &mut DraftConfig<'_>,
+) {
+    listener.name =
+        protocol::listener_name(listener.protocol, &listener.bind, listener.settings.has("tls"));
+    let mut rules = AccessRules::default();
+    for line in ledger.all(&["allow", "deny"]) {
+        let verdict =
+            if line.keyword() == "allow" { AccessVerdict::Accept } else { AccessVerdict::Refuse };
+        if let Some(set) = addresses_of(line) {
+            rules.add(verdict, AddressMatch::new(set));
         }
     }
-    let backlog = directive.parameter("backlog").and_then(|text| text.parse::<u64>().ok());
-    listener.settings.set_some("backlog", backlog.map(|backlog| backlog.clamp(1, 65_535)));
-    let idle = directive.parameter("so_keepalive").and_then(|text| text.split(':').next());
-    listener.settings.set_time("tcp_keepalive", idle.and_then(time::nginx));
+    limits(ledger, definitions, listener);
+    rules.limited = listener.settings.has("max_connections_per_address").then(IpRangeSet::all);
+    let by_address = rules.limited.is_some()
+        || !rules.refused().is_empty()
+        || listener.rules.iter().any(|rule| rule.has("address"));
+    let sends_address = listener
+        .pool_names()
+        .iter()
+        .any(|name| config.pool(name).is_some_and(|pool| pool.settings.has("proxy_protocol")));
+    balancers(ledger, listener, by_address, sends_address);
+    rules.apply(&listener.name.clone(), listener, config);
+    ledger.ignore(|line| is_listed(NO_EFFECT, line.keyword()));
 }
 
-/// `set_real_ip_from`
-fn trusted(scope: &BlockScope<'_>) -> Vec<String> {
-    let from = scope.all(&["set_real_ip_from"]);
-    let addresses = from.iter().map(|directive| directive.argument(0));
-    addresses.filter(|address| *address != "unix:").map(str::to_owned).collect()
+/// Carries over the addresses of `allow`, `deny` or `set_real_ip_from`.
+fn addresses_of(line: &Line<'_>) -> Option<IpRangeSet> {
+    let set = match line.value() {
+        "all" => Some(IpRangeSet::all()),
+        "unix:" => Some(IpRangeSet::default()),
+        text => network(text).map(|network| IpRangeSet::new([network])),
+    };
+    if set.is_none() {
+        line.close(
+            &format!("{} {}", line.keyword(), line.word(1)),
+            "tidegate cannot read this address",
+        );
+    }
+    set
 }
 
-/// `real_ip_header` of balancers in front.
-fn forwarded(listener: &mut DraftListener, scope: &BlockScope<'_>) {
-    let from = trusted(scope);
-    let header = scope.value("real_ip_header").unwrap_or("X-Real-IP").to_ascii_lowercase();
-    if from.is_empty() || header == "proxy_protocol" {
+/// NGINX reads numbers with leading zeros as decimal, and does not compare IPv4 clients with mapped IPv6 addresses.
+pub(super) fn network(text: &str) -> Option<Network> {
+    if text.contains(':') {
+        return text.parse::<Network>().ok().filter(|network| network.first().is_ipv6());
+    }
+    let (address, prefix) = text.split_once('/').unwrap_or((text, "32"));
+    let numbers: Vec<u8> =
+        address.split('.').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+    let prefix = prefix.parse::<u8>().ok().filter(|prefix| *prefix <= 32)?;
+    Some(Network::containing(<[u8; 4]>::try_from(numbers).ok()?.into(), prefix, 128))
+}
+
+/// PROXY headers and `real_ip_header`. `by_address`: the client's address decides here; `sends_address`: the brokers get it.
+fn balancers(
+    ledger: &WordLedger<'_>,
+    listener: &mut DraftListener,
+    by_address: bool,
+    sends_address: bool,
+) {
+    let Some(listen) = ledger.last("listen") else { return };
+    let sets: Vec<_> =
+        ledger.all(&["set_real_ip_from"]).into_iter().filter_map(addresses_of).collect();
+    let trusted = IpRangeSet::union(&sets);
+    let default =
+        if listener.protocol == DraftProtocol::MqttWs { "x-real-ip" } else { "proxy_protocol" };
+    let header = ledger.value("real_ip_header").unwrap_or(default).to_ascii_lowercase();
+    scope::flag(ledger, "real_ip_recursive");
+    if !trusted.is_empty() && header != "proxy_protocol" {
+        listener.settings.set("trust_forwarded.from", trusted.texts());
+        listener.settings.set_some(
+            "trust_forwarded.header",
+            Some(&*header).filter(|header| *header != "x-forwarded-for"),
+        );
+        if by_address {
+            let text = "tidegate may take another address from this header than NGINX, and rules or limits depend on it";
+            listen.note(NoteLevel::Closes, "real_ip_header", text);
+        }
+    }
+    if scope::parameter(listen, "proxy_protocol").is_none() {
         return;
     }
-    listener.settings.set("trust_forwarded.from", from);
-    if header != "x-forwarded-for" {
-        listener.settings.set("trust_forwarded.header", header);
-    }
-}
-
-fn timeouts(listener: &mut DraftListener, scope: &BlockScope<'_>, config: &mut DraftConfig<'_>) {
-    if listener.protocol != DraftProtocol::Mqtt {
-        return listener.settings.set_time("idle_timeout", scope.time("proxy_timeout"));
-    }
-    listener.settings.set_time("preface_timeout", scope.time("preread_timeout"));
-    if let Some(directive) = scope.get("proxy_timeout") {
-        config.notes.explain(directive.pos, "proxy_timeout", NO_IDLE_TIMEOUT);
+    let everyone = if listener.bind.starts_with('[') { "::/0" } else { "0.0.0.0/0" };
+    let is_all = IpRangeSet::new(network(everyone)).without(&trusted).is_empty();
+    if trusted.is_empty() || header != "proxy_protocol" {
+        listener.settings.set("accept_proxy.from", vec!["0.0.0.0/0", "::/0"]);
+        let (level, text) = if by_address {
+            (
+                NoteLevel::Closes,
+                "without set_real_ip_from, the rules of NGINX test the balancer in front, but those of tidegate the address in the PROXY header",
+            )
+        } else {
+            (
+                NoteLevel::Todo,
+                "NGINX ignored the address in the header, but here whoever connects can claim any; write only the balancers in front into accept_proxy.from",
+            )
+        };
+        listen.note(level, "proxy_protocol", text);
+    } else if is_all {
+        listener.accept_proxy("proxy_protocol");
+    } else if by_address || sends_address {
+        listener.settings.set("accept_proxy.from", trusted.texts());
+        let text = "NGINX refuses all clients without a PROXY header; tidegate serves them if they are not in accept_proxy.from, so let only the balancers reach this port";
+        listen.note(NoteLevel::Closes, "proxy_protocol", text);
+    } else {
+        listener.settings.set("accept_proxy.from", vec!["0.0.0.0/0", "::/0"]);
+        let text = format!(
+            "all clients need a header, as before, but they can claim any address; accept_proxy.from = {:?} prevents that, and lets other hosts connect without one",
+            trusted.texts()
+        );
+        listen.note(NoteLevel::Todo, "proxy_protocol", text);
     }
 }
 
 /// `limit_conn ZONE NUMBER`
-fn limits(listener: &mut DraftListener, scope: &BlockScope<'_>) {
-    for limit in scope.all(&["limit_conn"]) {
-        let zone = format!("zone={}:", limit.argument(0));
-        let zones = scope.all(&["limit_conn_zone"]);
-        let zone = zones.iter().find(|directive| directive.argument(1).starts_with(&zone));
-        let key = zone.map_or("", |zone| zone.argument(0));
-        let key = match key {
-            "$binary_remote_addr" | "$remote_addr" => "max_connections_per_address",
-            "$server_name" | "$server_addr" | "$server_port" => "max_connections",
-            _ => {
-                let text = "only connections per address, and of a listener, can be limited";
-                listener.notes.todo(limit.pos, "limit_conn", text);
-                continue;
-            }
+fn limits(ledger: &WordLedger<'_>, definitions: &Definitions<'_>, listener: &mut DraftListener) {
+    let mut found = Vec::new();
+    for line in ledger.all(&["limit_conn"]) {
+        let zone = definitions.zones.get(line.word(1));
+        let key = match zone.map(|zone| zone.word(1)) {
+            Some("$binary_remote_addr" | "$remote_addr") => Some("max_connections_per_address"),
+            Some("$server_name" | "$server_addr" | "$server_port") => Some("max_connections"),
+            _ => None,
         };
-        if let Ok(most @ 1..) = limit.argument(1).parse::<u64>() {
-            listener.settings.set(key, most);
-        }
-    }
-}
-
-/// `mqtt_set_connect` of NGINX Plus.
-fn connect(listener: &mut DraftListener, scope: &BlockScope<'_>) {
-    for directive in scope.all(&["mqtt_set_connect"]) {
-        let key = match directive.argument(0) {
-            "clientid" => "client_id",
-            field => field,
-        };
-        let value = directive.argument(1);
-        let template = match value {
-            "$ssl_client_serial" => "{serial}",
-            "$remote_addr" => "{address}",
-            "$ssl_server_name" => "{sni}",
-            "$mqtt_preread_clientid" => "{client_id}",
-            "$mqtt_preread_username" => "{username}",
-            value if !value.contains('$') => value,
-            _ => {
-                let text = "mqtt.rewrite has other variables: {cn}, {serial}, {sni}, {address} (docs/configuration.md)";
-                listener.notes.todo(directive.pos, "mqtt_set_connect", text);
-                continue;
-            }
-        };
-        listener.settings.set(&format!("mqtt.rewrite.{key}"), template);
-    }
-}
-
-/// `allow` and `deny`. The first match decides.
-fn rules(scope: &BlockScope<'_>) -> AccessRules {
-    let mut rules = AccessRules::new();
-    for directive in scope.all(&["allow", "deny"]) {
-        let verdict =
-            if directive.name == "allow" { AccessVerdict::Accept } else { AccessVerdict::Refuse };
-        let addresses = match directive.argument(0) {
-            "all" => AddressMatch::everyone(),
-            text => AddressMatch {
-                networks: network_of_line(text).into_iter().collect(),
-                ..AddressMatch::default()
-            },
-        };
-        rules.push((verdict, addresses));
-    }
-    rules
-}
-
-/// The keys of `tls`.
-fn tls(scope: &BlockScope<'_>, listener: &mut DraftListener) -> TomlTable {
-    let notes = &mut listener.notes;
-    let mut tls = TomlTable::default();
-    certificate(&mut tls, scope, notes);
-    client_auth(&mut tls, scope, notes);
-    if let Some(directive) = scope.get("ssl_protocols") {
-        let old = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
-        if old.iter().any(|version| directive.has(version)) {
-            certificates::report_old_versions(notes, directive.pos);
-        } else if directive.has("TLSv1.3") && !directive.has("TLSv1.2") {
-            tls.set("min_version", "1.3");
-        }
-    }
-    let ciphers = scope.get("ssl_ciphers").map(|directive| (directive.pos, directive.argument(0)));
-    certificates::ciphers(&mut tls, notes, ciphers, None);
-    if let Some(directive) = scope.get("ssl_ecdh_curve") {
-        certificates::groups(&mut tls, notes, directive.pos, directive.argument(0));
-    }
-    if scope.value("ssl_prefer_server_ciphers") == Some("off") {
-        tls.set("cipher_order", "client");
-    }
-    tls.set_time("handshake_timeout", scope.time("ssl_handshake_timeout"));
-    match scope.get("ssl_alpn") {
-        // WebSocket needs HTTP/1.1, which is the default here.
-        _ if listener.protocol == DraftProtocol::MqttWs => {}
-        Some(directive) => tls.set("alpn", directive.arguments.clone()),
-        // The default refuses clients that only offer another protocol, and NGINX serves them.
-        None => tls.set("alpn", Vec::<TomlValue>::new()),
-    }
-    let without_passphrase = "keys have to be without a passphrase: openssl pkey -in OLD -out NEW";
-    for (name, text) in [
-        ("ssl_password_file", without_passphrase),
-        ("ssl_conf_command", "has no counterpart"),
-        ("ssl_ocsp", "has no counterpart"),
-        ("ssl_engine", "has no counterpart"),
-    ] {
-        if let Some(directive) = scope.get(name) {
-            notes.todo(directive.pos, name, text);
-        }
-    }
-    if !tls.has("cert") {
-        let text = "there is no ssl_certificate for this server; write cert and key";
-        notes.todo(listener.pos, "ssl", text);
-    }
-    tls
-}
-
-/// One pair, or one for each kind of key.
-fn certificate(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut Notes) {
-    let keys = scope.all(&["ssl_certificate_key"]);
-    let mut more = Vec::new();
-    for (index, directive) in scope.all(&["ssl_certificate"]).into_iter().enumerate() {
-        let key = keys.get(index).copied().unwrap_or(directive);
-        let paths = [directive.argument(0), key.argument(0)];
-        if paths.iter().any(|path| path.contains('$') || path.starts_with("data:")) {
-            let text = "a path with variables; cert_dir reads all certificates of a folder, and clients get the one for their server name";
-            notes.todo(directive.pos, "ssl_certificate", text);
+        let (Some(zone), Some(key), Ok(most @ 1..)) = (zone, key, line.word(2).parse::<u64>())
+        else {
+            line.close(
+                "limit_conn",
+                "only connections per address, and of a listener, can be limited",
+            );
             continue;
+        };
+        zone.settle();
+        line.carry(0..3);
+        found.push((most, key));
+        if zone.word(1) != "$server_port" {
+            listener.counters.push(format!("zone {}", line.word(1)));
         }
-        let [certificate, key] = paths.map(|path| join(scope.folder, path));
-        let pair = certificates::pair(certificate, key);
-        if tls.has("cert") {
-            more.push(pair.into());
-        } else {
-            tls.extend(pair);
-        }
     }
-    tls.append("certificates", more);
-}
-
-fn client_auth(tls: &mut TomlTable, scope: &BlockScope<'_>, notes: &mut Notes) {
-    let Some(directive) = scope.get("ssl_verify_client") else {
-        return;
-    };
-    let verify = directive.argument(0);
-    if !["on", "optional", "optional_no_ca"].contains(&verify) {
-        return;
+    // The lowest comes last.
+    found.sort_unstable();
+    for (most, key) in found.into_iter().rev() {
+        listener.settings.set(key, most);
     }
-    let authority = scope.path("ssl_client_certificate");
-    match authority.or_else(|| scope.path("ssl_trusted_certificate")) {
-        Some(authority) => tls.set("client_ca", authority),
-        None => notes.todo(directive.pos, "ssl_verify_client", "there is no CA; write client_ca"),
-    }
-    if verify != "on" {
-        tls.set("client_auth", "optional");
-    }
-    if verify == "optional_no_ca" {
-        let text = "clients with a certificate of another CA are refused";
-        notes.todo(directive.pos, "optional_no_ca", text);
-    }
-    tls.set_some("crl", scope.path("ssl_crl"));
 }
 
 #[cfg(test)]
@@ -309,8 +300,8 @@ mod tests {
             ("1-65535", Err("too many ports; write a listener for each that you need")),
             ("53 udp", Err("UDP and QUIC are not supported")),
         ] {
-            let arguments = text.split(' ').map(str::to_owned).collect();
-            let directive = Directive { arguments, ..Directive::default() };
+            let words = format!("listen {text}").split(' ').map(str::to_owned).collect();
+            let directive = Statement::new(crate::note::SourcePos::default(), words);
             let found = addresses(&directive, Some(80)).map(|found| found.join(" "));
             assert_eq!(found.as_deref().map_err(|why| *why), expected, "{text}");
         }

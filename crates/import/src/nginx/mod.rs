@@ -7,15 +7,19 @@ mod http;
 mod listen;
 mod scope;
 mod stream;
+mod tls;
 mod tree;
 mod upstream;
-mod variable;
 
+use crate::ledger::{Statement, is_listed, report_unsettled};
 use crate::model::DraftConfig;
+use crate::note::Notes;
 use crate::sources::{ImportError, folder_of};
-use scope::BlockScope;
-use tree::Directive;
-use variable::Variables;
+use scope::Definitions;
+
+/// Directives about the processes of NGINX.
+const NO_EFFECT: &str = "daemon debug_points env error_log events load_module lock_file master_process pcre_jit pid ssl_engine thread_pool \
+    timer_resolution user worker_* working_directory";
 
 /// Converts a file and what it includes. For a fragment without `stream` or `http` around it, the kind is guessed from its content.
 pub(crate) fn import(
@@ -25,45 +29,64 @@ pub(crate) fn import(
 ) -> Result<(), ImportError> {
     let main = config.sources.name(file).to_owned();
     let folder = folder_of(&main);
-    let directives = tree::read(&main, file, text, &mut config.sources, &mut config.notes)?;
-    let has = |block: &[Directive], names: &[&str]| {
-        block.iter().any(|directive| names.contains(&&*directive.name))
+    let mut directives = tree::read(&main, file, text, &mut config.sources)?;
+    let has = |block: &[Statement], names| {
+        block.iter().any(|directive| is_listed(names, directive.keyword()))
     };
-    if has(&directives, &["server", "upstream"]) {
-        let inner = ["location", "server_name", "root", "return"];
-        let is_http = directives.iter().any(|directive| has(&directive.block, &inner));
-        import_block(&directives, is_http, folder, config);
-        return Ok(());
+    if let Some(pos) =
+        directives.first().map(|first| first.pos).filter(|_| has(&directives, "listen"))
+    {
+        let mut server = Statement::new(pos, vec!["server".to_owned()]);
+        server.block = directives;
+        directives = vec![server];
     }
-    for directive in &directives {
-        match &*directive.name {
-            name @ ("stream" | "http") => {
-                import_block(&directive.block, name == "http", folder, config);
-            }
-            "worker_processes" => match directive.argument(0).parse::<u64>() {
-                Ok(workers @ 1..) => config.global.set("instance.workers", workers.min(1024)),
-                _ => config.left_out.count(directive.pos, "worker_processes"),
-            },
-            _ => leave_out(directive, config),
+    if has(&directives, "server upstream") && !has(&directives, "stream http") {
+        let is_http = directives.iter().any(|directive| has(&directive.block, "location root"));
+        import_block(&directives, is_http, folder, config);
+    } else {
+        for directive in &directives {
+            top_level(directive, folder, config);
         }
     }
+    report_unsettled(&directives, &mut config.notes);
     Ok(())
 }
 
-fn import_block(block: &[Directive], is_http: bool, folder: &str, config: &mut DraftConfig<'_>) {
-    let mut variables = Variables::default();
-    variables.add(block);
-    let upstreams = block.iter().filter(|directive| directive.name == "upstream");
-    let upstreams = upstreams.map(|directive| (directive.argument(0), directive)).collect();
-    let outside =
-        BlockScope { levels: Vec::new(), upstreams: &upstreams, variables: &variables, folder };
-    let import = if is_http { http::import } else { stream::import };
-    import(block, &outside.within(block), config);
+fn top_level(directive: &Statement, folder: &str, config: &mut DraftConfig<'_>) {
+    match (directive.keyword(), directive.word(1).parse::<u64>()) {
+        (name @ ("stream" | "http"), _) => {
+            import_block(&directive.block, name == "http", folder, config);
+            report_unsettled(&directive.block, &mut config.notes);
+            directive.settle();
+        }
+        ("worker_processes", Ok(workers @ 1..)) => {
+            config.global.set("instance.workers", workers.min(1024));
+            directive.settle();
+        }
+        (name, _) if is_listed(NO_EFFECT, name) => directive.leave_out(&mut config.left_out),
+        _ => {}
+    }
 }
 
-fn leave_out(directive: &Directive, config: &mut DraftConfig<'_>) {
-    config.left_out.count(directive.pos, &directive.name);
-    for inner in &directive.block {
-        leave_out(inner, config);
+fn import_block(block: &[Statement], is_http: bool, folder: &str, config: &mut DraftConfig<'_>) {
+    let definitions = Definitions::new(block, folder);
+    for server in block.iter().filter(|directive| directive.keyword() == "server") {
+        let convert = if is_http { http::server } else { stream::server };
+        convert(server, &definitions, config);
     }
+    let mut notes = Notes::default();
+    for directive in block.iter().filter(|directive| directive.keyword() != "server") {
+        if directive.keyword() == "upstream" && !directive.is_settled() {
+            notes.explain(
+                directive.pos,
+                directive.word(1),
+                "no listener above uses this upstream, so it is left out",
+            );
+            directive.settle();
+        } else if directive.doubts.is_empty() && !directive.is_settled() {
+            // The ledgers have seen all directives that a converted server inherits or refers to.
+            directive.leave_out(&mut config.left_out);
+        }
+    }
+    config.add_comments(notes);
 }

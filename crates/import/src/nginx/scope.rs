@@ -1,89 +1,118 @@
-//! Directives of a block and of those around it: the innermost level that has one decides.
+//! Which directives apply to a server or a location: the innermost block that has one decides.
 
-use super::tree::Directive;
-use super::variable::Variables;
+use crate::ledger::{Line, Statement, WordLedger, is_listed};
+use crate::note::NoteLevel;
 use crate::sources::join;
 use crate::time;
 use std::collections::{HashMap, HashSet};
-use std::rc::Rc;
 
-/// The directives of a block by name.
-type Level<'t> = Rc<HashMap<&'t str, Vec<&'t Directive>>>;
+/// Directives that others refer to by name, and blocks that are converted by themselves.
+const DEFINITIONS: &str = "geo js_set limit_conn_zone limit_req_zone location log_format map match server split_clients upstream";
 
-pub(super) type Upstreams<'t> = HashMap<&'t str, &'t Directive>;
+/// Directives that apply on every level, or stand for unknown ones.
+const NEVER_OVERRIDDEN: &str = "break if include return rewrite set";
 
-/// What applies to a block.
-#[derive(Clone)]
-pub(super) struct BlockScope<'t> {
-    /// From the innermost outwards.
-    pub(super) levels: Vec<Level<'t>>,
-    pub(super) upstreams: &'t Upstreams<'t>,
-    pub(super) variables: &'t Variables<'t>,
+/// What a `stream` or `http` block has for all of its servers.
+pub(super) struct Definitions<'t> {
+    inherited: Vec<&'t Statement>,
+    pub(super) upstreams: HashMap<&'t str, &'t Statement>,
+    /// By name, with the dollar sign.
+    pub(super) variables: HashMap<&'t str, &'t Statement>,
+    /// `limit_conn_zone` by name.
+    pub(super) zones: HashMap<&'t str, &'t Statement>,
     /// Paths are relative to it.
-    pub(super) folder: &'t str,
+    folder: &'t str,
 }
 
-impl<'t> BlockScope<'t> {
-    pub(super) fn within(&self, block: &'t [Directive]) -> Self {
-        let mut level: HashMap<&str, Vec<&Directive>> = HashMap::new();
+impl<'t> Definitions<'t> {
+    pub(super) fn new(block: &'t [Statement], folder: &'t str) -> Self {
+        let (mut upstreams, mut variables, mut zones) =
+            (HashMap::new(), HashMap::new(), HashMap::new());
         for directive in block {
-            level.entry(&directive.name).or_default().push(directive);
-        }
-        let outer = self.levels.iter().map(Rc::clone);
-        Self { levels: std::iter::once(Rc::new(level)).chain(outer).collect(), ..self.clone() }
-    }
-
-    /// All of the innermost level that has one of these names, in their order.
-    pub(super) fn all(&self, names: &[&str]) -> Vec<&'t Directive> {
-        for level in &self.levels {
-            let found = names.iter().filter_map(|name| level.get(name)).flatten();
-            let mut found: Vec<_> = found.copied().collect();
-            if !found.is_empty() {
-                // All are items of one block, so their addresses are in its order. Line numbers are not enough: `deny` and `allow` may
-                // share a line.
-                found.sort_by_key(|directive| std::ptr::from_ref(*directive));
-                return found;
-            }
-        }
-        Vec::new()
-    }
-
-    /// All directives in effect: for each name, the innermost ones. `if`, `return` and `rewrite` apply on every level.
-    pub(super) fn each(&self) -> Vec<&'t Directive> {
-        let mut seen = HashSet::new();
-        let mut found = Vec::new();
-        for level in &self.levels {
-            for (name, directives) in &**level {
-                if seen.insert(*name) || ["if", "return", "rewrite"].contains(name) {
-                    found.extend(directives.iter().copied());
+            match directive.keyword() {
+                "upstream" => upstreams.insert(directive.word(1), directive),
+                "js_set" => variables.insert(directive.word(1), directive),
+                "map" | "split_clients" | "geo" => {
+                    variables.insert(directive.word(directive.words.len() - 1), directive)
                 }
-            }
+                "limit_conn_zone" => {
+                    let zone = directive
+                        .words
+                        .iter()
+                        .find_map(|word| word.strip_prefix("zone=")?.split(':').next());
+                    zones.insert(zone.unwrap_or_default(), directive)
+                }
+                _ => None,
+            };
         }
-        // Directives on the same line are sorted by name.
-        found.sort_by(|one, other| (one.pos, &one.name).cmp(&(other.pos, &other.name)));
-        found
+        let inherited =
+            block.iter().filter(|directive| !is_listed(DEFINITIONS, directive.keyword())).collect();
+        Self { inherited, upstreams, variables, zones, folder }
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&'t Directive> {
-        self.levels.iter().find_map(|level| level.get(name)?.last().copied())
+    /// The directives in effect within these blocks, of which the outermost comes first. Of the `listen` directives, only `listen` is one.
+    pub(super) fn ledger(&self, blocks: &[&'t Statement], listen: &'t Statement) -> WordLedger<'t> {
+        let group = |directive: &&'t Statement| match directive.keyword() {
+            "deny" => "allow",
+            keyword => keyword,
+        };
+        let mut lines = self.inherited.clone();
+        for (depth, block) in blocks.iter().enumerate() {
+            // Locations within a location would take some of its requests.
+            let is_own = |directive: &&Statement| {
+                directive.keyword() != "listen" && (depth > 0 || directive.keyword() != "location")
+            };
+            let own: Vec<_> = block.block.iter().filter(is_own).collect();
+            let mut overriding: HashSet<_> = own.iter().map(group).collect();
+            overriding.retain(|keyword| !is_listed(NEVER_OVERRIDDEN, keyword));
+            lines.retain(|directive| !overriding.contains(group(directive)));
+            lines.extend(own);
+        }
+        WordLedger::new([listen].into_iter().chain(lines))
     }
 
-    /// The first argument.
-    pub(super) fn value(&self, name: &str) -> Option<&'t str> {
-        self.get(name).map(|directive| directive.argument(0))
+    /// Carries over a directive with the path of a file. Paths with variables stay open.
+    pub(super) fn path(&self, line: &Line<'_>) -> Option<String> {
+        let is_file = !line.word(1).contains('$') && !is_listed("data:* engine:*", line.word(1));
+        is_file.then(|| join(self.folder, line.value()))
     }
+}
 
-    /// The same as a path.
-    pub(super) fn path(&self, name: &str) -> Option<String> {
-        self.value(name).map(|path| join(self.folder, path))
+/// Carries over a directive with `on` or `off`. With another value it stays open.
+pub(super) fn flag(ledger: &WordLedger<'_>, name: &str) -> Option<bool> {
+    let line = ledger.last(name).filter(|line| is_listed("on off", line.word(1)))?;
+    Some(line.value() == "on")
+}
+
+pub(super) fn is_on(ledger: &WordLedger<'_>, name: &str) -> bool {
+    flag(ledger, name) == Some(true)
+}
+
+/// Carries over a directive with a time, in milliseconds.
+pub(super) fn duration(ledger: &WordLedger<'_>, name: &str) -> Option<u64> {
+    let line = ledger.last(name)?;
+    let time = time::nginx(line.value());
+    if time.is_none() {
+        line.note(NoteLevel::Todo, name, "the time cannot be read");
     }
+    time
+}
 
-    /// The same in milliseconds.
-    pub(super) fn time(&self, name: &str) -> Option<u64> {
-        time::nginx(self.value(name)?)
-    }
+/// Carries over a parameter such as `backup` or `weight=5`, and returns its value.
+pub(super) fn parameter<'t>(line: &Line<'t>, name: &str) -> Option<&'t str> {
+    let words = line.statement.words.iter().enumerate().skip(1);
+    let found = words.filter_map(|(index, word)| {
+        let (own, value) = word.split_once('=').unwrap_or((word, ""));
+        (own == name).then(|| line.carry(index..index + 1)).map(|()| value)
+    });
+    found.fold(None, |_, last| Some(last))
+}
 
-    pub(super) fn is_on(&self, name: &str) -> bool {
-        self.value(name) == Some("on")
+/// Marks the parameters of a list as without effect.
+pub(super) fn ignore_parameters(line: &Line<'_>, list: &str) {
+    for (index, word) in line.words.iter().enumerate().skip(1) {
+        if is_listed(list, word.split('=').next().unwrap_or_default()) {
+            line.ignore_words(index..index + 1);
+        }
     }
 }

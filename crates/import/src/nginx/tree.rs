@@ -1,10 +1,11 @@
 //! Directives and blocks of nginx.conf, with the files that it includes.
 
-use crate::note::{Notes, SourcePos};
+use crate::ledger::Statement;
+use crate::note::SourcePos;
 use crate::sources::{ImportError, InputFiles, folder_of, join};
+use glob::{MatchOptions, Pattern};
 use std::iter::Peekable;
 use std::str::Chars;
-use tidegate_wire::mqtt::Pattern;
 
 /// Maximum nesting depth of blocks; NGINX itself allows fewer.
 const DEPTH_MAX: usize = 32;
@@ -12,36 +13,8 @@ const DEPTH_MAX: usize = 32;
 /// Maximum nesting depth of includes.
 const INCLUDES_MAX: usize = 16;
 
-/// Included files that are irrelevant for an MQTT load balancer, and are rarely copied along.
-const IGNORED_INCLUDES: [&str; 4] =
-    ["mime.types", "_params", "modules-enabled/*.conf", "modules/*.conf"];
-
-/// `name argument...;` or `name argument... { ... }`
-#[derive(Clone, Debug, Default)]
-pub(super) struct Directive {
-    pub(super) pos: SourcePos,
-    pub(super) name: String,
-    pub(super) arguments: Vec<String>,
-    /// Empty without a block.
-    pub(super) block: Vec<Self>,
-}
-
-impl Directive {
-    /// Empty if there is none.
-    pub(super) fn argument(&self, index: usize) -> &str {
-        self.arguments.get(index).map_or("", String::as_str)
-    }
-
-    /// The value of an argument such as `weight=5`.
-    pub(super) fn parameter(&self, name: &str) -> Option<&str> {
-        let mut arguments = self.arguments.iter();
-        arguments.find_map(|argument| argument.strip_prefix(name)?.strip_prefix('='))
-    }
-
-    pub(super) fn has(&self, word: &str) -> bool {
-        self.arguments.iter().any(|argument| argument == word)
-    }
-}
+/// Maximum number of paths that a pattern stands for.
+const MATCHES_MAX: usize = 10_000;
 
 enum Token {
     Word(String),
@@ -57,10 +30,9 @@ pub(super) fn read(
     file: u32,
     text: &str,
     sources: &mut InputFiles<'_>,
-    notes: &mut Notes,
-) -> Result<Vec<Directive>, ImportError> {
+) -> Result<Vec<Statement>, ImportError> {
     let folder = folder_of(main).to_owned();
-    let mut reader = Reader { folder, open: vec![main.to_owned()], sources, notes };
+    let mut reader = Reader { folder, open: vec![main.to_owned()], sources };
     reader.file(file, text)
 }
 
@@ -70,14 +42,13 @@ struct Reader<'a, 'f> {
     /// Files that are being read, from the outermost.
     open: Vec<String>,
     sources: &'a mut InputFiles<'f>,
-    notes: &'a mut Notes,
 }
 
 impl Reader<'_, '_> {
-    fn file(&mut self, file: u32, text: &str) -> Result<Vec<Directive>, ImportError> {
+    fn file(&mut self, file: u32, text: &str) -> Result<Vec<Statement>, ImportError> {
         let mut tokens = Tokens { chars: text.chars().peekable(), line: 1 };
         // Blocks that are open, with their directive; the first is the file.
-        let mut blocks: Vec<(Directive, Vec<Directive>)> = vec![Default::default()];
+        let mut blocks: Vec<(Statement, Vec<Statement>)> = vec![Default::default()];
         let mut words: Vec<String> = Vec::new();
         let mut start = SourcePos { file, line: 1 };
         loop {
@@ -88,17 +59,16 @@ impl Reader<'_, '_> {
             match token {
                 Token::Word(word) => {
                     if words.is_empty() {
-                        let breaks = word.matches('\n').count();
-                        let breaks = u32::try_from(breaks).unwrap_or_default();
+                        let breaks = u32::try_from(word.matches('\n').count()).unwrap_or(0);
                         start = SourcePos { line: pos.line.saturating_sub(breaks), ..pos };
                     }
                     words.push(word);
                 }
                 Token::End => {
-                    let directive = directive(start, std::mem::take(&mut words));
-                    let found = if directive.name == "include" {
+                    let directive = Statement::new(start, std::mem::take(&mut words));
+                    let found = if directive.keyword() == "include" {
                         self.include(&directive)?
-                    } else if directive.name.is_empty() {
+                    } else if directive.words.is_empty() {
                         Vec::new()
                     } else {
                         vec![directive]
@@ -108,14 +78,13 @@ impl Reader<'_, '_> {
                     }
                 }
                 Token::Open => {
-                    let directive = directive(start, std::mem::take(&mut words));
-                    if blocks.len() >= DEPTH_MAX {
-                        return Err(self
-                            .sources
-                            .syntax(start, "too many blocks within each other"));
-                    }
-                    if directive.name.ends_with("_by_lua_block") {
+                    let directive = Statement::new(start, std::mem::take(&mut words));
+                    self.check_block(&directive, blocks.len())?;
+                    if directive.keyword().ends_with("_by_lua_block") {
                         tokens.skip_block();
+                        if let Some((_, block)) = blocks.last_mut() {
+                            block.push(directive);
+                        }
                     } else {
                         blocks.push((directive, Vec::new()));
                     }
@@ -145,21 +114,39 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn include(&mut self, directive: &Directive) -> Result<Vec<Directive>, ImportError> {
-        let pattern = directive.argument(0);
-        let pos = directive.pos;
-        if IGNORED_INCLUDES.iter().any(|ending| pattern.ends_with(ending)) {
-            return Ok(Vec::new());
+    fn check_block(&self, directive: &Statement, depth: usize) -> Result<(), ImportError> {
+        if depth >= DEPTH_MAX {
+            return Err(self.sources.syntax(directive.pos, "too many blocks within each other"));
         }
-        let pattern = join(&self.folder, pattern);
-        let mut found = Vec::new();
-        for path in self.matching(&pattern) {
-            if self.open.contains(&path) {
-                self.notes.todo(pos, &path, "includes itself, and is read once");
-                continue;
+        if directive.words.is_empty() {
+            return Err(self.sources.syntax(directive.pos, "a { without a directive"));
+        }
+        Ok(())
+    }
+
+    /// The directives of the included files. For each that cannot be read there is one that closes the listeners around it.
+    fn include(&mut self, directive: &Statement) -> Result<Vec<Statement>, ImportError> {
+        let unread = |path: &str, why: &str| {
+            let text = format!("{path}: {why}; what it contains is missing here");
+            Statement::unread(directive.pos, "include", "include".to_owned(), text)
+        };
+        let pattern = directive.word(1);
+        let paths = match self.matching(pattern) {
+            Ok(paths) if directive.words.len() == 2 => paths,
+            Ok(_) => return Ok(vec![unread(pattern, "more than one argument")]),
+            // These only load modules, and are rarely copied along.
+            Err(_)
+                if pattern.ends_with("modules-enabled/*.conf")
+                    || pattern.ends_with("modules/*.conf") =>
+            {
+                return Ok(vec![Statement::new(directive.pos, vec!["load_module".to_owned()])]);
             }
-            if self.open.len() >= INCLUDES_MAX {
-                self.notes.todo(pos, &path, "not read: too many files include each other");
+            Err(why) => return Ok(vec![unread(pattern, why)]),
+        };
+        let mut found = Vec::new();
+        for path in paths {
+            if self.open.contains(&path) || self.open.len() >= INCLUDES_MAX {
+                found.push(unread(&path, "includes itself, or too many others"));
                 continue;
             }
             match self.sources.read(&path) {
@@ -168,37 +155,54 @@ impl Reader<'_, '_> {
                     found.extend(self.file(file, &text)?);
                     self.open.pop();
                 }
-                Err(ImportError::Unreadable { path, why }) => {
-                    let text = format!("{path}: {why}; what it contains is missing here");
-                    self.notes.todo(pos, "include", text);
+                // It only has a `types` block.
+                Err(ImportError::Unreadable { .. })
+                    if path.rsplit('/').next() == Some("mime.types") =>
+                {
+                    found.push(Statement::new(directive.pos, vec!["types".to_owned()]));
                 }
+                Err(ImportError::Unreadable { path, why }) => found.push(unread(&path, &why)),
                 Err(error) => return Err(error),
             }
         }
         Ok(found)
     }
 
-    /// The files that a pattern stands for, in NGINX's order. Wildcards are only looked up in the last part.
-    fn matching(&self, pattern: &str) -> Vec<String> {
-        if !pattern.contains(['*', '?', '[']) {
-            return vec![pattern.to_owned()];
+    /// The files that a pattern stands for, in NGINX's order.
+    fn matching(&self, pattern: &str) -> Result<Vec<String>, &'static str> {
+        let Some(first) = pattern.find(['*', '?', '[']) else {
+            return Ok(vec![join(&self.folder, pattern)]);
+        };
+        let (fixed, rest) =
+            pattern.split_at(folder_of(pattern.get(..first).unwrap_or_default()).len());
+        let start = join(&self.folder, fixed);
+        let mut paths = vec![if start.is_empty() { ".".to_owned() } else { start }];
+        let options = MatchOptions { require_literal_leading_dot: true, ..MatchOptions::new() };
+        let files = self.sources.files();
+        for (depth, part) in rest.split('/').filter(|part| !["", "."].contains(part)).enumerate() {
+            let wanted = Pattern::new(&part.replace("[^", "[!")).ok();
+            let wanted =
+                wanted.filter(|_| !part.contains("[:") && !part.contains('\\') && part != "..");
+            let wanted = wanted.ok_or("a pattern that is not supported")?;
+            let mut inside = Vec::new();
+            for folder in paths {
+                match files.list(&folder) {
+                    Some(listed) => inside.extend(listed),
+                    None if depth > 0 && files.exists(&folder) => {}
+                    None => return Err("a folder that is missing or cannot be read"),
+                }
+            }
+            inside.retain(|path| {
+                wanted.matches_with(path.rsplit('/').next().unwrap_or_default(), options)
+            });
+            if inside.len() > MATCHES_MAX {
+                return Err("too many files");
+            }
+            paths = inside;
         }
-        let folder = folder_of(pattern);
-        let listed = if folder.is_empty() { "." } else { folder };
-        let mut paths = self.sources.files().list(listed).unwrap_or_default();
         paths.sort();
-        let name = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
-        let wanted = Pattern::new(name(pattern));
-        let is_hidden = |name: &str| name.starts_with('.') && !wanted.as_str().starts_with('.');
-        paths.retain(|path| !is_hidden(&name(path)) && wanted.matches(name(path).as_bytes()));
-        paths
+        Ok(paths)
     }
-}
-
-fn directive(pos: SourcePos, words: Vec<String>) -> Directive {
-    let mut words = words.into_iter();
-    let name = words.next().unwrap_or_default();
-    Directive { pos, name, arguments: words.collect(), block: Vec::new() }
 }
 
 struct Tokens<'t> {

@@ -1,29 +1,28 @@
 //! `upstream` blocks and the `proxy_` settings of a server, as a pool.
 
-use super::scope::BlockScope;
-use super::tree::Directive;
-use super::variable::{MapKey, Variables, key_of};
+use super::scope::{self, Definitions};
 use crate::certificates::pair;
-use crate::model::{DraftEndpoint, DraftPool};
-use crate::note::{LeftOutLines, Notes, SourcePos};
+use crate::ledger::{Line, Statement, WordLedger, is_listed};
+use crate::model::{DraftConfig, DraftEndpoint, DraftPool};
+use crate::note::{LeftOutLines, NoteLevel, SourcePos};
 use crate::time;
 use crate::value::TomlTable;
+use std::net::IpAddr;
 
 /// The pool for a target of `proxy_pass`: an upstream or a host with a port.
 pub(super) fn pool(
     target: &str,
     pos: SourcePos,
-    scope: &BlockScope<'_>,
+    definitions: &Definitions<'_>,
     left_out: &mut LeftOutLines,
 ) -> Result<DraftPool, &'static str> {
-    let mut pool = match scope.upstreams.get(target) {
-        Some(upstream) => from_upstream(upstream, scope.variables, left_out),
+    let pool = match definitions.upstreams.get(target) {
+        Some(upstream) => from_upstream(upstream, definitions, left_out),
         None => from_host(target, pos)?,
     };
-    if pool.is_empty() {
+    if pool.is_empty() && !pool.notes.closes() {
         return Err("has no server that tidegate can use");
     }
-    settings(&mut pool, scope);
     Ok(pool)
 }
 
@@ -36,7 +35,9 @@ fn from_host(target: &str, pos: SourcePos) -> Result<DraftPool, &'static str> {
             "the pool depends on a variable that tidegate does not have; write a listener for each pool",
         );
     }
-    let (host, port) = target.rsplit_once(':').ok_or("there is no such upstream")?;
+    let (host, port) = target
+        .rsplit_once(':')
+        .ok_or("there is no such upstream, so NGINX refuses these clients")?;
     if port.parse::<u16>().is_err() {
         return Err("has no port");
     }
@@ -65,166 +66,208 @@ fn local(address: &str) -> String {
 }
 
 fn from_upstream(
-    upstream: &Directive,
-    variables: &Variables<'_>,
+    upstream: &Statement,
+    definitions: &Definitions<'_>,
     left_out: &mut LeftOutLines,
 ) -> DraftPool {
-    let name = upstream.argument(0).to_owned();
+    let ledger = WordLedger::new([upstream].into_iter().chain(&upstream.block));
+    let name = ledger.value("upstream").unwrap_or_default().to_owned();
     let mut pool = DraftPool {
         pos: upstream.pos,
         origin: format!("upstream {name}"),
         name,
         ..DraftPool::default()
     };
-    let mut has_method = false;
-    for directive in &upstream.block {
-        has_method |=
-            ["least_conn", "hash", "ip_hash", "random", "least_time"].contains(&&*directive.name);
-        match &*directive.name {
-            "server" => server(&mut pool, directive),
-            "least_conn" | "least_time" => {}
+    pool.endpoints = ledger.all(&["server"]).into_iter().filter_map(server).collect();
+    pool.separate_names("service");
+    let methods = ledger.all(&["least_conn", "hash", "ip_hash", "random", "least_time"]);
+    for line in &methods {
+        line.carry_all();
+        match line.keyword() {
             "ip_hash" => pool.settings.set("policy", "source-hash"),
             "random" => pool.settings.set("policy", "random-two"),
-            "hash" => hash(&mut pool, directive, variables),
-            "sticky" => {
-                let text = "affinity keeps clients on their broker: \"client-id\", \"username\" or \"source\"";
-                pool.notes.todo(directive.pos, "sticky", text);
-            }
-            "zone" | "keepalive" | "keepalive_timeout" | "keepalive_requests"
-            | "keepalive_time" | "resolver" | "resolver_timeout" | "state" | "queue" | "ntlm" => {
-                left_out.count(directive.pos, &directive.name);
-            }
-            other => pool.notes.todo(directive.pos, other, "has no counterpart"),
+            "hash" => hash(&mut pool, line, definitions),
+            _ => {}
         }
     }
-    if !has_method && pool.endpoints.len() + pool.names.len() > 1 {
+    if methods.is_empty() && pool.endpoints.len() + pool.names.len() > 1 {
         let text = "without a method, NGINX takes the servers in turn; here, the one with the fewest connections is next, unless policy = \"round-robin\"";
         pool.notes.explain(upstream.pos, "upstream", text);
     }
+    for line in ledger.all(&["sticky", "state"]) {
+        line.todo(line.keyword(), "has no counterpart; affinity keeps clients on their broker, and discover finds brokers");
+    }
+    ledger.ignore(|line| is_listed("keepalive* ntlm queue resolver* zone", line.keyword()));
+    pool.notes.extend(ledger.finish(left_out));
     pool
 }
 
-fn server(pool: &mut DraftPool, directive: &Directive) {
-    let address = directive.argument(0);
-    let pos = directive.pos;
+fn server(line: &Line<'_>) -> Option<DraftEndpoint> {
+    let address = line.value();
+    let parameter = |name| scope::parameter(line, name);
     if address.starts_with("unix:") {
-        return pool.notes.todo(pos, "server", "a Unix socket; tidegate only connects by TCP");
+        line.todo("server", "a Unix socket; tidegate only connects by TCP");
+        return None;
     }
-    if directive.has("down") || directive.has("drain") {
-        let text = "left out, because it gets no clients; add it to endpoints when it should";
-        return pool.notes.todo(pos, address, text);
+    if parameter("down").or_else(|| parameter("drain")).is_some() {
+        line.explain(
+            address,
+            "left out, because it gets no clients; add it to endpoints when it should",
+        );
+        return None;
     }
-    if let Some(service) = directive.parameter("service") {
-        let (service, protocol) = service.split_once('.').unwrap_or((service, "_tcp"));
-        let label = |text: &str| format!("_{}", text.trim_start_matches('_'));
-        pool.names.push(format!("dns+srv://{}.{}.{address}", label(service), label(protocol)));
-        return;
-    }
-    for name in ["max_fails", "fail_timeout"] {
-        if directive.parameter(name).is_some() {
-            let text =
-                "not needed: outlier detection is always on, and also counts missing CONNACKs";
-            pool.notes.explain(pos, name, text);
+    let outlier = "not needed: outlier detection is always on, and also counts missing CONNACKs";
+    let pace = "not needed: join_rate limits the new connections of a broker that comes back";
+    for (name, text) in [("max_fails", outlier), ("fail_timeout", outlier), ("slow_start", pace)] {
+        if parameter(name).is_some() {
+            line.note(NoteLevel::Explains, name, text);
         }
     }
-    if directive.parameter("slow_start").is_some() {
-        let text = "not needed: join_rate limits the new connections of a broker that comes back";
-        pool.notes.explain(pos, "slow_start", text);
-    }
-    let number = |name| directive.parameter(name)?.parse::<u64>().ok().filter(|number| *number > 0);
+    scope::ignore_parameters(line, "resolve route");
+    let url = parameter("service").map(|service| {
+        let (service, protocol) = service.split_once('.').unwrap_or((service, "_tcp"));
+        let label = |text: &str| format!("_{}", text.trim_start_matches('_'));
+        format!("dns+srv://{}.{}.{address}", label(service), label(protocol))
+    });
+    let number = |name| parameter(name)?.parse::<u64>().ok().filter(|number| *number > 0);
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
         !host.ends_with(':') && port.bytes().all(|byte| byte.is_ascii_digit())
     });
-    pool.endpoints.push(DraftEndpoint {
+    Some(DraftEndpoint {
         // The default of `http`; `stream` demands a port.
         address: if has_port { local(address) } else { format!("{address}:80") },
         weight: number("weight").filter(|weight| *weight != 1),
         max_connections: number("max_conns"),
-        is_backup: directive.has("backup"),
-    });
+        is_backup: parameter("backup").is_some(),
+        url,
+    })
 }
 
-fn hash(pool: &mut DraftPool, directive: &Directive, variables: &Variables<'_>) {
-    let variable = directive.argument(0);
-    let is_script = variables.get(variable).is_some_and(|found| found.name == "js_set");
-    let letters = variable.to_ascii_lowercase().replace('_', "");
-    match key_of(variable) {
-        MapKey::Field("address") => pool.settings.set("policy", "source-hash"),
-        MapKey::Field("client_id") => pool.settings.set("affinity", "client-id"),
-        MapKey::Field("username") => pool.settings.set("affinity", "username"),
-        _ if is_script && letters.contains("clientid") => {
+fn hash(pool: &mut DraftPool, line: &Line<'_>, definitions: &Definitions<'_>) {
+    let variable = line.word(1);
+    let is_script =
+        definitions.variables.get(variable).is_some_and(|found| found.keyword() == "js_set");
+    match variable {
+        "$remote_addr" | "$binary_remote_addr" | "$proxy_protocol_addr" => {
+            pool.settings.set("policy", "source-hash");
+        }
+        "$mqtt_preread_clientid" => pool.settings.set("affinity", "client-id"),
+        "$mqtt_preread_username" => pool.settings.set("affinity", "username"),
+        _ if is_script && variable.to_ascii_lowercase().replace('_', "").contains("clientid") => {
             pool.settings.set("affinity", "client-id");
             let text =
                 "taken for the client id because of its name; tidegate needs no script for it";
-            pool.notes.explain(directive.pos, variable, text);
+            line.note(NoteLevel::Explains, variable, text);
         }
-        _ => {
-            let text = "affinity can use the client id, the user name or the address";
-            pool.notes.todo(directive.pos, "hash", text);
-        }
+        _ => line.note(
+            NoteLevel::Todo,
+            "hash",
+            "affinity can use the client id, the user name or the address",
+        ),
     }
 }
 
-/// `proxy_` directives for the connections to the brokers.
-fn settings(pool: &mut DraftPool, scope: &BlockScope<'_>) {
-    if scope.is_on("proxy_protocol") {
-        pool.settings.set("proxy_protocol", "v1");
+/// The `proxy_` directives of a server, as settings of its pools.
+pub(super) fn settings(
+    ledger: &WordLedger<'_>,
+    definitions: &Definitions<'_>,
+    has_tls: bool,
+    config: &mut DraftConfig<'_>,
+) -> TomlTable {
+    let mut settings = TomlTable::default();
+    if scope::is_on(ledger, "proxy_protocol") {
+        settings.set("proxy_protocol", "v1");
     }
-    pool.settings.set_time("connect_timeout", scope.time("proxy_connect_timeout"));
-    if let Some(directive) = scope.get("proxy_bind") {
-        let address = directive.argument(0);
-        if address.starts_with('$') || directive.has("transparent") {
-            let text = "brokers see the clients' addresses by proxy_protocol instead";
-            pool.notes.todo(directive.pos, "proxy_bind", text);
-        } else if address != "off" {
-            let host =
-                if address.matches(':').count() == 1 { address.split(':').next() } else { None };
-            pool.settings.set("source_addresses", vec![host.unwrap_or(address)]);
+    settings.set_time("connect_timeout", scope::duration(ledger, "proxy_connect_timeout"));
+    if let Some(line) = ledger.last("proxy_bind") {
+        settings.set_some("source_addresses", sources(line, definitions, &mut config.left_out));
+    }
+    if has_tls {
+        settings.set("tls", tls(ledger, definitions));
+    } else {
+        ledger.ignore(|line| line.keyword().starts_with("proxy_ssl_"));
+    }
+    for check in ledger.all(&["health_check"]) {
+        health(&mut settings, check);
+    }
+    settings
+}
+
+/// `proxy_bind` with an address, or with a `split_clients` that spreads the connections over several.
+fn sources(
+    line: &Line<'_>,
+    definitions: &Definitions<'_>,
+    left_out: &mut LeftOutLines,
+) -> Option<Vec<String>> {
+    let texts = match definitions.variables.get(line.value()) {
+        _ if line.word(1) == "off" => return None,
+        Some(shares) if shares.keyword() == "split_clients" => {
+            shares.leave_out(left_out);
+            shares.block.iter().map(|share| share.word(1)).collect()
         }
+        _ => vec![line.word(1)],
+    };
+    let address = |text: &str| {
+        let host = text
+            .split_once(':')
+            .filter(|(_, port)| !port.contains(':'))
+            .map_or(text, |(host, _)| host);
+        host.parse::<IpAddr>().ok().map(|address| address.to_string())
+    };
+    let mut addresses: Option<Vec<_>> = texts.into_iter().map(address).collect();
+    if line.word(2) == "transparent" {
+        line.todo("proxy_bind", "brokers see the clients' addresses by proxy_protocol instead");
+        return None;
     }
-    if scope.is_on("proxy_ssl") {
-        pool.settings.set("tls", tls(scope, &mut pool.notes));
+    match &mut addresses {
+        Some(addresses) => addresses.dedup(),
+        None => line.todo("proxy_bind", "write the addresses into source_addresses of the pool"),
     }
-    for check in scope.all(&["health_check"]) {
-        health(pool, check);
-    }
+    addresses
 }
 
 /// TLS to the brokers. NGINX only verifies them on request.
-pub(super) fn tls(scope: &BlockScope<'_>, notes: &mut Notes) -> TomlTable {
+fn tls(ledger: &WordLedger<'_>, definitions: &Definitions<'_>) -> TomlTable {
+    let path = |name| definitions.path(ledger.last(name)?);
     let mut tls = TomlTable::default();
-    if scope.is_on("proxy_ssl_verify") {
-        tls.set_some("ca", scope.path("proxy_ssl_trusted_certificate"));
+    let authority = path("proxy_ssl_trusted_certificate");
+    if scope::is_on(ledger, "proxy_ssl_verify") {
+        tls.set_some("ca", authority);
     } else {
         tls.set("verify", false);
     }
-    if let Some(directive) = scope.get("proxy_ssl_name") {
-        if directive.argument(0).contains('$') {
-            let text = "brokers get one server name for all clients: tls.server_name";
-            notes.todo(directive.pos, "proxy_ssl_name", text);
-        } else {
-            tls.set("server_name", directive.argument(0));
+    match ledger.last("proxy_ssl_name") {
+        Some(line) if line.word(1).contains('$') => {
+            line.todo(
+                "proxy_ssl_name",
+                "brokers get one server name for all clients: tls.server_name",
+            );
         }
+        line => tls.set_some("server_name", line.map(Line::value)),
     }
-    if let Some(certificate) = scope.path("proxy_ssl_certificate") {
-        let key = scope.path("proxy_ssl_certificate_key").unwrap_or_else(|| certificate.clone());
-        tls.extend(pair(certificate, key));
+    if let Some((cert, key)) = path("proxy_ssl_certificate").zip(path("proxy_ssl_certificate_key"))
+    {
+        tls.extend(pair(cert, key));
     }
+    ledger.ignore(|line| is_listed("proxy_ssl_ciphers proxy_ssl_protocols proxy_ssl_server_name proxy_ssl_session_reuse proxy_ssl_verify_depth", line.keyword()));
     tls
 }
 
 /// `health_check` of NGINX Plus.
-fn health(pool: &mut DraftPool, check: &Directive) {
-    if check.has("mqtt") {
-        pool.settings.set("health.probe", "mqtt");
+fn health(settings: &mut TomlTable, check: &Line<'_>) {
+    let parameter = |name| scope::parameter(check, name);
+    if parameter("mqtt").is_some() {
+        settings.set("health.probe", "mqtt");
     }
-    pool.settings.set_time("health.interval", check.parameter("interval").and_then(time::nginx));
+    settings.set_time("health.interval", parameter("interval").and_then(time::nginx));
     for (name, key) in [("passes", "health.rise"), ("fails", "health.fall")] {
-        let count = check.parameter(name).and_then(|count| count.parse::<u64>().ok());
-        pool.settings.set_some(key, count.map(|count| count.clamp(1, 100)));
+        let count = parameter(name).and_then(|count| count.parse::<u64>().ok());
+        settings.set_some(key, count.map(|count| count.clamp(1, 100)));
     }
-    if check.parameter("match").is_some() {
-        let text = "health.probe = \"mqtt\" or \"http\" tests more than a TCP connection";
-        pool.notes.todo(check.pos, "health_check match", text);
+    check.carry(0..1);
+    scope::ignore_parameters(check, "jitter mandatory persistent");
+    if check.words.iter().any(|word| is_listed("match=* port=* uri=*", word)) {
+        check
+            .todo("health_check", "match, port and uri are not converted; see [pools.NAME.health]");
     }
 }

@@ -1,0 +1,79 @@
+//! What only shows when all listeners are known: shared addresses and shared counters.
+
+use crate::certificates::pair;
+use crate::model::{DraftConfig, DraftEntry, DraftListener, port_of};
+use crate::note::NoteLevel;
+use crate::value::{TomlTable, TomlValue};
+use std::collections::{HashMap, HashSet};
+
+/// Adds the certificates of `second` to `first`, which has the same address. `false` if they differ in anything else.
+pub(crate) fn merge(first: &mut DraftListener, second: &DraftListener) -> bool {
+    let is_same = (first.protocol, &first.pool, &first.rules)
+        == (second.protocol, &second.pool, &second.rules)
+        && without_certificates(&first.settings) == without_certificates(&second.settings);
+    if !is_same || first.notes.closes() || second.notes.closes() {
+        return false;
+    }
+    let known = certificates(&first.settings);
+    let mut more = certificates(&second.settings);
+    more.retain(|certificate| !known.contains(certificate));
+    first.settings.append("tls.certificates", more);
+    first.notes.extend(second.notes.clone());
+    true
+}
+
+fn without_certificates(settings: &TomlTable) -> TomlTable {
+    let mut settings = settings.clone();
+    if let Some(TomlValue::Table(mut tls)) = settings.get("tls").cloned() {
+        for key in ["cert", "key", "certificates"] {
+            tls.remove(key);
+        }
+        settings.set("tls", tls);
+    }
+    settings
+}
+
+fn certificates(settings: &TomlTable) -> Vec<TomlValue> {
+    let own = settings.get("tls.cert").zip(settings.get("tls.key"));
+    let mut all = Vec::from_iter(own.map(|(cert, key)| pair(cert.clone(), key.clone()).into()));
+    if let Some(TomlValue::List(more)) = settings.get("tls.certificates") {
+        all.extend(more.iter().cloned());
+    }
+    all
+}
+
+/// The address for all hosts that includes this one.
+fn wildcard(bind: &str) -> String {
+    let host = if bind.starts_with('[') { "[::]" } else { "0.0.0.0" };
+    format!("{host}:{}", bind.rsplit(':').next().unwrap_or_default())
+}
+
+/// Closes listeners that would get the clients of another part of the source, and reports limits that several ports had in common.
+pub(crate) fn report(config: &mut DraftConfig<'_>) {
+    let mut sockets: HashMap<String, usize> = HashMap::new();
+    let mut ports: HashMap<String, HashSet<Option<u16>>> = HashMap::new();
+    let binds = config.listeners().map(|listener| &listener.bind);
+    for bind in binds.chain(&config.unconverted_binds) {
+        for key in HashSet::from([bind.clone(), wildcard(bind)]) {
+            *sockets.entry(key).or_default() += 1;
+        }
+    }
+    for listener in config.listeners() {
+        for counter in &listener.counters {
+            ports.entry(counter.clone()).or_default().insert(port_of(&listener.bind));
+        }
+    }
+    for entry in &mut config.entries {
+        let DraftEntry::Listener(listener) = entry else { continue };
+        if sockets.get(&listener.bind) > Some(&1) {
+            let text = "another listener or server has this port with other settings, and tidegate cannot choose between them by server_name or address";
+            listener.notes.add(listener.pos, &listener.bind, text.to_owned(), NoteLevel::Closes);
+        }
+        let is_shared =
+            |counter: &&String| ports.get(*counter).is_some_and(|ports| ports.len() > 1);
+        for counter in listener.counters.iter().filter(is_shared) {
+            let text = "counted the connections of several ports together; here, each listener has the whole limit";
+            listener.notes.todo(listener.pos, counter, text);
+        }
+    }
+}

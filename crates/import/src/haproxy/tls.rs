@@ -1,0 +1,219 @@
+//! TLS of a `bind` line.
+
+use super::acl;
+use super::global::Global;
+use super::parameters::{Parameter, Parameters};
+use crate::certificates::{self, Negotiable, pair};
+use crate::ledger::{WordLedger, is_listed};
+use crate::model::{DraftListener, DraftProtocol};
+use crate::note::NoteLevel;
+use crate::sources::FileAccess;
+use crate::value::{TomlTable, TomlValue};
+
+/// From the oldest, each with the name that `no-` and `force-` use.
+const VERSIONS: [(&str, &str); 5] = [
+    ("SSLv3", "sslv3"),
+    ("TLSv1.0", "tlsv10"),
+    ("TLSv1.1", "tlsv11"),
+    ("TLSv1.2", "tlsv12"),
+    ("TLSv1.3", "tlsv13"),
+];
+
+/// Indices in [`VERSIONS`].
+const TLS12: usize = 3;
+const TLS13: usize = 4;
+
+/// The keys of `tls`, except for `alpn`.
+pub(super) fn settings<'a>(
+    ledger: &'a WordLedger<'a>,
+    own: &Parameters<'a>,
+    global: &Global<'_>,
+    files: &dyn FileAccess,
+) -> TomlTable {
+    let mut tls = TomlTable::default();
+    certificate(&mut tls, own, global, files);
+    client_auth(&mut tls, own, global, files);
+    // The parameters of `bind` come last, so that they prevail.
+    let mut all = Parameters::default();
+    for line in ledger.all(&["ssl-default-bind-options"]) {
+        line.carry(0..1);
+        all.read(line, 1);
+    }
+    all.extend(own);
+    let own_or_default = |name: &str| {
+        let default =
+            ledger.last(&format!("ssl-default-bind-{name}")).map(|line| (line, line.value()));
+        own.setting(name).or(default)
+    };
+    if let Some(line) = ledger.last("bind") {
+        let versions = versions(&all);
+        let has = |index: usize| versions.get(index) == Some(&true);
+        let negotiable = Negotiable {
+            line: all.named(&["ssl-min-ver"]).last().map_or(line, |parameter| parameter.line),
+            has_old_versions: (0..TLS12).any(has),
+            has_tls12: has(TLS12),
+            has_tls13: has(TLS13),
+            tls12_suites: own_or_default("ciphers"),
+            tls13_suites: own_or_default("ciphersuites"),
+        };
+        negotiable.apply(&mut tls);
+    }
+    if let Some(curves) = own_or_default("curves").or_else(|| own.setting("ecdhe")) {
+        certificates::groups(&mut tls, curves);
+    }
+    if all.take("prefer-client-ciphers").is_some() {
+        tls.set("cipher_order", "client");
+    }
+    all.ignore("no-tls-tickets tls-ticket-keys no-ca-names allow-0rtt npn no-alpn");
+    all.report(
+        "strict-sni",
+        NoteLevel::Closes,
+        "tidegate gives a client with an unknown server name the first certificate, and serves it",
+    );
+    tls
+}
+
+/// Whether each of [`VERSIONS`] is allowed. HAProxy ignores `no-tlsv12` and the like if there is a minimum or a maximum.
+fn versions(parameters: &Parameters<'_>) -> [bool; 5] {
+    let (mut min, mut max, mut allowed) = (None, None, [true; 5]);
+    for parameter in parameters.iter() {
+        let by_value = VERSIONS.iter().position(|(name, _)| *name == parameter.value);
+        let (verb, name) = parameter.name.split_once('-').unwrap_or_default();
+        match (parameter.name, by_value, VERSIONS.iter().position(|(_, own)| *own == name)) {
+            ("ssl-min-ver", Some(_), _) => min = by_value,
+            ("ssl-max-ver", Some(_), _) => max = by_value,
+            (_, _, Some(index)) if verb == "force" => (min, max) = (Some(index), Some(index)),
+            (_, _, Some(index)) if verb == "no" => allowed[index] = false,
+            _ => continue,
+        }
+        parameter.carry();
+    }
+    let has_bounds = min.or(max).is_some();
+    let max = max.unwrap_or(TLS13);
+    let min = min.unwrap_or_else(|| max.min(TLS12));
+    std::array::from_fn(|index| (min..=max).contains(&index) && (has_bounds || allowed[index]))
+}
+
+/// Sets `tls.alpn` of a listener that has its protocol.
+pub(super) fn set_alpn(parameters: &Parameters<'_>, listener: &mut DraftListener) {
+    if !listener.settings.has("tls") {
+        return;
+    }
+    match (parameters.take("alpn"), listener.protocol) {
+        // WebSocket needs HTTP/1.1, which is the default here.
+        (_, DraftProtocol::MqttWs) | (None, DraftProtocol::Tcp | DraftProtocol::Passthrough) => {}
+        (Some(names), _) => listener.settings.set("tls.alpn", names.split(',').collect::<Vec<_>>()),
+        // The default refuses clients that only offer another protocol, and HAProxy serves them.
+        (None, DraftProtocol::Mqtt) => listener.settings.set("tls.alpn", Vec::<TomlValue>::new()),
+    }
+}
+
+fn certificate(
+    tls: &mut TomlTable,
+    parameters: &Parameters<'_>,
+    global: &Global<'_>,
+    files: &dyn FileAccess,
+) {
+    let mut pairs: Vec<TomlTable> = Vec::new();
+    for parameter in
+        parameters.named(&["default-crt"]).chain(parameters.named(&["crt", "crt-list"]))
+    {
+        parameter.carry();
+        if parameter.name == "crt-list" {
+            let paths = crt_list(parameter, parameters, global, files);
+            pairs.extend(paths.iter().map(|path| file(path, files)));
+            continue;
+        }
+        let path = global.certificate(parameter.value);
+        let name = path.rsplit('/').next().unwrap_or_default();
+        if files.list(&path).is_none() && (files.exists(&path) || name.contains('.')) {
+            pairs.push(file(&path, files));
+        } else if tls.has("cert_dir") {
+            parameter.report(NoteLevel::Todo, "a listener has one cert_dir; write the certificates of the other folders into certificates");
+        } else {
+            tls.set("cert_dir", path);
+        }
+    }
+    let mut pairs = pairs.into_iter();
+    tls.extend(pairs.next().unwrap_or_default());
+    tls.append("certificates", pairs.map(Into::into).collect());
+}
+
+/// A file with certificate and key, or with the key in `PATH.key`.
+fn file(path: &str, files: &dyn FileAccess) -> TomlTable {
+    let beside = format!("{path}.key");
+    pair(path, if files.exists(&beside) { &beside } else { path })
+}
+
+/// The certificates of a crt-list. Each line has a file, parameters in brackets, and server names.
+fn crt_list(
+    list: &Parameter<'_>,
+    bind: &Parameters<'_>,
+    global: &Global<'_>,
+    files: &dyn FileAccess,
+) -> Vec<String> {
+    let text = files.read(list.value).unwrap_or_else(|why| {
+        list.report(
+            NoteLevel::Closes,
+            &format!("{}: {why}; it may demand client certificates", list.value),
+        );
+        String::new()
+    });
+    let entry = |entry: &str| {
+        let (path, rest) = entry.split_at(entry.find([' ', '\t', '[']).unwrap_or(entry.len()));
+        let (options, names) = rest.split_once(']').unwrap_or(("", rest));
+        let options: Vec<_> =
+            options.split([' ', '\t', '[']).filter(|word| !word.is_empty()).collect();
+        for option in options.chunks(2) {
+            let (name, value) = (option.first().unwrap_or(&""), option.get(1).copied());
+            let is_same = bind.named(&[name]).last().is_some_and(|own| Some(own.value) == value);
+            if !is_same && !is_listed("alpn npn ocsp-update", name) {
+                let text = format!(
+                    "{path} has its own `{name}`; tidegate chooses a certificate by the names in it, so settings by the names in this list cannot be carried over"
+                );
+                list.report(NoteLevel::Closes, &text);
+            }
+        }
+        if names.contains('[') {
+            list.report(NoteLevel::Closes, "has a [ without ]");
+        } else if !names.trim().is_empty() {
+            list.report(
+                NoteLevel::Explains,
+                "clients get a certificate by the names in it, not by those in the list",
+            );
+        }
+        global.certificate(path)
+    };
+    acl::entries(&text).map(entry).collect()
+}
+
+fn client_auth(
+    tls: &mut TomlTable,
+    parameters: &Parameters<'_>,
+    global: &Global<'_>,
+    files: &dyn FileAccess,
+) {
+    let Some(verify) = parameters.last_of(&["verify"]).filter(|verify| verify.value != "none")
+    else {
+        return parameters.ignore("ca-file ca-verify-file crl-file ca-ignore-err crt-ignore-err");
+    };
+    // With both files, `ca-verify-file` stays open.
+    let authority = parameters.take("ca-file").or_else(|| parameters.take("ca-verify-file"));
+    match authority
+        .filter(|path| !path.starts_with('@') && is_listed("required optional", verify.value))
+    {
+        Some(path) => tls.set("client_ca", global.authority(path)),
+        None => verify.report(
+            NoteLevel::Closes,
+            "needs the value required or optional, and a ca-file with a path; write client_ca",
+        ),
+    }
+    if verify.value == "optional" {
+        tls.set("client_auth", "optional");
+    }
+    if let Some((line, path)) = parameters.setting("crl-file") {
+        certificates::revocation(tls, (line, &global.authority(path)), files);
+    }
+    let text = "tidegate refuses all clients whose certificate cannot be verified";
+    parameters.report("ca-ignore-err crt-ignore-err", NoteLevel::Closes, text);
+}

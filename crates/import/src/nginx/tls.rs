@@ -1,0 +1,124 @@
+//! TLS towards the clients.
+
+use super::scope::{self, Definitions};
+use crate::certificates::{self, Negotiable};
+use crate::ledger::{Line, WordLedger, is_listed};
+use crate::note::NoteLevel;
+use crate::sources::FileAccess;
+use crate::value::TomlTable;
+
+/// Directives about sessions, stapling and buffers.
+const NO_EFFECT: &str = "ssl_buffer_size ssl_dhparam ssl_early_data ssl_session_* ssl_stapling*";
+
+/// The keys of `tls`, except for `alpn`.
+pub(super) fn settings<'a>(
+    listen: &'a Line<'a>,
+    ledger: &'a WordLedger<'a>,
+    definitions: &Definitions<'_>,
+    files: &dyn FileAccess,
+) -> TomlTable {
+    let mut tls = TomlTable::default();
+    certificate(&mut tls, ledger, definitions);
+    if !tls.has("cert") {
+        listen.note(
+            NoteLevel::Closes,
+            "ssl",
+            "this server has no ssl_certificate with a fixed path; write cert and key, or cert_dir",
+        );
+    }
+    client_auth(&mut tls, ledger, definitions, files);
+    let protocols = ledger.last("ssl_protocols");
+    let has = |name| protocols.is_some_and(|line| scope::parameter(line, name).is_some());
+    if let Some(line) = protocols {
+        line.carry(0..1);
+    } else {
+        let text = "not set, and NGINX has TLS 1.3 by default only since 1.23.4; to offer it, remove ciphers or add its suites";
+        listen.note(NoteLevel::Todo, "ssl_protocols", text);
+    }
+    let setting = |name| ledger.last(name).map(|line| (line, line.value()));
+    let suites = ledger.last_named("ssl_conf_command", "Ciphersuites");
+    let negotiable = Negotiable {
+        line: protocols.unwrap_or(listen),
+        has_old_versions: ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"].map(has).contains(&true),
+        has_tls12: has("TLSv1.2") || protocols.is_none(),
+        has_tls13: has("TLSv1.3"),
+        tls12_suites: setting("ssl_ciphers"),
+        tls13_suites: suites.inspect(|line| line.carry(0..3)).map(|line| (line, line.word(2))),
+    };
+    negotiable.apply(&mut tls);
+    if let Some(curves) = setting("ssl_ecdh_curve") {
+        certificates::groups(&mut tls, curves);
+    }
+    if scope::flag(ledger, "ssl_prefer_server_ciphers") == Some(false) {
+        tls.set("cipher_order", "client");
+    }
+    tls.set_time("handshake_timeout", scope::duration(ledger, "ssl_handshake_timeout"));
+    if let Some(line) = ledger.last("ssl_password_file") {
+        line.todo(
+            "ssl_password_file",
+            "keys have to be without a passphrase: openssl pkey -in OLD -out NEW",
+        );
+    }
+    ledger.ignore(|line| {
+        is_listed(NO_EFFECT, line.keyword())
+            || (is_listed("ssl_ocsp ssl_reject_handshake", line.keyword()) && line.word(1) == "off")
+    });
+    tls
+}
+
+/// One pair, or one for each kind of key.
+fn certificate(tls: &mut TomlTable, ledger: &WordLedger<'_>, definitions: &Definitions<'_>) {
+    let pairs =
+        ledger.all(&["ssl_certificate"]).into_iter().zip(ledger.all(&["ssl_certificate_key"]));
+    let mut pairs = pairs.filter_map(|(cert, key)| {
+        Some(certificates::pair(definitions.path(cert)?, definitions.path(key)?))
+    });
+    tls.extend(pairs.next().unwrap_or_default());
+    tls.append("certificates", pairs.map(Into::into).collect());
+}
+
+fn client_auth(
+    tls: &mut TomlTable,
+    ledger: &WordLedger<'_>,
+    definitions: &Definitions<'_>,
+    files: &dyn FileAccess,
+) {
+    let verify = ledger.last("ssl_verify_client");
+    let Some(verify) = verify.filter(|line| line.value() != "off") else {
+        let names = "ssl_client_certificate ssl_crl ssl_trusted_certificate ssl_verify_depth";
+        return ledger.ignore(|line| is_listed(names, line.keyword()));
+    };
+    match verify.word(1) {
+        "on" | "optional" => {}
+        value => verify.note(
+            NoteLevel::Closes,
+            value,
+            "tidegate refuses all clients whose certificate cannot be verified",
+        ),
+    }
+    let path = |name| ledger.last(name).and_then(|line| Some((line, definitions.path(line)?)));
+    let (named, trusted) = (path("ssl_client_certificate"), path("ssl_trusted_certificate"));
+    if let (Some((_, first)), Some((line, second))) = (&named, &trusted)
+        && first != second
+    {
+        let text = "NGINX trusts the CAs of this file, too; write the CAs of both into the file of client_ca";
+        line.note(NoteLevel::Closes, "ssl_trusted_certificate", text);
+    }
+    match named.or(trusted) {
+        Some((_, authority)) => tls.set("client_ca", authority),
+        None => {
+            verify.note(NoteLevel::Closes, "ssl_verify_client", "there is no CA; write client_ca");
+        }
+    }
+    if verify.word(1) != "on" {
+        tls.set("client_auth", "optional");
+    }
+    let depth = ledger
+        .last("ssl_verify_depth")
+        .and_then(|line| line.word(1).parse::<u64>().ok().inspect(|_| line.carry(0..2)));
+    // 1 is the default of NGINX, and 6 that of tidegate.
+    tls.set_some("client_intermediates_max", Some(depth.unwrap_or(1)).filter(|depth| *depth < 6));
+    if let Some((line, list)) = path("ssl_crl") {
+        certificates::revocation(tls, (line, &list), files);
+    }
+}

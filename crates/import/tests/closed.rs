@@ -1,0 +1,241 @@
+//! What the importer does not understand closes the listener that it applies to, and only that one.
+
+#![expect(clippy::unwrap_used, reason = "the helpers of a test")]
+
+use std::fmt::Write as _;
+use tidegate_import::{FileAccess, ImportOutput, import};
+
+/// Files with their texts. The first one is imported.
+struct Folder<'a>(&'a [(&'a str, &'a str)]);
+
+impl FileAccess for Folder<'_> {
+    fn variable(&self, name: &str) -> Option<String> {
+        (name == "SET").then(|| "10.0.0.1".to_owned())
+    }
+
+    fn read(&self, path: &str) -> Result<String, String> {
+        let file = self.0.iter().find(|(name, _)| *name == path);
+        file.map(|(_, text)| (*text).to_owned()).ok_or_else(|| "none".to_owned())
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        self.read(path).is_ok()
+    }
+
+    fn list(&self, folder: &str) -> Option<Vec<String>> {
+        let folder = format!("{}/", folder.trim_end_matches('/'));
+        let names =
+            self.0.iter().filter_map(|(name, _)| name.strip_prefix(&folder)?.split('/').next());
+        let paths: Vec<_> = names.map(|name| format!("{folder}{name}")).collect();
+        (!paths.is_empty()).then_some(paths)
+    }
+}
+
+fn convert(files: &[(&str, &str)]) -> ImportOutput {
+    import(&[files[0].0.to_owned()], &Folder(files)).unwrap()
+}
+
+const HAPROXY: &str = "global
+ ssl-default-bind-options ssl-min-ver TLSv1.2
+defaults
+ mode tcp
+frontend mqtt
+ bind :8883 ssl crt a.pem ca-file ca.crt verify required
+ acl lan src 10.0.0.0/8
+ tcp-request connection accept if lan
+ tcp-request connection reject if { src 192.0.2.0/24 } || !lan
+ use_backend one if { ssl_fc_sni a.example } { src 10.1.0.0/16 }
+ default_backend one
+backend one
+ default-server maxconn 5
+ server a 10.0.0.1:1883 check
+";
+
+const NGINX: &str = "stream {
+ ssl_protocols TLSv1.2 TLSv1.3 ;
+ limit_conn_zone $remote_addr zone=z:1m;
+ geo $pool {
+ default one ;
+ 10.0.0.0/8 one ;
+ }
+ upstream one {
+ server 10.0.0.1:1883 weight=2 ;
+ }
+ server {
+ listen 8883 ssl ;
+ ssl_certificate a.pem ;
+ ssl_certificate_key a.pem ;
+ ssl_client_certificate ca.crt ;
+ ssl_verify_client on ;
+ limit_conn z 5 ;
+ deny 192.0.2.0/24 ;
+ proxy_pass $pool ;
+ }
+}
+http {
+ server {
+ listen 8083 ;
+ location = /mqtt {
+ proxy_set_header Upgrade $http_upgrade;
+ proxy_pass http://10.0.0.1:8083 ;
+ }
+ }
+}";
+
+#[test]
+fn an_unknown_word_in_any_line_closes_a_listener() {
+    for (text, end) in [(HAPROXY, ""), (NGINX, " ;")] {
+        assert_eq!(convert(&[("f", text)]).todos, 0, "{text}");
+        let lines: Vec<_> = text.lines().collect();
+        for (index, line) in lines.iter().enumerate().filter(|(_, line)| line.trim() != "}") {
+            let mut changes = vec![format!("{line}\n novel{end}")];
+            let arguments = line.strip_suffix(end).filter(|_| line.starts_with(' '));
+            changes.extend(arguments.map(|start| format!("{start} novel{end}")));
+            for change in changes {
+                let mut file = lines.clone();
+                file[index] = &change;
+                let result = convert(&[("f", &file.join("\n"))]);
+                assert!(!result.closed.is_empty(), "{change}\n{}", result.text);
+            }
+        }
+    }
+}
+
+#[test]
+fn rules_of_haproxy_are_exact_or_close_their_listener() {
+    let root = "{ req.payload(0,0),mqtt_field_value(connect,client_identifier) root }";
+    for (rules, expected) in [
+        ("content reject if ROOT", Some(r#"client_ids = ["root"]"#)),
+        ("connection accept if lan; content reject if ROOT", Some(r#"client_ids = ["root"]"#)),
+        ("content reject if ROOT !lan", None),
+        ("content accept if lan; content reject if ROOT", None),
+        ("content accept if ROOT; content reject", None),
+        ("content accept if { novel }", Some("bind")),
+        ("connection reject if ROOT", None),
+        ("connection reject unless lan || { src 0.0.0.0/1 }", Some("\n0.0.0.0/1\n")),
+        (
+            "connection accept if lan; content reject if { src 10.1.0.0/16 }",
+            Some("\n10.1.0.0/16\n"),
+        ),
+        ("connection reject if { src \"$SET\" }", Some("\n10.0.0.1\n")),
+        ("connection reject if { src \"${UNSET-10.0.0.1}\" }", None),
+        (
+            "connection expect-proxy layer4 if lan; session reject if { src 1.1.1.1 }",
+            Some("\n1.1.1.1\n"),
+        ),
+        ("connection expect-proxy layer4 if lan; connection reject if { src 1.1.1.1 }", None),
+        (
+            "connection track-sc0 src; connection reject if { sc0_conn_cur ge 3 }",
+            Some("concurrent = 2"),
+        ),
+        (
+            "connection reject if { src_conn_cur ge 3 }; connection track-sc0 src",
+            Some("concurrent = 3"),
+        ),
+        (
+            "connection track-sc0 src if !lan; connection reject if { sc0_conn_rate gt 9 }",
+            Some("\n10.0.0.0/8\n"),
+        ),
+        ("connection track-sc0 dst; connection reject if { sc0_conn_cur gt 2 }", None),
+        ("connection set-src ipv4(10.0.0.1)", None),
+    ] {
+        let rules = rules.replace("ROOT", root).replace("; ", "\n tcp-request ");
+        let text = format!(
+            "listen other\n bind :1884\n server a 10.0.0.1:1883\nlisten mqtt\n bind :1883\n acl lan src 10.0.0.0/8\n \
+             stick-table type ip size 1k store conn_rate(1s),conn_cur\n tcp-request inspect-delay 5s\n tcp-request {rules}\n \
+             server a 10.0.0.1:1883\n"
+        );
+        let result = convert(&[("f", &text)]);
+        let closed: Vec<_> = result.closed.iter().map(|listener| &*listener.name).collect();
+        assert_eq!(closed, Vec::from_iter(expected.is_none().then_some("mqtt")), "{rules}");
+        let all = result.lists.iter().fold(result.text, |all, list| all + "\n" + &list.text);
+        assert!(all.contains(expected.unwrap_or("#[[listeners]]")), "{rules}\n{all}");
+    }
+}
+
+#[test]
+fn an_include_is_read_or_closes_the_listener() {
+    for (pattern, is_read) in [
+        ("a/b/1_params", true),
+        ("a/*/1_params", true),
+        ("a/b/[0-9]_*", true),
+        ("a/b/gone_params", false),
+        ("gone/*.conf", false),
+        ("a/b/[[:digit:]]*", false),
+    ] {
+        let text = format!(
+            "stream {{ server {{ listen 1883; include {pattern}; proxy_pass 10.0.0.1:1883; }} }}"
+        );
+        let result = convert(&[("f", &text), ("a/b/1_params", "deny 10.0.0.9;")]);
+        assert_eq!(
+            (result.lists.len() == 1, result.closed.is_empty()),
+            (is_read, is_read),
+            "{pattern}"
+        );
+    }
+}
+
+#[test]
+fn a_wildcard_address_does_not_take_the_clients_of_a_closed_listener() {
+    let text = "stream { server { listen 1883; proxy_pass 10.0.0.1:1883; } server { listen 10.0.0.5:1883; return no; } }";
+    assert_eq!(convert(&[("f", text)]).closed.len(), 1);
+}
+
+#[test]
+fn every_entry_of_an_ingress_table_is_a_listener_or_a_comment() {
+    let text = "x: &svc iot/a:1883\ntcp:\n  1883: *svc\n  1884: >-\n    iot/a:1883\n  1885:\n    iot/a:1883\n  1886: ${NS}/a:1883\n  \
+                1887: iot/a:1883:YES\n  mqtt: iot/a:1883\n---\nmetadata: {name: udp-services}\ndata: {53: kube/dns:53}\n";
+    let result = convert(&[("f.yaml", text)]).text;
+    let binds: Vec<_> =
+        result.lines().filter_map(|line| line.strip_prefix("bind = \"0.0.0.0:")).collect();
+    assert_eq!(binds, ["1883\"", "1884\"", "1885\""]);
+    for expected in
+        ["TODO f.yaml:8: 1886", "TODO f.yaml:9: 1887", "TODO f.yaml:10: mqtt", "f.yaml:13: 53: UDP"]
+    {
+        assert!(result.contains(expected), "{expected}\n{result}");
+    }
+}
+
+#[test]
+fn files_within_yaml_keep_their_line_numbers() {
+    let haproxy = "kind: ConfigMap\ndata:\n  haproxy.cfg: |\n    listen a\n      bind :1883\n      server a 10.0.0.1:1883\n";
+    assert!(convert(&[("f.yaml", haproxy)]).text.contains("# f.yaml:5: listen a\n[[listeners]]"));
+    let values = "spec:\n  valuesContent: |-\n    tcp:\n      1883: iot/a:1883\n";
+    assert!(convert(&[("f.yaml", values)]).text.contains("# f.yaml:4: port 1883\n[[listeners]]"));
+}
+
+/// With a quadratic algorithm, this takes many minutes.
+#[test]
+fn a_hundred_thousand_address_rules_are_converted() {
+    let (mut nginx, mut haproxy) = (String::new(), String::new());
+    for number in 0..100_000_u32 {
+        let address = std::net::Ipv4Addr::from(0x0a00_0000 + 2 * number);
+        writeln!(nginx, "deny {address};").unwrap();
+        writeln!(haproxy, " tcp-request connection reject if {{ src {address} }}").unwrap();
+    }
+    let nginx = format!(
+        "stream {{ server {{ listen 1883; {nginx} allow all; proxy_pass 10.0.0.1:1883; }} }}"
+    );
+    let haproxy = format!("listen a\n bind :1883\n{haproxy} server a 10.0.0.1:1883\n");
+    for text in [nginx, haproxy] {
+        assert_eq!(convert(&[("f", &text)]).lists[0].text.lines().count(), 100_000);
+    }
+}
+
+#[test]
+fn an_unknown_condition_closes_the_sections_whose_lines_it_may_change() {
+    let listen =
+        |name: &str, port: u16| format!("listen {name}\n bind :{port}\n server a 10.0.0.1:1883\n");
+    let (a, b) = (listen("a", 1883), listen("b", 1884));
+    for (text, expected) in [
+        (format!("{a}.if defined(SET)\n maxconn 1\n.endif\n{b}"), ""),
+        (format!("{a}.if defined(X)\n tcp-request connection reject\n.endif\n{b}"), "a"),
+        (format!("{a}.if !defined(X)\n{b}.endif\n"), "b"),
+        (format!("{a}.if !defined(X)\n{b}.endif\n tcp-request connection reject\n"), "a b"),
+        (format!(".if defined(X)\ndefaults\n maxconn 1\n.endif\n{a}{b}"), "a b"),
+    ] {
+        let closed: Vec<_> =
+            convert(&[("f", &text)]).closed.into_iter().map(|listener| listener.name).collect();
+        assert_eq!(closed.join(" "), expected, "{text}");
+    }
+}
