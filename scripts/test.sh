@@ -151,6 +151,8 @@ if [ "${TEST_ACCEPTANCE:-yes}" = yes ]; then
     section "comparison with HAProxy"
     TIDEGATE=$debug/tidegate ./scripts/compare.sh 1 8 20
     TIDEGATE=$debug/tidegate ./scripts/compare.sh closes 1
+    section "imports against HAProxy and NGINX"
+    TIDEGATE=$debug/tidegate ./scripts/imports.sh 1-6
 fi
 
 section "instructions per message"
