@@ -141,6 +141,8 @@ pub(super) struct WillTopic {
     /// Truncated like a client id. A reload may add exceptions for it.
     pub(super) text: Box<str>,
     pub(super) is_retained: bool,
+    /// Whatever its session expiry is: Mosquitto also delays the will of a session that has ended.
+    pub(super) has_delay: bool,
 }
 
 impl WillTopic {
@@ -148,7 +150,7 @@ impl WillTopic {
         Self {
             key: WillKey::of_topic(will.topic),
             text: displayed_id(will.topic),
-            is_retained: will.retain,
+            is_retained: will.retain, has_delay: will.properties.will_delay_interval() > Some(0),
         }
     }
 }

@@ -162,7 +162,7 @@ mod tests {
         let released = r#"{"told_client":null,"client_id":"w1","level":4,"session_and_will":1,"will_key":77,"identity":"",
             "endpoint":"127.0.0.11:1883","why":"OnlyOne","scene":{"there":0,"mean":0.0},"tried":null,"join_ms":1,"keep_alive_s":60,
             "attempts":1,"connack":null}"#;
-        let added = r#""is_will_unknown":false,"will_topic":{"key":5,"text":"t","is_retained":true},"level""#;
+        let added = r#""is_will_unknown":false,"will_topic":{"key":5,"text":"t","is_retained":true,"has_delay":false},"level""#;
         for (json, will, login) in [
             (released.to_owned(), "unknown", None),
             (released.replace(r#""level""#, added), "immediate", Some(77)),

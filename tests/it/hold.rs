@@ -256,3 +256,13 @@ async fn no_disconnect_precedes_the_connack() {
     kick(stage.rig.admin(), "meter").await;
     assert_eq!(last_bytes(client).await, b"");
 }
+
+#[tokio::test]
+async fn the_will_of_a_client_that_is_not_held_does_not_wait_for_its_close() {
+    let stage = Stage::new("", "except = [{ client_id = \"meter\" }]").await;
+    let (mut client, socket) = stage.join(&meter().bytes()).await;
+    kick(stage.rig.admin(), "meter").await;
+    rest(&mut client).await;
+    client.write_all(b"\xc0\0").await.unwrap();
+    assert_eq!(last_bytes(socket).await, b"");
+}

@@ -65,6 +65,7 @@ pub(crate) struct Direction {
     /// There has been a full read.
     had_full_read: bool,
     moved: bool,
+    has_discarded: bool,
     /// The position in the source's packets, see [`super::goodbye`].
     position: Framer,
 }
@@ -91,6 +92,7 @@ impl Direction {
             disconnect_hint,
             had_full_read: false,
             moved: false,
+            has_discarded: false,
             position: position.unwrap_or_else(Framer::untracked),
         }
     }
@@ -141,6 +143,11 @@ impl Direction {
         if self.state == State::Open {
             self.state = State::Cut;
         }
+    }
+
+    /// Whether the source has sent something that its sink did not get.
+    pub(crate) const fn has_discarded(&self) -> bool {
+        self.has_discarded
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -243,6 +250,7 @@ impl Direction {
                         // A hold continues from here.
                         self.position.pass(data.bytes());
                     }
+                    self.has_discarded = true;
                     Some(data.bytes().len())
                 }
                 Ok(ReadOutcome::Nothing) => Some(0),

@@ -3,7 +3,8 @@
 //! 1. If the client's will is to be held, the other members get time to learn that, and the packet that the client is sending is forwarded
 //!    to its end.
 //! 2. The broker's last packet is forwarded to its end. Then the client sees the end of the stream.
-//! 3. What the client still sends reaches its broker, until it closes, is back, or a second has passed.
+//! 3. What the client still sends reaches its broker, until it closes, is back, or a second has passed. Unless the connection is held, this
+//!    also ends when the broker sends more, which is lost, and at once if there is a will, which must come before the client is back.
 //! 4. The broker gets a DISCONNECT if the client has no will, so that it sees no failure. Otherwise its connection is held
 //!    ([`crate::wills`]), or just ends.
 //!
@@ -72,6 +73,7 @@ pub(super) struct Leaving {
     /// The end of the current step.
     leave_by: u32,
     goodbye: BrokerGoodbye,
+    has_will: bool,
     hold: Option<PlannedHold>,
 }
 
@@ -123,7 +125,7 @@ impl Details {
         is_held.then(|| ClosedClient {
             keys: self.keys(),
             is_retained: will.is_retained,
-            has_delay: self.session_and_will.will_delay_s() > Some(0),
+            has_delay: will.has_delay,
         })
     }
 }
@@ -201,7 +203,7 @@ impl Relay {
             None => (BrokerGoodbye::Disconnect, now, STEP_TIME),
         };
         let leave_by = notify_at.saturating_add(WorkerClock::ticks(STEP_TIME));
-        self.leaving = Some(Box::new(Leaving { notify_at, leave_by, goodbye, hold }));
+        self.leaving = Some(Box::new(Leaving { notify_at, leave_by, goodbye, has_will, hold }));
         if self.is_mqtt() {
             self.release_slot();
         }
@@ -234,6 +236,7 @@ impl Relay {
             // The client first gets all that its broker has sent. The event loop polls again if there is more to read.
             may_notify &= !self.guard.connection.is_scheduled();
         }
+        let (is_plain, has_will) = (leaving.hold.is_none(), leaving.has_will);
         if may_notify
             && self.client.unsent() == 0
             && (!self.down.is_followed() || self.down.is_between_packets())
@@ -243,6 +246,11 @@ impl Relay {
             self.send_reason(reason);
             self.down.cut_off();
             self.drive(RelayPath::ToClient);
+        }
+        let is_harmful = self.down.has_ended() && (has_will || self.down.has_discarded());
+        if is_plain && is_harmful && self.is_mqtt() && !self.up.has_ended() {
+            self.up.cut_off();
+            self.drive(RelayPath::ToBroker);
         }
         if is_back {
             self.send_close();
