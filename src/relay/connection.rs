@@ -150,7 +150,8 @@ impl WillTopic {
         Self {
             key: WillKey::of_topic(will.topic),
             text: displayed_id(will.topic),
-            is_retained: will.retain, has_delay: will.properties.will_delay_interval() > Some(0),
+            is_retained: will.retain,
+            has_delay: will.properties.will_delay_interval() > Some(0),
         }
     }
 }

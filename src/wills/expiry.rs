@@ -85,8 +85,9 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
         while wills.state.lock().doubtful.is_empty() {
             wills.signals.doubted.notified().await;
         }
-        // After a stall, the comebacks that have waited are read first.
-        sleep(TICK).await;
+        // After a stall, the comebacks that have waited or are repeated come first.
+        let has_stalled = wills.state.lock().stall.has_stalled(now());
+        sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
         let (numbers, clients): (Vec<_>, Vec<_>) = {
             let state = &mut *wills.state.lock();
             let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));

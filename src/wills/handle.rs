@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -21,7 +22,7 @@ use tidegate_tier::members::will_filter::WillFilter;
 use tidegate_tier::wills::filter::KeyFilter;
 use tidegate_tier::wills::holders::WillHolder;
 use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, SessionsAway, WillTable};
-use tidegate_tier::wills::{ClosedClient, Comeback, HoldEnding, WillKey};
+use tidegate_tier::wills::{ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -58,7 +59,7 @@ pub struct Wills {
     pub(super) scans: Semaphore,
     pub(super) runtime: Handle,
     pub(super) signals: WillSignals,
-    to_members: mpsc::Sender<ComebackRequest>,
+    to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
 }
 
 /// Each wakes one task.
@@ -101,6 +102,13 @@ pub(super) struct ComebackRequest {
     /// When its connection began.
     pub(super) at: Instant,
     pub(super) reply: oneshot::Sender<Recognition>,
+}
+
+impl ComebackRequest {
+    /// Whether it is about a CONNECT that has gone on. A will that it caused now could follow the client.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.comeback.stage == ComebackStage::Connecting && self.reply.is_closed()
+    }
 }
 
 /// The ends of holds that a comeback has caused.
@@ -255,10 +263,10 @@ impl Wills {
     /// Reports a connection that began `at` to the holds of its client, wherever they are.
     pub fn report(&self, comeback: Comeback, at: Instant) -> PendingRelease {
         let mut release = self.report_here(comeback, at, true);
-        if self.holders.load().iter().any(|holder| holder.is_concerned(&comeback)) {
+        for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
             let (reply, pending) = oneshot::channel();
             // If the queue is full, the client does not wait. The holder asks for it before it publishes the will.
-            self.to_members.try_send(ComebackRequest { comeback, at, reply }).ok();
+            self.to_members.try_send((holder.addr, ComebackRequest { comeback, at, reply })).ok();
             release.pending.push(pending);
         }
         release
@@ -276,7 +284,9 @@ impl Wills {
         }
         let (mut pending, mut endings) = (Vec::new(), Vec::new());
         let (effects, to_predecessor) = self.change(|state| {
-            let is_fresh = is_own || !state.stall.has_stalled(now());
+            // A refusal may be repeated for a long time, while the client's next attempt is accepted.
+            let is_waiting = comeback.stage == ComebackStage::Connecting;
+            let is_fresh = is_own || is_waiting && !state.stall.has_stalled(now());
             let effects = state.table.on_comeback(&comeback, at, is_fresh);
             for (number, ending) in &effects.ending {
                 let Some(hold) = state.holds.get_mut(number) else { continue };

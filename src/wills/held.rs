@@ -69,9 +69,11 @@ pub struct HeldConnection {
     pub transport: Box<dyn BrokerTransport>,
     /// Zero: the broker expects no pings.
     pub keep_alive: Duration,
-    /// For a kept session, the position in the broker's packets. Its hold ends at the first message with QoS 0: the broker may queue
-    /// those for an absent client, or give them to another member of a share group that the session joined earlier.
+    /// The position in the broker's packets, if known.
     pub position: Framer,
+    /// The hold of a kept session ends at the first message with QoS 0. The broker may queue those for an absent client, or give them to
+    /// another member of a share group that the session joined earlier.
+    pub has_session: bool,
     /// The broker counts the connection, and so does the tier: a broker is not empty as long as it may publish a will.
     pub slot: Option<Slot>,
     /// The socket counts towards the limit of connections of this instance, which follows from that of open files.
@@ -82,6 +84,9 @@ struct BrokerSocket {
     socket: TcpStream,
     transport: Box<dyn BrokerTransport>,
     position: Framer,
+    has_session: bool,
+    /// The broker has sent a DISCONNECT, as it does when it finds the session taken over before it reads ours.
+    has_disconnected: bool,
     unsent: Vec<u8>,
     sending: Sending,
 }
@@ -110,7 +115,7 @@ enum KeptUntil {
 
 impl HeldConnection {
     pub(super) async fn run(self, mut ticket: HoldTicket, until: Instant) {
-        let Self { socket, transport, keep_alive, position, slot, permit } = self;
+        let Self { socket, transport, keep_alive, position, has_session, slot, permit } = self;
         let Ok(socket) = TcpStream::from_std(socket.into()) else {
             return;
         };
@@ -118,6 +123,8 @@ impl HeldConnection {
             socket,
             transport,
             position,
+            has_session,
+            has_disconnected: false,
             unsent: Vec::new(),
             sending: Sending::Open,
         };
@@ -128,7 +135,7 @@ impl HeldConnection {
                 if let Ok(socket) = socket.into_std() {
                     let socket = socket.into();
                     sealed::export(
-                        Self { socket, transport, keep_alive, position, slot, permit },
+                        Self { socket, transport, keep_alive, position, has_session, slot, permit },
                         ticket,
                         until,
                     );
@@ -150,11 +157,11 @@ impl HeldConnection {
             ticket.release_waiters();
             has_closed = timeout(LINGER, broker.read_to_end()).await.is_ok();
         }
+        let is_confirmed =
+            has_closed && broker.sending == Sending::Closed && !broker.has_disconnected;
         ticket.outcome = Some(match ending {
             HoldEnding::Will => HoldOutcome::Published,
-            HoldEnding::Disconnect if has_closed && broker.sending == Sending::Closed => {
-                HoldOutcome::Released
-            }
+            HoldEnding::Disconnect if is_confirmed => HoldOutcome::Released,
             HoldEnding::Disconnect => HoldOutcome::Lost,
         });
     }
@@ -222,7 +229,8 @@ impl BrokerSocket {
         if self.send(task).is_err() || self.unsent.len() > UNSENT_BYTES_MAX {
             return Poll::Ready(Received::End);
         }
-        let Self { socket, transport, position, unsent, sending } = self;
+        let Self { socket, transport, position, has_session, has_disconnected, unsent, sending } =
+            self;
         let mut read = |buffer: &mut [u8]| {
             let mut buffer = ReadBuf::new(buffer);
             match Pin::new(&mut *socket).poll_read(task, &mut buffer) {
@@ -245,7 +253,8 @@ impl BrokerSocket {
             }
             let mut is_lost = false;
             position.pass_parts(&scratch.inbound.plain()[packets], |part| {
-                is_lost |= part.is_publish_at_most_once();
+                is_lost |= *has_session && part.is_publish_at_most_once();
+                *has_disconnected |= part.is_disconnect();
             });
             Poll::Ready(if is_lost { Received::Unrepeatable } else { Received::Bytes })
         })

@@ -74,6 +74,17 @@ impl Wills {
         has_keys
     }
 
+    /// Whether this process stands in for an older one, which may still close and hold connections.
+    pub fn has_predecessor(&self) -> bool {
+        self.state.lock().to_predecessor.is_some()
+    }
+
+    /// Ends the link to the old process.
+    pub fn unlink_predecessor(&self) {
+        let to_predecessor = self.state.lock().to_predecessor.take();
+        drop(to_predecessor);
+    }
+
     /// `entries`: the numbers in this table, by those in the old process's.
     fn apply_change(&self, change: KeyChange, entries: &mut HashMap<EntryNumber, EntryNumber>) {
         match change {
@@ -135,13 +146,17 @@ async fn follow_predecessor(
     synced: oneshot::Sender<()>,
 ) {
     let Ok((mut lines, mut writer)) = open(socket) else {
-        return;
+        return wills.unlink_predecessor();
     };
     let (waiting, mut entries, mut synced) =
         (Mutex::new(HashMap::new()), HashMap::new(), Some(synced));
     let write = async {
         let mut number = 0_u64;
-        while let Some(ComebackRequest { comeback, at, reply }) = requests.recv().await {
+        while let Some(request) = requests.recv().await {
+            if request.is_outdated() {
+                continue;
+            }
+            let ComebackRequest { comeback, at, reply } = request;
             number += 1;
             waiting.lock().insert(number, reply);
             send(&mut writer, (number, AgedComeback::new(comeback, at))).await?;
@@ -169,7 +184,7 @@ async fn follow_predecessor(
         _ = write => {}
         () = read => {}
     }
-    wills.state.lock().to_predecessor = None;
+    wills.unlink_predecessor();
     for own in entries.into_values() {
         wills.change(|state| state.table.finish(own, None, now()));
     }

@@ -13,7 +13,7 @@ use super::handle::{ComebackRequest, QUEUED_MAX, RELEASE_TIMEOUT};
 use crate::clock::now;
 use crate::cluster::Inquiry;
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use tidegate_tier::members::view::MemberState;
 use tidegate_tier::wills::holders::{HolderFilter, WillHolder};
 use tidegate_tier::wills::table::Recognition;
 use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, WillKey};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -35,8 +35,8 @@ const BATCH_MAX: usize = 64;
 /// Client ids in one query.
 pub(super) const CLIENTS_MAX: usize = 1024;
 
-/// Batches in flight. The cluster allows more queries, which are left to operators.
-const IN_FLIGHT_MAX: usize = 16;
+/// Queries in flight to one holder. A reply can take as long as its slowest broker.
+const IN_FLIGHT_MAX: usize = 8;
 
 /// Queries of other members for which connections are visited at a time. Further ones get no reply.
 pub(super) const SCANS_MAX: usize = 8;
@@ -86,56 +86,71 @@ pub(super) async fn publish_filters(wills: Arc<Wills>) {
 /// A comeback, and when its connection began.
 type Report = (Comeback, Instant);
 
-/// The reports that holders have not confirmed.
-type Unconfirmed = Vec<(SocketAddr, Report)>;
-
-/// Sends comebacks to the members that they concern. Those that a member does not confirm are repeated until it does, or has no hold for
-/// them any more.
+/// Passes each request to the task of its holder, so that a silent holder delays no client of another.
 pub(super) async fn send_comebacks(
     wills: Arc<Wills>,
+    mut requests: mpsc::Receiver<(SocketAddr, ComebackRequest)>,
+) {
+    let mut queues = HashMap::new();
+    while let Some((addr, request)) = requests.recv().await {
+        if !queues.contains_key(&addr) {
+            let holders = wills.holders.load();
+            queues.retain(|addr, _| holders.iter().any(|holder| holder.addr == *addr));
+        }
+        let queue = queues.entry(addr).or_insert_with(|| {
+            let (queue, requests) = mpsc::channel(QUEUED_MAX);
+            wills.runtime.spawn(send_to_holder(Arc::clone(&wills), addr, requests));
+            queue
+        });
+        // As for the queue before this one.
+        queue.try_send(request).ok();
+    }
+}
+
+/// Sends one member its comebacks. Those that it does not confirm are repeated until it does, or has no hold for them any more.
+async fn send_to_holder(
+    wills: Arc<Wills>,
+    addr: SocketAddr,
     mut requests: mpsc::Receiver<ComebackRequest>,
 ) {
-    let mut in_flight = JoinSet::<Unconfirmed>::new();
-    let mut unconfirmed = HashMap::<SocketAddr, VecDeque<Report>>::new();
+    let (mut in_flight, mut unconfirmed) = (JoinSet::<Vec<Report>>::new(), Vec::<Report>::new());
     let mut repeat = interval(REPEAT_INTERVAL);
     repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let holder = || wills.holders.load().iter().find(|holder| holder.addr == addr).cloned();
     loop {
         let (mut batch, has_room) = (Vec::new(), in_flight.len() < IN_FLIGHT_MAX);
         tokio::select! {
-            1.. = requests.recv_many(&mut batch, BATCH_MAX), if has_room => {
-                in_flight.spawn(send_batch(Arc::clone(&wills), batch));
+            count = requests.recv_many(&mut batch, BATCH_MAX), if has_room => {
+                if count == 0 {
+                    return;
+                }
+                if let Some(holder) = holder() {
+                    in_flight.spawn(send_batch(Arc::clone(&wills), holder, batch));
+                }
             }
             Some(sent) = in_flight.join_next() => {
                 // A later stage follows every CONNECT, so only that is repeated.
-                let is_final = |(_, (comeback, _)): &(_, Report)| comeback.stage != ComebackStage::Connecting;
-                for (addr, report) in sent.unwrap_or_default().into_iter().filter(is_final) {
-                    let queue = unconfirmed.entry(addr).or_default();
-                    queue.extend((queue.len() < QUEUED_MAX).then_some(report));
-                }
+                let is_final = |(comeback, _): &Report| comeback.stage != ComebackStage::Connecting;
+                unconfirmed.extend(sent.unwrap_or_default().into_iter().filter(is_final));
+                unconfirmed.truncate(QUEUED_MAX);
             }
             _ = repeat.tick(), if has_room && !unconfirmed.is_empty() => {
-                let holders = wills.holders.load();
-                unconfirmed.retain(|addr, reports| {
-                    let Some(holder) = holders.iter().find(|holder| holder.addr == *addr) else {
-                        return false;
-                    };
-                    reports.retain(|(comeback, _)| holder.is_concerned(comeback));
-                    // A holder that is back gets all of them at once.
-                    let count = if holder.is_responsive { reports.len() } else { reports.len().min(BATCH_MAX) };
-                    in_flight.spawn(send_again(Arc::clone(&wills), holder.clone(), reports.drain(..count).collect()));
-                    !reports.is_empty()
-                });
+                let reports = std::mem::take(&mut unconfirmed);
+                if let Some(holder) = holder() {
+                    in_flight.spawn(send_again(Arc::clone(&wills), holder, reports));
+                }
             }
-            else => return,
         }
     }
 }
 
+/// Returns what the holder has not confirmed.
 async fn send_again(
     wills: Arc<Wills>,
     holder: WillHolder,
     mut reports: Vec<Report>,
-) -> Unconfirmed {
+) -> Vec<Report> {
+    reports.retain(|(comeback, _)| holder.is_concerned(comeback));
     while !reports.is_empty() {
         let rest = reports.len().saturating_sub(BATCH_MAX);
         if query(&wills, &holder, &reports[rest..]).await.is_none() {
@@ -143,70 +158,28 @@ async fn send_again(
         }
         reports.truncate(rest);
     }
-    reports.into_iter().map(|report| (holder.addr, report)).collect()
+    reports
 }
 
-/// A client that waits for the replies of holders.
-struct WaitingClient {
-    reply: Option<oneshot::Sender<Recognition>>,
-    recognition: Recognition,
-    missing: usize,
-}
-
-impl WaitingClient {
-    fn reply_if_complete(&mut self) {
-        if let Some(reply) = self.reply.take_if(|_| self.missing == 0) {
-            // The client may have stopped waiting.
-            reply.send(self.recognition).ok();
-        }
+/// Returns what the holder has not confirmed. No client waits for a holder that is known to be silent.
+async fn send_batch(
+    wills: Arc<Wills>,
+    holder: WillHolder,
+    mut requests: Vec<ComebackRequest>,
+) -> Vec<Report> {
+    requests.retain(|request| !request.is_outdated());
+    let reports: Vec<_> = requests.iter().map(|request| (request.comeback, request.at)).collect();
+    if !holder.is_responsive || reports.is_empty() {
+        return reports;
     }
-}
-
-/// Sends each holder the requests that concern it. A client waits only for its own holders.
-async fn send_batch(wills: Arc<Wills>, requests: Vec<ComebackRequest>) -> Unconfirmed {
-    let (reports, mut clients): (Vec<Report>, Vec<_>) = requests
-        .into_iter()
-        .map(|ComebackRequest { comeback, at, reply }| {
-            (
-                (comeback, at),
-                WaitingClient {
-                    reply: Some(reply),
-                    recognition: Recognition::default(),
-                    missing: 0,
-                },
-            )
-        })
-        .unzip();
-    let (mut queries, mut unconfirmed) = (JoinSet::new(), Vec::new());
-    for holder in wills.holders.load_full().iter() {
-        let indices: Vec<_> =
-            (0..reports.len()).filter(|index| holder.is_concerned(&reports[*index].0)).collect();
-        let own: Vec<_> = indices.iter().map(|index| reports[*index]).collect();
-        if !holder.is_responsive {
-            unconfirmed.extend(own.into_iter().map(|report| (holder.addr, report)));
-        } else if !own.is_empty() {
-            for index in &indices {
-                clients[*index].missing += 1;
-            }
-            let (wills, holder) = (Arc::clone(&wills), holder.clone());
-            queries
-                .spawn(async move { (holder.addr, indices, query(&wills, &holder, &own).await) });
-        }
+    let Some(recognitions) = query(&wills, &holder, &reports).await else {
+        return reports;
+    };
+    for (request, recognition) in requests.into_iter().zip(recognitions) {
+        // The client may have stopped waiting.
+        request.reply.send(recognition).ok();
     }
-    clients.iter_mut().for_each(WaitingClient::reply_if_complete);
-    while let Some(Ok((addr, indices, replied))) = queries.join_next().await {
-        if replied.is_none() {
-            unconfirmed.extend(indices.iter().map(|index| (addr, reports[*index])));
-        }
-        let mut recognitions = replied.into_iter().flatten();
-        for index in indices {
-            let client = &mut clients[index];
-            client.recognition |= recognitions.next().unwrap_or_default();
-            client.missing -= 1;
-            client.reply_if_complete();
-        }
-    }
-    unconfirmed
+    Vec::new()
 }
 
 /// `None`: the holder did not reply in time. The reply of an earlier release is empty.

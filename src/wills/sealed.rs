@@ -119,7 +119,15 @@ impl Wills {
         let (keep_alive, rest, position) = (will.keep_alive, will.rest, Framer::untracked());
         let transport = Box::new(will);
         ticket.hold(
-            HeldConnection { socket, transport, keep_alive, position, slot, permit: None },
+            HeldConnection {
+                socket,
+                transport,
+                keep_alive,
+                position,
+                has_session: false,
+                slot,
+                permit: None,
+            },
             rest,
         );
     }

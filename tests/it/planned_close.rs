@@ -246,6 +246,33 @@ async fn an_upgrade_without_a_cluster_releases_the_will_of_a_client_that_is_back
     wait::until("the old process has nothing left", || tier.has_ended(0)).await;
 }
 
+/// The first process holds the will, and only the second one is linked to it.
+#[tokio::test]
+async fn a_will_is_released_after_two_upgrades() {
+    let broker = broker().await;
+    let mut tier = Tier::new(&unprobed_pool(&broker));
+    tier.spawn(0, |text| {
+        without_cluster(text);
+        *text = text.replace("workers = 1", "workers = 1, handover = \"lb.sock\"");
+    });
+    tier.wait_eligible(0, 1).await;
+    let connect = with_will(Version::V311, "meter");
+    let number = hold_on_first_member(&tier, &broker, &connect).await;
+    let folder = tier.folder().path();
+    let mut successors = Vec::new();
+    for log in ["second.log", "third.log"] {
+        let next = RunningBinary::start_with_log(&folder.join("lb-0.toml"), &folder.join(log));
+        wait::until("it serves", || next.log().contains("started")).await;
+        successors.push(next);
+    }
+    wait::until("it is replaced", || successors[0].log().contains("draining")).await;
+    // Long enough for a process without connections to end.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let _back = Client::connect(&tier.dialer(0), &connect).await.unwrap();
+    wait::until("the first process has nothing left", || tier.has_ended(0)).await;
+    assert!(broker.received(number).ends_with(DISCONNECT));
+}
+
 /// Returns the broker's number of the connection.
 async fn hold_on_first_member(tier: &Tier, broker: &FakeBroker, connect: &Connect) -> usize {
     let mut client = Client::connect(&tier.dialer(0), connect).await.unwrap();

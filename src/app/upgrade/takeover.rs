@@ -22,7 +22,7 @@ use crate::running::active_config::ReloadRequest;
 use crate::running::pool_set::PoolSet;
 use crate::running::tier::Tier;
 use crate::tasks::Tasks;
-use crate::wills::Wills;
+use crate::wills::{SuccessorLink, Wills};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -42,6 +42,8 @@ const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Events passed on for `tidegate events`.
 const EVENTS_MAX: usize = 500;
+
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const API_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -70,6 +72,8 @@ pub(crate) async fn take_over(
     let (old_process, inherited_state) = taken?;
     if let Some(has_keys) = has_keys.filter(|_| inherited_state.links_wills) {
         drop(tokio::time::timeout(KEYS_TIMEOUT, has_keys).await);
+    } else {
+        wills.unlink_predecessor();
     }
     metrics.inherit(&inherited_state.counters);
     journal::resume(inherited_state.events);
@@ -182,18 +186,7 @@ impl Reloader {
         };
         let registries = self.pool_deps.registries.clone();
         let adopter = self.listeners.adopter();
-        let (wills, link) = (Arc::clone(&self.listeners.wills), new_process.link.take());
-        let exported = (link.is_none() && cluster.is_none()).then(|| Arc::clone(&wills));
-        let is_alone = cluster.is_none();
-        if let Some(link) = link {
-            self.pool_deps.tasks.spawn(async move {
-                link.ended().await;
-                // In a cluster, the members still find this process.
-                if is_alone {
-                    wills.stop_holding();
-                }
-            });
-        }
+        let exported = self.pass_on_wills(new_process.link.take(), cluster.is_none());
         self.migration_sender =
             Some(MigrationSender::new(new_process, registries, adopter, exported));
         tracing::info!("new process took over; draining the connections that cannot be moved");
@@ -201,6 +194,24 @@ impl Reloader {
         self.listeners.close();
         (self.handover_socket, self.admin_socket) = (None, None);
         Ok(())
+    }
+
+    /// Keeps the holds of this process within reach of their clients. Returns them if they have to move for that.
+    fn pass_on_wills(&self, link: Option<SuccessorLink>, is_alone: bool) -> Option<Arc<Wills>> {
+        let wills = Arc::clone(&self.listeners.wills);
+        let Some(link) = link else {
+            // An earlier release reports no comebacks to pass on.
+            wills.unlink_predecessor();
+            return is_alone.then_some(wills);
+        };
+        self.pool_deps.tasks.spawn(async move {
+            link.ended().await;
+            // In a cluster, the members still find this process.
+            if is_alone {
+                wills.stop_holding();
+            }
+        });
+        None
     }
 
     /// Copies of the sockets that the new process gets.
@@ -286,6 +297,10 @@ impl Reloader {
             // Only the connections that could not move are paced.
             all_moved.notified().await;
             lifecycle.close_remaining(over).await;
+            // The holds of a still older process are only found through this one.
+            while self.listeners.wills.has_predecessor() {
+                sleep(PREDECESSOR_POLL_INTERVAL).await;
+            }
         };
         let end = async {
             tokio::select! {

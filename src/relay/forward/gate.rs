@@ -6,7 +6,7 @@
 use super::direction::RelayPath;
 use tidegate_wire::mqtt::Framer;
 
-/// A packet that is larger is not forwarded any more, and neither is anything after it.
+/// A larger packet is forwarded as it comes, and the close waits for its end. Once the gate is final, it is not forwarded at all.
 const WITHHELD_BYTES_MAX: usize = 64 * 1024;
 
 /// See the module.
@@ -15,12 +15,14 @@ pub(crate) struct PacketGate {
     /// The position in what was read from the source.
     read: Framer,
     withheld: Vec<u8>,
+    /// The sink stays between two packets from now on.
+    pub(crate) is_final: bool,
 }
 
 impl PacketGate {
     /// `position`: in the packets that have been forwarded.
     pub(crate) const fn new(position: Framer) -> Self {
-        Self { read: position, withheld: Vec::new() }
+        Self { read: position, withheld: Vec::new(), is_final: false }
     }
 
     /// The position in what was read from the source.
@@ -40,12 +42,12 @@ impl PacketGate {
 
     /// Takes one read, and returns what is to be forwarded now.
     pub(crate) fn admit(&mut self, bytes: &[u8], forwarded: Framer) -> Vec<u8> {
-        let passed = match self.read.pass_parts(bytes, |_| {}) {
-            Some(boundary) => self.withheld.len() + boundary,
-            None if forwarded.is_between() => 0,
-            None => bytes.len(),
-        };
+        let boundary =
+            self.read.pass_parts(bytes, |_| {}).map(|boundary| self.withheld.len() + boundary);
         self.withheld.extend_from_slice(bytes);
+        let all = self.withheld.len();
+        let passed = boundary.unwrap_or_else(|| if forwarded.is_between() { 0 } else { all });
+        let passed = if all - passed > WITHHELD_BYTES_MAX && !self.is_final { all } else { passed };
         self.withheld.drain(..passed).collect()
     }
 }
@@ -53,6 +55,16 @@ impl PacketGate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_packet_passes_until_the_gate_is_final() {
+        let begun = [&b"\x30\xff\xff\x7f"[..], &vec![0; WITHHELD_BYTES_MAX]].concat();
+        for is_final in [false, true] {
+            let mut gate = PacketGate { is_final, ..PacketGate::new(Framer::begin()) };
+            assert_eq!(gate.admit(&begun, Framer::begin()).is_empty(), is_final);
+            assert_eq!(gate.is_shut(RelayPath::ToBroker, Framer::begin()), is_final);
+        }
+    }
 
     #[test]
     fn from_the_first_boundary_on_all_whole_packets_pass_and_nothing_else() {

@@ -230,6 +230,7 @@ impl Relay {
             is_back = hold.ticket.poll_ending(&mut Context::from_waker(&waker)).is_ready();
             may_notify &= self.up.is_between_packets();
             if may_notify && hold.to_client.is_none() {
+                hold.to_broker.is_final = true;
                 hold.to_client = self.down.position().map(PacketGate::new);
             }
         } else {
@@ -328,7 +329,8 @@ impl Relay {
             socket,
             transport: Box::new(layers),
             keep_alive: Duration::from_secs(keep_alive_s.into()),
-            position: position.filter(|_| has_session).unwrap_or_else(Framer::untracked),
+            position: position.unwrap_or_else(Framer::untracked),
+            has_session,
             slot: self.slot.take(),
             permit: Some(permit),
         })

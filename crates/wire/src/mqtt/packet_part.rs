@@ -28,6 +28,11 @@ impl PacketPart<'_> {
             && (0..self.body.len()).filter_map(|at| self.body.get(at..)).any(begins_prefix)
     }
 
+    /// Whether the packet is a DISCONNECT.
+    pub const fn is_disconnect(&self) -> bool {
+        self.first >> 4 == 14
+    }
+
     /// Whether the packet is a PUBLISH that its sender does not repeat.
     pub const fn is_publish_at_most_once(&self) -> bool {
         self.first & 0xf6 == 0x30
