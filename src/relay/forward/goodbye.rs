@@ -216,7 +216,8 @@ impl Relay {
         self.leaving.as_ref().map_or(BrokerGoodbye::End, |leaving| leaving.goodbye)
     }
 
-    /// Notifies the client when that is possible. `true`: the connection is to end now, because the client has left or is back.
+    /// Notifies the client when that is possible. `true`: the connection is to end now, because the client has left, is back, or must not be
+    /// waited for.
     pub(super) fn continue_leaving(&mut self) -> bool {
         let (Some(leaving), Some(reason)) = (&mut self.leaving, self.guard.connection.order())
         else {
@@ -253,10 +254,17 @@ impl Relay {
             self.up.cut_off();
             self.drive(RelayPath::ToBroker);
         }
-        if is_back {
+        // The hold of a kept session has to see a message with QoS 0 before more of them are lost.
+        let is_urgent = !is_plain
+            && self.down.has_ended()
+            && self.broker.unsent() == 0
+            && self.guard.connection.details().session_and_will.has_session()
+            && self.broker.has_input();
+        if is_back || is_urgent {
             self.send_close();
+            return true;
         }
-        is_back || self.up.is_over() && self.up.goodbye(self.goodbye()) == BrokerGoodbye::Hold
+        self.up.is_over() && self.up.goodbye(self.goodbye()) == BrokerGoodbye::Hold
     }
 
     /// Sends the client the reason for the end, if the operator wants that.

@@ -303,7 +303,7 @@ impl Stream {
     /// The socket's error, if it has failed while it is not being read. An orderly end is no failure. `POLLHUP` is no sign of one either:
     /// it is also set when both directions were closed and there is still something to read.
     pub(crate) fn failure(&self) -> Option<io::Error> {
-        if !self.pending_events().contains(PollFlags::ERR) {
+        if !self.pending_events(PollFlags::RDHUP).contains(PollFlags::ERR) {
             return None;
         }
         let error = self.socket.take_error();
@@ -313,12 +313,17 @@ impl Stream {
     /// Whether the other side has closed or failed while it is not being read. What it sent before can still be read.
     pub(crate) fn peer_has_closed(&self) -> bool {
         let gone = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
-        self.pending_events().intersects(gone)
+        self.pending_events(PollFlags::RDHUP).intersects(gone)
     }
 
-    /// Unread ends and errors, as the kernel reports them.
-    fn pending_events(&self) -> PollFlags {
-        let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
+    /// Whether the other side has sent anything that has not been read.
+    pub(crate) fn has_input(&self) -> bool {
+        !self.pending_events(PollFlags::IN).is_empty()
+    }
+
+    /// The wanted events and errors, as the kernel reports them.
+    fn pending_events(&self, wanted: PollFlags) -> PollFlags {
+        let mut polled = [PollFd::new(&self.socket, wanted)];
         let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
         found.map_or(PollFlags::empty(), |_| polled[0].revents())
     }
