@@ -28,6 +28,7 @@ class Client:
         # The latest one that was accepted.
         self.attempt: Attempt | None = None
         self._connection: Connection | None = None
+        self._attempts: list[Attempt] = []
         self.instance, self._tier, self._ledger = instance, tier, ledger
 
     @property
@@ -86,6 +87,7 @@ class Client:
             self.instance = self._tier.resolve(self.instance)
             attempt = self._ledger.begin_attempt(self.id, self.instance)
             attempt.connect_id = f"{self.id}-{attempt.number}" if self.kind.changes_id else self.id
+            self._attempts.append(attempt)
             opened = time.monotonic()
             try:
                 async with asyncio.timeout(CONNACK_TIMEOUT_S):
@@ -117,8 +119,10 @@ class Client:
 
     async def _serve(self, connection: Connection, attempt: Attempt) -> None:
         self._connection, self.attempt = connection, attempt
+        # An attempt that ended before its birth message may have left a session without the subscription.
+        is_subscribed = connection.is_session_present and all(each.born_at for each in self._attempts[:-1])
         # In this order, the birth message proves that the broker has the subscription.
-        if (self.kind.talks or self.kind.reads_slowly) and not connection.is_session_present:
+        if (self.kind.talks or self.kind.reads_slowly) and not is_subscribed:
             attempt.has_joined_group = self.kind.shares
             connection.subscribe(shared_filter(self.id) if self.kind.shares else f"down/{self.id}", self.kind.qos)
         connection.publish(self._presence(BIRTH, attempt))

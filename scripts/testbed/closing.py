@@ -63,6 +63,8 @@ async def play(round_: Round, folder: Path) -> bool:
                 group.create_task(side.close(kinds, ready))
                 group.create_task(side.settle())
         await until(lambda: all(each.harm == Harm.CLOSED for each in worse(candidate.harm(), reference.harm())), CATCH_UP_S, interval_s=1.0)
+        if absent := sites[1].absent():
+            raise SetupError(f"{absent} clients are not back behind HAProxy, so it is no reference")
         lines = candidate.describe(worse(candidate.harm(), reference.harm())) + sites[0].tier.logged_errors()
         lag_s = lag.longest_s(min(at for at, _ in candidate.closes()))
         if candidate.longest_wait_s() > (bound_s := reference.longest_wait_s() + WAIT_TOLERANCE_S + lag_s):
