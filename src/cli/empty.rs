@@ -1,7 +1,7 @@
 //! What `tidegate empty` waits for beside the count of connections: members that are silent, and clients whose sessions are still on
 //! the broker. A kept session moves only when its client connects to another broker.
 
-use crate::admin::{Client, ClientError, ClosingMemberView, ClosingView};
+use crate::admin::{Client, ClientError, ClosingMemberView, ClosingView, JobView};
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,8 +100,18 @@ impl EmptyWatch {
         ClosingView { members: members.collect(), ..ClosingView::default() }
     }
 
-    /// A silent member that is no longer listed stays silent.
+    /// A member that is no longer listed is silent, unless it had answered and finished. An instance that has restarted lists only those
+    /// that it has met since.
     fn record_view(&mut self, view: ClosingView) {
+        for former in &self.last.members {
+            let name = &former.member;
+            let awaited = self.sessions.get(name).map_or(0, |sessions| sessions.awaited);
+            let is_unfinished = awaited > 0 || self.is_used_by(former);
+            let is_listed = view.members.iter().any(|member| member.member == *name);
+            if is_unfinished && !is_listed && !is(former, MemberState::Gone) {
+                self.silent.insert(name.clone());
+            }
+        }
         for member in &view.members {
             let sessions = self.sessions.entry(member.member.clone()).or_default();
             if member.answered {
@@ -149,23 +159,37 @@ impl EmptyWatch {
         member.uses.iter().any(|endpoint| self.addresses.contains(endpoint))
     }
 
+    /// The jobs that empty the broker.
+    fn jobs(&self) -> impl Iterator<Item = &JobView> {
+        self.last.jobs.iter().filter(|job| {
+            let target = job.target.as_deref().and_then(|target| target.parse().ok());
+            job.cause == "empty"
+                && target.is_some_and(|at| self.addresses.contains(&EndpointId(at)))
+        })
+    }
+
+    /// The pools that still have connections to the broker, but are not in `pools`, the response of `/api/v1/pools`.
+    pub(super) fn removed_pools(&self, pools: &Value) -> BTreeSet<String> {
+        let is_removed = |name: &String| {
+            !pools["pools"].as_array().into_iter().flatten().any(|pool| pool["name"] == *name)
+        };
+        self.jobs().filter_map(|job| job.pool.clone()).filter(is_removed).collect()
+    }
+
     /// Whether a member has connections there and no job for them: it has missed the request, or is a new process. `stalled_for`: since
     /// the count has last fallen.
     pub(super) fn needs_request(&self, requested_for: Duration, stalled_for: Duration) -> bool {
-        let has_job = |member: &ClosingMemberView| {
-            let mut jobs = self.last.jobs.iter().filter(|job| job.instance == member.member);
-            jobs.any(|job| {
-                let target = job.target.as_deref().and_then(|target| target.parse().ok());
-                job.cause == "empty"
-                    && target.is_some_and(|at| self.addresses.contains(&EndpointId(at)))
-            })
-        };
+        let has_job =
+            |member: &ClosingMemberView| self.jobs().any(|job| job.instance == member.member);
         let needs_it = |member: &ClosingMemberView| {
+            let has_missed_it = !self.requested.contains(&member.member);
             if has_earlier_release(member) {
-                !self.requested.contains(&member.member)
-                    || stalled_for.min(requested_for) >= EARLIER_RELEASE_STALL
+                has_missed_it || stalled_for.min(requested_for) >= EARLIER_RELEASE_STALL
             } else {
-                member.answered && !has_job(member)
+                // Its connections may be those of another pool, or held ones.
+                member.answered
+                    && !has_job(member)
+                    && (has_missed_it || stalled_for >= REPEAT_AFTER)
             }
         };
         let mut users = self.last.members.iter().filter(|member| self.is_used_by(member));
@@ -229,6 +253,31 @@ mod tests {
         watch.record_view(view(&json!({ "members": [earlier, answered("b"), gone] })));
         assert_eq!(watch.sessions(), MissingSessions { awaited: 0, at_risk: 3 });
         assert_eq!(watch.uncounted().collect::<Vec<_>>(), ["a"]);
+    }
+
+    #[test]
+    fn a_member_that_drops_off_the_list_before_it_has_finished_is_silent() {
+        let mut watch = watch();
+        let member = |name, uses| json!({ "member": name, "state": "alive", "answered": true, "uses": uses });
+        let members =
+            [member("a", json!([])), member("b", json!([])), member("c", json!([BROKER]))];
+        let sessions = [json!({ "instance": "b", "endpoint": BROKER, "awaited": 2, "overdue": 0 })];
+        watch.record_view(view(&json!({ "members": members, "sessions": sessions })));
+        watch.record_view(view(&json!({ "members": [] })));
+        assert_eq!(Vec::from_iter(&watch.silent), ["b", "c"]);
+        watch.record_view(view(&json!({ "members": members })));
+        assert!(watch.silent.is_empty());
+    }
+
+    #[test]
+    fn a_member_that_has_the_request_gets_no_other_while_the_count_falls() {
+        for (name, expected) in [("a", false), ("b", true)] {
+            let member = json!({ "member": name, "state": "alive", "uses": [BROKER],
+                                 "answered": true, "reports_jobs": true });
+            let mut watch = watch();
+            watch.record_view(view(&json!({ "members": [member] })));
+            assert_eq!(watch.needs_request(REPEAT_AFTER, Duration::ZERO), expected, "{name}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::admin::{Client, ClientError, plain};
 use crate::units::format_duration;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -63,19 +64,36 @@ struct DrainWait<'a> {
     /// For `empty`.
     request: Option<EmptyRequest<'a>>,
     watch: EmptyWatch,
+    /// Their connections to the endpoint are not in the count.
+    removed_pools: BTreeSet<String>,
     fewest: u64,
     /// When the number of connections has last fallen.
     moved_at: Instant,
     requested_at: Instant,
 }
 
-impl DrainWait<'_> {
+impl<'a> DrainWait<'a> {
+    fn new(client: Client, order: &'a Value, request: Option<EmptyRequest<'a>>) -> Self {
+        Self {
+            client,
+            order,
+            request,
+            watch: EmptyWatch::new(order),
+            removed_pools: BTreeSet::new(),
+            fewest: u64::MAX,
+            moved_at: Instant::now(),
+            requested_at: Instant::now(),
+        }
+    }
+
     fn poll(&mut self) -> Result<DrainState, ClientError> {
         // This query may take a second. The drain is read after it, so that a repeated request does not undo an `undrain`.
         if self.request.is_some() {
             self.watch.poll(&self.client)?;
         }
-        let state = DrainState::of(&self.client.get("/api/v1/pools")?, self.order);
+        let pools = self.client.get("/api/v1/pools")?;
+        let state = DrainState::of(&pools, self.order);
+        self.removed_pools = self.watch.removed_pools(&pools);
         if state.connections < self.fewest {
             (self.fewest, self.moved_at) = (state.connections, Instant::now());
         }
@@ -93,6 +111,8 @@ impl DrainWait<'_> {
     /// What the command waits for beside connections, to follow their number.
     fn notes(&self) -> String {
         let mut notes = vec![String::new()];
+        let removed = self.removed_pools.iter().map(|name| plain(&name.as_str().into()));
+        notes.extend(removed.map(|name| format!("the removed pool {name} has more")));
         let awaited = self.watch.sessions().awaited;
         if awaited > 0 {
             notes.push(format!(
@@ -129,7 +149,10 @@ impl DrainWait<'_> {
     }
 
     fn is_complete(&self, state: DrainState) -> bool {
-        state.connections == 0 && self.watch.silent.is_empty() && self.watch.sessions().awaited == 0
+        state.connections == 0
+            && self.removed_pools.is_empty()
+            && self.watch.silent.is_empty()
+            && self.watch.sessions().awaited == 0
     }
 }
 
@@ -142,16 +165,7 @@ pub(super) fn wait(
 ) -> anyhow::Result<()> {
     let endpoint = order["endpoint"].as_str().context("no endpoint in the answer")?;
     let (mut progress, began) = (Progress::new(admin.json), Instant::now());
-    let (client, watch) = (admin.client()?, EmptyWatch::new(order));
-    let mut wait = DrainWait {
-        client,
-        order,
-        request,
-        watch,
-        fewest: u64::MAX,
-        moved_at: began,
-        requested_at: began,
-    };
+    let mut wait = DrainWait::new(admin.client()?, order, request);
     let mut left = "an unknown number of connections".to_owned();
     let (mut was_complete, mut answered_at) = (false, began);
     loop {
@@ -171,8 +185,9 @@ pub(super) fn wait(
                     progress.end()?;
                     bail!("the drain of {endpoint} was ended while it still had {left}");
                 }
-                // A member may send it another client before it receives the drain, so this has to be seen twice.
-                if wait.is_complete(now) && (was_complete || is_over) {
+                // This has to be seen twice: a member may send it another client before it receives the drain, and the sessions were
+                // read before the count.
+                if wait.is_complete(now) && was_complete {
                     progress.end()?;
                     return wait.conclude(endpoint, admin.json);
                 }
@@ -184,11 +199,11 @@ pub(super) fn wait(
             Err(error) if error.is_transient() => {
                 let error = anyhow::Error::from(error);
                 progress.show(endpoint, None, &format!("{error:#}; retrying"))?;
-                answered_at = Instant::now();
+                (was_complete, answered_at) = (false, Instant::now());
             }
             Err(error) => return Err(error.into()),
         }
-        if is_over || timeout.is_none() && answered_at.elapsed() >= SILENCE_MAX {
+        if is_over && !was_complete || timeout.is_none() && answered_at.elapsed() >= SILENCE_MAX {
             progress.end()?;
             let after = format_duration(timeout.unwrap_or(SILENCE_MAX));
             let more = if request.is_some() {

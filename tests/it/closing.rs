@@ -298,6 +298,21 @@ async fn empty_waits_for_clients_with_kept_sessions_and_counts_those_that_stay_a
     assert!(text.lines().last().unwrap().starts_with("1 kept session at risk"), "{text}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_waits_for_the_connections_of_a_renamed_pool() {
+    let mut fleet = Fleet::default();
+    let (tier, [broker, _other]) = tilted(1, 20, &mut fleet).await;
+    let path = tier.folder().path().join("lb-0.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let text = text.replace("pools.brokers", "pools.renamed");
+    std::fs::write(&path, text.replace("grace = \"0s\"", "grace = \"20s\"")).unwrap();
+    tier.signal(0, Signal::HUP);
+    wait_for(&tier, "pools", wait::DEADLINE, |pools| pools["pools"][0]["name"] == "renamed").await;
+    tier.wait_eligible(0, 2).await;
+    let (is_ok, output) = run_cli(&tier, 0, &["empty", &broker.addr().to_string(), "--rate", "5"]);
+    assert!(is_ok && fleet.closed() == 20, "{} closed: {output}", fleet.closed());
+}
+
 /// Lets the second broker refuse clients until it is ejected, and waits until it is half-open.
 async fn make_half_open(tier: &Tier, broker: &FakeBroker) {
     let state = |pools: &Value| {
