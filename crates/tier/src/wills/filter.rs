@@ -1,26 +1,48 @@
-//! The keys of a member's holds as a bitmap, which it publishes to the other members.
+//! The keys of a member's holds as a Bloom filter, which it publishes to the other members.
 //!
-//! A member whose bit is set is queried; the bit may turn out to be another client's. The bitmap grows with the number of keys, so that
-//! this stays rare. Earlier releases read [`crate::members::will_filter`] instead.
+//! A member whose filter has a key is queried; the bits may turn out to be those of other clients. The filter grows with the number of
+//! keys, so that this stays rare. Earlier releases read [`crate::members::will_filter`] instead.
 
 use super::WillKey;
 use std::sync::Arc;
 
-/// About one key in sixteen finds the bit of another.
-const BITS_PER_KEY: usize = 16;
+/// A third of the bits is set at most, so that fewer than one client id in a hundred is found by mistake.
+const SIZE_PER_SET_BIT: usize = 3;
 
 const BYTES_MIN: usize = 64;
 
-/// Every push of the record carries the filter. At this size, 15 000 keys set a fifth of the bits.
-const BYTES_MAX: usize = 8 * 1024;
+/// Every push of the record carries the filter. This is enough for 9000 retained wills; at 20 000, one client id in twelve is found.
+const BYTES_MAX: usize = 16 * 1024;
+
+/// A key, and what it stands for.
+#[derive(Clone, Copy, Debug)]
+pub enum FilterKey {
+    /// A client id. A CONNECT waits for the query, so it has five bits.
+    Id(WillKey),
+    /// A will's topic. No client waits for the query, so it has one.
+    Topic(WillKey),
+}
+
+impl FilterKey {
+    /// Those that there are of the two.
+    pub fn of(id: Option<WillKey>, topic: Option<WillKey>) -> impl Iterator<Item = Self> {
+        id.map(Self::Id).into_iter().chain(topic.map(Self::Topic))
+    }
+
+    /// Its bits in a filter of this size. They are a contract between releases.
+    fn bits(self, bytes: usize) -> impl Iterator<Item = usize> {
+        let (key, count) = match self {
+            Self::Id(key) => (key.0.get(), 5),
+            Self::Topic(key) => (key.0.get(), 1),
+        };
+        let bit = move |index: u64| key.wrapping_add(index * (key >> 32 | 1)) % (bytes as u64 * 8);
+        (0..count).map(move |index| usize::try_from(bit(index)).unwrap_or(0))
+    }
+}
 
 /// The keys that a member may have. Clones share the bitmap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyFilter(Option<Arc<[u8]>>);
-
-fn bit_of(key: WillKey, bytes: usize) -> usize {
-    usize::try_from(key.0.get() % (bytes as u64 * 8)).unwrap_or(0)
-}
 
 impl KeyFilter {
     /// Reads a bitmap of any size.
@@ -34,10 +56,9 @@ impl KeyFilter {
     }
 
     /// Whether the member may have this key.
-    pub fn may_have(&self, key: WillKey) -> bool {
+    pub fn may_have(&self, key: FilterKey) -> bool {
         self.as_bytes().is_some_and(|bytes| {
-            let bit = bit_of(key, bytes.len());
-            bytes[bit / 8] >> (bit % 8) & 1 == 1
+            key.bits(bytes.len()).all(|bit| bytes[bit / 8] >> (bit % 8) & 1 == 1)
         })
     }
 }
@@ -45,7 +66,8 @@ impl KeyFilter {
 /// Keeps the filter of a changing set. Takes no memory before the first key.
 #[derive(Debug, Default)]
 pub struct KeyFilterBuilder {
-    keys: usize,
+    /// The sum of `counts`.
+    set_bits: usize,
     /// The bitmap at its largest size, and the number of keys for each of its bits.
     bitmap: Vec<u8>,
     counts: Vec<u32>,
@@ -54,35 +76,37 @@ pub struct KeyFilterBuilder {
 
 impl KeyFilterBuilder {
     /// Adds a key, which may be there already.
-    pub fn add(&mut self, key: WillKey) {
+    pub fn add(&mut self, key: FilterKey) {
         self.bitmap.resize(BYTES_MAX, 0);
         self.counts.resize(BYTES_MAX * 8, 0);
-        let bit = bit_of(key, BYTES_MAX);
-        self.counts[bit] += 1;
-        self.bitmap[bit / 8] |= 1 << (bit % 8);
-        self.keys += 1;
+        for bit in key.bits(BYTES_MAX) {
+            self.counts[bit] += 1;
+            self.bitmap[bit / 8] |= 1 << (bit % 8);
+            self.set_bits += 1;
+        }
         self.built = None;
     }
 
     /// Removes a key that was added.
-    pub fn remove(&mut self, key: WillKey) {
-        let bit = bit_of(key, BYTES_MAX);
-        self.counts[bit] -= 1;
-        if self.counts[bit] == 0 {
-            self.bitmap[bit / 8] &= !(1 << (bit % 8));
+    pub fn remove(&mut self, key: FilterKey) {
+        for bit in key.bits(BYTES_MAX) {
+            self.counts[bit] -= 1;
+            if self.counts[bit] == 0 {
+                self.bitmap[bit / 8] &= !(1 << (bit % 8));
+            }
+            self.set_bits -= 1;
         }
-        self.keys -= 1;
         self.built = None;
     }
 
     /// The filter of the current set.
     pub fn filter(&mut self) -> KeyFilter {
-        if self.keys == 0 {
+        if self.set_bits == 0 {
             return KeyFilter::default();
         }
         let fold = || {
             // With a power of two, a key's bit is its bit in the largest bitmap, modulo the size.
-            let size = (self.keys * BITS_PER_KEY / 8).next_power_of_two();
+            let size = (self.set_bits * SIZE_PER_SET_BIT / 8).next_power_of_two();
             let mut folded = vec![0; size.clamp(BYTES_MIN, BYTES_MAX)];
             for part in self.bitmap.chunks(folded.len()) {
                 folded.iter_mut().zip(part).for_each(|(byte, other)| *byte |= other);
@@ -97,21 +121,23 @@ impl KeyFilterBuilder {
 mod tests {
     use super::*;
 
-    fn key(number: usize) -> WillKey {
-        WillKey::of_id(&number.to_string()).unwrap()
+    fn keys(number: usize) -> impl Iterator<Item = FilterKey> {
+        let name = number.to_string();
+        FilterKey::of(WillKey::of_id(&name), Some(WillKey::of_topic(name.as_bytes())))
     }
 
     #[test]
-    fn every_key_is_found_and_few_others_at_any_size() {
-        for (keys, percent_max) in [(1, 1), (50, 7), (2000, 7), (15_000, 22)] {
+    fn every_key_is_found_and_few_other_ids_at_any_size() {
+        for (holds, percent_max) in [(1, 1), (50, 1), (1800, 1), (9000, 1), (20_000, 9)] {
             let mut builder = KeyFilterBuilder::default();
-            (0..keys + 9).for_each(|number| builder.add(key(number)));
-            (keys..keys + 9).for_each(|number| builder.remove(key(number)));
+            (0..holds + 9).flat_map(keys).for_each(|key| builder.add(key));
+            (holds..holds + 9).flat_map(keys).for_each(|key| builder.remove(key));
             let filter = KeyFilter::from_bytes(builder.filter().as_bytes().unwrap());
-            assert!((0..keys).all(|number| filter.may_have(key(number))), "{keys}");
-            let others = (100_000..110_000).filter(|number| filter.may_have(key(*number))).count();
-            assert!(others <= percent_max * 100, "{others} of 10000 with {keys} keys");
-            (0..keys).for_each(|number| builder.remove(key(number)));
+            assert!((0..holds).flat_map(keys).all(|key| filter.may_have(key)), "{holds}");
+            let ids = (100_000..110_000).flat_map(|number| keys(number).take(1));
+            let others = ids.filter(|id| filter.may_have(*id)).count();
+            assert!(others <= percent_max * 100, "{others} of 10000 with {holds} holds");
+            (0..holds).flat_map(keys).for_each(|key| builder.remove(key));
             assert_eq!(builder.filter().as_bytes(), None);
         }
     }

@@ -1,6 +1,6 @@
 //! The other members that hold wills, and which of them a comeback concerns.
 
-use super::filter::KeyFilter;
+use super::filter::{FilterKey, KeyFilter};
 use super::{Comeback, ComebackStage};
 use crate::members::view::{ClusterView, Member, MemberState};
 use crate::members::will_filter::WillFilter;
@@ -69,7 +69,7 @@ impl WillHolder {
         match &self.filter {
             HolderFilter::Keys(filter) => {
                 let topic = keys.topic.filter(|_| *stage == ComebackStage::Accepted);
-                [keys.id, topic].into_iter().flatten().any(|key| filter.may_have(key))
+                FilterKey::of(keys.id, topic).any(|key| filter.may_have(key))
             }
             // All that it can do is to send a DISCONNECT.
             HolderFilter::Logins(_) if *stage == ComebackStage::Refused => false,

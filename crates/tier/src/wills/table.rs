@@ -2,7 +2,7 @@
 //!
 //! During an upgrade, the table also has the keys of the old process's entries, so that members and clients find those here.
 
-use super::filter::{KeyFilter, KeyFilterBuilder};
+use super::filter::{FilterKey, KeyFilter, KeyFilterBuilder};
 use super::{ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey, is_same};
 use crate::endpoint::EndpointId;
 use crate::members::will_filter::{CountedFilter, WillFilter};
@@ -182,7 +182,7 @@ impl WillTable {
         self.by_key.extend(
             [keys.id, keys.login, keys.topic].into_iter().flatten().map(|key| (key, number)),
         );
-        [keys.id, keys.topic].into_iter().flatten().for_each(|key| self.keys.add(key));
+        FilterKey::of(keys.id, keys.topic).for_each(|key| self.keys.add(key));
         if let Some(login) = keys.login {
             self.logins.add(login.0.get());
         }
@@ -199,7 +199,7 @@ impl WillTable {
         for key in [keys.id, keys.login, keys.topic].into_iter().flatten() {
             self.by_key.remove(&(key, number));
         }
-        [keys.id, keys.topic].into_iter().flatten().for_each(|key| self.keys.remove(key));
+        FilterKey::of(keys.id, keys.topic).for_each(|key| self.keys.remove(key));
         if let Some(login) = keys.login {
             self.logins.remove(login.0.get());
         }

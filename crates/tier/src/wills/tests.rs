@@ -174,7 +174,12 @@ fn in_any_order_of_events_each_hold_ends_one_way_and_is_counted_once() {
             }
         }
         let filter = table.key_filter();
-        assert!(holds.values().all(|(keys, _)| filter.may_have(keys.id.unwrap())), "{seed}");
+        assert!(
+            holds
+                .values()
+                .all(|(keys, _)| filter.may_have(filter::FilterKey::Id(keys.id.unwrap()))),
+            "{seed}"
+        );
         for number in holds.into_keys() {
             table.finish(number, Some(HoldOutcome::Lost), now);
         }

@@ -103,5 +103,5 @@ fn few_other_clients_wait_for_a_member_with_thousands_of_holds() {
     world.run_for(SECOND);
     assert!((0..9000).all(|client| world.holders_to_query(1, client) == [0]));
     let others = (9000..10_000).filter(|client| !world.holders_to_query(1, *client).is_empty());
-    assert!(others.count() < 160);
+    assert!(others.count() < 10);
 }
