@@ -126,8 +126,10 @@ class Judge:
         attempt = will.attempt
         if not self._kinds[attempt.client_id].will_delay_s or attempt.ended_at is None:
             return False
-        held_s = self._hold_s if back_at > self._earliest(attempt.ended_at) + self._hold_s else 0.0
-        return self._earliest(attempt.closed_at or will.at) < attempt.ended_at + held_s + self._first_message_s(attempt)
+        closed_at = self._earliest(attempt.closed_at or will.at)
+        if back_at > self._earliest(attempt.ended_at) + self._hold_s:
+            return closed_at < back_at
+        return closed_at < attempt.ended_at + self._first_message_s(attempt)
 
     def _first_message_s(self, attempt: Attempt) -> float:
         """Returns how long after the close a message with QoS 0 has ended the hold of a kept session; 0 if none has."""

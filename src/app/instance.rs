@@ -178,10 +178,8 @@ fn start_wills(
         scan_clients: Box::new(move |visit| {
             for WorkerSlot { registry, clock } in &workers {
                 registry.scan(clock, 0, |connection| {
-                    if let Some(client_id) =
-                        connection.client_id().filter(|_| connection.is_accepted())
-                    {
-                        visit(client_id, connection.age());
+                    if connection.is_accepted() {
+                        visit(connection.comeback_keys(), connection.age());
                     }
                     true
                 });

@@ -132,6 +132,9 @@ pub(super) struct WillRecord {
     /// Required, so that a connection from an earlier release has no record and is not held.
     #[serde(rename = "will_topic", deserialize_with = "Option::deserialize")]
     pub(super) topic: Option<WillTopic>,
+    /// It was recognised by its client id, so it replaces no other client with the same will topic.
+    #[serde(skip)]
+    pub(super) is_known: bool,
 }
 
 /// Where a client's will would be published.
@@ -246,6 +249,12 @@ impl Details {
             login: self.will.as_ref().and_then(|will| will.login),
             topic: self.will.as_ref().and_then(|will| Some(will.topic.as_ref()?.key)),
         }
+    }
+
+    /// The keys of the holds that it may end, once a broker has accepted it.
+    pub(super) fn comeback_keys(&self) -> ClientKeys {
+        let (keys, is_known) = (self.keys(), self.will.as_ref().is_some_and(|will| will.is_known));
+        ClientKeys { topic: keys.topic.filter(|_| !is_known), ..keys }
     }
 
     pub(super) fn set_client_id(&mut self, client_id: &[u8]) {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::rules::ClientFacts;
+use tidegate_tier::wills::ClientKeys;
 
 /// How a connection ended.
 #[derive(Clone, Debug)]
@@ -110,6 +111,11 @@ impl ConnectionView<'_> {
     /// For how much longer its will is held after a planned close.
     pub fn will_held_for(&self, wills: &Wills) -> Option<Duration> {
         wills.held_for(self.details.will.as_ref()?.login?)
+    }
+
+    /// The keys of the holds that it may end.
+    pub fn comeback_keys(&self) -> ClientKeys {
+        self.details.comeback_keys()
     }
 
     /// "TLSv1.3"; `None` without TLS.

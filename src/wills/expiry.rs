@@ -91,12 +91,12 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
         let (numbers, clients): (Vec<_>, Vec<_>) = {
             let state = &mut *wills.state.lock();
             let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
-            taken.map(|number| (number, state.table.client_of(number))).unzip()
+            taken.map(|number| (number, state.table.keys_of(number))).unzip()
         };
         let connected = members::find_clients(&wills, &clients).await;
         let mut published = BTreeMap::new();
         for (number, client) in numbers.into_iter().zip(clients) {
-            if client.is_some_and(|(id, _)| connected.contains(&id)) {
+            if client.iter().any(|(key, _)| connected.contains(key)) {
                 wills.end(number, HoldEnding::Disconnect);
             } else if let Some(pool) = wills.end(number, HoldEnding::Will) {
                 *published.entry(pool).or_insert(0_u64) += 1;

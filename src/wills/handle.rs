@@ -22,7 +22,9 @@ use tidegate_tier::members::will_filter::WillFilter;
 use tidegate_tier::wills::filter::KeyFilter;
 use tidegate_tier::wills::holders::WillHolder;
 use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, SessionsAway, WillTable};
-use tidegate_tier::wills::{ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey};
+use tidegate_tier::wills::{
+    ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey,
+};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -33,13 +35,13 @@ pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Comebacks that wait to be sent to other members, or to the old process. Further ones are dropped.
 pub(super) const QUEUED_MAX: usize = 16 * 1024;
 
-type ClientScan = dyn Fn(&mut dyn FnMut(&str, Duration)) + Send + Sync;
+type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
 
 /// What the holds need from the rest of the instance.
 pub struct WillHost {
     /// Whether the instance is at its limit of connections.
     pub is_full: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Visits the client id and the age of each connection that a broker has accepted. May block.
+    /// Visits the keys and the age of each connection that a broker has accepted. May block.
     pub scan_clients: Box<ClientScan>,
 }
 

@@ -3,7 +3,7 @@
 //! | query | meaning | reply |
 //! |---|---|---|
 //! | `comebacks JSON` | connections that may end holds, with their ages | what was recognised, once those holds have ended |
-//! | `connected JSON` | client ids, with the ages of their closed connections | the ids that have a younger connection |
+//! | `connected JSON` | client ids and topics, with the ages of their closed connections | those that have a younger connection |
 //! | `wills POOL LOGIN...` | an earlier release: cancel these wills | empty |
 //!
 //! Times are sent as ages, because the members' clocks differ.
@@ -32,8 +32,8 @@ const LOGINS: &str = "wills";
 /// Comebacks in one query: some six datagrams.
 const BATCH_MAX: usize = 64;
 
-/// Client ids in one query.
-pub(super) const CLIENTS_MAX: usize = 1024;
+/// Clients in one query, with up to two keys each.
+pub(super) const CLIENTS_MAX: usize = 512;
 
 /// Queries in flight to one holder. A reply can take as long as its slowest broker.
 const IN_FLIGHT_MAX: usize = 8;
@@ -205,11 +205,11 @@ async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option
     Some(recognitions)
 }
 
-/// Which of these client ids have connected to another member since the given time. Lost members are asked, too: after a stall of this
+/// Which of these keys have connected to another member since the given time. Lost members are asked, too: after a stall of this
 /// process, all seem lost.
 pub(super) async fn find_clients(
     wills: &Wills,
-    clients: &[Option<(WillKey, Instant)>],
+    clients: &[Vec<(WillKey, Instant)>],
 ) -> HashSet<WillKey> {
     let clients: Vec<_> =
         clients.iter().flatten().map(|(id, since)| (*id, age_ms(*since))).collect();
@@ -286,17 +286,17 @@ impl Wills {
         releases.iter().map(|(_, release)| release.recognition).collect()
     }
 
-    /// The client ids that have a connection here which is younger than the given milliseconds.
+    /// The keys that have a connection here which is younger than the given milliseconds.
     async fn connected(self: &Arc<Self>, clients: Vec<(WillKey, u64)>) -> Option<HashSet<WillKey>> {
         let _permit = self.scans.try_acquire().ok()?;
         let (wills, clients) = (Arc::clone(self), clients.into_iter().collect::<HashMap<_, _>>());
         let scan = move || {
             let mut connected = HashSet::new();
-            (wills.host.scan_clients)(&mut |client_id, age| {
+            (wills.host.scan_clients)(&mut |keys, age| {
                 let is_younger = |id: &WillKey| {
                     clients.get(id).is_some_and(|ms| age < Duration::from_millis(*ms))
                 };
-                connected.extend(WillKey::of_id(client_id).filter(is_younger));
+                connected.extend([keys.id, keys.topic].into_iter().flatten().filter(is_younger));
             });
             connected
         };

@@ -1,7 +1,7 @@
 //! How the hold of a will ends on one instance, with a broker that the test plays.
 
 use crate::manual_broker::{CONNACK, CONNACK_V5, ManualBroker};
-use crate::planned_close::{DISCONNECT, hold, kick, with_will};
+use crate::planned_close::{DISCONNECT, WILL_RETAIN, hold, kick, with_will};
 use crate::rig::{Rig, http_request};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait::within;
@@ -23,7 +23,7 @@ fn meter() -> Connect {
 
 fn retained(connect: &Connect) -> Vec<u8> {
     let mut bytes = connect.bytes();
-    bytes[FLAGS] |= 0x20;
+    bytes[FLAGS] |= WILL_RETAIN;
     bytes
 }
 

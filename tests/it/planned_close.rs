@@ -8,7 +8,9 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use std::net::SocketAddr;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+pub(crate) const WILL_RETAIN: u8 = 0x20;
 pub(crate) const DISCONNECT: &[u8] = b"\xe0\0";
 
 pub(crate) async fn kick(admin: SocketAddr, client_id: &str) {
@@ -305,6 +307,34 @@ async fn a_holder_that_stalled_publishes_no_will_of_a_client_that_is_back() {
     for number in held {
         assert!(broker.received(number).ends_with(DISCONNECT), "{number}");
     }
+}
+
+/// The member starts while the holder is stopped, so it has no filter when the client returns.
+#[tokio::test]
+async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_the_hold() {
+    let broker = broker().await;
+    let mut tier = Tier::new(&unprobed_pool(&broker));
+    tier.spawn(0, |text| text.push_str(&hold("3s")));
+    tier.wait_eligible(0, 1).await;
+    let join = async |dialer: Dialer, client_id| {
+        let mut connect = with_will(Version::V311, client_id).bytes();
+        connect[9] |= WILL_RETAIN;
+        let mut stream = dialer.open().await.unwrap();
+        stream.write_all(&connect).await.unwrap();
+        stream.read_exact(&mut [0; 4]).await.unwrap();
+        stream
+    };
+    let mut client = join(tier.dialer(0), "door-1").await;
+    let number = broker.accepted() - 1;
+    kick((tier.ip(0), 9090).into(), "door-1").await;
+    client.read_to_end(&mut Vec::new()).await.unwrap();
+    tier.signal(0, rustix::process::Signal::STOP);
+    tier.spawn(1, |_| {});
+    tier.wait_eligible(1, 1).await;
+    let _back = join(tier.dialer(1), "door-2").await;
+    tier.signal(0, rustix::process::Signal::CONT);
+    broker.wait_open(1).await;
+    assert!(broker.received(number).ends_with(DISCONNECT));
 }
 
 #[tokio::test]

@@ -49,7 +49,13 @@ impl ComebackState {
         if !guard.context.parse_mqtt || recognition.is_none() && !wills.is_any() {
             return;
         }
-        let mut keys = guard.connection.details().keys();
+        let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
+        let mut details = guard.connection.details();
+        if let Some(will) = &mut details.will {
+            will.is_known = is_known;
+        }
+        let keys = details.comeback_keys();
+        drop(details);
         let stage = match outcome {
             // Enhanced authentication goes on, and may fail.
             Ok(found) if matches!(found.answer.keep_alive, KeepAlive::Unknown) => {
@@ -60,10 +66,6 @@ impl ComebackState {
             Err(_) if keys.topic.is_some() && recognition.is_none() => return,
             Err(_) => ComebackStage::Refused,
         };
-        let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
-        if is_known {
-            keys.topic = None;
-        }
         drop(wills.report(Comeback { keys, stage }, guard.connection.accepted));
         if let Err(JoinRefusal { end, .. }) = outcome
             && is_cancelled

@@ -362,10 +362,13 @@ impl WillTable {
             .map(|(number, _)| *number)
     }
 
-    /// The client id of an entry, and when its connection began.
-    pub fn client_of(&self, number: EntryNumber) -> Option<(WillKey, Instant)> {
-        let entry = self.entries.get(&number)?;
-        entry.keys.id.zip(entry.connected_at)
+    /// The keys by which a connection on another member would have ended an entry, each with the time at which the closed one began.
+    pub fn keys_of(&self, number: EntryNumber) -> Vec<(WillKey, Instant)> {
+        let entry = self.entries.get(&number);
+        let all = |entry: &Entry| {
+            [entry.keys.id, entry.keys.topic].map(|key| key.zip(entry.connected_at))
+        };
+        entry.into_iter().flat_map(all).flatten().collect()
     }
 
     /// The pool of a hold, and its client's login.

@@ -132,8 +132,11 @@ fn handle_connect(
     if connect.will.is_some() || guard.context.wills.is_any() {
         let mut details = guard.connection.details();
         let login = will_key(connect, details.identity.get(NameField::Certificate));
-        details.will =
-            Some(Box::new(WillRecord { login, topic: connect.will.as_ref().map(WillTopic::of) }));
+        details.will = Some(Box::new(WillRecord {
+            login,
+            topic: connect.will.as_ref().map(WillTopic::of),
+            is_known: false,
+        }));
     }
     client.connect_info = Some(ConnectInfo {
         version: connect.version,
