@@ -174,7 +174,7 @@ fn start_wills(
 ) -> Result<Arc<Wills>, StartError> {
     let connection_limit = Arc::clone(&limits.connection_limit);
     let host = WillHost {
-        is_full: Box::new(move || connection_limit.is_full()),
+        has_waiting_client: Box::new(move || connection_limit.has_waiting()),
         scan_clients: Box::new(move |visit| {
             for WorkerSlot { registry, clock } in &workers {
                 registry.scan(clock, 0, |connection| {

@@ -103,6 +103,9 @@ impl AcceptLoop {
             // Check the limit before accept(2), so that clients wait in the kernel's queue. Take the permit after it, because an idle loop
             // would keep a permit from the busy ones. At worst one accepted client per loop waits here.
             if self.limits.instance.is_full() {
+                // Held wills make room for a loop that waits, so it only does that for a client.
+                let has_client = || is_readable(&self.queue.socket);
+                poll_fn(|_| if has_client() { Poll::Ready(()) } else { Poll::Pending }).await;
                 drop(self.limits.instance.acquire().await);
             }
             self.waiting = Some(poll_fn(|_| self.queue.poll_accept()).await?);

@@ -59,8 +59,12 @@ impl ConnectionLimit {
         self.is_memory_short.swap(is_short, Relaxed)
     }
 
-    /// Whether the limit is reached.
-    pub fn is_full(&self) -> bool {
+    /// Whether a client waits for a permit.
+    pub fn has_waiting(&self) -> bool {
+        self.waiting.load(SeqCst) > 0
+    }
+
+    pub(super) fn is_full(&self) -> bool {
         self.taken.load(SeqCst) >= self.max()
     }
 

@@ -18,8 +18,8 @@ const SLOW_TICK: Duration = Duration::from_secs(1);
 /// How long after a stall a message may be from its time.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
 
-/// Holds that end in one tick to make room for clients.
-const YIELDED_MAX: usize = 16;
+/// Most holds that end in one tick to make room for clients.
+const YIELDED_MAX: usize = 64;
 
 /// Each query makes the members visit all their connections, so there is a pause between two.
 const QUERY_PAUSE: Duration = Duration::from_millis(250);
@@ -50,23 +50,40 @@ impl StallWatch {
     }
 }
 
+/// Decides how many holds end to make room for clients that wait for the instance's limit.
+#[derive(Debug, Default)]
+struct RoomMaker {
+    /// The holds that are left if none ends for another reason; `None`: no client was waiting.
+    expected: Option<usize>,
+    yielded: usize,
+}
+
+impl RoomMaker {
+    /// None while holds end by themselves: clients that come back free their own places. Otherwise twice as many in each tick, because
+    /// the number of waiting clients is unknown.
+    fn tick(&mut self, has_waiting_client: bool, held: usize) -> usize {
+        let is_stuck = has_waiting_client && self.expected.is_some_and(|expected| held >= expected);
+        self.yielded = if is_stuck { (self.yielded * 2).clamp(1, YIELDED_MAX) } else { 0 };
+        self.expected = has_waiting_client.then(|| held.saturating_sub(self.yielded));
+        self.yielded
+    }
+}
+
 /// Watches for stalls, forgets old entries, and makes room for clients. Sleeps while the table is empty.
 pub(super) async fn watch(wills: Arc<Wills>) {
-    let mut was_full = false;
+    let mut room = RoomMaker::default();
     loop {
-        let is_holding = wills.held() > 0;
+        let held = wills.held();
+        let is_holding = held > 0;
         let is_empty = wills.change(|state| {
             state.stall.tick(is_holding, now());
             state.table.expire(now());
             state.table.is_empty()
         });
-        // A client that comes back fills the instance for a moment, before its own hold ends.
-        let is_full = is_holding && (wills.host.is_full)();
-        if std::mem::replace(&mut was_full, is_full) && is_full {
-            let oldest: Vec<_> = wills.state.lock().table.open_holds().take(YIELDED_MAX).collect();
-            for number in oldest {
-                wills.end(number, HoldEnding::Will);
-            }
+        let count = room.tick(is_holding && (wills.host.has_waiting_client)(), held);
+        let oldest: Vec<_> = wills.state.lock().table.open_holds().take(count).collect();
+        for number in oldest {
+            wills.end(number, HoldEnding::Will);
         }
         if is_holding {
             sleep(TICK).await;
@@ -116,6 +133,17 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn holds_make_room_only_for_clients_that_keep_waiting_while_none_ends() {
+        let mut room = RoomMaker::default();
+        let ticks =
+            [(false, 20), (true, 20), (true, 20), (true, 19), (true, 15), (true, 15), (false, 14)];
+        assert_eq!(
+            ticks.map(|(is_waiting, held)| room.tick(is_waiting, held)),
+            [0, 0, 1, 2, 0, 1, 0]
+        );
+    }
 
     #[test]
     fn a_stall_is_noticed_before_and_after_the_next_tick_and_a_pause_without_holds_is_none() {

@@ -39,8 +39,8 @@ type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
 
 /// What the holds need from the rest of the instance.
 pub struct WillHost {
-    /// Whether the instance is at its limit of connections.
-    pub is_full: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Whether a client waits because the instance is at its limit of connections.
+    pub has_waiting_client: Box<dyn Fn() -> bool + Send + Sync>,
     /// Visits the keys and the age of each connection that a broker has accepted. May block.
     pub scan_clients: Box<ClientScan>,
 }

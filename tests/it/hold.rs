@@ -266,3 +266,15 @@ async fn the_will_of_a_client_that_is_not_held_does_not_wait_for_its_close() {
     client.write_all(b"\xc0\0").await.unwrap();
     assert_eq!(last_bytes(socket).await, b"");
 }
+
+#[tokio::test]
+async fn a_hold_gives_way_to_a_client_that_waits_for_the_limit_of_the_instance() {
+    let stage = Stage::new("", "[limits]\nmax_connections = 2").await;
+    let held = stage.close(&meter().bytes()).await;
+    stage.rig.wait_closed("mqtt", "kicked", 1.0).await;
+    let _first = stage.join(&Connect::new(Version::V311, "first").bytes()).await;
+    assert!(is_open(&held));
+    let mut second = stage.send(&Connect::new(Version::V311, "second").bytes()).await;
+    assert_eq!(last_bytes(held).await, b"");
+    stage.answer(&mut second, CONNACK).await;
+}
