@@ -16,9 +16,9 @@ const TLS12_SUITES: [(&str, &str); 6] = [
 const OF_ALL: &str = "ALL DEFAULT HIGH ECDH ECDHE EECDH kECDHE kEECDH TLSv1.2";
 
 /// Aliases that select none. `RSA` is the key exchange, and `SHA256` a MAC, which these suites do not have.
-const OF_NONE: &str = "3DES ADH AECDH AESCCM* ARIA* CAMELLIA* CBC COMPLEMENTOF* DES DH DHE DSS EDH EXP* IDEA KRB5 LOW MD5 MEDIUM NULL PSK \
-    RC2 RC4 RSA SEED SHA SHA1 SHA256 SHA384 SRP SSLv2 SSLv3 TLSv1 TLSv1.0 aDH aDSS aECDH aNULL aPSK aSRP eNULL kDH* kECDH kECDHe kECDHr \
-    kEDH kPSK kRSA kSRP";
+const OF_NONE: &str = "3DES ADH AECDH AESCCM* ARIA* CAMELLIA* CBC COMPLEMENTOF* DES DH DHE DHEPSK DSA DSS ECDHEPSK EDH EXP* GOST* IDEA KRB5 \
+    LOW MD5 MEDIUM NULL PSK RC2 RC4 RSA RSAPSK SEED SHA SHA1 SHA256 SHA384 SRP SSLv2 SSLv3 TLSv1 TLSv1.0 TLSv1.1 TLSv1.3 aDH aDSS aECDH \
+    aGOST* aNULL aPSK aSRP eNULL kDH* kECDH kECDHEPSK kECDHe kECDHr kEDH kGOST* kPSK kRSA kRSAPSK kSRP";
 
 pub(crate) const TLS13_SUITES: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
@@ -99,6 +99,7 @@ mod tests {
     fn lists_select_the_suites_that_openssl_selects() {
         for (list, expected) in [
             ("HIGH:!aNULL:!MD5", Ok(6)),
+            ("HIGH:!RSAPSK:!kECDHEPSK:!DSA:!aGOST:!TLSv1.1", Ok(6)),
             ("HIGH:!AES128", Ok(4)),
             ("!AES128:HIGH:!RSA:!SHA256", Ok(4)),
             ("ALL:-AES:AES256", Ok(4)),

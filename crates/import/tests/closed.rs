@@ -239,3 +239,64 @@ fn an_unknown_condition_closes_the_sections_whose_lines_it_may_change() {
         assert_eq!(closed.join(" "), expected, "{text}");
     }
 }
+
+#[test]
+fn a_backend_for_http_closes_a_listener_for_mqtt() {
+    for (port, closed) in [(1883, 1), (8883, 1), (8083, 0)] {
+        let text = format!(
+            "defaults\n mode http\nfrontend a\n mode tcp\n bind :{port}\n default_backend b\nbackend b\n server a 10.0.0.1:{port}\n"
+        );
+        assert_eq!(convert(&[("f", &text)]).closed.len(), closed, "{port}");
+    }
+}
+
+/// A server with a location for MQTT over WebSocket.
+fn websocket(beside: &str, upgrade: &str) -> ImportOutput {
+    let text = format!(
+        "map $remote_addr $by_address {{ 10.0.0.1 websocket; }} map $http_upgrade $by_header {{ default websocket; }} \
+         server {{ listen 80; {beside} location /mqtt {{ proxy_set_header Upgrade {upgrade}; proxy_pass http://10.0.0.1:8083; }} }}"
+    );
+    let result = convert(&[("f", &text)]);
+    assert!(result.text.contains("[[listeners]]"), "{}", result.text);
+    result
+}
+
+#[test]
+fn a_regular_expression_closes_the_listener_if_it_may_match_the_path() {
+    let harmless = [r"/\.ht", r"\.php$", r"^.+\.(css|js)$", r"/\.(?!well-known).*"];
+    let in_doubt = [
+        "^/mq",
+        r"\.php$|mqtt",
+        r"\.(a|b)|mqtt",
+        r"mqtt|\.a",
+        r"\.?mqtt",
+        r"[^\.]$",
+        r"mqtt(\.a)?",
+    ];
+    for (patterns, closed) in [(&harmless[..], 0), (&in_doubt[..], 1)] {
+        for pattern in patterns {
+            let result =
+                websocket(&format!("location ~ {pattern} {{ deny all; }}"), "$http_upgrade");
+            assert_eq!(result.closed.len(), closed, "{pattern}");
+        }
+    }
+}
+
+#[test]
+fn an_upgrade_for_only_some_clients_closes_the_listener() {
+    for (value, closed) in
+        [("websocket", 0), ("$by_header", 0), ("$by_address", 1), ("$unknown", 1), ("''", 1)]
+    {
+        assert_eq!(websocket("", value).closed.len(), closed, "{value}");
+    }
+}
+
+#[test]
+fn a_web_application_on_port_8000_is_not_taken_for_mqtt() {
+    for (host, is_mqtt) in [("127.0.0.1", false), ("localhost", false), ("hivemq", true)] {
+        let text = format!(
+            "server {{ listen 80; location / {{ proxy_set_header Upgrade $http_upgrade; proxy_pass http://{host}:8000; }} }}"
+        );
+        assert_eq!(convert(&[("f", &text)]).text.contains("[[listeners]]"), is_mqtt, "{host}");
+    }
+}

@@ -214,6 +214,8 @@ fn text_test(text: &str, patterns: &Patterns<'_>, files: &dyn FileAccess) -> Opt
         ("req.ssl_sni" | "req_ssl_sni", "") => AclTest::PassthroughSni(globs),
         ("ssl_fc_sni", "") => AclTest::Field("sni", globs),
         ("ssl_c_s_dn", "cn") if is_exact => AclTest::Field("cn", globs),
+        // The URL includes the query, so only its beginning is the same for all clients.
+        ("url", _) if patterns.method.unwrap_or(suffix) != "beg" => return None,
         ("path" | "url", "") if ignores_case => AclTest::Path(lower(), true),
         ("path" | "url", "") => AclTest::Path(globs, false),
         ("hdr" | "req.hdr" | "req.fhdr", "upgrade") => is_in_header("websocket")?,
@@ -357,6 +359,7 @@ mod tests {
             ("rand(200) lt 20", AclTest::Percent(10)),
             ("path_beg /mqtt", AclTest::Path(texts("/mqtt*"), false)),
             ("src 10.1.0.0/255.255.0.0", addresses("10.1.0.0/16")),
+            ("url_beg /mqtt", AclTest::Path(texts("/mqtt*"), false)),
             ("src ::/0", addresses("0.0.0.0/0 ::/0")),
         ] {
             assert_eq!(check(text), expected, "{text}");
@@ -378,6 +381,8 @@ mod tests {
             "req.ssl_sni -m reg ^a",
             "req.payload(0,0),mqtt_is_valid,not",
             "hdr(upgrade) -i h2c",
+            "url_sub tenant=old",
+            "url /mqtt",
             &format!("{CLIENT_ID} -m str -i root"),
             &format!("{CLIENT_ID} -m sub a*b"),
             &format!("{CLIENT_ID},field(1,-) a"),

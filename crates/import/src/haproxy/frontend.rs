@@ -104,6 +104,20 @@ fn report_unconverted(proxy: &Proxy<'_>, context: &ImportContext<'_>, notes: &mu
     proxy.header.settle();
 }
 
+/// A backend with `mode http` refuses MQTT and TLS, even behind a frontend with `mode tcp`.
+fn report_http_backends<'a>(
+    backends: impl Iterator<Item = &'a Proxy<'a>>,
+    listener: &mut DraftListener,
+) {
+    if !matches!(listener.protocol, DraftProtocol::Mqtt | DraftProtocol::Passthrough) {
+        return;
+    }
+    for backend in backends.filter(|backend| backend.is_http()) {
+        let text = "has mode http, so HAProxy refuses clients of MQTT; tidegate would serve them";
+        listener.notes.add(backend.header.pos, backend.name(), text.to_owned(), NoteLevel::Closes);
+    }
+}
+
 impl<'a> Port<'a> {
     /// `None`: the port has `mode http`, and no request gets from it to the brokers.
     fn listener(
@@ -236,6 +250,7 @@ impl<'a> Port<'a> {
         if is_served {
             self.add_pools(&choice, listener, config);
             protocol::set(listener, self.address, clients.protocol, config);
+            report_http_backends(backends.iter().map(|(backend, _)| *backend), listener);
             self.apply(rules, listener, config);
         }
         for (_, ledger) in backends {

@@ -101,8 +101,12 @@ fn websocket<'t>(
         .any(|line| line.word(1).eq_ignore_ascii_case("upgrade"));
     let is_incomplete = !ledger.all(&["include"]).is_empty();
     let host = choice::substitute(host, &ledger);
-    let pool = upstream::pool(&host, pass.pos, definitions, &mut LeftOutLines::default())
+    let mut pool = upstream::pool(&host, pass.pos, definitions, &mut LeftOutLines::default())
         .unwrap_or_default();
+    if !definitions.upstreams.contains_key(&*host) {
+        // The name that we give to an address is no evidence.
+        host.split(['.', ':']).next().unwrap_or_default().clone_into(&mut pool.name);
+    }
     let (modifier, path) = selector(location);
     let is_mqtt = protocol::is_mqtt_over_websocket(&pool, &format!("{path}{uri}"), upgrades);
     let path = if path == "/" || modifier.starts_with('~') { "/mqtt" } else { path };
@@ -154,7 +158,7 @@ impl Location<'_> {
             } else if !uri.is_empty() && format!("{uri}{rest}") != self.path {
                 settings.set("ws.path", format!("{uri}{rest}"));
             }
-            headers(ledger, &mut settings);
+            headers(ledger, definitions, &mut settings);
             let readable = choice::Readable {
                 connect: false,
                 hello: false,
@@ -179,7 +183,7 @@ impl Location<'_> {
             let prevails = match modifier {
                 _ if own_modifier == "=" => false,
                 "=" => path == self.path,
-                "~" | "~*" => own_modifier != "^~",
+                "~" | "~*" => own_modifier != "^~" && (self.path.contains('.') || !needs_dot(path)),
                 _ => self.path.starts_with(path) && path.len() > own_prefix.len(),
             };
             if prevails {
@@ -191,13 +195,43 @@ impl Location<'_> {
     }
 }
 
+/// Whether a regular expression matches only paths with a dot. It knows the usual forms, such as `/\.ht` and `\.(css|js)$`.
+fn needs_dot(pattern: &str) -> bool {
+    let Some((before, after)) = pattern.split_once(r"\.") else { return false };
+    let group = after.strip_prefix('(').and_then(|group| group.split_once(')'));
+    let rest = group.map_or(after, |(_, rest)| rest);
+    !before.contains(['\\', '(', '[', '|'])
+        && !after.starts_with(['?', '*', '{'])
+        && !rest.contains('|')
+}
+
+/// Whether a value of `Upgrade` or `Connection` is the same for all clients that ask for a WebSocket.
+fn is_same_for_all(value: &str, definitions: &Definitions<'_>) -> bool {
+    match definitions.variables.get(value) {
+        Some(map) => {
+            map.keyword() == "map" && is_listed("$http_connection $http_upgrade", map.word(1))
+        }
+        // The map of the NGINX manual is often in another file.
+        None => {
+            !value.contains('$')
+                || is_listed("$connection_upgrade $http_connection $http_upgrade", value)
+        }
+    }
+}
+
 /// `proxy_set_header`
-fn headers(ledger: &WordLedger<'_>, settings: &mut TomlTable) {
+fn headers(ledger: &WordLedger<'_>, definitions: &Definitions<'_>, settings: &mut TomlTable) {
     for line in ledger.all(&["proxy_set_header"]) {
-        let name = line.word(1).to_ascii_lowercase();
-        if is_listed(OWN_HEADERS, &name) || line.word(2).is_empty() {
+        let (name, value) = (line.word(1).to_ascii_lowercase(), line.word(2));
+        if is_listed("connection upgrade", &name)
+            && (value.is_empty() || !is_same_for_all(value, definitions))
+        {
+            let text =
+                "with this value, the brokers may refuse the WebSocket of some clients or of all";
+            line.close(&format!("proxy_set_header {}", line.word(1)), text);
+        } else if is_listed(OWN_HEADERS, &name) || value.is_empty() {
             line.ignore();
-        } else if line.word(2) == format!("$http_{}", name.replace('-', "_")) {
+        } else if value == format!("$http_{}", name.replace('-', "_")) {
             line.carry(0..3);
             settings.append("ws.headers", vec![name.into()]);
         } else {
