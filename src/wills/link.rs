@@ -41,10 +41,14 @@ pub struct SuccessorLink {
 }
 
 impl SuccessorLink {
-    /// Returns when the new process has ended.
-    pub async fn ended(mut self) {
+    /// Returns when the new process has ended. From then on, wills are held only if members can find this process.
+    pub async fn run(mut self) {
         // It is only aborted on drop.
         (&mut self.task).await.ok();
+        let cluster = self.wills.cluster.load_full();
+        if cluster.is_none_or(|cluster| cluster.view().borrow().is_alone()) {
+            self.wills.stop_holding();
+        }
     }
 }
 

@@ -204,13 +204,7 @@ impl Reloader {
             wills.unlink_predecessor();
             return is_alone.then_some(wills);
         };
-        self.pool_deps.tasks.spawn(async move {
-            link.ended().await;
-            // In a cluster, the members still find this process.
-            if is_alone {
-                wills.stop_holding();
-            }
-        });
+        self.pool_deps.tasks.spawn(link.run());
         None
     }
 
@@ -297,8 +291,8 @@ impl Reloader {
             // Only the connections that could not move are paced.
             all_moved.notified().await;
             lifecycle.close_remaining(over).await;
-            // The holds of a still older process are only found through this one.
-            while self.listeners.wills.has_predecessor() {
+            // Without a cluster, the holds of a still older process are only found through this one.
+            while cluster.is_none() && self.listeners.wills.has_predecessor() {
                 sleep(PREDECESSOR_POLL_INTERVAL).await;
             }
         };
