@@ -16,10 +16,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 # These two options measure nothing, so they need no build.
 case " $* " in *" --publish "* | *" --list "*) exec python3 "$here/bench/run.py" "$@" ;; esac
 if [ -z "${TIDEGATE_NAMESPACE:-}" ]; then
-    need haproxy=haproxy nginx=nginx ip=iproute2 openssl=openssl python3=python3 taskset=util-linux strace=strace
-    if [ ! -e /usr/lib/nginx/modules/ngx_stream_module.so ]; then
-        need nginx-stream-module=libnginx-mod-stream
-    fi
+    need haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" ip=iproute2 openssl=openssl python3=python3 strace=strace
     # Build separately, because a joint build would enable features in the binary that only the examples need.
     cd "$here/.."
     if [ -z "${TIDEGATE:-}" ]; then

@@ -35,7 +35,8 @@ python3 scripts/sbom.py "$binary" >"$context/rootfs/sbom.cdx.json"
 chmod 0644 "$context/rootfs/sbom.cdx.json"
 install -m 0644 deploy/image/tidegate.toml "$context/rootfs/etc/tidegate/tidegate.toml"
 authorities=/etc/ssl/certs/ca-certificates.crt
-[ -e "$authorities" ] || need ca-certificates=ca-certificates
+# Only the installation of the package makes this file.
+[ -e "$authorities" ] || { printf 'missing, install it first: ca-certificates\n' >&2 && exit 1; }
 install -D -m 0644 "$authorities" "$context/rootfs$authorities"
 # The umask may have made the folders unreadable for other users.
 find "$context/rootfs" -type d -exec chmod 0755 {} +

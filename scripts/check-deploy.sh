@@ -3,14 +3,13 @@
 #
 # Checks the alert rules with promtool, the dashboard against Grafana's types, and the compose files with docker-compose 1.29 and against
 # the Compose specification. Renders the Helm chart and the kustomize files, and compares the results with the Kubernetes API schemas and
-# with each other. Runs `tidegate check` on each embedded configuration. The tools come from Debian, and from PyPI into target/deploy-tools.
+# with each other. Runs `tidegate check` on each embedded configuration. The tools come from Debian and PyPI, into target/tools.
 #
 # --binary FILE  uses this tidegate [default: the debug build]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
-export PATH=$PATH:/usr/sbin:/sbin
 
 binary=""
 while [ $# -gt 0 ]; do
@@ -50,13 +49,6 @@ for files in "compose.yaml" "compose.yaml --profile observe" "compose.test.yaml"
     fi
 done
 
-tools=${CARGO_TARGET_DIR:-target}/deploy-tools
-if ! cmp -s scripts/deploy/requirements.txt "$tools/requirements.txt"; then
-    rm -rf "$tools"
-    python3 -c 'import ensurepip' 2>/dev/null || need venv=python3-venv
-    python3 -m venv "$tools"
-    "$tools/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: --requirement scripts/deploy/requirements.txt
-    cp scripts/deploy/requirements.txt "$tools/requirements.txt"
-fi
-"$tools/bin/python" -B scripts/deploy/dashboard.py
-"$tools/bin/python" -B scripts/deploy/check.py "$binary" "$tools/bin/kubectl"
+need_python scripts/deploy/requirements.txt
+python3 scripts/deploy/dashboard.py
+python3 scripts/deploy/check.py "$binary" "$TIDEGATE_TOOLS/venv/bin/kubectl"

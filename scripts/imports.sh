@@ -7,4 +7,5 @@
 set -euo pipefail
 # shellcheck source=scripts/testbed/launch.sh
 . "$(dirname "$0")/testbed/launch.sh"
+need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" || exit 2
 launch imports.compare "$@"

@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # Functions that the scripts share; sourced, not run.
 
+# shellcheck source=scripts/tools.sh
+. "$(dirname "${BASH_SOURCE[0]}")/tools.sh"
+
 section_name=""
 section_start=0
 
@@ -19,55 +22,16 @@ section_end() {
     section_name=""
 }
 
-# need COMMAND=PACKAGE ...: installs the Debian packages of missing commands. Without root or sudo, it prints their names
-# and fails. It prevents the packages from starting services, because the tests need the ports.
-need() {
-    local pair missing=() sudo=()
-    for pair in "$@"; do
-        PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%=*}" >/dev/null || missing+=("${pair#*=}")
-    done
-    if [ "${#missing[@]}" -eq 0 ]; then
-        return
-    fi
-    if [ "$(id -u)" -ne 0 ]; then
-        if ! sudo -n true 2>/dev/null; then
-            printf 'missing, install them first: %s\n' "${missing[*]}" >&2
-            return 1
-        fi
-        sudo=(sudo -n)
-    fi
-    printf 'installing %s\n' "${missing[*]}"
-    local policy=/usr/sbin/policy-rc.d ours=no
-    if [ ! -e "$policy" ]; then
-        printf '#!/bin/sh\nexit 101\n' | "${sudo[@]}" tee "$policy" >/dev/null
-        "${sudo[@]}" chmod +x "$policy"
-        ours=yes
-    fi
-    local status=0
-    install_packages "${missing[@]}" || status=$?
-    if [ "$ours" = yes ]; then
-        "${sudo[@]}" rm -f "$policy"
-    fi
-    return "$status"
+# skip WHAT REASON: reports a test that does not run. test.sh lists it in its last lines, and fails for it in CI.
+skip() { record_skip avoidable "$@"; }
+# skip_unavoidably WHAT REASON: reports a test that CI cannot run either.
+skip_unavoidably() { record_skip unavoidable "$@"; }
+record_skip() {
+    printf 'skipped: %s: %s\n' "$2" "$3"
+    printf '%s %s: %s\n' "$@" >>"${TIDEGATE_SKIPS:-/dev/null}"
 }
 
-# install_packages PACKAGE...: uses the variable `sudo` of `need`.
-install_packages() {
-    local log
-    log=$(mktemp)
-    # Updating the package index is slow, so it is only done when the installation fails without it.
-    if ! "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >"$log" 2>&1; then
-        if ! { "${sudo[@]}" apt-get update -qq &&
-            "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"; } >>"$log" 2>&1; then
-            cat "$log" >&2
-            rm -f "$log"
-            return 1
-        fi
-    fi
-    rm -f "$log"
-}
-
-# copy_libraries ROOT BINARY ...: copies the shared libraries of the binaries to the same paths under ROOT. Static binaries
+# copy_libraries ROOT BINARY ...: copies the shared libraries of the binaries to their usual paths under ROOT. Static binaries
 # have none.
 copy_libraries() {
     local root=$1 library
@@ -75,7 +39,7 @@ copy_libraries() {
     for library in $(ldd "$@" 2>/dev/null | grep -o '/[^ ):]*\.so[^ ):]*' | sort -u); do
         # ldd also prints the binaries themselves, as headings.
         case " $* " in *" $library "*) continue ;; esac
-        install -D -m 0755 "$(readlink -f "$library")" "$root$library"
+        install -D -m 0755 "$(readlink -f "$library")" "$root${library#"$TIDEGATE_TOOLS_ROOT"}"
     done
 }
 
@@ -88,16 +52,7 @@ build_image() {
     }
 }
 
-# engine: succeeds if a Docker engine responds. Without one, callers skip their tests. In CI the script fails instead,
-# because nobody would notice skipped tests there.
-engine() {
-    if docker info >/dev/null 2>&1; then
-        return 0
-    fi
-    if [ "${CI:-}" = true ]; then
-        printf 'no Docker engine answers, and CI has to have one\n' >&2
-        exit 1
-    fi
-    printf 'no Docker engine answers: left out\n'
-    return 1
+# engine_for WHAT: succeeds if a Docker engine responds. Otherwise WHAT is skipped.
+engine_for() {
+    docker info >/dev/null 2>&1 || { skip "$1" "no Docker engine answers" && return 1; }
 }

@@ -46,7 +46,7 @@ tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "
 
 ./scripts/build-deb.sh --binary "$binary" --out "$out"
 python3 scripts/sbom.py "$binary" >"$out/$name.cdx.json"
-if engine; then
+if engine_for "the image of a release"; then
     ./scripts/build-image.sh --binary "$binary" --tag "tidegate:$version"
     docker save --output "$out/tidegate-$version-image.tar" "tidegate:$version"
 fi

@@ -6,9 +6,6 @@
 # After each round of faults, the invariants in testbed/invariants.py have to hold. At the end, memory, descriptors and threads have to be
 # what they were. Exits with 0 if there was no violation, with 1 if there was one, and with 2 if the run has no result.
 set -euo pipefail
-# shellcheck source=scripts/lib.sh
-. "$(dirname "$0")/lib.sh"
-need mosquitto=mosquitto haproxy=haproxy ip=iproute2 nft=nftables openssl=openssl python3=python3
 # shellcheck source=scripts/testbed/launch.sh
 . "$(dirname "$0")/testbed/launch.sh"
 launch nemesis "$@"

@@ -12,7 +12,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
-export PATH=$PATH:/usr/sbin:/sbin
 
 binary=()
 keep=no

@@ -12,7 +12,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
-export PATH=$PATH:/usr/sbin:/sbin
 
 binary=()
 package=""
@@ -26,8 +25,8 @@ while [ $# -gt 0 ]; do
     esac
 done
 
-engine || exit 0
-need mmdebstrap=mmdebstrap openssl=openssl systemd-analyze=systemd
+engine_for "the Debian package" || exit 0
+need mmdebstrap=mmdebstrap openssl=openssl
 
 packages=systemd,systemd-sysv,mosquitto,mosquitto-clients,openssl,procps,python3,man-db
 # The tag depends on the list of packages, so a changed list leads to a new image.
@@ -98,6 +97,10 @@ message() {
 }
 
 if [ -z "$(docker image ls --quiet "$image")" ]; then
+    if [ "$(id -u)" -ne 0 ] && ! command -v newuidmap >/dev/null; then
+        skip "the Debian package" "only root or newuidmap (Debian: uidmap) can build the container's image"
+        exit 0
+    fi
     step "build the container image with systemd"
     suite=$(. /etc/os-release && printf '%s' "$VERSION_CODENAME")
     mmdebstrap --quiet --variant=minbase --include="$packages" "$suite" "$state/root.tar" 2>"$state/log" ||

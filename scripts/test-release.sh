@@ -8,7 +8,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
-export PATH=$PATH:/usr/sbin:/sbin
 
 need mosquitto=mosquitto mosquitto_pub=mosquitto-clients python3=python3
 folder=$(mktemp -d)

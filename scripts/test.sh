@@ -1,16 +1,30 @@
 #!/usr/bin/env bash
-# Runs all checks that a change has to pass, locally and in CI: ./scripts/test.sh
+# Runs all checks that a change has to pass, locally and in CI: ./scripts/test.sh [--list | SECTION...]
 #
-# One profile (dev) throughout, so that tests, docs and the demo share their dependencies' builds. The demo normally uses a release
-# build, which would compile everything a second time. It only differs in speed, which other scripts measure.
+# It installs nothing and needs no root: missing programs are unpacked into target/tools. The last lines name each test that was skipped.
+# With CI=true, a skip that a better machine would avoid is a failure.
 #
-# TEST_ACCEPTANCE=no skips the tests with real brokers and proxies, TEST_CLUSTER=no those in containers. TEST_CLUSTER=all runs all tests in
-# containers.
+# SECTION             runs only these. Those that need a binary take TIDEGATE, LOADGEN and RELEASED, if set, instead of building them.
+# TEST_ACCEPTANCE=no  skips the tests with real brokers, proxies and a browser
+# TEST_CLUSTER=no     skips the cluster of containers; `all` runs all of its scenarios
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
-export PATH=$PATH:/usr/sbin:/sbin
+
+BUILD_PACKAGES=(cc=gcc make=make pkg-config=pkg-config /usr/include/zstd.h=libzstd-dev)
+TEST_PACKAGES=(
+    mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream"
+    "$FAKETIME=libfaketime" ip=iproute2 ss=iproute2 nft=nftables sysctl=procps curl=curl jq=jq openssl=openssl python3=python3
+    shellcheck=shellcheck strace=strace valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
+    mmdebstrap=mmdebstrap
+)
+
+# One profile (dev) throughout, so that tests, docs and the demo share their dependencies' builds. The demo normally uses a release
+# build, which would compile everything a second time. It only differs in speed, which other scripts measure.
+debug=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug")
+# CI builds once, so incremental state and debug information would only cost time.
+if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false; fi
 
 # linted SUBCOMMAND...: runs cargo with clippy as the compiler of this workspace, and warnings as errors. One build then serves the lints
 # and the tests; `cargo clippy` would build all libraries again. Do not measure this build: clippy turns some optimisations off. It also
@@ -18,159 +32,244 @@ export PATH=$PATH:/usr/sbin:/sbin
 linted() {
     RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ cargo "$1" --locked --no-default-features "${@:2}"
 }
-# Links Debian's zstd instead of compiling it.
-export ZSTD_SYS_USE_PKG_CONFIG=1
-# CI builds once, so incremental state and debug information would only cost time.
-if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false; fi
 
-# start_job NAME COMMAND...: starts a job in the background, at a low priority.
-job_logs=$(mktemp -d)
-declare -A job_pids
-start_job() {
-    local name=$1
-    shift
-    # Job control gives it a process group, which can be killed as a whole.
-    set -m
-    { renice --priority 10 --pid "$BASHPID" >/dev/null && "$@"; } >"$job_logs/$name" 2>&1 &
-    set +m
-    job_pids[$name]=$!
+build_tools() {
+    need "${BUILD_PACKAGES[@]}"
+    # Links Debian's zstd instead of compiling it.
+    export ZSTD_SYS_USE_PKG_CONFIG=1
+    if [ ! -e /usr/include/zstd.h ]; then
+        PKG_CONFIG_PATH=$(dirname "$(packaged '/usr/lib/*/pkgconfig/libzstd.pc')")
+        export PKG_CONFIG_PATH
+    fi
 }
-# wait_job NAME: waits for the job and prints its output.
-wait_job() {
-    local status=0
-    wait "${job_pids[$1]}" || status=$?
-    cat "$job_logs/$1"
-    return "$status"
-}
-finish() {
-    # An interrupted installation would leave packages half configured, and services switched off.
-    wait "${job_pids[packages]}" 2>/dev/null || true
-    for pid in "${job_pids[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
-    # The jobs remove their containers before they exit.
-    wait 2>/dev/null || true
-    rm -rf "$job_logs"
-}
-trap finish EXIT
 
-# Installs the packages of all sections, because apt cannot run twice at a time.
-packages() {
-    need make=make mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx \
-        ip=iproute2 ss=iproute2 curl=curl jq=jq openssl=openssl python3=python3 shellcheck=shellcheck pkg-config=pkg-config \
-        strace=strace taskset=util-linux valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils \
-        nft=nftables
-    # These packages have no command to test for.
-    [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || need nginx-stream-module=libnginx-mod-stream
-    [ -e /usr/include/zstd.h ] || need zstd-headers=libzstd-dev
-    /usr/bin/python3 -c 'import paho.mqtt' 2>/dev/null || need paho=python3-paho-mqtt
-    /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || need venv=python3-venv
-    command -v ruff >/dev/null || python3 -m pip install --quiet ruff || python3 -m pip install --quiet --break-system-packages ruff
-    if engine; then need mmdebstrap=mmdebstrap systemd-analyze=systemd; fi
+# Sets TIDEGATE and LOADGEN, unless they are set.
+binaries() {
+    if [ -z "${TIDEGATE-}" ]; then
+        # Without the examples, the dependencies would have other features than in the tests, and be built again.
+        linted build --bins --examples --bench '*'
+        TIDEGATE=$debug/tidegate
+    fi
+    TIDEGATE=$(realpath "$TIDEGATE")
+    export TIDEGATE LOADGEN=${LOADGEN:-$(dirname "$TIDEGATE")/examples/loadgen}
 }
-scripts() {
+
+# The sections. Each can run by itself.
+
+run_tools() {
+    need "${TEST_PACKAGES[@]}"
+    need_python
+}
+
+run_codecs() {
+    # Optimising these crates would take longer than their tests.
+    local crate unoptimised=()
+    for crate in wire tier; do unoptimised+=(--config "profile.dev.package.tidegate-$crate.opt-level=0"); done
+    linted test "${unoptimised[@]}" --package tidegate-wire --package tidegate-tier --package tidegate-import \
+        --features tidegate-wire/tls --lib
+}
+
+run_scripts() {
     find scripts .ci -type f \( -name '*.sh' -o -name run \) -print0 | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
-    ruff check scripts
-    ruff format --check scripts
-    # These take too long for CI. At least their imports must work.
+    ruff check --no-cache scripts
+    ruff format --no-cache --check scripts
     for script in fairness storm gossip_acceptance cluster_cost deploy/incidents; do
         (cd "scripts/$(dirname "$script")" && python3 -B -c "import $(basename "$script")")
     done
-    (cd scripts && python3 -B -c 'from testbed import closing, held_wills, level, libraries, nemesis, releases')
-    python3 -B -m unittest discover --quiet --start-directory scripts/testbed/tests --top-level-directory scripts
+    python3 -c 'from testbed import closing, held_wills, level, libraries, nemesis, releases'
+    python3 -m pytest --quiet scripts/testbed/tests
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check
 }
-start_job packages packages
 
-section "codecs and decisions"
-# These crates come first because they build in a minute or two. Optimising them would take longer than their tests.
-unoptimised=()
-for crate in wire tier; do unoptimised+=(--config "profile.dev.package.tidegate-$crate.opt-level=0"); done
-linted test "${unoptimised[@]}" --package tidegate-wire --package tidegate-tier --package tidegate-import \
-    --features tidegate-wire/tls --lib
+run_deny() {
+    if need_conda cargo-deny=cargo-deny; then
+        cargo deny --locked check --hide-inclusion-graph bans licenses sources
+    else
+        skip "cargo deny" "cargo-deny is not installed, and micromamba did not provide it"
+    fi
+}
 
-section "packages"
-wait_job packages
-start_job scripts scripts
-# Mostly downloads.
-if engine; then start_job image ./scripts/test-deb.sh --image; fi
+# Only runs if it is named: its result changes without a change to the code.
+run_advisories() {
+    need_conda cargo-deny=cargo-deny || true
+    cargo deny --locked check advisories
+}
 
-section "build"
-linted test --no-run --lib --test it --test cost
-# The sections below run this debug build. Without the examples, the dependencies would have other features and be built again.
-linted build --bins --examples --bench '*'
-debug=$(realpath "${CARGO_TARGET_DIR:-target}/debug")
+run_build() {
+    linted test --no-run --lib --test it --test cost
+    binaries
+}
 
-section "scripts and format"
-wait_job scripts
-
-# These checks compile and download, so they run beside the tests, which mostly wait.
-files() {
-    section "docs"
+run_docs() {
     RUSTDOC=$PWD/scripts/doc-warnings.sh linted test --workspace --doc
     # The codecs must also build without a TLS library.
     linted check --package tidegate-wire
-    section "fuzz targets"
-    ./scripts/fuzz.sh --check
-    section "deploy"
-    ./scripts/check-deploy.sh --binary "$debug/tidegate"
-    section "release files"
-    ./scripts/test-release.sh --binary "$debug/tidegate" --out "$job_logs/release"
+}
+
+run_fuzz() { ./scripts/fuzz.sh --check; }
+
+run_deploy() {
+    binaries
+    ./scripts/check-deploy.sh --binary "$TIDEGATE"
+}
+
+run_release() {
+    binaries
+    ./scripts/test-release.sh --binary "$TIDEGATE" --out "$scratch/release"
+}
+
+run_tests() {
+    # Most of these tests wait most of the time.
+    RUST_TEST_THREADS=$((2 * $(nproc))) linted test --lib --test it --test cost
+    # The simulation needs the optimised library. Naming both packages makes cargo reuse the build of the tests above.
+    linted test --package tidegate --package tidegate-tier --test sim
+}
+
+# Allocations and heap bytes are counted by tests/cost.rs.
+run_syscalls() {
+    binaries
+    ./scripts/bench.sh --only 'syscalls-*' --contenders tidegate --rounds 1 --check --out "$debug/../cost"
+}
+
+run_demo() { linted run --example demo -- --once; }
+
+run_acceptance() {
+    binaries
+    RELEASED=${RELEASED:-$(./scripts/build-released.sh)}
+    RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick
+}
+
+run_compare() {
+    binaries
+    ./scripts/compare.sh 1 8 20
+    ./scripts/compare.sh closes 1
+}
+
+run_imports() {
+    binaries
+    ./scripts/imports.sh 1-6
+}
+
+run_instructions() { ./scripts/bench/instructions.py --check; }
+
+run_deb() {
+    binaries
+    local package=(--binary "$TIDEGATE")
+    if [ -d "$scratch/release" ]; then package=(--package "$scratch"/release/tidegate_*.deb); fi
+    ./scripts/test-deb.sh "${package[@]}"
+}
+
+run_containers() {
+    engine_for "the cluster of containers" || return 0
+    binaries
+    # All scenarios take ten minutes, these five take two.
+    local scenarios=(start broker_kill instance_kill cut_from_brokers rolling_upgrade)
+    if [ "${TEST_CLUSTER-}" = all ]; then scenarios=(); fi
+    ./scripts/test-cluster.sh --binary "$TIDEGATE" "${scenarios[@]}"
+}
+
+sections() {
+    local name
+    for name in "$@"; do
+        section "$name"
+        "run_$name"
+    done
     section_end
 }
-start_job files files
 
-section "tests"
-# Most of these tests wait most of the time.
-RUST_TEST_THREADS=$((2 * $(nproc))) linted test --lib --test it --test cost
-# The simulation needs the optimised library. Naming both packages makes cargo reuse the build of the tests above.
-linted test --package tidegate --package tidegate-tier --test sim
+# All sections. What downloads or compiles runs beside what waits.
+everything() {
+    unset TIDEGATE LOADGEN
+    start_job scripts sections tools scripts deny
+    # These crates come first because they build in a minute or two.
+    sections codecs
+    if docker info >/dev/null 2>&1; then start_job image ./scripts/test-deb.sh --image; fi
+    sections build
+    wait_job scripts
+    start_job files sections docs fuzz deploy release
+    if [ "${TEST_ACCEPTANCE-}" != no ] && [ -z "${RELEASED-}" ]; then start_job released ./scripts/build-released.sh; fi
+    sections tests syscalls demo
+    # The remaining sections have deadlines, so the background jobs must end first.
+    for job in "${!job_pids[@]}"; do wait_job "$job"; done
+    if [ "${TEST_ACCEPTANCE-}" != no ]; then
+        sections acceptance compare imports
+    else
+        skip "acceptance, compare, imports" "TEST_ACCEPTANCE=no"
+    fi
+    # Not beside the containers: if those notice a dead member late, its clients spread unevenly.
+    sections instructions deb
+    if [ "${TEST_CLUSTER-}" != no ]; then sections containers; else skip "the cluster of containers" "TEST_CLUSTER=no"; fi
+    skip_unavoidably "advisories of the dependencies" "they need the internet; run ./scripts/test.sh advisories"
+}
 
-section "system calls per message"
-# Allocations and heap bytes are counted by tests/cost.rs.
-TIDEGATE=$debug/tidegate LOADGEN=$debug/examples/loadgen ./scripts/bench.sh --only 'syscalls-*' --contenders tidegate \
-    --rounds 1 --check --out "$debug/../cost"
+# start_job NAME COMMAND...: starts a job in the background, at a low priority.
+declare -A job_pids=()
+start_job() {
+    # Job control gives it a process group, which can be killed as a whole.
+    set -m
+    { renice --priority 10 --pid "$BASHPID" >/dev/null && "${@:2}"; } </dev/null >"$scratch/$1.log" 2>&1 &
+    set +m
+    job_pids[$1]=$!
+}
 
-section "demo"
-linted run --example demo -- --once
+# wait_job NAME: waits for the job and prints its output.
+wait_job() {
+    local status=0
+    section "$1, in the background"
+    wait "${job_pids[$1]}" || status=$?
+    unset "job_pids[$1]"
+    sed 's/^\(==>\|<==\)/    &/' "$scratch/$1.log"
+    section_end
+    return "$status"
+}
 
-if command -v cargo-deny >/dev/null; then
-    section "deny"
-    cargo deny --locked check
+finish() {
+    for pid in "${job_pids[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
+    # The jobs remove their containers before they exit.
+    wait 2>/dev/null || true
+    rm -rf "$scratch"
+}
+
+announce() {
+    local missing
+    missing=$(missing_packages "${BUILD_PACKAGES[@]}" "${TEST_PACKAGES[@]}" | xargs)
+    printf 'Nothing is installed on this machine. What the tests need and do not find goes into %s:\n' "$TIDEGATE_TOOLS"
+    printf '  from Debian: %s\n' "${missing:-nothing}"
+    printf '  from PyPI: scripts/requirements.txt, scripts/deploy/requirements.txt\n  from conda-forge, with micromamba: cargo-deny\n'
+}
+
+conclude() {
+    printf '\n'
+    if [ ! -s "$TIDEGATE_SKIPS" ]; then
+        printf '%s passed in %d s\n' "${*:-all sections}" "$SECONDS"
+        return
+    fi
+    sort --unique "$TIDEGATE_SKIPS" | sed 's/^[a-z]*/skipped:/' | tee "$scratch/listed"
+    if [ "${CI-}" = true ] && grep --quiet ^avoidable "$TIDEGATE_SKIPS"; then
+        sort --unique "$TIDEGATE_SKIPS" | sed -n 's/^avoidable/FAILED, because CI must not skip/p'
+        return 1
+    fi
+    printf '%d skipped, the rest passed in %d s\n' "$(wc -l <"$scratch/listed")" "$SECONDS"
+}
+
+if [ "${1-}" = --list ]; then
+    sed -n 's/^run_\([a-z]*\)() .*/\1/p' scripts/test.sh
+    exit
+fi
+for name in "$@"; do
+    declare -F -- "run_$name" >/dev/null || { printf 'no section "%s"; --list names them\n' "$name" >&2 && exit 64; }
+done
+
+scratch=$(mktemp -d)
+trap finish EXIT
+export TIDEGATE_SKIPS=$scratch/skips PYTEST_PLUGINS=testbed.machine
+announce
+build_tools
+if [ $# -eq 0 ]; then
+    everything
 else
-    printf '\ncargo-deny is not installed: deny.toml was not checked\n'
+    run_tools
+    sections "$@"
 fi
-
-# The remaining sections have deadlines, so the background jobs must end first.
-section "files: docs, fuzz targets, deploy, release"
-wait_job files
-if engine; then wait_job image; fi
-
-if [ "${TEST_ACCEPTANCE:-yes}" = yes ]; then
-    section "acceptance, quick"
-    TIDEGATE=$debug/tidegate ./scripts/acceptance/all.sh --quick
-    section "comparison with HAProxy"
-    TIDEGATE=$debug/tidegate ./scripts/compare.sh 1 8 20
-    TIDEGATE=$debug/tidegate ./scripts/compare.sh closes 1
-    section "imports against HAProxy and NGINX"
-    TIDEGATE=$debug/tidegate ./scripts/imports.sh 1-6
-fi
-
-section "instructions per message"
-./scripts/bench/instructions.py --check
-
-# Not beside the containers below: if those notice a dead member late, its clients spread unevenly.
-if engine; then
-    section "Debian package"
-    ./scripts/test-deb.sh --package "$(echo "$job_logs"/release/tidegate_*.deb)"
-fi
-
-# Failures of a tier in containers. All scenarios take ten minutes, these five take two.
-if [ "${TEST_CLUSTER:-yes}" != no ] && engine; then
-    section "cluster of containers"
-    scenarios=(start broker_kill instance_kill cut_from_brokers rolling_upgrade)
-    if [ "${TEST_CLUSTER:-yes}" = all ]; then scenarios=(); fi
-    ./scripts/test-cluster.sh --binary "$debug/tidegate" "${scenarios[@]}"
-fi
-
-section_end
-printf '\nall sections passed in %d s\n' "$SECONDS"
+conclude "$@"

@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Builds the last release from this repository's history, for the tests of a mixed tier, and prints the path of its binary.
+#
+# It prints nothing if the history lacks that commit, as in a shallow clone. The binary is unoptimised, and is kept in target/released.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+release=c892cfc
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+binary=$target/released/tidegate-$release
+
+if [ ! -x "$binary" ]; then
+    git cat-file -e "$release^{commit}" 2>/dev/null || exit 0
+    work=$target/released/work
+    rm -rf "$work"
+    mkdir -p "$work/target/debug"
+    trap 'rm -rf "$work"' EXIT
+    git archive "$release" | tar --extract --directory "$work"
+    # A copy of the debug build has most dependencies. In the same folder, cargo would take one release's crates for the other's.
+    if [ -d "$target/debug/deps" ]; then
+        (cd "$target/debug" && flock .cargo-lock cp --archive --parents .fingerprint build deps/lib* deps/*.d "$work/target/debug")
+        rm -rf "$work"/target/debug/.fingerprint/tidegate-*
+    fi
+    # An example gives the dependencies the features that they have in that build.
+    (cd "$work" && TIDEGATE_COMMIT=$release CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 cargo build --quiet --locked \
+        --no-default-features --config=profile.dev.package.tidegate-{wire,tier}.opt-level=0 --bin tidegate --example demo)
+    mv "$work/target/debug/tidegate" "$binary"
+fi
+printf '%s\n' "$binary"
