@@ -3,7 +3,10 @@
 The parts:
     mqtt, stream, connection    packets; TCP, TLS and WebSocket; one MQTT connection
     client, backend, rude       a device that connects through a tier; the application at the brokers themselves; clients that misbehave
+    crowd                       many plain connections that count refusals and losses
     process, broker, firewall   child processes; mosquitto; faults of the network
+    fake_broker, proxy_header   a broker with faults, and the headers that it reads
+    instance, certificates      one tidegate with its API and commands; a certificate authority
     tier, closes                what a tier of balancers can do, which tidegate and haproxy implement; the kinds of planned close
     ledger                      the record of connections, messages and wills
     site                        brokers, a tier and clients together

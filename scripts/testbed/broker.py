@@ -10,9 +10,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from .backend import SOURCE
 from .process import Process, until_ready
-from .stream import Transport, open_stream
+from .stream import Transport
 
 # The same on all architectures. Python has no wrapper for it.
 SYS_PIDFD_GETFD = 438
@@ -22,8 +21,9 @@ BACKLOG = 4096
 class Broker:
     """With several hosts, it stands for a cluster: each is a node, and all have the same sessions."""
 
-    def __init__(self, hosts: Sequence[str], folder: Path) -> None:
-        self.hosts = hosts
+    def __init__(self, hosts: Sequence[str], folder: Path, settings: Sequence[str] = ()) -> None:
+        """`settings` are further lines for mosquitto.conf, such as other listeners."""
+        self.hosts, self._settings = hosts, settings
         self._process: Process | None = None
         self._config, self._log = folder / f"mosquitto-{hosts[0]}.conf", folder / f"mosquitto-{hosts[0]}.log"
         self._log_size_at_stall = 0
@@ -35,9 +35,10 @@ class Broker:
             "".join(f"listener {Transport.TCP.value} {host}\n" for host in self.hosts)
             + "allow_anonymous true\nuser root\nset_tcp_nodelay true\n"
             + "max_queued_messages 0\nmax_inflight_messages 0\nqueue_qos0_messages true\nlog_dest stderr\nlog_dest topic\n"
+            + "".join(f"{line}\n" for line in self._settings)
         )
         self._process = Process(self._log, "mosquitto", "-c", str(self._config))
-        await until_ready(f"mosquitto listens on {self.hosts[-1]}", self._listens)
+        await until_ready(f"mosquitto listens on {self.hosts[-1]}", self._is_running)
         try:
             _raise_backlog(self._process.pid)
         except OSError as error:
@@ -48,12 +49,17 @@ class Broker:
             self._process.kill()
             self._process = None
 
-    def stall(self, seconds: float) -> None:
-        """Stops the process for a while. Its kernel still accepts connections and data."""
+    def stall(self, seconds: float | None = None) -> None:
+        """Stops the process for a while, or until `resume`. Its kernel still accepts connections and data."""
         assert self._process, "only a running broker can stall"
         self._process.send_signal(signal.SIGSTOP)
         self._log_size_at_stall = self._log.stat().st_size
-        asyncio.get_running_loop().call_later(seconds, self._process.send_signal, signal.SIGCONT)
+        if seconds is not None:
+            asyncio.get_running_loop().call_later(seconds, self._process.send_signal, signal.SIGCONT)
+
+    def resume(self) -> None:
+        assert self._process, "only a stalled broker can resume"
+        self._process.send_signal(signal.SIGCONT)
 
     def clients_since_stall(self) -> set[str]:
         """Returns the ids in the CONNECTs that it has read since its last stall began, even if their connections were given up."""
@@ -63,9 +69,9 @@ class Broker:
         """Returns the client id of each CONNECT that it has accepted."""
         return re.findall(r"New client connected from \S+ as (\S+)", self._log.read_bytes()[log_offset:].decode(errors="replace"))
 
-    async def _listens(self) -> bool:
-        (await open_stream(self.hosts[-1], source=SOURCE)).close()
-        return True
+    async def _is_running(self) -> bool:
+        """It logs this when all listeners are open."""
+        return bool(self._process and re.search(r"mosquitto version \S+ running", self._process.output()))
 
 
 def _raise_backlog(pid: int) -> None:

@@ -3,23 +3,34 @@
 import asyncio
 import math
 import time
+from collections.abc import Sequence
+from typing import Protocol
 
 from .connection import Connection
 from .ledger import BIRTH, WILL, Attempt, Ledger, presence_payload
 from .mqtt import Connect, Message
 from .script import ClientKind
-from .stream import open_stream
-from .tier import Tier
+from .stream import Transport, open_stream
 
 # Above tidegate's `join_timeout`, as its manual requires.
 CONNACK_TIMEOUT_S = 30.0
 SLOW_READ_PAUSE_S = 0.5
 
 
+class Balancers(Protocol):
+    """What a client knows of a `Tier`."""
+
+    hosts: Sequence[str]
+
+    def resolve(self, preferred: int) -> int: ...
+
+    def serves(self, transport: Transport) -> Transport: ...
+
+
 class Client:
     """Publishes to presence/ID and up/ID, and subscribes to down/ID if it has traffic. If its client id changes, its topics stay."""
 
-    def __init__(self, client_id: str, kind: ClientKind, instance: int, tier: Tier, ledger: Ledger) -> None:
+    def __init__(self, client_id: str, kind: ClientKind, instance: int, tier: Balancers, ledger: Ledger) -> None:
         self.id, self.kind = client_id, kind
         self.is_talking, self.is_reading_slowly = kind.talks, kind.reads_slowly
         self.has_left = False

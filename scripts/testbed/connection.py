@@ -9,6 +9,10 @@ from .mqtt import Connect, Message, PacketType, Version
 from .stream import Stream
 
 
+class Refused(ConnectionError):
+    """A CONNACK with an error."""
+
+
 class Connection:
     def __init__(self, stream: Stream, version: Version) -> None:
         self.is_session_present = False
@@ -24,9 +28,11 @@ class Connection:
         connection = cls(stream, fields.version)
         try:
             stream.write(mqtt.connect(fields))
-            kind, _, body = await connection._receive()
-            if kind != PacketType.CONNACK or body[1] != 0:
-                raise ConnectionError(f"refused: packet type {kind}, {body.hex()}")
+            kind, _, body = await read_packet(stream)
+            if kind != PacketType.CONNACK:
+                raise ConnectionError(f"packet type {kind} instead of a CONNACK: {body.hex()}")
+            if body[1] != 0:
+                raise Refused(f"connack {body[1]:#x}")
         except BaseException:
             connection.close()
             raise
@@ -45,7 +51,7 @@ class Connection:
         """Yields what the broker publishes, until the connection ends. Acknowledgements only arrive while this is iterated."""
         while True:
             try:
-                kind, flags, body = await self._receive()
+                kind, flags, body = await read_packet(self._stream)
             except OSError:
                 return
             match kind:
@@ -87,11 +93,12 @@ class Connection:
             self._awaited[self._packet_id] = on_ack
         return self._packet_id
 
-    async def _receive(self) -> tuple[int, int, bytes]:
-        """Returns the type, the flags and the body of the next packet."""
-        first, byte = await self._stream.read(2)
-        length, shift = byte & 127, 7
-        while byte & 128:
-            (byte,) = await self._stream.read(1)
-            length, shift = length | (byte & 127) << shift, shift + 7
-        return first >> 4, first & 15, await self._stream.read(length)
+
+async def read_packet(stream: Stream) -> tuple[int, int, bytes]:
+    """Returns the type, the flags and the body of the next packet. Raises OSError at the end of the stream."""
+    first, byte = await stream.read(2)
+    length, shift = byte & 127, 7
+    while byte & 128:
+        (byte,) = await stream.read(1)
+        length, shift = length | (byte & 127) << shift, shift + 7
+    return first >> 4, first & 15, await stream.read(length)

@@ -1,12 +1,12 @@
-"""The packets of MQTT 3.1, 3.1.1 and 5.0 that clients need, written from the specifications. No I/O."""
+"""The packets of MQTT 3.1, 3.1.1 and 5.0 that clients and a fake broker need, written from the specifications. No I/O."""
 
 import enum
 from dataclasses import dataclass
 
-PINGREQ = b"\xc0\x00"
+PINGREQ, PINGRESP = b"\xc0\x00", b"\xd0\x00"
 DISCONNECT = b"\xe0\x00"
 # Properties of MQTT 5.0 (§2.2.2.2).
-SESSION_EXPIRY, WILL_DELAY = b"\x11", b"\x18"
+SESSION_EXPIRY, WILL_DELAY, TOPIC_ALIAS = b"\x11", b"\x18", b"\x23"
 KEPT_SESSION_S = 3600
 
 
@@ -31,6 +31,8 @@ class PacketType(enum.IntEnum):
     PUBCOMP = 7
     SUBSCRIBE = 8
     SUBACK = 9
+    PINGREQ = 12
+    PINGRESP = 13
     DISCONNECT = 14
 
 
@@ -71,10 +73,19 @@ def connect(fields: Connect) -> bytes:
     return _packet(PacketType.CONNECT, 0, header + payload)
 
 
-def publish(version: Version, message: Message, packet_id: int) -> bytes:
+def connect_version(body: bytes) -> Version:
+    """Returns the version of a CONNECT, which follows the protocol name."""
+    return Version(body[2 + int.from_bytes(body[:2])])
+
+
+def connack(version: Version, code: int = 0) -> bytes:
+    return _packet(PacketType.CONNACK, 0, bytes([0, code]) + _properties(version))
+
+
+def publish(version: Version, message: Message, packet_id: int, properties: bytes = b"") -> bytes:
     """A PUBLISH (§3.3). With QoS 0 it has no packet id."""
-    body = _field(message.topic.encode()) + (packet_id.to_bytes(2) if message.qos else b"") + _properties(version) + message.payload
-    return _packet(PacketType.PUBLISH, message.qos << 1 | message.retain, body)
+    body = _field(message.topic.encode()) + (packet_id.to_bytes(2) if message.qos else b"") + _properties(version, properties)
+    return _packet(PacketType.PUBLISH, message.qos << 1 | message.retain, body + message.payload)
 
 
 def parse_publish(version: Version, flags: int, body: bytes) -> tuple[Message, int]:
@@ -93,6 +104,11 @@ def acknowledgement(kind: PacketType, packet_id: int) -> bytes:
 
 def subscribe(version: Version, topic_filter: str, qos: int, packet_id: int) -> bytes:
     return _packet(PacketType.SUBSCRIBE, 2, packet_id.to_bytes(2) + _properties(version) + _field(topic_filter.encode()) + bytes([qos]))
+
+
+def suback(version: Version, packet_id: int) -> bytes:
+    """Grants QoS 0 for one filter."""
+    return _packet(PacketType.SUBACK, 0, packet_id.to_bytes(2) + _properties(version) + b"\0")
 
 
 def _field(data: bytes) -> bytes:

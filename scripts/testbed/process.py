@@ -27,10 +27,25 @@ def bound_to_parent(*command: str, death_signal: str = "KILL") -> list[str]:
 class Process:
     """A server. Its output is appended to a log file."""
 
-    def __init__(self, log: Path, *command: str) -> None:
+    def __init__(self, log: Path, *command: str, has_input: bool = False) -> None:
+        stdin = subprocess.PIPE if has_input else subprocess.DEVNULL
         with log.open("ab") as output:
-            self._child = subprocess.Popen(bound_to_parent(*command), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+            self._log, self._log_start = log, output.tell()
+            self._child = subprocess.Popen(bound_to_parent(*command), bufsize=0, stdin=stdin, stdout=output, stderr=output)
         self.pid = self._child.pid
+
+    def output(self) -> str:
+        """Returns what the log has got since the process started."""
+        return self._log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    def write(self, text: str) -> None:
+        assert self._child.stdin, "only a process with `has_input` reads"
+        self._child.stdin.write(text.encode())
+
+    def status(self, field: str) -> int:
+        """Returns a number of /proc/PID/status. "VmRSS" is its memory in KiB."""
+        lines = Path(f"/proc/{self.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith(f"{field}:"))
 
     def send_signal(self, number: signal.Signals) -> None:
         self._child.send_signal(number)
@@ -77,6 +92,14 @@ async def run(*command: str) -> str:
     if child.returncode != 0:
         raise SetupError(f"{os.path.basename(command[0])} {' '.join(command[1:])}: {output}")
     return output
+
+
+async def call(*command: str, stdin: bytes = b"") -> subprocess.CompletedProcess[str]:
+    """Runs a command that may fail, and keeps its two outputs apart."""
+    pipe = subprocess.PIPE
+    child = await asyncio.create_subprocess_exec(*bound_to_parent(*command), stdin=pipe, stdout=pipe, stderr=pipe)
+    stdout, stderr = await child.communicate(stdin)
+    return subprocess.CompletedProcess(command, await child.wait(), stdout.decode(errors="replace"), stderr.decode(errors="replace"))
 
 
 async def until_ready(what: str, is_ready: Callable[[], Awaitable[bool]]) -> None:

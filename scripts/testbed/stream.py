@@ -5,12 +5,15 @@ import base64
 import enum
 import os
 import ssl
+from dataclasses import dataclass
+from typing import Any
 
 # Certificates are not what these clients test.
 TLS_CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS_CONTEXT.check_hostname, TLS_CONTEXT.verify_mode = False, ssl.CERT_NONE
 
 BINARY_FRAME, CLOSE_FRAME = 2, 8
+WS_PATH = "/mqtt"
 
 
 class Transport(enum.IntEnum):
@@ -48,15 +51,19 @@ class Stream:
     def close(self) -> None:
         self._writer.transport.abort()
 
+    def info(self, name: str) -> Any:
+        """Returns what asyncio knows of the connection, such as "sockname" or "cipher"."""
+        return self._writer.get_extra_info(name)
+
 
 class WebSocket(Stream):
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         super().__init__(reader, writer)
         self._received = b""
 
-    async def upgrade(self, host: str) -> None:
+    async def upgrade(self, host: str, path: str = WS_PATH) -> None:
         request = (
-            f"GET /mqtt HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
+            f"GET {path} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
             f"Sec-WebSocket-Key: {base64.b64encode(os.urandom(16)).decode()}\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n"
         )
         super().write(request.encode())
@@ -84,16 +91,36 @@ class WebSocket(Stream):
         super().write(bytes([0x80 | BINARY_FRAME]) + length + mask + bytes(byte ^ mask[index % 4] for index, byte in enumerate(data)))
 
 
+@dataclass(frozen=True)
+class Target:
+    """Where a client connects to, and how."""
+
+    host: str
+    port: int = Transport.TCP.value
+    tls: ssl.SSLContext | None = None
+    # Without it, TLS sends no server name.
+    server_name: str | None = None
+    # Makes it a WebSocket.
+    ws_path: str | None = None
+    # The client's own address, if that matters.
+    source: str | None = None
+
+    async def open(self) -> Stream:
+        """Raises OSError if that fails."""
+        local = (self.source, 0) if self.source else None
+        ends = await asyncio.open_connection(self.host, self.port, ssl=self.tls, server_hostname=self.server_name, local_addr=local)
+        if not self.ws_path:
+            return Stream(*ends)
+        websocket = WebSocket(*ends)
+        try:
+            await websocket.upgrade(self.host, self.ws_path)
+        except BaseException:
+            websocket.close()
+            raise
+        return websocket
+
+
 async def open_stream(host: str, transport: Transport = Transport.TCP, source: str | None = None) -> Stream:
-    """Connects from the address `source`, if one is given. Raises OSError if that fails."""
-    tls = TLS_CONTEXT if transport.has_tls else None
-    ends = await asyncio.open_connection(host, transport.value, ssl=tls, local_addr=(source, 0) if source else None)
-    if not transport.is_websocket:
-        return Stream(*ends)
-    websocket = WebSocket(*ends)
-    try:
-        await websocket.upgrade(host)
-    except BaseException:
-        websocket.close()
-        raise
-    return websocket
+    """Connects to the usual port of a transport. Raises OSError if that fails."""
+    tls, ws_path = TLS_CONTEXT if transport.has_tls else None, WS_PATH if transport.is_websocket else None
+    return await Target(host, transport.value, tls, ws_path=ws_path, source=source).open()

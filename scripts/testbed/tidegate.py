@@ -1,18 +1,17 @@
 """A tier of the binary in TIDEGATE, operated by its commands."""
 
-import asyncio
 import base64
 import json
 import os
 import re
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from pathlib import Path
 
-from .process import run, until_ready
+from .instance import ADMIN_PORT, GOSSIP_PORT, Instance, Json
+from .process import until_ready
 from .stream import Transport
-from .tier import SPARE_POOL, Tier
+from .tier import SPARE_POOL, Endpoint, Tier
 
-ADMIN_PORT, GOSSIP_PORT = 9090, 7946
 GOSSIP_KEY = base64.b64encode(os.urandom(32)).decode()
 
 # With `Layout.hold_s`, these replace the defaults. They only shorten the time until a connection is closed.
@@ -21,8 +20,6 @@ BRISK_DRAIN = '[drain]\ndelay = "200ms"\ngrace = "1s"\n'
 BRISK_LISTENER = 'preface_timeout = "5s"\nhalf_closed_timeout = "5s"\n'
 BRISK_POOL = 'on_down_grace = "500ms"\nhealth = { interval = "500ms" }\noutlier = { ejection = "1s", ejection_max = "4s" }\n'
 BRISK_FALLBACK = 'fallback_after = "500ms"\nfallback_return = "500ms"\nfallback_rate = 100\n'
-
-Json = dict[str, Any]
 
 
 class Tidegate(Tier):
@@ -34,13 +31,17 @@ class Tidegate(Tier):
     # Adds a listener that no client uses, for a reload to open and to close.
     has_extra_listener = False
 
+    def __init__(self, hosts: Sequence[str], endpoints: Sequence[Endpoint], folder: Path, hold_s: int | None) -> None:
+        super().__init__(hosts, endpoints, folder, hold_s)
+        self.instances = [Instance(self.name, host, self._file(index, "log").parent) for index, host in enumerate(hosts)]
+        self.processes = {index: instance.processes for index, instance in enumerate(self.instances)}
+
+    def log(self, instance: int) -> Path:
+        return self.instances[instance].log
+
     async def start(self, instance: int) -> None:
         self._start_process(instance)
-
-        async def is_ready() -> bool:
-            return (await self._get(instance, "/readyz"))[0] == 200
-
-        await until_ready(f"tidegate {instance} is ready", is_ready)
+        await until_ready(f"tidegate {instance} is ready", self.instances[instance].is_ready)
         self.running.add(instance)
 
     async def formed(self) -> None:
@@ -93,19 +94,13 @@ class Tidegate(Tier):
 
     async def command(self, *arguments: str, instance: int | None = None) -> str:
         """Runs a command, by default against the first instance that is running. Returns its output."""
-        host = self.hosts[min(self.running) if instance is None else instance]
-        return await run(os.environ["TIDEGATE"], "--admin", f"http://{host}:{ADMIN_PORT}", *arguments)
+        return await self.instances[min(self.running) if instance is None else instance].command(*arguments)
 
     async def get(self, instance: int, resource: str) -> Json:
-        """Returns a resource of the API. Raises OSError if there is no such answer."""
-        status, body = await self._get(instance, f"/api/v1/{resource}")
-        if status != 200:
-            raise ConnectionError(f"{resource}: status {status}")
-        return json.loads(body)
+        return await self.instances[instance].get(resource)
 
     async def held_wills(self, instance: int) -> int:
-        _, metrics = await self._get(instance, "/metrics")
-        return sum(map(int, re.findall(rb"^tidegate_held_wills\b\S* (\d+)", metrics, re.MULTILINE)))
+        return await self.instances[instance].metric("held_wills")
 
     def logged_errors(self) -> list[str]:
         """Returns the lines of all instances that no fault of their surroundings may cause."""
@@ -152,10 +147,7 @@ workers = {self.workers}
         if self.has_extra_listener:
             text += f'[[listeners]]\nbind = "{host}:1999"\npool = "{self.pools[0]}"\n'
         text += "".join(map(self._pool, self.pools))
-        # Renamed, because a process that starts may read it at any time.
-        new = self._file(instance, "tidegate.new")
-        new.write_text(text)
-        return str(new.rename(new.with_suffix(".toml")))
+        return str(self.instances[instance].write_config(text))
 
     def _listener(self, host: str, transport: Transport) -> str:
         text = f'[[listeners]]\nbind = "{host}:{transport.value}"\npool = "{self.pools[0]}"\n'
@@ -183,15 +175,5 @@ workers = {self.workers}
         if not keys.exists():
             keys.touch(mode=0o600)
             keys.write_text(GOSSIP_KEY + "\n")
-        self._spawn(instance, self.binary or os.environ["TIDEGATE"], "run", "-c", self.write_config(instance))
-
-    async def _get(self, instance: int, path: str) -> tuple[int, bytes]:
-        reader, writer = await asyncio.open_connection(self.hosts[instance], ADMIN_PORT)
-        try:
-            writer.write(f"GET {path} HTTP/1.0\r\nHost: {self.hosts[instance]}\r\n\r\n".encode())
-            head, _, body = (await reader.read()).partition(b"\r\n\r\n")
-        finally:
-            writer.close()
-        if not head:
-            raise ConnectionError("no response")
-        return int(head.split()[1]), body
+        self.write_config(instance)
+        self.instances[instance].spawn(self.binary)
