@@ -10,25 +10,15 @@
 # it with: --contenders tidegate,tidegate-b. Results are stored per row in --out (target/bench). A run replaces only the rows that it
 # measures; table.md and results.json contain all rows.
 set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=scripts/lib.sh
-. "$here/lib.sh"
+# shellcheck source=scripts/testbed/launch.sh
+. "$(dirname "$0")/testbed/launch.sh"
 # These two options measure nothing, so they need no build.
-case " $* " in *" --publish "* | *" --list "*) exec python3 "$here/bench/run.py" "$@" ;; esac
-if [ -z "${TIDEGATE_NAMESPACE:-}" ]; then
-    need haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" ip=iproute2 openssl=openssl python3=python3 strace=strace
-    # Build separately, because a joint build would enable features in the binary that only the examples need.
-    cd "$here/.."
-    if [ -z "${TIDEGATE:-}" ]; then
-        cargo build --profile dist --locked --quiet --bin tidegate
-        TIDEGATE=$(realpath "${CARGO_TARGET_DIR:-target}")/dist/tidegate
-    fi
-    [ -n "${LOADGEN:-}" ] || cargo build --release --locked --quiet --example loadgen
-    cd "$OLDPWD"
+case " $* " in *" --publish "* | *" --list "*) exec python3 -m testbed.bench.run "$@" ;; esac
+need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" strace=strace
+if [ -z "${TIDEGATE:-}" ]; then
+    (cd "$scripts_dir/.." && cargo build --profile dist --locked --quiet --bin tidegate)
+    export TIDEGATE=$target_dir/dist/tidegate
 fi
-# shellcheck source=scripts/experiment/namespace.sh
-. "$here/experiment/namespace.sh"
 # Tens of thousands of short connections leave as many sockets in TIME_WAIT, and the search for a free port would then dominate the cost of
 # a connect. The kernel keeps no more than this many.
-sysctl -qw net.ipv4.tcp_max_tw_buckets=4096 2>/dev/null || true
-exec python3 "$here/bench/run.py" "$@"
+SYSCTLS=net.ipv4.tcp_max_tw_buckets=4096 launch_under_load bench.run "$@"

@@ -18,7 +18,7 @@ if [ ! -x "$binary" ]; then
     git archive "$release" | tar --extract --directory "$work"
     # A copy of the debug build has most dependencies. In the same folder, cargo would take one release's crates for the other's.
     if [ -d "$target/debug/deps" ]; then
-        (cd "$target/debug" && flock .cargo-lock cp --archive --parents .fingerprint build deps/lib* deps/*.d "$work/target/debug")
+        (cd "$target/debug" && flock .cargo-lock cp --archive --parents .fingerprint build deps/*.{rlib,rmeta,so,d} "$work/target/debug")
         rm -rf "$work"/target/debug/.fingerprint/tidegate-*
     fi
     # An example gives the dependencies the features that they have in that build.

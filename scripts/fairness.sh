@@ -6,7 +6,6 @@
 # --local and --haproxy add the same runs with instances without a cluster, and with HAProxy (leastconn). RUN is a number
 # from the list that --help prints. Runs in its own network namespace if permitted.
 set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=scripts/experiment/namespace.sh
-. "$here/experiment/namespace.sh"
-exec python3 "$here/fairness.py" "$@"
+# shellcheck source=scripts/testbed/launch.sh
+. "$(dirname "$0")/testbed/launch.sh"
+launch_under_load experiments.fairness "$@"

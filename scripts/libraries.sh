@@ -3,24 +3,20 @@
 #
 #   scripts/libraries.sh [KIND]... [--jobs N]
 #
-# The libraries for C and Node.js are Debian's. Those for Python are installed into target/libraries; delete it to get their latest releases.
+# The libraries for C and Node.js are Debian's. Those for Python are from PyPI.
 set -euo pipefail
-scripts=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=scripts/lib.sh
-. "$scripts/lib.sh"
-need mosquitto=mosquitto haproxy=haproxy ip=iproute2 nft=nftables openssl=openssl python3=python3 cc=gcc node=nodejs
-# These packages have no command to test for.
-[ -e /usr/include/mosquitto.h ] || need mosquitto-headers=libmosquitto-dev
-[ -e /usr/include/MQTTAsync.h ] || need paho-headers=libpaho-mqtt-dev
-[ -e /usr/share/nodejs/mqtt ] || need mqtt-js=node-mqtt
-python3 -m pip --version >/dev/null 2>&1 || need pip-module=python3-pip
-
-export LIBRARIES=${CARGO_TARGET_DIR:-$scripts/../target}/libraries
-mkdir -p "$LIBRARIES"
-[ -d "$LIBRARIES/python" ] || python3 -m pip install --quiet --target "$LIBRARIES/python" 'paho-mqtt>=2' gmqtt
-cc -o "$LIBRARIES/with_libmosquitto" "$scripts/testbed/programs/with_libmosquitto.c" -lmosquitto
-cc -o "$LIBRARIES/with_paho" "$scripts/testbed/programs/with_paho.c" -lpaho-mqtt3as
-
 # shellcheck source=scripts/testbed/launch.sh
-. "$scripts/testbed/launch.sh"
+. "$(dirname "$0")/testbed/launch.sh"
+# Debian's Node.js only runs where it is installed.
+command -v node >/dev/null || { printf 'missing, install it first: nodejs\n' >&2 && exit 2; }
+need cc=gcc /usr/include/mosquitto.h=libmosquitto-dev /usr/include/MQTTAsync.h=libpaho-mqtt-dev /usr/share/nodejs/mqtt=node-mqtt
+need_python
+need_python "$scripts_dir/testbed/programs/requirements.txt"
+
+export LIBRARIES=$target_dir/libraries CPATH=$TIDEGATE_TOOLS_ROOT/usr/include LIBRARY_PATH=$LD_LIBRARY_PATH
+export NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs:$TIDEGATE_TOOLS_ROOT/usr/share/nodejs
+mkdir -p "$LIBRARIES"
+cc -o "$LIBRARIES/with_libmosquitto" "$scripts_dir/testbed/programs/with_libmosquitto.c" -lmosquitto
+cc -o "$LIBRARIES/with_paho" "$scripts_dir/testbed/programs/with_paho.c" -lpaho-mqtt3as
+
 launch libraries "$@"

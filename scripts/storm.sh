@@ -4,7 +4,6 @@
 #   [TIDEGATE=path] scripts/storm.sh [--clients N] [--budget N]
 #   [TIDEGATE=path] scripts/storm.sh --level [--over tls|websocket] [--clients N] [--rounds N]
 set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd)
-# shellcheck source=scripts/experiment/namespace.sh
-. "$here/experiment/namespace.sh"
-exec python3 "$here/storm.py" "$@"
+# shellcheck source=scripts/testbed/launch.sh
+. "$(dirname "$0")/testbed/launch.sh"
+launch_under_load experiments.storm "$@"

@@ -73,10 +73,9 @@ run_scripts() {
     find scripts .ci -type f \( -name '*.sh' -o -name run \) -print0 | xargs -0 shellcheck --external-sources --source-path=SCRIPTDIR
     ruff check --no-cache scripts
     ruff format --no-cache --check scripts
-    for script in fairness storm gossip_acceptance cluster_cost deploy/incidents; do
-        (cd "scripts/$(dirname "$script")" && python3 -B -c "import $(basename "$script")")
-    done
-    python3 -c 'from testbed import closing, held_wills, level, libraries, nemesis, releases'
+    # Some commands take too long for CI. At least their imports must work.
+    python3 -c 'import pkgutil, testbed
+for module in pkgutil.walk_packages(testbed.__path__, "testbed."): __import__(module.name)'
     python3 -m pytest --quiet scripts/testbed/tests
     cargo fmt --all --check
     cargo fmt --manifest-path fuzz/Cargo.toml --check

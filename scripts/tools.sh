@@ -11,6 +11,8 @@ scripts_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # Files that several scripts need.
 # shellcheck disable=SC2034
 NGINX_STREAM=/usr/lib/nginx/modules/ngx_stream_module.so FAKETIME='/usr/lib/*/faketime/libfaketime.so.1'
+# shellcheck disable=SC2034
+BROWSER_PACKAGES=(/usr/lib/chromium/chromium-headless-shell=chromium-headless-shell /usr/share/fonts/truetype/dejavu=fonts-dejavu-core)
 
 # Scripts call each other, and the paths must not grow each time: cargo builds again when PKG_CONFIG_PATH changes.
 if [ -z "${TIDEGATE_TOOLS_ROOT-}" ]; then
@@ -135,6 +137,10 @@ relocate() {
     while read -r link target; do
         if [ -e "$1$target" ] || [ -e "$root$target" ]; then ln --symbolic --force --no-dereference "$root$target" "$link"; fi
     done < <(find "$1" -type l -lname '/*' -printf '%p %l\n')
+    # libx.so leads to libx.so.1 beside it, which may be the machine's.
+    while read -r link target; do
+        if [ -e "/$target" ]; then ln --symbolic --force "/$target" "$link"; fi
+    done < <(find "$1" -xtype l -name 'lib*.so' -printf '%p %h/%l\n' | sed "s, $1/, ,")
     find "$1" -name '*.pc' -type f -exec sed -i -E "s,^([a-z_]+)=/usr,\1=$root/usr," {} +
     # Only these scripts get Debian's Python modules. In PYTHONPATH, they would hide those of the virtual environment.
     while read -r script; do

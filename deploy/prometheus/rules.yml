@@ -5,7 +5,7 @@
 # manual is a section of the documentation.
 #
 # The label namespace separates several tiers. An incident has one alert as far as possible: it counts instances instead of repeating itself
-# for each, and a cause silences its consequences. scripts/deploy/incidents.py plays incidents to these rules.
+# for each, and a cause silences its consequences. scripts/incidents.sh plays incidents to these rules.
 groups:
   - name: tidegate
     rules:

@@ -12,11 +12,18 @@ The parts:
     site                        brokers, a tier and clients together
     script, generator           sites, clients and what happens to them, as data; made from a seed
     guarantees                  finds in a ledger what a planned close must not do
+    loadgen                     brokers and clients in Rust, for loads that Python cannot make
+    machine                     the files of unpacked packages, and the list of skipped tests
     runs                        runs a command once for each seed, each in its own network namespace
 
 The commands, with their scripts and the modules that only they use:
     compare      compare.sh           player plays a script and measures; outcomes compares two sites
     closing      compare.sh closes
+    bench/       bench.sh, bench/instructions.py
+    experiments/ fairness.sh, storm.sh, cluster-cost.sh
+    containers/  test-cluster.sh, test-deb.sh
+    incidents/   incidents.sh
+    test_page    test-page.sh
     nemesis      soak.sh              faults, invariants, resources
     libraries    libraries.sh         programs/ has a client for each library
     held_wills   held-wills.sh

@@ -49,6 +49,11 @@ class Broker:
             self._process.kill()
             self._process = None
 
+    def reload(self) -> None:
+        """Makes it read its password file again."""
+        assert self._process, "only a running broker can reload"
+        self._process.send_signal(signal.SIGHUP)
+
     def stall(self, seconds: float | None = None) -> None:
         """Stops the process for a while, or until `resume`. Its kernel still accepts connections and data."""
         assert self._process, "only a running broker can stall"

@@ -27,13 +27,12 @@ BACK_WITHIN_S = 30.0
 def commands() -> dict[str, list[str]]:
     """Returns the program of each library. scripts/libraries.sh has built and installed what they need."""
     folder = os.environ["LIBRARIES"]
-    python = ["env", f"PYTHONPATH={folder}/python", sys.executable]
     return {
         "libmosquitto": [f"{folder}/with_libmosquitto"],
         "paho-c": [f"{folder}/with_paho"],
-        "paho-python": [*python, f"{PROGRAMS}/with_paho.py"],
-        "mqtt.js": ["env", "NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs", "node", f"{PROGRAMS}/with_mqtt.js"],
-        "gmqtt": [*python, f"{PROGRAMS}/with_gmqtt.py"],
+        "paho-python": [sys.executable, f"{PROGRAMS}/with_paho.py"],
+        "mqtt.js": ["node", f"{PROGRAMS}/with_mqtt.js"],
+        "gmqtt": [sys.executable, f"{PROGRAMS}/with_gmqtt.py"],
     }
 
 

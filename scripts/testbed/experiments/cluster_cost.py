@@ -7,13 +7,12 @@ instances therefore measures the same gossip at a lower rate.
 """
 
 import argparse
+import asyncio
 import pathlib
 import re
-import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).parent))
-from experiment.tier import Tier
+from .load_site import LoadSite, Setup, running
 
 CLIENTS_PER_INSTANCE = 100
 
@@ -29,30 +28,28 @@ def control_seconds(process):
     return control, whole
 
 
-def measure(kind, count, changes, endpoints, seconds):
+async def measure(kind: str, count: int, changes: float, endpoints: int, seconds: int) -> tuple[list[float], list[float], float]:
     """Returns the CPU shares (control thread, all threads), bytes and datagrams sent per second and instance; the record ages in ms; and
     the achieved changes per second and instance."""
-    pool = "join_rate = 0"
-    with Tier(count, endpoints, kind=kind, connections=CLIENTS_PER_INSTANCE * count, pool=pool, health_ms=10_000) as tier:
-        tier.clients.targets(tier.addresses())
-        opened = tier.clients.open(CLIENTS_PER_INSTANCE * count, 1000)
+    async with running(Setup(kind, count, endpoints, CLIENTS_PER_INSTANCE * count, "join_rate = 0", health_ms=10_000)) as site:
+        opened = site.clients.open(CLIENTS_PER_INSTANCE * count, 1000)
         # Exclude the first probes of all endpoints and the cluster join from the measurement.
-        time.sleep(2)
+        await asyncio.sleep(2)
         if changes:
-            tier.clients.start("churn", count * changes / 2, seconds + 2)
-        time.sleep(1)
-        before, begun = totals(tier), time.monotonic()
+            site.clients.start_churn(count * changes / 2, seconds + 2)
+        await asyncio.sleep(1)
+        before, begun = await totals(site), time.monotonic()
         ages, scrapes = [], 0
         while time.monotonic() - begun < seconds:
             # Scrape standalone instances too, so that both kinds have the same overhead.
-            page = tier.get(scrapes % count, "/metrics")
+            _, page = await site.instances[scrapes % count].request("/metrics")
             scrapes += 1
-            found = re.findall(r"^tidegate_cluster_record_age_seconds\{.*\} (\S+)", page, re.MULTILINE)
+            found = re.findall(rb"^tidegate_cluster_record_age_seconds\{.*\} (\S+)", page, re.MULTILINE)
             ages += [float(age) * 1000 for age in found]
-            time.sleep(0.05)
+            await asyncio.sleep(0.05)
         took = time.monotonic() - begun
-        after = totals(tier)
-        result = tier.clients.finish() if changes else {"ok": 0, "failed": 0, "ms": 1000}
+        after = await totals(site)
+        result = site.clients.result() if changes else {"ok": 0, "failed": 0, "ms": 1000}
         per = [(b - a) / took / count for a, b in zip(before, after)]
         reached = 2 * result["ok"] / (result["ms"] / 1000) / count
         if opened["failed"] or result["failed"]:
@@ -60,16 +57,16 @@ def measure(kind, count, changes, endpoints, seconds):
         return per, sorted(ages), reached
 
 
-def totals(tier):
-    spent = [control_seconds(process) for process in tier.running.values()]
+async def totals(site: LoadSite) -> list[float]:
+    spent = [control_seconds(instance.process) for instance in site.instances]
     sums = [sum(one[0] for one in spent), sum(one[1] for one in spent)]
-    for name in ("tidegate_cluster_bytes_total", "tidegate_cluster_datagrams_total"):
-        one = 0.0 if tier.kind != "tidegate" else sum(tier.metric(i, name, 'direction="out"') for i in tier.running)
-        sums.append(one)
+    for name in ("cluster_bytes_total", "cluster_datagrams_total"):
+        counts = [await instance.metric(name, direction="out") for instance in site.instances if site.tier.setup.kind == "tidegate"]
+        sums.append(sum(counts))
     return sums
 
 
-def main():
+async def main():
     parser = argparse.ArgumentParser(prog="scripts/cluster-cost.sh", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="3 members, 10 endpoints, 3 s")
     parser.add_argument("--members", type=int, action="append")
@@ -84,12 +81,12 @@ def main():
     print("|---|---|---|---|---|---|---|---|---|")
     for count in args.members or ([3] if args.quick else [3, 10, 30]):
         for changes in args.changes or ([500] if args.quick else [0, 500]):
-            row(count, min(changes, args.changes_total / count), endpoints, seconds)
+            await row(count, min(changes, args.changes_total / count), endpoints, seconds)
 
 
-def row(count, changes, endpoints, seconds):
-    alone, _, _ = measure("local", count, changes, endpoints, seconds)
-    tier, ages, reached = measure("tidegate", count, changes, endpoints, seconds)
+async def row(count, changes, endpoints, seconds):
+    alone, _, _ = await measure("local", count, changes, endpoints, seconds)
+    tier, ages, reached = await measure("tidegate", count, changes, endpoints, seconds)
     p50, p99 = (ages[int(len(ages) * share)] for share in (0.5, 0.99))
     print(
         f"| {count} | {reached:.0f} | {100 * tier[0]:.2f} % | {100 * alone[0]:.2f} % | {100 * tier[1]:.2f} % | {100 * alone[1]:.2f} %"
@@ -99,4 +96,4 @@ def row(count, changes, endpoints, seconds):
 
 
 if __name__ == "__main__":
-    main()
+    asyncio.run(main())

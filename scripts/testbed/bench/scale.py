@@ -9,8 +9,8 @@ import shutil
 import tempfile
 import time
 
-import contenders
-from load import Load
+from ..loadgen import Load
+from . import contenders
 
 # Connections, endpoints, members.
 BASE = (1000, 3, 3)
@@ -44,7 +44,7 @@ def measure(connections, endpoints, members, args):
     folder.chmod(0o755)
     contenders.make_secrets(folder)
     servers = contenders.endpoints(endpoints)
-    load = Load(servers)
+    load = Load(servers, contenders.LOAD_CORE)
     peers = contenders.start_peers(folder, servers, members - 1)
     contender = None
     try:
@@ -75,7 +75,6 @@ def measure(connections, endpoints, members, args):
     finally:
         for process in [*peers, *([contender] if contender else [])]:
             process.process.kill()
-            process.process.wait()
         load.end()
         shutil.rmtree(folder)
 

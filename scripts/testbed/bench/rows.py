@@ -9,7 +9,7 @@ import subprocess
 import threading
 import time
 
-from experiment.tier import wait_for
+from .contenders import wait_for
 
 # Buffer size for each kind of load. HAProxy and NGINX have a single setting for all traffic, so each row uses the best value for it.
 MESSAGES = {"haproxy": "16384", "nginx": "16k"}

@@ -7,7 +7,7 @@ import re
 import statistics
 from typing import Any
 
-from rows import TARGETS, Row, Target, all_rows
+from .rows import TARGETS, Row, Target, all_rows
 
 # The content of results.json; see run.py.
 Results = dict[str, Any]

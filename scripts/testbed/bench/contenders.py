@@ -1,22 +1,22 @@
 """The programs under test. Each runs with one worker on one core, and is stopped after each measurement."""
 
-import base64
-import json
+import asyncio
 import os
 import pathlib
-import random
 import re
 import shutil
 import signal
 import socket
 import subprocess
-import sys
-import urllib.request
+from collections.abc import Callable
 
-sys.path.insert(0, str(pathlib.Path(__file__).parent.parent))
-from experiment.tier import wait_for
+from .. import mqtt
+from ..instance import Instance
+from ..machine import packaged
+from ..process import Process, SetupError, until, until_ready
+from ..tidegate import GOSSIP_KEY
 
-HERE = pathlib.Path(__file__).parent
+TEMPLATES = pathlib.Path(__file__).parents[2] / "bench"
 # The contender runs on the last available core. The load generator and everything else run on the first.
 CORES = sorted(os.sched_getaffinity(0))
 LOAD_CORE, CONTENDER_CORE = CORES[0], CORES[-1]
@@ -29,6 +29,11 @@ MANY = 200
 DENIED = 10_000
 ADDRESS = "127.0.10.1"
 PEERS = 2
+
+
+def wait_for(what: str, condition: Callable[[], bool]) -> None:
+    """`until_ready` for the rows, which are not asynchronous."""
+    asyncio.run(until_ready(what, lambda: asyncio.to_thread(condition)))
 
 
 def endpoints(count):
@@ -45,7 +50,7 @@ def make_secrets(folder):
         both = (folder / f"{name}.crt").read_text() + (folder / f"{name}.key").read_text()
         (folder / f"{name}.pem").write_text(both)
     keys = folder / "gossip.keys"
-    keys.write_text(base64.b64encode(random.SystemRandom().randbytes(32)).decode() + "\n")
+    keys.write_text(GOSSIP_KEY + "\n")
     keys.chmod(0o600)
 
 
@@ -74,13 +79,13 @@ def make_edge_secrets(folder):
 
 
 def fill(template, **values):
-    text = (HERE / template).read_text()
+    text = (TEMPLATES / template).read_text()
     for name, value in values.items():
         text = text.replace(f"@{name}@", str(value))
     return text
 
 
-class Process:
+class Contender:
     """A running contender, with its process ids and its address."""
 
     address = ADDRESS
@@ -91,10 +96,8 @@ class Process:
     def __init__(self, folder, name, command, core=CONTENDER_CORE, environment=None):
         self.name = name
         self.log = folder / f"{name}.log"
-        with open(self.log, "a", encoding="utf-8") as log:
-            self.process = subprocess.Popen(
-                ["taskset", "-c", str(core), *command], stdout=log, stderr=log, env=os.environ | (environment or {})
-            )
+        variables = [f"{key}={value}" for key, value in (environment or {}).items()]
+        self.process = Process(self.log, "env", *variables, "taskset", "-c", str(core), *command)
 
     def pids(self):
         return [self.process.pid]
@@ -110,11 +113,11 @@ class Process:
         wait_for(f"{self.name} lets a client through (see {self.log})", self.lets_through)
 
     def lets_through(self):
-        if self.process.poll() is not None:
-            raise RuntimeError(f"{self.name} ended: {self.log.read_text()[-2000:]}")
+        if self.process.exit_code is not None:
+            raise SetupError(f"{self.name} ended: {self.log.read_text()[-2000:]}")
         with socket.create_connection((self.address, PLAIN_PORT), timeout=1) as client:
-            client.sendall(b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01r")
-            return client.recv(4) == b"\x20\x02\x00\x00"
+            client.sendall(mqtt.connect(mqtt.Connect("r")))
+            return client.recv(4) == mqtt.connack(mqtt.Version.V3_1_1)
 
     def rss(self):
         """Returns the resident memory of the serving processes, in bytes."""
@@ -127,14 +130,11 @@ class Process:
 
     def stop(self):
         self.process.send_signal(signal.SIGTERM)
-        try:
-            self.process.wait(timeout=5)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
+        asyncio.run(until(lambda: self.process.exit_code is not None, seconds=5))
+        self.process.kill()
 
 
-class Haproxy(Process):
+class Haproxy(Contender):
     def __init__(self, folder, servers, row):
         def lines(servers):
             return "\n".join(f"    server b{index} {server}" for index, server in enumerate(servers))
@@ -145,11 +145,11 @@ class Haproxy(Process):
             more = sealed(servers) if row.listeners == "edge" else servers
             text += fill(f"{row.listeners}/haproxy.cfg", FOLDER=folder, ADDRESS=ADDRESS, SERVERS=lines(more))
         config.write_text(text)
-        environment = {"OPENSSL_CONF": str(HERE / "openssl.cnf")}
+        environment = {"OPENSSL_CONF": str(TEMPLATES / "openssl.cnf")}
         super().__init__(folder, "haproxy", ["haproxy", "-db", "-f", str(config)], environment=environment)
 
 
-class Nginx(Process):
+class Nginx(Contender):
     def __init__(self, folder, servers, row):
         def lines(servers):
             return "\n".join(f"        server {server};" for server in servers)
@@ -157,11 +157,11 @@ class Nginx(Process):
         config = folder / "nginx.conf"
         edge = fill("edge/nginx.conf", FOLDER=folder, ADDRESS=ADDRESS, SERVERS=lines(sealed(servers))) if row.listeners == "edge" else ""
         values = {"FOLDER": folder, "ADDRESS": ADDRESS, "SERVERS": lines(servers), "BUFFER": row.buffers["nginx"]}
-        text = fill("nginx.conf", EDGE=edge, **values)
+        text = fill("nginx.conf", MODULE=packaged("/usr/lib/nginx/modules/ngx_stream_module.so"), EDGE=edge, **values)
         if row.listeners == "websocket":
             text += fill("websocket/nginx.conf", **values)
         config.write_text(text)
-        environment = {"OPENSSL_CONF": str(HERE / "openssl.cnf")}
+        environment = {"OPENSSL_CONF": str(TEMPLATES / "openssl.cnf")}
         super().__init__(folder, "nginx", ["nginx", "-e", "stderr", "-c", str(config)], environment=environment)
 
     def pids(self):
@@ -170,7 +170,7 @@ class Nginx(Process):
         return [int(pid) for pid in children]
 
 
-class Tidegate(Process):
+class Tidegate(Contender):
     has_tier = True
     # The first of the idle members.
     issuer = "127.0.10.2"
@@ -186,7 +186,7 @@ class Tidegate(Process):
         self.members, self.endpoints = members, len(servers) * (2 if listeners in ("edge", "storm") else 1)
         # An unreachable seed costs nothing. An instance that is its own only seed runs alone.
         seeds = ", ".join(f'"127.0.10.{1 + other}:7946"' for other in range(min(members, 3)))
-        config = folder / f"{name}.toml"
+        self.instance = Instance(name, self.address, folder)
         text = fill("tidegate.toml", FOLDER=folder, ADDRESS=self.address, NAME=f"lb-{1 + index}", SERVERS=listed(servers), SEEDS=seeds)
         if listeners:
             more = sealed(servers) if listeners == "edge" else servers
@@ -195,7 +195,7 @@ class Tidegate(Process):
             text = text.replace('access = "off"', 'access = "all"')
         if not self.has_tier:
             text = re.sub(r"\[cluster\]\n(\w.*\n)*", "", text)
-        config.write_text(text)
+        config = self.instance.write_config(text)
         super().__init__(folder, name, [binary or os.environ["TIDEGATE"], "run", "-c", str(config)], core=core)
 
     def workers(self):
@@ -207,7 +207,7 @@ class Tidegate(Process):
         for task in pathlib.Path(f"/proc/{self.process.pid}/task").iterdir():
             if (task / "comm").read_text().startswith("tidegate-contro"):
                 return int(task.name)
-        raise RuntimeError("no control thread")
+        raise SetupError("no control thread")
 
     def wait(self):
         super().wait()
@@ -218,8 +218,7 @@ class Tidegate(Process):
         return sum(endpoint["eligible"] for pool in self.api("pools")["pools"] for endpoint in pool["endpoints"])
 
     def api(self, what):
-        with urllib.request.urlopen(f"http://{self.address}:9090/api/v1/{what}", timeout=5) as answer:
-            return json.load(answer)
+        return asyncio.run(self.instance.get(what))
 
 
 class Alone(Tidegate):
@@ -261,7 +260,7 @@ def sealed(servers):
     return [server.replace(":1883", ":8883") for server in servers]
 
 
-class SealedBrokers(Process):
+class SealedBrokers(Contender):
     """Terminates TLS in front of the fake brokers. It runs on the load generator's core, so its cost is not charged to a contender."""
 
     def __init__(self, folder, servers):

@@ -15,13 +15,10 @@ import sys
 import tempfile
 import time
 
-HERE = pathlib.Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE))
-import contenders
-import report
-import scale
-from load import Load
-from rows import Session, select
+from ..loadgen import Load
+from ..process import SetupError
+from . import contenders, report, scale
+from .rows import Session, select
 
 
 def main():
@@ -35,7 +32,7 @@ def main():
         return
     names = args.contenders.split(",") if args.contenders else default_contenders()
     if args.publish:
-        report.publish(args.out, HERE.parent.parent)
+        report.publish(args.out, pathlib.Path(__file__).resolve().parents[3])
         return
     if args.quick:
         # A smoke test: the figures are not meaningful.
@@ -50,7 +47,7 @@ def main():
     contenders.make_secrets(folder)
     contenders.make_denied(folder)
     servers = contenders.endpoints(3)
-    load = Load(servers)
+    load = Load(servers, contenders.LOAD_CORE)
     peers = contenders.start_peers(folder, servers) if any(name.startswith("tidegate") for name in names) else []
     results = report.load(args.out)
     failures = 0
@@ -74,7 +71,6 @@ def main():
     finally:
         for peer in peers:
             peer.process.kill()
-            peer.process.wait()
         load.end()
     shutil.rmtree(folder)
     print(report.acceptance(results, {row.name for row in rows}))
@@ -118,7 +114,7 @@ def measure(row, names, args, load, folder, servers):
         for name, results in taken.items():
             try:
                 results.append(once(row, name, args, load, folder, servers))
-            except (RuntimeError, TimeoutError, OSError) as error:
+            except (RuntimeError, SetupError, OSError) as error:
                 # Keep a placeholder, because ratios compare results of the same round.
                 results.append(None)
                 problems.append(f"round {number + 1}, {name}: {error}")

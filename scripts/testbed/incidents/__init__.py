@@ -1,0 +1,1 @@
+"""Incidents that are played to a Prometheus, and the tests of the alert rules that are generated from its recordings."""
