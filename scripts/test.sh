@@ -17,7 +17,7 @@ TEST_PACKAGES=(
     mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream"
     "$FAKETIME=libfaketime" ip=iproute2 ss=iproute2 nft=nftables sysctl=procps curl=curl jq=jq openssl=openssl python3=python3
     shellcheck=shellcheck strace=strace valgrind=valgrind promtool=prometheus docker-compose=docker-compose objdump=binutils
-    mmdebstrap=mmdebstrap
+    mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
 )
 
 # One profile (dev) throughout, so that tests, docs and the demo share their dependencies' builds. The demo normally uses a release
@@ -139,6 +139,11 @@ run_acceptance() {
     RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick
 }
 
+run_page() {
+    binaries
+    ./scripts/test-page.sh
+}
+
 run_compare() {
     binaries
     ./scripts/compare.sh 1 8 20
@@ -192,9 +197,9 @@ everything() {
     # The remaining sections have deadlines, so the background jobs must end first.
     for job in "${!job_pids[@]}"; do wait_job "$job"; done
     if [ "${TEST_ACCEPTANCE-}" != no ]; then
-        sections acceptance compare imports
+        sections acceptance page compare imports
     else
-        skip "acceptance, compare, imports" "TEST_ACCEPTANCE=no"
+        skip "acceptance, page, compare, imports" "TEST_ACCEPTANCE=no"
     fi
     # Not beside the containers: if those notice a dead member late, its clients spread unevenly.
     sections instructions deb
