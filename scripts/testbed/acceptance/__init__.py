@@ -1,0 +1,12 @@
+"""The acceptance tests: tidegate between real clients, brokers and proxies. scripts/acceptance/all.sh runs them with pytest.
+
+    conftest    the fixtures, --quick, and a network namespace for each test
+    bed         starts the servers of a test, and waits for conditions
+    fleet       devices with sessions and wills that come back by themselves
+    traffic     the load during reloads and upgrades
+    flood       a flood of connections, as a process of its own
+    probes      health checks, as a process of their own
+    programs/   clients in other languages
+
+A test waits for conditions. It lets time pass only to show that something does not happen, or to measure a rate.
+"""

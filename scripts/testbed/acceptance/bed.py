@@ -1,0 +1,211 @@
+"""The servers of one test, and waiting for conditions.
+
+In the configuration of any server, $folder stands for the folder of the test. In tidegate's, $host and $name are those of the instance.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import time
+from collections.abc import Callable
+from pathlib import Path
+from string import Template
+from typing import Any
+
+from ..broker import Broker
+from ..fake_broker import FakeBroker
+from ..instance import ADMIN_PORT, GOSSIP_PORT, Instance, Json, binary
+from ..machine import packaged
+from ..process import SETUP_TIMEOUT_S, Process, run
+
+REPOSITORY = Path(__file__).parents[3]
+
+# The address of a single instance, and those of a tier.
+LB = "127.0.0.10"
+TIER = (LB, "127.0.0.11", "127.0.0.12")
+# The addresses of brokers.
+A, B, C, D = "127.0.0.21", "127.0.0.22", "127.0.0.23", "127.0.0.24"
+# The address of HAProxy or NGINX.
+PROXY = "127.0.0.30"
+DNS = "127.0.0.53"
+
+SERVER_NAMES = "subjectAltName=" + ",".join(
+    [f"DNS:{name}" for name in ("localhost", "mqtt.example.test", "b.example", "deep.b.example", "other.example")]
+    + [f"IP:{address}" for address in (*TIER, PROXY, "::1")]
+)
+
+HAPROXY_DEFAULTS = """\
+defaults
+    mode tcp
+    timeout connect 5s
+    timeout client 1h
+    timeout server 1h
+"""
+NGINX_MAIN = """\
+daemon off;
+master_process off;
+pid $folder/nginx.pid;
+error_log stderr;
+events { worker_connections 4096; }
+"""
+# For an `http` block. By default, NGINX writes to folders of the system.
+NGINX_HTTP = "access_log off;\n" + "".join(
+    f"{kind}_temp_path $folder/{kind};\n" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+)
+
+
+class Bed:
+    """Each method that starts a server returns when that listens. `cleanup` ends them all."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.cleanup = contextlib.ExitStack()
+
+    def write(self, name: str, text: str) -> Path:
+        (self.folder / name).write_text(Template(text).safe_substitute(folder=self.folder))
+        return self.folder / name
+
+    def read(self, name: str) -> str:
+        return (self.folder / name).read_text(errors="replace")
+
+    def start(self, name: str, *command: str, has_input: bool = False) -> Process:
+        process = Process(self.folder / f"{name}.log", *command, has_input=has_input)
+        self.cleanup.callback(process.kill)
+        return process
+
+    async def mosquitto(self, *hosts: str, settings: tuple[str, ...] = ()) -> Broker:
+        broker = Broker(hosts, self.folder, [Template(line).substitute(folder=self.folder) for line in settings])
+        self.cleanup.callback(broker.kill)
+        await broker.start()
+        return broker
+
+    async def mosquittos(self, *hosts: str) -> list[Broker]:
+        """Starts brokers that know nothing of each other."""
+        return await asyncio.gather(*map(self.mosquitto, hosts))
+
+    async def fake(self, broker: FakeBroker) -> FakeBroker:
+        self.cleanup.callback((await broker.start()).close)
+        return broker
+
+    async def haproxy(self, text: str, port: int) -> Process:
+        process = self.start("haproxy", "haproxy", "-db", "-f", str(self.write("haproxy.cfg", text)))
+        await eventually(lambda: listens(PROXY, port))
+        return process
+
+    async def nginx(self, text: str, port: int) -> Process:
+        config = self.write("nginx.conf", nginx_main() + text)
+        process = self.start("nginx", "nginx", "-e", "stderr", "-p", str(self.folder), "-c", str(config))
+        await eventually(lambda: listens(PROXY, port))
+        return process
+
+    async def dnsmasq(self, *options: str) -> Process:
+        """Serves example.test from the file "hosts", which it reads again on SIGHUP."""
+        own = ["--no-daemon", "--conf-file=/dev/null", "--port=5353", f"--listen-address={DNS}", "--bind-interfaces", "--log-queries"]
+        names = ["--no-resolv", "--no-hosts", f"--addn-hosts={self.folder}/hosts", "--local=/example.test/"]
+        process = self.start("dnsmasq", "dnsmasq", *own, *names, *options)
+        await eventually(lambda: listens(DNS, 5353))
+        return process
+
+    def instance(self, name: str = "lb", host: str = LB) -> Instance:
+        """Returns an instance that is neither configured nor started."""
+        instance = Instance(name, host, self.folder)
+        self.cleanup.callback(instance.kill)
+        return instance
+
+    async def tidegate(self, text: str) -> Instance:
+        instance = self.instance()
+        configure(instance, text)
+        await start(instance)
+        return instance
+
+    async def tier(self, text: str, hosts: tuple[str, ...] = TIER, other_binary: str | None = None) -> list[Instance]:
+        """Starts the members of a cluster, and waits until they know each other."""
+        await run(other_binary or binary(), "keygen", str(self.folder / "gossip.keys"))
+        members = [self.instance(f"lb-{index}", host) for index, host in enumerate(hosts)]
+        for member in members:
+            configure(member, CLUSTER + text)
+        await asyncio.gather(*(start(member, other_binary) for member in members))
+        for member in members:
+            await eventually(lambda: member.get("status"), lambda status: status["members"] == len(members))
+        return members
+
+
+CLUSTER = f"""\
+cluster.bind = "$host:{GOSSIP_PORT}"
+cluster.seeds = ["{TIER[0]}:{GOSSIP_PORT}", "{TIER[1]}:{GOSSIP_PORT}"]
+cluster.keys_file = "gossip.keys"
+"""
+
+
+def configure(instance: Instance, text: str, admin: str = f"$host:{ADMIN_PORT}") -> None:
+    """Adds the name and the address of the API. So `text` has to use dotted keys for the tables `instance` and `admin`."""
+    text = f'instance.name = "$name"\nadmin.bind = "{admin}"\n{text}'
+    instance.write_config(Template(text).substitute(name=instance.name, host=instance.host, folder=instance.config.parent))
+
+
+async def start(instance: Instance, other_binary: str | None = None, wrapper: tuple[str, ...] = ()) -> Process:
+    """Starts a process, which takes over if the instance has one and a hand-over socket. Returns when it serves."""
+    process = instance.spawn(other_binary, wrapper)
+    await eventually(lambda: process.exit_code is not None or " started instance" in process.output())
+    assert process.exit_code is None, process.output()
+    return process
+
+
+def nginx_main() -> str:
+    return f"load_module {packaged('/usr/lib/nginx/modules/ngx_stream_module.so')};\n{NGINX_MAIN}"
+
+
+async def listens(host: str, port: int) -> bool:
+    """Asks the kernel, because a connection would appear in the server's log."""
+    return bool(await run("ss", "-Hltun", f"src {host} and sport = :{port}"))
+
+
+async def established(selection: str) -> int:
+    """Counts the TCP connections that match a filter of ss."""
+    return len((await run("ss", "-Htn", "state", "established", selection)).splitlines())
+
+
+async def endpoint(instance: Instance, host: str, pool: str | None = None) -> Json:
+    """Returns the API's view of the first endpoint on a host; an empty one if there is none."""
+    return next((each for each in await instance.endpoints(pool) if each["address"].startswith(f"{host}:")), {})
+
+
+async def until_endpoint(instance: Instance, host: str, condition: Callable[[Json], object], pool: str | None = None) -> Json:
+    __tracebackhide__ = True
+    return await eventually(lambda: endpoint(instance, host, pool), lambda view: view and condition(view))
+
+
+async def until_up(instance: Instance, count: int) -> None:
+    """Waits until the instance has so many endpoints, and all are up."""
+    __tracebackhide__ = True
+    await eventually(instance.endpoints, lambda endpoints: [each["state"] for each in endpoints] == ["up"] * count)
+
+
+async def eventually(read: Callable[[], Any], condition: Callable[[Any], object] = bool, within_s: float = SETUP_TIMEOUT_S) -> Any:
+    """Reads a value until it meets the condition, and returns it. `read` may be async, and may raise OSError until a server listens."""
+    __tracebackhide__ = True
+    deadline = time.monotonic() + within_s
+    while True:
+        is_last = time.monotonic() > deadline
+        try:
+            if condition(value := await _value(read)):
+                return value
+        except OSError as error:
+            value = error
+        assert not is_last, f"not within {within_s} s; the last value: {value!r}"
+        await asyncio.sleep(0.05)
+
+
+async def throughout(seconds: float, read: Callable[[], Any], condition: Callable[[Any], object] = bool) -> None:
+    """Asserts that a value meets the condition for a while."""
+    __tracebackhide__ = True
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        value = await _value(read)
+        assert condition(value), f"not for {seconds} s: {value!r}"
+        await asyncio.sleep(0.1)
+
+
+async def _value(read: Callable[[], Any]) -> Any:
+    value = read()
+    return await value if inspect.isawaitable(value) else value
