@@ -1,0 +1,84 @@
+"""A broker hangs. Its kernel still accepts connections, so only the missing CONNACK shows the failure."""
+
+import statistics
+
+import pytest
+
+from ..crowd import Crowd
+from ..stream import Target
+from .bed import LB, A, B, C, endpoint, eventually, until_endpoint, until_up
+
+CONNACK_TIMEOUT_S = 2
+THREE = """
+[[listeners]]
+bind = "$host:1883"
+[pools.brokers]
+endpoints = ["127.0.0.21:1883", "127.0.0.22:1883", "127.0.0.23:1883"]
+connect_timeout = "1s"
+connack_timeout = "2s"
+health = { probe = "tcp", interval = "1s", timeout = "500ms" }
+outlier = { ejection = "2s", ejection_max = "4s" }
+"""
+ONE = """
+[[listeners]]
+bind = "$host:1883"
+[pools.brokers]
+endpoints = ["127.0.0.21:1883"]
+connect_timeout = "1s"
+connack_timeout = "500ms"
+health = { probe = "tcp", interval = "1s", timeout = "500ms" }
+outlier = { failures = 2 }
+"""
+
+
+@pytest.mark.long
+async def test_a_client_waits_for_one_timeout_at_most(bed, quick):
+    *_, victim = await bed.mosquittos(A, B, C)
+    lb = await bed.tidegate(THREE)
+    await until_up(lb, 3)
+    first = Crowd(Target(LB))
+    arrivals = first.arrive(per_second=100, stay_s=1, count=800 if quick else 1500)
+    await until_endpoint(lb, C, lambda view: view["own_connections"] > 0)
+
+    victim.stall()
+    ejected = await until_endpoint(lb, C, lambda view: not view["eligible"] or view["state"] == "half_open")
+    await arrivals
+    await first.leave()
+    print(f"{ejected['why']}\nwhen it begins to hang: {first}")
+    assert not first.failures
+    assert max(first.waits_s) <= CONNACK_TIMEOUT_S + 1
+
+    # Now clients reach it only in trials.
+    later = Crowd(Target(LB))
+    await later.arrive(per_second=100, stay_s=1, count=400)
+    await later.leave()
+    print(f"while it is ejected: {later}")
+    assert not later.failures
+    assert statistics.median(later.waits_s) < 0.1
+
+    victim.resume()
+    Crowd(Target(LB)).arrive(per_second=50, stay_s=1)
+    await until_endpoint(lb, C, lambda view: view["state"] == "up" and view["own_connections"] > 0)
+
+
+async def test_the_last_endpoint_is_never_ejected(bed):
+    async def failures():
+        view = await endpoint(lb, A)
+        assert view["eligible"] and view["state"] == "up", view
+        return view["failures_total"]
+
+    broker = await bed.mosquitto(A)
+    lb = await bed.tidegate(ONE)
+    await until_up(lb, 1)
+
+    broker.stall()
+    refused = Crowd(Target(LB))
+    refused.arrive(per_second=2, stay_s=1, count=6)
+    # Two failures would eject any other.
+    await eventually(failures, lambda count: count >= 10 and refused.failures.total() == 6)
+    assert refused.failures == {"connack 0x88": 6}
+
+    broker.resume()
+    served = Crowd(Target(LB))
+    await served.join(20)
+    assert not served.failures
