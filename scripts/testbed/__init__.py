@@ -28,7 +28,6 @@ The commands, with their scripts and the modules that only they use:
     libraries    libraries.sh         programs/ has a client for each library
     held_wills   held-wills.sh
     level        level.sh
-    releases     acceptance/17-mixed-tier.sh
 
 Harm is measured at the clients and at the brokers, never by asking the balancer.
 """

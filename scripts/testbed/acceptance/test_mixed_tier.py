@@ -1,0 +1,184 @@
+"""A tier of three goes from the release in RELEASED to this one and back, one instance at a time: by restarts, and by takeovers."""
+
+import asyncio
+import math
+import os
+import re
+import signal
+import time
+from dataclasses import dataclass
+
+import pytest
+
+from ..crowd import Crowd
+from ..fake_broker import FakeBroker
+from ..instance import binary
+from ..script import ClientKind, Layout
+from ..site import Site
+from ..stream import Target, Transport
+from ..tidegate import Tidegate
+from .bed import A, B, C, eventually, start
+
+pytestmark = pytest.mark.long
+
+CONFIG = """
+instance.workers = 1
+log.access = "off"
+drain = { delay = "0s", grace = "0s" }
+[[listeners]]
+bind = "$host:1883"
+[pools.emqx]
+endpoints = ["127.0.0.21:1883", "127.0.0.22:1883", "127.0.0.23:1883"]
+health = { interval = "1s" }
+"""
+# Of each instance.
+CLIENTS = (60, 21, 9)
+
+
+@pytest.fixture
+def released():
+    if not os.environ.get("RELEASED"):
+        pytest.skip("RELEASED names no binary of another release")
+    return os.path.realpath(os.environ["RELEASED"], strict=True)
+
+
+async def picture(member):
+    """Returns what all members have to report alike."""
+    members, pools, drains, bans = [(await member.query(name))[name] for name in ("members", "pools", "drains", "bans")]
+    return {
+        "members": {each["id"]: each["connections"] for each in members if each["state"] == "alive"},
+        "brokers": {each["address"]: each["cluster_connections"] for each in pools[0]["endpoints"]},
+        "orders": sorted((each["order"], each["endpoint"], each["by"]) for each in drains),
+        "bans": sorted(each["cidr"] for each in bans),
+    }
+
+
+async def assert_agree_and_balance(tier, bans):
+    async def pictures():
+        return [await picture(member) for member in tier]
+
+    def agree(pictures):
+        first = pictures[0]
+        is_whole = len(first["members"]) == 3 and sum(first["brokers"].values()) == sum(CLIENTS) and len(first["bans"]) == bans
+        return is_whole and pictures == [first] * 3 and max(first["brokers"].values()) - min(first["brokers"].values()) <= 2
+
+    print((await eventually(pictures, agree))[0])
+
+
+async def test_a_mixed_tier_agrees_after_each_restart(bed, released):
+    for host in (A, B, C):
+        await bed.fake(FakeBroker(host))
+    tier = await bed.tier(CONFIG, other_binary=released)
+    crowds = [Crowd(Target(member.host)) for member in tier]
+    for member, crowd, count in zip(tier, crowds, CLIENTS, strict=True):
+        await eventually(member.is_ready)
+        await crowd.join(count)
+    await assert_agree_and_balance(tier, bans=0)
+    await tier[0].command("weight", f"{C}:1883", "1", "--reason", "given to the other release")
+
+    for step, next_binary in enumerate([binary()] * 3 + [released] * 3):
+        index, member = step % 3, tier[step % 3]
+        await crowds[index].leave()
+        member.process.send_signal(signal.SIGTERM)
+        await member.process.ended()
+        await start(member, next_binary)
+        await eventually(member.is_ready)
+        crowds[index] = Crowd(Target(member.host))
+        await crowds[index].join(CLIENTS[index])
+        await member.command("ban", f"192.0.2.{step + 1}", "--reason", f"given to {member.name}")
+        await assert_agree_and_balance(tier, bans=step + 1)
+
+    for member in tier:
+        assert not re.search("cannot be a member|panicked", member.log.read_text())
+
+
+INSTANCES = 3
+HOLD_S = 10
+# Time for a takeover while the clients are away.
+AWAY_S = 5.0
+# For each instance that a group returns to.
+CLIENTS_EACH = 2
+BEFORE, AFTER, OTHERS = "127.3.1.1", "127.3.2.1", "127.3.3.1"
+
+
+@dataclass(frozen=True)
+class Group:
+    name: str
+    source: str
+    away_s: float
+    transport: Transport = Transport.TCP
+
+
+HELD = Group("held at the takeover", BEFORE, AWAY_S)
+GONE = Group("held at the takeover, and gone", BEFORE, math.inf)
+LEFT_BEHIND = Group("with TLS, closed by the old process", OTHERS, 0.5, Transport.TLS)
+TAKEN_OVER = Group("taken over, then kicked", AFTER, 1.5)
+ACCEPTED = Group("accepted by the new process, then kicked", AFTER, 0.5)
+
+
+async def add(site, instance, *groups):
+    """Connects clients to an instance. They will return to all instances, whichever release those run."""
+    clients = {}
+    for group in groups:
+        kind = ClientKind(has_will=True, retry_s=0.2, source=group.source, away_s=group.away_s, transport=group.transport)
+        clients[group] = [site.add_client(kind, instance) for _ in range(CLIENTS_EACH * INSTANCES)]
+    await site.all_connected()
+    for members in clients.values():
+        for index, client in enumerate(members):
+            client.instance = index % INSTANCES
+    return clients
+
+
+async def take_over(site, instance):
+    """Returns the clients by group, when all holds have ended."""
+    groups = await add(site, instance, HELD, GONE, LEFT_BEHIND, TAKEN_OVER)
+    await site.tier.kick(BEFORE)
+    await eventually(lambda: all(client.broker is None for client in groups[HELD] + groups[GONE]))
+    old = site.tier.processes[instance][-1]
+    await site.tier.upgrade(instance)
+    assert all(client.broker is None for client in groups[HELD]), "the takeover took longer than the clients were away"
+    await site.all_connected()
+    groups |= await add(site, instance, ACCEPTED)
+    await site.tier.kick(AFTER)
+    kicked_at = time.monotonic()
+    await old.ended()
+    assert old.exit_code == 0
+    # A will that was not cancelled appears only now.
+    await asyncio.sleep(kicked_at + HOLD_S + 2 - time.monotonic())
+    return groups
+
+
+def assert_fate(ledger, group, clients, gets_plain_close):
+    ids = {client.id for client in clients}
+    wills_s = [will.at - (will.attempt.ended_at or will.at) for will in ledger.wills if will.attempt.client_id in ids]
+    print(f"  {group.name}: wills after {[round(each, 1) for each in wills_s]} s")
+    assert sum(attempt.client_id in ids and attempt.is_dropped for attempt in ledger.attempts) == len(clients), group.name
+    if group == GONE:
+        assert wills_s == pytest.approx([HOLD_S] * len(clients), abs=2)
+        return
+    assert all(client.broker is not None for client in clients), group.name
+    assert all(each < group.away_s for each in wills_s) if gets_plain_close else not wills_s, group.name
+
+
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, direction):
+    """The brokers share no sessions. So a will that is not cancelled is published, wherever its client returns."""
+    site = Site(0, Tidegate, Layout(INSTANCES, (1, 1, 1), hold_s=HOLD_S), bed.folder)
+    site.tier.binary = released
+    async with site.running():
+        site.tier.binary = binary()
+        if direction == "rollback":
+            for instance in range(INSTANCES):
+                await site.tier.upgrade(instance)
+                await site.tier.processes[instance][0].ended()
+            await site.tier.formed()
+            site.tier.binary = released
+        for instance in range(INSTANCES):
+            print(f"\n{direction} of lb-{instance}")
+            for group, clients in (await take_over(site, instance)).items():
+                # The first release passes on no subscriptions, so its successor cannot hold these connections.
+                assert_fate(site.ledger, group, clients, gets_plain_close=group == TAKEN_OVER and direction == "upgrade")
+            for client in site.clients:
+                if client.broker is not None:
+                    client.leave(is_orderly=True)
+        assert site.tier.logged_errors() == []
