@@ -1,0 +1,158 @@
+"""Planned changes cause no false alarms. A broker publishes the will of a connection that ends without a DISCONNECT.
+
+The three brokers are one mosquitto with three addresses, so they share their sessions like the nodes of a cluster.
+"""
+
+import asyncio
+import signal
+
+import pytest
+
+from .bed import HAPROXY_DEFAULTS, PROXY, TIER, A, B, C, eventually, start, until_up
+from .fleet import Fleet
+
+CONFIG = """
+instance.workers = 1
+instance.handover = "$name.sock"
+instance.handover_drain = "10s"
+log.access = "off"
+drain = { delay = "500ms", grace = "0s" }
+goodbye.hold = "%ds"
+[[listeners]]
+bind = "$host:1883"
+[[listeners]]
+bind = "$host:8883"
+tls = { cert = "listener.pem", key = "listener.key" }
+[pools.emqx]
+endpoints = ["127.0.0.21:1883", "127.0.0.22:1883", "127.0.0.23:1883"]
+health = { interval = "1s" }
+"""
+
+
+@pytest.fixture
+def hold_s(quick):
+    return 8 if quick else 30
+
+
+@pytest.fixture
+def away_s(quick):
+    return (0.5, 3) if quick else (1, 10)
+
+
+@pytest.fixture(autouse=True)
+async def cluster(bed, ca):
+    await bed.mosquitto(A, B, C)
+
+
+@pytest.fixture
+async def tier(bed, cluster, hold_s):
+    tier = await bed.tier(CONFIG % hold_s)
+    for member in tier:
+        await until_up(member, 3)
+    return tier
+
+
+async def connected(bed, hosts, count, away_s):
+    fleet = Fleet(hosts, count, away_s)
+    bed.cleanup.callback(fleet.stop)
+    await fleet.connect(A)
+    return fleet
+
+
+async def restart_each_instance(tier, fleet):
+    for member in tier:
+        member.process.send_signal(signal.SIGTERM)
+        await until_ended(member.process)
+        await start(member)
+        await eventually(member.is_ready)
+
+
+async def upgrade_all_instances_at_once(tier, fleet):
+    before = fleet.reconnects
+    await asyncio.gather(*map(start, tier))
+    for member in tier:
+        await until_ended(member.processes[-2])
+    await fleet.until_back()
+    # Those without TLS move to the new processes. The others are closed once, because they come back to a new process.
+    assert fleet.reconnects - before <= sum(client.kind.transport.has_tls for client in fleet.clients)
+
+
+async def empty_each_broker(tier, fleet):
+    for host in (A, B, C):
+        await tier[0].command("empty", f"{host}:1883", "--rate", "500", "--timeout", "60s")
+        await tier[0].command("undrain", f"{host}:1883")
+
+
+async def level_the_brokers(tier, fleet):
+    lb, count = tier[0], len(fleet.clients)
+    print(await lb.command("level", "--dry-run"))
+    await lb.command("level", "--rate", "200")
+    await eventually(lambda: lb.get("pools/emqx"), lambda pool: pool["spread"] <= 0.05 and pool["cluster_connections"] >= count, 60)
+    print(await lb.command("pools"))
+
+
+async def until_ended(process):
+    await eventually(lambda: process.exit_code is not None, within_s=120)
+
+
+@pytest.mark.long
+async def test_planned_changes_publish_no_will_and_lose_no_message(bed, tier, away_s, quick):
+    """In one row, so that connections which were taken over are closed as well."""
+    fleet = await connected(bed, TIER, 120 if quick else 1000, away_s)
+    for change in (restart_each_instance, upgrade_all_instances_at_once, empty_each_broker, level_the_brokers):
+        before = fleet.reconnects
+        await change(tier, fleet)
+        assert await fleet.wills(tier) == [], change.__name__
+        await fleet.assert_no_message_is_missing()
+        print(f"\n{change.__name__}: {fleet.reconnects - before} reconnects of {len(fleet.clients)} clients, no will, no message lost")
+        assert fleet.reconnects > before
+
+
+@pytest.mark.long
+async def test_the_will_of_a_device_that_stays_away_is_published_once(bed, tier, away_s, hold_s, quick):
+    fleet = await connected(bed, TIER, 40 if quick else 200, away_s)
+    with_will = sorted(client.id for client in fleet.clients if client.kind.has_will)
+    fleet.keep_those_with_wills_away()
+
+    await tier[0].command("kick", "127.0.0.0/8")
+    await eventually(lambda: len(fleet.ledger.wills), lambda count: count >= len(with_will), hold_s + 5)
+    assert sorted(await fleet.wills(tier)) == with_will
+
+
+HAPROXY = f"""{HAPROXY_DEFAULTS}
+listen mqtt
+    bind {PROXY}:1883
+    bind {PROXY}:8883 ssl crt $folder/both.pem
+    balance leastconn
+    server one {A}:1883
+    server two {B}:1883
+"""
+NGINX = f"""
+stream {{
+    upstream brokers {{ least_conn; server {A}:1883; server {B}:1883; }}
+    server {{
+        listen {PROXY}:1883;
+        listen {PROXY}:8883 ssl;
+        ssl_certificate $folder/listener.pem;
+        ssl_certificate_key $folder/listener.key;
+        proxy_timeout 1h;
+        proxy_pass brokers;
+    }}
+}}
+"""
+
+
+@pytest.mark.parametrize("name", ["haproxy", "nginx"])
+async def test_for_comparison_a_restart_of_another_proxy_publishes_every_will(bed, away_s, quick, name):
+    def start_proxy():
+        return bed.haproxy(HAPROXY, 8883) if name == "haproxy" else bed.nginx(NGINX, 8883)
+
+    proxy = await start_proxy()
+    fleet = await connected(bed, [PROXY], 40 if quick else 200, away_s)
+    proxy.send_signal(signal.SIGTERM)
+    await proxy.ended()
+    await start_proxy()
+
+    wills, with_will = await fleet.wills(), sum(client.kind.has_will for client in fleet.clients)
+    print(f"\na restart of {name} reports {len(wills)} of {with_will} devices with a will as offline")
+    assert len(wills) == with_will
