@@ -1,4 +1,4 @@
-"""Real brokers, balancers and clients on loopback addresses. Needs only Python's standard library.
+"""Real brokers, balancers and clients on loopback addresses. Only the tests need more than Python's standard library.
 
 The parts:
     mqtt, stream, connection    packets; TCP, TLS and WebSocket; one MQTT connection
@@ -17,6 +17,7 @@ The parts:
     runs                        runs a command once for each seed, each in its own network namespace
 
 The commands, with their scripts and the modules that only they use:
+    acceptance/  acceptance/*.sh      the acceptance tests, for pytest
     compare      compare.sh           player plays a script and measures; outcomes compares two sites
     closing      compare.sh closes
     bench/       bench.sh, bench/instructions.py
@@ -29,5 +30,5 @@ The commands, with their scripts and the modules that only they use:
     held_wills   held-wills.sh
     level        level.sh
 
-Harm is measured at the clients and at the brokers, never by asking the balancer.
+In the comparisons, harm is measured at the clients and at the brokers, never by asking the balancer.
 """
