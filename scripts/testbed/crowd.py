@@ -31,6 +31,7 @@ class Crowd:
         self.failures: collections.Counter[str] = collections.Counter()
         # Connections that the other side has closed.
         self.lost = 0
+        self.most_open = 0
         self.sent = 0
         # The round trip of each message that has come back.
         self.echoes_s: list[float] = []
@@ -107,6 +108,7 @@ class Crowd:
             return None
         self.waits_s.append(time.monotonic() - begin)
         self._open.add(connection)
+        self.most_open = max(self.most_open, len(self._open))
         return connection
 
     async def _stay(self, connection: Connection, seconds: float | None) -> None:

@@ -90,7 +90,8 @@ async def test_ten_upgrades_harm_nobody(bed, lb, traffic):
     # The tier counts each connection once. Both processes report one that moves, and not at the same moment, so a count has to last.
     lasting = list(zip(counts, counts[1:], counts[2:]))
     assert min(map(max, lasting)) >= staying
-    assert max(map(min, lasting)) <= staying + traffic.per_second * 3 / 2
+    # The end of a connection takes a moment to be reported.
+    assert max(map(min, lasting)) <= sum(crowd.most_open for crowd in traffic.crowds.values()) + 0.4 * traffic.per_second
 
     # By itself, the last process would have one point for each full ten seconds of its uptime.
     assert await history_points(lb) > (await lb.get("status"))["uptime_s"] // 10
