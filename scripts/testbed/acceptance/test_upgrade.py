@@ -6,10 +6,9 @@ import time
 import pytest
 
 from ..crowd import Crowd
-from ..mqtt import Version
 from ..stream import Target
 from .bed import CLUSTER, LB, TIER, A, B, configure, eventually, start, until_up
-from .traffic import TALK_EVERY_S, Traffic
+from .traffic import TALK_EVERY_S, Traffic, talkers
 
 POOL = """
 [pools.emqx]
@@ -49,13 +48,24 @@ async def lb(bed, ca):
 @pytest.fixture
 async def traffic(ca, lb, quick):
     traffic = await Traffic.begin(ca, quick)
-    framed = traffic.crowds["talking over WebSocket"] = Crowd(Target(LB, 8083, ws_path="/mqtt"), version=Version.V3_1_1)
+    framed = traffic.crowds["talking over WebSocket"] = talkers(Target(LB, 8083, ws_path="/mqtt"), "framed")
     await framed.join(20 if quick else 100, TALK_EVERY_S)
     return traffic
 
 
 async def tier_connections(witness):
     return sum(member["connections"] for member in (await witness.get("members"))["members"])
+
+
+async def talkers_without_tls(lb):
+    """Counts those of the latest process."""
+    clients = (await lb.query("clients", "--here", "--limit", "10000"))["clients"]
+    return sum(client["client_id"].startswith(("plain-", "framed-")) for client in clients)
+
+
+async def history_points(lb):
+    history = await lb.get("history?span=10m&points=60")
+    return sum(point is not None for instance in history["instances"][:1] for point in instance["connections"])
 
 
 async def sample(witness, counts):
@@ -81,6 +91,8 @@ async def test_ten_upgrades_harm_nobody(bed, lb, traffic):
         begin = time.monotonic()
         await start(lb)
         print(f"an upgrade took {time.monotonic() - begin:.2f} s")
+        # Connections only move to the next process. Those that have not moved when that one is replaced would stay behind.
+        await eventually(lambda: talkers_without_tls(lb), lambda count: count == traffic.talkers_each + framed)
         await traffic.goes_on()
 
     # The first process stays for its clients with TLS.
@@ -95,15 +107,7 @@ async def test_ten_upgrades_harm_nobody(bed, lb, traffic):
 
     # By itself, the last process would have one point for each full ten seconds of its uptime.
     assert await history_points(lb) > (await lb.get("status"))["uptime_s"] // 10
-    await traffic.crowds["new"].leave()
-    for listener, count in (("mqtt", traffic.talkers_each), ("ws", framed)):
-        await eventually(lambda: lb.query("clients", "--listener", listener, "--limit", "10000"), lambda got: len(got["clients"]) == count)
     assert not await traffic.harm()
-
-
-async def history_points(lb):
-    history = await lb.get("history?span=10m&points=60")
-    return sum(point is not None for instance in history["instances"][:1] for point in instance["connections"])
 
 
 async def test_a_failed_upgrade_harms_nobody(lb, traffic):

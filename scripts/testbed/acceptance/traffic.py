@@ -1,6 +1,7 @@
 """The load on an instance that is reloaded or upgraded: clients that talk and clients that come and go, with and without TLS."""
 
 import asyncio
+import itertools
 from dataclasses import dataclass
 from typing import Self
 
@@ -14,6 +15,11 @@ TALK_EVERY_S = 2.0
 STAY_S = 1.0
 
 
+def talkers(target: Target, name: str) -> Crowd:
+    """Their client ids begin with the name."""
+    return Crowd(target, version=Version.V3_1_1, ids=(f"{name}-{number}" for number in itertools.count()))
+
+
 @dataclass
 class Traffic:
     # The talking clients of each listener, and the new clients without TLS in a second.
@@ -25,7 +31,7 @@ class Traffic:
     async def begin(cls, ca: Authority, quick: bool) -> Self:
         talkers_each, per_second = (100, 50) if quick else (1000, 200)
         plain, secured = Target(LB), Target(LB, 8883, ca.client(), "localhost")
-        talking = {"talking": Crowd(plain, version=Version.V3_1_1), "talking with TLS": Crowd(secured, version=Version.V3_1_1)}
+        talking = {"talking": talkers(plain, "plain"), "talking with TLS": talkers(secured, "secured")}
         await asyncio.gather(*(crowd.join(talkers_each, TALK_EVERY_S) for crowd in talking.values()))
         traffic = cls(talkers_each, per_second, talking | {"new": Crowd(plain), "new with TLS": Crowd(secured)})
         traffic.crowds["new"].arrive(per_second, STAY_S)
