@@ -27,20 +27,22 @@ pub mod discovery;
 pub mod health;
 pub mod pool;
 pub mod tls;
+// Between layers 2 and 1: the types of the admin API.
+pub mod api;
 // Layer 1: metrics, addresses of this host and of brokers, fault injection.
 pub mod dual_stack;
 pub mod faults;
-pub mod local;
+pub mod local_addresses;
+pub mod log;
 pub mod metrics;
 pub mod orders;
 // Layer 0: small modules that several layers need.
 pub mod client_class;
-pub mod client_query;
 pub mod clock;
 pub mod close_reason;
 mod encoding;
 pub mod error_chain;
-pub mod log_limit;
+pub mod reactor;
 pub mod secret;
 mod tasks;
 pub mod units;

@@ -1,19 +1,21 @@
 //! The interface between the admin API and the rest of the process. `app` implements it.
 
-use super::bans::{BanChange, BanError, BanOrder, BanView};
-use super::closing::{ClosingMemberView, ClosingView};
-use super::history::{HistoryQuery, HistoryView};
-use super::live::{ClientsView, MemberResponse};
-use super::problems::ProblemView;
-use super::views::{
+use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
+use crate::api::client_query::{ClientQuery, ClientSelector};
+use crate::api::clients::ClientsView;
+use crate::api::closing::{ClosingMemberView, ClosingView};
+use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::members::MemberResponse;
+use crate::api::orders::{OverrideError, ReloadOrder};
+use crate::api::problems::ProblemView;
+use crate::api::views::{
     DrainView, ListenerView, MemberView, PoolView, ReadinessView, ReloadView, StatusView,
 };
-use crate::admin::journal::Event;
-use crate::client_query::{ClientQuery, ClientSelector};
+use crate::log::journal::Event;
 use std::pin::Pin;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
-use tidegate_tier::orders::resolve::{Decision, OrderRefusal, OrderRequest};
+use tidegate_tier::orders::resolve::{Decision, OrderRequest};
 use tokio::sync::oneshot;
 
 /// The backend of the API. All methods run on the admin thread and must not block: read published state, or enqueue a request and return.
@@ -104,23 +106,3 @@ pub type PendingResponses = Pin<Box<dyn Future<Output = Vec<MemberResponse>> + S
 
 /// Why orders could not be saved for the next start; `None` if they were.
 pub type PendingSave = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
-
-/// What to do with the configuration file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReloadOrder {
-    /// Apply it.
-    Take,
-    /// Report what would change.
-    Check,
-}
-
-/// Why an order for an endpoint was rejected.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OverrideError {
-    /// The order is invalid.
-    #[error(transparent)]
-    Refused(#[from] OrderRefusal),
-    /// The limit of stored orders is reached.
-    #[error("drain limit reached ({0}); `tidegate drains` lists them")]
-    TooMany(usize),
-}

@@ -1,7 +1,7 @@
 //! Response bodies: a text, or a stream of events.
 
 use super::backend::AdminBackend;
-use crate::admin::journal::Event;
+use crate::log::journal::Event;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Bytes, Frame};
 use std::convert::Infallible;

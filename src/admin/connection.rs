@@ -2,7 +2,7 @@
 
 use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
-use super::routes;
+use super::handlers;
 use super::server::AdminShared;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -87,7 +87,7 @@ impl AdminConnection {
     async fn respond(&self, request: Request<Incoming>) -> super::reply::ApiReply {
         let AdminShared { backend, settings, limits } = &*self.shared;
         let (parts, body) = request.into_parts();
-        let admitted = match routes::admit(&**backend, &settings.load(), &parts) {
+        let admitted = match handlers::admit(&**backend, &settings.load(), &parts) {
             Ok(admitted) => admitted,
             Err(refusal) => return *refusal,
         };
@@ -101,10 +101,10 @@ impl AdminConnection {
             let mut body = Limited::new(body, limits.body_bytes_max);
             while let Some(frame) = body.frame().await {
                 if let Err(error) = frame {
-                    return routes::unreadable(error.is::<LengthLimitError>());
+                    return handlers::unreadable(error.is::<LengthLimitError>());
                 }
             }
         }
-        routes::respond(backend, admitted, &parts, self.peer).await
+        handlers::respond(backend, admitted, &parts, self.peer).await
     }
 }

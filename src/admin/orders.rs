@@ -1,9 +1,10 @@
 //! Routes that apply operators' orders, and log them with the client's address.
 
-use super::backend::{AdminBackend, OverrideError};
-use super::bans::{BanChange, BanError, BanOrder};
+use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
-use super::route::{FORCE, OverrideQuery, query_of};
+use crate::api::bans::{BanChange, BanError, BanOrder};
+use crate::api::orders::OverrideError;
+use crate::api::route::{FORCE, OverrideQuery, query_of};
 use crate::units::format_duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;

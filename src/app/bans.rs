@@ -1,11 +1,11 @@
 //! Bans: applies the tier's bans to this instance's listeners and connections, and requests automatic ones.
 
-use crate::admin::{BanChange, BanError, BanOrder, BanView};
+use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
 use crate::app::api::clients::LiveClients;
 use crate::app::listeners::ListenerSet;
 use crate::clock::wall_ms;
 use crate::listener::{AddressSet, BannedAddresses};
-use crate::log_limit::{LimitedEvent, LogLimiter};
+use crate::log::limiter::{LimitedEvent, LogLimiter};
 use crate::orders::Orders;
 use crate::relay::AbuseTracker;
 use crate::running::active_config::ConfigReceiver;

@@ -2,7 +2,8 @@
 //! queried for it.
 
 use super::api::other_members;
-use crate::admin::{self, MemberResponse};
+use crate::api::clients::client_path;
+use crate::api::members::MemberResponse;
 use crate::pool::Pool;
 use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
 use crate::running::tier::Tier;
@@ -36,7 +37,7 @@ async fn find_on_other_members(
     pool: &str,
     tier: &Tier,
 ) -> Option<OtherClient> {
-    let target = admin::client_path(&suspect.client_id, true);
+    let target = client_path(&suspect.client_id, true);
     let responses = other_members::query(tier.cluster(), &target).await;
     responses.into_iter().find_map(|response| {
         let MemberResponse { member, response } = response;

@@ -5,7 +5,7 @@
 //! - `listeners` has the sockets that accept clients, `bans` refuses clients, `client_id_conflicts` reports duplicate client ids.
 //! - `tier` connects the instance to the other members.
 //! - `reload` and `watch` change a running instance, `upgrade` replaces its process.
-//! - `api` is the backend of the admin API, `history` has its plots, `log` the log, `systemd` the service. `start`, `host`, `sandbox` and
+//! - `api` is the backend of the admin API, `history` has its plots, `systemd` the service. `start`, `host`, `sandbox` and
 //!   `peer_check` are for the start and for `tidegate check`.
 
 mod api;
@@ -17,7 +17,6 @@ mod host;
 mod instance;
 mod lifecycle;
 mod listeners;
-mod log;
 mod peer_check;
 mod reload;
 mod sandbox;
@@ -39,13 +38,14 @@ pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, reload_socket_pat
 pub use upgrade::handover::HandoverError;
 
 use crate::config::{ConfigError, LoadedConfig};
+use crate::log;
 use crate::running::limits;
 use std::path::PathBuf;
 
 /// Runs one instance until it has drained after SIGTERM or SIGINT.
 pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> anyhow::Result<()> {
     let sandbox = sandbox::enter(&loaded.config, &path);
-    let _writer = log::start(&loaded.config.log);
+    let _writer = log::start(&loaded.config.log.level, loaded.config.log.format);
     log::log_panics();
     for line in sandbox {
         line();

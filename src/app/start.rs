@@ -4,7 +4,7 @@ use super::listeners::ListenerError;
 use super::signals::SignalHandlers;
 use super::upgrade::handover::HandoverError;
 use crate::admin;
-use crate::local;
+use crate::local_addresses;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub enum StartError {
     #[error("stopped by a signal")]
     Stopped,
     /// The admin API's address cannot be bound.
-    #[error("admin.bind: cannot bind {addr}{}", local::hint_on_port(.addr, .source))]
+    #[error("admin.bind: cannot bind {addr}{}", local_addresses::hint_on_port(.addr, .source))]
     AdminBind {
         /// The address.
         addr: SocketAddr,

@@ -1,7 +1,7 @@
 //! The commands that ban client addresses on the whole tier: `ban`, `unban`, `bans`.
 
+use super::output::{ban_lines, bans_table};
 use super::remote::{AdminArgs, ViewArgs, span_of};
-use crate::admin::{ban_lines, bans_table};
 use clap::Args;
 use std::time::Duration;
 use tidegate_tier::orders::REASON_BYTES_MAX;

@@ -1,11 +1,12 @@
 //! The commands about live connections, events and the log level.
 
+use super::api_client::Client;
+use super::output::{
+    PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
+};
 use super::remote::{AdminArgs, WideArgs, span_of, terminal_safe};
 use super::{print_line, try_print_line};
-use crate::admin::{
-    Client, PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
-};
-use crate::client_query::ClientSelector;
+use crate::api::client_query::ClientSelector;
 use crate::units::format_duration;
 use anyhow::bail;
 use clap::builder::NonEmptyStringValueParser;

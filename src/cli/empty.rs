@@ -1,7 +1,8 @@
 //! What `tidegate empty` waits for beside the count of connections: members that are silent, and clients whose sessions are still on
 //! the broker. A kept session moves only when its client connects to another broker.
 
-use crate::admin::{Client, ClientError, ClosingMemberView, ClosingView, JobView};
+use super::api_client::{Client, ClientError};
+use crate::api::closing::{ClosingMemberView, ClosingView, JobView};
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

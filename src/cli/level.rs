@@ -1,8 +1,8 @@
 //! `tidegate level`: moves connections to the endpoints that have too few.
 
+use super::output::{kick_lines, level_line, reassigned_line};
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
-use crate::admin::{kick_lines, level_line, reassigned_line};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};

@@ -4,6 +4,7 @@
 //! Exit codes: 0 success, 1 failure, 64 bad usage or configuration (`EX_USAGE` of sysexits.h). Results go to stdout, errors and warnings to
 //! stderr.
 
+mod api_client;
 mod bans;
 mod clients;
 mod empty;
@@ -11,6 +12,7 @@ mod import;
 mod level;
 mod manual;
 mod orders;
+pub(crate) mod output;
 mod remote;
 mod report;
 mod service;
@@ -18,13 +20,12 @@ mod top;
 mod wait;
 mod watch;
 
+pub use api_client::{Client, ClientError};
 pub use import::{Conversion, convert};
 
-use crate::admin::ClientError;
-use crate::app::Host;
+use crate::app::{self, Host};
 use crate::cluster::generate_key;
-use crate::config::{self, ConfigErrors};
-use crate::{app, config::System};
+use crate::config::{self, ConfigErrors, System};
 use anyhow::Context as _;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};

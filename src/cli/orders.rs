@@ -1,8 +1,8 @@
 //! The commands that override an endpoint's settings: `drain`, `undrain`, `weight`, `max`.
 
+use super::output::{drain_lines, empty_lines};
 use super::remote::{AdminArgs, span_of};
 use super::wait::wait;
-use crate::admin::{drain_lines, empty_lines};
 use anyhow::Context as _;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;

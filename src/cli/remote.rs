@@ -1,13 +1,13 @@
 //! The commands that query a running instance through its admin API.
 
-use super::service;
-use super::service::ServiceReload;
+use super::api_client::{Client, ClientError};
+use super::output::{
+    TableStyle, Width, drains_table, members_table, mistakes_of, pools_table, reload_lines, span,
+    status_table,
+};
+use super::service::{self, ServiceReload};
 use super::watch::WatchArgs;
 use super::{CliError, print_line};
-use crate::admin::{
-    Client, ClientError, TableStyle, Width, drains_table, members_table, mistakes_of, pools_table,
-    reload_lines, span, status_table,
-};
 use crate::config::{Config, differences};
 use crate::secret::Secret;
 use crate::units::parse_duration;

@@ -1,9 +1,10 @@
 //! `tidegate drain --wait` and `empty`: wait until the endpoint has no connections, or for a timeout.
 
+use super::api_client::{Client, ClientError};
 use super::empty::{EmptyRequest, EmptyWatch};
+use super::output::plain;
 use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
-use crate::admin::{Client, ClientError, plain};
 use crate::units::format_duration;
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};

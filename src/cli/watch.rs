@@ -3,8 +3,8 @@
 //! It uses no alternate screen, hidden cursor or signal handler. So the terminal stays usable however the command ends, and keeps the last
 //! output.
 
+use super::api_client::ClientError;
 use super::{eprint_line, try_print_line};
-use crate::admin::ClientError;
 use anyhow::Context as _;
 use clap::Args;
 use rustix::termios::tcgetwinsize;

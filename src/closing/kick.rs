@@ -2,7 +2,7 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::Selection;
-use crate::client_query::ClientSelector;
+use crate::api::client_query::ClientSelector;
 use crate::clock::now;
 use crate::relay::ConnectionView;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};

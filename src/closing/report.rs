@@ -2,7 +2,7 @@
 
 use super::Closer;
 use super::selection::close_reason;
-use crate::admin::{ClosingMemberView, JobView, SessionsView};
+use crate::api::closing::{ClosingMemberView, JobView, SessionsView};
 use crate::clock::now;
 use crate::metrics::{Collector, DescriptorEncoder, Families, LiveCollector, Metrics};
 use crate::wills::SessionsAway;

@@ -5,7 +5,7 @@
 use super::context::ConfigContext;
 use super::environment::System;
 use super::table::ConfigTable;
-use crate::admin::ChangeView;
+use crate::api::views::ChangeView;
 use serde_json::{Map, Value};
 use std::path::Path;
 use toml::de::DeTable;

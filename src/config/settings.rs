@@ -1,8 +1,14 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
+use crate::admin;
+use crate::cluster;
+use crate::discovery;
+use crate::health;
+use crate::listener;
+use crate::log::LogFormat;
+use crate::pool;
 pub use crate::relay::AccessLog;
 use crate::tls::{self, TicketKeys};
-use crate::{admin, cluster, discovery, health, listener, pool};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -96,15 +102,6 @@ pub struct LogSettings {
     pub format: LogFormat,
     /// `access`: one line per connection: "all" (default), "errors" (those that did not end in order), "off".
     pub access: AccessLog,
-}
-
-/// `log.format`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// For people.
-    Text,
-    /// One object per line.
-    Json,
 }
 
 /// `[tls]`: what all listeners share.

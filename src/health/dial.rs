@@ -2,7 +2,7 @@
 
 use super::outcome::{CONNECT, ProbeError};
 use super::{ProbeTls, ProxyHeader};
-use crate::local;
+use crate::local_addresses;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -73,17 +73,17 @@ impl From<ProxyHeader> for ConnectOptions<'_> {
 
 async fn connect(addr: SocketAddr, sources: &[IpAddr]) -> io::Result<TcpStream> {
     let mut last = None;
-    for source in local::for_broker(sources, addr) {
+    for source in local_addresses::for_broker(sources, addr) {
         let socket = match addr {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
         }?;
-        let connected = match local::connect_from(&socket, source) {
+        let connected = match local_addresses::connect_from(&socket, source) {
             Ok(()) => socket.connect(addr).await,
             Err(error) => Err(error),
         };
         match connected {
-            Err(error) if local::is_used_up(&error) => last = Some(error),
+            Err(error) if local_addresses::is_used_up(&error) => last = Some(error),
             connected => return connected,
         }
     }

@@ -6,7 +6,7 @@ use super::kernel_filter::socket::SilentDrop;
 use super::limits::ListenerLimits;
 use crate::close_reason::CloseReason;
 use crate::faults::{self, SystemCall};
-use crate::relay::Background;
+use crate::reactor::background::Background;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::net::SocketFlags;

@@ -1,8 +1,9 @@
 //! Counts refused connections, and logs some of them.
 
 use crate::close_reason::CloseReason;
-use crate::log_limit::{LimitedEvent, LogLimiter, SPAN};
-use crate::relay::{AccessLog, Background, ConnectionOrigin, ListenerContext};
+use crate::log::limiter::{LimitedEvent, LogLimiter, SPAN};
+use crate::reactor::background::Background;
+use crate::relay::{AccessLog, ConnectionOrigin, ListenerContext};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;

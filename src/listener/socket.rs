@@ -1,7 +1,7 @@
 //! Binds one socket per worker to the same port, so that the kernel spreads new connections without a shared queue.
 
 use super::settings::Settings;
-use crate::local;
+use crate::local_addresses;
 use crate::relay;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener};
 
 /// A listener's address cannot be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("listener {listener}: cannot bind {addr}{}", local::hint_on_port(.addr, .source))]
+#[error("listener {listener}: cannot bind {addr}{}", local_addresses::hint_on_port(.addr, .source))]
 pub struct BindError {
     /// The listener.
     pub listener: String,

@@ -5,7 +5,7 @@
 
 use super::settings::{Allowance, Settings, SourceLimits};
 use crate::close_reason::CloseReason;
-use crate::log_limit::LogLimiter;
+use crate::log::limiter::LogLimiter;
 use crate::pool::SourceLimiter;
 use crate::relay::{CountedSource, NameLimitExceeded};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! The metrics of the pools, read at the scrape. An endpoint that is gone has no series.
 
 use super::{EndpointReport, Pool, comparable};
-use crate::local;
+use crate::local_addresses;
 use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
@@ -49,7 +49,8 @@ impl<'a> Scrape<'a> {
     fn free_ports(&self, ports: u32) -> impl Iterator<Item = (Labels<'_, 2>, u32)> {
         let settings = self.pool.settings();
         self.endpoints().map(move |(labels, report)| {
-            let towards = local::for_broker(&settings.source_addresses, report.view.id().addr());
+            let towards =
+                local_addresses::for_broker(&settings.source_addresses, report.view.id().addr());
             let addresses = u32::try_from(towards.count().max(1)).unwrap_or(u32::MAX);
             let all = ports.saturating_mul(addresses);
             (labels, all.saturating_sub(report.traffic.own))
@@ -117,7 +118,7 @@ fn connections(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Resu
             [(labels("answered"), answered), (labels("late"), late)]
         }),
     )?;
-    let ports = local::ports();
+    let ports = local_addresses::ports();
     families.gauge(
         "tidegate_endpoint_source_ports_free",
         "Connections that this instance can still open to an endpoint before it runs out of local ports",

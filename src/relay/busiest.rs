@@ -4,7 +4,7 @@
 //! connects more often than the others in its row: each other name decrements its count, with a probability that falls as the count grows
 //! (`HeavyKeeper`, USENIX ATC 2018). So counts are never too high, and ten thousand clients that connect once displace no frequent one.
 
-use crate::client_query::{ID_BYTES, NAME_BYTES, beginning};
+use crate::api::client_query::{ID_BYTES, NAME_BYTES, beginning};
 use crate::close_reason::CloseReason;
 use std::fmt::Write as _;
 use std::net::IpAddr;

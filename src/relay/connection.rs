@@ -1,15 +1,15 @@
 //! The part of a connection that other threads can see, and how they send it requests.
 
+use super::event_loop::WorkerClock;
 use super::identity::{ClientNames, NameField};
-use super::reactor::Side;
-use super::reactor::event_loop::WorkerClock;
-use super::reactor::readiness::SocketReadiness;
-use super::reactor::waker::Waker;
+use crate::api::client_query::ID_BYTES;
 use crate::client_class::ClientClass;
-use crate::client_query::ID_BYTES;
 use crate::close_reason::CloseReason;
 use crate::metrics::Tally;
 use crate::pool::{PickContext, PickReason};
+use crate::reactor::Side;
+use crate::reactor::readiness::SocketReadiness;
+use crate::reactor::waker::Waker;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;

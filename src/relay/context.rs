@@ -2,8 +2,8 @@
 
 use super::abuse_tracker::AbuseTracker;
 use super::connection::ConnectionOrigin;
+use super::event_loop::WorkerClock;
 use super::migration::ConnectionState;
-use super::reactor::event_loop::WorkerClock;
 use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};
 use crate::metrics::{ListenerTallies, RuleTallies};

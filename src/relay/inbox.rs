@@ -2,8 +2,8 @@
 
 use super::context::ListenerContext;
 use super::migration::MigratedConnection;
-use super::reactor::background::Background;
 use super::registry::ConnectionRegistry;
+use crate::reactor::background::Background;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! One client connection from accept to close.
 //!
 //! Reading order: `session` is the state machine of a connection. `connect` takes the client from accept to CONNACK, `forward` copies bytes
-//! until the end. `reactor` has the event loop that polls the sessions of a worker, and `inbox` brings it new ones. `guard` owns what a
+//! until the end. `event_loop` polls the sessions of a worker, and `inbox` brings it new ones. `guard` owns what a
 //! connection holds and counts and logs its end; `connection` is the part that other threads see, `registry` lists those of a worker,
 //! `migration` moves one to another process.
 //!
@@ -17,30 +17,30 @@ mod connect;
 mod connection;
 mod connection_view;
 mod context;
+mod event_loop;
 mod forward;
 mod guard;
 mod identity;
 mod inbox;
 mod kernel;
 mod migration;
-mod reactor;
 pub mod refusals;
 mod registry;
 mod session;
 mod settings;
+mod socket;
 
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use connection::{ConnectionOrigin, FailedAttempt};
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{ListenerContext, SniRoutes, ZoneContexts};
+pub use event_loop::{EventLoop, WorkerClock};
 pub use forward::buffered::BufferBudget;
 pub use forward::position::POSITION_LAYOUT;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
 pub use kernel::{bound_unsent, disable_keep_alive, keep_alive};
 pub use migration::{ConnectionState, MigratedConnection, Sockets};
-pub use reactor::background::Background;
-pub use reactor::event_loop::{EventLoop, WorkerClock};
 pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{
     AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings,

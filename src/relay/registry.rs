@@ -2,13 +2,13 @@
 
 use super::connection::{Connection, ConnectionOrigin};
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView};
+use super::event_loop::WorkerClock;
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::migration::{MigratedConnection, MigrationGuard};
-use super::reactor::Reactor;
-use super::reactor::event_loop::WorkerClock;
-use super::reactor::waker::Waker;
 use crate::close_reason::CloseReason;
+use crate::reactor::Reactor;
+use crate::reactor::waker::Waker;
 use crate::relay::busiest::{BusiestClients, ConnectStats, EndedConnection};
 use crate::relay::refusals::{RefusalSummary, RefusalTable};
 use parking_lot::Mutex;

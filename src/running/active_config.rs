@@ -1,7 +1,8 @@
 //! The active configuration, as a value to watch for changes.
 
 use super::fingerprint::fingerprint;
-use crate::admin::{ReloadOrder, ReloadView};
+use crate::api::orders::ReloadOrder;
+use crate::api::views::ReloadView;
 use crate::config::Config;
 use std::sync::Arc;
 use tokio::sync::{oneshot, watch};

@@ -57,7 +57,7 @@ impl Collector for ResourceLimits {
             (
                 "tidegate_local_ports",
                 "Local ports, the maximum number of connections to one broker from one address",
-                crate::local::ports() as usize,
+                crate::local_addresses::ports() as usize,
             ),
         ];
         for (name, help, value) in rows {

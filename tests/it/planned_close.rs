@@ -16,7 +16,7 @@ pub(crate) const DISCONNECT: &[u8] = b"\xe0\0";
 pub(crate) async fn kick(admin: SocketAddr, client_id: &str) {
     let id = client_id.to_owned();
     let kick = move || {
-        let client = tidegate::admin::Client::new(&format!("http://{admin}"), None).unwrap();
+        let client = tidegate::cli::Client::new(&format!("http://{admin}"), None).unwrap();
         client.kick(&id, true, None).unwrap()
     };
     let response = tokio::task::spawn_blocking(kick).await.unwrap();

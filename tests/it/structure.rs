@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Modules of the package from the top down. Each may import those on lower lines, but none on its own.
-const LAYERS: [&[&str]; 9] = [
+const LAYERS: [&[&str]; 10] = [
     &["app", "cli"],
     &["closing"],
     &["running"],
@@ -13,15 +13,15 @@ const LAYERS: [&[&str]; 9] = [
     &["listener", "relay", "admin"],
     &["wills"],
     &["pool", "cluster", "discovery", "health", "tls"],
-    &["dual_stack", "faults", "local", "metrics", "orders"],
+    &["api"],
+    &["dual_stack", "faults", "local_addresses", "log", "metrics", "orders"],
     &[
         "client_class",
-        "client_query",
         "clock",
         "close_reason",
         "encoding",
         "error_chain",
-        "log_limit",
+        "reactor",
         "secret",
         "tasks",
         "units",

@@ -6,8 +6,14 @@ mod page;
 
 use super::server::{AdminLimits, start_with};
 use super::*;
-use crate::admin::journal::{Event, Journal};
-use crate::client_query::{ClientQuery, ClientSelector};
+use crate::api::client_query::{ClientQuery, ClientSelector};
+use crate::api::{
+    bans::*, busiest::*, clients::*, closing::*, history::*, members::*, orders::*, problems::*,
+    views::*,
+};
+use crate::cli::output::*;
+use crate::cli::{Client, ClientError};
+use crate::log::journal::{Event, Journal};
 use crate::metrics::{ListenerCounts, ListenerTotals, Metrics};
 use crate::secret::Secret;
 use serde_json::{Value, json};
@@ -422,7 +428,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
     !matches!(stream.read(&mut [0; 1]), Ok(1..))
 }
 
-pub(super) fn client() -> ClientView {
+pub(crate) fn client() -> ClientView {
     ClientView {
         instance: "lb-1".into(),
         client_id: "meter-7".into(),

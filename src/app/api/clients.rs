@@ -1,11 +1,11 @@
 //! Queries and closes live connections for operators. Reads the workers' registries, so it costs nothing between queries.
 
-use crate::admin::{
-    BusiestView, CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
-    busiest,
+use crate::api::busiest::{BusiestView, busiest};
+use crate::api::client_query::{ClientQuery, ClientSelector, ClientSort};
+use crate::api::clients::{
+    CLIENTS_BYTES_MAX, ClientView, ClientsView, EndView, REFUSED_MAX, RefusalView,
 };
 use crate::client_class::ClientClass;
-use crate::client_query::{ClientQuery, ClientSelector, ClientSort};
 use crate::closing::Closer;
 use crate::listener::{AddressSet, WorkerSlot};
 use crate::pool::client_id_conflicts::OtherClient;

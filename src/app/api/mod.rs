@@ -8,19 +8,24 @@ pub(crate) mod views;
 use super::bans;
 use super::history::MetricHistory;
 use super::lifecycle::InstancePhase;
-use super::log::{self, journal};
 use super::watch::config_file::{self, ConfigDrift};
-use crate::admin::journal::Event;
-use crate::admin::{
-    AdminBackend, BanChange, BanError, BanOrder, BanView, ClientsView, ClosingMemberView,
-    ClosingView, DrainView, HistoryQuery, HistoryView, ListenerView, MemberView, OutageView,
-    OverrideError, PendingResponses, PendingSave, PoolView, ProblemView, ReadinessView,
-    ReloadOrder, ReloadView, StatusView,
+use crate::admin::{AdminBackend, PendingResponses, PendingSave};
+use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
+use crate::api::client_query::{ClientQuery, ClientSelector};
+use crate::api::clients::ClientsView;
+use crate::api::closing::{ClosingMemberView, ClosingView};
+use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::orders::{OverrideError, ReloadOrder};
+use crate::api::problems::ProblemView;
+use crate::api::views::{
+    DrainView, ListenerView, MemberView, OutageView, PoolView, ReadinessView, ReloadView,
+    StatusView,
 };
-use crate::client_query::{ClientQuery, ClientSelector};
 use crate::closing::Closer;
 use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
+use crate::log::journal::Event;
+use crate::log::{self, recorder};
 use crate::metrics::Metrics;
 use crate::pool::EndpointReport;
 use crate::running::active_config::{ConfigReceiver, ReloadRequest};
@@ -380,7 +385,7 @@ impl AdminBackend for InstanceBackend {
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {
-        journal::after(after, limit)
+        recorder::after(after, limit)
     }
 
     fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), String> {

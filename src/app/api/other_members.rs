@@ -1,7 +1,7 @@
 //! Operators' queries to all members: sends them to the others, and replies to those from the others.
 
-use crate::admin;
-use crate::admin::{MemberResponse, PendingResponses};
+use crate::admin::{self, PendingResponses};
+use crate::api::members::MemberResponse;
 use crate::cluster::exchange::REPLY_TIMEOUT;
 use crate::cluster::{Cluster, Inquiry, InquiryReply, REPLY_BYTES_MAX};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Finds what is wrong, for `GET /api/v1/problems`: the state of the instance, read as an operator would, in sentences with a remedy.
 
 use super::InstanceBackend;
-use crate::admin::ProblemSection::{Brokers, Busiest, Instances, Listeners, Orders};
-use crate::admin::{
-    AdminBackend as _, BusiestView, EndpointView, MemberView, PoolView, ProblemSection,
-    ProblemView, Severity, StatusView, sort_problems,
-};
+use crate::admin::AdminBackend as _;
+use crate::api::busiest::BusiestView;
+use crate::api::problems::ProblemSection::{self, Brokers, Busiest, Instances, Listeners, Orders};
+use crate::api::problems::{ProblemView, Severity, sort as sort_problems};
+use crate::api::views::{EndpointView, MemberView, PoolView, StatusView};
 use crate::app::history::RecentActivity;
 use crate::clock::wall_time;
 use crate::close_reason::CloseReason;

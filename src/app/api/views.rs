@@ -1,6 +1,6 @@
 //! Builds the admin API's views of pools and members.
 
-use crate::admin::{
+use crate::api::views::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenByView,
     SpreadView,
 };

@@ -7,7 +7,7 @@ mod export;
 mod points;
 mod ring;
 
-use crate::admin::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
+use crate::api::history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
 use crate::clock::wall_ms;
 use crate::close_reason::{ByReason, CloseReason};
 use crate::metrics::{Metrics, ProcessUsage};

@@ -5,15 +5,17 @@ pub(crate) mod transaction;
 
 use super::api::InstanceBackend;
 use super::listeners::ListenerSet;
-use super::log;
 use super::systemd::notify;
 use super::tier;
 use super::upgrade::handover::HandoverSocket;
 use super::upgrade::migration::MigrationSender;
 use super::watch::certificates::{self, CertificateWatch};
-use crate::admin::{self, ReloadOrder, ReloadView};
+use crate::admin;
+use crate::api::orders::ReloadOrder;
+use crate::api::views::ReloadView;
 use crate::app::signals::ReceivedSignals;
 use crate::config::Config;
+use crate::log;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use crate::running::active_config::{ActiveConfig, ReloadRequest};
 use crate::running::limits::ResourceLimits;
@@ -218,7 +220,7 @@ impl Reloader {
         self.limits.change(new);
         self.change_pools(new, dns_changed);
         // Operators may have set another level in the meantime.
-        log::change(&new.log);
+        log::change(&new.log.level, new.log.format);
         self.listeners.commit(listeners, new, &self.backend.pools);
         self.listeners.store_in_systemd();
         self.certificates.reset();

@@ -1,13 +1,12 @@
 //! The part of a reload that can fail: reads the file and all files that it names, and binds new addresses. It runs on its own thread,
 //! because a file system that hangs must not block health checks or gossip. It does not change anything that is running.
 
-use crate::admin::ChangeView;
+use crate::api::views::ChangeView;
 use crate::app::listeners::{self, ListenerError, PreparedListeners};
 use crate::app::start::bind_admin;
 use crate::app::upgrade::handover::InheritedSockets;
 use crate::clock::system_clock;
-use crate::config;
-use crate::config::{Config, ConfigError, LoadedConfig, PoolConfig, System};
+use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
 use crate::error_chain::Chain;
 use crate::running::active_config::ActiveConfig;
 use crate::running::listeners::ActiveListener;

@@ -11,7 +11,7 @@
 //!
 //! Earlier releases send `r` for a reload, and reload after any byte. They close connections that send nothing.
 
-use crate::admin::ReloadOrder;
+use crate::api::orders::ReloadOrder;
 use crate::app::reload::refused;
 use crate::app::upgrade::handover::HandoverSocket;
 use crate::config::InstanceSettings;

@@ -6,16 +6,15 @@ use super::handover::{
 };
 use super::migration::{MigrationReceiver, MigrationSender};
 use crate::admin;
-use crate::app::bans;
 use crate::app::history::MetricHistory;
 use crate::app::lifecycle::Lifecycle;
-use crate::app::log::journal;
 use crate::app::reload::{Reloader, refused};
 use crate::app::start::StartError;
 use crate::app::systemd::service;
-use crate::app::tier;
+use crate::app::{bans, tier};
 use crate::cluster::{Cluster, Seed};
 use crate::config::Config;
+use crate::log::recorder;
 use crate::metrics::Metrics;
 use crate::relay::POSITION_LAYOUT;
 use crate::running::active_config::ReloadRequest;
@@ -76,7 +75,7 @@ pub(crate) async fn take_over(
         wills.unlink_predecessor();
     }
     metrics.inherit(&inherited_state.counters);
-    journal::resume(inherited_state.events);
+    recorder::resume(inherited_state.events);
     history.resume(&inherited_state.history);
     for (pool, endpoint, rest, why) in inherited_state.ejected {
         if let Some(running) = pools.load().get(&pool) {
@@ -242,7 +241,7 @@ impl Reloader {
             orders: Vec::clone(&self.backend.tier.orders.now().all),
             ejected,
             counters: self.backend.metrics.encode(),
-            events: journal::after(0, EVENTS_MAX),
+            events: recorder::after(0, EVENTS_MAX),
             history: String::new(),
             position_layout: POSITION_LAYOUT,
             passes_wills: true,

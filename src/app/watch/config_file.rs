@@ -2,7 +2,7 @@
 //! change unexpectedly. With `instance.watch_files`, a changed file is reloaded automatically.
 
 use super::settled::stamp;
-use crate::admin::ReloadOrder;
+use crate::api::orders::ReloadOrder;
 use crate::app::api::InstanceBackend;
 use crate::config::digest;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};

@@ -3,7 +3,7 @@
 
 use super::names::NameKind;
 use super::text::{Cleaner, is_number, is_separator};
-use crate::client_query::beginning;
+use crate::api::client_query::beginning;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 

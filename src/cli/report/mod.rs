@@ -14,9 +14,9 @@ mod settings;
 mod text;
 mod words;
 
+use super::output::{bytes, clock};
 use super::remote::AdminArgs;
 use super::{ConfigArgs, VERSION, eprint_line, print_line};
-use crate::admin::{bytes, clock};
 use crate::clock::wall_ms;
 use clap::Args;
 use names::Pseudonyms;

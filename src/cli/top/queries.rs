@@ -2,7 +2,7 @@
 //!
 //! An instance of an earlier release lacks some paths. Then the response is null, and the sections use the other responses.
 
-use crate::admin::{Client, ClientError};
+use crate::cli::api_client::{Client, ClientError};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 use super::history::{HistoryEntry, endpoint_rates, instance_rates};
 use super::queries::{TopQuery, TopResponses};
 use super::table::{Cell, Tone, TopTable};
-use crate::admin::{bytes, clock, plain, span};
+use crate::cli::output::{bytes, clock, plain, span};
 use crate::clock::wall_ms;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Rows of text in columns, for the screen and for `--once`. A column that has no values is left out, and those that matter least make room
 //! when the terminal is narrow.
 
-use crate::admin::plain;
+use crate::cli::output::plain;
 use ratatui::text::Span;
 use serde_json::Value;
 use std::cmp::Ordering;

@@ -4,7 +4,7 @@
 use super::queries::Poller;
 use super::screen::{KeyAction, Screen};
 use super::table::{StyledText, Tone};
-use crate::admin::Client;
+use crate::cli::api_client::Client;
 use anyhow::{Context as _, bail};
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, Event, KeyEventKind};

@@ -7,12 +7,13 @@ use crate::config::key::{
     path, secret, size, word,
 };
 use crate::config::settings::{
-    AccessLog, DrainSettings, InstanceSettings, LogFormat, LogSettings, TicketMode, TlsSettings,
+    AccessLog, DrainSettings, InstanceSettings, LogSettings, TicketMode, TlsSettings,
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::{ConfigValue, unknown_word};
 use crate::discovery::DnsSettings;
 use crate::listener::{LimitSettings, MemoryMax};
+use crate::log::LogFormat;
 use crate::units::format_size;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use crate::close_reason::CloseReason;
 use crate::listener::kernel_filter::{REVIEW_INTERVAL, RepeatOffenders, program};
 use crate::listener::limits::ListenerLimits;
-use crate::log_limit::LogLimiter;
+use crate::log::limiter::LogLimiter;
 use socket2::SockRef;
 use std::io;
 use std::net::{IpAddr, TcpListener, TcpStream};

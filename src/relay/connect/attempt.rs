@@ -1,19 +1,18 @@
 //! One attempt at one endpoint: connect, send PROXY header and CONNECT, wait for the CONNACK.
 
 use super::comeback::ComebackState;
-use super::handshake;
-use super::handshake::HandshakeError;
+use super::handshake::{self, HandshakeError};
 use super::pending_client::ConnectInfo;
 use super::retries::Retries;
 use crate::dual_stack::ATTEMPT_DELAY;
 use crate::error_chain::Chain;
-use crate::local;
+use crate::local_addresses;
 use crate::pool::{Lease, ProxyProtocol, Settings as PoolSettings, Slot, Transport, WsUpstream};
 use crate::relay::connection::Connection;
 use crate::relay::context::ListenerContext;
 use crate::relay::forward::framing::Framing;
 use crate::relay::forward::stream::Stream;
-use crate::relay::reactor::socket::Socket;
+use crate::relay::socket::Socket;
 use crate::tls::{OutboundTls, TlsFacts};
 use std::io;
 use std::net::SocketAddr;
@@ -132,14 +131,15 @@ impl Attempt<'_> {
         (endpoint, to): (EndpointId, SocketAddr),
         lease: &mut Option<Lease>,
     ) -> io::Result<Socket> {
-        let mut from: Vec<_> = local::for_broker(&self.pool.source_addresses, to).collect();
+        let mut from: Vec<_> =
+            local_addresses::for_broker(&self.pool.source_addresses, to).collect();
         loop {
             if !from.is_empty() {
                 *lease = self.context.pool.lease(endpoint, from.iter().copied());
             }
             let address = lease.as_ref().map(Lease::address);
             match Socket::dial(to, address, self.connection).await {
-                Err(error) if local::is_used_up(&error) && from.len() > 1 => {
+                Err(error) if local_addresses::is_used_up(&error) && from.len() > 1 => {
                     from.retain(|other| Some(*other) != address);
                 }
                 dialled => return dialled,

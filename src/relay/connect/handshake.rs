@@ -2,8 +2,8 @@
 //! peers hold none. The event loop computes only a few handshakes before it polls for events again, so a reconnect storm does not delay the
 //! messages of established connections.
 
+use crate::reactor::waker::Waker;
 use crate::relay::forward::stream::{ReadOutcome, Stream};
-use crate::relay::reactor::waker::Waker;
 use crate::tls::{OpenedRecords, TlsError, TlsState};
 use std::future::poll_fn;
 use std::io;

@@ -4,7 +4,7 @@ use crate::close_reason::CloseReason;
 use crate::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
 use crate::relay::forward::stream::Stream;
 use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
-use crate::relay::reactor::socket::Socket;
+use crate::relay::socket::Socket;
 use crate::tls::TlsFacts;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;

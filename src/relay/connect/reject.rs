@@ -1,7 +1,7 @@
 //! Closes a refused client in such a way that it can read the reply.
 
+use crate::reactor::waker::Waker;
 use crate::relay::forward::stream::{ReadOutcome, Stream};
-use crate::relay::reactor::waker::Waker;
 use std::future::poll_fn;
 use std::time::Duration;
 use tidegate_wire::buffers::with_scratch;

@@ -4,8 +4,8 @@
 //! violates a rule is disconnected, with the reason if its protocol allows that. Connections without limits do not have this state.
 
 use super::position::LimiterPosition;
+use crate::reactor::waker::Timer;
 use crate::relay::guard::ConnectionGuard;
-use crate::relay::reactor::waker::Timer;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use tidegate_wire::mqtt::Version;

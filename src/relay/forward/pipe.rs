@@ -4,7 +4,7 @@
 //! well, and a pipe needs two file descriptors. So a direction gets a pipe after some full reads in a row, and returns it when its source
 //! has nothing more. A worker has only a few; without one a direction keeps copying.
 
-use crate::relay::reactor::socket::Socket;
+use crate::relay::socket::Socket;
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use std::cell::RefCell;

@@ -1,7 +1,7 @@
 //! What a socket has not taken yet: one bounded buffer that exists only while the peer is slow, or a pipe during a bulk transfer.
 
 use super::pipe::{Pipe, SpliceOutcome};
-use crate::relay::reactor::socket::Socket;
+use crate::relay::socket::Socket;
 use std::io;
 use std::task::{Poll, ready};
 use tidegate_wire::buffers::ensure_slice;

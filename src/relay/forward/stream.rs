@@ -9,7 +9,7 @@ use crate::close_reason::CloseReason;
 use crate::relay::kernel::{
     PeerClose, TcpKeepalive, acknowledge, bound_kernel_buffers, clear_user_timeout,
 };
-use crate::relay::reactor::socket::Socket;
+use crate::relay::socket::Socket;
 use crate::tls::TlsState;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::future::poll_fn;

@@ -3,7 +3,7 @@
 pub(crate) mod cluster_updates;
 pub(crate) mod file;
 
-use crate::admin::OverrideError;
+use crate::api::orders::OverrideError;
 use crate::orders::Orders;
 use crate::running::pool_set::PoolSet;
 use tidegate_tier::balance::Eligibility;

@@ -1,6 +1,6 @@
 //! The messages between the old and the new process: lines of JSON on a Unix socket, with descriptors attached.
 
-use crate::admin::journal::Event;
+use crate::log::journal::Event;
 use crate::relay::ConnectionState;
 use crate::secret::Secret;
 use crate::wills::SealedWill;

@@ -1,0 +1,417 @@
+//! From a request's head to its response. Does no socket I/O.
+
+use super::authorization::{self, ForeignHeader};
+use super::backend::AdminBackend;
+use super::body::{EventStream, ReplyBody};
+use super::orders::{ban, order};
+use super::page::{PAGE, POLICY};
+use super::reconnects;
+use super::reply::{ApiReply, dense_json, failure, json, set, text};
+use super::server::Settings;
+use crate::api::bans::{self, BanOrder};
+use crate::api::client_query::ClientQuery;
+use crate::api::closing::{self, ClosingView, JobView, SessionsView};
+use crate::api::events::{self, EventQuery};
+use crate::api::orders::ReloadOrder;
+use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
+use crate::api::url::decoded;
+use crate::api::views::StatusView;
+use crate::api::{clients, history, problems};
+use crate::log::journal::Event;
+use crate::metrics;
+use hyper::http::request::Parts;
+use hyper::http::uri::PathAndQuery;
+use hyper::{HeaderMap, Method, StatusCode, header};
+use serde::{Deserialize as _, Serialize};
+use serde_json::json;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_wire::network::InvalidNetwork;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct AdmittedRequest<'p> {
+    route: Route<'p>,
+    /// A token is configured, and the request contains it.
+    pub(super) is_authenticated: bool,
+    /// The token allows orders.
+    may_write: bool,
+}
+
+/// Authorizes a request by its head. The error is the complete response.
+pub(super) fn admit<'p>(
+    backend: &dyn AdminBackend,
+    settings: &Settings,
+    request: &'p Parts,
+) -> Result<AdmittedRequest<'p>, Box<ApiReply>> {
+    let found = Route::parse(&request.method, request.uri.path());
+    let access = found.as_ref().map(|(access, _)| *access);
+    let is_open = access == Some(RouteAccess::Open);
+    let writes = access.is_some_and(RouteAccess::writes);
+    let rights = authorization::rights(settings, &request.headers);
+    // This check comes first: without the token, a client does not even learn which paths exist.
+    if !is_open && !rights.reads {
+        let mut reply = failure(StatusCode::UNAUTHORIZED, "a bearer token is needed", &[]);
+        set(&mut reply, header::WWW_AUTHENTICATE, "Bearer");
+        return Err(reply.into());
+    }
+    if !is_open
+        && !rights.is_authenticated
+        && let Some(foreign) = authorization::foreign(request, backend.name(), writes)
+    {
+        return Err(refuse_foreign(foreign, backend.name()).into());
+    }
+    // `?check` changes nothing, and reports only what a reader may see.
+    let is_check_only =
+        request.uri.query() == Some("check") && matches!(found, Some((_, Route::Reload)));
+    if writes && !rights.writes && !is_check_only {
+        let error = "this needs the token that may write";
+        return Err(failure(StatusCode::FORBIDDEN, error, &["admin.write_token_file"]).into());
+    }
+    if writes && !authorization::is_json(&request.headers) {
+        let error = "the body's type is not application/json";
+        return Err(failure(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            error,
+            &["Content-Type: application/json"],
+        )
+        .into());
+    }
+    let Some((access, route)) = found else {
+        let paths = route::paths();
+        let paths: Vec<_> = paths.iter().map(String::as_str).collect();
+        return Err(failure(StatusCode::NOT_FOUND, NO_SUCH_PATH, &paths).into());
+    };
+    if !access.allows(&request.method) {
+        let allow = access.methods();
+        let mut reply = failure(StatusCode::METHOD_NOT_ALLOWED, "wrong method", &[allow]);
+        set(&mut reply, header::ALLOW, allow);
+        return Err(reply.into());
+    }
+    let may_write = rights.writes && rights.is_authenticated;
+    Ok(AdmittedRequest { route, is_authenticated: rights.is_authenticated, may_write })
+}
+
+/// Names the alternatives, because the request may be legitimate: tunnels and reverse proxies use other host names.
+fn refuse_foreign(foreign: ForeignHeader, name: &str) -> ApiReply {
+    let token = "admin.token_file";
+    match foreign {
+        ForeignHeader::Host => failure(
+            StatusCode::MISDIRECTED_REQUEST,
+            &format!(
+                "without a token only requests to an address, to localhost or to {name} are answered: any other name can be \
+                 that of a web page"
+            ),
+            &["http://127.0.0.1:PORT", token],
+        ),
+        ForeignHeader::Origin => failure(
+            StatusCode::FORBIDDEN,
+            "web pages may not write here, and those of other origins may not read, unless a token is configured",
+            &[token],
+        ),
+    }
+}
+
+pub(super) async fn respond(
+    shared: &Arc<dyn AdminBackend>,
+    admitted: AdmittedRequest<'_>,
+    request: &Parts,
+    peer: SocketAddr,
+) -> ApiReply {
+    let backend = &**shared;
+    match admitted.route {
+        Route::Page => page(),
+        Route::Health => text(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".into()),
+        Route::Ready => {
+            let ready = backend.ready();
+            let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+            json(status, &ready)
+        }
+        Route::Metrics => scrape(backend, &request.headers),
+        Route::Status => status(backend, admitted.may_write),
+        Route::Pools => json(StatusCode::OK, &json!({ "pools": backend.pools() })),
+        Route::Pool(name) => pool(backend, &name),
+        Route::Members => json(StatusCode::OK, &json!({ "members": backend.members() })),
+        Route::Listeners => json(StatusCode::OK, &json!({ "listeners": backend.listeners() })),
+        Route::Config => json(StatusCode::OK, &backend.config()),
+        Route::Problems => problems(backend, request).await,
+        Route::History => history(backend, request).await,
+        Route::Closing => closing(backend, request.uri.query().unwrap_or("")).await,
+        Route::Drains => json(StatusCode::OK, &json!({ "drains": backend.drains() })),
+        Route::Bans => json(StatusCode::OK, &json!({ "bans": backend.bans() })),
+        Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
+            Ok(order) => ban(backend, &order, peer).await,
+            Err(part) => {
+                let error = format!("{part:?} is not understood, or there is no cidr");
+                failure(StatusCode::BAD_REQUEST, &error, &[bans::QUERY])
+            }
+        },
+        Route::Unban(cidr) => match cidr.parse() {
+            Ok(network) => {
+                let (on, lasts, reason) = (false, None, String::new());
+                ban(backend, &BanOrder { network, on, lasts, reason }, peer).await
+            }
+            Err(error) => failure(StatusCode::BAD_REQUEST, &InvalidNetwork::to_string(&error), &[]),
+        },
+        Route::Override { address, command } => {
+            order(backend, request, peer, &address, command).await
+        }
+        Route::Reload => reload(backend, request.uri.query(), peer).await,
+        Route::Clients | Route::Client(_) => {
+            let selector = match admitted.route {
+                Route::Client(selector) => Some(selector),
+                _ => None,
+            };
+            clients(backend, selector.as_deref(), request).await
+        }
+        Route::Kick(selector) => reconnects::kick(backend, &selector, request, peer).await,
+        Route::Empty(address) => reconnects::empty(backend, &address, request, peer).await,
+        Route::Level(name) => reconnects::level(backend, &name, request, peer).await,
+        Route::Events => events(shared, request).await,
+        Route::Log(level) => log(backend, &level, request, peer),
+    }
+}
+
+fn status(backend: &dyn AdminBackend, may_write: bool) -> ApiReply {
+    #[derive(Serialize)]
+    struct StatusBody {
+        #[serde(flatten)]
+        status: StatusView,
+        may_write: bool,
+    }
+    json(StatusCode::OK, &StatusBody { status: backend.status(), may_write })
+}
+
+async fn problems(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
+    match request.uri.query().unwrap_or("") {
+        "" => json(StatusCode::OK, &json!({ "problems": backend.problems() })),
+        "tier" => {
+            let own = backend.problems();
+            let others = backend.query_members("/api/v1/problems").await;
+            json(StatusCode::OK, &problems::merge(own, &others))
+        }
+        _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
+    }
+}
+
+async fn history(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
+    let (scope, query) = match history::parse(request.uri.query().unwrap_or("")) {
+        Ok(parsed) => parsed,
+        Err(part) => {
+            let error = format!("{part:?} is not understood");
+            return failure(StatusCode::BAD_REQUEST, &error, &[history::QUERY]);
+        }
+    };
+    let own = backend.history(query);
+    if !scope.tier {
+        return dense_json(&own);
+    }
+    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
+    let others = backend.query_members(target).await;
+    dense_json(&history::merge(own, others))
+}
+
+/// As JSON, of this instance or of all members; or as an event stream if the client accepts one.
+async fn events(backend: &Arc<dyn AdminBackend>, request: &Parts) -> ApiReply {
+    let Some((scope, query)) = events::parse_events(request.uri.query().unwrap_or("")) else {
+        let error =
+            "the query is not tier, after=NUMBER (of one instance), since=UNIX_MS or limit=N";
+        return failure(StatusCode::BAD_REQUEST, error, &["?after=0&limit=100", "?tier&limit=100"]);
+    };
+    let accept = request.headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    if accept.is_some_and(|accept| accept.contains("text/event-stream")) {
+        let last_id =
+            request.headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
+        let stream = EventStream::new(Arc::clone(backend), last_id.unwrap_or(query.after));
+        let mut reply = text(StatusCode::OK, "text/event-stream", String::new());
+        *reply.body_mut() = ReplyBody::Right(stream);
+        return reply;
+    }
+    let own = events::events(backend.name(), matching_events(&**backend, query));
+    if !scope.tier {
+        return json(StatusCode::OK, &own);
+    }
+    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
+    let others = backend.query_members(target).await;
+    json(StatusCode::OK, &events::merge_events(own, &others, query.limit))
+}
+
+fn matching_events(backend: &dyn AdminBackend, query: EventQuery) -> Vec<Event> {
+    let mut events = backend.events(query.after, query.limit);
+    events.retain(|event| event.at_ms >= query.since);
+    events
+}
+
+fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAddr) -> ApiReply {
+    let module = match request.uri.query().unwrap_or("") {
+        "" => None,
+        query => match query.strip_prefix("module=").and_then(decoded) {
+            Some(module) if !module.is_empty() => Some(module),
+            _ => {
+                let error = "the query is not module=NAME";
+                return failure(StatusCode::BAD_REQUEST, error, &["?module=tidegate::health"]);
+            }
+        },
+    };
+    tracing::info!(%peer, level, module = module.as_deref(), "operator changes the log level");
+    match backend.set_log(level, module.as_deref()) {
+        Ok(()) => json(StatusCode::OK, &json!({ "level": level, "module": module })),
+        Err(error) => failure(StatusCode::BAD_REQUEST, &error, &[]),
+    }
+}
+
+async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &Parts) -> ApiReply {
+    let query = request.uri.query().unwrap_or("");
+    let (scope, query) = match clients::parse(query) {
+        Ok((scope, query)) => {
+            let selector = selector.map(|segment| scope.selector(segment));
+            (scope, ClientQuery { selector, ..query })
+        }
+        Err(part) => {
+            let error = format!("{part:?} is not understood");
+            return failure(StatusCode::BAD_REQUEST, &error, &[clients::QUERY]);
+        }
+    };
+    if scope.tier && query.cursor != (0, 0) {
+        let error = "a cursor is of one instance; ask each by itself, without \"tier\"";
+        return failure(StatusCode::BAD_REQUEST, error, &[clients::QUERY]);
+    }
+    let own = backend.clients(&query);
+    if !scope.tier {
+        return json(StatusCode::OK, &own);
+    }
+    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
+    let others = backend.query_members(target).await;
+    let own = serde_json::to_value(own).unwrap_or_default();
+    json(StatusCode::OK, &clients::merge(own, &others, &query))
+}
+
+/// Responds to a query of another member, with data of this instance only. `target` is the path and query of a route. `None`: the route is
+/// not available to members. A list longer than `bytes_max` is cut.
+pub fn respond_to_member(
+    backend: &dyn AdminBackend,
+    target: &str,
+    bytes_max: usize,
+) -> Option<String> {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let (_, route) = Route::parse(&Method::GET, path)?;
+    match route {
+        // `tidegate check --host` only needs to know that the instance responds.
+        Route::Status => Some(json!({ "instance": backend.name() }).to_string()),
+        Route::Clients => {
+            let (_, query) = clients::parse(query).ok()?;
+            clients::fitted(backend.clients(&query), bytes_max)
+        }
+        Route::Client(selector) => {
+            let (scope, query) = clients::parse(query).ok()?;
+            let selector = Some(scope.selector(&selector));
+            clients::fitted(backend.clients(&ClientQuery { selector, ..query }), bytes_max)
+        }
+        Route::Events => {
+            let (_, query) = events::parse_events(query)?;
+            Some(events::fitted_events(backend.name(), matching_events(backend, query), bytes_max))
+        }
+        Route::Closing => closing::fitted(backend.closing(), bytes_max),
+        Route::Problems => problems::fitted(backend.problems(), bytes_max),
+        Route::History => {
+            let (_, query) = history::parse(query).ok()?;
+            history::fitted(|query| backend.history(query), query, bytes_max)
+        }
+        route => reconnects::respond_to_member(backend, &route, query),
+    }
+}
+
+/// Waits for the result for less time than a request may take.
+async fn reload(backend: &dyn AdminBackend, query: Option<&str>, peer: SocketAddr) -> ApiReply {
+    const TIMEOUT: Duration = Duration::from_secs(4);
+    let order = match query {
+        None | Some("") => ReloadOrder::Take,
+        Some("check") => ReloadOrder::Check,
+        Some(_) => {
+            let error = "the query is not check";
+            return failure(StatusCode::BAD_REQUEST, error, &["?check"]);
+        }
+    };
+    tracing::info!(%peer, ?order, "operator requests a reload");
+    let Some(receiver) = backend.reload(order) else {
+        let error = "reloads are waiting already, or this instance has no configuration file";
+        return failure(StatusCode::SERVICE_UNAVAILABLE, error, &[]);
+    };
+    match tokio::time::timeout(TIMEOUT, receiver).await {
+        Ok(Ok(view)) if view.mistakes.is_empty() => json(StatusCode::OK, &view),
+        Ok(Ok(view)) => json(StatusCode::UNPROCESSABLE_ENTITY, &view),
+        Ok(Err(_gone)) => failure(StatusCode::SERVICE_UNAVAILABLE, "the instance stops", &[]),
+        Err(_elapsed) => {
+            let error = "still reading files; see the log for the result";
+            failure(StatusCode::GATEWAY_TIMEOUT, error, &[])
+        }
+    }
+}
+
+pub(super) fn unreadable(too_large: bool) -> ApiReply {
+    if too_large {
+        failure(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large", &[])
+    } else {
+        failure(StatusCode::BAD_REQUEST, "the body broke off", &[])
+    }
+}
+
+fn pool(backend: &dyn AdminBackend, name: &str) -> ApiReply {
+    let pools = backend.pools();
+    if let Some(pool) = pools.iter().find(|pool| pool.name == name) {
+        return json(StatusCode::OK, pool);
+    }
+    let known: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
+    failure(StatusCode::NOT_FOUND, &format!("there is no pool {name}"), &known)
+}
+
+/// `OpenMetrics` if the client accepts it, as Prometheus does; otherwise the older text format.
+fn scrape(backend: &dyn AdminBackend, headers: &HeaderMap) -> ApiReply {
+    let mut accepts =
+        headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let open = accepts.any(|value| value.contains("application/openmetrics-text"));
+    let scrape = backend.metrics();
+    let mut reply = if open {
+        text(StatusCode::OK, metrics::OPEN_METRICS_TYPE, scrape)
+    } else {
+        text(StatusCode::OK, metrics::PLAIN_TEXT_TYPE, metrics::plain_text(&scrape))
+    };
+    set(&mut reply, header::VARY, "accept");
+    reply
+}
+
+fn page() -> ApiReply {
+    let mut reply = text(StatusCode::OK, "text/html; charset=utf-8", PAGE.to_owned());
+    let headers = reply.headers_mut();
+    headers.insert(header::CONTENT_SECURITY_POLICY, POLICY.clone());
+    set(&mut reply, header::REFERRER_POLICY, "no-referrer");
+    reply
+}
+
+async fn closing(backend: &dyn AdminBackend, query: &str) -> ApiReply {
+    match query {
+        "" => json(StatusCode::OK, &backend.closing()),
+        "tier" => json(StatusCode::OK, &closing_of_tier(backend).await),
+        _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
+    }
+}
+
+async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
+    let responses = backend.query_members("/api/v1/closing").await;
+    let mut all = ClosingView { members: backend.closing_members(), ..backend.closing() };
+    for member in &mut all.members {
+        let response = responses.iter().find(|response| response.member == member.member);
+        let response = response.and_then(|response| response.response.as_ref());
+        if let Some(view) = response.and_then(|response| ClosingView::deserialize(response).ok()) {
+            (member.answered, member.is_cut) = (true, view.is_cut);
+            // An old process has the name of its instance, and another one as a member.
+            let instance = || member.member.clone();
+            all.jobs
+                .extend(view.jobs.into_iter().map(|job| JobView { instance: instance(), ..job }));
+            let sessions = view.sessions.into_iter();
+            all.sessions
+                .extend(sessions.map(|sessions| SessionsView { instance: instance(), ..sessions }));
+        }
+    }
+    all
+}

@@ -1,0 +1,181 @@
+//! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
+
+use super::backend::{AdminBackend, PendingResponses};
+use super::orders::{log_and_describe, refusal_reply};
+use super::reply::{ApiReply, failure, json};
+use crate::api::clients;
+use crate::api::members::MemberResponse;
+use crate::api::route::{OverrideQuery, Route, query_of};
+use crate::api::url::{encoded, parse_query};
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use hyper::http::uri::PathAndQuery;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use tidegate_tier::closing::level::LevelObstacle;
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::orders::EndpointOverride;
+
+/// Closes connections on all instances, because the client may be connected to any of them.
+pub(super) async fn kick(
+    backend: &dyn AdminBackend,
+    selector: &str,
+    request: &Parts,
+    peer: SocketAddr,
+) -> ApiReply {
+    let Some((scope, rate)) = clients::parse_kick(request.uri.query().unwrap_or("")) else {
+        let error = "the query is not rate=N or id";
+        return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?id"]);
+    };
+    let selector = scope.selector(selector);
+    tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
+    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
+    let others = backend.query_members(target);
+    let own = backend.kick(&selector, rate);
+    json(StatusCode::OK, &sum_counts(backend.name(), own, vec![others]).await)
+}
+
+/// Drains an endpoint and closes its clients.
+pub(super) async fn empty(
+    backend: &dyn AdminBackend,
+    address: &str,
+    request: &Parts,
+    peer: SocketAddr,
+) -> ApiReply {
+    let query = OverrideQuery::parse(request.uri.query().unwrap_or(""));
+    let Some(query) = query.filter(|query| query.value.is_none()) else {
+        let error = format!("the query is not {}", query_of("empty"));
+        return failure(StatusCode::BAD_REQUEST, &error, &["?rate=100", "?for=2h30m"]);
+    };
+    let order = query.order(address, EndpointOverride::Drain, true);
+    let stored = backend.save_result();
+    let decision = match backend.order(&order) {
+        Ok(decision) => decision,
+        Err(error) => return refusal_reply(&error),
+    };
+    let mut body = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
+    let pool = query.pool.as_deref().map(|pool| format!("&pool={}", encoded(pool)));
+    let rate = query.rate.map(|rate| format!("&rate={rate}"));
+    let (pool, rate_text) = (pool.unwrap_or_default(), rate.unwrap_or_default());
+    // One request for each address, because a member may have connections under any of them.
+    let (mut own, mut others) = (0, Vec::new());
+    for address in decision.addresses {
+        let target = format!("/api/v1/endpoints/{address}/empty?{pool}{rate_text}");
+        others.push(backend.query_members(&target));
+        own += backend.empty(address, query.pool.as_deref(), query.rate);
+    }
+    let counts = sum_counts(backend.name(), own, others).await;
+    body["connections"] = counts["connections"].clone();
+    body["members"] = counts["members"].clone();
+    json(StatusCode::OK, &body)
+}
+
+/// Closes connections that endpoints have above their shares, or those that belong to another pool.
+pub(super) async fn level(
+    backend: &dyn AdminBackend,
+    pool: &str,
+    request: &Parts,
+    peer: SocketAddr,
+) -> ApiReply {
+    let Some(query) = LevelQuery::parse(request.uri.query().unwrap_or("")) else {
+        let error = "the query is not rate=N&rules&dry_run";
+        return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?rules&dry_run"]);
+    };
+    let pools = backend.pools();
+    if !pools.iter().any(|known| known.name == pool) {
+        let known: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
+        return failure(StatusCode::NOT_FOUND, &format!("there is no pool {pool}"), &known);
+    }
+    let LevelQuery { rate, by_rules, is_dry_run } = query;
+    if !is_dry_run {
+        tracing::info!(%peer, pool, rate, by_rules, "operator levels a pool");
+    }
+    let own = match query.apply(backend, pool) {
+        Ok(own) => own,
+        Err(why) => {
+            let error = format!("pool {pool} cannot be levelled now: {why}");
+            return failure(StatusCode::CONFLICT, &error, &["GET /api/v1/pools"]);
+        }
+    };
+    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
+    let mut body = sum_counts(backend.name(), own, vec![backend.query_members(target)]).await;
+    body["pool"] = pool.into();
+    json(StatusCode::OK, &body)
+}
+
+/// The query of the route `level`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct LevelQuery {
+    rate: Option<u32>,
+    /// Connections that the listeners' rules send to another pool now.
+    by_rules: bool,
+    /// Only with `by_rules`: all other numbers are in the view of the pool.
+    is_dry_run: bool,
+}
+
+impl LevelQuery {
+    fn parse(text: &str) -> Option<Self> {
+        let mut query = Self::default();
+        parse_query(text, |key, value| {
+            match (key, value) {
+                ("rate", Some(rate)) => query.rate = Some(clients::rate_of(&rate)?),
+                ("rules", None) => query.by_rules = true,
+                ("dry_run", None) => query.is_dry_run = true,
+                _ => return None,
+            }
+            Some(())
+        })
+        .ok()?;
+        (query.by_rules || !query.is_dry_run).then_some(query)
+    }
+
+    fn apply(self, backend: &dyn AdminBackend, pool: &str) -> Result<usize, LevelObstacle> {
+        if self.by_rules {
+            Ok(backend.reassign(pool, self.rate, self.is_dry_run))
+        } else {
+            backend.level(pool, self.rate)
+        }
+    }
+}
+
+/// The number of connections that each member closes for all of the queries, and the sum.
+async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> Value {
+    let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
+    for responses in queries {
+        for MemberResponse { member, response } in responses.await {
+            let (answered, connections) = others.entry(member).or_insert((true, 0));
+            *answered &= response.is_some();
+            *connections += response.and_then(|body| body["connections"].as_u64()).unwrap_or(0);
+        }
+    }
+    let mut members = vec![json!({ "member": name, "answered": true, "connections": own })];
+    for (member, (answered, connections)) in others {
+        members.push(json!({ "member": member, "answered": answered, "connections": connections }));
+    }
+    let total: u64 = members.iter().filter_map(|member| member["connections"].as_u64()).sum();
+    json!({ "connections": total, "members": members })
+}
+
+/// Executes an operator's request that another member has forwarded. `None`: another route, or a bad query.
+pub(super) fn respond_to_member(
+    backend: &dyn AdminBackend,
+    route: &Route<'_>,
+    query: &str,
+) -> Option<String> {
+    let connections = match route {
+        Route::Kick(selector) => {
+            let (scope, rate) = clients::parse_kick(query)?;
+            backend.kick(&scope.selector(selector), rate)
+        }
+        Route::Empty(address) => {
+            let query = OverrideQuery::parse(query)?;
+            let endpoint = EndpointId(address.parse().ok()?);
+            backend.empty(endpoint, query.pool.as_deref(), query.rate)
+        }
+        // If this member is in doubt about a broker, its connections stay.
+        Route::Level(name) => LevelQuery::parse(query)?.apply(backend, name).unwrap_or(0),
+        _ => return None,
+    };
+    Some(json!({ "connections": connections }).to_string())
+}

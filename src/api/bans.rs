@@ -1,0 +1,112 @@
+//! `/api/v1/bans`: addresses that no instance of the tier accepts.
+
+use super::url::{parse_query, set_once};
+use crate::units::parse_duration;
+use serde::Serialize;
+use std::time::Duration;
+use tidegate_tier::orders::REASON_BYTES_MAX;
+use tidegate_wire::network::Network;
+
+/// An entry of `GET /api/v1/bans`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct BanView {
+    /// An address, or a range such as `203.0.113.0/24`.
+    pub cidr: String,
+    /// Created by an instance, not by an operator.
+    pub automatic: bool,
+    /// The member that created it.
+    pub by: String,
+    /// Seconds since then.
+    pub age_s: u64,
+    /// Seconds until it expires; none if it does not.
+    pub left_s: Option<u64>,
+    /// Reason of the ban.
+    pub reason: String,
+}
+
+/// An operator's request to ban or unban addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BanOrder {
+    /// The addresses.
+    pub network: Network,
+    /// `true` bans, `false` unbans.
+    pub on: bool,
+    /// Duration; `None`: until it is lifted.
+    pub lasts: Option<Duration>,
+    /// Reason, up to [`REASON_BYTES_MAX`].
+    pub reason: String,
+}
+
+/// The effect of a [`BanOrder`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BanChange {
+    /// Bans that it ended: of the network and of parts of it.
+    pub ended: Vec<Network>,
+    /// A ban of a larger network that still applies.
+    pub within: Option<Network>,
+}
+
+/// Why a ban was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BanError {
+    /// The range is too large to be intended.
+    #[error("{0} is more than a ban may be, /8 of IPv4 or /16 of IPv6; deny_file takes any range")]
+    TooWide(Network),
+    /// There is no ban to lift.
+    #[error("{0} is not banned")]
+    NotBanned(Network),
+    /// There is no ban to lift, but one of a larger network applies.
+    #[error("{0} itself is not banned, but {1}, which contains it, is; lift that ban")]
+    Within(Network, Network),
+    /// The limit of bans is reached.
+    #[error("ban limit reached ({0}); deny_file takes a million entries")]
+    TooMany(usize),
+}
+
+/// The query keys of a ban, for messages.
+pub(crate) const QUERY: &str = "?cidr=203.0.113.0/24&for=10m&reason=TEXT";
+
+/// Parses the query of a ban. The error is the part that is not understood. Unknown keys are rejected: ignoring a misspelt `for` would ban
+/// forever.
+pub(crate) fn parse(query: &str) -> Result<BanOrder, &str> {
+    let (mut network, mut lasts, mut reason) = (None, None, None);
+    parse_query(query, |key, value| match (key, value?) {
+        ("cidr", cidr) => set_once(&mut network, cidr.parse().ok()?),
+        ("for", span) => {
+            set_once(&mut lasts, parse_duration(&span).filter(|span| !span.is_zero())?)
+        }
+        ("reason", text) if text.len() <= REASON_BYTES_MAX => {
+            set_once(&mut reason, text.into_owned())
+        }
+        _ => None,
+    })?;
+    Ok(BanOrder {
+        network: network.ok_or("")?,
+        on: true,
+        lasts,
+        reason: reason.unwrap_or_default(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ban_query_with_any_invalid_part_is_rejected() {
+        let ban = parse("for=10m&cidr=203.0.113.7%2F24&reason=a%20scan").unwrap();
+        assert_eq!(ban.network.to_string(), "203.0.113.0/24");
+        assert_eq!(ban.lasts, Some(Duration::from_secs(600)));
+        assert_eq!((ban.on, &*ban.reason), (true, "a scan"));
+        for (query, part) in [
+            ("", ""),
+            ("for=10m", ""),
+            ("cidr=10.0.0.1&fro=10m", "fro=10m"),
+            ("cidr=ten", "cidr=ten"),
+            ("cidr=10.0.0.1&for=0s", "for=0s"),
+            ("cidr=10.0.0.1&cidr=10.0.0.2", "cidr=10.0.0.2"),
+        ] {
+            assert_eq!(parse(query), Err(part), "{query}");
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! Live connections in the API: query syntax and response format.
+
+use super::busiest::{self, BusiestView};
+use super::client_query::{
+    ClientQuery, ClientSort, ID_BYTES, LIMIT_MAX, NAME_BYTES, SORTS, beginning,
+};
+use super::members::{MemberResponse, QueryScope};
+use super::url::{encoded, parse_query};
+use crate::units::parse_duration;
+use serde::Serialize;
+use serde_json::Value;
+use std::cmp::Reverse;
+use std::net::{IpAddr, SocketAddr};
+
+/// The valid query keys, for error messages.
+pub(crate) const QUERY: &str = "?tier&endpoint=&address=&user=&cn=&listener=&pool=&idle_over=&sort=bytes|age|rate|connects&limit=&cursor=";
+
+/// The path that finds a client on the whole tier. `is_id`: `selector` is a client id, even if it looks like an address.
+pub fn client_path(selector: &str, is_id: bool) -> String {
+    let selector = encoded(beginning(selector, ID_BYTES));
+    let id = if is_id { "&id" } else { "" };
+    format!("/api/v1/clients/{selector}?tier{id}")
+}
+
+/// Parses a query; the error is the part that is not understood.
+pub(crate) fn parse(query: &str) -> Result<(QueryScope, ClientQuery), &str> {
+    let mut found = ClientQuery::default();
+    let mut scope = QueryScope::default();
+    parse_query(query, |key, value| {
+        match (key, value.as_deref()) {
+            (_, Some("")) => return None,
+            ("tier", None) => scope.tier = true,
+            ("id", None) => scope.is_id = true,
+            ("endpoint", Some(addr)) => found.endpoint = Some(addr.parse().ok()?),
+            ("address", Some(addr)) => found.address = Some(addr.parse().ok()?),
+            ("user", Some(name)) => found.user = Some(beginning(name, NAME_BYTES).to_owned()),
+            ("cn", Some(name)) => found.common_name = Some(beginning(name, NAME_BYTES).to_owned()),
+            ("listener", Some(name)) => found.listener = Some(name.to_owned()),
+            ("pool", Some(name)) => found.pool = Some(name.to_owned()),
+            ("idle_over", Some(span)) => found.idle_over = Some(parse_duration(span)?),
+            ("sort", Some(name)) => found.sort = SORTS.iter().find(|sort| sort.0 == name)?.1,
+            ("limit", Some(limit)) => {
+                found.limit = limit.parse().ok().filter(|n| (1..=LIMIT_MAX).contains(n))?;
+            }
+            ("cursor", Some(cursor)) => {
+                let (worker, index) = cursor.split_once('.')?;
+                found.cursor = (worker.parse().ok()?, index.parse().ok()?);
+            }
+            _ => return None,
+        }
+        Some(())
+    })?;
+    let without_filters =
+        ClientQuery { sort: found.sort, limit: found.limit, ..ClientQuery::default() };
+    if found.sort == ClientSort::Connects && found != without_filters {
+        return Err("sort=connects with a filter of open connections");
+    }
+    Ok((scope, found))
+}
+
+/// Connections per second, at least 1.
+pub(crate) fn rate_of(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|rate| *rate > 0)
+}
+
+/// Parses the query of a kick: `rate=N`, `id`. `None`: it is invalid.
+pub(crate) fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
+    let (mut scope, mut rate) = (QueryScope::default(), None);
+    parse_query(query, |key, value| {
+        match (key, value) {
+            ("id", None) => scope.is_id = true,
+            ("rate", Some(text)) => rate = Some(rate_of(&text)?),
+            _ => return None,
+        }
+        Some(())
+    })
+    .ok()?;
+    Some((scope, rate))
+}
+
+/// `GET /api/v1/clients` of one instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct ClientsView {
+    /// The matching connections.
+    pub clients: Vec<ClientView>,
+    /// Pass it with the next request to continue; none at the end.
+    pub cursor: Option<String>,
+    /// The list was cut by the limit or the maximum size of a response.
+    pub is_cut: bool,
+    /// Sources refused in the last ten minutes, the latest first, for queries about an address.
+    pub refused: Vec<RefusalView>,
+    /// Who connected most often in the last ten minutes, for `sort=connects`.
+    pub busiest: Vec<BusiestView>,
+}
+
+/// Maximum number of refused sources in a response.
+pub const REFUSED_MAX: usize = 50;
+
+/// An IPv4 address or an IPv6 /64 that was refused by a ban, a list, a limit or a pool's admission.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RefusalView {
+    /// The instance that refused it.
+    pub instance: String,
+    /// The last address refused.
+    pub address: IpAddr,
+    /// The listener that refused it last.
+    pub listener: String,
+    /// The latest reason, as in the access log.
+    pub reason: &'static str,
+    /// Number of refusals.
+    pub count: u32,
+    /// Seconds since the first refusal.
+    pub first_ago_s: u64,
+    /// Seconds since the last refusal.
+    pub last_ago_s: u64,
+    /// The ban that applies to it now.
+    pub ban: Option<String>,
+}
+
+/// Serializes the view and drops entries from the end until it fits. `None`: it never does.
+pub(crate) fn fitted(mut view: ClientsView, bytes_max: usize) -> Option<String> {
+    loop {
+        let text = serde_json::to_string(&view).ok()?;
+        if text.len() <= bytes_max {
+            return Some(text);
+        }
+        let fits = view.clients.len() * bytes_max / text.len();
+        if !view.busiest.is_empty() {
+            view.busiest.truncate(view.busiest.len() * 3 / 4);
+        } else if view.clients.is_empty() {
+            view.refused.pop()?;
+        }
+        view.clients.truncate(fits.min(view.clients.len().saturating_sub(1)));
+        view.is_cut = true;
+    }
+}
+
+/// One connection.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct ClientView {
+    /// The instance that serves it.
+    pub instance: String,
+    /// Empty before its CONNECT, and when the broker assigns the client id.
+    pub client_id: String,
+    /// Its source address.
+    pub address: SocketAddr,
+    /// The user name of its CONNECT.
+    pub user: Option<String>,
+    /// The common name of its certificate.
+    pub common_name: Option<String>,
+    /// The server name (SNI) that it requested.
+    pub server_name: Option<String>,
+    /// "3.1", "3.1.1", "5.0"; none before its CONNECT, and for `tcp`.
+    pub protocol: Option<&'static str>,
+    /// "kept" if its session outlives the connection, else "clean".
+    pub session: Option<&'static str>,
+    /// Its will: "none", "immediate" if the broker publishes it as soon as the connection is lost, else "delayed". "unknown" for a
+    /// connection that was taken over from an earlier release.
+    pub will: Option<&'static str>,
+    /// "TLSv1.3", or none.
+    pub tls: Option<&'static str>,
+    /// The listener that accepted it.
+    pub listener: String,
+    /// The pool it belongs to.
+    pub pool: String,
+    /// The rule of the listener that chose the pool.
+    pub rule: Option<String>,
+    /// The pool that it would belong to, and whose fallback serves it.
+    pub instead_of: Option<String>,
+    /// The broker that serves it or refused it.
+    pub endpoint: Option<SocketAddr>,
+    /// Why this broker: the policy's reason, the connections it had, and the mean of all brokers.
+    pub why: Option<String>,
+    /// Brokers that failed before, with the error.
+    pub tried: Vec<String>,
+    /// Return code of the CONNACK that refused it.
+    pub connack: Option<u8>,
+    /// Milliseconds from its CONNECT to the broker's CONNACK.
+    pub join_ms: u32,
+    /// Seconds since accept, or until it ended.
+    pub age_s: u64,
+    /// Application bytes received from the client.
+    pub from_client_bytes: u64,
+    /// Application bytes sent to the client.
+    pub to_client_bytes: u64,
+    /// Bytes in both directions, per second of its lifetime.
+    pub bytes_per_s: u64,
+    /// Seconds since the last data from the client or the broker.
+    pub quiet_s: u64,
+    /// Keep Alive of its CONNECT; 0 for none.
+    pub keep_alive_s: u16,
+    /// Another client that uses the same client id, so that the broker disconnects each in turn.
+    pub rival: Option<String>,
+    /// How it ended; none while it is open.
+    pub ended: Option<EndView>,
+}
+
+/// Maximum size of the clients in a response. Ten thousand usual ones fit. Client ids of control characters, which JSON escapes with six
+/// bytes each, would take twice as much.
+pub const CLIENTS_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+impl ClientView {
+    /// Approximate size in a response. Strings that the client chose are counted as JSON escapes them; the rest is bounded.
+    pub fn response_bytes(&self) -> usize {
+        const REST: usize = 800;
+        let escaped_len = |byte: u8| match byte {
+            b'"' | b'\\' => 2,
+            0..=0x1f => 6,
+            _ => 1,
+        };
+        let client_texts = [&self.user, &self.common_name, &self.server_name];
+        let client_texts = client_texts.into_iter().flatten().chain([&self.client_id]);
+        REST + client_texts.flat_map(|text| text.bytes()).map(escaped_len).sum::<usize>()
+    }
+}
+
+/// How a connection ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct EndView {
+    /// Seconds until its broker publishes its will, unless it comes back before; none if no will is held.
+    pub will_in_s: Option<u64>,
+    /// The close reason of the access log.
+    pub reason: &'static str,
+    /// The underlying error.
+    pub error: Option<String>,
+    /// Seconds since then.
+    pub ago_s: u64,
+}
+
+/// Appends the clients of other members in the requested order, and lists which members replied.
+pub(crate) fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQuery) -> Value {
+    busiest::merge(&mut own, others, query.limit);
+    let mut members = Vec::new();
+    let mut has_more = own["cursor"].is_string() || own["is_cut"] == true;
+    for other in others {
+        has_more |= other.response.as_ref().is_some_and(|response| response["cursor"].is_string());
+        members.push(other.list("clients").1);
+        // Earlier releases do not send refusals.
+        for key in ["clients", "refused"] {
+            if let Some(all) = own[key].as_array_mut() {
+                all.extend_from_slice(other.list(key).0);
+            }
+        }
+    }
+    if let Some(refused) = own["refused"].as_array_mut() {
+        refused.sort_by_key(|refusal| refusal["last_ago_s"].as_u64());
+    }
+    if let Some(all) = own["clients"].as_array_mut() {
+        let number = |client: &Value, key: &str| client[key].as_u64().unwrap_or(0);
+        match query.sort {
+            ClientSort::None | ClientSort::Connects => {
+                all.sort_by_key(|client| client["ended"]["ago_s"].as_u64());
+            }
+            ClientSort::Bytes => all.sort_by_key(|client| {
+                Reverse(number(client, "from_client_bytes") + number(client, "to_client_bytes"))
+            }),
+            ClientSort::Age => all.sort_by_key(|client| Reverse(number(client, "age_s"))),
+            ClientSort::Rate => all.sort_by_key(|client| Reverse(number(client, "bytes_per_s"))),
+        }
+        has_more |= all.len() > query.limit;
+        all.truncate(query.limit);
+    }
+    // A cursor is valid on one instance only.
+    own["cursor"] = Value::Null;
+    own["is_cut"] = has_more.into();
+    own["members"] = members.into();
+    own
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_query_with_any_invalid_part_is_rejected() {
+        let (scope, query) =
+            parse("tier&endpoint=10.0.0.1:1883&sort=rate&limit=5&idle_over=1h&cn=a%20b").unwrap();
+        assert!(scope.tier);
+        assert_eq!(query.common_name.as_deref(), Some("a b"));
+        assert_eq!((query.sort, query.limit), (ClientSort::Rate, 5));
+        assert_eq!(parse("cursor=1.77").unwrap().1.cursor, (1, 77));
+        for bad in [
+            "endpoint=10.0.0.1",
+            "limit=0",
+            "limit=10001",
+            "sort=size",
+            "user",
+            "user=",
+            "usr=a",
+            "cursor=1",
+            "idle_over=5",
+        ] {
+            assert_eq!(parse(bad), Err(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn strings_of_a_client_are_counted_with_their_json_escapes() {
+        let mut client = ClientView {
+            client_id: String::new(),
+            tls: Some("TLSv1.3"),
+            endpoint: Some(([127, 0, 0, 1], 1883).into()),
+            why: Some("least_connections: 12 connections there, 12.3 on average".into()),
+            from_client_bytes: 1 << 40,
+            to_client_bytes: 1 << 40,
+            bytes_per_s: 1 << 20,
+            ..crate::admin::tests::client()
+        };
+        let json_len = |client: &ClientView| serde_json::to_string_pretty(client).unwrap().len();
+        let short = json_len(&client);
+        assert!(client.response_bytes() >= short, "{short}");
+        let counted = client.response_bytes();
+        client.client_id = "\u{1}\"\\\u{e9}a\u{7f}".into();
+        client.user = Some("\u{1f}".into());
+        // `user` was null before.
+        let more = json_len(&client) - short + "null".len() - "\"\"".len();
+        assert_eq!(client.response_bytes() - counted, more);
+    }
+
+    #[test]
+    fn responses_are_merged_and_unresponsive_members_are_named() {
+        let client = |id: &str, bytes: u64| json!({ "client_id": id, "from_client_bytes": bytes, "to_client_bytes": 1 });
+        let own = json!({ "clients": [client("a", 5)], "cursor": null });
+        let others = [
+            MemberResponse {
+                member: "lb-2".into(),
+                response: Some(json!({ "clients": [client("b", 9), client("c", 1)] })),
+            },
+            MemberResponse { member: "lb-3".into(), response: None },
+        ];
+        let query = ClientQuery { sort: ClientSort::Bytes, limit: 2, ..ClientQuery::default() };
+        let all = merge(own, &others, &query);
+        let ids: Vec<_> =
+            all["clients"].as_array().unwrap().iter().map(|client| &client["client_id"]).collect();
+        assert_eq!(ids, ["b", "a"]);
+        assert_eq!(
+            all["members"][1],
+            json!({ "member": "lb-3", "answered": false, "is_cut": false })
+        );
+    }
+}

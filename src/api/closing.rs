@@ -1,0 +1,88 @@
+//! `GET /api/v1/closing`: the jobs that close connections on purpose.
+
+use serde::{Deserialize, Serialize};
+use tidegate_tier::endpoint::EndpointId;
+
+/// A job on one instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobView {
+    /// The instance.
+    pub instance: String,
+    /// Why it closes, such as "empty".
+    pub cause: String,
+    /// The pool, if it is limited to one.
+    pub pool: Option<String>,
+    /// The broker, or the clients that an operator has named.
+    pub target: Option<String>,
+    /// The close reason of its connections.
+    pub reason: String,
+    /// What it does now, such as "closing".
+    pub phase: String,
+    /// The most connections that it closes per second, over the tier.
+    pub rate: u32,
+    /// Connections that this instance has yet to close.
+    pub left: usize,
+    /// Connections that it has closed.
+    pub closed: usize,
+    /// Seconds since it was requested.
+    pub age_s: u64,
+}
+
+/// The clients with kept sessions that one instance has closed to empty a broker, and that are not back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionsView {
+    /// The instance.
+    pub instance: String,
+    /// The broker.
+    pub endpoint: EndpointId,
+    /// Those that were closed less than `goodbye.hold` ago.
+    pub awaited: usize,
+    /// The others.
+    pub overdue: usize,
+}
+
+/// A member, for a command that waits until a broker is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClosingMemberView {
+    /// Its name.
+    pub member: String,
+    /// Its state, as in the list of members.
+    pub state: String,
+    /// Its jobs are in the response.
+    pub answered: bool,
+    /// Some of them were left out.
+    pub is_cut: bool,
+    /// It is known to have a release that answers this query.
+    pub reports_jobs: bool,
+    /// The drained brokers to which it has connections, or had when it fell silent.
+    pub uses: Vec<EndpointId>,
+}
+
+/// What is under way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClosingView {
+    /// The jobs.
+    pub jobs: Vec<JobView>,
+    /// For drained brokers, where there are any.
+    pub sessions: Vec<SessionsView>,
+    /// Jobs were left out, because the response to another member is limited.
+    pub is_cut: bool,
+    /// With `?tier`: all members, this one first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<ClosingMemberView>,
+}
+
+/// Serializes the response to another member. If it is too long, drops the last jobs.
+pub(crate) fn fitted(mut view: ClosingView, bytes_max: usize) -> Option<String> {
+    loop {
+        let text = serde_json::to_string(&view).ok()?;
+        if text.len() <= bytes_max {
+            return Some(text);
+        }
+        view.jobs.truncate(view.jobs.len().checked_sub(1)? * 3 / 4);
+        view.is_cut = true;
+    }
+}

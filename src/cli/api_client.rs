@@ -1,0 +1,479 @@
+//! HTTP client of the admin API, for the commands that query a running instance. Blocking, with one deadline and a size limit per request.
+//! Only plain http: the token is sent unencrypted, so use it on loopback or through a tunnel.
+
+use crate::api::client_query::{ID_BYTES, beginning};
+use crate::api::clients::client_path;
+use crate::api::closing::ClosingView;
+use crate::api::route::{FORCE, NO_SUCH_PATH};
+use crate::api::url::encoded;
+use crate::secret::Secret;
+use crate::units::format_duration;
+use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue};
+use hyper::{Method, Request, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use std::borrow::Cow;
+use std::future::pending;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+use tidegate_tier::orders::resolve::OrderRequest;
+use tidegate_wire::network::Network;
+use tokio::net::TcpStream;
+
+/// From the DNS lookup to the last byte of the response.
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Size limit of a response: 100 endpoints take about 60 KB.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// Not the URL of an admin API.
+    #[error("{0:?} is not the url of an admin api; write http://HOST:PORT")]
+    Url(String),
+    /// The URL has the scheme https.
+    #[error("{0:?}: the admin api only supports http; use the loopback address or a tunnel")]
+    Scheme(String),
+    /// The token contains characters that are not allowed in a header.
+    #[error("the token contains characters that cannot be sent in a header")]
+    Token,
+    /// The TCP connection failed.
+    #[error(
+        "cannot connect to {authority}; is an instance running, with its admin api there? (--admin URL asks another)"
+    )]
+    Connect {
+        /// Host and port.
+        authority: String,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The connection broke, or the peer does not speak HTTP.
+    #[error("no answer from {authority}")]
+    Exchange {
+        /// Host and port.
+        authority: String,
+        /// The cause.
+        #[source]
+        source: hyper::Error,
+    },
+    /// The response took too long.
+    #[error("no answer from {0} within {DEADLINE:?}")]
+    Deadline(String),
+    /// The response exceeds the size limit.
+    #[error("the response of {0} is too long")]
+    TooLong(String),
+    /// 401 to a request without a token.
+    #[error("{0} requires a token; give it with --token-file")]
+    Unauthorized(String),
+    /// 401 to a token.
+    #[error(
+        "the token was refused by {0}; --token-file has to be the admin.token_file of that instance"
+    )]
+    TokenRefused(String),
+    /// The instance does not know the path. During an upgrade, commands and instances of different releases meet.
+    #[error(
+        "{0} does not know this command: the instance there runs another release than this tidegate; `tidegate status` and `tidegate version` name the two"
+    )]
+    OtherRelease(String),
+    /// Any other error status, with the message of the server.
+    #[error("{message} ({status})")]
+    Refused {
+        /// The HTTP status.
+        status: u16,
+        /// The server's explanation and hints.
+        message: String,
+    },
+    /// The response is not JSON, so this is not the admin API of tidegate.
+    #[error("the response of {0} is not json")]
+    NotJson(String),
+    /// The runtime could not be built: the process lacks a resource.
+    #[error("cannot start a runtime")]
+    Runtime(#[source] io::Error),
+}
+
+impl ClientError {
+    /// Whether a retry may succeed: the instance may be restarting or handing over to a new process.
+    pub const fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Connect { .. }
+                | Self::Exchange { .. }
+                | Self::Deadline(_)
+                | Self::Refused { status: 503, .. }
+        )
+    }
+}
+
+/// One admin API.
+#[derive(Clone, Debug)]
+pub struct Client {
+    host: String,
+    port: u16,
+    authority: String,
+    token: Option<Secret>,
+}
+
+impl Client {
+    /// A client of `http://HOST:PORT`; the scheme may be left out.
+    pub fn new(url: &str, token: Option<Secret>) -> Result<Self, ClientError> {
+        let bad = || ClientError::Url(url.to_owned());
+        let full = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        let uri: Uri = full.parse().map_err(|_| bad())?;
+        if uri.scheme_str() != Some("http") {
+            return Err(ClientError::Scheme(url.to_owned()));
+        }
+        let authority = uri.authority().ok_or_else(bad)?;
+        if authority.as_str().contains('@')
+            || !matches!(uri.path(), "" | "/")
+            || uri.query().is_some()
+        {
+            return Err(bad());
+        }
+        let port = if authority.as_str().ends_with(authority.host()) {
+            80
+        } else {
+            authority.port_u16().ok_or_else(bad)?
+        };
+        // The resolver expects an IPv6 address without brackets.
+        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
+        if host.is_empty() {
+            return Err(bad());
+        }
+        Ok(Self { host, port, authority: authority.as_str().to_owned(), token })
+    }
+
+    /// The status, or the part of it in `GET /readyz` where a token is required and there is none: health checks have none.
+    pub fn status_or_readiness(&self) -> Result<Value, ClientError> {
+        match self.get("/api/v1/status") {
+            Err(ClientError::Unauthorized(_)) => self.get("/readyz"),
+            response => response,
+        }
+    }
+
+    /// `GET /api/v1/pools/NAME`
+    pub fn pool(&self, name: &str) -> Result<Value, ClientError> {
+        self.get(&format!("/api/v1/pools/{}", encoded(name)))
+    }
+
+    /// `GET /api/v1/clients` with these query keys; `tier` queries all members.
+    pub fn clients(&self, tier: bool, query: &[(&str, String)]) -> Result<Value, ClientError> {
+        let tier = ("tier", tier.then(String::new));
+        let query = query.iter().map(|(key, value)| (*key, Some(value.clone())));
+        self.get(&target("/api/v1/clients", [tier].into_iter().chain(query)))
+    }
+
+    /// `GET /api/v1/clients/ID` of all members. `is_id`: `selector` is a client id, even if it looks like an address.
+    pub fn client(&self, selector: &str, is_id: bool) -> Result<Value, ClientError> {
+        self.get(&client_path(selector, is_id))
+    }
+
+    /// `POST /api/v1/clients/ID/kick`
+    pub fn kick(
+        &self,
+        selector: &str,
+        is_id: bool,
+        rate: Option<u32>,
+    ) -> Result<Value, ClientError> {
+        let selector = encoded(beginning(selector, ID_BYTES));
+        let query = [("id", is_id.then(String::new)), ("rate", rate.map(|rate| rate.to_string()))];
+        self.request(Method::POST, &target(&format!("/api/v1/clients/{selector}/kick"), query))
+    }
+
+    /// `GET /api/v1/events` of all members, from `since` (Unix milliseconds).
+    pub fn events(&self, limit: usize, since: u64) -> Result<Value, ClientError> {
+        self.get(&format!("/api/v1/events?tier&limit={limit}&since={since}"))
+    }
+
+    /// `POST /api/v1/log/LEVEL`
+    pub fn log(&self, level: &str, module: Option<&str>) -> Result<Value, ClientError> {
+        let path = format!("/api/v1/log/{}", encoded(level));
+        self.request(Method::POST, &target(&path, [("module", module.map(str::to_owned))]))
+    }
+
+    /// `GET` of a path with its query.
+    pub fn get(&self, path: &str) -> Result<Value, ClientError> {
+        self.request(Method::GET, path)
+    }
+
+    /// `GET /metrics` as text.
+    pub fn metrics(&self) -> Result<String, ClientError> {
+        let (status, body) = self.fetch(Method::GET, "/metrics")?;
+        if status.is_success() {
+            return Ok(String::from_utf8_lossy(&body).into_owned());
+        }
+        self.parse_response(status, &body).map(|response| response.to_string())
+    }
+
+    /// `POST /api/v1/reload`. A file with errors is a normal response. `check`: only report the changes.
+    pub fn reload(&self, check: bool) -> Result<Value, ClientError> {
+        let query = if check { "?check" } else { "" };
+        self.request(Method::POST, &format!("/api/v1/reload{query}"))
+    }
+
+    /// `POST /api/v1/bans`
+    pub fn ban(
+        &self,
+        network: Network,
+        lasts: Option<Duration>,
+        reason: &str,
+    ) -> Result<Value, ClientError> {
+        let query = [
+            ("cidr", Some(network.to_string())),
+            ("for", lasts.map(format_duration)),
+            ("reason", Some(reason.to_owned()).filter(|reason| !reason.is_empty())),
+        ];
+        self.request(Method::POST, &target("/api/v1/bans", query))
+    }
+
+    /// `DELETE /api/v1/bans/CIDR`
+    pub fn unban(&self, network: Network) -> Result<Value, ClientError> {
+        let cidr = network.to_string();
+        self.request(Method::DELETE, &format!("/api/v1/bans/{}", encoded(&cidr)))
+    }
+
+    /// Applies or revokes an override of an endpoint, in one pool or in all that have it.
+    pub fn order(&self, order: &OrderRequest<'_>) -> Result<Value, ClientError> {
+        let (verb, value) = order.action.command(order.on);
+        self.endpoint(verb, ("value", value), order)
+    }
+
+    /// Drains an endpoint and closes its clients, at most `rate` a second.
+    pub fn empty(&self, drain: &OrderRequest<'_>, rate: Option<u32>) -> Result<Value, ClientError> {
+        self.endpoint("empty", ("rate", rate.map(|rate| rate.to_string())), drain)
+    }
+
+    /// The jobs that close connections, on all members.
+    pub fn closing(&self) -> Result<ClosingView, ClientError> {
+        let response = self.get("/api/v1/closing?tier")?;
+        serde_json::from_value(response).map_err(|_| ClientError::NotJson(self.authority.clone()))
+    }
+
+    /// `POST /api/v1/pools/NAME/level`. `options`: of the query, such as `rules`.
+    pub fn level(
+        &self,
+        pool: &str,
+        rate: Option<u32>,
+        options: &[&str],
+    ) -> Result<Value, ClientError> {
+        let rate = ("rate", rate.map(|rate| rate.to_string()));
+        let query = options.iter().map(|option| (*option, Some(String::new()))).chain([rate]);
+        let path = format!("/api/v1/pools/{}/level", encoded(pool));
+        self.request(Method::POST, &target(&path, query))
+    }
+
+    fn endpoint(
+        &self,
+        verb: &str,
+        (key, value): (&str, Option<String>),
+        order: &OrderRequest<'_>,
+    ) -> Result<Value, ClientError> {
+        let path = format!("/api/v1/endpoints/{}/{verb}", encoded(order.endpoint));
+        let query = [
+            (key, value),
+            ("pool", order.pool.map(str::to_owned)),
+            ("for", order.lasts.map(format_duration)),
+            ("reason", Some(order.reason.to_owned()).filter(|reason| !reason.is_empty())),
+            ("force", order.force.then(String::new)),
+        ];
+        self.request(Method::POST, &target(&path, query))
+    }
+
+    fn request(&self, method: Method, path: &str) -> Result<Value, ClientError> {
+        let (status, body) = self.fetch(method, path)?;
+        self.parse_response(status, &body)
+    }
+
+    fn fetch(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .enable_time()
+            .build()
+            .map_err(ClientError::Runtime)?;
+        let exchange = async { tokio::time::timeout(DEADLINE, self.exchange(method, path)).await };
+        let outcome = runtime.block_on(exchange);
+        // A DNS lookup without a reply blocks a thread of the runtime; the command must not wait for it.
+        runtime.shutdown_background();
+        outcome.map_err(|_elapsed| ClientError::Deadline(self.authority.clone()))?
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Result<(StatusCode, Bytes), ClientError> {
+        let stream = TcpStream::connect((self.host.as_str(), self.port))
+            .await
+            .map_err(|source| ClientError::Connect { authority: self.authority.clone(), source })?;
+        let broken = |source| ClientError::Exchange { authority: self.authority.clone(), source };
+        let mut request = Request::new(Empty::<Bytes>::new());
+        *request.method_mut() = method;
+        *request.uri_mut() =
+            path.parse().map_err(|_| ClientError::Url(format!("{}{path}", self.authority)))?;
+        let host = HeaderValue::from_str(&self.authority)
+            .map_err(|_| ClientError::Url(self.authority.clone()))?;
+        request.headers_mut().insert(HOST, host);
+        request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
+        if let Some(token) = &self.token {
+            let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose()))
+                .map_err(|_| ClientError::Token)?;
+            value.set_sensitive(true);
+            request.headers_mut().insert(AUTHORIZATION, value);
+        }
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        let mut exchange = pin!(async {
+            let response = sender.send_request(request).await.map_err(broken)?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+            let body = body.map_err(|error| match error.downcast::<hyper::Error>() {
+                Ok(source) => broken(*source),
+                Err(other) => {
+                    debug_assert!(other.is::<LengthLimitError>());
+                    ClientError::TooLong(self.authority.clone())
+                }
+            })?;
+            Ok((status, body.to_bytes()))
+        });
+        let mut driver = pin!(async {
+            // The exchange gets the same error with a better message. The end of the connection must not end the exchange.
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "admin connection ended");
+            }
+            pending::<()>().await;
+        });
+        tokio::select! {
+            outcome = &mut exchange => outcome,
+            () = &mut driver => pending().await,
+        }
+    }
+
+    fn parse_response(&self, status: StatusCode, body: &[u8]) -> Result<Value, ClientError> {
+        if status == StatusCode::UNAUTHORIZED {
+            return Err(match self.token {
+                None => ClientError::Unauthorized(self.authority.clone()),
+                Some(_) => ClientError::TokenRefused(self.authority.clone()),
+            });
+        }
+        let value: Option<Value> = serde_json::from_slice(body).ok();
+        let is_not_ready = value.as_ref().is_some_and(|value| value["ready"] == false);
+        if status.is_success() || status == StatusCode::UNPROCESSABLE_ENTITY || is_not_ready {
+            return value.ok_or_else(|| ClientError::NotJson(self.authority.clone()));
+        }
+        let server_message = value.as_ref().and_then(|value| value["error"].as_str());
+        if (status, server_message) == (StatusCode::NOT_FOUND, Some(NO_SUCH_PATH)) {
+            return Err(ClientError::OtherRelease(self.authority.clone()));
+        }
+        let mut message = server_message.unwrap_or("the request was refused").to_owned();
+        let hints = value.as_ref().and_then(|value| value["try"].as_array());
+        let hints: Vec<_> = hints
+            .into_iter()
+            .flatten()
+            .filter_map(|hint| hint.as_str())
+            .map(as_a_command)
+            .collect();
+        if !hints.is_empty() {
+            message.push_str("; try ");
+            message.push_str(&hints.join(", "));
+        }
+        Err(ClientError::Refused { status: status.as_u16(), message })
+    }
+}
+
+/// Builds a request target. A key without a value is left out; one with an empty value is written as a flag.
+fn target<'k>(path: &str, query: impl IntoIterator<Item = (&'k str, Option<String>)>) -> String {
+    let pair = |(key, value): (&str, Option<String>)| match value?.as_str() {
+        "" => Some(key.to_owned()),
+        value => Some(format!("{key}={}", encoded(value))),
+    };
+    let query: Vec<_> = query.into_iter().filter_map(pair).collect();
+    format!("{path}?{}", query.join("&")).trim_end_matches('?').to_owned()
+}
+
+/// Translates a hint of the API to the command line where there is an equivalent.
+fn as_a_command(hint: &str) -> Cow<'_, str> {
+    if hint == FORCE {
+        return "--force".into();
+    }
+    match hint.strip_prefix("GET /api/v1/") {
+        Some(command @ ("bans" | "members" | "pools" | "status")) => {
+            format!("tidegate {command}").into()
+        }
+        _ => hint.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_read_with_and_without_scheme() {
+        for (url, host, port) in [
+            ("http://127.0.0.1:9090", "127.0.0.1", 9090),
+            ("127.0.0.1:9090", "127.0.0.1", 9090),
+            ("http://lb-1.example:9090/", "lb-1.example", 9090),
+            ("http://[::1]:9090", "::1", 9090),
+            ("http://lb-1.example", "lb-1.example", 80),
+        ] {
+            let client = Client::new(url, None).unwrap();
+            assert_eq!((client.host.as_str(), client.port), (host, port), "{url}");
+        }
+    }
+
+    #[test]
+    fn urls_that_cannot_work_are_refused_with_a_reason() {
+        assert!(matches!(Client::new("https://a:1", None), Err(ClientError::Scheme(_))));
+        assert!(matches!(Client::new("ftp://a:1", None), Err(ClientError::Scheme(_))));
+        for url in
+            ["", "http://", "http://a:b", "http://a:99999", "http://u@a:1", "http://a:1/x", "a b"]
+        {
+            let error = Client::new(url, None).unwrap_err();
+            assert!(matches!(error, ClientError::Url(_)), "{url}: {error:?}");
+        }
+    }
+
+    #[test]
+    fn encoding_leaves_nothing_that_has_a_meaning_in_a_path() {
+        assert_eq!(encoded("[::1]:1883"), "%5B%3A%3A1%5D%3A1883");
+        assert_eq!(encoded("a/b?c&d é"), "a%2Fb%3Fc%26d%20%C3%A9");
+    }
+
+    #[test]
+    fn a_refusal_has_the_message_of_the_server() {
+        let client = Client::new("127.0.0.1:9090", None).unwrap();
+        let body = br#"{"error": "no pool of this name", "try": ["emqx", "other"]}"#;
+        let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
+        assert_eq!(error.to_string(), "no pool of this name; try emqx, other (404)");
+        let body = br#"{"error": "there is no endpoint x", "try": ["10.0.0.1:1883", "GET /api/v1/pools"]}"#;
+        let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "there is no endpoint x; try 10.0.0.1:1883, tidegate pools (404)"
+        );
+        let body =
+            br#"{"error": "no such path", "try": ["GET /api/v1/pools", "GET /api/v1/status"]}"#;
+        let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
+        assert!(error.to_string().contains("another release"), "{error}");
+        let body = br#"{"error": "it is the last one", "try": ["?force"]}"#;
+        let error = client.parse_response(StatusCode::CONFLICT, body).unwrap_err();
+        assert_eq!(error.to_string(), "it is the last one; try --force (409)");
+        let error = client.parse_response(StatusCode::BAD_GATEWAY, b"<html>").unwrap_err();
+        assert_eq!(error.to_string(), "the request was refused (502)");
+        let refused = |token: Option<&str>| {
+            let token = token.map(|token| Secret::new(token.to_owned()));
+            let client = Client::new("127.0.0.1:9090", token).unwrap();
+            let error = client.parse_response(StatusCode::UNAUTHORIZED, b"{}").unwrap_err();
+            error.to_string()
+        };
+        assert!(refused(None).contains("requires a token; give it"));
+        assert!(refused(Some("wrong")).starts_with("the token was refused by 127.0.0.1:9090"));
+        let error = client.parse_response(StatusCode::OK, b"<html>").unwrap_err();
+        assert!(matches!(error, ClientError::NotJson(_)));
+    }
+}

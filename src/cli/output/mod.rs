@@ -1,0 +1,19 @@
+//! Formats the responses of the admin API for the terminal.
+
+mod cell;
+mod clients;
+mod columns;
+mod levelling;
+mod tables;
+
+pub(crate) use cell::{plain, span};
+pub(crate) use clients::{
+    PrintedEvents, busiest_table, bytes, client_reports, clients_table, clock, event_lines,
+    kick_lines,
+};
+pub(crate) use columns::{TableStyle, Width};
+pub(crate) use levelling::{level_line, reassigned_line};
+pub(crate) use tables::{
+    ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, mistakes_of,
+    pools_table, reload_lines, status_table,
+};

@@ -1,0 +1,164 @@
+//! The log: levels, formats and the thread that writes to standard output.
+
+mod fields;
+pub mod journal;
+pub mod limiter;
+pub(crate) mod recorder;
+
+use fields::QuotedFields;
+use recorder::EventRecorder;
+use std::any::Any;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::sync::OnceLock;
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::layer::{Layer, SubscriberExt as _};
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Registry, reload};
+
+/// `log.format`
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One object per line.
+    Json,
+}
+
+/// Lines that may wait for a slow output. Further ones are dropped, because a stuck terminal must not stop a worker.
+const QUEUE_LINES: usize = 32 * 1024;
+
+type FormatLayer = Box<dyn Layer<Registry> + Send + Sync>;
+
+/// The changeable parts of the global subscriber.
+struct Controls {
+    filter: reload::Handle<EnvFilter, Registry>,
+    format: reload::Handle<FormatLayer, Registry>,
+    writer: NonBlocking,
+}
+
+/// Empty if the process has another subscriber.
+static CONTROLS: OnceLock<Controls> = OnceLock::new();
+
+/// Installs the global subscriber, unless the process has one already (tests, the demo). Dropping the guard flushes the log.
+pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
+    let (writer, guard) = NonBlockingBuilder::default()
+        .buffered_lines_limit(QUEUE_LINES)
+        .lossy(true)
+        .thread_name("tidegate-log")
+        .finish(std::io::stdout());
+    let (format, format_handle) = reload::Layer::new(format(lines, &writer));
+    let (filter, filter_handle) = reload::Layer::new(filter(level));
+    let lines = format.with_filter(filter);
+    let recorder = EventRecorder.with_filter(filter_fn(recorder::is_recorded));
+    // `Err`: there is a subscriber already, and it stays.
+    if Registry::default().with(lines).with(recorder).try_init().is_ok() {
+        let controls = Controls { filter: filter_handle, format: format_handle, writer };
+        // This can only happen once, because there is one global subscriber.
+        let _first = CONTROLS.set(controls);
+    }
+    guard
+}
+
+/// Sets the level of one module or of all, until the next reload.
+///
+/// # Errors
+/// The level or module is invalid, or the process has another subscriber.
+pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), String> {
+    let controls = CONTROLS.get().ok_or("the log is that of another program")?;
+    let level = level.to_ascii_lowercase();
+    let known = ["error", "warn", "info", "debug", "trace", "off"];
+    if !known.contains(&level.as_str()) {
+        return Err(format!("{level:?} is no level; one of {}", known.join(", ")));
+    }
+    let directives = match module {
+        None => directives(&level).to_owned(),
+        Some(module) => {
+            let now = controls.filter.with_current(ToString::to_string).unwrap_or_default();
+            format!("{now},{module}={level}")
+        }
+    };
+    let filter = EnvFilter::try_new(&directives).map_err(|error| error.to_string())?;
+    // This only fails when the subscriber is gone.
+    controls.filter.reload(filter).ok();
+    Ok(())
+}
+
+pub(crate) fn change(level: &str, lines: LogFormat) {
+    let Some(controls) = CONTROLS.get() else {
+        return;
+    };
+    let format = format(lines, &controls.writer);
+    // These only fail when the subscriber is gone.
+    controls.filter.reload(filter(level)).ok();
+    controls.format.reload(format).ok();
+}
+
+fn format(format: LogFormat, writer: &NonBlocking) -> FormatLayer {
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer.clone()).with_ansi(false);
+    match format {
+        LogFormat::Text => lines.fmt_fields(QuotedFields).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    }
+}
+
+fn filter(level: &str) -> EnvFilter {
+    EnvFilter::try_new(directives(level)).unwrap_or_else(|_invalid| EnvFilter::new("info"))
+}
+
+/// Logs panics like other errors. The standard library's hook writes to stderr on the panicking thread, and would block a worker forever if
+/// stderr is a pipe that is not read.
+pub(crate) fn log_panics() {
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = std::thread::current();
+        let location = panic.location().map(ToString::to_string);
+        let backtrace = Backtrace::capture();
+        tracing::error!(
+            thread = thread.name().unwrap_or("unnamed"),
+            location = location.as_deref().unwrap_or("unknown"),
+            message = message(panic.payload()),
+            backtrace = (backtrace.status() == BacktraceStatus::Captured)
+                .then(|| tracing::field::display(&backtrace)),
+            "internal error: task panicked"
+        );
+    }));
+}
+
+fn message(payload: &dyn Any) -> &str {
+    let formatted = || payload.downcast_ref::<String>().map(String::as_str);
+    let text = payload.downcast_ref::<&str>().copied();
+    text.or_else(formatted).unwrap_or("no message")
+}
+
+/// The filter for `log.level`. A plain `debug` or `trace` only applies to tidegate: its dependencies log whole DNS messages and every round
+/// of gossip. To see these, name the modules.
+fn directives(level: &str) -> &str {
+    match level.trim() {
+        "debug" => "info,tidegate=debug",
+        "trace" => "info,tidegate=trace",
+        others => others,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::log::*;
+    use tracing_subscriber::filter::LevelFilter;
+
+    #[test]
+    fn a_single_level_applies_to_tidegate_and_a_list_is_used_unchanged() {
+        for (level, expected) in [
+            ("debug", "tidegate=debug,info"),
+            (" trace ", "tidegate=trace,info"),
+            ("warn", "warn"),
+            ("off", "off"),
+            ("debug,tidegate=debug", "tidegate=debug,debug"),
+            ("info,hickory_proto=debug", "hickory_proto=debug,info"),
+        ] {
+            let filter = EnvFilter::try_new(directives(level)).unwrap();
+            assert_eq!(filter.to_string(), expected, "{level}");
+        }
+        let filter = EnvFilter::new(directives("debug"));
+        assert_eq!(filter.max_level_hint(), Some(LevelFilter::DEBUG));
+    }
+}

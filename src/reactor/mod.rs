@@ -1,0 +1,244 @@
+//! What the event loop of a worker waits for: events of sockets, by epoll, and wake-ups from elsewhere, now or at a given time.
+
+pub mod background;
+pub(crate) mod backlog;
+pub(crate) mod readiness;
+pub(crate) mod waker;
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+use rustix::event::{EventfdFlags, Timespec, eventfd};
+use rustix::io::Errno;
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Events per turn. Further ones wait for the next turn.
+pub(crate) const EVENTS: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct Reactor {
+    epoll: OwnedFd,
+    /// An eventfd that wakes the sleeping event loop. It is never read, because each write causes an event.
+    wakeup_fd: OwnedFd,
+    wakeups: Mutex<Wakeups>,
+}
+
+#[derive(Debug, Default)]
+struct Wakeups {
+    keys: Vec<u32>,
+    timers: BTreeSet<(Instant, u32)>,
+    asleep: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Side {
+    Client,
+    Broker,
+}
+
+/// Attached to each event: the key of the connection or task, the side, and the number of the socket on that side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EventToken {
+    pub(crate) key: u32,
+    pub(crate) side: Side,
+    pub(crate) number: u8,
+}
+
+impl EventToken {
+    const WAKEUP: Self = Self { key: u32::MAX, side: Side::Client, number: 0 };
+
+    fn pack(self) -> u64 {
+        let side = u64::from(self.side == Side::Broker);
+        u64::from(self.key) | side << 32 | u64::from(self.number) << 40
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "packed from these widths")]
+    const fn unpack(data: u64) -> Self {
+        Self {
+            key: data as u32,
+            side: if data & 1 << 32 == 0 { Side::Client } else { Side::Broker },
+            number: (data >> 40) as u8,
+        }
+    }
+}
+
+impl Reactor {
+    pub(crate) fn new() -> io::Result<Self> {
+        let reactor = Self {
+            epoll: epoll::create(CreateFlags::CLOEXEC)?,
+            wakeup_fd: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+            wakeups: Mutex::default(),
+        };
+        reactor.add(&reactor.wakeup_fd, EventToken::WAKEUP, EventFlags::IN)?;
+        Ok(reactor)
+    }
+
+    /// Reports events of `socket` from now on, until it is closed.
+    pub(crate) fn watch(&self, socket: impl AsFd, token: EventToken) -> io::Result<()> {
+        /// `PRI` is for urgent data, at which reads end early.
+        const INTEREST: EventFlags =
+            EventFlags::IN.union(EventFlags::OUT).union(EventFlags::RDHUP).union(EventFlags::PRI);
+        self.add(socket, token, INTEREST)
+    }
+
+    pub(crate) fn unwatch(&self, socket: impl AsFd) {
+        // Fails if the socket was not watched.
+        epoll::delete(&self.epoll, socket).ok();
+    }
+
+    fn add(&self, source: impl AsFd, token: EventToken, interest: EventFlags) -> io::Result<()> {
+        let data = EventData::new_u64(token.pack());
+        Ok(epoll::add(&self.epoll, source, data, interest | EventFlags::ET)?)
+    }
+
+    pub(crate) fn schedule(&self, key: u32) {
+        let mut wakeups = self.wakeups.lock();
+        wakeups.keys.push(key);
+        self.wake(wakeups);
+    }
+
+    /// Wakes the event loop without a key to poll.
+    pub(crate) fn notify(&self) {
+        self.wake(self.wakeups.lock());
+    }
+
+    fn wake(&self, mut wakeups: MutexGuard<'_, Wakeups>) {
+        let was_asleep = std::mem::take(&mut wakeups.asleep);
+        drop(wakeups);
+        if was_asleep {
+            self.queue_wakeup();
+        }
+    }
+
+    /// Queues the event of a wake-up after all that are pending, unless it is among them.
+    pub(crate) fn queue_wakeup(&self) {
+        // Fails only after 2^64 wake-ups.
+        let _written = rustix::io::write(&self.wakeup_fd, &1_u64.to_ne_bytes());
+    }
+
+    fn has_due_timer(&self, now: Instant) -> bool {
+        self.wakeups.lock().timers.first().is_some_and(|(at, _)| *at <= now)
+    }
+
+    pub(crate) fn set_timer(&self, at: Instant, key: u32) {
+        self.wakeups.lock().timers.insert((at, key));
+    }
+
+    pub(crate) fn cancel_timer(&self, at: Instant, key: u32) {
+        self.wakeups.lock().timers.remove(&(at, key));
+    }
+
+    /// How long the event loop may sleep, until `until` at most. From now on, scheduling a key wakes it.
+    pub(crate) fn park(&self, now: Instant, until: Instant) -> Duration {
+        let mut wakeups = self.wakeups.lock();
+        if !wakeups.keys.is_empty() {
+            return Duration::ZERO;
+        }
+        wakeups.asleep = true;
+        let next = wakeups.timers.first().map_or(until, |(at, _)| until.min(*at));
+        next.saturating_duration_since(now)
+    }
+
+    /// Fills `events` up to their capacity, and waits if there are none.
+    pub(crate) fn wait(&self, events: &mut Vec<Event>, timeout: Duration) -> io::Result<()> {
+        events.clear();
+        // Round up to whole milliseconds: waking too early would cost another turn.
+        let millis = timeout.as_nanos().div_ceil(1_000_000).min(1 << 30);
+        let timeout = Duration::from_millis(u64::try_from(millis).unwrap_or_default());
+        let timeout = Timespec::try_from(timeout).unwrap_or_default();
+        match epoll::wait(&self.epoll, spare_capacity(events), Some(&timeout)) {
+            Err(Errno::INTR) => {}
+            waited => {
+                waited?;
+                return Ok(());
+            }
+        }
+        // The process may have been stopped for a long time. Fetch what has arrived since, before any timeout.
+        match epoll::wait(&self.epoll, spare_capacity(events), Some(&Timespec::default())) {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Call this after the wait. Appends the keys that were scheduled.
+    pub(crate) fn unpark(&self, keys: &mut Vec<u32>) {
+        let mut wakeups = self.wakeups.lock();
+        wakeups.asleep = false;
+        keys.append(&mut wakeups.keys);
+    }
+
+    pub(crate) fn take_due_timers(&self, now: Instant, keys: &mut Vec<u32>) {
+        let mut wakeups = self.wakeups.lock();
+        while let Some((_, key)) = wakeups.timers.first().filter(|(at, _)| *at <= now) {
+            keys.push(*key);
+            wakeups.timers.pop_first();
+        }
+    }
+}
+
+/// The token and flags of an event; `None` for a wake-up.
+pub(crate) fn decode_event(event: &Event) -> Option<(EventToken, EventFlags)> {
+    // The struct is packed, so copy its fields before use.
+    let (data, flags) = (event.data, event.flags);
+    let token = EventToken::unpack(data.u64());
+    (token != EventToken::WAKEUP).then_some((token, flags))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_survives_packing_and_unpacking() {
+        for (key, number) in [(0, 0), (u32::MAX, 255), (7, 1)] {
+            for side in [Side::Client, Side::Broker] {
+                let token = EventToken { key, side, number };
+                assert_eq!(EventToken::unpack(token.pack()), token);
+            }
+        }
+    }
+
+    #[test]
+    fn scheduling_wakes_a_parked_loop_and_keeps_a_running_one_from_parking() {
+        let reactor = Reactor::new().unwrap();
+        let now = Instant::now();
+        let late = now + Duration::from_secs(3600);
+        let (mut events, mut keys) = (Vec::with_capacity(4), Vec::new());
+        for round in 0..3 {
+            assert!(!reactor.park(now, late).is_zero());
+            std::thread::scope(|scope| {
+                scope.spawn(|| reactor.schedule(round));
+                reactor.wait(&mut events, Duration::from_secs(60)).unwrap();
+            });
+            assert!(events.iter().all(|event| decode_event(event).is_none()) && events.len() == 1);
+            reactor.unpark(&mut keys);
+            assert_eq!(std::mem::take(&mut keys), [round]);
+        }
+        reactor.schedule(9);
+        assert!(reactor.park(now, late).is_zero());
+        reactor.wait(&mut events, Duration::ZERO).unwrap();
+        assert!(events.is_empty(), "no task was parked");
+    }
+
+    #[test]
+    fn a_timer_fires_when_it_is_due_unless_it_was_cancelled() {
+        let reactor = Reactor::new().unwrap();
+        let now = Instant::now();
+        let at = |millis| now + Duration::from_millis(millis);
+        for (millis, key) in [(20, 1), (10, 2), (10, 3)] {
+            reactor.set_timer(at(millis), key);
+        }
+        reactor.cancel_timer(at(10), 3);
+        assert_eq!(reactor.park(now, at(15)), Duration::from_millis(10));
+        let mut keys = Vec::new();
+        reactor.take_due_timers(at(9), &mut keys);
+        assert!(keys.is_empty());
+        reactor.take_due_timers(at(10), &mut keys);
+        assert_eq!(keys, [2]);
+        assert_eq!(reactor.park(at(10), at(15)), Duration::from_millis(5));
+    }
+}

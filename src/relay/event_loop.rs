@@ -1,0 +1,412 @@
+//! The event loop of one worker: polls connections when something changes for them, runs the tasks that accept new ones, and advances the
+//! worker's clock.
+//!
+//! Each turn first polls joined connections and then those that are being set up or closed, because a handshake costs a hundred times as
+//! much as a message. When thousands come or go at once, these are polled over many turns, so that messages wait for a few of them. There
+//! is no async runtime here on purpose: its registration would take 256 bytes per socket and a tenth of the cost of forwarding a message
+//! (docs/design.md).
+
+use super::admission::Admission;
+use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
+use super::session::Session;
+use crate::reactor::background::Background;
+use crate::reactor::backlog::Backlog;
+use crate::reactor::{EVENTS, Reactor, decode_event};
+use rustix::event::epoll::{Event, EventFlags};
+use std::cell::Cell;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::task::{Context, Wake as _, Waker};
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Time for deferred connections in a turn with few messages. In a turn with many, they get as much time as the messages took.
+const DEFERRED_TIME_MIN: Duration = Duration::from_micros(500);
+
+/// Events of a socket that ends.
+const ENDS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR);
+
+/// The event loop with its connections. Dropping it ends them.
+pub struct EventLoop<P> {
+    reactor: Arc<Reactor>,
+    inbox: Arc<WorkerInbox<P>>,
+    /// Indexed by the key of the registry. Boxed, so that growing moves only pointers.
+    sessions: Vec<Option<Box<Session<P>>>>,
+    tasks: Vec<Task>,
+    clock: WorkerClock,
+    now: Instant,
+    next_tick: Instant,
+    /// Idle connections were left for the next turn.
+    has_due: bool,
+    /// This tick came late and is postponed by one turn.
+    was_late: bool,
+    backlog: Backlog,
+    events: Events,
+    /// Keys that requested a poll themselves. Empty between turns, like `events`; kept to reuse its memory.
+    scheduled: Vec<u32>,
+    /// Keys of connections that are being set up or closed. They are polled last, in this order; the rest stays for the next turn.
+    deferred: Vec<u32>,
+}
+
+struct Events(Vec<Event>);
+
+struct Task {
+    shared: Arc<Background>,
+    /// `None` when it has ended.
+    future: Option<inbox::LocalTask>,
+}
+
+impl<P: Admission + 'static> EventLoop<P> {
+    /// Starts without connections and tasks: the inbox brings both.
+    pub fn new(inbox: Arc<WorkerInbox<P>>, clock: WorkerClock) -> Self {
+        let now = Instant::now();
+        Self {
+            reactor: Arc::clone(inbox.registry().reactor()),
+            inbox,
+            sessions: Vec::new(),
+            tasks: Vec::new(),
+            clock,
+            now,
+            next_tick: now + WorkerClock::TICK,
+            has_due: false,
+            was_late: false,
+            backlog: Backlog::default(),
+            events: Events(Vec::with_capacity(EVENTS)),
+            scheduled: Vec::new(),
+            deferred: Vec::new(),
+        }
+    }
+
+    /// Runs a task beside the connections. It may take the index of one that has ended, whose late wake-ups only cause an extra poll.
+    fn spawn(&mut self, make: impl FnOnce(Arc<Background>) -> inbox::LocalTask) {
+        let ended = self.tasks.iter().position(|task| task.future.is_none());
+        let index = ended.unwrap_or(self.tasks.len());
+        let shared = Arc::new(Background::new(Arc::clone(&self.reactor), index));
+        let future = Some(make(Arc::clone(&shared)));
+        Arc::clone(&shared).wake();
+        let task = Task { shared, future };
+        match self.tasks.get_mut(index) {
+            Some(slot) => *slot = task,
+            None => self.tasks.push(task),
+        }
+    }
+
+    /// Runs until `stop`. Fails if the system cannot wait for events.
+    pub fn run(&mut self, stop: &CancellationToken) -> io::Result<()> {
+        // A task waits for the token, because asking it in every turn would take a lock.
+        let is_stopped = Rc::new(Cell::new(false));
+        let (stopped, flag) = (stop.clone().cancelled_owned(), Rc::clone(&is_stopped));
+        self.spawn(|_| {
+            Box::pin(async move {
+                stopped.await;
+                flag.set(true);
+            })
+        });
+        while !is_stopped.get() {
+            self.turn()?;
+        }
+        Ok(())
+    }
+
+    fn turn(&mut self) -> io::Result<()> {
+        let until = if self.has_due { self.now } else { self.next_tick };
+        let mut timeout = self.reactor.park(self.now, until);
+        if !self.inbox.is_empty() || !self.deferred.is_empty() {
+            timeout = Duration::ZERO;
+        }
+        self.reactor.wait(&mut self.events.0, timeout)?;
+        self.now = Instant::now();
+        self.reactor.unpark(&mut self.scheduled);
+        let fetched_until =
+            self.backlog.fetched_until(&self.reactor, &self.events.0, self.now, until);
+        if let Some(at) = fetched_until {
+            self.reactor.take_due_timers(at, &mut self.scheduled);
+        }
+        self.poll_ready();
+        if fetched_until.is_some() {
+            self.tick();
+        }
+        self.poll_scheduled();
+        self.poll_deferred();
+        while let Some(work) = self.inbox.pop() {
+            match work {
+                Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
+                    self.begin(Session::new(context, socket, client, admitted));
+                }
+                Work::Adopt(adopted) => match Session::adopt(*adopted) {
+                    Ok(begun) => self.begin(begun),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot take over a connection from another process");
+                    }
+                },
+                Work::Run(make) => self.spawn(make),
+            }
+        }
+        Ok(())
+    }
+
+    fn poll_ready(&mut self) {
+        let events = std::mem::take(&mut self.events.0);
+        for (token, flags) in events.iter().filter_map(decode_event) {
+            let key = token.key;
+            if let Some(task) = Background::index(key).and_then(|index| self.tasks.get(index)) {
+                task.shared.readiness().on_event(token.number, flags);
+            } else if let Some(session) = self.session(key)
+                && let Some(connection) = session.connection()
+            {
+                connection.readiness(token.side).on_event(token.number, flags);
+                if connection.is_scheduled() {
+                    // It has yielded and is polled below. An extra poll here would delay connections with messages.
+                    continue;
+                }
+                // Ends are only deferred in a long turn: the last messages of these clients are among the events.
+                let may_wait = flags.intersects(ENDS) && self.now.elapsed() > DEFERRED_TIME_MIN;
+                if session.is_joined() && !may_wait {
+                    self.poll(key);
+                    continue;
+                }
+                connection.mark_scheduled();
+            }
+            self.deferred.push(key);
+        }
+        self.events.0 = events;
+    }
+
+    /// Accepting, handshakes and long transfers yield, and continue in every turn.
+    fn poll_scheduled(&mut self) {
+        let mut scheduled = std::mem::take(&mut self.scheduled);
+        for key in scheduled.drain(..) {
+            let connection = self.session(key).and_then(Session::connection);
+            if connection.is_some_and(|connection| connection.has_close_order()) {
+                // Deferred, because thousands may be ordered to close at once.
+                self.deferred.push(key);
+            } else {
+                self.poll_woken(key);
+            }
+        }
+        self.scheduled = scheduled;
+    }
+
+    fn poll_deferred(&mut self) {
+        if self.deferred.is_empty() {
+            return;
+        }
+        let mut deferred = std::mem::take(&mut self.deferred);
+        let (began, mut polled) = (Instant::now(), 0);
+        let budget = (began - self.now).max(DEFERRED_TIME_MIN);
+        for key in &deferred {
+            self.poll_woken(*key);
+            polled += 1;
+            if polled < deferred.len() && began.elapsed() > budget {
+                break;
+            }
+        }
+        deferred.drain(..polled);
+        self.deferred = deferred;
+    }
+
+    fn poll_woken(&mut self, key: u32) {
+        if let Some(index) = Background::index(key) {
+            self.poll_task(index);
+        } else if let Some(connection) = self.session(key).and_then(Session::connection) {
+            // If the connection has ended and another one has its key, that gets an extra poll.
+            connection.clear_scheduled();
+            self.poll(key);
+        }
+    }
+
+    /// Advances the clock and closes idle connections.
+    ///
+    /// Time in which the process did not run (stopped, or on a host that was paused or moved) does not count as idle, because nothing could
+    /// be received. Afterwards the clock advances by only one tick, once pending events have been processed.
+    fn tick(&mut self) {
+        if self.now < self.next_tick && !self.has_due {
+            return;
+        }
+        let registry = self.inbox.registry();
+        if self.now >= self.next_tick {
+            let late = self.now - self.next_tick;
+            if late > WorkerClock::TICK && !std::mem::replace(&mut self.was_late, true) {
+                self.next_tick = self.now;
+                return;
+            }
+            self.was_late = false;
+            self.next_tick = self.now.max(self.next_tick + WorkerClock::TICK);
+            self.clock.advance();
+            registry.check_slow();
+        }
+        self.has_due = !registry.close_idle(self.clock.now());
+    }
+
+    fn begin(&mut self, (key, session): (u32, Session<P>)) {
+        let index = key as usize;
+        if self.sessions.len() <= index {
+            self.sessions.resize_with(index + 1, || None);
+        }
+        self.sessions[index] = Some(Box::new(session));
+        self.poll(key);
+    }
+
+    fn session(&self, key: u32) -> Option<&Session<P>> {
+        self.sessions.get(key as usize)?.as_deref()
+    }
+
+    fn poll(&mut self, key: u32) {
+        self.poll_one(key);
+        while let Some(key) = self.inbox.registry().next_shed() {
+            self.poll_one(key);
+        }
+    }
+
+    fn poll_one(&mut self, key: u32) {
+        let Some(slot) = self.sessions.get_mut(key as usize) else {
+            return;
+        };
+        let Some(session) = slot else {
+            return;
+        };
+        // A panic in one connection ends only that one.
+        let polled = catch_unwind(AssertUnwindSafe(|| session.poll()));
+        match polled {
+            Ok(poll) if poll.is_pending() => {}
+            Ok(_ready) => *slot = None,
+            Err(_panic) => {
+                session.fail();
+                *slot = None;
+            }
+        }
+    }
+
+    fn poll_task(&mut self, index: usize) {
+        let Some(task) = self.tasks.get_mut(index) else {
+            return;
+        };
+        let Some(future) = &mut task.future else {
+            return;
+        };
+        let waker = Waker::from(Arc::clone(&task.shared));
+        if future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+            task.future = None;
+        }
+    }
+}
+
+/// Ticks since the worker started. Activity is recorded in ticks, so that a message needs no clock read and no timer.
+#[derive(Clone, Debug, Default)]
+pub struct WorkerClock(Arc<AtomicU32>);
+
+impl WorkerClock {
+    /// One tick, the resolution of idle timeouts.
+    pub const TICK: Duration = Duration::from_millis(250);
+
+    /// The current tick; wraps after 34 years.
+    pub(crate) fn now(&self) -> u32 {
+        self.0.load(Relaxed)
+    }
+
+    /// A time in ticks, with one more because the current tick may be about to end.
+    pub(crate) fn ticks(span: Duration) -> u32 {
+        let ticks = span.as_millis().div_ceil(Self::TICK.as_millis());
+        u32::try_from(ticks).unwrap_or(u32::MAX / 2).min(u32::MAX / 2) + 1
+    }
+
+    /// Advances by one tick and returns it. Only for the worker's own thread.
+    pub(crate) fn advance(&self) -> u32 {
+        self.0.fetch_add(1, Relaxed).wrapping_add(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listener::AdmittedConnection;
+    use crate::reactor::{EventToken, Side};
+    use crate::relay::{BufferBudget, ConnectionRegistry};
+    use rustix::event::{EventfdFlags, eventfd};
+    use std::os::fd::OwnedFd;
+
+    /// Turns that fetch an event of each source.
+    const TURNS_FOR_ALL: usize = 2;
+
+    /// An event loop with more sources of events than fit into one turn.
+    struct Saturated {
+        event_loop: EventLoop<AdmittedConnection>,
+        sources: Vec<OwnedFd>,
+    }
+
+    impl Saturated {
+        fn new() -> Self {
+            let registry =
+                ConnectionRegistry::new(Arc::new(BufferBudget::new(1 << 20, 1))).unwrap();
+            let inbox = Arc::new(WorkerInbox::new(Arc::new(registry)));
+            let event_loop = EventLoop::new(inbox, WorkerClock::default());
+            let source = |_| {
+                let source = eventfd(0, EventfdFlags::CLOEXEC).unwrap();
+                let token = EventToken { key: 0, side: Side::Client, number: 0 };
+                event_loop.reactor.watch(&source, token).unwrap();
+                source
+            };
+            Self { sources: (0..EVENTS + 8).map(source).collect(), event_loop }
+        }
+
+        /// One turn in which every source has an event.
+        fn turn(&mut self) {
+            for source in &self.sources {
+                rustix::io::write(source, &1_u64.to_ne_bytes()).unwrap();
+            }
+            self.event_loop.turn().unwrap();
+            assert_eq!(self.event_loop.events.0.len(), EVENTS);
+        }
+
+        /// Starts a task that counts how often it is polled.
+        fn count_polls(&mut self) -> (u32, Rc<Cell<u32>>) {
+            let polls = Rc::new(Cell::new(0));
+            let counted = Rc::clone(&polls);
+            self.event_loop.spawn(|_| {
+                Box::pin(std::future::poll_fn(move |_| {
+                    counted.set(counted.get() + 1);
+                    std::task::Poll::Pending
+                }))
+            });
+            let mut keys = Vec::new();
+            self.event_loop.reactor.unpark(&mut keys);
+            (keys[0], polls)
+        }
+    }
+
+    #[test]
+    fn a_timer_of_a_saturated_worker_waits_for_earlier_events_and_not_for_later_ones() {
+        for has_earlier_wakeup in [false, true] {
+            let mut saturated = Saturated::new();
+            let (key, polls) = saturated.count_polls();
+            saturated.event_loop.next_tick = Instant::now() + Duration::from_secs(3600);
+            for fired in 0..5 {
+                if has_earlier_wakeup {
+                    saturated.event_loop.reactor.queue_wakeup();
+                }
+                saturated.event_loop.reactor.set_timer(Instant::now(), key);
+                saturated.turn();
+                assert_eq!(polls.get(), fired, "earlier events are left");
+                for _ in 0..TURNS_FOR_ALL * 3 {
+                    saturated.turn();
+                }
+                assert_eq!(polls.get(), fired + 1);
+            }
+        }
+    }
+
+    #[test]
+    fn the_clock_of_a_saturated_worker_advances() {
+        let mut saturated = Saturated::new();
+        saturated.event_loop.next_tick = Instant::now();
+        // A tick that comes late waits for all events once more.
+        for _ in 0..TURNS_FOR_ALL * 4 {
+            saturated.turn();
+        }
+        assert!(saturated.event_loop.clock.now() > 0);
+    }
+}
