@@ -43,6 +43,7 @@ pub mod close_reason;
 mod encoding;
 pub mod error_chain;
 pub mod reactor;
+mod release;
 pub mod secret;
 mod tasks;
 pub mod units;

@@ -1,6 +1,6 @@
 //! Authorization: bearer tokens, and protection against web pages in an operator's browser.
 
-use super::server::Settings;
+use crate::config::AdminSettings;
 use crate::secret::Secret;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
@@ -19,7 +19,7 @@ pub(super) struct Rights {
 }
 
 /// Without a write token, a client that may read may also write.
-pub(super) fn rights(settings: &Settings, headers: &HeaderMap) -> Rights {
+pub(super) fn rights(settings: &AdminSettings, headers: &HeaderMap) -> Rights {
     let has_token = |token: &Option<Secret>| token.as_ref().map(|token| has_token(token, headers));
     let (read, write) = (has_token(&settings.token), has_token(&settings.write_token));
     let writer = write == Some(true);
@@ -132,12 +132,12 @@ fn is_origin(origin: &[u8], host: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn settings(token: Option<&str>, write_token: Option<&str>) -> Settings {
+    fn settings(token: Option<&str>, write_token: Option<&str>) -> AdminSettings {
         let secret = |token: &str| Secret::new(token.to_owned());
-        Settings {
+        AdminSettings {
             token: token.map(secret),
             write_token: write_token.map(secret),
-            ..Settings::default()
+            ..AdminSettings::default()
         }
     }
 

@@ -5,7 +5,7 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
 use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
-use crate::api::members::MemberResponse;
+use crate::api::members::PendingResponses;
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
 use crate::api::views::{
@@ -100,9 +100,6 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// Reads the configuration file again. `None`: there is no file, or the queue is full.
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>>;
 }
-
-/// Resolves when all other members have replied or the timeout has passed.
-pub type PendingResponses = Pin<Box<dyn Future<Output = Vec<MemberResponse>> + Send>>;
 
 /// Why orders could not be saved for the next start; `None` if they were.
 pub type PendingSave = Pin<Box<dyn Future<Output = Option<String>> + Send>>;

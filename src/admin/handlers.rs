@@ -7,7 +7,6 @@ use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::reconnects;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
-use super::server::Settings;
 use crate::api::bans::{self, BanOrder};
 use crate::api::client_query::ClientQuery;
 use crate::api::closing::{self, ClosingView, JobView, SessionsView};
@@ -17,6 +16,7 @@ use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
 use crate::api::views::StatusView;
 use crate::api::{clients, history, problems};
+use crate::config::AdminSettings;
 use crate::log::journal::Event;
 use crate::metrics;
 use hyper::http::request::Parts;
@@ -41,7 +41,7 @@ pub(super) struct AdmittedRequest<'p> {
 /// Authorizes a request by its head. The error is the complete response.
 pub(super) fn admit<'p>(
     backend: &dyn AdminBackend,
-    settings: &Settings,
+    settings: &AdminSettings,
     request: &'p Parts,
 ) -> Result<AdmittedRequest<'p>, Box<ApiReply>> {
     let found = Route::parse(&request.method, request.uri.path());

@@ -23,6 +23,6 @@ mod server;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use backend::{AdminBackend, PendingResponses, PendingSave};
+pub use backend::{AdminBackend, PendingSave};
 pub use handlers::respond_to_member;
-pub use server::{AdminHandle, AdminStartError, Settings, bind, start};
+pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, start};

@@ -1,10 +1,10 @@
 //! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
 
-use super::backend::{AdminBackend, PendingResponses};
+use super::backend::AdminBackend;
 use super::orders::{log_and_describe, refusal_reply};
 use super::reply::{ApiReply, failure, json};
 use crate::api::clients;
-use crate::api::members::MemberResponse;
+use crate::api::members::{MemberResponse, PendingResponses};
 use crate::api::route::{OverrideQuery, Route, query_of};
 use crate::api::url::{encoded, parse_query};
 use hyper::StatusCode;

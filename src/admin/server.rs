@@ -8,7 +8,8 @@
 use super::backend::AdminBackend;
 use super::connection::AdminConnection;
 use super::connection_table::ConnectionTable;
-use crate::secret::Secret;
+use crate::config::AdminSettings;
+use crate::local_addresses;
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::SocketAddr;
@@ -51,16 +52,28 @@ pub enum AdminStartError {
     Thread(#[source] io::Error),
 }
 
+/// The admin API's address cannot be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("admin.bind: cannot bind {addr}{}", local_addresses::hint_on_port(.addr, .source))]
+pub struct AdminBindError {
+    addr: SocketAddr,
+    source: io::Error,
+}
+
 /// Binds the admin socket. Separate from [`start`], so that a port in use is reported as an error at startup.
-pub fn bind(settings: &Settings) -> io::Result<std::net::TcpListener> {
+pub fn bind(settings: &AdminSettings) -> Result<std::net::TcpListener, AdminBindError> {
+    listen(settings.bind).map_err(|source| AdminBindError { addr: settings.bind, source })
+}
+
+fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     use socket2::{Domain, Protocol, Socket, Type};
-    let domain = Domain::for_address(settings.bind);
+    let domain = Domain::for_address(addr);
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
     // After a restart, connections of the old process may still be in TIME_WAIT.
     socket.set_reuse_address(true)?;
     // Accepted connections inherit it.
     socket.set_send_buffer_size(SEND_BUFFER_BYTES)?;
-    socket.bind(&settings.bind.into())?;
+    socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())
@@ -68,7 +81,7 @@ pub fn bind(settings: &Settings) -> io::Result<std::net::TcpListener> {
 
 /// Serves on its own thread until [`AdminHandle::stop`].
 pub fn start(
-    settings: Settings,
+    settings: AdminSettings,
     backend: Arc<dyn AdminBackend>,
     listener: std::net::TcpListener,
 ) -> Result<AdminHandle, AdminStartError> {
@@ -77,7 +90,7 @@ pub fn start(
 
 pub(super) fn start_with(
     limits: AdminLimits,
-    settings: Settings,
+    settings: AdminSettings,
     backend: Arc<dyn AdminBackend>,
     listener: std::net::TcpListener,
 ) -> Result<AdminHandle, AdminStartError> {
@@ -115,14 +128,14 @@ pub(super) fn start_with(
 #[derive(Debug)]
 #[must_use = "dropping the handle stops the server"]
 pub struct AdminHandle {
-    settings: Arc<ArcSwap<Settings>>,
+    settings: Arc<ArcSwap<AdminSettings>>,
     cancel: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
 
 impl AdminHandle {
     /// Replaces the tokens, from the next request on. The address does not change.
-    pub fn configure(&self, settings: Settings) {
+    pub fn configure(&self, settings: AdminSettings) {
         self.settings.store(Arc::new(settings));
     }
 
@@ -203,23 +216,6 @@ impl Server {
     }
 }
 
-/// `[admin]`
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// `bind`, default 127.0.0.1:9090.
-    pub bind: SocketAddr,
-    /// `token_file`: bearer token for everything but `/`, `/healthz` and `/readyz`; required when `bind` is not loopback.
-    pub token: Option<Secret>,
-    /// `write_token_file`: token for requests that change something; it also allows reading. Without it, `token` allows both.
-    pub write_token: Option<Secret>,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self { bind: SocketAddr::from(([127, 0, 0, 1], 9090)), token: None, write_token: None }
-    }
-}
-
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AdminLimits {
     pub(super) connections: usize,
@@ -249,6 +245,6 @@ impl Default for AdminLimits {
 pub(super) struct AdminShared {
     pub(super) backend: Arc<dyn AdminBackend>,
     /// Only the tokens can change: the address is that of the socket.
-    pub(super) settings: Arc<ArcSwap<Settings>>,
+    pub(super) settings: Arc<ArcSwap<AdminSettings>>,
     pub(super) limits: AdminLimits,
 }

@@ -2,6 +2,7 @@
 
 use super::client_query::ClientSelector;
 use serde_json::{Value, json};
+use std::pin::Pin;
 
 /// The part of a query that selects members and the meaning of the client's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,3 +38,6 @@ impl MemberResponse {
         (list.map_or(&[], Vec::as_slice), status)
     }
 }
+
+/// Resolves when all other members have replied or the timeout has passed.
+pub type PendingResponses = Pin<Box<dyn Future<Output = Vec<MemberResponse>> + Send>>;

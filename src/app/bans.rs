@@ -1,19 +1,17 @@
 //! Bans: applies the tier's bans to this instance's listeners and connections, and requests automatic ones.
 
-use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
-use crate::app::api::clients::LiveClients;
-use crate::app::listeners::ListenerSet;
+use crate::api::bans::{BanChange, BanError, BanOrder};
 use crate::clock::wall_ms;
-use crate::listener::{AddressSet, BannedAddresses};
+use crate::listener::{AddressSet, BannedAddresses, WorkerSlot};
 use crate::log::limiter::{LimitedEvent, LogLimiter};
 use crate::orders::Orders;
 use crate::relay::AbuseTracker;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
-use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
 use crate::tasks::Tasks;
 use std::collections::HashSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::admission::violations::BanVerdict;
@@ -41,35 +39,16 @@ const PROPAGATION_MAX: Duration = Duration::from_secs(2);
 /// After a ban was lifted, the network is not banned automatically for this long: its legitimate clients may still be reconnecting.
 const UNBAN_COOLDOWN_MS: u64 = 10 * 60 * 1000;
 
-/// Starts applying the tier's bans, and requesting automatic ones.
-pub(crate) fn start(
-    tier: &Tier,
-    listeners: &ListenerSet,
-    clients: &Arc<LiveClients>,
-    pool_deps: &PoolDependencies,
-) -> Tasks {
-    let bans = Bans {
-        banned: Arc::clone(listeners.banned()),
-        abuse_tracker: Arc::clone(listeners.abuse_tracker()),
-        listeners: Arc::clone(&listeners.active),
-        clients: Arc::clone(clients),
-        tier: tier.clone(),
-        active_config: pool_deps.active_config.clone(),
-    };
-    let tasks = pool_deps.tasks.group();
-    tasks.spawn(async move {
-        tokio::join!(bans.follow(), bans.ban_violators());
-    });
-    tasks
-}
-
-struct Bans {
-    banned: Arc<BannedAddresses>,
-    abuse_tracker: Arc<AbuseTracker>,
-    listeners: ActiveListeners,
-    clients: Arc<LiveClients>,
-    tier: Tier,
-    active_config: ConfigReceiver,
+#[derive(Clone)]
+pub(crate) struct Bans {
+    pub(crate) banned: Arc<BannedAddresses>,
+    pub(crate) abuse_tracker: Arc<AbuseTracker>,
+    pub(crate) listeners: ActiveListeners,
+    pub(crate) worker_slots: Arc<[WorkerSlot]>,
+    pub(crate) tier: Tier,
+    pub(crate) active_config: ConfigReceiver,
+    /// Called when operators' bans have changed, to close the connections of their addresses.
+    pub(crate) close_banned: Arc<dyn Fn() + Send + Sync>,
 }
 
 /// The networks that this instance has banned lately.
@@ -86,6 +65,32 @@ fn automatic(network: Network, lasts: Option<Duration>, reason: String) -> Order
 }
 
 impl Bans {
+    /// Starts applying the tier's bans, and requesting automatic ones.
+    pub(crate) fn start(self, tasks: &Tasks) {
+        tasks.spawn(async move {
+            tokio::join!(self.follow(), self.ban_violators());
+        });
+    }
+
+    /// Counts the settled clients of each network, without those whose address is banned.
+    fn count_from(&self, networks: &[Network], is_banned: impl Fn(IpAddr) -> bool) -> Vec<usize> {
+        let mut counts = vec![0; networks.len()];
+        // Most clients are in none of the networks.
+        let all: AddressSet = networks.iter().copied().collect();
+        for WorkerSlot { registry, clock } in &*self.worker_slots {
+            registry.scan(clock, 0, |connection| {
+                let client = connection.client().ip();
+                if connection.is_settled() && all.contains(client) && !is_banned(client) {
+                    for (count, network) in counts.iter_mut().zip(networks) {
+                        *count += usize::from(network.contains(client));
+                    }
+                }
+                true
+            });
+        }
+        counts
+    }
+
     /// Bans sources that misbehave here. Their existing connections stay open, because legitimate clients may share the address.
     async fn ban_violators(&self) {
         let mut recent = RecentBans::default();
@@ -113,7 +118,7 @@ impl Bans {
         let banned: AddressSet = recent.iter().map(|(network, _)| *network).collect();
         let is_banned = |client| banned.contains(client) || self.banned.contains(client);
         let networks: Vec<_> = verdicts.iter().map(|verdict| verdict.network).collect();
-        let served = self.clients.count_from(&networks, is_banned);
+        let served = self.count_from(&networks, is_banned);
         let listeners = self.listeners.load();
         let orders = self.tier.orders.now();
         let since_ms = wall_ms().saturating_sub(UNBAN_COOLDOWN_MS);
@@ -221,7 +226,7 @@ impl Bans {
             self.abuse_tracker.reset(ban.network);
         }
         if here.symmetric_difference(&before).any(|(_, is_automatic)| !is_automatic) {
-            self.clients.closer.apply_bans();
+            (self.close_banned)();
         }
     }
 
@@ -236,7 +241,7 @@ impl Bans {
             return networks;
         }
         let threshold = shared_address_threshold(&self.tier);
-        let served = self.clients.count_from(&networks, |client| self.banned.contains(client));
+        let served = self.count_from(&networks, |client| self.banned.contains(client));
         let mut many: Vec<_> = networks.into_iter().zip(served).collect();
         many.retain(|(network, served)| {
             *served > threshold || self.abuse_tracker.vouches(*network)
@@ -322,16 +327,4 @@ pub(crate) fn order(orders: &Orders, request: &BanOrder) -> Result<BanChange, Ba
     let written = orders.write(&entries);
     written.map_err(|OrderLimitError(max)| BanError::TooMany(max))?;
     Ok(change)
-}
-
-pub(crate) fn view(ban: &Ban, wall_ms: u64) -> BanView {
-    let until_ms = ban.word.until_ms;
-    BanView {
-        cidr: ban.network.to_string(),
-        automatic: ban.is_automatic,
-        by: ban.word.by.clone(),
-        age_s: wall_ms.saturating_sub(ban.word.stamp_ms) / 1000,
-        left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
-        reason: ban.word.reason.clone(),
-    }
 }

@@ -1,11 +1,11 @@
 //! Reports client ids that two clients use at the same time. If the other client is not connected to this instance, the other members are
 //! queried for it.
 
-use super::api::other_members;
 use crate::api::clients::client_path;
 use crate::api::members::MemberResponse;
 use crate::pool::Pool;
 use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
+use crate::running::member_queries;
 use crate::running::tier::Tier;
 use serde_json::Value;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ async fn find_on_other_members(
     tier: &Tier,
 ) -> Option<OtherClient> {
     let target = client_path(&suspect.client_id, true);
-    let responses = other_members::query(tier.cluster(), &target).await;
+    let responses = member_queries::query(tier.cluster(), &target).await;
     responses.into_iter().find_map(|response| {
         let MemberResponse { member, response } = response;
         let response = response?;

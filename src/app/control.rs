@@ -1,34 +1,37 @@
-//! The control thread: runs pools, discovery, health, cluster, reloads and the lifecycle of the instance.
+//! Builds the parts on the control thread: pools, cluster, closer, admin API, reloads and upgrades.
 
+use super::admin_server::AdminServer;
 use super::api::InstanceBackend;
 use super::api::clients::LiveClients;
-use super::bans;
+use super::api::other_members::serve_members;
+use super::bans::Bans;
+use super::control_loop::{ChangeLoop, ControlLoop, Shutdown};
 use super::history::MetricHistory;
-use super::lifecycle::{InstancePhase, Lifecycle};
+use super::lifecycle::Lifecycle;
 use super::listeners::{ListenerSet, PreparedListeners};
-use super::reload::{self, Reloader};
+use super::reload::{ReloadCounts, Reloader};
 use super::signals::{ReceivedSignals, SignalHandlers};
 use super::start::StartError;
-use super::systemd::notify;
 use super::systemd::service::ReloadSocket;
-use super::tier;
+use super::tier::{self, ClusterLink};
 use super::upgrade::handover::OldProcess;
 use super::upgrade::migration::MigrationReceiver;
 use super::upgrade::takeover;
+use super::upgrade::upgrader::Upgrader;
 use super::watch::certificates::CertificateWatch;
-use super::watch::config_file::ConfigDrift;
-use crate::admin;
+use super::watch::config_file;
+use crate::admin::AdminBackend;
 use crate::clock::system_clock;
 use crate::closing::Closer;
-use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::discovery::Resolver;
 use crate::metrics::Metrics;
 use crate::orders::Orders;
-use crate::running::active_config::{ActiveConfig, ReloadRequest};
+use crate::running::active_config::{ActiveConfig, ConfigDrift, ReloadRequest};
 use crate::running::limits::ResourceLimits;
 use crate::running::orders::file::{OrderFile, StoreErrorCollector};
 use crate::running::own_sockets::OwnSockets;
+use crate::running::phase::InstancePhase;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
@@ -37,7 +40,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
@@ -71,30 +74,33 @@ const RELOADS_MAX: usize = 8;
 /// Why operators' orders could not be written to their file, updated after each attempt.
 type StoreErrorReceiver = watch::Receiver<Option<String>>;
 
-type StartResult = Result<Arc<InstanceBackend>, StartError>;
+type StartResult = Result<(PoolSet, Tier), StartError>;
 
-struct ControlLoop {
-    signals: ReceivedSignals,
-    lifecycle: Lifecycle,
-    drain: CancellationToken,
-    stop: CancellationToken,
-    /// Ends after the cluster has announced that this instance leaves.
-    cluster: Tasks,
-    reloader: Reloader,
-    reload_socket: Option<ReloadSocket>,
+/// The pools and the tier, on which all other parts build.
+struct Joined {
+    link: ClusterLink,
+    tier: Tier,
+    store_error: Option<StoreErrorReceiver>,
+}
+
+/// The channels between the admin API, the watch on the file, and the reloads.
+struct ConfigChannels {
+    active: watch::Sender<Arc<ActiveConfig>>,
+    drift: ConfigDrift,
+    reloads: mpsc::Sender<ReloadRequest>,
 }
 
 impl Control {
     /// Starts the thread and waits until connections are accepted.
-    pub(crate) fn start(self) -> Result<(JoinHandle<()>, Arc<InstanceBackend>), StartError> {
+    pub(crate) fn start(self) -> Result<(JoinHandle<()>, PoolSet, Tier), StartError> {
         let (report, started) = sync_channel::<StartResult>(1);
         let thread = std::thread::Builder::new()
             .name("tidegate-control".into())
             .spawn(move || self.run(&report))
             .map_err(StartError::Thread)?;
         let lost = |_gone| StartError::Thread(io::ErrorKind::BrokenPipe.into());
-        let backend = started.recv().map_err(lost)??;
-        Ok((thread, backend))
+        let (pools, tier) = started.recv().map_err(lost)??;
+        Ok((thread, pools, tier))
     }
 
     fn run(self, report: &SyncSender<StartResult>) {
@@ -113,7 +119,8 @@ impl Control {
                     report.send(Err(error)).ok();
                 }
                 Ok(running) => {
-                    report.send(Ok(Arc::clone(&running.reloader.backend))).ok();
+                    let Reloader { pools, tier, .. } = &running.changes.reloader;
+                    report.send(Ok((pools.clone(), tier.clone()))).ok();
                     running.serve().await;
                 }
             }
@@ -123,151 +130,110 @@ impl Control {
     }
 
     async fn build(mut self) -> Result<ControlLoop, StartError> {
-        let handlers = self.handlers.take();
-        let takes_over = self.old_process.is_some();
-        let former = (self.old_process.take(), self.gossip.take());
-        let (config, metrics) = (&self.config, &self.metrics);
         let (path, digest) = self.file.clone().unzip();
-        let active_config = watch::Sender::new(ActiveConfig::new(config, digest));
-        let pool_deps = self.pool_dependencies(&active_config);
-        let signals = ReceivedSignals::start(handlers, &pool_deps.tasks);
-        let cluster = Tasks::default();
-        let pools = PoolSet::default();
-        pools.register(metrics, Arc::clone(&self.listeners.wills));
-        let tasks = (&pool_deps, &cluster);
-        let (tier, store_error, old_process) = tokio::select! {
+        let active = watch::Sender::new(ActiveConfig::new(&self.config, digest));
+        let pool_deps = self.pool_dependencies(&active);
+        let (tasks, cluster_tasks) = (pool_deps.tasks.clone(), Tasks::default());
+        let signals = ReceivedSignals::start(self.handlers.take(), &tasks);
+        let takes_over = self.old_process.is_some();
+        let joined = tokio::select! {
             biased;
             // A process that took over only to drain would leave no instance.
             () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
-            joined = self.join(&pools, path.as_deref(), former, tasks) => joined?,
+            joined = self.join(&pool_deps, &cluster_tasks) => joined?,
         };
+        let (pools, tier) = (joined.link.pools.clone(), joined.tier.clone());
+        let closer = self.start_closer(&pools, &pool_deps);
         let (reloads, requests) = mpsc::channel(RELOADS_MAX);
-        let backend = self.backend(&pools, (&tier, store_error), &active_config, &reloads);
-        let mut listeners = self.listeners;
-        listeners.commit(self.prepared, config, &pools);
-        let lifecycle = Lifecycle {
-            backend: Arc::clone(&backend),
-            phase: self.phase,
-            registries: pool_deps.registries.clone(),
-            stop_accepting: listeners.stop_accepting.clone(),
+        let channels =
+            ConfigChannels { active, drift: ConfigDrift::register(&self.metrics), reloads };
+        self.start_watches(&pools, &channels, &tasks);
+        let api = self.backend(&joined, &channels, &closer);
+        let lifecycle = self.lifecycle(&tier, &channels, &closer);
+        let migration_receiver = |listeners: &ListenerSet| MigrationReceiver {
+            adopter: listeners.adopter(),
+            pools: pools.clone(),
+            wills: Arc::clone(&listeners.wills),
+            phase: lifecycle.phase.subscribe(),
+            stop: self.stop.clone(),
         };
-        backend.start_tasks(path.clone(), Arc::clone(&self.limits.memory), &pool_deps.tasks);
-        let api: Arc<dyn admin::AdminBackend> = Arc::<InstanceBackend>::clone(&backend);
-        tier::serve_queries(tier.cluster(), &api, &cluster).await;
-        let admin_socket = self.admin_socket.try_clone().map_err(StartError::Thread)?;
-        let admin = admin::start(config.admin.clone(), api, self.admin_socket)
+        let mut upgrader = self.upgrader(joined, closer, &pool_deps);
+        let mut listeners = self.listeners;
+        listeners.commit(self.prepared, &self.config, &pools);
+        if let Some(cluster) = tier.cluster() {
+            serve_members(cluster, &api, &cluster_tasks).await;
+        }
+        let admin = AdminServer::start(&self.config.admin, &api, self.admin_socket)
             .map_err(StartError::Admin)?;
-        let (adopter, stop) = (listeners.adopter(), self.stop.clone());
-        let migration_receiver = MigrationReceiver { adopter, backend: Arc::clone(&backend), stop };
-        let handover_socket = takeover::complete(old_process, migration_receiver, config)?;
+        upgrader.socket =
+            takeover::complete(self.old_process, migration_receiver(&listeners), &self.config)?;
         listeners.store_in_systemd();
         let reload_socket =
-            path.as_ref().and_then(|_| ReloadSocket::open(&reloads, &pool_deps.tasks));
+            path.as_ref().and_then(|_| ReloadSocket::open(&channels.reloads, &tasks));
+        upgrader.bans.clone().start(&upgrader.ban_tasks);
+        let handles_signals = path.is_some();
         let reloader = Reloader {
-            bans: bans::start(&tier, &listeners, &backend.clients, &pool_deps),
             path,
-            active_config,
-            listeners,
+            phase: self.phase.subscribe(),
+            active_config: channels.active,
+            drift: channels.drift,
             limits: self.limits,
+            pools,
             pool_deps,
-            admin,
-            admin_socket: Some(admin_socket),
-            handover_socket,
-            migration_sender: None,
-            backend,
-            requests,
+            tier,
             certificates: CertificateWatch::new(),
-            counts: reload::ReloadCounts::register(metrics),
+            counts: ReloadCounts::register(&self.metrics),
         };
         Ok(ControlLoop {
-            signals,
-            lifecycle,
-            drain: self.drain,
+            changes: ChangeLoop { listeners, admin, requests, reloader, upgrader },
+            shutdown: Shutdown { signals, handles_signals, drain: self.drain, lifecycle },
             stop: self.stop,
-            cluster,
-            reloader,
+            cluster_tasks,
             reload_socket,
-        })
-    }
-
-    fn backend(
-        &self,
-        pools: &PoolSet,
-        (tier, store_error): (&Tier, Option<StoreErrorReceiver>),
-        active_config: &watch::Sender<Arc<ActiveConfig>>,
-        reloads: &mpsc::Sender<ReloadRequest>,
-    ) -> Arc<InstanceBackend> {
-        let (config, listeners) = (&self.config, &self.listeners);
-        let worker_slots: Arc<[_]> = listeners.worker_slots.as_slice().into();
-        let closer = Arc::new(Closer::new(
-            Arc::clone(&worker_slots),
-            pools.clone(),
-            Arc::clone(&listeners.active),
-            active_config.subscribe(),
-            Arc::clone(&listeners.wills),
-        ));
-        closer.register(&self.metrics);
-        let clients = Arc::new(LiveClients {
-            instance: config.instance.name.clone(),
-            worker_slots,
-            pools: pools.clone(),
-            closer: Arc::clone(&closer),
-        });
-        Arc::new(InstanceBackend {
-            name: config.instance.name.clone(),
-            started: tokio::time::Instant::now(),
-            phase: self.phase.subscribe(),
-            active_config: active_config.subscribe(),
-            metrics: self.metrics.clone(),
-            pools: pools.clone(),
-            tier: tier.clone(),
-            store_error,
-            listeners: Arc::clone(&listeners.active),
-            reloads: self.file.as_ref().map(|_| reloads.clone()),
-            file_differs: ConfigDrift::register(&self.metrics),
-            closer,
-            clients,
-            connection_limit: Arc::clone(&self.limits.connection_limit),
-            history: Arc::clone(&self.history),
-            problems: Mutex::default(),
         })
     }
 
     /// Starts the pools, restores operators' orders and joins the cluster. When this returns, the old process has stopped accepting.
     async fn join(
-        &self,
-        pools: &PoolSet,
-        path: Option<&Path>,
-        (old_process, socket): (Option<OldProcess>, Option<UdpSocket>),
-        (pool_deps, tasks): (&PoolDependencies, &Tasks),
-    ) -> Result<(Tier, Option<StoreErrorReceiver>, Option<OldProcess>), StartError> {
-        let config = &self.config;
+        &mut self,
+        pool_deps: &PoolDependencies,
+        tasks: &Tasks,
+    ) -> Result<Joined, StartError> {
+        let (config, wills) = (&self.config, &self.listeners.wills);
+        let pools = PoolSet::default();
+        pools.register(&self.metrics, Arc::clone(wills));
         let configured = config.pools.iter();
         pools.store(Pools {
             current: configured.map(|settings| pool_deps.start(config, settings)).collect(),
             leaving: Vec::new(),
         });
-        let (old_process, inherited_orders) = takeover::take_over(
-            old_process,
-            pools,
-            &self.listeners.wills,
-            (&self.metrics, &self.history),
-        )
-        .await?;
-        let file = OrderFile::of(config, path);
+        let taking = takeover::take_over(
+            self.old_process.take(),
+            &pools,
+            wills,
+            &self.metrics,
+            &self.history,
+        );
+        let (old_process, inherited_orders) = taking.await?;
+        self.old_process = old_process;
+        let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
         let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
         stored.orders.extend(inherited_orders);
         let name = &config.instance.name;
         let orders = Orders::new(name, Vec::new(), system_clock());
         orders.restore(stored.orders, &stored.lifted);
+        let link = ClusterLink {
+            pools,
+            abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),
+            wills: Arc::clone(wills),
+            orders: orders.clone(),
+            resolver: Arc::clone(&pool_deps.resolver),
+        };
         let tier = if let Some(settings) = &config.cluster {
-            let former = (orders.clone(), socket);
-            let (settings, resolver) = (settings.clone(), &pool_deps.resolver);
-            let counted = (pools, &self.listeners);
-            let joined = tier::join(settings, config, counted, resolver, former, tasks);
+            let joined = link.join(settings.clone(), name, self.gossip.take(), tasks);
             let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
             self.metrics.collector(Box::new(cluster.collector()));
-            if old_process.is_some() {
+            if self.old_process.is_some() {
                 tier::wait_for_members(&cluster).await;
             }
             Tier::new(orders, cluster)
@@ -281,11 +247,113 @@ impl Control {
             self.metrics.collector(Box::new(StoreErrorCollector(failures.clone())));
             failures
         });
-        for running in &pools.now().current {
+        for running in &link.pools.now().current {
             tier::connect(running, &tier);
             running.wait_for_fixed_endpoints().await;
         }
-        Ok((tier, store_error, old_process))
+        Ok(Joined { link, tier, store_error })
+    }
+
+    fn start_closer(&self, pools: &PoolSet, pool_deps: &PoolDependencies) -> Arc<Closer> {
+        let closer = Arc::new(Closer::new(
+            self.listeners.worker_slots.as_slice().into(),
+            pools.clone(),
+            Arc::clone(&self.listeners.active),
+            pool_deps.active_config.clone(),
+            Arc::clone(&self.listeners.wills),
+        ));
+        closer.register(&self.metrics);
+        pool_deps.tasks.spawn(Arc::clone(&closer).run());
+        closer
+    }
+
+    /// Starts the tasks that watch the memory, the metrics and the configuration file.
+    fn start_watches(&self, pools: &PoolSet, channels: &ConfigChannels, tasks: &Tasks) {
+        let ConfigChannels { active, drift, reloads } = channels;
+        let ResourceLimits { memory, connection_limit, .. } = self.limits.clone();
+        tasks.spawn(memory.watch(active.subscribe(), connection_limit));
+        tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), pools.clone()));
+        if let Some((path, _)) = self.file.clone() {
+            tasks.spawn(config_file::watch(
+                path,
+                active.subscribe(),
+                drift.clone(),
+                reloads.clone(),
+            ));
+        }
+    }
+
+    fn backend(
+        &self,
+        joined: &Joined,
+        channels: &ConfigChannels,
+        closer: &Arc<Closer>,
+    ) -> Arc<dyn AdminBackend> {
+        let (name, pools) = (&self.config.instance.name, &joined.link.pools);
+        Arc::new(InstanceBackend {
+            name: name.clone(),
+            started: tokio::time::Instant::now(),
+            phase: self.phase.subscribe(),
+            active_config: channels.active.subscribe(),
+            metrics: self.metrics.clone(),
+            pools: pools.clone(),
+            tier: joined.tier.clone(),
+            store_error: joined.store_error.clone(),
+            listeners: Arc::clone(&self.listeners.active),
+            reloads: self.file.as_ref().map(|_| channels.reloads.clone()),
+            file_differs: channels.drift.clone(),
+            closer: Arc::clone(closer),
+            clients: LiveClients {
+                instance: name.clone(),
+                worker_slots: self.listeners.worker_slots.as_slice().into(),
+                pools: pools.clone(),
+                closer: Arc::clone(closer),
+            },
+            connection_limit: Arc::clone(&self.limits.connection_limit),
+            history: Arc::clone(&self.history),
+            problems: Mutex::default(),
+        })
+    }
+
+    fn lifecycle(&self, tier: &Tier, channels: &ConfigChannels, closer: &Arc<Closer>) -> Lifecycle {
+        let slots = self.listeners.worker_slots.iter();
+        Lifecycle {
+            active_config: channels.active.subscribe(),
+            tier: tier.clone(),
+            closer: Arc::clone(closer),
+            wills: Arc::clone(&self.listeners.wills),
+            phase: self.phase.clone(),
+            registries: slots.map(|slot| Arc::clone(&slot.registry)).collect(),
+            stop_accepting: self.listeners.stop_accepting.clone(),
+        }
+    }
+
+    fn upgrader(
+        &self,
+        joined: Joined,
+        closer: Arc<Closer>,
+        pool_deps: &PoolDependencies,
+    ) -> Upgrader {
+        Upgrader {
+            socket: None,
+            phase: self.phase.subscribe(),
+            active_config: pool_deps.active_config.clone(),
+            cluster: joined.tier.cluster().cloned(),
+            link: joined.link,
+            metrics: self.metrics.clone(),
+            history: Arc::clone(&self.history),
+            bans: Bans {
+                banned: Arc::clone(self.listeners.banned()),
+                abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),
+                listeners: Arc::clone(&self.listeners.active),
+                worker_slots: self.listeners.worker_slots.as_slice().into(),
+                tier: joined.tier,
+                active_config: pool_deps.active_config.clone(),
+                close_banned: Arc::new(move || closer.apply_bans()),
+            },
+            ban_tasks: pool_deps.tasks.group(),
+            tasks: pool_deps.tasks.clone(),
+        }
     }
 
     fn pool_dependencies(
@@ -302,101 +370,4 @@ impl Control {
             tasks: Tasks { end: self.stop.child_token(), ..Tasks::default() },
         }
     }
-}
-
-impl ControlLoop {
-    async fn serve(mut self) {
-        let cluster = self.reloader.backend.tier.cluster().cloned();
-        let handles_signals = self.reloader.path.is_some();
-        let is_replaced = tokio::select! {
-            () = self.stop.cancelled() => false,
-            () = until_drained(&self.lifecycle, (&self.signals, handles_signals), &self.drain, cluster.as_ref()) => false,
-            () = self.reloader.run(self.signals.clone()) => true,
-            () = feed_watchdog(handles_signals, || true) => false,
-        };
-        if is_replaced {
-            // The new process has this instance's name, its sockets and the admin API.
-            self.cluster.end.cancel();
-            self.serve_remaining(handles_signals).await;
-            self.stop.cancel();
-            return;
-        }
-        // Connections are closed first, because the final message to the cluster reports none.
-        self.stop.cancel();
-        if let Some(cluster) = cluster {
-            cluster.leave().await;
-        }
-        self.cluster.end.cancel();
-        self.reloader.admin.stop();
-    }
-
-    /// Serves the remaining connections. One signal, even before the takeover, closes them as in a drain, a second one at once.
-    async fn serve_remaining(&mut self, handles_signals: bool) {
-        let Self { signals, lifecycle, drain, stop, reloader, .. } = self;
-        let was_signalled = !reloader.backend.is_ready();
-        let first_signal = || async {
-            if !was_signalled {
-                tokio::select! {
-                    () = drain.cancelled() => {}
-                    () = signals.stops(1) => {}
-                }
-            }
-        };
-        let at_once = async {
-            first_signal().await;
-            if self
-                .reload_socket
-                .as_ref()
-                .is_some_and(|reload_socket| !reload_socket.is_listening())
-            {
-                // systemd waits for this process to end before it starts another one, and clients wait for that.
-                tracing::warn!("the new process has ended: stopping at once for a restart");
-                return;
-            }
-            signals.stops(2).await;
-        };
-        let is_watched = || !self.reload_socket.as_ref().is_some_and(ReloadSocket::is_replaced);
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = reloader.serve_remaining(lifecycle, first_signal()) => {}
-            () = at_once => {}
-            () = feed_watchdog(handles_signals, is_watched) => {}
-        }
-    }
-}
-
-/// Waits for a signal or `Instance::drain`, then drains. A second signal ends the drain.
-async fn until_drained(
-    lifecycle: &Lifecycle,
-    (signals, handles_signals): (&ReceivedSignals, bool),
-    drain: &CancellationToken,
-    cluster: Option<&Cluster>,
-) {
-    tokio::select! {
-        () = drain.cancelled() => {}
-        () = signals.stops(1) => {}
-    }
-    if handles_signals {
-        notify::stopping();
-    }
-    if let Some(cluster) = cluster
-        && let Err(error) = cluster.announce_leaving()
-    {
-        tracing::warn!(%error, "cannot announce to the other members that this instance leaves");
-    }
-    tokio::select! {
-        () = lifecycle.drain() => {}
-        () = signals.stops(2) => {
-            tracing::warn!(connections = lifecycle.open(), "second signal: stopping at once");
-        }
-    }
-    lifecycle.stopping();
-}
-
-/// Runs forever. Does nothing for an instance embedded in another program.
-async fn feed_watchdog(handles_signals: bool, is_watched: impl Fn() -> bool) {
-    if !handles_signals {
-        return std::future::pending().await;
-    }
-    notify::feed_watchdog(is_watched).await;
 }

@@ -1,21 +1,25 @@
 //! One instance: its threads (ARCHITECTURE.md, "Threads"), and what connects them.
 
-use super::api::{COMMIT, InstanceBackend, VERSION, views};
+use super::api::views;
 use super::control::Control;
 use super::host;
-use super::lifecycle::InstancePhase;
 use super::listeners::{self, ListenerError, ListenerSet};
-use super::start::{Signals, StartError, bind_admin};
+use super::start::{Signals, StartError};
 use super::systemd::fd_store::FdStore;
 use super::systemd::service;
 use super::upgrade::handover::OldProcess;
+use crate::admin;
 use crate::config::Config;
 use crate::listener::{WorkerSlot, Workers};
 use crate::metrics::Metrics;
 use crate::pool::Pool;
 use crate::relay::{ConnectionRegistry, WorkerClock};
+use crate::release::{COMMIT, VERSION};
 use crate::running::limits::{ResourceLimits, worker_count};
 use crate::running::listeners::ActiveListener;
+use crate::running::phase::{InstancePhase, PhaseReceiver};
+use crate::running::pool_set::PoolSet;
+use crate::running::tier::Tier;
 use crate::wills::{WillHost, Wills};
 use std::io;
 use std::net::SocketAddr;
@@ -28,7 +32,9 @@ use tokio_util::sync::CancellationToken;
 pub struct Instance {
     listeners: Vec<(String, SocketAddr)>,
     admin: SocketAddr,
-    backend: Arc<InstanceBackend>,
+    phase: PhaseReceiver,
+    pools: PoolSet,
+    tier: Tier,
     drain: CancellationToken,
     stop: CancellationToken,
     control: JoinHandle<()>,
@@ -51,23 +57,16 @@ impl Instance {
         let prepared = listeners::prepare(&[], config, worker_count, inherited);
         let prepared = prepared.map_err(|errors| StartError::Listener(first(errors)))?;
         let admin_socket = inherited.admin(config.admin.bind);
-        let admin_socket = admin_socket.map_or_else(|| bind_admin(&config.admin), Ok)?;
+        let admin_socket = admin_socket.map_or_else(|| admin::bind(&config.admin), Ok)?;
         let admin = admin_socket.local_addr().map_err(StartError::Thread)?;
         let cluster = config.cluster.as_ref();
         let gossip = cluster.and_then(|cluster| inherited.gossip(cluster.bind));
 
-        let phase = watch::Sender::new(InstancePhase::Ready);
         let drain = CancellationToken::new();
         let stop = CancellationToken::new();
         let limits = ResourceLimits::of(config, worker_count);
         metrics.collector(Box::new(limits.clone()));
-        let worker_slots: Vec<_> = (0..worker_count)
-            .map(|_| {
-                let registry = ConnectionRegistry::new(Arc::clone(&limits.buffers))?;
-                Ok(WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() })
-            })
-            .collect::<io::Result<_>>()
-            .map_err(StartError::Thread)?;
+        let worker_slots = worker_slots(worker_count, &limits).map_err(StartError::Thread)?;
         let stop_accepting = stop.child_token();
         let (workers, threads) =
             Workers::start(&worker_slots, &stop).map_err(|error| stopped(&stop, error))?;
@@ -75,7 +74,7 @@ impl Instance {
         let control = Control {
             config: config.clone(),
             metrics: metrics.clone(),
-            phase,
+            phase: watch::Sender::new(InstancePhase::Ready),
             file,
             handlers,
             drain: drain.clone(),
@@ -95,13 +94,16 @@ impl Instance {
             limits,
             history: Arc::default(),
         };
-        let (control, backend) = control.start().inspect_err(|_error| stop.cancel())?;
+        let (phase, active) = (control.phase.subscribe(), Arc::clone(&control.listeners.active));
+        let (control, pools, tier) = control.start().inspect_err(|_error| stop.cancel())?;
         tracing::info!(instance = %config.instance.name, version = VERSION, commit = COMMIT, %admin, "started");
         let named = |active: &ActiveListener| (active.settings.name.clone(), active.addr);
         Ok(Self {
-            listeners: backend.listeners.load().iter().map(named).collect(),
+            listeners: active.load().iter().map(named).collect(),
             admin,
-            backend,
+            phase,
+            pools,
+            tier,
             drain,
             stop,
             control,
@@ -121,18 +123,18 @@ impl Instance {
 
     /// The current phase.
     pub fn phase(&self) -> InstancePhase {
-        *self.backend.phase.borrow()
+        *self.phase.borrow()
     }
 
     /// Number of endpoints that are up, degraded or half-open, over all pools.
     pub fn eligible_endpoints(&self) -> usize {
-        let pools = self.backend.pools.load();
+        let pools = self.pools.load();
         pools.configured().flat_map(Pool::report).filter(views::is_proven).count()
     }
 
     /// Live members of the cluster, including this one.
     pub fn members(&self) -> usize {
-        self.backend.tier.view().borrow().members() as usize
+        self.tier.view().borrow().members() as usize
     }
 
     /// Starts the drain, as SIGTERM does.
@@ -153,6 +155,14 @@ impl Instance {
         }
         clean
     }
+}
+
+fn worker_slots(count: usize, limits: &ResourceLimits) -> io::Result<Vec<WorkerSlot>> {
+    let slot = |_| {
+        let registry = ConnectionRegistry::new(Arc::clone(&limits.buffers))?;
+        Ok(WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() })
+    };
+    (0..count).map(slot).collect()
 }
 
 /// The first error; `tidegate check` prints all of them.

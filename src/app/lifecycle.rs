@@ -1,8 +1,12 @@
-//! The phases of an instance, and the drain.
+//! Ends an instance: the drain after a signal, and the remaining connections after a takeover.
 
-use super::api::InstanceBackend;
+use crate::closing::Closer;
 use crate::config::DrainSettings;
 use crate::relay::ConnectionRegistry;
+use crate::running::active_config::ConfigReceiver;
+use crate::running::phase::InstancePhase;
+use crate::running::tier::Tier;
+use crate::wills::Wills;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::members::view::MemberState;
@@ -10,34 +14,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// The phase of an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum InstancePhase {
-    /// Serving.
-    Ready,
-    /// Shutting down: not ready any more, but still accepting for `drain.delay`.
-    Leaving,
-    /// Not accepting; waits for connections to end, then closes them.
-    Draining,
-    /// Closes the remaining connections and exits.
-    Stopping,
-}
-
-impl InstancePhase {
-    /// The name in API and log.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Leaving => "leaving",
-            Self::Draining => "draining",
-            Self::Stopping => "stopping",
-        }
-    }
-}
-
 pub(crate) struct Lifecycle {
-    pub(crate) backend: Arc<InstanceBackend>,
+    pub(crate) active_config: ConfigReceiver,
+    pub(crate) tier: Tier,
+    pub(crate) closer: Arc<Closer>,
+    pub(crate) wills: Arc<Wills>,
     pub(crate) phase: watch::Sender<InstancePhase>,
     pub(crate) registries: Vec<Arc<ConnectionRegistry>>,
     pub(crate) stop_accepting: CancellationToken,
@@ -52,7 +33,7 @@ const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 impl Lifecycle {
     /// Runs the drain to its end. Readiness changes first, so that load balancers and DNS notice before connections are refused.
     pub(crate) async fn drain(&self) {
-        let settings = self.backend.active_config.borrow().config.drain.clone();
+        let settings = self.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
         self.enter(InstancePhase::Leaving);
         for registry in &self.registries {
@@ -63,7 +44,7 @@ impl Lifecycle {
         self.stop_accepting.cancel();
         // After the deadline, the stop closes the remaining connections.
         let others_serve = || {
-            let tier = self.backend.tier.view();
+            let tier = self.tier.view();
             tier.borrow().counting().any(|member| member.state != MemberState::Leaving)
         };
         if !others_serve() && self.open() > 0 {
@@ -76,7 +57,7 @@ impl Lifecycle {
 
     /// After a takeover and a signal: closes the remaining connections as in a drain.
     pub(crate) async fn finish(&self) {
-        let settings = self.backend.active_config.borrow().config.drain.clone();
+        let settings = self.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
         let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, || true)).await;
     }
@@ -87,7 +68,7 @@ impl Lifecycle {
         self.stop_accepting.cancel();
         // Connections that the kernel has just accepted are not counted yet.
         sleep(POLL_INTERVAL * 2).await;
-        let _job = (!over.is_zero()).then(|| self.backend.closer.drain_after_upgrade(over));
+        let _job = (!over.is_zero()).then(|| self.closer.drain_after_upgrade(over));
         while self.is_needed(true) {
             sleep(POLL_INTERVAL).await;
         }
@@ -113,10 +94,10 @@ impl Lifecycle {
         while self.is_needed(others_serve()) {
             if job.is_none() && Instant::now() >= grace_ends {
                 // The last clients that are closed need time to come back, too.
-                let hold = self.backend.active_config.borrow().config.goodbye.hold;
+                let hold = self.active_config.borrow().config.goodbye.hold;
                 let hold = if others_serve() { hold } else { Duration::ZERO };
                 let closed_by = deadline.checked_sub(hold + DEADLINE_MARGIN).unwrap_or(grace_ends);
-                job = Some(self.backend.closer.drain(closed_by.into_std()));
+                job = Some(self.closer.drain(closed_by.into_std()));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -128,7 +109,7 @@ impl Lifecycle {
 
     /// Whether there are connections, or brokers' connections that are held for wills.
     fn is_needed(&self, others_serve: bool) -> bool {
-        self.open() > 0 || others_serve && self.backend.closer.wills.held() > 0
+        self.open() > 0 || others_serve && self.wills.held() > 0
     }
 
     fn enter(&self, phase: InstancePhase) {

@@ -143,15 +143,9 @@ fn bind(
         return Ok(sockets);
     }
     let shares_own_port = inherited.has_port(settings.bind)
-        || before.iter().any(|open| share_port(open.addr, settings.bind));
+        || before.iter().any(|open| listener::share_port(open.addr, settings.bind));
     let sockets = listener::bind_all(settings, workers, shares_own_port)?;
     Ok(sockets.into_iter().map(Arc::new).collect())
-}
-
-/// Whether two listeners share a port of the host: on the same address, or because one has all addresses.
-pub(crate) fn share_port(one: SocketAddr, other: SocketAddr) -> bool {
-    let has_all = one.ip().is_unspecified() || other.ip().is_unspecified();
-    one.port() == other.port() && (has_all || one.ip() == other.ip())
 }
 
 /// The TLS identity. A listener that keeps its name keeps its session tickets.

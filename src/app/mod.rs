@@ -8,10 +8,12 @@
 //! - `api` is the backend of the admin API, `history` has its plots, `systemd` the service. `start`, `host`, `sandbox` and
 //!   `peer_check` are for the start and for `tidegate check`.
 
+mod admin_server;
 mod api;
 pub(crate) mod bans;
 mod client_id_conflicts;
 mod control;
+mod control_loop;
 mod history;
 mod host;
 mod instance;
@@ -27,9 +29,9 @@ mod tier;
 mod upgrade;
 mod watch;
 
+pub use crate::running::phase::InstancePhase;
 pub use host::{Host, HostFinding};
 pub use instance::Instance;
-pub use lifecycle::InstancePhase;
 pub use listeners::ListenerError;
 pub use peer_check::check_peers;
 pub use signals::SignalHandlers;
@@ -37,7 +39,7 @@ pub use start::{Signals, StartError};
 pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, reload_socket_path};
 pub use upgrade::handover::HandoverError;
 
-use crate::config::{ConfigError, LoadedConfig};
+use crate::config::LoadedConfig;
 use crate::log;
 use crate::running::limits;
 use std::path::PathBuf;
@@ -50,7 +52,7 @@ pub fn run(loaded: &LoadedConfig, path: PathBuf, handlers: SignalHandlers) -> an
     for line in sandbox {
         line();
     }
-    log_warnings(&loaded.warnings);
+    reload::log_warnings(&loaded.warnings);
     let signals = Signals::Handle { path, digest: loaded.digest, handlers };
     let instance = match Instance::start(&loaded.config, signals) {
         Err(StartError::Stopped) => {
@@ -75,11 +77,4 @@ fn start_failure(error: StartError) -> anyhow::Error {
     });
     let hint = hint.unwrap_or_else(|| "cannot start".to_owned());
     anyhow::Error::new(error).context(hint)
-}
-
-/// Logs settings that are valid but probably not intended, at start and at each reload.
-fn log_warnings(warnings: &[ConfigError]) {
-    for warning in warnings {
-        tracing::warn!(warning = warning.to_string(), "configuration warning");
-    }
 }

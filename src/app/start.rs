@@ -4,9 +4,7 @@ use super::listeners::ListenerError;
 use super::signals::SignalHandlers;
 use super::upgrade::handover::HandoverError;
 use crate::admin;
-use crate::local_addresses;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 /// Why an instance did not start. Parts that had already started end by themselves.
@@ -22,13 +20,8 @@ pub enum StartError {
     #[error("stopped by a signal")]
     Stopped,
     /// The admin API's address cannot be bound.
-    #[error("admin.bind: cannot bind {addr}{}", local_addresses::hint_on_port(.addr, .source))]
-    AdminBind {
-        /// The address.
-        addr: SocketAddr,
-        /// The system's error.
-        source: io::Error,
-    },
+    #[error(transparent)]
+    AdminBind(#[from] admin::AdminBindError),
     /// The cluster's socket or keys cannot be used.
     #[error("cluster")]
     Cluster(#[source] Box<crate::cluster::ClusterError>),
@@ -64,8 +57,4 @@ impl Signals {
             Self::Ignore => (None, None),
         }
     }
-}
-
-pub(crate) fn bind_admin(settings: &admin::Settings) -> Result<TcpListener, StartError> {
-    admin::bind(settings).map_err(|source| StartError::AdminBind { addr: settings.bind, source })
 }

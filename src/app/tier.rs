@@ -1,19 +1,16 @@
 //! Connects the instance to the cluster: sends the state of its pools, and applies what the other members report. Invariant: gossip is
 //! advisory. A connection waits 20 ms at most for its news, and 200 ms for a member that holds its will.
 
-use super::api::{COMMIT, VERSION, other_members};
 use super::client_id_conflicts;
-use super::listeners::ListenerSet;
-use crate::admin;
 use crate::clock::system_clock;
 use crate::cluster::{
     self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, RejectReason, Seed,
     SeedResolver,
 };
-use crate::config::Config;
 use crate::orders::Orders;
 use crate::pool::Pool;
 use crate::relay::AbuseTracker;
+use crate::release::{COMMIT, VERSION};
 use crate::running::orders::cluster_updates;
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::{RunningPool, SharedResolver};
@@ -25,44 +22,55 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::members::own_record::PoolReport;
 
-/// `socket`: that of the old process.
-pub(crate) async fn join(
-    settings: cluster::Settings,
-    config: &Config,
-    (pools, listeners): (&PoolSet, &ListenerSet),
-    resolver: &SharedResolver,
-    (orders, socket): (Orders, Option<UdpSocket>),
-    tasks: &Tasks,
-) -> Result<Cluster, ClusterError> {
-    let (abuse_tracker, wills) = (listeners.abuse_tracker(), &listeners.wills);
-    let serving = Arc::clone(wills);
-    orders.book().set_member(&config.instance.name);
-    let own = OwnInfo {
-        name: config.instance.name.clone(),
-        release: VERSION.to_owned(),
-        commit: COMMIT.to_owned(),
-        clock: system_clock(),
-        orders,
-        socket: socket.map(Arc::new),
-    };
-    let cluster = Cluster::spawn(
-        settings,
-        own,
-        seed_resolver(Arc::clone(resolver)),
-        PoolSide {
-            facts: fact_source(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
-            counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
-            urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
-        },
-        &tasks.tracker,
-        tasks.end.clone(),
-    )
-    .await?;
-    wills.join(cluster.clone());
-    tasks.spawn(log_problems(cluster.clone()));
-    tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
-    tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
-    Ok(cluster)
+/// The parts of an instance that exchange their state with the other members.
+#[derive(Clone)]
+pub(crate) struct ClusterLink {
+    pub(crate) pools: PoolSet,
+    pub(crate) abuse_tracker: Arc<AbuseTracker>,
+    pub(crate) wills: Arc<Wills>,
+    pub(crate) orders: Orders,
+    pub(crate) resolver: SharedResolver,
+}
+
+impl ClusterLink {
+    /// Joins the cluster as the member `name`. `socket`: that of the old process.
+    pub(crate) async fn join(
+        &self,
+        settings: cluster::Settings,
+        name: &str,
+        socket: Option<UdpSocket>,
+        tasks: &Tasks,
+    ) -> Result<Cluster, ClusterError> {
+        let Self { pools, abuse_tracker, wills, orders, resolver } = self;
+        let serving = Arc::clone(wills);
+        orders.book().set_member(name);
+        let own = OwnInfo {
+            name: name.to_owned(),
+            release: VERSION.to_owned(),
+            commit: COMMIT.to_owned(),
+            clock: system_clock(),
+            orders: orders.clone(),
+            socket: socket.map(Arc::new),
+        };
+        let cluster = Cluster::spawn(
+            settings,
+            own,
+            seed_resolver(Arc::clone(resolver)),
+            PoolSide {
+                facts: fact_source(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+                counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+                urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
+            },
+            &tasks.tracker,
+            tasks.end.clone(),
+        )
+        .await?;
+        wills.join(cluster.clone());
+        tasks.spawn(log_problems(cluster.clone()));
+        tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
+        tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
+        Ok(cluster)
+    }
 }
 
 pub(crate) fn seed_resolver(resolver: SharedResolver) -> SeedResolver {
@@ -172,18 +180,6 @@ pub(crate) fn connect(running: &RunningPool, tier: &Tier) {
     tasks.spawn(client_id_conflicts::report(pool(), tier.clone()));
     if let Some(cluster) = tier.cluster() {
         tasks.spawn(publish_changes(pool(), cluster.clone()));
-    }
-}
-
-pub(crate) async fn serve_queries(
-    cluster: Option<&Cluster>,
-    api: &Arc<dyn admin::AdminBackend>,
-    tasks: &Tasks,
-) {
-    if let Some(cluster) = cluster
-        && let Some(inquiries) = cluster.inquiries().await
-    {
-        tasks.spawn(other_members::serve(inquiries, Arc::clone(api)));
     }
 }
 

@@ -1,6 +1,5 @@
 //! The whole configuration after validation: the modules' own settings side by side.
 
-use crate::admin;
 use crate::cluster;
 use crate::discovery;
 use crate::health;
@@ -8,8 +7,10 @@ use crate::listener;
 use crate::log::LogFormat;
 use crate::pool;
 pub use crate::relay::AccessLog;
+use crate::secret::Secret;
 use crate::tls::{self, TicketKeys};
 use serde_json::Value;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use tidegate_tier::admission::violations::Settings as ViolationSettings;
@@ -22,7 +23,7 @@ pub struct Config {
     /// `[instance]`
     pub instance: InstanceSettings,
     /// `[admin]`
-    pub admin: admin::Settings,
+    pub admin: AdminSettings,
     /// `[log]`
     pub log: LogSettings,
     /// `[limits]`
@@ -91,6 +92,23 @@ pub struct InstanceSettings {
     /// `handover_drain`: time over which the old process closes its remaining connections, 0s to 7d, default 15m; 0s = they end
     /// by themselves.
     pub handover_drain: Duration,
+}
+
+/// `[admin]`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdminSettings {
+    /// `bind`, default 127.0.0.1:9090.
+    pub bind: SocketAddr,
+    /// `token_file`: bearer token for everything but `/`, `/healthz` and `/readyz`; required when `bind` is not loopback.
+    pub token: Option<Secret>,
+    /// `write_token_file`: token for requests that change something; it also allows reading. Without it, `token` allows both.
+    pub write_token: Option<Secret>,
+}
+
+impl Default for AdminSettings {
+    fn default() -> Self {
+        Self { bind: SocketAddr::from(([127, 0, 0, 1], 9090)), token: None, write_token: None }
+    }
 }
 
 /// `[log]`

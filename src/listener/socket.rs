@@ -70,6 +70,12 @@ pub fn listen(socket: &TcpListener, settings: &Settings) -> io::Result<()> {
     socket.listen(i32::try_from(settings.backlog).unwrap_or(i32::MAX))
 }
 
+/// Whether two listeners share a port of the host: on the same address, or because one has all addresses.
+pub(crate) fn share_port(one: SocketAddr, other: SocketAddr) -> bool {
+    let has_all = one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() == other.port() && (has_all || one.ip() == other.ip())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,9 @@ use super::fingerprint::fingerprint;
 use crate::api::orders::ReloadOrder;
 use crate::api::views::ReloadView;
 use crate::config::Config;
+use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::{oneshot, watch};
 
 #[derive(Debug)]
@@ -29,4 +31,39 @@ impl ActiveConfig {
 pub(crate) struct ReloadRequest {
     pub(crate) order: ReloadOrder,
     pub(crate) reply: oneshot::Sender<ReloadView>,
+}
+
+/// The result of a reload that has changed nothing.
+pub(crate) fn refused(mistakes: Vec<String>) -> ReloadView {
+    ReloadView { mistakes, ..ReloadView::default() }
+}
+
+/// Whether the file differs from the active configuration. Clones share the value.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConfigDrift(Arc<AtomicBool>);
+
+impl ConfigDrift {
+    pub(crate) fn register(metrics: &Metrics) -> Self {
+        let differs = Self::default();
+        metrics.collector(Box::new(differs.clone()));
+        differs
+    }
+
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn set(&self, differs: bool) {
+        self.0.store(differs, Relaxed);
+    }
+}
+
+impl metrics::Collector for ConfigDrift {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        Families::new(encoder).gauge(
+            "tidegate_config_file_differs",
+            "1 while the configuration file differs from the running configuration",
+            [([], i64::from(self.get()))],
+        )
+    }
 }

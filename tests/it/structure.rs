@@ -22,6 +22,7 @@ const LAYERS: [&[&str]; 10] = [
         "encoding",
         "error_chain",
         "reactor",
+        "release",
         "secret",
         "tasks",
         "units",

@@ -205,7 +205,7 @@ fn stop_closes_idle_connections_and_frees_the_port() {
     let server = start_server(None, |_| {});
     let mut idle = server.connect();
     assert_eq!(keep_alive(&mut idle).status, 200);
-    let settings = Settings { bind: server.addr, ..Settings::default() };
+    let settings = AdminSettings { bind: server.addr, ..AdminSettings::default() };
     assert!(bind(&settings).is_err(), "a taken port is an error of bind");
     server.handle.stop();
     assert!(is_closed(&mut idle));

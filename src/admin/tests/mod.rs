@@ -6,13 +6,19 @@ mod page;
 
 use super::server::{AdminLimits, start_with};
 use super::*;
+use crate::api::bans::*;
+use crate::api::busiest::*;
 use crate::api::client_query::{ClientQuery, ClientSelector};
-use crate::api::{
-    bans::*, busiest::*, clients::*, closing::*, history::*, members::*, orders::*, problems::*,
-    views::*,
-};
+use crate::api::clients::*;
+use crate::api::closing::*;
+use crate::api::history::*;
+use crate::api::members::*;
+use crate::api::orders::*;
+use crate::api::problems::*;
+use crate::api::views::*;
 use crate::cli::output::*;
 use crate::cli::{Client, ClientError};
+use crate::config::AdminSettings;
 use crate::log::journal::{Event, Journal};
 use crate::metrics::{ListenerCounts, ListenerTotals, Metrics};
 use crate::secret::Secret;
@@ -343,7 +349,7 @@ struct TestServer {
 fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> TestServer {
     let token = token.map(|token| Secret::new(token.to_owned()));
     let settings =
-        Settings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
+        AdminSettings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
     let listener = bind(&settings).unwrap();
     let addr = listener.local_addr().unwrap();
     let metrics = Metrics::new(("0.1.0", "0123456789ab"), "lb-1");

@@ -7,7 +7,7 @@ use crate::api::clients::{
 };
 use crate::client_class::ClientClass;
 use crate::closing::Closer;
-use crate::listener::{AddressSet, WorkerSlot};
+use crate::listener::WorkerSlot;
 use crate::pool::client_id_conflicts::OtherClient;
 use crate::relay::busiest::ConnectStats;
 use crate::relay::refusals::RefusalSummary;
@@ -178,29 +178,6 @@ impl LiveClients {
             clients: clients.take_while(is_within_limit).collect(),
             ..ClientsView::default()
         }
-    }
-
-    /// Counts the settled clients of each network, without those whose address is banned.
-    pub(crate) fn count_from(
-        &self,
-        networks: &[Network],
-        is_banned: impl Fn(IpAddr) -> bool,
-    ) -> Vec<usize> {
-        let mut counts = vec![0; networks.len()];
-        // Most clients are in none of the networks.
-        let all: AddressSet = networks.iter().copied().collect();
-        for WorkerSlot { registry, clock } in &*self.worker_slots {
-            registry.scan(clock, 0, |connection| {
-                let client = connection.client().ip();
-                if connection.is_settled() && all.contains(client) && !is_banned(client) {
-                    for (count, network) in counts.iter_mut().zip(networks) {
-                        *count += usize::from(network.contains(client));
-                    }
-                }
-                true
-            });
-        }
-        counts
     }
 
     /// Closes the selected connections that exist now, and returns their number.

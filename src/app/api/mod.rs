@@ -7,14 +7,13 @@ pub(crate) mod views;
 
 use super::bans;
 use super::history::MetricHistory;
-use super::lifecycle::InstancePhase;
-use super::watch::config_file::{self, ConfigDrift};
-use crate::admin::{AdminBackend, PendingResponses, PendingSave};
+use crate::admin::{AdminBackend, PendingSave};
 use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
 use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
 use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::members::PendingResponses;
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
 use crate::api::views::{
@@ -28,19 +27,18 @@ use crate::log::journal::Event;
 use crate::log::{self, recorder};
 use crate::metrics::Metrics;
 use crate::pool::EndpointReport;
-use crate::running::active_config::{ConfigReceiver, ReloadRequest};
+use crate::release::{COMMIT, VERSION};
+use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use crate::running::fingerprint::combine;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
-use crate::running::memory::Memory;
-use crate::running::orders;
+use crate::running::phase::{InstancePhase, PhaseReceiver};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
 use crate::running::tier::Tier;
-use crate::tasks::Tasks;
+use crate::running::{member_queries, orders};
 use clients::LiveClients;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::closing::level::LevelObstacle;
@@ -50,13 +48,14 @@ use tidegate_tier::orders::resolve::{Decision, OrderRequest};
 use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use views::{member_view, pool_view};
+use views::{ban_view, member_view, pool_view};
 
+/// What the API reads and changes. Once it is built, it is only reachable as an [`AdminBackend`].
 pub(crate) struct InstanceBackend {
     pub(crate) name: String,
     pub(crate) active_config: ConfigReceiver,
     pub(crate) started: Instant,
-    pub(crate) phase: watch::Receiver<InstancePhase>,
+    pub(crate) phase: PhaseReceiver,
     pub(crate) metrics: Metrics,
     pub(crate) pools: PoolSet,
     pub(crate) tier: Tier,
@@ -66,7 +65,7 @@ pub(crate) struct InstanceBackend {
     /// `None`: there is no file to reload.
     pub(crate) reloads: Option<mpsc::Sender<ReloadRequest>>,
     pub(crate) file_differs: ConfigDrift,
-    pub(crate) clients: Arc<LiveClients>,
+    pub(crate) clients: LiveClients,
     pub(crate) closer: Arc<Closer>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) history: Arc<MetricHistory>,
@@ -74,33 +73,9 @@ pub(crate) struct InstanceBackend {
     pub(crate) problems: Mutex<Option<(Instant, Vec<ProblemView>)>>,
 }
 
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// The commit it was built from; empty if `build.rs` could not find it.
-pub(crate) const COMMIT: &str = env!("TIDEGATE_COMMIT");
-
 impl InstanceBackend {
-    pub(crate) fn is_ready(&self) -> bool {
-        *self.phase.borrow() == InstancePhase::Ready
-    }
-
-    /// Starts the background tasks that watch the instance and its file.
-    pub(crate) fn start_tasks(
-        self: &Arc<Self>,
-        file: Option<PathBuf>,
-        memory: Arc<Memory>,
-        tasks: &Tasks,
-    ) {
-        tasks.spawn(memory.watch(self.active_config.clone(), Arc::clone(&self.connection_limit)));
-        tasks.spawn(Arc::clone(&self.closer).run());
-        tasks.spawn(Arc::clone(&self.history).record(self.metrics.clone(), self.pools.clone()));
-        if let Some(file) = file {
-            tasks.spawn(config_file::watch(file, Arc::clone(self)));
-        }
-    }
-
     /// The number of members that count.
-    pub(crate) fn member_count(&self) -> u32 {
+    fn member_count(&self) -> u32 {
         self.tier.view().borrow().members()
     }
 
@@ -318,7 +293,7 @@ impl AdminBackend for InstanceBackend {
     fn bans(&self) -> Vec<BanView> {
         let (view, wall_ms) = (self.tier.orders.now(), self.tier.orders.wall_ms());
         let bans = view.bans.iter();
-        bans.map(|ban| bans::view(ban, wall_ms)).collect()
+        bans.map(|ban| ban_view(ban, wall_ms)).collect()
     }
 
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError> {
@@ -381,7 +356,7 @@ impl AdminBackend for InstanceBackend {
     }
 
     fn query_members(&self, target: &str) -> PendingResponses {
-        other_members::query(self.tier.cluster(), target)
+        member_queries::query(self.tier.cluster(), target)
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {

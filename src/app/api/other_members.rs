@@ -1,52 +1,26 @@
-//! Operators' queries to all members: sends them to the others, and replies to those from the others.
+//! Responds to the requests of the other members.
 
-use crate::admin::{self, PendingResponses};
-use crate::api::members::MemberResponse;
-use crate::cluster::exchange::REPLY_TIMEOUT;
-use crate::cluster::{Cluster, Inquiry, InquiryReply, REPLY_BYTES_MAX};
+use crate::admin::{AdminBackend, respond_to_member};
+use crate::cluster::{Cluster, Inquiry, REPLY_BYTES_MAX};
+use crate::tasks::Tasks;
 use std::sync::Arc;
-use tidegate_tier::members::view::MemberState;
 use tokio::sync::mpsc;
 
-/// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients.
-pub(crate) fn query(cluster: Option<&Cluster>, target: &str) -> PendingResponses {
-    let Some(cluster) = cluster else {
-        return Box::pin(async { Vec::new() });
-    };
-    let view = Arc::clone(&cluster.view().borrow());
-    let others = view.members.iter();
-    let others = others.filter(|member| member.state != MemberState::Gone);
-    let others: Vec<_> =
-        others.map(|member| (member.addr, member.id.to_string(), member.state)).collect();
-    let reachable = others.iter().filter(|(_, _, state)| *state != MemberState::Lost);
-    let to = reachable.map(|(addr, ..)| *addr).collect();
-    let replies = cluster.inquire(target.to_owned(), to, REPLY_TIMEOUT);
-    Box::pin(async move {
-        let mut responses: Vec<_> = others
-            .iter()
-            .map(|(_, member, _)| MemberResponse { member: member.clone(), response: None })
-            .collect();
-        // If the query could not be sent, all members are listed without a reply.
-        if let Ok(mut replies) = replies {
-            while let Some(InquiryReply { from, text }) = replies.recv().await {
-                let index = others.iter().position(|(addr, ..)| *addr == from);
-                if let Some(index) = index {
-                    responses[index].response = serde_json::from_str(&text).ok();
-                }
-            }
-        }
-        responses
-    })
+pub(crate) async fn serve_members(
+    cluster: &Cluster,
+    backend: &Arc<dyn AdminBackend>,
+    tasks: &Tasks,
+) {
+    if let Some(inquiries) = cluster.inquiries().await {
+        tasks.spawn(serve(inquiries, Arc::clone(backend)));
+    }
 }
 
 /// Serves the other members' queries on blocking threads, because visiting all connections takes milliseconds.
-pub(crate) async fn serve(
-    mut inquiries: mpsc::Receiver<Inquiry>,
-    backend: Arc<dyn admin::AdminBackend>,
-) {
+async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, backend: Arc<dyn AdminBackend>) {
     while let Some(inquiry) = inquiries.recv().await {
         let (backend, target) = (Arc::clone(&backend), inquiry.text.clone());
-        let respond = move || admin::respond_to_member(&*backend, &target, REPLY_BYTES_MAX);
+        let respond = move || respond_to_member(&*backend, &target, REPLY_BYTES_MAX);
         if let Ok(Some(text)) = tokio::task::spawn_blocking(respond).await {
             inquiry.reply(text).await;
         }

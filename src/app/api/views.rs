@@ -1,5 +1,6 @@
 //! Builds the admin API's views of pools and members.
 
+use crate::api::bans::BanView;
 use crate::api::views::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenByView,
     SpreadView,
@@ -14,6 +15,7 @@ use tidegate_tier::health::pool_state::takes_connections;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::peer::ReportedHealth;
 use tidegate_tier::members::view::{ClusterView, Member};
+use tidegate_tier::orders::Ban;
 use tidegate_tier::orders::book::OrdersView;
 use tokio::time::Instant;
 
@@ -182,5 +184,17 @@ pub(crate) fn member_view(member: &Member, now: std::time::Instant) -> MemberVie
         listeners_fingerprint: listeners,
         connections: counts.sum(),
         is_self: false,
+    }
+}
+
+pub(crate) fn ban_view(ban: &Ban, wall_ms: u64) -> BanView {
+    let until_ms = ban.word.until_ms;
+    BanView {
+        cidr: ban.network.to_string(),
+        automatic: ban.is_automatic,
+        by: ban.word.by.clone(),
+        age_s: wall_ms.saturating_sub(ban.word.stamp_ms) / 1000,
+        left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
+        reason: ban.word.reason.clone(),
     }
 }

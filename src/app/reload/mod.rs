@@ -3,54 +3,37 @@
 
 pub(crate) mod transaction;
 
-use super::api::InstanceBackend;
+use super::admin_server::AdminServer;
 use super::listeners::ListenerSet;
-use super::systemd::notify;
 use super::tier;
-use super::upgrade::handover::HandoverSocket;
-use super::upgrade::migration::MigrationSender;
-use super::watch::certificates::{self, CertificateWatch};
-use crate::admin;
+use super::watch::certificates::CertificateWatch;
 use crate::api::orders::ReloadOrder;
 use crate::api::views::ReloadView;
-use crate::app::signals::ReceivedSignals;
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::log;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
-use crate::running::active_config::{ActiveConfig, ReloadRequest};
+use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
 use crate::running::limits::ResourceLimits;
-use crate::running::pool_set::Pools;
+use crate::running::phase::PhaseReceiver;
+use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::{PoolDependencies, RunningPool};
-use crate::tasks::Tasks;
-use std::io;
-use std::net::TcpListener;
-use std::os::unix::net::UnixStream;
+use crate::running::tier::Tier;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use transaction::{PreparedReload, ReloadMistakes, mistake};
 
 pub(crate) struct Reloader {
     /// `None`: there is no file.
     pub(crate) path: Option<PathBuf>,
+    pub(crate) phase: PhaseReceiver,
     pub(crate) active_config: watch::Sender<Arc<ActiveConfig>>,
-    pub(crate) listeners: ListenerSet,
+    pub(crate) drift: ConfigDrift,
     pub(crate) limits: ResourceLimits,
+    pub(crate) pools: PoolSet,
     pub(crate) pool_deps: PoolDependencies,
-    pub(crate) admin: admin::AdminHandle,
-    /// The admin API's socket, for a new process; `None` after it was handed over.
-    pub(crate) admin_socket: Option<TcpListener>,
-    /// Accepts a new process that takes over.
-    pub(crate) handover_socket: Option<HandoverSocket>,
-    /// Moves connections to the new process.
-    pub(crate) migration_sender: Option<MigrationSender>,
-    /// The tasks of [`super::bans::start`].
-    pub(crate) bans: Tasks,
-    /// The instance, and the backend for another admin server, if its address changes.
-    pub(crate) backend: Arc<InstanceBackend>,
-    pub(crate) requests: mpsc::Receiver<ReloadRequest>,
+    pub(crate) tier: Tier,
     pub(crate) certificates: CertificateWatch,
     pub(crate) counts: ReloadCounts,
 }
@@ -79,51 +62,20 @@ impl metrics::Collector for ReloadCounts {
 }
 
 impl Reloader {
-    /// Runs until a new process has taken over.
-    pub(crate) async fn run(&mut self, mut signals: ReceivedSignals) {
-        let mut accepts = true;
-        loop {
-            let request = tokio::select! {
-                () = signals.hangup() => None,
-                // The accept loops keep the sockets open until their queues are empty.
-                () = self.listeners.stopped(), if accepts => {
-                    self.listeners.close_permanently();
-                    (self.handover_socket, accepts) = (None, false);
-                    continue;
-                }
-                renewals = self.certificates.changed(&self.listeners.active, &self.backend.pools) => {
-                    certificates::apply(renewals);
-                    continue;
-                }
-                Some(request) = self.requests.recv() => Some(request),
-                stream = accept_new_process(self.handover_socket.as_ref()) => {
-                    if self.hand_over(stream).await {
-                        return;
-                    }
-                    continue;
-                }
-            };
-            let order = request.as_ref().map_or(ReloadOrder::Take, |request| request.order);
-            notify::reloading();
-            let view = self.reload(order).await;
-            notify::ready();
-            if let Some(ReloadRequest { reply, .. }) = request {
-                // The requester may have disconnected.
-                reply.send(view).ok();
-            }
-        }
-    }
-
-    async fn reload(&mut self, order: ReloadOrder) -> ReloadView {
+    pub(super) async fn reload(
+        &mut self,
+        order: ReloadOrder,
+        listeners: &mut ListenerSet,
+        admin: &mut AdminServer,
+    ) -> ReloadView {
         let running = Arc::clone(&self.active_config.borrow());
-        if !self.backend.is_ready() {
+        if !self.phase.borrow().is_ready() {
             return refused(vec!["the instance is shutting down".to_owned()]);
         }
         let Some(path) = self.path.clone() else {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
-        let (active, workers) =
-            (self.listeners.active.load_full(), self.listeners.worker_slots.len());
+        let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
         let prepared = transaction::prepare(path, Arc::clone(&running), active, workers).await;
         let warnings = prepared
             .as_ref()
@@ -142,10 +94,11 @@ impl Reloader {
             Err(refusal) => return self.refuse(refusal),
         };
         let view = with_warnings(view_of(&prepared, true));
-        if let Err(error) = self.commit(prepared) {
+        if let Err(error) = self.commit(prepared, listeners, admin) {
             return self.refuse(error);
         }
-        self.backend.file_differs.reloaded();
+        // A later change of the file is found at the next check.
+        self.drift.set(false);
         let [taken, _] = &*self.counts.0;
         taken.fetch_add(1, Relaxed);
         let changes: Vec<_> = view.changes.iter().map(|change| change.key.as_str()).collect();
@@ -159,7 +112,7 @@ impl Reloader {
             let mut pools = prepared.active_config.config.pools.iter();
             pools.any(|settings| settings.pool.name == pool)
         };
-        let pools = self.backend.pools.load();
+        let pools = self.pools.load();
         let gone = pools.configured().filter(|pool| !stays(pool.name()));
         let warnings = gone.filter_map(|pool| {
             let own = pool.report().iter().map(|report| u64::from(report.traffic.own)).sum::<u64>();
@@ -183,34 +136,27 @@ impl Reloader {
         view
     }
 
-    /// Starts another admin server. Dropping the handle stops it.
-    pub(crate) fn start_api(
-        &self,
-        settings: &admin::Settings,
-        socket: &TcpListener,
-    ) -> io::Result<admin::AdminHandle> {
-        let api: Arc<dyn admin::AdminBackend> = Arc::clone(&self.backend) as _;
-        admin::start(settings.clone(), api, socket.try_clone()?).map_err(io::Error::other)
-    }
-
     /// Applies the configuration. Steps that can fail come first, so nothing has changed after an error.
-    fn commit(&mut self, prepared: PreparedReload) -> Result<(), ReloadMistakes> {
-        let PreparedReload { active_config, listeners, admin_socket, warnings, .. } = prepared;
+    fn commit(
+        &mut self,
+        prepared: PreparedReload,
+        listeners: &mut ListenerSet,
+        admin: &mut AdminServer,
+    ) -> Result<(), ReloadMistakes> {
+        let PreparedReload { active_config, listeners: opened, admin_socket, warnings, .. } =
+            prepared;
         let running = Arc::clone(&self.active_config.borrow());
         let (old, new) = (&running.config, &active_config.config);
-        let cluster = self.backend.tier.cluster().cloned();
-        let api = admin_socket.map(|socket| Ok((self.start_api(&new.admin, &socket)?, socket)));
-        let api = api.transpose().map_err(|error: io::Error| mistake(&error))?;
+        let cluster = self.tier.cluster().cloned();
+        let moved =
+            admin_socket.map(|socket| AdminServer::start(&new.admin, &admin.backend, socket));
+        let moved = moved.transpose().map_err(|error| mistake(&error))?;
         if let (Some(cluster), Some(settings)) = (&cluster, &new.cluster) {
             cluster.configure(settings).map_err(|error| mistake(&error))?;
         }
-        if let Some((started, socket)) = api {
-            self.admin_socket = Some(socket);
-            let before = std::mem::replace(&mut self.admin, started);
-            // It completes running requests within a second, including the one for this reload.
-            tokio::task::spawn_blocking(move || before.stop());
-        } else {
-            self.admin.configure(new.admin.clone());
+        match moved {
+            Some(moved) => admin.replace(moved),
+            None => admin.handle.configure(new.admin.clone()),
         }
         let dns_changed = old.dns != new.dns;
         if dns_changed {
@@ -221,10 +167,10 @@ impl Reloader {
         self.change_pools(new, dns_changed);
         // Operators may have set another level in the meantime.
         log::change(&new.log.level, new.log.format);
-        self.listeners.commit(listeners, new, &self.backend.pools);
-        self.listeners.store_in_systemd();
+        listeners.commit(opened, new, &self.pools);
+        listeners.store_in_systemd();
         self.certificates.reset();
-        let accepting = self.listeners.active.load_full();
+        let accepting = listeners.active.load_full();
         let accepting = accepting.iter().map(|active| active.addr);
         self.pool_deps.own.set(accepting.chain([new.admin.bind]));
         self.active_config.send_replace(active_config);
@@ -233,12 +179,12 @@ impl Reloader {
             let notification = async move { cluster.notify_change().await };
             self.pool_deps.tasks.spawn(notification);
         }
-        super::log_warnings(&warnings);
+        log_warnings(&warnings);
         Ok(())
     }
 
     fn change_pools(&self, new: &Config, dns_changed: bool) {
-        let before = self.backend.pools.now();
+        let before = self.pools.now();
         let change = |settings: &crate::config::PoolConfig| {
             let name = &settings.pool.name;
             let known = before.counted().find(|running| running.pool.name() == name);
@@ -246,7 +192,7 @@ impl Reloader {
                 return self.pool_deps.change(running, new, settings, dns_changed);
             }
             let running = self.pool_deps.start(new, settings);
-            tier::connect(&running, &self.backend.tier);
+            tier::connect(&running, &self.tier);
             running
         };
         let current: Vec<RunningPool> = new.pools.iter().map(change).collect();
@@ -256,23 +202,8 @@ impl Reloader {
         };
         let leaving: Vec<_> = before.counted().filter(is_gone).cloned().collect();
         // The closer ends the pools that leave.
-        self.backend.pools.store(Pools { current, leaving });
+        self.pools.store(Pools { current, leaving });
     }
-}
-
-async fn accept_new_process(handover_socket: Option<&HandoverSocket>) -> UnixStream {
-    if let Some(handover_socket) = handover_socket {
-        loop {
-            match handover_socket.accept().await {
-                Ok(stream) => return stream,
-                Err(error) => {
-                    tracing::warn!(%error, "instance.handover: cannot accept a new process");
-                    tokio::time::sleep(Duration::from_secs(1)).await;
-                }
-            }
-        }
-    }
-    std::future::pending().await
 }
 
 fn view_of(prepared: &PreparedReload, taken: bool) -> ReloadView {
@@ -284,6 +215,9 @@ fn view_of(prepared: &PreparedReload, taken: bool) -> ReloadView {
     }
 }
 
-pub(crate) fn refused(mistakes: ReloadMistakes) -> ReloadView {
-    ReloadView { mistakes, ..ReloadView::default() }
+/// Logs settings that are valid but probably not intended, at start and at each reload.
+pub(crate) fn log_warnings(warnings: &[ConfigError]) {
+    for warning in warnings {
+        tracing::warn!(warning = warning.to_string(), "configuration warning");
+    }
 }

@@ -1,9 +1,9 @@
 //! The part of a reload that can fail: reads the file and all files that it names, and binds new addresses. It runs on its own thread,
 //! because a file system that hangs must not block health checks or gossip. It does not change anything that is running.
 
+use crate::admin;
 use crate::api::views::ChangeView;
 use crate::app::listeners::{self, ListenerError, PreparedListeners};
-use crate::app::start::bind_admin;
 use crate::app::upgrade::handover::InheritedSockets;
 use crate::clock::system_clock;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
@@ -92,7 +92,7 @@ fn read(
     let admin_socket = if config.admin.bind == old.admin.bind {
         None
     } else {
-        let bound = bind_admin(&config.admin).map_err(|error| mistake(&error))?;
+        let bound = admin::bind(&config.admin).map_err(|error| mistake(&error))?;
         Some(bound)
     };
     Ok(PreparedReload {

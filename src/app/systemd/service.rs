@@ -12,10 +12,9 @@
 //! Earlier releases send `r` for a reload, and reload after any byte. They close connections that send nothing.
 
 use crate::api::orders::ReloadOrder;
-use crate::app::reload::refused;
 use crate::app::upgrade::handover::HandoverSocket;
 use crate::config::InstanceSettings;
-use crate::running::active_config::ReloadRequest;
+use crate::running::active_config::{ReloadRequest, refused};
 use crate::running::folders::folder;
 use crate::tasks::Tasks;
 use rustix::process::{DumpableBehavior, dumpable_behavior};

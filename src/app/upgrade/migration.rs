@@ -2,13 +2,13 @@
 //! the old one between two reads, and continues in the new one after its confirmation, or else in the old one.
 
 use super::handover::{NewProcess, OldProcess, OldProcessEvent};
-use crate::app::api::InstanceBackend;
 use crate::app::listeners::Adopter;
 use crate::app::systemd::notify;
 use crate::relay::{
     ConnectionOrigin, ConnectionRegistry, ConnectionState, MigratedConnection, MigrationSink,
     Sockets,
 };
+use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::PoolSet;
 use crate::wills::{ExportedWill, Wills};
 use std::sync::Arc;
@@ -154,7 +154,9 @@ impl MigrationSender {
 /// The new process's side, on a thread that ends with the old process.
 pub(crate) struct MigrationReceiver {
     pub(crate) adopter: Adopter,
-    pub(crate) backend: Arc<InstanceBackend>,
+    pub(crate) pools: PoolSet,
+    pub(crate) wills: Arc<Wills>,
+    pub(crate) phase: PhaseReceiver,
     /// Ends this process.
     pub(crate) stop: CancellationToken,
 }
@@ -175,10 +177,10 @@ impl MigrationReceiver {
                 OldProcessEvent::Connections(connections) => connections,
                 OldProcessEvent::Wills(wills) => {
                     if old_process.confirm(Vec::new()) {
-                        let pools = self.backend.pools.load();
+                        let pools = self.pools.load();
                         for (will, socket) in wills {
                             let pool = pools.get(&will.pool).map(|running| &running.pool);
-                            self.backend.closer.wills.import(will, socket, pool);
+                            self.wills.import(will, socket, pool);
                         }
                     }
                     continue;
@@ -187,9 +189,9 @@ impl MigrationReceiver {
                 OldProcessEvent::Keeps | OldProcessEvent::Ends => break,
             };
             let (mut taken, mut refused) = (Vec::new(), Vec::new());
-            let is_ready = self.backend.is_ready();
+            let is_ready = self.phase.borrow().is_ready();
             for (index, (state, sockets)) in connections.into_iter().enumerate() {
-                let restored = restore(state, sockets, &self.adopter, &self.backend.pools);
+                let restored = restore(state, sockets, &self.adopter, &self.pools);
                 match restored.filter(|_| is_ready) {
                     Some(migrated) => taken.push(migrated),
                     None => refused.push(index),

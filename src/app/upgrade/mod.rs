@@ -1,5 +1,7 @@
-//! Replaces a running process without a gap: `takeover` has the steps, `handover` the messages and sockets, `migration` the connections.
+//! Replaces a running process without a gap: `takeover` has the steps of the new process, `upgrader` those of the old one, `migration`
+//! moves the connections.
 
 pub(crate) mod handover;
 pub(crate) mod migration;
 pub(crate) mod takeover;
+pub(crate) mod upgrader;

@@ -3,54 +3,25 @@
 
 use super::settled::stamp;
 use crate::api::orders::ReloadOrder;
-use crate::app::api::InstanceBackend;
 use crate::config::digest;
-use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
-use crate::running::active_config::ReloadRequest;
+use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// A changed file is read when it is still the same at the next check, because then it is complete.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether the file differs from the active configuration. Clones share the value.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ConfigDrift(Arc<AtomicBool>);
-
-impl ConfigDrift {
-    pub(crate) fn register(metrics: &Metrics) -> Self {
-        let differs = Self::default();
-        metrics.collector(Box::new(differs.clone()));
-        differs
-    }
-
-    pub(crate) fn get(&self) -> bool {
-        self.0.load(Relaxed)
-    }
-
-    /// The file was read again. A later change is found at the next check.
-    pub(crate) fn reloaded(&self) {
-        self.0.store(false, Relaxed);
-    }
-}
-
-impl metrics::Collector for ConfigDrift {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        Families::new(encoder).gauge(
-            "tidegate_config_file_differs",
-            "1 while the configuration file differs from the running configuration",
-            [([], i64::from(self.get()))],
-        )
-    }
-}
-
 /// Watches the file. Never returns.
-pub(crate) async fn watch(path: PathBuf, backend: Arc<InstanceBackend>) {
+pub(crate) async fn watch(
+    path: PathBuf,
+    active_config: ConfigReceiver,
+    drift: ConfigDrift,
+    reloads: mpsc::Sender<ReloadRequest>,
+) {
     let mut last_stamp = None;
-    let mut known = backend.active_config.borrow().digest;
+    let mut known = active_config.borrow().digest;
     // The contents that were last reported or reloaded. Each version is handled once.
     let mut handled = known;
     let mut is_read = false;
@@ -67,15 +38,15 @@ pub(crate) async fn watch(path: PathBuf, backend: Arc<InstanceBackend>) {
         if !is_read {
             continue;
         }
-        let active_config = Arc::clone(&backend.active_config.borrow());
+        let active_config = Arc::clone(&active_config.borrow());
         let differs = known != active_config.digest;
-        backend.file_differs.0.store(differs, Relaxed);
+        drift.set(differs);
         if !differs {
             handled = known;
         } else if known.is_some() && known != handled {
             handled = known;
             let watches = active_config.config.instance.watch_files;
-            handle_change(&path, backend.reloads.as_ref().filter(|_| watches));
+            handle_change(&path, watches.then_some(&reloads));
         }
     }
 }

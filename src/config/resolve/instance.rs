@@ -1,13 +1,12 @@
 //! The tables of the instance as a whole: `[instance]`, `[admin]`, `[log]`, `[limits]`, `[tls]`, `[drain]`, `[dns]`.
 
 use super::parse::{self, DAY, HOUR, MINUTE, ms, s};
-use crate::admin;
 use crate::config::key::{
     ADDRESS, NAME, TEXT, ValueForm, ValueType, boolean, duration, duration_or_zero, integer, list,
     path, secret, size, word,
 };
 use crate::config::settings::{
-    AccessLog, DrainSettings, InstanceSettings, LogSettings, TicketMode, TlsSettings,
+    AccessLog, AdminSettings, DrainSettings, InstanceSettings, LogSettings, TicketMode, TlsSettings,
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::{ConfigValue, unknown_word};
@@ -119,9 +118,9 @@ fn socket_path(value: &ConfigValue<'_>) -> Option<PathBuf> {
     }
 }
 
-pub(super) fn admin(table: &ConfigTable<'_>) -> admin::Settings {
-    let default = admin::Settings::default();
-    let settings = admin::Settings {
+pub(super) fn admin(table: &ConfigTable<'_>) -> AdminSettings {
+    let default = AdminSettings::default();
+    let settings = AdminSettings {
         bind: table.key(
             "bind",
             ValueType::custom(ADDRESS, parse::bind).or(default.bind),

@@ -3,7 +3,6 @@
 use super::messages::{
     HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo, SocketRole,
 };
-use crate::app::listeners::share_port;
 use crate::listener;
 use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
 use crate::tls;
@@ -278,7 +277,7 @@ impl InheritedSockets {
 
     /// Whether an inherited listener has this port, on any address.
     pub(crate) fn has_port(&self, wanted: SocketAddr) -> bool {
-        self.listeners().any(|bind| share_port(bind, wanted))
+        self.listeners().any(|bind| listener::share_port(bind, wanted))
     }
 
     pub(crate) fn admin(&mut self, bind: SocketAddr) -> Option<TcpListener> {

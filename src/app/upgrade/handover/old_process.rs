@@ -109,10 +109,14 @@ impl NewProcess {
         self.position_layout == POSITION_LAYOUT
     }
 
-    pub(crate) fn refuse(stream: UnixStream, why: &'static str) -> io::Result<()> {
-        let channel = HandoverChannel::new(stream)?;
-        channel.set_timeout(SERVE_TIMEOUT)?;
-        Err(Self::new(channel).abort(io::Error::other(why)))
+    /// Sends the reason to a new process that may not take over, and returns the error for the log.
+    pub(crate) fn refuse(stream: UnixStream, why: &'static str) -> io::Error {
+        let channel = HandoverChannel::new(stream)
+            .and_then(|channel| channel.set_timeout(SERVE_TIMEOUT).map(|()| channel));
+        match channel {
+            Ok(channel) => Self::new(channel).abort(io::Error::other(why)),
+            Err(error) => error,
+        }
     }
 
     /// Passes on the sockets, and returns when the new process is ready. It needs a broker for each pool that this process `serves`.
