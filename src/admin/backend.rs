@@ -1,4 +1,4 @@
-//! The interface between the admin API and the rest of the process. `app` implements it.
+//! The interface between the admin API and the rest of the process. `instance` implements it.
 
 use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
 use crate::api::client_query::{ClientQuery, ClientSelector};

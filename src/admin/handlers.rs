@@ -288,7 +288,7 @@ async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &P
 
 /// Responds to a query of another member, with data of this instance only. `target` is the path and query of a route. `None`: the route is
 /// not available to members. A list longer than `bytes_max` is cut.
-pub fn respond_to_member(
+pub(super) fn respond_to_member(
     backend: &dyn AdminBackend,
     target: &str,
     bytes_max: usize,

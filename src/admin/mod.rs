@@ -1,7 +1,9 @@
 //! The admin API: health, metrics and JSON. It has its own thread and runtime, so that it responds while the data path is saturated.
 //!
 //! Reading order:
-//! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `page`; `backend` supplies their data. The types are in [`crate::api`].
+//! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `page`, and `members` for those of other members. Their types are in
+//!   [`crate::api`].
+//! - their data: `backend` is the interface, `instance` implements it, `history` keeps the plots
 //! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which connection is closed when all are in
 //!   use)
 //!
@@ -15,6 +17,9 @@ mod connection_table;
 mod deadline;
 pub mod eviction;
 mod handlers;
+pub(crate) mod history;
+pub(crate) mod instance;
+pub(crate) mod members;
 mod orders;
 mod page;
 mod reconnects;
@@ -24,5 +29,4 @@ mod server;
 pub(crate) mod tests;
 
 pub use backend::{AdminBackend, PendingSave};
-pub use handlers::respond_to_member;
 pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, start};

@@ -1,33 +1,33 @@
 //! Builds the parts on the control thread: pools, cluster, closer, admin API, reloads and upgrades.
 
-use super::admin_server::AdminServer;
-use super::api::InstanceBackend;
-use super::api::clients::LiveClients;
-use super::api::other_members::serve_members;
-use super::bans::Bans;
-use super::control_loop::{ChangeLoop, ControlLoop, Shutdown};
-use super::history::MetricHistory;
-use super::lifecycle::Lifecycle;
-use super::listeners::{ListenerSet, PreparedListeners};
-use super::reload::{ReloadCounts, Reloader};
-use super::signals::{ReceivedSignals, SignalHandlers};
 use super::start::StartError;
-use super::systemd::service::ReloadSocket;
-use super::tier::{self, ClusterLink};
-use super::upgrade::handover::OldProcess;
-use super::upgrade::migration::MigrationReceiver;
-use super::upgrade::takeover;
-use super::upgrade::upgrader::Upgrader;
-use super::watch::certificates::CertificateWatch;
-use super::watch::config_file;
 use crate::admin::AdminBackend;
+use crate::admin::history::MetricHistory;
+use crate::admin::instance::InstanceBackend;
+use crate::admin::instance::clients::LiveClients;
+use crate::admin::members::serve_members;
 use crate::clock::system_clock;
 use crate::closing::Closer;
 use crate::config::Config;
 use crate::discovery::Resolver;
 use crate::metrics::Metrics;
 use crate::orders::Orders;
+use crate::process::admin_server::AdminServer;
+use crate::process::control_loop::{ChangeLoop, ControlLoop, Shutdown};
+use crate::process::handover::OldProcess;
+use crate::process::lifecycle::Lifecycle;
+use crate::process::listener_set::{ListenerSet, PreparedListeners};
+use crate::process::reload::{ReloadCounts, Reloader};
+use crate::process::signals::{ReceivedSignals, SignalHandlers};
+use crate::process::systemd::service::ReloadSocket;
+use crate::process::upgrade::migration::MigrationReceiver;
+use crate::process::upgrade::takeover;
+use crate::process::upgrade::upgrader::Upgrader;
+use crate::process::watch::certificates::CertificateWatch;
+use crate::process::watch::config_file;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, ReloadRequest};
+use crate::running::bans::Bans;
+use crate::running::cluster_link::{self, ClusterLink};
 use crate::running::limits::ResourceLimits;
 use crate::running::orders::file::{OrderFile, StoreErrorCollector};
 use crate::running::own_sockets::OwnSockets;
@@ -234,7 +234,7 @@ impl Control {
             let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
             self.metrics.collector(Box::new(cluster.collector()));
             if self.old_process.is_some() {
-                tier::wait_for_members(&cluster).await;
+                cluster_link::wait_for_members(&cluster).await;
             }
             Tier::new(orders, cluster)
         } else {
@@ -248,7 +248,7 @@ impl Control {
             failures
         });
         for running in &link.pools.now().current {
-            tier::connect(running, &tier);
+            cluster_link::connect(running, &tier);
             running.wait_for_fixed_endpoints().await;
         }
         Ok(Joined { link, tier, store_error })
@@ -360,12 +360,10 @@ impl Control {
         &self,
         active_config: &watch::Sender<Arc<ActiveConfig>>,
     ) -> PoolDependencies {
-        let worker_slots = self.listeners.worker_slots.iter();
         let own = self.prepared.addrs(&[]).into_iter();
         PoolDependencies {
             resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),
             own: OwnSockets::new(own.chain(self.admin_socket.local_addr())),
-            registries: worker_slots.map(|worker_slot| Arc::clone(&worker_slot.registry)).collect(),
             active_config: active_config.subscribe(),
             tasks: Tasks { end: self.stop.child_token(), ..Tasks::default() },
         }

@@ -1,18 +1,18 @@
 //! One instance: its threads (ARCHITECTURE.md, "Threads"), and what connects them.
 
-use super::api::views;
 use super::control::Control;
-use super::host;
-use super::listeners::{self, ListenerError, ListenerSet};
 use super::start::{Signals, StartError};
-use super::systemd::fd_store::FdStore;
-use super::systemd::service;
-use super::upgrade::handover::OldProcess;
 use crate::admin;
+use crate::admin::instance::views;
 use crate::config::Config;
 use crate::listener::{WorkerSlot, Workers};
 use crate::metrics::Metrics;
 use crate::pool::Pool;
+use crate::process::handover::OldProcess;
+use crate::process::host;
+use crate::process::listener_set::{self, ListenerError, ListenerSet};
+use crate::process::systemd::fd_store::FdStore;
+use crate::process::systemd::service;
 use crate::relay::{ConnectionRegistry, WorkerClock};
 use crate::release::{COMMIT, VERSION};
 use crate::running::limits::{ResourceLimits, worker_count};
@@ -54,7 +54,7 @@ impl Instance {
         let (old_process, mut inherited) = found.unzip();
         let inherited = inherited.get_or_insert_default();
         let store = FdStore::open(handles_signals, inherited);
-        let prepared = listeners::prepare(&[], config, worker_count, inherited);
+        let prepared = listener_set::prepare(&[], config, worker_count, inherited);
         let prepared = prepared.map_err(|errors| StartError::Listener(first(errors)))?;
         let admin_socket = inherited.admin(config.admin.bind);
         let admin_socket = admin_socket.map_or_else(|| admin::bind(&config.admin), Ok)?;

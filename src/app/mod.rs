@@ -1,46 +1,18 @@
-//! The composition root: builds, starts and stops the parts of an instance.
+//! The composition root: builds the parts of an instance and connects them. It decides nothing.
 //!
-//! Reading order:
-//! - `instance` starts the threads, `control` the parts on the control thread, `signals` and `lifecycle` end it.
-//! - `listeners` has the sockets that accept clients, `bans` refuses clients, `client_id_conflicts` reports duplicate client ids.
-//! - `tier` connects the instance to the other members.
-//! - `reload` and `watch` change a running instance, `upgrade` replaces its process.
-//! - `api` is the backend of the admin API, `history` has its plots, `systemd` the service. `start`, `host`, `sandbox` and
-//!   `peer_check` are for the start and for `tidegate check`.
+//! `instance` starts the threads, `control` builds the parts on the control thread, `start` has the parameters and errors of a start.
 
-mod admin_server;
-mod api;
-pub(crate) mod bans;
-mod client_id_conflicts;
 mod control;
-mod control_loop;
-mod history;
-mod host;
 mod instance;
-mod lifecycle;
-mod listeners;
-mod peer_check;
-mod reload;
-mod sandbox;
-mod signals;
 mod start;
-mod systemd;
-mod tier;
-mod upgrade;
-mod watch;
 
 pub use crate::running::phase::InstancePhase;
-pub use host::{Host, HostFinding};
 pub use instance::Instance;
-pub use listeners::ListenerError;
-pub use peer_check::check_peers;
-pub use signals::SignalHandlers;
 pub use start::{Signals, StartError};
-pub use systemd::service::{Program, RELOAD, WATCHDOG_VARIABLE, reload_socket_path};
-pub use upgrade::handover::HandoverError;
 
 use crate::config::LoadedConfig;
 use crate::log;
+use crate::process::{SignalHandlers, reload, sandbox, systemd};
 use crate::running::limits;
 use std::path::PathBuf;
 

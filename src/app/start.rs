@@ -1,9 +1,9 @@
 //! The parameters of an instance beside its configuration, and why it may fail to start.
 
-use super::listeners::ListenerError;
-use super::signals::SignalHandlers;
-use super::upgrade::handover::HandoverError;
 use crate::admin;
+use crate::process::handover::HandoverError;
+use crate::process::listener_set::ListenerError;
+use crate::process::signals::SignalHandlers;
 use std::io;
 use std::path::PathBuf;
 

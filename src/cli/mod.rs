@@ -23,9 +23,10 @@ mod watch;
 pub use api_client::{Client, ClientError};
 pub use import::{Conversion, convert};
 
-use crate::app::{self, Host};
+use crate::app;
 use crate::cluster::generate_key;
 use crate::config::{self, ConfigErrors, System};
+use crate::process::{self, Host};
 use anyhow::Context as _;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
@@ -246,7 +247,8 @@ fn try_print_line(text: &str) -> anyhow::Result<bool> {
 fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), CliError> {
     match command {
         Command::Run(args) => {
-            let handlers = app::SignalHandlers::install().context("cannot listen for signals")?;
+            let handlers =
+                process::SignalHandlers::install().context("cannot listen for signals")?;
             let path = args.path();
             let loaded = config::load_with(&path, &System)?;
             Ok(app::run(&loaded, path, handlers)?)
@@ -306,7 +308,7 @@ fn check(args: CheckArgs, admin: &remote::AdminArgs) -> Result<(), CliError> {
     print_line(&format!("{}: ok: {listeners}, {pools}", path.display()))?;
     if args.host {
         let findings = Host::read().evaluate(&config);
-        for finding in findings.into_iter().chain(app::check_peers(&config)) {
+        for finding in findings.into_iter().chain(process::check_peers(&config)) {
             print_line(&finding.to_string())?;
         }
     }

@@ -3,7 +3,7 @@
 //! If the installed program differs from the running one, as after an upgrade, this command starts the new program, which takes over. The
 //! command runs in the service, so the new process gets the service's user and limits.
 
-use crate::app::{self, Program};
+use crate::process::{self, Program};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use std::ffi::OsString;
@@ -33,8 +33,8 @@ pub(super) enum ServiceReload {
 }
 
 pub(super) fn reload() -> anyhow::Result<ServiceReload> {
-    app::SignalHandlers::ignore_all_but_stops().context("cannot listen for signals")?;
-    let path = app::reload_socket_path()
+    process::SignalHandlers::ignore_all_but_stops().context("cannot listen for signals")?;
+    let path = process::reload_socket_path()
         .context("--service is for ExecReload= of a systemd unit with RuntimeDirectory=")?;
     let find = || {
         RunningProcess::find(&path).with_context(|| {
@@ -90,7 +90,7 @@ impl RunningProcess {
     }
 
     fn reload(mut self) -> io::Result<Value> {
-        self.stream.get_mut().write_all(&[app::RELOAD])?;
+        self.stream.get_mut().write_all(&[process::RELOAD])?;
         let mut response = Vec::new();
         self.stream.read_to_end(&mut response)?;
         Ok(serde_json::from_slice(&response)?)
@@ -106,7 +106,7 @@ fn program_from_proc(pid: u32) -> io::Result<Program> {
         let entries = entries.split(|byte| *byte == 0);
         io::Result::Ok(entries.map(<[u8]>::to_vec).collect::<Vec<_>>())
     };
-    let watchdog = format!("{}=", app::WATCHDOG_VARIABLE);
+    let watchdog = format!("{}=", process::WATCHDOG_VARIABLE);
     let watchdog = entries("environ")?
         .iter()
         .find_map(|variable| Some(variable.strip_prefix(watchdog.as_bytes())?.to_vec()));
@@ -124,7 +124,7 @@ fn start_new_process(pid: u32, running: Program, path: &Path) -> anyhow::Result<
     command.args(running.arguments);
     command.env_remove("WATCHDOG_PID");
     if let Some(limit) = running.watchdog {
-        command.env(app::WATCHDOG_VARIABLE, limit);
+        command.env(process::WATCHDOG_VARIABLE, limit);
     }
     let spawned = command.spawn();
     let mut new_process = spawned.context("cannot start the new program")?;

@@ -1,5 +1,5 @@
 //! Closes all connections of a process that ends: after a signal, or after a new process has taken over. This includes connections without
-//! a broker. The phases of the process are in `app::lifecycle`.
+//! a broker. The phases of the process are in `process::lifecycle`.
 
 use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::Selection;

@@ -1,4 +1,4 @@
-//! The listeners that accept clients now. Their sockets are in `app::listeners`, because they pass from process to process.
+//! The listeners that accept clients now. Their sockets are in `process::listener_set`, because they pass from process to process.
 
 use crate::listener::{AccessList, Settings};
 use crate::tls::Store;

@@ -1,13 +1,18 @@
-//! What is in force in an instance. `app` builds and changes it; the admin API and planned closes read it.
+//! What is in force in an instance. `app` builds it, `process` changes it; the admin API and planned closes read it.
 //!
 //! Reading order:
 //! - `active_config` is the configuration, `fingerprint` compares it between members.
 //! - `pools` and `pool_set` hold the brokers. `own_sockets` removes brokers that are this instance itself, `families` their second
 //!   addresses. `outage` dates a pool without brokers.
 //! - `listeners` accept clients, and `contexts` connects them with the pools. `limits` and `memory` limit the instance.
-//! - `tier` has the members, `orders` applies and stores operators' orders, `job_exchange` publishes what the closer does.
+//! - `tier` has the members, `cluster_link` exchanges state with them, `member_queries` queries them, `job_exchange` publishes what the
+//!   closer does, `client_id_conflicts` looks there for duplicate client ids.
+//! - `orders` applies and stores operators' orders, `bans` applies bans. `phase` says whether the instance still serves.
 
 pub(crate) mod active_config;
+pub(crate) mod bans;
+mod client_id_conflicts;
+pub(crate) mod cluster_link;
 pub(crate) mod contexts;
 mod families;
 pub(crate) mod fingerprint;

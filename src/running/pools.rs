@@ -1,5 +1,5 @@
 //! Starts and changes pools, and connects each one with its discovery, probes and load reports. The list of pools is in
-//! [`super::pool_set`], their connection to the cluster in `app::tier`.
+//! [`super::pool_set`], their connection to the cluster in `cluster_link`.
 
 use super::active_config::ConfigReceiver;
 use super::families;
@@ -11,7 +11,6 @@ use crate::discovery::{self, Resolver, Source, Status};
 use crate::health::{self, LoadSettings, ProbeManager, ProbeTls};
 use crate::listener;
 use crate::pool::{Pool, Transport};
-use crate::relay::ConnectionRegistry;
 use crate::tasks::Tasks;
 use crate::tls;
 use arc_swap::ArcSwap;
@@ -56,7 +55,6 @@ pub(crate) type SharedResolver = Arc<ArcSwap<Resolver>>;
 pub(crate) struct PoolDependencies {
     pub(crate) resolver: SharedResolver,
     pub(crate) own: OwnSockets,
-    pub(crate) registries: Vec<Arc<ConnectionRegistry>>,
     pub(crate) active_config: ConfigReceiver,
     pub(crate) tasks: Tasks,
 }

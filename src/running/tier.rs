@@ -1,4 +1,4 @@
-//! The tier as this instance sees it. `app::tier` joins it, and connects the pools with it.
+//! The tier as this instance sees it. `cluster_link` joins it, and connects the pools with it.
 
 use crate::cluster::Cluster;
 use crate::orders::Orders;

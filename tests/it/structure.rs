@@ -5,12 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Modules of the package from the top down. Each may import those on lower lines, but none on its own.
-const LAYERS: [&[&str]; 10] = [
+const LAYERS: [&[&str]; 12] = [
     &["app", "cli"],
+    &["process"],
+    &["admin"],
     &["closing"],
     &["running"],
     &["config"],
-    &["listener", "relay", "admin"],
+    &["listener", "relay"],
     &["wills"],
     &["pool", "cluster", "discovery", "health", "tls"],
     &["api"],

@@ -4,6 +4,7 @@ mod api;
 mod limits;
 mod page;
 
+use super::handlers::respond_to_member;
 use super::server::{AdminLimits, start_with};
 use super::*;
 use crate::api::bans::*;

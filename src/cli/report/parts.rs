@@ -1,10 +1,10 @@
 //! The content of a report: responses of the instance, its configuration, and the limits of this host.
 
 use super::text::Cleaner;
-use crate::app::{Host, check_peers};
 use crate::cli::api_client::{Client, ClientError};
 use crate::cli::output::clock;
 use crate::config::{self, Config, System};
+use crate::process::{Host, check_peers};
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -1,0 +1,374 @@
+//! The admin API's backend: collects what it shows from the rest of the instance.
+
+pub(crate) mod clients;
+mod problems;
+pub(crate) mod views;
+
+use super::history::MetricHistory;
+use super::{AdminBackend, PendingSave};
+use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
+use crate::api::client_query::{ClientQuery, ClientSelector};
+use crate::api::clients::ClientsView;
+use crate::api::closing::{ClosingMemberView, ClosingView};
+use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::members::PendingResponses;
+use crate::api::orders::{OverrideError, ReloadOrder};
+use crate::api::problems::ProblemView;
+use crate::api::views::{
+    DrainView, ListenerView, MemberView, OutageView, PoolView, ReadinessView, ReloadView,
+    StatusView,
+};
+use crate::closing::Closer;
+use crate::cluster::Cluster;
+use crate::listener::ConnectionLimit;
+use crate::log::journal::Event;
+use crate::log::{self, recorder};
+use crate::metrics::Metrics;
+use crate::pool::EndpointReport;
+use crate::release::{COMMIT, VERSION};
+use crate::running::active_config::{ConfigDrift, ConfigReceiver, ReloadRequest};
+use crate::running::fingerprint::combine;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::phase::{InstancePhase, PhaseReceiver};
+use crate::running::pool_set::PoolSet;
+use crate::running::pools::RunningPool;
+use crate::running::tier::Tier;
+use crate::running::{bans, member_queries, orders};
+use clients::LiveClients;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_tier::closing::level::LevelObstacle;
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::members::view::{ClusterView, MemberState};
+use tidegate_tier::orders::resolve::{Decision, OrderRequest};
+use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use views::{ban_view, member_view, pool_view};
+
+/// What the API reads and changes. Once it is built, it is only reachable as an [`AdminBackend`].
+pub(crate) struct InstanceBackend {
+    pub(crate) name: String,
+    pub(crate) active_config: ConfigReceiver,
+    pub(crate) started: Instant,
+    pub(crate) phase: PhaseReceiver,
+    pub(crate) metrics: Metrics,
+    pub(crate) pools: PoolSet,
+    pub(crate) tier: Tier,
+    /// Why orders could not be written to their file, updated after each attempt; `None`: there is no file.
+    pub(crate) store_error: Option<watch::Receiver<Option<String>>>,
+    pub(crate) listeners: ActiveListeners,
+    /// `None`: there is no file to reload.
+    pub(crate) reloads: Option<mpsc::Sender<ReloadRequest>>,
+    pub(crate) file_differs: ConfigDrift,
+    pub(crate) clients: LiveClients,
+    pub(crate) closer: Arc<Closer>,
+    pub(crate) connection_limit: Arc<ConnectionLimit>,
+    pub(crate) history: Arc<MetricHistory>,
+    /// The cached result of the last request for problems.
+    pub(crate) problems: Mutex<Option<(Instant, Vec<ProblemView>)>>,
+}
+
+impl InstanceBackend {
+    /// The number of members that count.
+    fn member_count(&self) -> u32 {
+        self.tier.view().borrow().members()
+    }
+
+    /// The endpoints that are drained in any pool.
+    fn drained(&self) -> BTreeSet<EndpointId> {
+        let orders = self.tier.orders.now();
+        let drains =
+            orders.of_endpoints.iter().filter(|order| order.action == EndpointOverride::Drain);
+        drains.map(|drain| drain.endpoint).collect()
+    }
+
+    fn view(&self) -> Option<Arc<ClusterView>> {
+        let cluster = self.tier.cluster();
+        cluster.map(|cluster| Arc::clone(&cluster.view().borrow()))
+    }
+
+    fn describe_cluster(&self) -> String {
+        let Some(view) = self.view() else {
+            return "off".to_owned();
+        };
+        let membership = view.alone_since.map_or_else(
+            || format!("joined: {} members", view.counting().count() + 1),
+            |since| {
+                let alone = Instant::now().into_std().saturating_duration_since(since);
+                // This is readable without a token, so it names no addresses. They are in the log.
+                let why = view.incompatible.first().map_or_else(
+                    || "no other member answers".to_owned(),
+                    |(_, obstacle)| format!("another instance is there, but {obstacle}"),
+                );
+                format!("alone for {} s: {why}", alone.as_secs())
+            },
+        );
+        match view.duplicate {
+            Some(_) => format!("{membership}; another instance has this one's name"),
+            None => membership,
+        }
+    }
+
+    /// Uses the current endpoint states, because the task that dates outages may not have seen the last change.
+    fn outages(&self) -> Vec<OutageView> {
+        let serves = |report: &EndpointReport| report.view.serves();
+        let is_out = |running: &&RunningPool| !running.pool.report().iter().any(serves);
+        let pools = self.pools.load();
+        let outages = pools.current.iter().filter(is_out);
+        outages
+            .map(|running| OutageView {
+                pool: running.pool.name().to_owned(),
+                for_s: running.outage.borrow().map_or(0, |since| since.elapsed().as_secs()),
+            })
+            .collect()
+    }
+}
+
+impl AdminBackend for InstanceBackend {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn status(&self) -> StatusView {
+        let totals = self.metrics.listeners.totals();
+        // `ready` also returns the phase, whose lock must not be taken twice at the same time.
+        let ReadinessView { ready, phase, .. } = self.ready();
+        StatusView {
+            name: self.name.clone(),
+            version: VERSION.to_owned(),
+            commit: COMMIT.to_owned(),
+            phase,
+            ready,
+            pools: self.pools.load().current.len(),
+            outages: self.outages(),
+            uptime_s: self.started.elapsed().as_secs(),
+            connections: totals.iter().map(|listener| listener.open).sum(),
+            connections_limit: self.connection_limit.max(),
+            joined: totals.iter().map(|listener| listener.joined).sum(),
+            members: u32::try_from(self.view().map_or(0, |view| view.counting().count()))
+                .unwrap_or(u32::MAX)
+                .saturating_add(1),
+            config_fingerprint: self.active_config.borrow().fingerprint.clone(),
+            config_file_differs: self.file_differs.get(),
+            short_of_memory: self.connection_limit.is_memory_short(),
+            name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
+            closing: self.closer.jobs(&self.name),
+        }
+    }
+
+    fn ready(&self) -> ReadinessView {
+        let phase = *self.phase.borrow();
+        let without: Vec<_> = self.outages().into_iter().map(|out| out.pool).collect();
+        ReadinessView {
+            // One working pool is enough to be ready. Without any, this instance could only refuse clients.
+            ready: phase == InstancePhase::Ready && without.len() < self.pools.load().current.len(),
+            phase: phase.label().to_owned(),
+            pools_without_endpoint: without,
+            cluster: self.describe_cluster(),
+        }
+    }
+
+    fn pools(&self) -> Vec<PoolView> {
+        let (view, orders) = (self.view(), self.tier.orders.now());
+        let pools = self.pools.load();
+        let view = |running| pool_view(running, &self.closer, &orders, view.as_deref());
+        pools.current.iter().map(view).collect()
+    }
+
+    fn members(&self) -> Vec<MemberView> {
+        let view = self.view();
+        let pools = self.pools.now();
+        let reports = pools.counted().flat_map(|running| running.pool.report());
+        let own = MemberView {
+            id: self.name.clone(),
+            address: self.tier.cluster().map(Cluster::addr),
+            generation: view.as_ref().map_or(0, |view| view.own_generation).to_string(),
+            state: MemberState::Alive,
+            record_age_ms: 0,
+            version: VERSION.to_owned(),
+            commit: COMMIT.to_owned(),
+            config_fingerprint: self.active_config.borrow().fingerprint.clone(),
+            listeners_fingerprint: combine(pools.counted().map(|running| running.listeners)),
+            connections: reports.map(|report| u64::from(report.traffic.own)).sum(),
+            is_self: true,
+        };
+        let now = Instant::now().into_std();
+        let others =
+            view.iter().flat_map(|view| &view.members).map(|member| member_view(member, now));
+        let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
+        members.sort_by(|a, b| a.id.cmp(&b.id));
+        members
+    }
+
+    fn listeners(&self) -> Vec<ListenerView> {
+        let totals = self.metrics.listeners.totals();
+        let listeners = self.listeners.load();
+        let mut views: Vec<_> = listeners
+            .iter()
+            .filter_map(|ActiveListener { settings, addr, .. }| {
+                let totals = totals.iter().find(|totals| totals.name == settings.name)?.clone();
+                let protocol = serde_json::to_value(settings.protocol).ok()?.as_str()?.to_owned();
+                Some(ListenerView {
+                    bind: *addr,
+                    protocol,
+                    tls: settings.tls.is_some(),
+                    max_connections: settings.max_connections,
+                    totals,
+                })
+            })
+            .collect();
+        views.sort_by(|a, b| a.totals.name.cmp(&b.totals.name));
+        views
+    }
+
+    fn config(&self) -> serde_json::Value {
+        self.active_config.borrow().config.redacted_json()
+    }
+
+    fn problems(&self) -> Vec<ProblemView> {
+        /// Ten open pages cost as much as one.
+        const CACHE_TTL: Duration = Duration::from_secs(1);
+        let mut last = self.problems.lock();
+        match &*last {
+            Some((at, problems)) if at.elapsed() < CACHE_TTL => problems.clone(),
+            _ => {
+                let problems = self.find_problems();
+                *last = Some((Instant::now(), problems.clone()));
+                problems
+            }
+        }
+    }
+
+    fn history(&self, query: HistoryQuery) -> HistoryView {
+        self.history.view(&self.name, query)
+    }
+
+    fn metrics(&self) -> String {
+        self.metrics.encode()
+    }
+
+    fn drains(&self) -> Vec<DrainView> {
+        let (view, wall_ms) = (self.tier.orders.now(), self.tier.orders.wall_ms());
+        let pools = self.pools.load();
+        // An order is stored for each address of its broker, and shown once.
+        let is_copy = |drain: &EndpointOrder| {
+            let aliases = pools.get(&drain.pool).map(|running| running.pool.dual_stack.aliases());
+            let broker = aliases.map_or(drain.endpoint, |aliases| aliases.broker(drain.endpoint));
+            let is_original = |other: &EndpointOrder| {
+                (other.endpoint, other.action, &other.pool) == (broker, drain.action, &drain.pool)
+            };
+            broker != drain.endpoint && view.of_endpoints.iter().any(is_original)
+        };
+        view.of_endpoints
+            .iter()
+            .filter(|drain| !is_copy(drain))
+            .map(|drain| {
+                let has = |running: &RunningPool| {
+                    let snapshot = Arc::clone(&running.pool.snapshot().borrow());
+                    let aliases = running.pool.dual_stack.aliases();
+                    let broker = aliases.broker(drain.endpoint);
+                    snapshot.endpoints.iter().any(|view| view.id() == broker)
+                        || aliases.unused().contains(&broker)
+                };
+                let until_ms = drain.word.until_ms;
+                DrainView {
+                    order: drain.action.to_string(),
+                    pool: drain.pool.clone(),
+                    endpoint: drain.endpoint,
+                    by: drain.word.by.clone(),
+                    age_s: wall_ms.saturating_sub(drain.word.stamp_ms) / 1000,
+                    left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
+                    reason: drain.word.reason.clone(),
+                    known: pools.get(&drain.pool).is_some_and(has),
+                }
+            })
+            .collect()
+    }
+
+    fn bans(&self) -> Vec<BanView> {
+        let (view, wall_ms) = (self.tier.orders.now(), self.tier.orders.wall_ms());
+        let bans = view.bans.iter();
+        bans.map(|ban| ban_view(ban, wall_ms)).collect()
+    }
+
+    fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError> {
+        bans::order(&self.tier.orders, order)
+    }
+
+    fn save_result(&self) -> PendingSave {
+        /// A request does not wait longer than this for a disk that hangs.
+        const TIMEOUT: Duration = Duration::from_secs(1);
+        let mut store_error = self.store_error.clone();
+        // Only the next attempt to write the file includes this order.
+        if let Some(store_error) = &mut store_error {
+            store_error.borrow_and_update();
+        }
+        Box::pin(async move {
+            let mut store_error = store_error?;
+            tokio::time::timeout(TIMEOUT, store_error.changed()).await.ok();
+            store_error.borrow().clone()
+        })
+    }
+
+    fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError> {
+        orders::write(&self.tier.orders, &self.pools, order)
+    }
+
+    fn clients(&self, query: &ClientQuery) -> ClientsView {
+        let mut found = self.clients.find(query);
+        let bans = Arc::clone(&self.tier.orders.now().bans);
+        for refusal in &mut found.refused {
+            let mut bans = bans.iter();
+            let ban = bans.find(|ban| ban.network.contains(refusal.address));
+            refusal.ban = ban.map(|ban| ban.network.to_string());
+        }
+        found
+    }
+
+    fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
+        self.clients.kick(selector, rate)
+    }
+
+    fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize {
+        self.closer.empty(endpoint, pool, rate)
+    }
+
+    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
+        self.closer.level(pool, rate)
+    }
+
+    fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
+        self.closer.reassign(pool, rate, is_dry_run)
+    }
+
+    fn closing(&self) -> ClosingView {
+        let sessions = self.closer.sessions(&self.name, &self.drained());
+        ClosingView { jobs: self.closer.jobs(&self.name), sessions, ..ClosingView::default() }
+    }
+
+    fn closing_members(&self) -> Vec<ClosingMemberView> {
+        self.closer.members(&self.name, &self.drained())
+    }
+
+    fn query_members(&self, target: &str) -> PendingResponses {
+        member_queries::query(self.tier.cluster(), target)
+    }
+
+    fn events(&self, after: u64, limit: usize) -> Vec<Event> {
+        recorder::after(after, limit)
+    }
+
+    fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), String> {
+        log::set_level(level, module)
+    }
+
+    fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>> {
+        let (reply, view) = oneshot::channel();
+        let request = ReloadRequest { order, reply };
+        self.reloads.as_ref()?.try_send(request).ok()?;
+        Some(view)
+    }
+}

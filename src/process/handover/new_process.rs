@@ -1,0 +1,365 @@
+//! The new process's side of the protocol.
+
+use super::messages::{
+    HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo, SocketRole,
+};
+use crate::listener;
+use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
+use crate::tls;
+use crate::wills::SealedWill;
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
+use rustix::process::geteuid;
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout for each message of the old process, which may be busy.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a takeover failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HandoverError {
+    /// The connection failed, or the other side sent invalid data.
+    #[error("instance.handover: the running instance does not hand over")]
+    Io(#[from] io::Error),
+    /// The running instance refused, or sent an unexpected message.
+    #[error("instance.handover: the running instance does not hand over: {0}")]
+    Refused(String),
+}
+
+/// Inherited sockets that are not in use yet. Empty without an old process.
+#[derive(Debug, Default)]
+pub(crate) struct InheritedSockets(Vec<(SocketInfo, OwnedFd)>);
+
+/// The old process, which serves until this one does.
+#[derive(Debug)]
+pub(crate) struct OldProcess {
+    channel: HandoverChannel,
+    /// Where it listens for new processes.
+    path: PathBuf,
+    /// It reports positions in packets and frames, and needs to know whether this process can read them.
+    sends_positions: bool,
+    passes_wills: bool,
+    /// This end of the link for held wills, until it is used.
+    pub(crate) link: Option<OwnedFd>,
+}
+
+/// What the old process does after the takeover.
+#[derive(Debug)]
+pub(crate) enum OldProcessEvent {
+    /// It passes on these connections.
+    Connections(Vec<(ConnectionState, Sockets)>),
+    /// It passes on these held wills.
+    Wills(Vec<(SealedWill, OwnedFd)>),
+    /// It may be alive, and keeps its connections.
+    Keeps,
+    /// It has ended.
+    Ends,
+}
+
+impl OldProcess {
+    /// `None`: there is no old process, or it has just ended, so this is an ordinary start.
+    pub(crate) fn find(
+        path: Option<&Path>,
+        name: &str,
+        release: &str,
+    ) -> Result<Option<(Self, InheritedSockets)>, HandoverError> {
+        let Some(path) = path else {
+            return Ok(None);
+        };
+        let Ok(stream) = UnixStream::connect(path) else {
+            return Ok(None);
+        };
+        if let Some(uid) = untrusted_uid(&stream, path)? {
+            return Err(HandoverError::Refused(format!(
+                "{} belongs to a process of user {uid}",
+                path.display()
+            )));
+        }
+        let mut channel = HandoverChannel::new(stream)?;
+        channel.set_timeout(TIMEOUT)?;
+        let hello = HandoverMessage::Hello(PROTOCOL, name.to_owned(), release.to_owned());
+        let (link, other_end) = UnixStream::pair()?;
+        // If the old process has ended, the next read fails.
+        channel.send(&hello, &[other_end.as_fd()]).ok();
+        match Self::inherit(channel, path, link.into()) {
+            Err(HandoverError::Io(error)) if is_end(&error) => {
+                log_end();
+                Ok(None)
+            }
+            found => found.map(Some),
+        }
+    }
+
+    fn inherit(
+        mut channel: HandoverChannel,
+        path: &Path,
+        link: OwnedFd,
+    ) -> Result<(Self, InheritedSockets), HandoverError> {
+        let mut sockets = Vec::new();
+        loop {
+            let infos = match channel.recv()? {
+                HandoverMessage::Sockets(infos) => infos,
+                HandoverMessage::Tickets(secret) => {
+                    tls::inherit_local_secret(secret);
+                    continue;
+                }
+                received => return Err(unexpected(received)),
+            };
+            if infos.is_empty() {
+                tracing::info!(sockets = sockets.len(), "taking over from a running instance");
+                let old_process = Self {
+                    channel,
+                    path: path.to_owned(),
+                    sends_positions: false,
+                    passes_wills: false,
+                    link: Some(link),
+                };
+                return Ok((old_process, InheritedSockets(sockets)));
+            }
+            for info in infos {
+                let fd =
+                    channel.next_fd().ok_or_else(|| io::Error::other("a socket is missing"))?;
+                sockets.push((info, fd));
+            }
+        }
+    }
+
+    /// Makes the old process stop accepting, and returns its state. From then on, clients wait for this process. The old process refuses if
+    /// it has a broker for one of the pools `without` a broker here. Blocks.
+    pub(crate) fn take_over(
+        mut self,
+        without: Vec<String>,
+    ) -> Result<(Self, InheritedState), HandoverError> {
+        match self.request(&HandoverMessage::Take(without)) {
+            Ok(HandoverMessage::Yours(inherited_state)) => {
+                self.sends_positions = inherited_state.position_layout > 0;
+                self.passes_wills = inherited_state.passes_wills;
+                Ok((self, inherited_state))
+            }
+            Ok(received) => Err(unexpected(received)),
+            // The state may be larger than the socket's buffer. An old process that times out inside it cannot send its reason either.
+            Err(_)
+                if self.channel.is_inside_message() && UnixStream::connect(&self.path).is_ok() =>
+            {
+                Err(HandoverError::Refused("this process took too long to read its state".into()))
+            }
+            Err(error) if is_end(&error) => {
+                log_end();
+                Ok((self, InheritedState::default()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reports that this process serves.
+    ///
+    /// # Errors
+    /// The old process has timed out, and serves again.
+    pub(crate) fn report_serving(mut self) -> Result<Self, HandoverError> {
+        let serving = match (self.passes_wills, self.sends_positions) {
+            (true, _) => HandoverMessage::ServingAndHolding(POSITION_LAYOUT),
+            (false, true) => HandoverMessage::ServingWith(POSITION_LAYOUT),
+            (false, false) => HandoverMessage::Serving,
+        };
+        if self.channel.send(&serving, &[]).is_ok() {
+            return Ok(self);
+        }
+        match self.channel.recv() {
+            Ok(received) => Err(unexpected(received)),
+            Err(error) if is_end(&error) => Ok(self),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits for the next message. Blocks.
+    pub(crate) fn next(&mut self) -> OldProcessEvent {
+        let state = match self.channel.set_timeout(None).and_then(|()| self.channel.recv()) {
+            Ok(HandoverMessage::Connections(state)) => state,
+            Ok(HandoverMessage::Wills(wills)) => {
+                let with_sockets =
+                    wills.into_iter().map(|will| Some((will, self.channel.next_fd()?)));
+                let wills: Option<_> = with_sockets.collect();
+                return wills.map_or(OldProcessEvent::Keeps, OldProcessEvent::Wills);
+            }
+            Err(error) if is_end(&error) => return OldProcessEvent::Ends,
+            Ok(_) | Err(_) => return OldProcessEvent::Keeps,
+        };
+        let with_sockets = state.into_iter().map(|state| {
+            let sockets =
+                Sockets { client: self.channel.next_fd()?, broker: self.channel.next_fd()? };
+            Some((state, sockets))
+        });
+        let connections: Option<_> = with_sockets.collect();
+        connections.map_or(OldProcessEvent::Keeps, OldProcessEvent::Connections)
+    }
+
+    /// Confirms the last message, except what is at the indices `refused`. `false`: the old process timed out and keeps it all. Blocks.
+    pub(crate) fn confirm(&mut self, refused: Vec<usize>) -> bool {
+        if self.channel.send(&HandoverMessage::Taken(refused), &[]).is_ok() {
+            return true;
+        }
+        // If the old process has ended, the connections belong to this one. Silence does not prove that, so there is no timeout.
+        let reply = self.channel.set_timeout(None).and_then(|()| self.channel.recv());
+        reply.is_err_and(|error| is_end(&error))
+    }
+
+    /// Reads a reply even if sending failed, because the old process may have sent one before it ended.
+    fn request(&mut self, message: &HandoverMessage) -> io::Result<HandoverMessage> {
+        self.channel.send(message, &[]).ok();
+        self.channel.recv()
+    }
+}
+
+/// The user of the process at the socket, unless it is this process's user, root or the owner of the folder. In a folder that everyone can
+/// write to, any user could pretend to be the old process.
+fn untrusted_uid(stream: &UnixStream, path: &Path) -> io::Result<Option<u32>> {
+    let uid = getsockopt(stream, PeerCredentials)?.uid();
+    let folder = path.parent().map(std::fs::metadata);
+    let owner = folder.and_then(|folder| Some(folder.ok()?.uid()));
+    let is_known = uid == 0 || uid == geteuid().as_raw() || Some(uid) == owner;
+    Ok((!is_known).then_some(uid))
+}
+
+/// Whether the stream has ended, which is the only proof that the old process has. One that is alive sends a reason before it closes the
+/// connection.
+fn is_end(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof)
+}
+
+fn log_end() {
+    tracing::warn!("the running instance has ended during the takeover: starting normally");
+}
+
+fn unexpected(received: HandoverMessage) -> HandoverError {
+    match received {
+        HandoverMessage::No(why) => HandoverError::Refused(why),
+        received => HandoverError::Refused(format!("it says {received:?}")),
+    }
+}
+
+impl InheritedSockets {
+    fn take(&mut self, role: SocketRole, bind: SocketAddr) -> impl Iterator<Item = OwnedFd> {
+        let wanted = SocketInfo { of: role, bind };
+        self.0.extract_if(.., move |(info, _)| *info == wanted).map(|(_, fd)| fd)
+    }
+
+    /// Adds a socket that no other process uses.
+    pub(crate) fn add_listener(&mut self, bind: SocketAddr, socket: OwnedFd) {
+        let role = SocketRole::Listener;
+        self.0.push((SocketInfo { of: role, bind }, socket));
+    }
+
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = SocketAddr> {
+        let listeners = self.0.iter().map(|(info, _)| info);
+        let listeners = listeners.filter(|info| info.of == SocketRole::Listener);
+        listeners.map(|info| info.bind)
+    }
+
+    /// Takes the sockets with a listener's address, and applies its current settings.
+    pub(crate) fn listener(
+        &mut self,
+        settings: &listener::Settings,
+    ) -> io::Result<Vec<Arc<TcpListener>>> {
+        let sockets = self.take(SocketRole::Listener, settings.bind).map(TcpListener::from);
+        let adjusted = sockets.map(|socket| {
+            listener::listen(&socket, settings)?;
+            Ok(Arc::new(socket))
+        });
+        adjusted.collect()
+    }
+
+    /// Whether an inherited listener has this port, on any address.
+    pub(crate) fn has_port(&self, wanted: SocketAddr) -> bool {
+        self.listeners().any(|bind| listener::share_port(bind, wanted))
+    }
+
+    pub(crate) fn admin(&mut self, bind: SocketAddr) -> Option<TcpListener> {
+        self.take(SocketRole::Admin, bind).next().map(TcpListener::from)
+    }
+
+    pub(crate) fn gossip(&mut self, bind: SocketAddr) -> Option<UdpSocket> {
+        self.take(SocketRole::Gossip, bind).next().map(UdpSocket::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::process::handover::new_process::*;
+    use std::io::Write as _;
+    use std::net::Shutdown;
+    use std::os::unix::net::UnixListener;
+
+    #[test]
+    fn the_start_is_ordinary_if_the_old_process_ends_at_any_moment() {
+        let path = std::env::temp_dir().join(format!("tidegate-ends-{}", std::process::id()));
+        let listener = UnixListener::bind(&path).unwrap();
+        let sockets = HandoverMessage::Sockets(vec![SocketInfo {
+            of: SocketRole::Admin,
+            bind: "127.0.0.1:9090".parse().unwrap(),
+        }]);
+        for last_message in [None, Some(&sockets)] {
+            let found = std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    let mut channel = HandoverChannel::new(listener.accept().unwrap().0).unwrap();
+                    let hello = channel.recv().unwrap();
+                    assert!(matches!(hello, HandoverMessage::Hello(..)), "{hello:?}");
+                    if let Some(message) = last_message {
+                        channel.send(message, &[listener.as_fd()]).unwrap();
+                    }
+                });
+                OldProcess::find(Some(&path), "lb-0", "0.1.0")
+            });
+            assert!(found.unwrap().is_none());
+        }
+        drop(listener);
+        assert!(OldProcess::find(Some(&path), "lb-0", "0.1.0").unwrap().is_none());
+        std::fs::remove_file(path).unwrap();
+    }
+
+    /// The new process's side, and the old process's end of the stream, on which it has sent `bytes` and reads no more.
+    fn after_sending(bytes: &[u8], path: &Path) -> (OldProcess, UnixStream) {
+        let (own, mut other) = UnixStream::pair().unwrap();
+        other.shutdown(Shutdown::Read).unwrap();
+        other.write_all(bytes).unwrap();
+        let (channel, path) = (HandoverChannel::new(own).unwrap(), path.to_owned());
+        (
+            OldProcess { channel, path, sends_positions: false, passes_wills: false, link: None },
+            other,
+        )
+    }
+
+    #[test]
+    fn only_the_end_of_the_stream_proves_that_the_old_process_is_gone() {
+        for (bytes, is_gone) in [(&b""[..], true), (b"{\"No\":\"late\"}\n", false), (b"?\n", false)]
+        {
+            let closed = || after_sending(bytes, Path::new("")).0;
+            assert_eq!(closed().confirm(Vec::new()), is_gone, "{bytes:?}");
+            assert_eq!(closed().report_serving().is_ok(), is_gone, "{bytes:?}");
+            assert_eq!(matches!(closed().next(), OldProcessEvent::Ends), is_gone, "{bytes:?}");
+        }
+        let (silent, _alive) = after_sending(b"", Path::new(""));
+        silent.channel.set_timeout(Duration::from_millis(1)).unwrap();
+        assert!(silent.report_serving().is_err());
+    }
+
+    #[test]
+    fn an_old_process_that_gave_up_inside_its_state_is_not_taken_for_dead() {
+        let path = std::env::temp_dir().join(format!("tidegate-inside-{}", std::process::id()));
+        let listener = UnixListener::bind(&path).unwrap();
+        let take_over = || {
+            let (old_process, _) = after_sending(b"{\"Yours\":{\"ord", &path);
+            old_process.take_over(Vec::new())
+        };
+        assert!(matches!(take_over(), Err(HandoverError::Refused(_))));
+        drop(listener);
+        std::fs::remove_file(&path).unwrap();
+        assert!(take_over().is_ok());
+    }
+}

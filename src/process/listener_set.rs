@@ -1,0 +1,470 @@
+//! The listeners of the instance, across reloads.
+//!
+//! A socket belongs to its address: while a listener keeps its address, clients in the socket's queue are kept, even if the listener's name
+//! changes. Reading order: [`prepare`], which may fail and changes nothing, then [`ListenerSet::commit`], which does not fail.
+
+use super::handover::{InheritedSockets, OutgoingSockets, SocketRole};
+use super::systemd::fd_store::FdStore;
+use crate::config::{Config, Environment as _, System, files};
+use crate::listener::{
+    self, AddressLists, BannedAddresses, BindError, ConnectionLimit, Contexts, ListCollector,
+    ListError, ListenerLimits, Settings, WorkerSlot, Workers,
+};
+use crate::metrics::{LiveCollector, Metrics};
+use crate::relay::{AbuseTracker, ListenerContext, MigratedConnection};
+use crate::running::contexts::ContextDependencies;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::pool_set::PoolSet;
+use crate::tls::{self, CertificateError, Store};
+use crate::wills::Wills;
+use arc_swap::ArcSwap;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+/// Why a listener cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenerError {
+    /// Its address cannot be bound.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// Its TLS files cannot be used.
+    #[error("listener {listener}: tls")]
+    Certificate {
+        /// The listener's name.
+        listener: String,
+        /// The errors in the files.
+        source: CertificateError,
+    },
+    /// Its address lists cannot be used.
+    #[error("listener {listener}")]
+    List {
+        /// The listener's name.
+        listener: String,
+        /// The error in the lists.
+        source: ListError,
+    },
+}
+
+/// A listener after all steps that can fail.
+struct PreparedListener {
+    settings: Settings,
+    /// New sockets; `None`: the listener at `kept` keeps its sockets.
+    bound: Option<Vec<Arc<TcpListener>>>,
+    /// Index among the currently accepting listeners.
+    kept: Option<usize>,
+    identity: Option<PreparedTls>,
+    lists: AddressLists,
+}
+
+enum PreparedTls {
+    Fresh(Arc<Store>),
+    Renewed(Arc<Store>, tls::PreparedIdentity),
+}
+
+pub(crate) struct PreparedListeners(Vec<PreparedListener>);
+
+/// Binds new addresses and reads all TLS files and address lists. Blocks.
+///
+/// # Errors
+/// All errors. In this case nothing has changed.
+pub(crate) fn prepare(
+    before: &[ActiveListener],
+    config: &Config,
+    workers: usize,
+    inherited: &mut InheritedSockets,
+) -> Result<PreparedListeners, Vec<ListenerError>> {
+    if config.uses_tls() {
+        tls::seed_random_numbers();
+    }
+    let (mut prepared, mut errors) = (Vec::new(), Vec::new());
+    let mut is_free = vec![true; before.len()];
+    for settings in &config.listeners {
+        let kept = before.iter().zip(&is_free).position(|(open, is_free)| {
+            let same_name = open.settings.name == settings.name;
+            // With port 0, several listeners may have the same address in the configuration.
+            let is_same_socket =
+                open.settings.bind == settings.bind && (settings.bind.port() != 0 || same_name);
+            *is_free && is_same_socket
+        });
+        if let Some(kept) = kept {
+            is_free[kept] = false;
+        }
+        let identity = identity(before, settings).unwrap_or_else(|error| {
+            errors.push(error);
+            None
+        });
+        // Known files may be incomplete because they are being written. `watch::certificates` reads them once they are complete.
+        let known = before.iter().find(|open| open.settings.lists == settings.lists);
+        let lists = known.map_or_else(
+            || settings.lists.read(|path| System.read_long(path)),
+            |open| Ok(AddressLists::clone(&open.access_list.lists())),
+        );
+        let lists = lists.unwrap_or_else(|source| {
+            let listener = settings.name.clone();
+            errors.push(ListenerError::List { listener, source });
+            AddressLists::default()
+        });
+        let bound = if kept.is_some() {
+            None
+        } else {
+            match bind(before, settings, workers, inherited) {
+                Ok(sockets) => Some(sockets),
+                Err(error) => {
+                    errors.push(error.into());
+                    continue;
+                }
+            }
+        };
+        prepared.push(PreparedListener {
+            settings: settings.clone(),
+            bound,
+            kept,
+            identity,
+            lists,
+        });
+    }
+    if errors.is_empty() { Ok(PreparedListeners(prepared)) } else { Err(errors) }
+}
+
+/// New sockets, or those inherited from the old process.
+fn bind(
+    before: &[ActiveListener],
+    settings: &Settings,
+    workers: usize,
+    inherited: &mut InheritedSockets,
+) -> Result<Vec<Arc<TcpListener>>, BindError> {
+    let failed =
+        |source| BindError { listener: settings.name.clone(), addr: settings.bind, source };
+    let sockets = inherited.listener(settings).map_err(failed)?;
+    if !sockets.is_empty() {
+        return Ok(sockets);
+    }
+    let shares_own_port = inherited.has_port(settings.bind)
+        || before.iter().any(|open| listener::share_port(open.addr, settings.bind));
+    let sockets = listener::bind_all(settings, workers, shares_own_port)?;
+    Ok(sockets.into_iter().map(Arc::new).collect())
+}
+
+/// The TLS identity. A listener that keeps its name keeps its session tickets.
+fn identity(
+    before: &[ActiveListener],
+    settings: &Settings,
+) -> Result<Option<PreparedTls>, ListenerError> {
+    let Some(tls) = &settings.tls else {
+        return Ok(None);
+    };
+    let files = files(&System);
+    let mut stores = before.iter().filter_map(|open| open.store.as_ref());
+    let identity = match stores.find(|store| store.name() == settings.name) {
+        Some(store) => store
+            .prepare(tls, &files)
+            .map(|prepared| PreparedTls::Renewed(Arc::clone(store), prepared)),
+        None => Store::load(&settings.name, tls, &files)
+            .map(|store| PreparedTls::Fresh(Arc::new(store))),
+    };
+    identity
+        .map(Some)
+        .map_err(|source| ListenerError::Certificate { listener: settings.name.clone(), source })
+}
+
+impl PreparedTls {
+    fn commit(self) -> Arc<Store> {
+        let store = match self {
+            Self::Fresh(store) => store,
+            Self::Renewed(store, prepared) => {
+                store.commit(prepared);
+                store
+            }
+        };
+        log_certificates(&store.contents());
+        store
+    }
+}
+
+/// Logs how much was read, so that a missing part of a chain or bundle is noticed.
+pub(crate) fn log_certificates(contents: &tls::IdentitySummary) {
+    tracing::info!(
+        listener = contents.listener,
+        certificates = contents.certificates,
+        client_cas = contents.client_cas,
+        keys = contents.keys,
+        revoked = contents.revoked,
+        name = contents.name,
+        valid_until = contents.valid_until,
+        "certificates read"
+    );
+}
+
+impl PreparedListeners {
+    pub(crate) fn addrs(&self, before: &[ActiveListener]) -> Vec<SocketAddr> {
+        let addr = |prepared: &PreparedListener| match (&prepared.bound, prepared.kept) {
+            (Some(sockets), _) => address(sockets, &prepared.settings),
+            (None, kept) => kept.map_or(prepared.settings.bind, |kept| before[kept].addr),
+        };
+        self.0.iter().map(addr).collect()
+    }
+}
+
+fn address(sockets: &[Arc<TcpListener>], settings: &Settings) -> SocketAddr {
+    let bound = sockets.first().and_then(|socket| socket.local_addr().ok());
+    bound.unwrap_or(settings.bind)
+}
+
+pub(crate) struct ListenerSet {
+    pub(crate) workers: Workers,
+    pub(crate) worker_slots: Vec<WorkerSlot>,
+    pub(crate) wills: Arc<Wills>,
+    pub(crate) metrics: Metrics,
+    pub(crate) connection_limit: Arc<ConnectionLimit>,
+    pub(crate) stop_accepting: CancellationToken,
+    pub(crate) active: ActiveListeners,
+    open: Vec<OpenListener>,
+    banned: Arc<BannedAddresses>,
+    abuse_tracker: Arc<AbuseTracker>,
+    store: FdStore,
+}
+
+struct OpenListener {
+    sockets: Vec<Arc<TcpListener>>,
+    limits: Arc<ListenerLimits>,
+    contexts: Contexts,
+    stop: CancellationToken,
+}
+
+impl ListenerSet {
+    pub(crate) fn new(
+        workers: Workers,
+        wills: Arc<Wills>,
+        metrics: Metrics,
+        connection_limit: Arc<ConnectionLimit>,
+        stop_accepting: CancellationToken,
+        store: FdStore,
+    ) -> Self {
+        let active = ActiveListeners::default();
+        let accepting = Arc::clone(&active);
+        metrics.collector(Box::new(LiveCollector(move || {
+            let stores = accepting.load();
+            let stores = stores.iter().filter_map(|open| open.store.clone());
+            tls::TlsCollector(stores.collect())
+        })));
+        let accepting = Arc::clone(&active);
+        metrics.collector(Box::new(LiveCollector(move || {
+            let listeners = accepting.load();
+            let access_list =
+                |open: &ActiveListener| (open.settings.name.clone(), Arc::clone(&open.access_list));
+            ListCollector(listeners.iter().map(access_list).collect())
+        })));
+        Self {
+            worker_slots: workers.slots.clone(),
+            workers,
+            wills,
+            metrics,
+            connection_limit,
+            stop_accepting,
+            active,
+            open: Vec::new(),
+            banned: Arc::default(),
+            abuse_tracker: Arc::default(),
+            store,
+        }
+    }
+
+    /// Makes exactly these listeners accept. New ones start first. Removed ones still serve the connections in the kernel's queue.
+    pub(crate) fn commit(&mut self, prepared: PreparedListeners, config: &Config, pools: &PoolSet) {
+        let violations = config.bans.as_ref().map(|bans| bans.violations.clone());
+        self.abuse_tracker.configure(violations);
+        self.wills.configure(config.goodbye.clone());
+        let before = self.active.load_full();
+        let mut open: Vec<_> = self.open.drain(..).map(Some).collect();
+        let mut active = Vec::with_capacity(prepared.0.len());
+        let handshakes: Vec<_> = self
+            .worker_slots
+            .iter()
+            .map(|_| Arc::new(Semaphore::new(config.limits.handshakes())))
+            .collect();
+        let pools = pools.now();
+        for prepared in prepared.0 {
+            let settings = prepared.settings;
+            let store = prepared.identity.map(PreparedTls::commit);
+            let shared = ContextDependencies {
+                worker_slots: &self.worker_slots,
+                metrics: &self.metrics,
+                abuse_tracker: &self.abuse_tracker,
+                wills: &self.wills,
+                config,
+                pools: &pools,
+                handshakes: &handshakes,
+            };
+            let contexts = shared.contexts(&settings, store.as_ref());
+            let kept = prepared.kept.and_then(|kept| Some((kept, open[kept].take()?)));
+            let (addr, open_listener) = if let Some((kept, open)) = kept {
+                open.change(contexts, &before[kept].settings, &settings);
+                (before[kept].addr, open)
+            } else {
+                let sockets = prepared.bound.unwrap_or_default();
+                let addr = address(&sockets, &settings);
+                tracing::info!(listener = %settings.name, %addr, workers = self.worker_slots.len(), "listening");
+                (addr, self.start_accepting(sockets, contexts, &settings))
+            };
+            let access_list = Arc::clone(open_listener.limits.access_list());
+            access_list.replace_lists(prepared.lists);
+            self.open.push(open_listener);
+            active.push(ActiveListener { settings, addr, store, access_list });
+        }
+        for (gone, active) in open.into_iter().zip(before.iter()) {
+            if let Some(gone) = gone {
+                tracing::info!(listener = %active.settings.name, addr = %active.addr, "listener closed");
+                gone.stop.cancel();
+            }
+        }
+        let names: Vec<_> = active.iter().map(|active| active.settings.name.as_str()).collect();
+        self.metrics.listeners.retain(&names);
+        self.metrics.rules.retain(|[listener, rule, pool]| {
+            let settings = active.iter().map(|active| &active.settings);
+            let rules = settings.filter(|settings| settings.name == *listener);
+            let mut rules = rules.flat_map(|settings| &settings.rules);
+            rules.any(|known| known.pool == *pool && known.label() == *rule)
+        });
+        self.active.store(Arc::new(active));
+    }
+
+    pub(crate) const fn banned(&self) -> &Arc<BannedAddresses> {
+        &self.banned
+    }
+
+    pub(crate) const fn abuse_tracker(&self) -> &Arc<AbuseTracker> {
+        &self.abuse_tracker
+    }
+
+    /// Has systemd keep the sockets, so that clients wait for the next process if this one crashes. Call this only after the old process
+    /// has stopped accepting, because it removes all other sockets from systemd.
+    pub(crate) fn store_in_systemd(&mut self) {
+        let active = self.active.load();
+        let open = self.open.iter().zip(active.iter());
+        let sockets = open.map(|(open, active)| (active.addr, &open.sockets[..]));
+        self.store.keep(sockets);
+    }
+
+    pub(crate) fn copy_sockets_to(&self, outgoing: &mut OutgoingSockets) -> io::Result<()> {
+        for (open, active) in self.open.iter().zip(self.active.load().iter()) {
+            for socket in &open.sockets {
+                outgoing.add(SocketRole::Listener, active.settings.bind, socket)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops accepting until [`Self::resume`].
+    pub(crate) fn pause(&self) {
+        for open in &self.open {
+            open.stop.cancel();
+        }
+    }
+
+    pub(crate) async fn stopped(&self) {
+        self.stop_accepting.cancelled().await;
+    }
+
+    pub(crate) fn resume(&mut self) {
+        for open in &mut self.open {
+            for socket in &mut open.sockets {
+                // Accept loops that are still ending use the old descriptor, and epoll accepts each descriptor only once.
+                if let Ok(copy) = socket.try_clone() {
+                    *socket = Arc::new(copy);
+                }
+            }
+            open.stop = self.stop_accepting.child_token();
+            self.workers.listen(&open.sockets, &open.limits, &open.contexts, &open.stop);
+        }
+    }
+
+    /// For connections that already have a broker, from this process or the old one.
+    pub(crate) fn adopter(&self) -> Adopter {
+        let active = self.active.load();
+        let names = active.iter().map(|active| active.settings.name.clone());
+        let listeners = names.zip(&self.open).map(|(name, open)| {
+            let (limits, contexts) = (Arc::clone(&open.limits), Arc::clone(&open.contexts));
+            (name, limits, contexts)
+        });
+        Adopter { workers: self.workers.clone(), listeners: listeners.collect() }
+    }
+
+    /// Closes all sockets for good, so that new clients are refused and connect elsewhere.
+    pub(crate) fn close_permanently(&mut self) {
+        self.store.keep(std::iter::empty());
+        self.close();
+    }
+
+    /// Closes this process's copies of the sockets after a takeover.
+    pub(crate) fn close(&mut self) {
+        self.open.clear();
+    }
+
+    fn start_accepting(
+        &self,
+        sockets: Vec<Arc<TcpListener>>,
+        contexts: Vec<Arc<ListenerContext>>,
+        settings: &Settings,
+    ) -> OpenListener {
+        let (connection_limit, banned) =
+            (Arc::clone(&self.connection_limit), Arc::clone(&self.banned));
+        let open = OpenListener {
+            sockets,
+            limits: ListenerLimits::new(
+                settings,
+                connection_limit,
+                banned,
+                contexts[0].pool.source_limiter(),
+            ),
+            contexts: Arc::new(ArcSwap::from_pointee(contexts)),
+            stop: self.stop_accepting.child_token(),
+        };
+        self.workers.listen(&open.sockets, &open.limits, &open.contexts, &open.stop);
+        open
+    }
+}
+
+/// Passes connections that already have a broker to the workers.
+#[derive(Clone, Debug)]
+pub(crate) struct Adopter {
+    workers: Workers,
+    listeners: Vec<(String, Arc<ListenerLimits>, Contexts)>,
+}
+
+impl Adopter {
+    pub(crate) fn has(&self, listener: &str) -> bool {
+        self.listeners.iter().any(|(name, ..)| name == listener)
+    }
+
+    /// Passes the connection to a worker, if [`Self::has`] is true for its listener.
+    pub(crate) fn adopt(&self, migrated: MigratedConnection) {
+        let mut listeners = self.listeners.iter();
+        let listener = listeners.find(|(name, ..)| *name == migrated.state.listener);
+        if let Some((_, limits, contexts)) = listener {
+            self.workers.adopt(limits, contexts, migrated);
+        }
+    }
+}
+
+impl OpenListener {
+    fn change(&self, contexts: Vec<Arc<ListenerContext>>, before: &Settings, settings: &Settings) {
+        self.limits.configure(settings, contexts[0].pool.source_limiter());
+        self.contexts.store(Arc::new(contexts));
+        let of_socket = |settings: &Settings| {
+            let relay = &settings.relay;
+            (settings.backlog, relay.tcp_keepalive, relay.socket_buffer)
+        };
+        if of_socket(before) == of_socket(settings) {
+            return;
+        }
+        for socket in &self.sockets {
+            if let Err(error) = listener::listen(socket, settings) {
+                let listener = &settings.name;
+                tracing::warn!(%listener, %error, "cannot apply backlog, tcp_keepalive or socket_buffer to the open socket");
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Reloads after SIGHUP, an operator's request or a change of the file. They run one after another, and each succeeds completely or changes
+//! nothing. Everything that can fail is prepared on another thread ([`transaction`]), then all changes are applied at once.
+
+pub(crate) mod transaction;
+
+use super::admin_server::AdminServer;
+use super::listener_set::ListenerSet;
+use super::watch::certificates::CertificateWatch;
+use crate::api::orders::ReloadOrder;
+use crate::api::views::ReloadView;
+use crate::config::{Config, ConfigError};
+use crate::log;
+use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
+use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
+use crate::running::cluster_link;
+use crate::running::limits::ResourceLimits;
+use crate::running::phase::PhaseReceiver;
+use crate::running::pool_set::{PoolSet, Pools};
+use crate::running::pools::{PoolDependencies, RunningPool};
+use crate::running::tier::Tier;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tokio::sync::watch;
+use transaction::{PreparedReload, ReloadMistakes, mistake};
+
+pub(crate) struct Reloader {
+    /// `None`: there is no file.
+    pub(crate) path: Option<PathBuf>,
+    pub(crate) phase: PhaseReceiver,
+    pub(crate) active_config: watch::Sender<Arc<ActiveConfig>>,
+    pub(crate) drift: ConfigDrift,
+    pub(crate) limits: ResourceLimits,
+    pub(crate) pools: PoolSet,
+    pub(crate) pool_deps: PoolDependencies,
+    pub(crate) tier: Tier,
+    pub(crate) certificates: CertificateWatch,
+    pub(crate) counts: ReloadCounts,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReloadCounts(Arc<[AtomicU64; 2]>);
+
+impl ReloadCounts {
+    pub(crate) fn register(metrics: &Metrics) -> Self {
+        let counts = Self::default();
+        metrics.collector(Box::new(counts.clone()));
+        counts
+    }
+}
+
+impl metrics::Collector for ReloadCounts {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let [taken, refused] = &*self.0;
+        Families::new(encoder).counter(
+            "tidegate_reloads",
+            "Reloads of the configuration file, by result",
+            [("taken", taken), ("refused", refused)]
+                .map(|(result, count)| ([("result", result)], count.load(Relaxed))),
+        )
+    }
+}
+
+impl Reloader {
+    pub(super) async fn reload(
+        &mut self,
+        order: ReloadOrder,
+        listeners: &mut ListenerSet,
+        admin: &mut AdminServer,
+    ) -> ReloadView {
+        let running = Arc::clone(&self.active_config.borrow());
+        if !self.phase.borrow().is_ready() {
+            return refused(vec!["the instance is shutting down".to_owned()]);
+        }
+        let Some(path) = self.path.clone() else {
+            return refused(vec!["there is no configuration file".to_owned()]);
+        };
+        let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
+        let prepared = transaction::prepare(path, Arc::clone(&running), active, workers).await;
+        let warnings = prepared
+            .as_ref()
+            .map(|prepared| self.removed_pool_warnings(prepared))
+            .unwrap_or_default();
+        let with_warnings = |mut view: ReloadView| {
+            view.warnings.extend(warnings);
+            view
+        };
+        let prepared = match prepared {
+            Ok(prepared) if order == ReloadOrder::Check => {
+                return with_warnings(view_of(&prepared, false));
+            }
+            Ok(prepared) => prepared,
+            Err(refusal) if order == ReloadOrder::Check => return refused(refusal),
+            Err(refusal) => return self.refuse(refusal),
+        };
+        let view = with_warnings(view_of(&prepared, true));
+        if let Err(error) = self.commit(prepared, listeners, admin) {
+            return self.refuse(error);
+        }
+        // A later change of the file is found at the next check.
+        self.drift.set(false);
+        let [taken, _] = &*self.counts.0;
+        taken.fetch_add(1, Relaxed);
+        let changes: Vec<_> = view.changes.iter().map(|change| change.key.as_str()).collect();
+        tracing::info!(changes = changes.join(" "), "reloaded");
+        view
+    }
+
+    /// Warnings about removed pools whose connections will be closed.
+    fn removed_pool_warnings(&self, prepared: &PreparedReload) -> Vec<String> {
+        let stays = |pool: &str| {
+            let mut pools = prepared.active_config.config.pools.iter();
+            pools.any(|settings| settings.pool.name == pool)
+        };
+        let pools = self.pools.load();
+        let gone = pools.configured().filter(|pool| !stays(pool.name()));
+        let warnings = gone.filter_map(|pool| {
+            let own = pool.report().iter().map(|report| u64::from(report.traffic.own)).sum::<u64>();
+            (own > 0).then(|| {
+                format!(
+                    "pool {} is gone, and its clients here are disconnected: {own}",
+                    pool.name()
+                )
+            })
+        });
+        warnings.collect()
+    }
+
+    fn refuse(&self, mistakes: ReloadMistakes) -> ReloadView {
+        let [_, count] = &*self.counts.0;
+        count.fetch_add(1, Relaxed);
+        let view = refused(mistakes);
+        for mistake in &view.mistakes {
+            tracing::error!(%mistake, "reload refused");
+        }
+        view
+    }
+
+    /// Applies the configuration. Steps that can fail come first, so nothing has changed after an error.
+    fn commit(
+        &mut self,
+        prepared: PreparedReload,
+        listeners: &mut ListenerSet,
+        admin: &mut AdminServer,
+    ) -> Result<(), ReloadMistakes> {
+        let PreparedReload { active_config, listeners: opened, admin_socket, warnings, .. } =
+            prepared;
+        let running = Arc::clone(&self.active_config.borrow());
+        let (old, new) = (&running.config, &active_config.config);
+        let cluster = self.tier.cluster().cloned();
+        let moved =
+            admin_socket.map(|socket| AdminServer::start(&new.admin, &admin.backend, socket));
+        let moved = moved.transpose().map_err(|error| mistake(&error))?;
+        if let (Some(cluster), Some(settings)) = (&cluster, &new.cluster) {
+            cluster.configure(settings).map_err(|error| mistake(&error))?;
+        }
+        match moved {
+            Some(moved) => admin.replace(moved),
+            None => admin.handle.configure(new.admin.clone()),
+        }
+        let dns_changed = old.dns != new.dns;
+        if dns_changed {
+            let resolver = crate::discovery::Resolver::new(&new.dns);
+            self.pool_deps.resolver.store(Arc::new(resolver));
+        }
+        self.limits.change(new);
+        self.change_pools(new, dns_changed);
+        // Operators may have set another level in the meantime.
+        log::change(&new.log.level, new.log.format);
+        listeners.commit(opened, new, &self.pools);
+        listeners.store_in_systemd();
+        self.certificates.reset();
+        let accepting = listeners.active.load_full();
+        let accepting = accepting.iter().map(|active| active.addr);
+        self.pool_deps.own.set(accepting.chain([new.admin.bind]));
+        self.active_config.send_replace(active_config);
+        if let Some(cluster) = cluster {
+            // Changes of the pools are sent with the next push.
+            let notification = async move { cluster.notify_change().await };
+            self.pool_deps.tasks.spawn(notification);
+        }
+        log_warnings(&warnings);
+        Ok(())
+    }
+
+    fn change_pools(&self, new: &Config, dns_changed: bool) {
+        let before = self.pools.now();
+        let change = |settings: &crate::config::PoolConfig| {
+            let name = &settings.pool.name;
+            let known = before.counted().find(|running| running.pool.name() == name);
+            if let Some(running) = known {
+                return self.pool_deps.change(running, new, settings, dns_changed);
+            }
+            let running = self.pool_deps.start(new, settings);
+            cluster_link::connect(&running, &self.tier);
+            running
+        };
+        let current: Vec<RunningPool> = new.pools.iter().map(change).collect();
+        let is_gone = |running: &&RunningPool| {
+            let mut current = current.iter();
+            !current.any(|other| other.pool.name() == running.pool.name())
+        };
+        let leaving: Vec<_> = before.counted().filter(is_gone).cloned().collect();
+        // The closer ends the pools that leave.
+        self.pools.store(Pools { current, leaving });
+    }
+}
+
+fn view_of(prepared: &PreparedReload, taken: bool) -> ReloadView {
+    ReloadView {
+        taken,
+        changes: prepared.changes.clone(),
+        mistakes: Vec::new(),
+        warnings: prepared.warnings.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Logs settings that are valid but probably not intended, at start and at each reload.
+pub(crate) fn log_warnings(warnings: &[ConfigError]) {
+    for warning in warnings {
+        tracing::warn!(warning = warning.to_string(), "configuration warning");
+    }
+}

@@ -1,0 +1,172 @@
+//! The part of a reload that can fail: reads the file and all files that it names, and binds new addresses. It runs on its own thread,
+//! because a file system that hangs must not block health checks or gossip. It does not change anything that is running.
+
+use crate::admin;
+use crate::api::views::ChangeView;
+use crate::clock::system_clock;
+use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
+use crate::error_chain::Chain;
+use crate::process::handover::InheritedSockets;
+use crate::process::listener_set::{self, ListenerError, PreparedListeners};
+use crate::running::active_config::ActiveConfig;
+use crate::running::listeners::ActiveListener;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// If reading takes longer, the file system hangs.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A file that was modified within this time may be incomplete.
+const SETTLE_TIME: Duration = Duration::from_millis(250);
+
+/// Settings that need a restart: the identity of the instance, and its threads.
+const FIXED: [&str; 9] = [
+    "instance.name",
+    "instance.workers",
+    "instance.state_dir",
+    "instance.handover",
+    "instance.sandbox",
+    "cluster",
+    "cluster.id",
+    "cluster.bind",
+    "cluster.advertise",
+];
+
+pub(crate) struct PreparedReload {
+    pub(crate) active_config: Arc<ActiveConfig>,
+    pub(crate) listeners: PreparedListeners,
+    /// For a new address of the admin API.
+    pub(crate) admin_socket: Option<TcpListener>,
+    pub(crate) changes: Vec<ChangeView>,
+    pub(crate) warnings: Vec<ConfigError>,
+}
+
+/// Why a reload has changed nothing.
+pub(crate) type ReloadMistakes = Vec<String>;
+
+pub(crate) fn mistake(error: &(dyn std::error::Error + 'static)) -> ReloadMistakes {
+    vec![Chain(error).to_string()]
+}
+
+/// Reads the file and prepares its differences from `running`. `active`: the accepting listeners.
+pub(crate) async fn prepare(
+    path: PathBuf,
+    running: Arc<ActiveConfig>,
+    active: Arc<Vec<ActiveListener>>,
+    workers: usize,
+) -> Result<PreparedReload, ReloadMistakes> {
+    let reading = async {
+        wait_until_written(&path).await;
+        tokio::task::spawn_blocking(move || read(&path, &running, &active, workers)).await
+    };
+    match tokio::time::timeout(TIMEOUT, reading).await {
+        Ok(Ok(prepared)) => prepared,
+        Ok(Err(_panicked)) => Err(vec!["internal error; see the log".to_owned()]),
+        Err(_elapsed) => Err(vec!["the files were not read within 30 s".to_owned()]),
+    }
+}
+
+fn read(
+    path: &Path,
+    running: &ActiveConfig,
+    active: &[ActiveListener],
+    workers: usize,
+) -> Result<PreparedReload, ReloadMistakes> {
+    let loaded = config::load_with(path, &System);
+    let LoadedConfig { config, warnings, digest, .. } = loaded.map_err(|errors| {
+        errors.mistakes.iter().map(ToString::to_string).collect::<ReloadMistakes>()
+    })?;
+    let old = &running.config;
+    let mut changes = config::differences(&old.redacted_json(), &config.redacted_json());
+    let fixed = changes.iter().filter(|change| FIXED.contains(&change.key.as_str()));
+    let mistakes: Vec<_> = fixed.map(|change| format!("{change}; this needs a restart")).collect();
+    if !mistakes.is_empty() {
+        return Err(mistakes);
+    }
+    changes.extend(changed_secrets(old, &config));
+    let listeners =
+        listener_set::prepare(active, &config, workers, &mut InheritedSockets::default());
+    let listeners =
+        listeners.map_err(|errors| errors.iter().flat_map(describe).collect::<ReloadMistakes>())?;
+    let admin_socket = if config.admin.bind == old.admin.bind {
+        None
+    } else {
+        let bound = admin::bind(&config.admin).map_err(|error| mistake(&error))?;
+        Some(bound)
+    };
+    Ok(PreparedReload {
+        active_config: ActiveConfig::new(&config, Some(digest)),
+        listeners,
+        admin_socket,
+        changes,
+        warnings,
+    })
+}
+
+/// Editors and copies write a file in several steps. The wait is limited: a file that keeps changing is read as it is.
+async fn wait_until_written(path: &Path) {
+    const POLLS_MAX: u32 = 20;
+    for _ in 0..POLLS_MAX {
+        let path = path.to_owned();
+        let age = tokio::task::spawn_blocking(move || age(&path)).await;
+        // Errors are reported when the file is read.
+        match age.ok().flatten().and_then(|age| SETTLE_TIME.checked_sub(age)) {
+            Some(left) => tokio::time::sleep(left + Duration::from_millis(1)).await,
+            None => return,
+        }
+    }
+}
+
+fn age(path: &Path) -> Option<Duration> {
+    let modified = std::fs::metadata(path).ok()?.modified().ok()?;
+    system_clock()().checked_sub(modified.duration_since(UNIX_EPOCH).ok()?)
+}
+
+fn describe(error: &ListenerError) -> ReloadMistakes {
+    match error {
+        ListenerError::Certificate { source, .. } => {
+            source.mistakes.iter().map(ToString::to_string).collect()
+        }
+        ListenerError::Bind(_) | ListenerError::List { .. } => mistake(error),
+    }
+}
+
+/// Changed secrets, which the redacted documents do not show.
+fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
+    let mut keys = Vec::new();
+    if old.admin.token != new.admin.token {
+        keys.push("admin.token_file".to_owned());
+    }
+    if old.admin.write_token != new.admin.write_token {
+        keys.push("admin.write_token_file".to_owned());
+    }
+    let gossip_keys = |config: &Config| config.cluster.as_ref().map(|it| it.keys.clone());
+    if gossip_keys(old) != gossip_keys(new) {
+        keys.push("cluster.keys_file".to_owned());
+    }
+    for pool in &new.pools {
+        let mut pools = old.pools.iter();
+        let before = pools.find(|before| before.pool.name == pool.pool.name);
+        let is_secret = |before: &PoolConfig| {
+            before.health.probe != pool.health.probe
+                && before.shown["health"] == pool.shown["health"]
+        };
+        if before.is_some_and(is_secret) {
+            keys.push(format!("pools.{}.health.password", pool.pool.name));
+        }
+    }
+    for listener in &new.listeners {
+        let password = |config: &Config| {
+            let mut listeners = config.listeners.iter();
+            let found = listeners.find(|other| other.name == listener.name)?;
+            Some(found.relay.mqtt.rewrite.password.clone())
+        };
+        if password(old).is_some_and(|before| Some(before) != password(new)) {
+            keys.push(format!("listeners.{}.mqtt.rewrite.password", listener.name));
+        }
+    }
+    let changed = |key| ChangeView { key, from: None, to: None };
+    keys.into_iter().map(changed).collect()
+}

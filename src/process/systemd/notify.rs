@@ -1,0 +1,67 @@
+//! Reports to the service manager by the protocol of `sd_notify(3)`: ready, reloading, stopping, and the watchdog of the control thread.
+//! Without `NOTIFY_SOCKET` in the environment this does nothing.
+
+use sd_notify::NotifyState;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Listeners accept, or a reload has ended.
+pub(crate) fn ready() {
+    send(&[NotifyState::Ready]);
+}
+
+/// A reload has begun. `systemctl reload` waits until [`ready`] is called, whatever the result.
+pub(crate) fn reloading() {
+    // `Type=notify-reload` needs the time, to distinguish this reload from an earlier one.
+    match NotifyState::monotonic_usec_now() {
+        Ok(now) => send(&[NotifyState::Reloading, now]),
+        Err(error) => tracing::warn!(%error, "cannot notify the service manager of a reload"),
+    }
+}
+
+/// This process has taken over from another one: the manager should watch it from now on.
+pub(crate) fn main_process() {
+    send(&[NotifyState::MainPid(std::process::id())]);
+}
+
+/// The drain has begun. The watchdog stays active until the process ends.
+pub(crate) fn stopping() {
+    send(&[NotifyState::Stopping]);
+}
+
+/// Runs forever, and notifies the watchdog at half of its timeout, as `sd_watchdog_enabled(3)` advises. This runs on the control thread,
+/// which makes all decisions; the cluster's probes detect a worker that hangs. Once a new process has taken over, the manager watches that
+/// one, and nothing is sent here.
+pub(crate) async fn feed_watchdog(is_watched: impl Fn() -> bool) {
+    let Some(limit) = sd_notify::watchdog_enabled() else {
+        return std::future::pending().await;
+    };
+    loop {
+        if is_watched() {
+            send(&[NotifyState::Watchdog]);
+        }
+        sleep(pause(limit)).await;
+    }
+}
+
+/// At least 10 ms, so that a wrong `WATCHDOG_USEC` does not keep a core busy.
+fn pause(limit: Duration) -> Duration {
+    (limit / 2).max(Duration::from_millis(10))
+}
+
+fn send(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        tracing::warn!(%error, "cannot notify the service manager");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::process::systemd::notify::*;
+
+    #[test]
+    fn the_watchdog_is_fed_twice_per_timeout_and_never_in_a_tight_loop() {
+        assert_eq!(pause(Duration::from_secs(20)), Duration::from_secs(10));
+        assert_eq!(pause(Duration::ZERO), Duration::from_millis(10));
+    }
+}

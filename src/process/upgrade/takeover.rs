@@ -1,0 +1,88 @@
+//! The steps of an upgrade in the new process. The messages are in [`crate::process::handover`].
+
+use super::migration::MigrationReceiver;
+use crate::admin::history::MetricHistory;
+use crate::config::Config;
+use crate::log::recorder;
+use crate::metrics::Metrics;
+use crate::process::handover::{HandoverError, HandoverSocket, OldProcess};
+use crate::process::systemd::service;
+use crate::running::pool_set::PoolSet;
+use crate::wills::Wills;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_tier::event::PoolEvent;
+use tidegate_tier::orders::Order;
+
+/// How long a new process waits for its first probes before it takes over.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long it then waits for the keys of the wills that the old process holds. They were sent before, so it hardly ever does.
+const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Makes the old process stop accepting when this one is ready, and applies its state. Returns operators' orders for the caller to apply.
+pub(crate) async fn take_over(
+    old_process: Option<OldProcess>,
+    pools: &PoolSet,
+    wills: &Arc<Wills>,
+    metrics: &Metrics,
+    history: &MetricHistory,
+) -> Result<(Option<OldProcess>, Vec<Order>), HandoverError> {
+    let Some(mut old_process) = old_process else {
+        return Ok((None, Vec::new()));
+    };
+    let has_keys = old_process.link.take().map(|link| wills.link_predecessor(link));
+    let serve = async {
+        for running in &pools.now().current {
+            // An error means that the pool has ended.
+            drop(running.outage.clone().wait_for(Option::is_none).await);
+        }
+    };
+    // A pool may have no working broker. The old process knows whether it has one.
+    drop(tokio::time::timeout(PROBE_TIMEOUT, serve).await);
+    let without = pools_without_a_broker(pools);
+    let taking = tokio::task::spawn_blocking(move || old_process.take_over(without));
+    let taken = taking.await.map_err(|error| HandoverError::Io(io::Error::other(error)))?;
+    let (old_process, inherited_state) = taken?;
+    if let Some(has_keys) = has_keys.filter(|_| inherited_state.links_wills) {
+        drop(tokio::time::timeout(KEYS_TIMEOUT, has_keys).await);
+    } else {
+        wills.unlink_predecessor();
+    }
+    metrics.inherit(&inherited_state.counters);
+    recorder::resume(inherited_state.events);
+    history.resume(&inherited_state.history);
+    for (pool, endpoint, rest, why) in inherited_state.ejected {
+        if let Some(running) = pools.load().get(&pool) {
+            // If the queue is full, the pool has more important events.
+            let ejected = PoolEvent::Ejected(endpoint, rest, why);
+            running.pool.events().try_send(ejected).ok();
+        }
+    }
+    Ok((Some(old_process), inherited_state.orders))
+}
+
+fn pools_without_a_broker(pools: &PoolSet) -> Vec<String> {
+    let pools = pools.now();
+    let out = pools.current.iter().filter(|running| running.outage.borrow().is_some());
+    out.map(|running| running.pool.name().to_owned()).collect()
+}
+
+/// Reports that this process serves, starts to take over the connections, and opens the socket for the next takeover.
+pub(crate) fn complete(
+    old_process: Option<OldProcess>,
+    migration_receiver: MigrationReceiver,
+    config: &Config,
+) -> Result<Option<HandoverSocket>, HandoverError> {
+    if let Some(old_process) = old_process {
+        migration_receiver.spawn(old_process.report_serving()?);
+    }
+    Ok(open(config))
+}
+
+fn open(config: &Config) -> Option<HandoverSocket> {
+    let path = service::handover_path(&config.instance)?;
+    let failed = |error| tracing::warn!(%error, path = %path.display(), "instance.handover: no new process can take over");
+    HandoverSocket::open(&path).map_err(failed).ok()
+}

@@ -1,0 +1,294 @@
+//! The steps of an upgrade in the old process. The messages are in [`crate::process::handover`].
+
+use super::migration::MigrationSender;
+use crate::admin::AdminBackend;
+use crate::admin::history::MetricHistory;
+use crate::admin::members::serve_members;
+use crate::cluster::{Cluster, Seed};
+use crate::config::Config;
+use crate::log::recorder;
+use crate::metrics::Metrics;
+use crate::process::admin_server::AdminServer;
+use crate::process::handover::{
+    HandoverSocket, InheritedState, LINE_BYTES_MAX, NewProcess, OutgoingSockets, SocketRole,
+};
+use crate::process::lifecycle::Lifecycle;
+use crate::process::listener_set::ListenerSet;
+use crate::relay::POSITION_LAYOUT;
+use crate::running::active_config::{ConfigReceiver, ReloadRequest, refused};
+use crate::running::bans::Bans;
+use crate::running::cluster_link::{self, ClusterLink};
+use crate::running::phase::PhaseReceiver;
+use crate::running::tier::Tier;
+use crate::tasks::Tasks;
+use crate::wills::{SuccessorLink, Wills};
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_tier::health::snapshot::EndpointState;
+use tidegate_tier::members::view::OLD_PROCESS_INFIX;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep};
+
+/// Events passed on for `tidegate events`.
+const EVENTS_MAX: usize = 500;
+
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Hands this instance over to a new process, and serves the connections that stay.
+pub(crate) struct Upgrader {
+    /// Accepts a new process. `None`: none can take over.
+    pub(crate) socket: Option<HandoverSocket>,
+    pub(crate) phase: PhaseReceiver,
+    pub(crate) active_config: ConfigReceiver,
+    pub(crate) cluster: Option<Cluster>,
+    /// For joining the cluster again, under another name.
+    pub(crate) link: ClusterLink,
+    pub(crate) metrics: Metrics,
+    pub(crate) history: Arc<MetricHistory>,
+    /// They start again in that cluster, in place of `ban_tasks`.
+    pub(crate) bans: Bans,
+    pub(crate) ban_tasks: Tasks,
+    /// The tasks that end with this process.
+    pub(crate) tasks: Tasks,
+}
+
+impl Upgrader {
+    /// Waits for a new process.
+    pub(crate) async fn accept(&self) -> UnixStream {
+        if let Some(socket) = &self.socket {
+            loop {
+                match socket.accept().await {
+                    Ok(stream) => return stream,
+                    Err(error) => {
+                        tracing::warn!(%error, "instance.handover: cannot accept a new process");
+                        sleep(Duration::from_secs(1)).await;
+                    }
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// The new process serves when this returns. After an error, nothing has changed.
+    pub(crate) async fn hand_over(
+        &mut self,
+        stream: UnixStream,
+        listeners: &mut ListenerSet,
+        admin: &mut AdminServer,
+        reloads: &mut mpsc::Receiver<ReloadRequest>,
+    ) -> io::Result<MigrationSender> {
+        if !self.phase.borrow().is_ready() {
+            let refuse = || NewProcess::refuse(stream, "it is shutting down");
+            return Err(tokio::task::spawn_blocking(refuse).await.map_err(io::Error::other)?);
+        }
+        let config = Arc::clone(&self.active_config.borrow());
+        let (config, name) = (&config.config, config.config.instance.name.clone());
+        let cluster = self.cluster.clone();
+        let outgoing = match self.outgoing_sockets(config, listeners, admin) {
+            Ok(outgoing) => outgoing,
+            Err(error) => {
+                // Without a reply, the new process would assume that this one has ended.
+                let refuse = || {
+                    NewProcess::refuse(
+                        stream,
+                        "it has no descriptors left for a copy of its sockets",
+                    )
+                };
+                tokio::task::spawn_blocking(refuse).await.ok();
+                return Err(error);
+            }
+        };
+        let pools = self.link.pools.clone();
+        let has_brokers = move |name: &str| {
+            let pools = pools.load();
+            let running = pools.get(name);
+            running.is_some_and(|running| running.outage.borrow().is_none())
+        };
+        let wills = Arc::clone(&self.link.wills);
+        let handshake = move || NewProcess::handshake(stream, &name, outgoing, &wills, has_brokers);
+        let new_process = tokio::select! {
+            result = tokio::task::spawn_blocking(handshake) => result.map_err(io::Error::other)??,
+            () = refuse_reloads(reloads) => return Err(io::ErrorKind::BrokenPipe.into()),
+        };
+        listeners.pause();
+        admin.handle.pause();
+        let gossip = cluster.as_ref().and_then(|cluster| cluster.exchange_socket(None));
+        let inherited_state = self.inherited_state();
+        let serving = tokio::task::spawn_blocking(move || new_process.hand_over(inherited_state));
+        let served = serving.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let mut new_process = match served {
+            Ok(new_process) => new_process,
+            Err(error) => {
+                if let Some(cluster) = &cluster {
+                    cluster.exchange_socket(gossip);
+                }
+                listeners.resume();
+                admin.resume(&config.admin).await;
+                return Err(error);
+            }
+        };
+        let registries =
+            listeners.worker_slots.iter().map(|slot| Arc::clone(&slot.registry)).collect();
+        let adopter = listeners.adopter();
+        let exported = self.pass_on_wills(new_process.link.take(), cluster.is_none());
+        let sender = MigrationSender::new(new_process, registries, adopter, exported);
+        tracing::info!("new process took over; draining the connections that cannot be moved");
+        // If the new process dies, the next one can bind the addresses.
+        listeners.close();
+        (self.socket, admin.socket) = (None, None);
+        Ok(sender)
+    }
+
+    /// Keeps the holds of this process within reach of their clients. Returns them if they have to move for that.
+    fn pass_on_wills(&self, link: Option<SuccessorLink>, is_alone: bool) -> Option<Arc<Wills>> {
+        let wills = Arc::clone(&self.link.wills);
+        let Some(link) = link else {
+            // An earlier release reports no comebacks to pass on.
+            wills.unlink_predecessor();
+            return is_alone.then_some(wills);
+        };
+        self.tasks.spawn(link.run());
+        None
+    }
+
+    /// Copies of the sockets that the new process gets.
+    fn outgoing_sockets(
+        &self,
+        config: &Config,
+        listeners: &ListenerSet,
+        admin: &AdminServer,
+    ) -> io::Result<OutgoingSockets> {
+        let mut outgoing = OutgoingSockets::default();
+        listeners.copy_sockets_to(&mut outgoing)?;
+        if let Some(socket) = &admin.socket {
+            outgoing.add(SocketRole::Admin, config.admin.bind, socket)?;
+        }
+        let gossip = self.cluster.as_ref().and_then(Cluster::socket);
+        if let (Some(socket), Some(settings)) = (gossip, &config.cluster) {
+            outgoing.add(SocketRole::Gossip, settings.bind, &socket)?;
+        }
+        Ok(outgoing)
+    }
+
+    fn inherited_state(&self) -> InheritedState {
+        let now = Instant::now().into_std();
+        let mut ejected = Vec::new();
+        for running in &self.link.pools.load().current {
+            for view in &running.pool.snapshot().borrow().endpoints {
+                if let (EndpointState::Ejected, Some(until)) = (view.state, view.until) {
+                    let rest = until.saturating_duration_since(now);
+                    ejected.push((
+                        running.pool.name().to_owned(),
+                        view.id(),
+                        rest,
+                        view.why.clone(),
+                    ));
+                }
+            }
+        }
+        let mut state = InheritedState {
+            orders: Vec::clone(&self.link.orders.now().all),
+            ejected,
+            counters: self.metrics.encode(),
+            events: recorder::after(0, EVENTS_MAX),
+            history: String::new(),
+            position_layout: POSITION_LAYOUT,
+            passes_wills: true,
+            links_wills: true,
+        };
+        // The history gets the bytes that are left in the message.
+        let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());
+        state.history = self.history.export(LINE_BYTES_MAX.saturating_sub(rest));
+        state
+    }
+
+    /// Serves the remaining connections, and drains them once `drain_signal` is ready. The cluster counts them under another name.
+    pub(crate) async fn serve_remaining(
+        &self,
+        mut sender: MigrationSender,
+        api: &Arc<dyn AdminBackend>,
+        lifecycle: &Lifecycle,
+        drain_signal: impl Future<Output = ()>,
+    ) {
+        let tasks = Tasks::default();
+        let cluster = self.join_as_old_process(api, &tasks).await;
+        let over = self.active_config.borrow().config.instance.handover_drain;
+        let all_moved = Notify::new();
+        let migrate = async {
+            sender.move_all().await;
+            all_moved.notify_one();
+            sender.run().await;
+        };
+        let close_remaining = async {
+            // Only the connections that could not move are paced.
+            all_moved.notified().await;
+            lifecycle.close_remaining(over).await;
+            // Without a cluster, the holds of a still older process are only found through this one.
+            while cluster.is_none() && self.link.wills.has_predecessor() {
+                sleep(PREDECESSOR_POLL_INTERVAL).await;
+            }
+        };
+        let end = async {
+            tokio::select! {
+                () = close_remaining => {}
+                () = drain_signal => lifecycle.finish().await,
+            }
+        };
+        // Connections on their way count as open, so this does not end before they have arrived.
+        tokio::select! {
+            () = end => {}
+            () = migrate => {}
+        }
+        if let Some(cluster) = cluster {
+            cluster.leave().await;
+        }
+        tasks.end.cancel();
+    }
+
+    /// Joins the cluster as a member that leaves, with the new process as a seed.
+    async fn join_as_old_process(
+        &self,
+        api: &Arc<dyn AdminBackend>,
+        tasks: &Tasks,
+    ) -> Option<Cluster> {
+        let config = self.active_config.borrow().config.clone();
+        let mut settings = config.cluster?;
+        let new_process = self.cluster.as_ref()?.addr();
+        let seed = Seed::Host { host: new_process.ip().to_string(), port: new_process.port() };
+        settings.seeds.insert(0, seed);
+        settings.bind.set_port(0);
+        settings.advertise = None;
+        // Names have at most 64 characters, and there may be several old processes.
+        let name: String = config.instance.name.chars().take(55).collect();
+        let name = format!("{name}{OLD_PROCESS_INFIX}{:04x}", fastrand::u16(..));
+        let cluster = match self.link.join(settings, &name, None, tasks).await {
+            Ok(cluster) => cluster,
+            Err(error) => {
+                tracing::warn!(%error, "cannot report the remaining connections to the other members");
+                return None;
+            }
+        };
+        serve_members(&cluster, api, tasks).await;
+        // The cluster's bans now arrive here. They also apply to the remaining connections.
+        let tier = Tier::new(self.link.orders.clone(), cluster.clone());
+        self.ban_tasks.end.cancel();
+        Bans { tier: tier.clone(), ..self.bans.clone() }.start(&self.tasks);
+        // This fails if the cluster's queue is full, and does no harm.
+        cluster.announce_leaving().ok();
+        for running in &self.link.pools.now().current {
+            cluster_link::connect(running, &tier);
+        }
+        Some(cluster)
+    }
+}
+
+/// Refuses reloads while a new process reads the file. Returns when no more requests can come.
+async fn refuse_reloads(requests: &mut mpsc::Receiver<ReloadRequest>) {
+    while let Some(ReloadRequest { reply, .. }) = requests.recv().await {
+        let mistake = "a new process is taking over, with the file as it was when it started; try again in a moment";
+        // The requester may have disconnected.
+        reply.send(refused(vec![mistake.to_owned()])).ok();
+    }
+}

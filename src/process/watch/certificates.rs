@@ -1,0 +1,315 @@
+//! Applies renewed certificates and address lists without a reload, so that certbot, cert-manager or an operator only need to write the
+//! files.
+//!
+//! The files are checked every two seconds, or less often if there are thousands, on threads that may hang. They are read after a change. A
+//! certificate and its key are written one after the other: until they match, the previous pair stays in use. If they still do not match at
+//! the next check, this is logged once and shown in a metric. Part of a file may be valid, too, so no file is read while it is being
+//! written.
+
+use super::settled::FileState;
+use crate::config::{Environment as _, System, files};
+use crate::error_chain::Chain;
+use crate::listener::{AccessList, AddressSet, ListKind, read_list};
+use crate::process::listener_set::log_certificates;
+use crate::running::listeners::{ActiveListener, ActiveListeners};
+use crate::running::pool_set::PoolSet;
+use crate::running::pools::RunningPool;
+use crate::tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{self, JoinError, JoinSet};
+use tokio::time::Instant;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Checks take at most 1/500 of the time, as long as each file is checked every [`POLL_INTERVAL_MAX`]. Thousands of files take some 10 ms.
+const CHECK_TIME_RATIO: u32 = 500;
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The polling interval after a change.
+const POLL_INTERVAL_AFTER_CHANGE: Duration = Duration::from_millis(400);
+
+/// A file is read when it has not changed for this long.
+const QUIET: Duration = Duration::from_millis(300);
+
+/// The same for an address list, and for one without a final line feed. Any part of a list is valid: "10.0.0.0/2" may be cut off.
+const QUIET_LIST: Duration = Duration::from_secs(2);
+const QUIET_INCOMPLETE_LIST: Duration = Duration::from_secs(10);
+
+/// If reading takes longer, the file system hangs.
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Watches the files of all listeners and pools. Each has its own check, so one that hangs does not delay the others.
+pub(crate) struct CertificateWatch {
+    next_check: Instant,
+    checks: JoinSet<CheckResult>,
+    busy: HashMap<task::Id, RunningCheck>,
+    states: BTreeMap<String, FileState>,
+}
+
+struct RunningCheck {
+    whose: String,
+    since: Instant,
+    owner: FileOwner,
+    /// Set when the check was reported as hanging: the number of mistakes before that.
+    hangs: Option<usize>,
+}
+
+/// The component that uses the files, and reports changed ones that cannot be used.
+#[derive(Clone)]
+enum FileOwner {
+    Certificates(Arc<Store>),
+    List(Arc<AccessList>, ListKind),
+    Pool,
+}
+
+impl FileOwner {
+    /// Replaces the number of mistakes in changed files. Returns the former one.
+    fn set_mistakes(&self, mistakes: usize) -> usize {
+        match self {
+            Self::Certificates(store) => store.set_mistake_count(mistakes),
+            Self::List(access_list, which) => access_list.set_refused(*which, mistakes > 0).into(),
+            Self::Pool => 0,
+        }
+    }
+}
+
+struct CheckResult {
+    whose: String,
+    took: Duration,
+    state: FileState,
+    read: Option<FileUpdate>,
+}
+
+/// New contents to apply.
+enum FileUpdate {
+    Certificates(Arc<Store>, IdentityRenewal),
+    /// `None`: the file cannot be used.
+    List(Option<AddressSet>),
+}
+
+impl CertificateWatch {
+    pub(crate) fn new() -> Self {
+        Self {
+            next_check: Instant::now() + POLL_INTERVAL,
+            checks: JoinSet::new(),
+            busy: HashMap::new(),
+            states: BTreeMap::new(),
+        }
+    }
+
+    /// Resets the watch for changed listeners. The results of running checks are dropped. A list that has changed since it was read is
+    /// still to be read, because a reload keeps the known ones.
+    pub(crate) fn reset(&mut self) {
+        let states = std::mem::take(&mut self.states);
+        *self = Self { states, ..Self::new() };
+    }
+
+    /// Returns renewed certificates, and applies changed address lists. Cancel-safe.
+    pub(crate) async fn changed(
+        &mut self,
+        active: &ActiveListeners,
+        pools: &PoolSet,
+    ) -> (Arc<Store>, IdentityRenewal) {
+        loop {
+            tokio::select! {
+                Some(result) = self.checks.join_next_with_id() => {
+                    let id = result.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
+                    let busy = self.busy.remove(&id);
+                    // The panic is in the log, and the next check may succeed.
+                    let Ok((_, CheckResult { whose, took, state, read })) = result else {
+                        continue;
+                    };
+                    let now = Instant::now();
+                    if state.is_pending() {
+                        self.next_check = self.next_check.min(now + POLL_INTERVAL_AFTER_CHANGE);
+                    } else {
+                        let pause = (CHECK_TIME_RATIO * took).min(POLL_INTERVAL_MAX);
+                        self.next_check = self.next_check.max(now + pause);
+                    }
+                    self.states.insert(whose.clone(), state);
+                    let Some(RunningCheck { owner, hangs, .. }) = busy else {
+                        continue;
+                    };
+                    match (read, &owner) {
+                        (Some(FileUpdate::Certificates(store, renewal)), _) => return (store, renewal),
+                        (Some(FileUpdate::List(Some(addresses))), FileOwner::List(access_list, which)) => {
+                            tracing::info!(whose, ranges = addresses.ranges(), "address list read");
+                            access_list.replace_list(*which, addresses);
+                        }
+                        (Some(FileUpdate::List(_)), _) => {
+                            owner.set_mistakes(1);
+                        }
+                        (None, _) => {
+                            if let Some(before) = hangs {
+                                owner.set_mistakes(before);
+                            }
+                        }
+                    }
+                }
+                () = tokio::time::sleep_until(self.next_check) => {
+                    self.next_check = Instant::now() + POLL_INTERVAL;
+                    self.start_checks(&active.load(), &pools.load().current);
+                    self.report_hanging_checks();
+                }
+            }
+        }
+    }
+
+    /// Starts a check for each listener and pool without a running one.
+    fn start_checks(&mut self, active: &[ActiveListener], pools: &[RunningPool]) {
+        for listener in active {
+            if let (Some(store), Some(settings)) = (&listener.store, &listener.settings.tls) {
+                let whose = format!("listener {}", store.name());
+                let (used, settings) = (Arc::clone(store), settings.clone());
+                let read = move |whose: &str, state: FileState| {
+                    check_listener(whose, state, used, &settings)
+                };
+                self.begin(whose, FileOwner::Certificates(Arc::clone(store)), read);
+            }
+        }
+        for listener in active {
+            // Each list has its own check, so that an error in one does not block changes in the other.
+            for (which, path) in listener.settings.lists.paths() {
+                let whose = format!("{} of listener {}", which.key(), listener.settings.name);
+                let path = path.clone();
+                let read = move |whose: &str, state: FileState| check_list(whose, state, &path);
+                self.begin(whose, FileOwner::List(Arc::clone(&listener.access_list), which), read);
+            }
+        }
+        for running in pools {
+            let settings = &running.settings;
+            for (prefix, outbound) in [("", &settings.tls), ("load of ", &settings.load_tls)] {
+                let Some(outbound) = outbound.clone() else {
+                    continue;
+                };
+                let whose = format!("{prefix}pool {}", running.pool.name());
+                let read = move |whose: &str, state: FileState| {
+                    (check_pool(whose, state, &outbound), None)
+                };
+                self.begin(whose, FileOwner::Pool, read);
+            }
+        }
+    }
+
+    fn begin(
+        &mut self,
+        whose: String,
+        owner: FileOwner,
+        read: impl FnOnce(&str, FileState) -> (FileState, Option<FileUpdate>) + Send + 'static,
+    ) {
+        if self.busy.values().any(|busy| busy.whose == whose) {
+            return;
+        }
+        let state = self.states.get(&whose).cloned().unwrap_or_default();
+        let busy = RunningCheck { whose: whose.clone(), since: Instant::now(), owner, hangs: None };
+        let handle = self.checks.spawn_blocking(move || {
+            let begun = Instant::now();
+            let (state, read) = read(&whose, state);
+            let took = begun.elapsed();
+            CheckResult { whose, took, state, read }
+        });
+        self.busy.insert(handle.id(), busy);
+    }
+
+    fn report_hanging_checks(&mut self) {
+        for busy in self.busy.values_mut() {
+            if busy.hangs.is_none() && busy.since.elapsed() > HANG_TIMEOUT {
+                busy.hangs = Some(busy.owner.set_mistakes(1));
+                tracing::error!(
+                    whose = busy.whose,
+                    "cannot read changed files: the file system hangs; the previous contents stay in use"
+                );
+            }
+        }
+    }
+}
+
+fn check_listener(
+    whose: &str,
+    state: FileState,
+    store: Arc<Store>,
+    settings: &ServerSettings,
+) -> (FileState, Option<FileUpdate>) {
+    let mut renewal = None;
+    let quiet = || QUIET;
+    let state = state.check(whose, store.files(), quiet, |_| {
+        let renewed = store.renew(settings, &files(&System), System.now());
+        let mistakes = describe(&renewed.mistakes);
+        renewal = Some(renewed);
+        mistakes
+    });
+    (state, renewal.map(|renewal| FileUpdate::Certificates(store, renewal)))
+}
+
+fn check_pool(whose: &str, state: FileState, outbound: &OutboundTls) -> FileState {
+    let quiet = || QUIET;
+    state.check(whose, outbound.files(), quiet, |_| match outbound.renew(&files(&System)) {
+        Ok(false) => Vec::new(),
+        Ok(true) => {
+            tracing::info!(whose, "certificates for brokers read");
+            Vec::new()
+        }
+        Err(mistakes) => describe(&mistakes),
+    })
+}
+
+fn check_list(whose: &str, state: FileState, path: &Path) -> (FileState, Option<FileUpdate>) {
+    let quiet = || {
+        if is_incomplete(path) { QUIET_INCOMPLETE_LIST } else { QUIET_LIST }
+    };
+    let mut read = None;
+    let state = state.check(whose, vec![path.to_owned()], quiet, |is_being_written| {
+        let content = |path: &Path| {
+            let mut content = System.read_long(path)?;
+            if is_being_written {
+                let end = content.iter().rposition(|byte| *byte == b'\n');
+                content.truncate(end.map_or(0, |end| end + 1));
+            }
+            Ok(content)
+        };
+        match read_list(path, content) {
+            Ok(addresses) => {
+                read = Some(FileUpdate::List(Some(addresses)));
+                Vec::new()
+            }
+            Err(error) => {
+                read = Some(FileUpdate::List(None));
+                vec![Chain(&error).to_string()]
+            }
+        }
+    });
+    (state, read)
+}
+
+/// Whether the list may be incomplete, because it does not end with a line feed.
+fn is_incomplete(path: &Path) -> bool {
+    let is_file = std::fs::metadata(path).is_ok_and(|found| found.is_file());
+    let last = || {
+        let (mut file, mut last) = (File::open(path)?, [0]);
+        file.seek(SeekFrom::End(-1))?;
+        file.read_exact(&mut last)?;
+        Ok::<_, std::io::Error>(last)
+    };
+    is_file && last().ok() != Some(*b"\n")
+}
+
+fn describe(mistakes: &[TlsFinding]) -> Vec<String> {
+    mistakes.iter().map(TlsFinding::to_string).collect()
+}
+
+pub(crate) fn apply((store, renewal): (Arc<Store>, IdentityRenewal)) {
+    let prepared = renewal.prepared;
+    if let Some(prepared) = prepared.filter(|prepared| store.differs(prepared)) {
+        for warning in renewal.warnings {
+            tracing::warn!(listener = store.name(), %warning, "certificate warning");
+        }
+        store.commit(prepared);
+        log_certificates(&store.contents());
+    }
+    store.set_mistake_count(renewal.mistakes.len());
+}

@@ -1,0 +1,158 @@
+//! Detects changed files by their metadata, and waits until they are completely written.
+
+use crate::clock::system_clock;
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Files that are written for longer than this are read anyway. Someone may be adding lines one by one, perhaps during an attack.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Files that have not changed for this long at the first check are the same as at the start. No two clocks differ by that much.
+const LONG_AGO: Duration = Duration::from_secs(60 * 60);
+
+/// The last state of the files of one listener or pool, and the errors in them.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct FileState {
+    stamps: Stamps,
+    pending: Option<PendingChange>,
+    mistakes: Vec<String>,
+    is_logged: bool,
+}
+
+/// Changed files that may still be written.
+#[derive(Clone, PartialEq)]
+struct PendingChange {
+    stamps: Stamps,
+    /// The time of the last change.
+    since: Instant,
+    /// The time of the first change.
+    begun: Instant,
+}
+
+type Stamps = BTreeMap<PathBuf, Option<MetadataStamp>>;
+
+/// Metadata that shows a change without reading the file: device, inode, size, and the times of the last modification and status change.
+/// `chmod` and `chown` only change the latter. The times of a folder change with its entries.
+pub(super) type MetadataStamp = ([u64; 3], [(i64, i64); 2]);
+
+impl FileState {
+    /// The files have changed, and were not read yet.
+    pub(crate) const fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Reads the files if they have changed and then stayed the same for `quiet`, or if they had errors that were not logged yet. The
+    /// argument of `read`: whether the files may still be written.
+    pub(crate) fn check(
+        mut self,
+        whose: &str,
+        files: Vec<PathBuf>,
+        quiet: impl FnOnce() -> Duration,
+        read: impl FnOnce(bool) -> Vec<String>,
+    ) -> Self {
+        let stamps: Stamps = files.into_iter().map(|path| (path.clone(), stamp(&path))).collect();
+        let is_first = self.stamps.is_empty() && self.pending.is_none();
+        if is_first && are_old(&stamps, system_clock()()) {
+            self.stamps.clone_from(&stamps);
+        }
+        let has_unlogged_mistakes = !self.mistakes.is_empty() && !self.is_logged;
+        let mut is_being_written = false;
+        if self.stamps != stamps {
+            let now = Instant::now();
+            let pending = self.pending.take();
+            let begun = pending.as_ref().map_or(now, |pending| pending.begun);
+            let since = pending.filter(|pending| pending.stamps == stamps);
+            let since = since.map_or(now, |pending| pending.since);
+            is_being_written = now - since < quiet();
+            if is_being_written && now - begun < TIMEOUT {
+                let pending = PendingChange { stamps, since, begun };
+                self.pending = Some(pending);
+                return self;
+            }
+        } else if !has_unlogged_mistakes {
+            self.pending = None;
+            return self;
+        }
+        let mistakes = read(is_being_written);
+        let persists = !mistakes.is_empty() && mistakes == self.mistakes;
+        if persists && !self.is_logged {
+            log_mistakes(whose, &mistakes);
+        }
+        Self { stamps, pending: None, mistakes, is_logged: persists }
+    }
+}
+
+/// `now`: since the Unix epoch.
+fn are_old(stamps: &Stamps, now: Duration) -> bool {
+    let long_ago = now.saturating_sub(LONG_AGO).as_secs().cast_signed();
+    let mut stamps = stamps.values();
+    stamps.all(|stamp| stamp.is_some_and(|(_, [_, (changed, _)])| changed < long_ago))
+}
+
+fn log_mistakes(whose: &str, mistakes: &[String]) {
+    for mistake in mistakes {
+        tracing::error!(whose, %mistake, "a changed file cannot be used; the previous contents stay in use");
+    }
+}
+
+pub(super) fn stamp(path: &Path) -> Option<MetadataStamp> {
+    let found = std::fs::metadata(path).ok()?;
+    let written = (found.mtime(), found.mtime_nsec());
+    let changed = (found.ctime(), found.ctime_nsec());
+    Some(([found.dev(), found.ino(), found.size()], [written, changed]))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::process::watch::settled::*;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[tokio::test(start_paused = true)]
+    async fn files_are_read_when_writes_stop_or_after_half_a_minute() {
+        let path = std::env::temp_dir().join(format!("tidegate-fresh-{}", std::process::id()));
+        let (mut state, mut reads) = (FileState::default(), Vec::new());
+        for second in 0..50_usize {
+            // The file is written once, and continuously from the tenth second on.
+            if second == 0 || second >= 10 {
+                std::fs::write(&path, "x".repeat(second)).unwrap();
+            }
+            let quiet = || Duration::from_secs(2);
+            state = state.check("nobody", vec![path.clone()], quiet, |is_being_written| {
+                reads.push((second, is_being_written));
+                Vec::new()
+            });
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        std::fs::remove_file(path).unwrap();
+        assert_eq!(reads, [(2, false), (40, true)]);
+    }
+
+    #[test]
+    fn old_files_are_not_read_again_at_the_first_check() {
+        let file = |changed| ("a".into(), Some(([0; 3], [(0, 0), (changed, 0)])));
+        let now = Duration::from_secs(10_000);
+        assert!(are_old(&[file(6000)].into(), now));
+        assert!(!are_old(&[file(9999)].into(), now));
+        assert!(!are_old(&[("a".into(), None)].into(), now));
+    }
+
+    #[test]
+    fn a_change_of_permissions_counts_as_a_change() {
+        let path = std::env::temp_dir().join(format!("tidegate-mode-{}", std::process::id()));
+        std::fs::write(&path, "x").unwrap();
+        let before = stamp(&path).unwrap();
+        // File timestamps may not advance for some milliseconds.
+        let change = |mode| std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+        let mut modes = [0o600, 0o644].into_iter().cycle().take(1_000_000);
+        let is_seen = modes.any(|mode| {
+            change(mode);
+            stamp(&path).unwrap() != before
+        });
+        std::fs::remove_file(&path).unwrap();
+        assert!(is_seen);
+    }
+}

@@ -1,0 +1,214 @@
+//! Connects the instance to the cluster: sends the state of its pools, and applies what the other members report. Invariant: gossip is
+//! advisory. A connection waits 20 ms at most for its news, and 200 ms for a member that holds its will.
+
+use super::client_id_conflicts;
+use super::orders::cluster_updates;
+use super::pool_set::PoolSet;
+use super::pools::{RunningPool, SharedResolver};
+use super::tier::Tier;
+use crate::clock::system_clock;
+use crate::cluster::{
+    self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, RejectReason, Seed,
+    SeedResolver,
+};
+use crate::orders::Orders;
+use crate::pool::Pool;
+use crate::relay::AbuseTracker;
+use crate::release::{COMMIT, VERSION};
+use crate::tasks::Tasks;
+use crate::wills::Wills;
+use std::net::UdpSocket;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_tier::members::own_record::PoolReport;
+
+/// The parts of an instance that exchange their state with the other members.
+#[derive(Clone)]
+pub(crate) struct ClusterLink {
+    pub(crate) pools: PoolSet,
+    pub(crate) abuse_tracker: Arc<AbuseTracker>,
+    pub(crate) wills: Arc<Wills>,
+    pub(crate) orders: Orders,
+    pub(crate) resolver: SharedResolver,
+}
+
+impl ClusterLink {
+    /// Joins the cluster as the member `name`. `socket`: that of the old process.
+    pub(crate) async fn join(
+        &self,
+        settings: cluster::Settings,
+        name: &str,
+        socket: Option<UdpSocket>,
+        tasks: &Tasks,
+    ) -> Result<Cluster, ClusterError> {
+        let Self { pools, abuse_tracker, wills, orders, resolver } = self;
+        let serving = Arc::clone(wills);
+        orders.book().set_member(name);
+        let own = OwnInfo {
+            name: name.to_owned(),
+            release: VERSION.to_owned(),
+            commit: COMMIT.to_owned(),
+            clock: system_clock(),
+            orders: orders.clone(),
+            socket: socket.map(Arc::new),
+        };
+        let cluster = Cluster::spawn(
+            settings,
+            own,
+            seed_resolver(Arc::clone(resolver)),
+            PoolSide {
+                facts: fact_source(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+                counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
+                urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
+            },
+            &tasks.tracker,
+            tasks.end.clone(),
+        )
+        .await?;
+        wills.join(cluster.clone());
+        tasks.spawn(log_problems(cluster.clone()));
+        tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
+        tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
+        Ok(cluster)
+    }
+}
+
+pub(crate) fn seed_resolver(resolver: SharedResolver) -> SeedResolver {
+    Arc::new(move |seed| {
+        let resolver = resolver.load_full();
+        Box::pin(async move {
+            match seed {
+                Seed::Host { host, port } => resolver.lookup_addrs(&host, port).await,
+                Seed::Srv(name) => resolver.lookup_srv(&name).await,
+            }
+            .map_err(|error| error.to_string())
+        })
+    })
+}
+
+fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> FactSource {
+    let report = |running: &RunningPool| PoolReport {
+        pool: running.pool.name().to_owned(),
+        fingerprint: running.fingerprint,
+        listeners: running.listeners,
+        facts: running.pool.facts(),
+        jobs: None,
+    };
+    Arc::new(move || {
+        let mut reports: Vec<_> = pools.load().counted().map(report).collect();
+        let bans = abuse_tracker.is_on();
+        let (logins, keys) = wills.filters();
+        for report in &mut reports {
+            // An earlier release looks for a client's will only in the pools that it has.
+            report.facts.wills = logins;
+            // Only automatic bans need this.
+            report.facts.source_usage.has_clients &= bans;
+        }
+        // Violations, jobs and holds belong to no pool, so one report is enough.
+        if let Some(first) = reports.first_mut() {
+            first.facts.source_usage.violations = abuse_tracker.reports();
+            first.jobs = Some(pools.jobs().own());
+            first.facts.will_keys = keys;
+        }
+        reports
+    })
+}
+
+/// Passes the counts directly to the pools, without waking a task.
+fn count_sink(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> CountSink {
+    Arc::new(move |view| {
+        let records = view.counting().flat_map(|member| member.pools.values());
+        abuse_tracker
+            .receive_reports(records.flat_map(|held| &held.record.facts.source_usage.violations));
+        wills.apply_view(view);
+        let mut needs_prompt_news = false;
+        for running in pools.load().counted() {
+            needs_prompt_news |= running.pool.apply_cluster_view(view);
+        }
+        needs_prompt_news
+    })
+}
+
+/// Logs that no other member answers, or that datagrams are rejected. At most once per minute, because anyone can send datagrams.
+async fn log_problems(cluster: Cluster) {
+    const POLL_INTERVAL: Duration = Duration::from_secs(10);
+    tokio::time::sleep(POLL_INTERVAL).await;
+    warn_if_alone(&cluster);
+    let mut logged = 0;
+    loop {
+        let stats = cluster.stats();
+        let foreign =
+            [RejectReason::Key, RejectReason::Cluster, RejectReason::Auth, RejectReason::Stale];
+        let [key, cluster_id, auth, stale] = foreign.map(|reason| stats.rejected(reason));
+        if key + cluster_id + auth + stale > logged {
+            logged = key + cluster_id + auth + stale;
+            tracing::warn!(key, cluster_id, auth, stale, "datagrams rejected so far, by reason");
+        }
+        tokio::time::sleep(POLL_INTERVAL * 6).await;
+    }
+}
+
+fn warn_if_alone(cluster: &Cluster) {
+    let view = Arc::clone(&cluster.view().borrow());
+    // Duplicate names are logged elsewhere.
+    if view.duplicate.is_some() || !(view.own_generation == 0 || view.is_alone()) {
+        return;
+    }
+    if let Some((addr, obstacle)) = view.incompatible.first() {
+        tracing::warn!("no other member answers: serving alone; {addr} is there, but {obstacle}");
+        return;
+    }
+    tracing::warn!(
+        "no other member answers: serving alone; check seeds, keys_file, id and UDP between the hosts"
+    );
+}
+
+/// Waits briefly for the state of another member. Without it, this instance would accept clients without knowing the brokers' load.
+pub(crate) async fn wait_for_members(cluster: &Cluster) {
+    const TIMEOUT: Duration = Duration::from_millis(250);
+    let mut view = cluster.view();
+    let joined = view.wait_for(|view| !view.is_alone());
+    // After the timeout, there may be no other member.
+    drop(tokio::time::timeout(TIMEOUT, joined).await);
+}
+
+/// Connects a pool with the cluster, in both directions.
+pub(crate) fn connect(running: &RunningPool, tier: &Tier) {
+    let (pool, tasks) = (|| Arc::clone(&running.pool), &running.tasks);
+    let (sharing, probers) = (running.sharing.subscribe(), running.probers.clone());
+    tasks.spawn(cluster_updates::apply(pool(), sharing, probers, tier.clone()));
+    tasks.spawn(client_id_conflicts::report(pool(), tier.clone()));
+    if let Some(cluster) = tier.cluster() {
+        tasks.spawn(publish_changes(pool(), cluster.clone()));
+    }
+}
+
+/// Sends changed violations to the other members, once per push.
+async fn publish_violations(abuse_tracker: Arc<AbuseTracker>, cluster: Cluster) {
+    loop {
+        abuse_tracker.reports_changed().await;
+        cluster.notify_change().await;
+    }
+}
+
+async fn publish_changes(pool: Arc<Pool>, cluster: Cluster) {
+    let publish = async {
+        loop {
+            pool.changed().notified().await;
+            // This returns after the next push has read the changes, so further changes until then do not wake this task.
+            cluster.notify_change().await;
+        }
+    };
+    let claim = async {
+        loop {
+            pool.claimed().notified().await;
+            cluster.notify_claim();
+        }
+    };
+    // After a takeover, the old process joins again, and another task waits for the same changes.
+    tokio::select! {
+        () = cluster.ended() => {}
+        () = publish => {}
+        () = claim => {}
+    }
+}
