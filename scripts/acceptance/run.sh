@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs tests of scripts/testbed/acceptance: [TIDEGATE=path] scripts/acceptance/run.sh FILE [--quick] [OPTION OF PYTEST]...
 #
-# FILE is a name such as test_dns.py, or a dot for all. Without TIDEGATE, it tests a release build.
+# FILE is a name such as test_dns.py, or a dot for all. Without TIDEGATE, it tests a release build. LOADGEN is the example
+# loadgen, by default that of the same build.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -21,7 +22,7 @@ if [ -z "${TIDEGATE:-}" ]; then
     TIDEGATE=$(cd "$scripts_dir/.." && realpath "${CARGO_TARGET_DIR:-target}/release/tidegate")
 fi
 TIDEGATE=$(realpath --canonicalize-existing "$TIDEGATE")
-export TIDEGATE
+export TIDEGATE LOADGEN=${LOADGEN:-${TIDEGATE%/*}/examples/loadgen}
 
 # A single file is run for what it shows.
 if [ "$tests" != . ]; then set -- --verbose --capture=no "$@"; fi

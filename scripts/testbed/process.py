@@ -27,20 +27,15 @@ def bound_to_parent(*command: str, death_signal: str = "KILL") -> list[str]:
 class Process:
     """A server. Its output is appended to a log file."""
 
-    def __init__(self, log: Path, *command: str, has_input: bool = False) -> None:
-        stdin = subprocess.PIPE if has_input else subprocess.DEVNULL
+    def __init__(self, log: Path, *command: str) -> None:
         with log.open("ab") as output:
             self._log, self._log_start = log, output.tell()
-            self._child = subprocess.Popen(bound_to_parent(*command), bufsize=0, stdin=stdin, stdout=output, stderr=output)
+            self._child = subprocess.Popen(bound_to_parent(*command), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
         self.pid = self._child.pid
 
     def output(self) -> str:
         """Returns what the log has got since the process started."""
         return self._log.read_bytes()[self._log_start :].decode(errors="replace")
-
-    def write(self, text: str) -> None:
-        assert self._child.stdin, "only a process with `has_input` reads"
-        self._child.stdin.write(text.encode())
 
     def status(self, field: str) -> int:
         """Returns a number of /proc/PID/status. "VmRSS" is its memory in KiB."""

@@ -68,8 +68,8 @@ class Bed:
     def read(self, name: str) -> str:
         return (self.folder / name).read_text(errors="replace")
 
-    def start(self, name: str, *command: str, has_input: bool = False) -> Process:
-        process = Process(self.folder / f"{name}.log", *command, has_input=has_input)
+    def start(self, name: str, *command: str) -> Process:
+        process = Process(self.folder / f"{name}.log", *command)
         self.cleanup.callback(process.kill)
         return process
 
