@@ -9,7 +9,7 @@ set -euo pipefail
 . "$(dirname "$0")/testbed/launch.sh"
 # Debian's Node.js only runs where it is installed.
 command -v node >/dev/null || { printf 'missing, install it first: nodejs\n' >&2 && exit 2; }
-need cc=gcc /usr/include/mosquitto.h=libmosquitto-dev /usr/include/MQTTAsync.h=libpaho-mqtt-dev /usr/share/nodejs/mqtt=node-mqtt
+need /usr/include/mosquitto.h=libmosquitto-dev /usr/include/MQTTAsync.h=libpaho-mqtt-dev /usr/share/nodejs/mqtt=node-mqtt
 need_python
 need_python "$scripts_dir/testbed/programs/requirements.txt"
 

@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
 
-BUILD_PACKAGES=(cc=gcc make=make pkg-config=pkg-config /usr/include/zstd.h=libzstd-dev)
+BUILD_PACKAGES=(make=make pkg-config=pkg-config /usr/include/zstd.h=libzstd-dev)
 TEST_PACKAGES=(
     mosquitto=mosquitto mosquitto_pub=mosquitto-clients dnsmasq=dnsmasq-base haproxy=haproxy nginx=nginx "$NGINX_STREAM=libnginx-mod-stream"
     "$FAKETIME=libfaketime" ip=iproute2 ss=iproute2 nft=nftables sysctl=procps curl=curl jq=jq openssl=openssl python3=python3
