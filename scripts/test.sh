@@ -136,7 +136,12 @@ run_demo() { linted run --example demo -- --once; }
 run_acceptance() {
     binaries
     RELEASED=${RELEASED:-$(./scripts/build-released.sh)}
-    RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick
+    local selection=()
+    if [ -z "$RELEASED" ]; then
+        skip_unavoidably "the mixed tier" "this clone lacks the commit of the last release"
+        selection=(-k 'not mixed_tier')
+    fi
+    RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick "${selection[@]}"
 }
 
 run_page() {

@@ -12,7 +12,11 @@ scripts_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck disable=SC2034
 NGINX_STREAM=/usr/lib/nginx/modules/ngx_stream_module.so FAKETIME='/usr/lib/*/faketime/libfaketime.so.1'
 # shellcheck disable=SC2034
-BROWSER_PACKAGES=(/usr/lib/chromium/chromium-headless-shell=chromium-headless-shell /usr/share/fonts/truetype/dejavu=fonts-dejavu-core)
+BROWSER_PACKAGES=(
+    /usr/lib/chromium/chromium-headless-shell=chromium-headless-shell /usr/share/fonts/truetype/dejavu=fonts-dejavu-core
+    # For Playwright's own Node.js.
+    '/usr/lib/*/libatomic.so.1=libatomic1'
+)
 
 # Scripts call each other, and the paths must not grow each time: cargo builds again when PKG_CONFIG_PATH changes.
 if [ -z "${TIDEGATE_TOOLS_ROOT-}" ]; then
@@ -144,9 +148,9 @@ relocate() {
     find "$1" -name '*.pc' -type f -exec sed -i -E "s,^([a-z_]+)=/usr,\1=$root/usr," {} +
     # Only these scripts get Debian's Python modules. In PYTHONPATH, they would hide those of the virtual environment.
     while read -r script; do
-        mv "$script" "$script.py"
+        mv "$script" "$script.script"
         # shellcheck disable=SC2016 # The script expands it.
-        printf '#!/bin/sh\nPATH="/usr/bin:%s/usr/bin:$PATH" PYTHONPATH="%s/usr/lib/python3/dist-packages" exec python3 "$0.py" "$@"\n' \
+        printf '#!/bin/sh\nPATH="/usr/bin:%s/usr/bin:$PATH" PYTHONPATH="%s/usr/lib/python3/dist-packages" exec python3 "$0.script" "$@"\n' \
             "$root" "$root" >"$script"
         chmod +x "$script"
     done < <(find "$1/usr/bin" -type f -exec awk '/^#! ?\/usr\/bin\/python3/ { print FILENAME } { nextfile }' {} + 2>/dev/null)

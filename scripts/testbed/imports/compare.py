@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from .. import runs
+from ..machine import packaged
 from ..process import SETUP_TIMEOUT_S, Process, SetupError
 from . import emqx, haproxy, nginx, pki
 from .brokers import Brokers
@@ -34,8 +35,13 @@ EXIT_REFUSED = 64
 @functools.cache
 def _nginx_settings() -> str:
     build = subprocess.run(["nginx", "-V"], capture_output=True, text=True, check=True).stderr
-    modules = [Path(folder, "ngx_stream_module.so") for folder in re.findall(r"--modules-path=(\S+)", build)]
-    return "daemon off; master_process off; pid nginx.pid;" + "".join(f"load_module {path};" for path in modules if path.exists())
+    # In a user namespace, root is the only user that it can give its folders to.
+    settings = "daemon off; master_process off; pid nginx.pid; user root;"
+    # A build without this file has the module built in.
+    for folder in re.findall(r"--modules-path=(\S+)", build):
+        with contextlib.suppress(FileNotFoundError):
+            settings += f"load_module {packaged(f'{folder}/ngx_stream_module.so')};"
+    return settings
 
 
 def _listens(port: int) -> bool:
