@@ -65,7 +65,7 @@ impl Pool {
 
     /// Call this when the endpoints have changed. If they are uneven now, the cluster must not read the first claim at its usual pace.
     pub(super) fn prepare_for_claims(&self) {
-        if self.picker.lock().needs_prompt_news(now()) {
+        if self.picker.lock().needs_prompt_news() {
             self.claims.made.notify_one();
         }
     }

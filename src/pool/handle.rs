@@ -415,7 +415,7 @@ impl Pool {
         self.intake.apply_reports(&view.demands(pool, |facts| facts.demand));
         self.handshakes.apply_reports(&view.demands(pool, |facts| facts.handshakes));
         self.source_limiter.apply_reports(view.members(), &view.source_usages(pool));
-        self.picker.lock().needs_prompt_news(crate::clock::now())
+        self.picker.lock().needs_prompt_news()
     }
 
     /// The limits per source of clients.

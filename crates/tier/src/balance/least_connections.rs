@@ -16,9 +16,6 @@ use super::unevenness::Unevenness;
 /// A client comes alone if no other came to this member for so many seconds before it.
 const ALONE_AFTER_S: f64 = 0.02;
 
-/// A member has churn for so many seconds after a connection has closed between two clients of a burst.
-const CHURN_LASTS_S: f64 = 0.1;
-
 /// Age in seconds at which the shares follow the own connections. They follow a peer's record at once.
 const EXPECT_AFTER_S: f64 = 0.005;
 
@@ -97,9 +94,6 @@ pub(super) struct LeastConnections {
     zone_bound: Option<f64>,
     last_client_at: f64,
     is_alone: bool,
-    /// A connection has closed since the last client came.
-    has_departure: bool,
-    churn_until: f64,
 }
 
 impl LeastConnections {
@@ -112,8 +106,6 @@ impl LeastConnections {
             zone_bound: None,
             last_client_at: f64::NEG_INFINITY,
             is_alone: true,
-            has_departure: false,
-            churn_until: f64::NEG_INFINITY,
         }
     }
 
@@ -131,29 +123,10 @@ impl LeastConnections {
         let was_alone =
             std::mem::replace(&mut self.is_alone, now - self.last_client_at >= ALONE_AFTER_S);
         self.last_client_at = now;
-        if std::mem::take(&mut self.has_departure) && !self.is_alone {
-            self.churn_until = now + CHURN_LASTS_S;
-        }
         // Members that a burst reaches at the same time begin their rounds at different endpoints.
         if was_alone && !self.is_alone && !peers.is_empty() {
             table.restart_round();
         }
-    }
-
-    /// Call this when an established connection closes.
-    pub(super) const fn depart(&mut self) {
-        self.has_departure = true;
-    }
-
-    /// `None`: there is no candidate.
-    pub(super) fn unevenness(
-        &self,
-        table: &RowTable,
-        peers: &Peers,
-        candidates: Candidates,
-        now: f64,
-    ) -> Option<Unevenness> {
-        Unevenness::of(table.listed(), candidates, peers.members(), now < self.churn_until)
     }
 
     /// `None`: there is no candidate.
@@ -188,7 +161,7 @@ impl LeastConnections {
             };
             return least(table.listed(), 0, |row| candidates.has(row), load).map(Choice::Row);
         }
-        let unevenness = self.unevenness(table, peers, candidates, now)?;
+        let unevenness = Unevenness::of(table.listed(), candidates, peers.members())?;
         if !unevenness.is_large() && !self.is_contended(&unevenness, peers, now) {
             // A peer's claim takes the whole gap, this member's share included.
             let entitlement = if peers.have_waiting_clients() {

@@ -167,28 +167,8 @@ fn a_burst_on_level_endpoints_waits_for_nothing() {
     adopt(&mut gap.picker, &[0, 0, 300]);
     assert_eq!(gap.arrive(3000), 0);
     assert_eq!(own(&gap.picker), [1100, 1100, 1300]);
-    assert!(!gap.picker.needs_prompt_news(gap.now));
-    assert!(Gap::new().picker.needs_prompt_news(gap.now));
-}
-
-#[test]
-fn under_churn_small_gaps_are_not_claimed() {
-    // Whether the second client waits, if a connection closes before it. The first one refills that endpoint.
-    let waits = |gap: u32, has_departure: bool| {
-        let now = Instant::now();
-        let mut picker = uncapped(2, now);
-        let keys = [0, 0, 1, 1].map(|index| picker.adopt(endpoint(index)).unwrap());
-        let peers = vec![holding("a", now, &[10, 10 + gap]), holding("c", now, &[10, 10])];
-        picker.set_peers("b", peers);
-        assert_eq!(picker.pick(now, &from(1)).unwrap().endpoint, endpoint(0));
-        if has_departure {
-            picker.release(keys[0], false);
-        }
-        picker.pick_or_claim(now + MS, &from(1)).unwrap().is_none()
-    };
-    assert!(waits(3, false));
-    assert!(!waits(4, true));
-    assert!(waits(5, true));
+    assert!(!gap.picker.needs_prompt_news());
+    assert!(Gap::new().picker.needs_prompt_news());
 }
 
 #[test]

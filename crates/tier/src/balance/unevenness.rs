@@ -1,7 +1,7 @@
 //! How uneven the endpoints are by the records, and whether that is worth a claim.
 //!
 //! Claims delay clients and cost datagrams. So a difference is left to the shares while it stays well within what the tier promises: 1 % of
-//! the mean, or one connection for each member. Under churn, all of the latter is left to them: departures undo what a claim would gain.
+//! the mean, or one connection for each member.
 
 use super::least_connections::{Candidates, EQUAL};
 use super::row::Row;
@@ -25,17 +25,11 @@ pub(super) struct Unevenness {
     /// One connection on the endpoint with the smallest weight.
     step: f64,
     members: u32,
-    has_churn: bool,
 }
 
 impl Unevenness {
-    /// `has_churn`: clients of this member leave while others come. `None`: there is no candidate.
-    pub(super) fn of(
-        rows: &[Row],
-        candidates: Candidates,
-        members: u32,
-        has_churn: bool,
-    ) -> Option<Self> {
+    /// `None`: there is no candidate.
+    pub(super) fn of(rows: &[Row], candidates: Candidates, members: u32) -> Option<Self> {
         let (mut lowest, mut highest, mut step) = (f64::INFINITY, f64::NEG_INFINITY, 0.0);
         for row in rows.iter().filter(|row| candidates.has(row)) {
             let (load, half) = (row.total() * row.weight_inverse, 0.5 * row.weight_inverse);
@@ -44,7 +38,7 @@ impl Unevenness {
             highest = if load - half > highest { load - half } else { highest };
             step = if row.weight_inverse > step { row.weight_inverse } else { step };
         }
-        lowest.is_finite().then_some(Self { lowest, highest, step, members, has_churn })
+        lowest.is_finite().then_some(Self { lowest, highest, step, members })
     }
 
     pub(super) fn is_large(&self) -> bool {
@@ -57,17 +51,12 @@ impl Unevenness {
 
     /// Whether there are so few connections that one unfinished round of each member is noticeable.
     pub(super) fn is_coarse(&self) -> bool {
-        !self.has_churn
-            && self.members <= COARSE_MEMBERS_MAX
+        self.members <= COARSE_MEMBERS_MAX
             && self.highest * SLACK < f64::from(self.members) * self.step
     }
 
     fn slack(&self) -> f64 {
-        let connections = if self.has_churn {
-            f64::from(self.members)
-        } else {
-            f64::from(self.members.saturating_sub(3)) * SLACK_PER_MEMBER
-        };
-        (self.highest * SLACK).max(connections * self.step) + EQUAL
+        let rounds = f64::from(self.members.saturating_sub(3)) * SLACK_PER_MEMBER * self.step;
+        (self.highest * SLACK).max(rounds) + EQUAL
     }
 }

@@ -190,7 +190,7 @@ impl Process {
         self.picker.set_endpoints(&self.state.listings());
         self.snapshot = self.state.snapshot();
         self.protocol.change(now);
-        if self.picker.needs_prompt_news(now) {
+        if self.picker.needs_prompt_news() {
             self.hurry(now);
         }
     }

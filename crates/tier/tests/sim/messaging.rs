@@ -185,7 +185,7 @@ impl World {
         process.view_due_at = None;
         process.view_read_at = Some(now);
         let events = process.read_view(&name, at);
-        process.needs_prompt_news = process.picker.needs_prompt_news(at);
+        process.needs_prompt_news = process.picker.needs_prompt_news();
         self.count_false_deaths(index);
         for event in events {
             self.apply_event(index, event);

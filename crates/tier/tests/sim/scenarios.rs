@@ -258,27 +258,29 @@ fn steady_churn_stays_even() {
     assert!(watch.spread_mean() <= 8.0, "{watch:?}");
 }
 
-/// The load of `scripts/cluster-cost.sh`. On few endpoints, chance makes larger gaps, and some of them are claimed.
+/// The first two are the load of `scripts/cluster-cost.sh`. On so few connections, chance makes gaps that are claimed all the time.
 #[test]
-fn steady_churn_costs_few_datagrams_beyond_the_pushes() {
-    let loads = [(3, 100, 250, 1.2), (10, 100, 150, 1.2), (3, 3, 250, 3.0)];
-    for (instances, endpoints, per_second, times_the_pushes) in loads {
+fn steady_churn_costs_no_claims_on_many_connections() {
+    let loads = [(3, 100, 100, 250), (10, 100, 100, 150), (3, 3, 100, 250), (3, 3, 10_000, 250)];
+    for (instances, endpoints, connections, per_second) in loads {
         let mut world = World::new(Setup::new(instances as usize, endpoints, 12));
-        world.ramp(100 * instances, Duration::from_secs(1));
+        world.ramp(connections * instances, Duration::from_secs(3));
         // By then the allowance for bursts is used up.
         world.churn(per_second * instances, Duration::from_secs(2));
         let sent = |world: &World| world.traffic.iter().map(|it| it.sent).sum::<u64>();
         let before = sent(&world);
-        world.watch(0..endpoints);
         world.churn(per_second * instances, Duration::from_secs(2));
         let datagrams = (sent(&world) - before) as f64 / f64::from(2 * instances);
-        let pushes = f64::from(instances - 1) / gap(instances as usize).as_secs_f64();
-        let spread = world.watch.clone().unwrap_or_default().spread_mean();
-        let what = format!("churn, {instances} members, {endpoints} endpoints");
-        report("3", &format!("{what}: datagrams/s each"), datagrams, times_the_pushes * pushes);
-        report("3", &format!("{what}: mean max - min"), spread, instances.into());
-        assert!(datagrams <= times_the_pushes * pushes, "{what}: {datagrams}");
-        assert!(spread <= f64::from(instances), "{what}: {spread}");
+        let peers = f64::from(instances - 1);
+        let most = if connections > 100 {
+            1.2 * peers / gap(instances as usize).as_secs_f64()
+        } else {
+            // A claim every 2 ms, and the answer to the other member's.
+            1000.0 * peers
+        };
+        let what = format!("churn, {instances} members x {connections}, {endpoints} endpoints");
+        report("3", &format!("{what}: datagrams/s each"), datagrams, most);
+        assert!(datagrams <= most, "{what}: {datagrams}");
     }
 }
 

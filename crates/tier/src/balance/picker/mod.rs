@@ -13,6 +13,7 @@ use super::queue::{Ticket, Turn};
 use super::rate::Rate;
 use super::row::{INELIGIBLE, Row, SlotKey};
 use super::table::{EndpointTraffic, RowTable};
+use super::unevenness::Unevenness;
 use super::zone::OwnZone;
 use super::{
     Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
@@ -218,12 +219,12 @@ impl Picker {
     }
 
     /// Whether members make claims, or would in a burst. Their datagrams should then be read at once.
-    pub fn needs_prompt_news(&self, now: Instant) -> bool {
-        let (rows, now) = (self.table.listed(), self.seconds(now));
+    pub fn needs_prompt_news(&self) -> bool {
+        let rows = self.table.listed();
         let is_uneven = || {
             let precedence = rows.iter().map(|row| row.precedence).min()?;
             let candidates = Candidates { precedence, only_near: false };
-            let unevenness = self.least.unevenness(&self.table, &self.peers, candidates, now)?;
+            let unevenness = Unevenness::of(rows, candidates, self.peers.members())?;
             Some(precedence != INELIGIBLE && unevenness.is_large())
         };
         let may_claim = self.settings.policy == Policy::LeastConnections
@@ -399,9 +400,6 @@ impl Picker {
     /// A connection ended, or was given up while `pending`. True if it was the last one of a vanished endpoint.
     pub fn release(&mut self, key: SlotKey, pending: bool) -> bool {
         self.record_peak();
-        if !pending {
-            self.least.depart();
-        }
         self.table.release(key, pending)
     }
 

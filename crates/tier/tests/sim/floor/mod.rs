@@ -27,6 +27,9 @@ const NEWS_WAIT: Duration = Duration::from_millis(20);
 /// With this delay, the news that follows a claim is back within [`NEWS_WAIT`].
 const PROMPT_DELAY_MAX: Duration = Duration::from_millis(5);
 
+/// A turnover ends after this time, because a longer one is slow to simulate.
+const TURNOVER_MAX: Duration = Duration::from_secs(3);
+
 /// The connections of the brokers in one pause.
 #[derive(Clone, Debug, Default)]
 struct Outcome {
@@ -121,6 +124,7 @@ impl<'a> Run<'a> {
             Step::Lot { clients, at, over } => self.lot(clients, at, over),
             Step::Pause(span) => self.pause(span),
             Step::Depart { percent, from } => self.depart(percent, from),
+            Step::Turnover { percent, back_at, apart } => self.turn_over(percent, back_at, apart),
             Step::Level { back_at } => {
                 let closed = self.level();
                 self.world.run_for(Duration::from_secs(1));
@@ -184,6 +188,26 @@ impl<'a> Run<'a> {
         }
         self.restart_references();
         self.world.run_for(NEWS_WAIT);
+    }
+
+    /// The references begin with the tier's connections, so the same clients can leave all three.
+    fn turn_over(&mut self, percent: u32, back_at: Instances, apart: Duration) {
+        self.pause(NEWS_WAIT);
+        self.restart_references();
+        let mut leaving = self.world.clients.among(|_| true);
+        self.world.rng.shuffle(&mut leaving);
+        leaving.truncate(leaving.len() * percent as usize / 100);
+        let until = self.world.now + TURNOVER_MAX;
+        for at in leaving {
+            if self.world.now >= until {
+                break;
+            }
+            let connection = self.world.clients.connections[at].as_ref().expect("it has not left");
+            self.references.close(connection.instance, connection.endpoint);
+            self.world.close(at);
+            self.lot(1, back_at, apart);
+        }
+        self.pause(NEWS_WAIT);
     }
 
     /// Each member closes its part of the excess. Returns how many clients that are.
@@ -326,4 +350,24 @@ fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     let is_rare = late.failed.len() as u64 <= count / SEEDS_PER_LATE_MISS;
     assert!(is_rare, "{}", explain(&late.failed, Outcome::fails));
     assert!(count < SEEDS || prompt.pauses.min(late.pauses) > 50, "both kinds were played");
+}
+
+/// No client leaves the empty broker, so it keeps every connection that it ever gets too many.
+#[test]
+fn a_turnover_does_not_overfill_a_broker_that_has_come_back() {
+    for (seed, apart_ms) in (0..6).zip([1, 3, 10].into_iter().cycle()) {
+        let (back_at, apart) = (Instances { first: 0, count: 3 }, Duration::from_millis(apart_ms));
+        let scenario = Scenario {
+            seed,
+            instances: 3,
+            weights: vec![1; 3],
+            delay: Duration::from_millis(1),
+            loss_percent: 0,
+            connected: 300,
+            start: Start::WasDown,
+            steps: vec![Step::Turnover { percent: 100, back_at, apart }],
+        };
+        let outcome = Run::play(&scenario).pop().expect("it ends with a pause");
+        assert!(outcome.spread(&outcome.tier) <= 2.0, "{scenario}{outcome}");
+    }
 }

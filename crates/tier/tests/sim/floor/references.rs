@@ -40,6 +40,11 @@ impl References {
         self.dispatcher.connect(&self.weights);
     }
 
+    pub(super) fn close(&mut self, instance: usize, broker: usize) {
+        self.proxies[instance].counts[broker] -= 1;
+        self.dispatcher.counts[broker] -= 1;
+    }
+
     pub(super) fn independent(&self) -> Vec<u32> {
         totals(&self.proxies)
     }

@@ -48,6 +48,12 @@ pub(super) enum Step {
         percent: u32,
         from: Group,
     },
+    /// Random clients reconnect, each once: one after the other leaves, and is back at once at a random one of these instances.
+    Turnover {
+        percent: u32,
+        back_at: Instances,
+        apart: Duration,
+    },
     /// `tidegate level`. The clients that it closes return together after a second.
     Level {
         back_at: Instances,
@@ -84,7 +90,7 @@ impl Scenario {
         let weight_max = if rng.u8(..4) == 0 { 5 } else { 1 };
         let brokers = log_uniform(rng, 2..=12);
         let delay_us = if rng.u8(..3) == 0 { 2000..=150_000 } else { 100..=2000 };
-        Self {
+        let mut scenario = Self {
             seed,
             instances,
             weights: (0..brokers).map(|_| rng.u16(1..=weight_max)).collect(),
@@ -93,7 +99,18 @@ impl Scenario {
             connected: if rng.u8(..8) == 0 { 0 } else { log_uniform(rng, 30..=10_000) },
             start: [Start::Served, Start::WasDrained, Start::WasDown][rng.usize(..3)],
             steps: (0..rng.u8(1..=8)).flat_map(|_| steps(rng, instances)).collect(),
+        };
+        if rng.u8(..3) == 0 {
+            let back_at = Instances {
+                first: 0,
+                count: [rng.usize(1..=instances), instances][rng.usize(..2)],
+            };
+            let percent = [rng.u32(1..=100), 100][rng.usize(..2)];
+            let turnover = Step::Turnover { percent, back_at, apart: millis(rng, 1..=30) };
+            let before = rng.usize(..=scenario.steps.len() / 2) * 2;
+            scenario.steps.insert([0, before][rng.usize(..2)], turnover);
         }
+        scenario
     }
 
     pub(super) fn network(&self) -> Network {
@@ -194,6 +211,9 @@ impl fmt::Display for Scenario {
                 }
                 Step::Pause(span) => writeln!(f, "  pause of {span:?}"),
                 Step::Depart { percent, from } => writeln!(f, "  {percent} % of {from:?} leave"),
+                Step::Turnover { percent, back_at, apart } => {
+                    writeln!(f, "  {percent} % reconnect at {:?}, {apart:?} apart", named(back_at))
+                }
                 Step::Level { back_at } => writeln!(f, "  level, back at {:?}", named(back_at)),
                 Step::Stall { instance, lasts } => {
                     writeln!(f, "  instance {} stalls for {lasts:?}", instance % instances)
