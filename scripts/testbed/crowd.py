@@ -17,6 +17,8 @@ from .stream import Target
 
 JOINS_AT_ONCE = 50
 KEEP_ALIVE_S = 60
+# Late arrivals come together, but only those of this time. Otherwise a process that lacks CPU would fall ever further behind.
+CATCH_UP_S = 0.1
 
 _ids = (f"c{os.getpid()}-{number}" for number in itertools.count())
 
@@ -74,11 +76,13 @@ class Crowd:
                 await self._stay(connection, stay_s)
 
         async def arrivals() -> None:
-            begin, number = time.monotonic(), 0
+            due, number = time.monotonic(), 0
             while number < count and not self._is_leaving:
                 self._pass(visit())
-                number += 1
-                await asyncio.sleep(begin + number / per_second - time.monotonic())
+                due, number = max(due + 1 / per_second, time.monotonic() - CATCH_UP_S), number + 1
+                # A sleep lasts for a whole turn of the event loop, which would limit the rate of a busy process.
+                if (ahead_s := due - time.monotonic()) > 0:
+                    await asyncio.sleep(ahead_s)
 
         return self._pass(arrivals())
 
