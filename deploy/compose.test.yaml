@@ -19,7 +19,7 @@ services:
     security_opt: ["no-new-privileges:true"]
     stop_grace_period: 20s
     volumes:
-      - "${TIDEGATE_TEST_CONFIG:-../scripts/cluster}:/etc/tidegate:ro"
+      - "${TIDEGATE_TEST_CONFIG:-../scripts/testbed/containers}:/etc/tidegate:ro"
     healthcheck:
       test: ["CMD", "/tidegate", "status"]
       interval: 1s

@@ -2,7 +2,7 @@
 # Tests failures on a cluster of containers: ./scripts/test-cluster.sh [--binary FILE] [--keep] [SCENARIO ...]
 #
 # Builds the images without a registry, starts deploy/compose.test.yaml, runs the scenarios of
-# scripts/cluster/scenarios.py, prints a table and removes the containers. About 6 minutes. Needs a Docker engine,
+# scripts/testbed/containers/scenarios.py, prints a table and removes the containers. About 6 minutes. Needs a Docker engine,
 # docker-compose or the compose plugin, and Debian's mosquitto and python3, whose files become images.
 #
 # --binary FILE  tests this binary; without it a static release is built
@@ -20,14 +20,19 @@ while [ $# -gt 0 ]; do
     case $1 in
     --binary) binary=(--binary "$2") && shift 2 ;;
     --keep) keep=yes && shift ;;
-    --list) exec python3 scripts/cluster/scenarios.py --list ;;
+    --list) exec python3 -m testbed.containers.scenarios ;;
     -*) sed -n 2,10p "$0" >&2 && exit 64 ;;
     *) scenarios+=("$1") && shift ;;
     esac
 done
 
 docker info >/dev/null 2>&1 || { printf 'no Docker engine answers\n' >&2 && exit 1; }
-need mosquitto=mosquitto python3=python3
+need mosquitto=mosquitto /usr/bin/python3=python3
+need_python
+known=$(python3 -m testbed.containers.scenarios)
+for scenario in "${scenarios[@]}"; do
+    grep -qxF "$scenario" <<<"$known" || { printf 'no such scenario: %s\n' "$scenario" >&2 && exit 64; }
+done
 if docker compose version >/dev/null 2>&1; then
     export COMPOSE="docker compose"
 else
@@ -38,7 +43,7 @@ fi
 state=$(mktemp -d)
 export COMPOSE_PROJECT_NAME=tidegate-test COMPOSE_FILE=deploy/compose.test.yaml
 export TIDEGATE_IMAGE=tidegate:test TIDEGATE_TEST_CONFIG=$state/config
-# Removes the containers and volumes that scripts/cluster/pods.py created.
+# Removes the containers and volumes that scripts/testbed/containers/pods.py created.
 remove_pods() {
     docker ps --all --quiet --filter label=tidegate-test-pod | xargs --no-run-if-empty docker rm --force >/dev/null 2>&1 || true
     docker volume ls --quiet --filter "name=$COMPOSE_PROJECT_NAME-lb-" | xargs --no-run-if-empty docker volume rm >/dev/null 2>&1 || true
@@ -79,7 +84,7 @@ section "images"
 root=$state/broker
 mosquitto=$(command -v mosquitto)
 install -D "$mosquitto" "$root/mosquitto"
-install -m 0644 scripts/cluster/mosquitto.conf "$root/mosquitto.conf"
+install -m 0644 scripts/testbed/containers/mosquitto.conf "$root/mosquitto.conf"
 copy_libraries "$root" "$mosquitto"
 # mosquitto looks up its user by name.
 mkdir -p "$root/etc"
@@ -89,19 +94,21 @@ image broker /mosquitto -c /mosquitto.conf
 
 # Use Debian's python3 rather than the one in PATH, because its files are at known paths.
 root=$state/clients
-version=$(/usr/bin/python3 -c 'import sys; print("python%d.%d" % sys.version_info[:2])')
-install -D "/usr/bin/$version" "$root/usr/bin/$version"
+python=$(realpath "$(packaged /usr/bin/python3)")
+version=$(basename "$python")
+modules=$(dirname "$python")/../lib/$version
+install -D "$python" "$root/usr/bin/$version"
 mkdir -p "$root/usr/lib/$version"
-tar -C "/usr/lib/$version" --exclude=__pycache__ --exclude=./test --exclude=./ensurepip --exclude=./lib2to3 \
+tar -C "$modules" --exclude=__pycache__ --exclude=./test --exclude=./ensurepip --exclude=./lib2to3 \
     --exclude='./config-*' --exclude=./pydoc_data --exclude=./distutils -cf - . | tar -C "$root/usr/lib/$version" -xf -
-copy_libraries "$root" "/usr/bin/$version" "/usr/lib/$version"/lib-dynload/*.so
-install -m 0644 scripts/cluster/clients.py scripts/acceptance/framed.py "$root/"
-image clients "/usr/bin/$version" -E -s -B /clients.py
+copy_libraries "$root" "$python" "$modules"/lib-dynload/*.so
+cp --recursive scripts/testbed "$root/testbed"
+image clients "/usr/bin/$version" -E -s -B -m testbed.containers.clients
 
 section "cluster"
 $COMPOSE --file deploy/compose.yaml --profile observe config --quiet
 mkdir -p "$TIDEGATE_TEST_CONFIG"
-install -m 0644 scripts/cluster/tidegate.toml "$TIDEGATE_TEST_CONFIG/tidegate.toml"
+install -m 0644 scripts/testbed/containers/tidegate.toml "$TIDEGATE_TEST_CONFIG/tidegate.toml"
 head -c 32 /dev/urandom | base64 >"$TIDEGATE_TEST_CONFIG/gossip.keys"
 # The instances run as another user than this script; other users cannot open the folder above.
 chmod 0644 "$TIDEGATE_TEST_CONFIG/gossip.keys"
@@ -113,4 +120,6 @@ docker create --interactive --name tidegate-test-clients --network "${COMPOSE_PR
 docker network connect "${COMPOSE_PROJECT_NAME}_back" tidegate-test-clients
 
 section "scenarios"
-python3 scripts/cluster/scenarios.py "${scenarios[@]}" | tee "$state/result"
+# The table has a row for each test, so pytest's dots are removed.
+SCENARIOS=${scenarios[*]} python3 -m pytest --quiet --capture=no \
+    scripts/testbed/containers | sed --unbuffered 's/^[.F]|/|/' | tee "$state/result"

@@ -34,6 +34,7 @@ image=tidegate-test-init:$(printf '%s' "$packages" | cksum | cut -d ' ' -f 1)
 box=tidegate-test-init
 # Prefix of three containers that share a network namespace, as in a Kubernetes pod.
 pod=tidegate-test-pod
+visitors=(python3 -m testbed.containers.visitors)
 state=$(mktemp -d)
 # shellcheck disable=SC2317,SC2329 # Called by the trap.
 finish() {
@@ -79,17 +80,17 @@ certificate() {
 clients() {
     local where=$1 what=$2 log=$state/clients client
     shift 2
-    docker exec "$where" python3 /clients.py rate --target 127.0.0.1:1884 --rate 50 --seconds 60 --hold 0.1 >"$log" &
+    docker exec "$where" "${visitors[@]}" 1884 --rate 50 >"$log" &
     client=$!
     sleep 0.8
     "$@"
     sleep 0.5
-    docker exec "$where" pkill -TERM -f '/clients.py rate'
+    docker exec "$where" pkill -TERM -f 'visitors 1884 --rate'
     wait "$client"
-    printf '  %s: %s\n' "$what" "$(tail -n 1 "$log" | sed 's/, "rate.*"max_ms"/, "longest_ms"/')"
-    if grep -qE 'Refused|timeout|connack' "$log"; then fail "clients were refused: $what"; fi
+    printf '  %s: %s\n' "$what" "$(head -n 1 "$log")"
+    if grep -qE 'Refused|Timeout|connack|nobody' "$log"; then fail "clients were refused: $what"; fi
 }
-nobody_failed() { tail -n 1 "$state/clients" | grep -q '"failed": 0, "why": {}, "lost": 0' || fail "clients were cut"; }
+nobody_failed() { grep -qxF 'harm: {}' "$state/clients" || fail "clients were cut: $(cat "$state/clients")"; }
 # message: sends a message with QoS 1 over TLS through tidegate to mosquitto and receives it again.
 message() {
     within timeout 10 sh -c 'mosquitto_sub -h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1 -C 1 >/tmp/got & sleep 0.3
@@ -173,7 +174,7 @@ health = { probe = "mqtt", interval = "500ms" }
 TOML
 chmod 0644 "$state/tidegate.toml"
 docker cp --quiet "$state/tidegate.toml" "$box:/etc/tidegate/tidegate.toml"
-docker cp --quiet scripts/acceptance/clients.py "$box:/clients.py"
+docker cp --quiet scripts/testbed "$box:/testbed"
 within systemctl enable --quiet --now tidegate
 wait_until "ready" within tidegate status
 within tidegate status
@@ -230,9 +231,9 @@ message || fail "a message after all that"
 
 step "upgrade: the new process takes over with all plain clients, the old one keeps those with TLS"
 old=$(main_pid)
-docker exec "$box" python3 /clients.py idle --target 127.0.0.1:1884 --count 20 >"$state/plain" &
+docker exec "$box" "${visitors[@]}" 1884 --stay 20 >"$state/plain" &
 plain=$!
-docker exec "$box" python3 /clients.py idle --target 127.0.0.1:8883 --ca /etc/tidegate/server.crt --count 20 >"$state/tls" &
+docker exec "$box" "${visitors[@]}" 8883 --ca /etc/tidegate/server.crt --stay 20 >"$state/tls" &
 tls=$!
 wait_until "clients that stay" grep -q ready "$state/plain"
 wait_until "clients with TLS that stay" grep -q ready "$state/tls"
@@ -248,14 +249,14 @@ sleep 4.5
 within kill -0 "$old" || fail "the old process did not stay"
 within tidegate clients --listener mqtt >"$state/joined"
 grep -q 127.0.0.1 "$state/joined" || fail "the new process has no plain client"
-docker exec "$box" pkill -TERM -f '/clients.py idle --target 127.0.0.1:1884'
+docker exec "$box" pkill -TERM -f 'visitors 1884'
 wait "$plain"
-grep -q 'done {"lost": 0}' "$state/plain" || fail "plain clients were cut"
+grep -qxF 'harm: {}' "$state/plain" || fail "plain clients were cut"
 
 step "killed while the old one still has clients"
 clients "$box" "killed after an upgrade" killed
 within kill -0 "$old" 2>/dev/null && fail "the old process still runs"
-docker exec "$box" pkill -TERM -f '/clients.py idle --target 127.0.0.1:8883'
+docker exec "$box" pkill -TERM -f 'visitors 8883'
 wait "$tls"
 
 step "an upgrade with an invalid configuration changes nothing"
@@ -293,7 +294,7 @@ endpoints = ["127.0.0.1:1883"]
 TOML
 chmod 0644 "$state/container.toml"
 docker run --detach --name "$pod" --network none "$image" mosquitto >/dev/null
-docker cp --quiet scripts/acceptance/clients.py "$pod:/clients.py"
+docker cp --quiet scripts/testbed "$pod:/testbed"
 # container NAME: starts a container and waits until its instance is ready.
 container() {
     docker create --name "$pod-$1" --network "container:$pod" --volume "$pod:/run/tidegate" tidegate:test-package >/dev/null
@@ -302,14 +303,14 @@ container() {
     wait_until "the $1 container" sh -c "docker logs $pod-$1 2>&1 | grep -q ' started instance'"
 }
 container old
-docker exec "$pod" python3 /clients.py idle --target 127.0.0.1:1884 --count 20 >"$state/idle" &
+docker exec "$pod" "${visitors[@]}" 1884 --stay 20 >"$state/idle" &
 idle=$!
 wait_until "clients that stay" grep -q ready "$state/idle"
 clients "$pod" "another container" container new
 nobody_failed
 wait_until "the end of the old container, whose clients have gone over" \
     sh -c "docker inspect --format '{{.State.Status}}' $pod-old | grep -q exited"
-docker exec "$pod" pkill -TERM -f '/clients.py idle'
+docker exec "$pod" pkill -TERM -f 'visitors 1884'
 wait "$idle"
-grep -q 'done {"lost": 0}' "$state/idle" || fail "clients of the old container were cut"
+grep -qxF 'harm: {}' "$state/idle" || fail "clients of the old container were cut"
 printf 'the package was installed, run, broken, upgraded and removed\n'

@@ -21,17 +21,17 @@ import collections
 import json
 import random
 import socket
-import struct
 import sys
 import time
+from collections.abc import Callable
 
-from framed import Framed
+from ..connection import Connection
+from ..mqtt import Connect, Message
+from ..stream import Stream, Transport, open_stream
 
-TIER = ("tidegate.test", 1883)
-BROKERS = ("brokers.test", 1883)
+TIER, BROKERS = "tidegate.test", "brokers.test"
 # All sessions here are clean. `clients/connected` would count sockets, and that of a probe that was cut off stays for 90 s.
-SESSIONS = b"$SYS/broker/clients/total"
-FRAMED_PORT = 8083
+SESSIONS = "$SYS/broker/clients/total"
 CONNECT_TIMEOUT = 3.0
 KEEP_ALIVE = 6
 PUBLISH_EVERY = 0.2
@@ -39,94 +39,40 @@ PUBLISH_EVERY = 0.2
 STALLED_AFTER = 5.0
 
 
-def text(value):
-    return struct.pack(">H", len(value)) + value
+async def resolve(name: str) -> list[str]:
+    found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM, family=socket.AF_INET)
+    return [entry[4][0] for entry in found]
 
 
-def packet(first, body):
-    assert len(body) < 16384
-    length = bytes([len(body)]) if len(body) < 128 else bytes([len(body) & 0x7F | 0x80, len(body) >> 7])
-    return bytes([first]) + length + body
+class WatchedStream(Stream):
+    """Fails when the broker has been silent for one and a half keep-alives."""
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+
+    async def read(self, count: int) -> bytes:
+        async with asyncio.timeout(1.5 * KEEP_ALIVE):
+            return await self._stream.read(count)
+
+    def write(self, data: bytes) -> None:
+        self._stream.write(data)
+
+    def close(self) -> None:
+        self._stream.close()
 
 
-async def resolve(name, port):
-    found = await asyncio.get_running_loop().getaddrinfo(name, port, type=socket.SOCK_STREAM, family=socket.AF_INET)
-    return [entry[4] for entry in found]
+async def connect(host: str, client_id: str, transport: Transport = Transport.TCP) -> Connection:
+    async with asyncio.timeout(CONNECT_TIMEOUT):
+        return await Connection.open(WatchedStream(await open_stream(host, transport)), Connect(client_id, keep_alive_s=KEEP_ALIVE))
 
 
-class Refused(Exception):
-    """A CONNACK with an error."""
-
-
-class Connection:
-    """One MQTT 3.1.1 connection."""
-
-    def __init__(self, reader, writer):
-        self.reader, self.writer = reader, writer
-        self.heard = time.monotonic()
-
-    @classmethod
-    async def open(cls, address, client_id):
-        reader, writer = await asyncio.open_connection(*address)
-        if address[1] == FRAMED_PORT:
-            try:
-                writer = await Framed.ask(reader, writer, "/mqtt")
-                reader = writer.reader
-            except BaseException:
-                writer.transport.abort()
-                raise
-        self = cls(reader, writer)
-        try:
-            body = text(b"MQTT") + bytes([4, 2]) + struct.pack(">H", KEEP_ALIVE) + text(client_id.encode())
-            self.send(packet(0x10, body))
-            first, body = await self.receive()
-            if first != 0x20 or body[1] != 0:
-                raise Refused()
-        except BaseException:
-            self.abort()
-            raise
-        return self
-
-    def send(self, data):
-        self.writer.write(data)
-
-    async def receive(self):
-        first = (await self.reader.readexactly(1))[0]
-        length = shift = 0
-        while True:
-            byte = (await self.reader.readexactly(1))[0]
-            length |= (byte & 0x7F) << shift
-            shift += 7
-            if byte < 128:
-                break
-        body = await self.reader.readexactly(length)
-        self.heard = time.monotonic()
-        return first, body
-
-    def abort(self):
-        self.writer.transport.abort()
-
-    async def keep_alive(self):
-        """Sends pings. Returns when nothing has been received for too long."""
-        while time.monotonic() - self.heard < 1.5 * KEEP_ALIVE:
-            await asyncio.sleep(KEEP_ALIVE / 2)
-            self.send(b"\xc0\0")
-
-    async def life(self, handle):
-        """Handles received packets until the connection ends."""
-
-        async def receiving():
-            while True:
-                handle(self, *await self.receive())
-
-        tasks = [asyncio.ensure_future(receiving()), asyncio.ensure_future(self.keep_alive())]
-        try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            self.abort()
+async def receive(connection: Connection, handle: Callable[[Message], None] = lambda _: None) -> None:
+    """Handles messages until the connection ends."""
+    try:
+        async for message in connection.messages():
+            handle(message)
+    finally:
+        connection.close()
 
 
 class ClientGroup:
@@ -142,11 +88,11 @@ class ClientGroup:
 
     async def connect(self, client_id):
         """Tries all addresses in turn until one accepts the client."""
+        # Every third client always uses WebSocket.
+        transport = Transport.TCP if int(client_id.rpartition("-")[2]) % 3 else Transport.WS
         while True:
             try:
-                # Every third client always uses WebSocket.
-                framed = int(client_id.rpartition("-")[2]) % 3 == 0
-                addresses = await resolve(TIER[0], FRAMED_PORT if framed else TIER[1])
+                addresses = await resolve(TIER)
             except OSError:
                 self.failed["dns"] += 1
                 addresses = []
@@ -154,18 +100,10 @@ class ClientGroup:
             for address in addresses:
                 self.attempts += 1
                 try:
-                    return await asyncio.wait_for(Connection.open(address, client_id), CONNECT_TIMEOUT)
-                except TimeoutError:
-                    self.failed["timeout"] += 1
-                except asyncio.IncompleteReadError:
-                    self.failed["closed"] += 1
-                except Refused:
-                    self.failed["connack"] += 1
-                except ConnectionResetError:
-                    self.failed["reset"] += 1
+                    return await connect(address, client_id, transport)
                 except OSError as error:
                     self.failed[type(error).__name__] += 1
-                self.failed_at[address[0]] += 1
+                self.failed_at[address] += 1
             await asyncio.sleep(random.uniform(0.2, 1.0))
 
     def is_open(self):
@@ -176,7 +114,7 @@ class ClientGroup:
         watched = {}
         while True:
             try:
-                addresses = await resolve(*BROKERS)
+                addresses = await resolve(BROKERS)
             except OSError:
                 addresses = []
             for address in addresses:
@@ -185,18 +123,17 @@ class ClientGroup:
             await asyncio.sleep(0.5)
 
     async def watch_one(self, address):
-        def handle(_, first, body):
-            if first >> 4 == 3:
-                self.brokers[address[0]] = int(body[2 + struct.unpack(">H", body[:2])[0] :]) - 1
+        def handle(message):
+            self.brokers[address] = int(message.payload) - 1
 
         try:
-            connection = await asyncio.wait_for(Connection.open(address, f"watch-{random.getrandbits(32):x}"), 2)
-            connection.send(packet(0x82, b"\0\1" + text(SESSIONS) + b"\0"))
-            await connection.life(handle)
-        except (OSError, Refused, TimeoutError, asyncio.IncompleteReadError):
+            connection = await connect(address, f"watch-{random.getrandbits(32):x}")
+            connection.subscribe(SESSIONS, qos=0)
+            await receive(connection, handle)
+        except OSError:
             pass
         finally:
-            self.brokers.pop(address[0], None)
+            self.brokers.pop(address, None)
 
 
 class Idle:
@@ -210,7 +147,7 @@ class Idle:
         while True:
             self.connection = await self.group.connect(self.name)
             self.open = True
-            await self.connection.life(lambda *_: None)
+            await receive(self.connection)
             self.open = False
             if self.leaving:
                 self.leaving = False
@@ -221,14 +158,14 @@ class Idle:
     def leave(self):
         if self.open:
             self.leaving = True
-            self.connection.send(b"\xe0\0")
-            self.connection.writer.close()
+            self.connection.disconnect()
+            self.connection.close()
 
 
 class Publisher:
     def __init__(self, group, number):
         self.group, self.name = group, f"publisher-{number}"
-        self.topic = f"qos1/{number}".encode()
+        self.topic = f"qos1/{number}"
         self.open = False
         self.next = 1
         self.complete = 0
@@ -240,47 +177,30 @@ class Publisher:
             connection = await self.group.connect(self.name)
             self.open = True
             publishing = asyncio.ensure_future(self.publish(connection))
-            await connection.life(self.handle)
+            await receive(connection, lambda message: self.note(int(message.payload), 1))
             publishing.cancel()
             await asyncio.gather(publishing, return_exceptions=True)
             self.open = False
             self.group.lost_connections += 1
             await asyncio.sleep(random.uniform(0.2, 1.0))
 
-    def message(self, number, again):
-        packet_id = struct.pack(">H", (number - 1) % 65535 + 1)
-        return packet(0x3A if again else 0x32, text(self.topic) + packet_id + struct.pack(">Q", number))
+    def send(self, connection, number):
+        self.waiting[number] = [False, False, time.monotonic()]
+        connection.publish(Message(self.topic, str(number).encode(), qos=1), on_ack=lambda: self.note(number, 0))
 
     async def publish(self, connection):
-        connection.send(packet(0x82, b"\0\1" + text(self.topic) + b"\1"))
-        started = time.monotonic()
+        connection.subscribe(self.topic, qos=1)
         for number in sorted(self.waiting):
-            self.waiting[number] = [False, False, started]
-            connection.send(self.message(number, True))
+            self.send(connection, number)
         while True:
             oldest = min((entry[2] for entry in self.waiting.values()), default=time.monotonic())
             if time.monotonic() - oldest > STALLED_AFTER:
-                connection.abort()
+                connection.close()
                 return
             if self.group.publishing:
-                number = self.next
+                self.send(connection, self.next)
                 self.next += 1
-                self.waiting[number] = [False, False, time.monotonic()]
-                connection.send(self.message(number, False))
             await asyncio.sleep(PUBLISH_EVERY)
-
-    def handle(self, connection, first, body):
-        kind = first >> 4
-        if kind == 4:
-            packet_id = struct.unpack(">H", body)[0]
-            for number in self.waiting:
-                if (number - 1) % 65535 + 1 == packet_id:
-                    self.note(number, 0)
-                    break
-        elif kind == 3:
-            start = 2 + struct.unpack(">H", body[:2])[0]
-            connection.send(packet(0x40, body[start : start + 2]))
-            self.note(struct.unpack(">Q", body[start + 2 :])[0], 1)
 
     def note(self, number, part):
         entry = self.waiting.get(number)
@@ -356,4 +276,5 @@ async def main():
         print(json.dumps(await commands.answer(json.loads(line))), flush=True)
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    asyncio.run(main())

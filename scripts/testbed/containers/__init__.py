@@ -1,0 +1,1 @@
+"""Failures of a tier in containers, which scripts/test-cluster.sh has started."""
