@@ -44,6 +44,8 @@ defaults
 NGINX_MAIN = """\
 daemon off;
 master_process off;
+# In a user namespace, root is the only user that it can give its folders to.
+user root;
 pid $folder/nginx.pid;
 error_log stderr;
 events { worker_connections 4096; }
