@@ -1,9 +1,11 @@
 //! One connection of the admin API, from accept to close.
 
+use super::backend::AdminBackend;
 use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
 use super::handlers;
-use super::server::AdminShared;
+use crate::config::AdminSettings;
+use arc_swap::ArcSwap;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -16,6 +18,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -107,4 +110,37 @@ impl AdminConnection {
         }
         handlers::respond(backend, admitted, &parts, self.peer).await
     }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AdminLimits {
+    pub(super) connections: usize,
+    /// From the first byte of a request (or the accept) to its last.
+    pub(super) request_timeout: Duration,
+    /// From a response to the first byte of the next request, including the time to send the response.
+    pub(super) idle_timeout: Duration,
+    pub(super) header_bytes_max: usize,
+    pub(super) body_bytes_max: usize,
+    /// Time that requests in progress have when the server stops.
+    pub(super) stop_timeout: Duration,
+}
+
+impl Default for AdminLimits {
+    fn default() -> Self {
+        Self {
+            connections: 64,
+            request_timeout: Duration::from_secs(5),
+            idle_timeout: Duration::from_secs(60),
+            header_bytes_max: 16 * 1024,
+            body_bytes_max: 64 * 1024,
+            stop_timeout: Duration::from_secs(1),
+        }
+    }
+}
+
+pub(super) struct AdminShared {
+    pub(super) backend: Arc<dyn AdminBackend>,
+    /// Only the tokens can change: the address is that of the socket.
+    pub(super) settings: Arc<ArcSwap<AdminSettings>>,
+    pub(super) limits: AdminLimits,
 }

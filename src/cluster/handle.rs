@@ -1,9 +1,9 @@
 //! The handle of the cluster, for the rest of the program.
 
 use super::core::{Core, CoreChannels, CountSink, FactSource};
+use super::error::ClusterError;
 use super::gossip::Gossip;
 use super::inquiry::{ClusterCommand, Inquiries, Inquiry, InquiryReply, UrgentInquiries};
-use super::keyring::KeyError;
 use super::seeds::{AdvertisedAddress, SeedResolver, Seeds};
 use super::settings::{Seed, Settings};
 use super::signal::ChangeSignal;
@@ -31,25 +31,6 @@ const COMMAND_QUEUE: usize = 256;
 
 /// A goodbye takes some 20 ms. A stuck task must not delay the stop.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Why the cluster did not start, or refused a command.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterError {
-    /// The keys are invalid.
-    #[error("cluster keys")]
-    Keys(#[from] KeyError),
-    /// The socket could not be bound.
-    #[error("cannot bind {addr}/udp")]
-    Bind {
-        /// `cluster.bind`
-        addr: SocketAddr,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The queue of commands is full, or the task has stopped.
-    #[error("the cluster's task is busy or has stopped")]
-    Busy,
-}
 
 /// This instance, as the other members see it.
 #[derive(Clone)]

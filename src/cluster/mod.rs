@@ -10,6 +10,7 @@
 mod announcer;
 mod core;
 mod datagram;
+mod error;
 pub mod exchange;
 mod gossip;
 mod handle;
@@ -28,7 +29,8 @@ mod transport;
 
 pub use core::{CountSink, FactSource};
 pub use datagram::RejectReason;
-pub use handle::{Cluster, ClusterError, OwnInfo, PoolSide};
+pub use error::ClusterError;
+pub use handle::{Cluster, OwnInfo, PoolSide};
 pub use inquiry::{Inquiry, InquiryReply, REPLY_BYTES_MAX, UrgentInquiries};
 pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key};
 pub use ping::{PingReply, ping_members};

@@ -1,7 +1,7 @@
 //! Queries the members without joining the tier, to check the connection before an instance runs.
 
 use super::datagram::DatagramKind;
-use super::handle::ClusterError;
+use super::error::ClusterError;
 use super::inquiry::ID_BYTES;
 use super::settings::Settings;
 use super::transport::{ClusterTransport, ReceiveState, SenderMismatch};

@@ -7,7 +7,7 @@ use super::datagram::{
     self, CLOCK_SKEW_MAX, ClusterTag, DATAGRAM_BYTES_MAX, DatagramHeader, DatagramKind,
     RejectReason,
 };
-use super::handle::ClusterError;
+use super::error::ClusterError;
 use super::keyring::Keyring;
 use super::parts::{self, Assembler};
 use super::stats::ClusterStats;

@@ -1,7 +1,7 @@
 //! Writes the access log.
 
 use super::connection::{Connection, Details, FailedAttempt, TlsVersion};
-use super::guard::ConnectionEnd;
+use super::end::ConnectionEnd;
 use super::identity::NameField;
 use crate::error_chain::Chain;
 use crate::pool::PickReason;

@@ -1,7 +1,7 @@
 //! The part of a connection that other threads can see, and how they send it requests.
 
-use super::event_loop::WorkerClock;
 use super::identity::{ClientNames, NameField};
+use super::worker_clock::WorkerClock;
 use crate::api::client_query::ID_BYTES;
 use crate::client_class::ClientClass;
 use crate::close_reason::CloseReason;

@@ -1,7 +1,7 @@
 //! A connection as operators see it: open, or one of the last that ended.
 
 use super::connection::{Connection, ConnectionOrigin, Details, FailedAttempt, TlsVersion};
-use super::event_loop::WorkerClock;
+use super::worker_clock::WorkerClock;
 use crate::client_class::ClientClass;
 use crate::close_reason::CloseReason;
 use crate::pool::{PickContext, PickReason};

@@ -2,10 +2,10 @@
 
 use super::abuse_tracker::AbuseTracker;
 use super::connection::ConnectionOrigin;
-use super::event_loop::WorkerClock;
 use super::migration::ConnectionState;
 use super::registry::ConnectionRegistry;
 use super::settings::{AccessLog, Settings};
+use super::worker_clock::WorkerClock;
 use crate::metrics::{ListenerTallies, RuleTallies};
 use crate::pool::{Pool, Zones};
 use crate::tls;

@@ -9,6 +9,7 @@
 use super::admission::Admission;
 use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
 use super::session::Session;
+use super::worker_clock::WorkerClock;
 use crate::reactor::background::Background;
 use crate::reactor::backlog::Backlog;
 use crate::reactor::{EVENTS, Reactor, decode_event};
@@ -18,7 +19,6 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Wake as _, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -292,31 +292,6 @@ impl<P: Admission + 'static> EventLoop<P> {
         if future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
             task.future = None;
         }
-    }
-}
-
-/// Ticks since the worker started. Activity is recorded in ticks, so that a message needs no clock read and no timer.
-#[derive(Clone, Debug, Default)]
-pub struct WorkerClock(Arc<AtomicU32>);
-
-impl WorkerClock {
-    /// One tick, the resolution of idle timeouts.
-    pub const TICK: Duration = Duration::from_millis(250);
-
-    /// The current tick; wraps after 34 years.
-    pub(crate) fn now(&self) -> u32 {
-        self.0.load(Relaxed)
-    }
-
-    /// A time in ticks, with one more because the current tick may be about to end.
-    pub(crate) fn ticks(span: Duration) -> u32 {
-        let ticks = span.as_millis().div_ceil(Self::TICK.as_millis());
-        u32::try_from(ticks).unwrap_or(u32::MAX / 2).min(u32::MAX / 2) + 1
-    }
-
-    /// Advances by one tick and returns it. Only for the worker's own thread.
-    pub(crate) fn advance(&self) -> u32 {
-        self.0.fetch_add(1, Relaxed).wrapping_add(1)
     }
 }
 

@@ -5,7 +5,7 @@ use super::busiest::{EndedConnection, WINDOW};
 use super::connection::{Connection, ConnectionOrigin};
 use super::connection_view::CloseRecord;
 use super::context::ListenerContext;
-use super::event_loop::WorkerClock;
+use super::end::{ConnectionEnd, panicked};
 use super::forward::buffered::{BufferCharge, BufferedBytes};
 use super::forward::direction::DisconnectHint;
 use super::forward::idle::{IdleTimeouts, NO_TIMEOUT, ZERO_TIMEOUT};
@@ -13,6 +13,7 @@ use super::forward::position::RelayPosition;
 use super::identity::NameField;
 use super::migration::{ConnectionState, FramedSides, MigratedConnection};
 use super::settings::AccessLog;
+use super::worker_clock::WorkerClock;
 use crate::close_reason::CloseReason;
 use crate::error_chain::Chain;
 use crate::pool::Slot;
@@ -439,30 +440,4 @@ impl Drop for ConnectionGuard {
         context.tallies.closed[end.reason].add(1);
         self.log(&end);
     }
-}
-
-#[derive(Debug)]
-pub(super) struct ConnectionEnd {
-    pub(super) reason: CloseReason,
-    pub(super) cause: Option<Box<dyn std::error::Error + Send + Sync>>,
-}
-
-impl ConnectionEnd {
-    pub(super) fn with(
-        reason: CloseReason,
-        cause: impl Into<Box<dyn std::error::Error + Send + Sync>>,
-    ) -> Self {
-        Self { reason, cause: Some(cause.into()) }
-    }
-}
-
-impl From<CloseReason> for ConnectionEnd {
-    fn from(reason: CloseReason) -> Self {
-        Self { reason, cause: None }
-    }
-}
-
-/// An internal error. The panic itself has been logged.
-pub(super) fn panicked() -> ConnectionEnd {
-    ConnectionEnd::with(CloseReason::Internal, "internal error: the connection panicked")
 }

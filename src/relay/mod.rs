@@ -6,8 +6,7 @@
 //! `migration` moves one to another process.
 //!
 //! Invariants: a connection is one state machine. While idle it holds nothing but its struct. Every end has one
-//! [`CloseReason`](crate::close_reason::CloseReason), counted and logged in `guard::ConnectionGuard` only. The files of this module have no
-//! import cycles.
+//! [`CloseReason`](crate::close_reason::CloseReason), counted and logged in `guard::ConnectionGuard` only.
 
 mod abuse_tracker;
 mod access_log;
@@ -17,6 +16,7 @@ mod connect;
 mod connection;
 mod connection_view;
 mod context;
+mod end;
 mod event_loop;
 mod forward;
 mod guard;
@@ -29,13 +29,14 @@ mod registry;
 mod session;
 mod settings;
 mod socket;
+mod worker_clock;
 
 pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use connection::{ConnectionOrigin, FailedAttempt};
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
 pub use context::{ListenerContext, SniRoutes, ZoneContexts};
-pub use event_loop::{EventLoop, WorkerClock};
+pub use event_loop::EventLoop;
 pub use forward::buffered::BufferBudget;
 pub use forward::position::POSITION_LAYOUT;
 pub use inbox::{AcceptedConnection, AdoptedConnection, LocalTask, MakeTask, WorkerInbox};
@@ -45,3 +46,4 @@ pub use registry::{ConnectionRegistry, MigrationSink};
 pub use settings::{
     AccessLog, ForwardedSettings, IdleRule, MqttRules, Settings, WebSocketSettings,
 };
+pub use worker_clock::WorkerClock;

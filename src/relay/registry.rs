@@ -2,10 +2,10 @@
 
 use super::connection::{Connection, ConnectionOrigin};
 use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView};
-use super::event_loop::WorkerClock;
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::migration::{MigratedConnection, MigrationGuard};
+use super::worker_clock::WorkerClock;
 use crate::close_reason::CloseReason;
 use crate::reactor::Reactor;
 use crate::reactor::waker::Waker;

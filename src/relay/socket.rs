@@ -235,7 +235,7 @@ impl Socket {
     /// A socket on its own reactor, without an event loop.
     pub(crate) fn standalone(socket: TcpStream) -> Self {
         use super::connection::ConnectionOrigin;
-        use super::event_loop::WorkerClock;
+        use super::worker_clock::WorkerClock;
         use crate::reactor::Reactor;
         socket.set_nonblocking(true).unwrap();
         let peer = socket.peer_addr().unwrap();

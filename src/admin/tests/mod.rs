@@ -4,8 +4,9 @@ mod api;
 mod limits;
 mod page;
 
+use super::connection::AdminLimits;
 use super::handlers::respond_to_member;
-use super::server::{AdminLimits, start_with};
+use super::server::start_with;
 use super::*;
 use crate::api::bans::*;
 use crate::api::busiest::*;

@@ -2,8 +2,9 @@
 
 use crate::close_reason::CloseReason;
 use crate::pool::{Affinity, Pool, ProxyProtocol, Settings as PoolSettings};
+use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
-use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::guard::ConnectionGuard;
 use crate::relay::socket::Socket;
 use crate::tls::TlsFacts;
 use std::net::{SocketAddr, TcpStream};

@@ -4,7 +4,8 @@
 use super::pending_client::PendingClient;
 use crate::close_reason::CloseReason;
 use crate::relay::context::ListenerContext;
-use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::end::ConnectionEnd;
+use crate::relay::guard::ConnectionGuard;
 use std::sync::Arc;
 
 /// Applies the rules. `false`: none matches.

@@ -4,7 +4,6 @@
 //! the sink has taken everything.
 
 use super::gate::PacketGate;
-use super::goodbye::BrokerGoodbye;
 use super::packets::PacketLimiter;
 use super::pipe::{self, SpliceOutcome};
 use super::stream::{ReadOutcome, Stream};
@@ -505,4 +504,16 @@ impl DisconnectHint {
             _ => Self::Anything,
         }
     }
+}
+
+/// What the broker is sent after a planned close, once the client has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum BrokerGoodbye {
+    /// Only the end of the connection.
+    #[default]
+    End,
+    /// A DISCONNECT.
+    Disconnect,
+    /// Nothing yet: the connection is held.
+    Hold,
 }

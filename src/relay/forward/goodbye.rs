@@ -12,15 +12,15 @@
 //! their connection like a DISCONNECT.
 
 use super::Relay;
-use super::direction::RelayPath;
+use super::direction::{BrokerGoodbye, RelayPath};
 use super::gate::PacketGate;
+use super::position::Boundaries;
 use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::connection::Details;
-use crate::relay::event_loop::WorkerClock;
 use crate::relay::identity::NameField;
+use crate::relay::worker_clock::WorkerClock;
 use crate::wills::{self, HeldConnection, HoldTicket};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -36,14 +36,6 @@ const STEP_TIME: Duration = Duration::from_secs(1);
 /// Time for the other members to learn that the will is held, before the client is notified: it may be back within a millisecond.
 const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 
-/// Where both sides are within their packets; `None`: not followed.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Boundaries {
-    pub(crate) client: Option<Framer>,
-    pub(crate) broker: Option<Framer>,
-}
-
 impl Boundaries {
     /// After the CONNECT and before the CONNACK.
     pub(crate) fn of(details: &Details) -> Self {
@@ -51,18 +43,6 @@ impl Boundaries {
         let begin = is_followed.then(Framer::begin);
         Self { client: begin, broker: begin }
     }
-}
-
-/// What the broker is sent after a planned close, once the client has left.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum BrokerGoodbye {
-    /// Only the end of the connection.
-    #[default]
-    End,
-    /// A DISCONNECT.
-    Disconnect,
-    /// Nothing yet: the connection is held.
-    Hold,
 }
 
 /// A planned close that has begun. Times are ticks of the worker.

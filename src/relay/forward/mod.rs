@@ -20,17 +20,20 @@ pub(super) mod stream;
 
 use super::admission::Admission;
 use super::connection::Connection;
-use super::guard::{ConnectionEnd, ConnectionGuard, panicked};
+use super::end::{ConnectionEnd, panicked};
+use super::guard::ConnectionGuard;
 use super::migration::{MigratedConnection, Sockets};
 use crate::close_reason::CloseReason;
 use crate::pool::Slot;
 use buffered::BufferedBytes;
 use dead_peers::DeadPeerWatch;
-use direction::{Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath};
-use goodbye::{Boundaries, BrokerGoodbye, Leaving};
+use direction::{
+    BrokerGoodbye, Direction, DirectionEvent, DisconnectHint, EndConditions, ForwardEnv, RelayPath,
+};
+use goodbye::Leaving;
 use idle::IdleTimeouts;
 use packets::PacketLimiter;
-use position::RelayPosition;
+use position::{Boundaries, RelayPosition};
 use std::io;
 use std::sync::Arc;
 use std::task::Poll;

@@ -1,6 +1,5 @@
 //! The position of a connection within WebSocket frames and packets. It lets another process continue in the middle of one.
 
-use super::goodbye::Boundaries;
 use serde::{Deserialize, Serialize};
 use tidegate_wire::mqtt::guard::{self, Framer};
 use tidegate_wire::websocket;
@@ -70,4 +69,12 @@ impl FramingPosition {
     fn is_between(&self) -> bool {
         self.frames.is_between() && self.boundary.as_ref().is_none_or(Framer::is_between)
     }
+}
+
+/// Where both sides are within their packets; `None`: not followed.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Boundaries {
+    pub(crate) client: Option<Framer>,
+    pub(crate) broker: Option<Framer>,
 }

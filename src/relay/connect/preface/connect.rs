@@ -6,7 +6,8 @@ use crate::relay::connect::pending_client::{ConnectInfo, JoinRefusal, PendingCli
 use crate::relay::connect::preface::closed_in_backlog;
 use crate::relay::connect::route;
 use crate::relay::connection::{SessionAndWill, WillRecord, WillTopic};
-use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::end::ConnectionEnd;
+use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use std::io;
 use tidegate_tier::wills::WillKey;

@@ -12,7 +12,8 @@ use super::pending_client::{JoinRefusal, PendingClient};
 use super::route;
 use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
-use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::end::ConnectionEnd;
+use crate::relay::guard::ConnectionGuard;
 use std::sync::Arc;
 use tokio::time::Instant;
 

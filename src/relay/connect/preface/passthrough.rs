@@ -1,11 +1,11 @@
 //! TLS passthrough: the server name may select the pool, and the broker does the handshake.
 
-use super::hello;
-use super::hello::ReceivedHello;
+use super::hello::{self, ReceivedHello};
 use crate::close_reason::CloseReason;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connect::route;
-use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::end::ConnectionEnd;
+use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use tokio::time::Instant;
 

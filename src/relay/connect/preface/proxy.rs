@@ -5,7 +5,8 @@
 use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
-use crate::relay::guard::{ConnectionEnd, ConnectionGuard};
+use crate::relay::end::ConnectionEnd;
+use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use std::io;
 use tidegate_wire::mqtt::SubjectFields;
