@@ -148,7 +148,7 @@ impl Relay {
 
     fn begin_leaving(&mut self, reason: CloseReason, now: u32) {
         if !self.guard.has_end() {
-            self.first_end.get_or_insert(reason);
+            self.phase.close(reason);
         }
         let (connection, wills) = (&self.guard.connection, &self.guard.context.wills);
         let (settings, details) = (wills.settings(), connection.details());

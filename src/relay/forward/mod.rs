@@ -13,6 +13,7 @@ pub(super) mod goodbye;
 pub(super) mod idle;
 mod layers;
 pub(super) mod packets;
+mod phase;
 pub(super) mod pipe;
 pub(super) mod position;
 pub(super) mod send_buffer;
@@ -33,6 +34,7 @@ use direction::{
 use goodbye::Leaving;
 use idle::IdleTimeouts;
 use packets::PacketLimiter;
+use phase::Phase;
 use position::{Boundaries, RelayPosition};
 use std::io;
 use std::sync::Arc;
@@ -75,15 +77,12 @@ pub(super) struct Relay {
     down: Direction,
     packets: Option<Box<PacketLimiter>>,
     slot: Option<Slot>,
-    /// The reason if a side closed in order before anything failed.
-    first_end: Option<CloseReason>,
+    phase: Phase,
     /// Idle seconds before TCP keepalive probes both sides, if it is enabled.
     keep_alive_s: Option<u16>,
     watch: DeadPeerWatch,
     /// The client has sent something since it last received anything. It may wait for an answer even if it has closed its sending side.
     awaits_reply: bool,
-    /// Something has failed, and the connection will end within seconds.
-    is_lingering: bool,
     leaving: Option<Box<Leaving>>,
     /// Last field: dropping it counts and logs the end.
     guard: ConnectionGuard,
@@ -103,11 +102,10 @@ impl Relay {
             down: Direction::new(DisconnectHint::default(), joined.boundaries.broker),
             packets: joined.packets,
             slot: Some(joined.slot),
-            first_end: None,
+            phase: Phase::Open,
             keep_alive_s: joined.idle.tcp_keep_alive_s(),
             watch: DeadPeerWatch::Off,
             awaits_reply: joined.awaits_reply,
-            is_lingering: false,
             leaving: None,
             guard,
         }
@@ -230,8 +228,8 @@ impl Relay {
             self.send_close();
             return Poll::Ready(self.conclude());
         }
-        if self.guard.has_end() && !self.is_lingering && self.leaving.is_none() {
-            self.is_lingering = true;
+        if self.guard.has_end() && !self.phase.is_lingering() && self.leaving.is_none() {
+            self.phase.linger();
             let timeout = match buffered.bytes {
                 // The client closed in order, and its broker still has to read what it sent.
                 _ if self.client_has_left() => self.guard.context.settings.half_closed_timeout,
@@ -246,7 +244,7 @@ impl Relay {
     fn drive(&mut self, path: RelayPath) -> DriveOutcome {
         loop {
             let polled = self.poll_direction(path);
-            if !self.is_lingering
+            if !self.phase.is_lingering()
                 && let Some(breach) = self.breach()
             {
                 self.close_for_breach(breach);
@@ -260,7 +258,7 @@ impl Relay {
                     self.record_failure(path.source_failed(), error);
                     if path == RelayPath::ToBroker && self.client.is_broken() {
                         // It was sent the reason, and has a moment to read it.
-                        self.is_lingering = true;
+                        self.phase.linger();
                         self.guard.close_after(LINGER);
                     } else if path == RelayPath::ToBroker
                         && self.broker.unsent() == 0
@@ -281,7 +279,7 @@ impl Relay {
         self.send_disconnect(Some(breach.reason_code()));
         self.up.cut_off();
         self.down.cut_off();
-        self.is_lingering = true;
+        self.phase.linger();
         self.guard.close_after(LINGER);
         // Both sides still have to be informed.
         self.guard.connection.schedule();
@@ -328,7 +326,8 @@ impl Relay {
                 self.ended_in_order(path);
             }
             if is_mqtt {
-                let is_first = matches!(self.first_end, None | Some(CloseReason::EndpointClosed));
+                let is_first =
+                    matches!(self.phase.first_end(), None | Some(CloseReason::EndpointClosed));
                 if path == RelayPath::ToClient && is_first && !self.guard.has_end() {
                     self.guard.closed_by_broker();
                 }
@@ -349,14 +348,17 @@ impl Relay {
     }
 
     fn ended_in_order(&mut self, path: RelayPath) {
-        if self.first_end.is_some() || self.guard.has_end() || self.breach().is_some() {
+        if self.phase != Phase::Open || self.guard.has_end() || self.breach().is_some() {
             return;
         }
         // A broker closes after a DISCONNECT, often before the client does.
         let by_client = path == RelayPath::ToBroker
             || self.is_mqtt() && self.up.disconnect_hint() != DisconnectHint::Anything;
-        self.first_end =
-            Some(if by_client { CloseReason::ClientClosed } else { CloseReason::EndpointClosed });
+        self.phase.close(if by_client {
+            CloseReason::ClientClosed
+        } else {
+            CloseReason::EndpointClosed
+        });
         self.guard.close_when_idle(self.guard.context.settings.half_closed_timeout);
     }
 
@@ -379,7 +381,7 @@ impl Relay {
     }
 
     fn client_has_left(&self) -> bool {
-        self.first_end == Some(CloseReason::ClientClosed) && !self.down.is_over()
+        self.phase.first_end() == Some(CloseReason::ClientClosed) && !self.down.is_over()
     }
 
     fn sent_little(&self) -> bool {
@@ -404,8 +406,8 @@ impl Relay {
             self.send_reason(reason);
             self.send_close();
             return Some(match reason {
-                CloseReason::IdleTimeout if self.is_lingering => self.conclude(),
-                CloseReason::IdleTimeout if self.first_end.is_some() => {
+                CloseReason::IdleTimeout if self.phase.is_lingering() => self.conclude(),
+                CloseReason::IdleTimeout if self.phase.first_end().is_some() => {
                     CloseReason::HalfClosedTimeout.into()
                 }
                 _ => reason.into(),
@@ -439,16 +441,16 @@ impl Relay {
         if reason == CloseReason::EndpointError {
             self.client.set_close_reason(reason);
         }
-        if self.first_end.is_none() && !self.guard.has_end() {
-            self.guard.end_with(ConnectionEnd::with(reason, error));
-        } else if !self.guard.has_end() {
-            self.guard.end_with(self.first_end.unwrap_or(reason).into());
+        if !self.guard.has_end() {
+            let first_end = self.phase.first_end();
+            self.guard
+                .end_with(first_end.map_or_else(|| ConnectionEnd::with(reason, error), Into::into));
         }
     }
 
     fn conclude(&mut self) -> ConnectionEnd {
         let recorded = self.guard.take_end();
-        match self.first_end {
+        match self.phase.first_end() {
             Some(reason) => reason.into(),
             None => recorded.unwrap_or_else(|| CloseReason::ClientClosed.into()),
         }
