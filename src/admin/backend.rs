@@ -5,6 +5,7 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
 use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
@@ -88,8 +89,8 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// All members, this one first, as far as they are known without a query.
     fn closing_members(&self) -> Vec<ClosingMemberView>;
 
-    /// Sends a request to all other members: the path and query of an API route.
-    fn query_members(&self, target: &str) -> PendingResponses;
+    /// Sends a request to all other members.
+    fn query_members(&self, request: &MemberRequest) -> PendingResponses;
 
     /// The last `limit` events of this instance with a number greater than `after`.
     fn events(&self, after: u64, limit: usize) -> Vec<Event>;

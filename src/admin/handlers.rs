@@ -9,8 +9,9 @@ use super::reconnects;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
 use crate::api::bans::{self, BanOrder};
 use crate::api::client_query::ClientQuery;
-use crate::api::closing::{self, ClosingView, JobView, SessionsView};
+use crate::api::closing::{ClosingView, JobView, SessionsView};
 use crate::api::events::{self, EventQuery};
+use crate::api::member_request::MemberRequest;
 use crate::api::orders::ReloadOrder;
 use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
@@ -20,7 +21,6 @@ use crate::config::AdminSettings;
 use crate::log::journal::Event;
 use crate::metrics;
 use hyper::http::request::Parts;
-use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Method, StatusCode, header};
 use serde::{Deserialize as _, Serialize};
 use serde_json::json;
@@ -187,7 +187,7 @@ async fn problems(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
         "" => json(StatusCode::OK, &json!({ "problems": backend.problems() })),
         "tier" => {
             let own = backend.problems();
-            let others = backend.query_members("/api/v1/problems").await;
+            let others = backend.query_members(&MemberRequest::Problems).await;
             json(StatusCode::OK, &problems::merge(own, &others))
         }
         _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
@@ -206,8 +206,7 @@ async fn history(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
     if !scope.tier {
         return dense_json(&own);
     }
-    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = backend.query_members(target).await;
+    let others = backend.query_members(&MemberRequest::History(query)).await;
     dense_json(&history::merge(own, others))
 }
 
@@ -231,12 +230,11 @@ async fn events(backend: &Arc<dyn AdminBackend>, request: &Parts) -> ApiReply {
     if !scope.tier {
         return json(StatusCode::OK, &own);
     }
-    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = backend.query_members(target).await;
+    let others = backend.query_members(&MemberRequest::Events(query)).await;
     json(StatusCode::OK, &events::merge_events(own, &others, query.limit))
 }
 
-fn matching_events(backend: &dyn AdminBackend, query: EventQuery) -> Vec<Event> {
+pub(super) fn matching_events(backend: &dyn AdminBackend, query: EventQuery) -> Vec<Event> {
     let mut events = backend.events(query.after, query.limit);
     events.retain(|event| event.at_ms >= query.since);
     events
@@ -280,45 +278,9 @@ async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &P
     if !scope.tier {
         return json(StatusCode::OK, &own);
     }
-    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = backend.query_members(target).await;
+    let others = backend.query_members(&MemberRequest::Clients(Box::new(query.clone()))).await;
     let own = serde_json::to_value(own).unwrap_or_default();
     json(StatusCode::OK, &clients::merge(own, &others, &query))
-}
-
-/// Responds to a query of another member, with data of this instance only. `target` is the path and query of a route. `None`: the route is
-/// not available to members. A list longer than `bytes_max` is cut.
-pub(super) fn respond_to_member(
-    backend: &dyn AdminBackend,
-    target: &str,
-    bytes_max: usize,
-) -> Option<String> {
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let (_, route) = Route::parse(&Method::GET, path)?;
-    match route {
-        // `tidegate check --host` only needs to know that the instance responds.
-        Route::Status => Some(json!({ "instance": backend.name() }).to_string()),
-        Route::Clients => {
-            let (_, query) = clients::parse(query).ok()?;
-            clients::fitted(backend.clients(&query), bytes_max)
-        }
-        Route::Client(selector) => {
-            let (scope, query) = clients::parse(query).ok()?;
-            let selector = Some(scope.selector(&selector));
-            clients::fitted(backend.clients(&ClientQuery { selector, ..query }), bytes_max)
-        }
-        Route::Events => {
-            let (_, query) = events::parse_events(query)?;
-            Some(events::fitted_events(backend.name(), matching_events(backend, query), bytes_max))
-        }
-        Route::Closing => closing::fitted(backend.closing(), bytes_max),
-        Route::Problems => problems::fitted(backend.problems(), bytes_max),
-        Route::History => {
-            let (_, query) = history::parse(query).ok()?;
-            history::fitted(|query| backend.history(query), query, bytes_max)
-        }
-        route => reconnects::respond_to_member(backend, &route, query),
-    }
 }
 
 /// Waits for the result for less time than a request may take.
@@ -397,7 +359,7 @@ async fn closing(backend: &dyn AdminBackend, query: &str) -> ApiReply {
 }
 
 async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
-    let responses = backend.query_members("/api/v1/closing").await;
+    let responses = backend.query_members(&MemberRequest::Closing).await;
     let mut all = ClosingView { members: backend.closing_members(), ..backend.closing() };
     for member in &mut all.members {
         let response = responses.iter().find(|response| response.member == member.member);

@@ -1,9 +1,13 @@
 //! Responds to the requests of the other members.
 
 use super::backend::AdminBackend;
-use super::handlers::respond_to_member;
+use super::handlers::matching_events;
+use super::reconnects::level_here;
+use crate::api::member_request::MemberRequest;
+use crate::api::{clients, closing, events, history, problems};
 use crate::cluster::{Cluster, Inquiry, REPLY_BYTES_MAX};
 use crate::tasks::Tasks;
+use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -20,10 +24,42 @@ pub(crate) async fn serve_members(
 /// Serves the other members' queries on blocking threads, because visiting all connections takes milliseconds.
 async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, backend: Arc<dyn AdminBackend>) {
     while let Some(inquiry) = inquiries.recv().await {
-        let (backend, target) = (Arc::clone(&backend), inquiry.text.clone());
-        let respond = move || respond_to_member(&*backend, &target, REPLY_BYTES_MAX);
+        let Some(request) = MemberRequest::decode(&inquiry.text) else {
+            continue;
+        };
+        let backend = Arc::clone(&backend);
+        let respond = move || respond_to_member(&*backend, request, REPLY_BYTES_MAX);
         if let Ok(Some(text)) = tokio::task::spawn_blocking(respond).await {
             inquiry.reply(text).await;
+        }
+    }
+}
+
+/// Executes a request on this instance only. A list longer than `bytes_max` is cut. `None`: the response does not fit even then.
+pub(super) fn respond_to_member(
+    backend: &dyn AdminBackend,
+    request: MemberRequest,
+    bytes_max: usize,
+) -> Option<String> {
+    let closes = |connections: usize| Some(json!({ "connections": connections }).to_string());
+    match request {
+        MemberRequest::Status => Some(json!({ "instance": backend.name() }).to_string()),
+        MemberRequest::Problems => problems::fitted(backend.problems(), bytes_max),
+        MemberRequest::Closing => closing::fitted(backend.closing(), bytes_max),
+        MemberRequest::Clients(query) => clients::fitted(backend.clients(&query), bytes_max),
+        MemberRequest::Events(query) => {
+            Some(events::fitted_events(backend.name(), matching_events(backend, query), bytes_max))
+        }
+        MemberRequest::History(query) => {
+            history::fitted(|query| backend.history(query), query, bytes_max)
+        }
+        MemberRequest::Kick { selector, rate } => closes(backend.kick(&selector, rate)),
+        MemberRequest::Empty { endpoint, pool, rate } => {
+            closes(backend.empty(endpoint, pool.as_deref(), rate))
+        }
+        // If this member is in doubt about a broker, its connections stay.
+        MemberRequest::Level { pool, query } => {
+            closes(level_here(backend, &pool, query).unwrap_or(0))
         }
     }
 }

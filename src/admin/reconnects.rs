@@ -4,17 +4,16 @@ use super::backend::AdminBackend;
 use super::orders::{log_and_describe, refusal_reply};
 use super::reply::{ApiReply, failure, json};
 use crate::api::clients;
+use crate::api::level::LevelQuery;
+use crate::api::member_request::MemberRequest;
 use crate::api::members::{MemberResponse, PendingResponses};
-use crate::api::route::{OverrideQuery, Route, query_of};
-use crate::api::url::{encoded, parse_query};
+use crate::api::route::{OverrideQuery, query_of};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use hyper::http::uri::PathAndQuery;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use tidegate_tier::closing::level::LevelObstacle;
-use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::EndpointOverride;
 
 /// Closes connections on all instances, because the client may be connected to any of them.
@@ -30,8 +29,7 @@ pub(super) async fn kick(
     };
     let selector = scope.selector(selector);
     tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
-    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let others = backend.query_members(target);
+    let others = backend.query_members(&MemberRequest::Kick { selector: selector.clone(), rate });
     let own = backend.kick(&selector, rate);
     json(StatusCode::OK, &sum_counts(backend.name(), own, vec![others]).await)
 }
@@ -55,14 +53,15 @@ pub(super) async fn empty(
         Err(error) => return refusal_reply(&error),
     };
     let mut body = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
-    let pool = query.pool.as_deref().map(|pool| format!("&pool={}", encoded(pool)));
-    let rate = query.rate.map(|rate| format!("&rate={rate}"));
-    let (pool, rate_text) = (pool.unwrap_or_default(), rate.unwrap_or_default());
     // One request for each address, because a member may have connections under any of them.
     let (mut own, mut others) = (0, Vec::new());
     for address in decision.addresses {
-        let target = format!("/api/v1/endpoints/{address}/empty?{pool}{rate_text}");
-        others.push(backend.query_members(&target));
+        let pool = query.pool.as_deref().map(str::to_owned);
+        others.push(backend.query_members(&MemberRequest::Empty {
+            endpoint: address,
+            pool,
+            rate: query.rate,
+        }));
         own += backend.empty(address, query.pool.as_deref(), query.rate);
     }
     let counts = sum_counts(backend.name(), own, others).await;
@@ -91,51 +90,28 @@ pub(super) async fn level(
     if !is_dry_run {
         tracing::info!(%peer, pool, rate, by_rules, "operator levels a pool");
     }
-    let own = match query.apply(backend, pool) {
+    let own = match level_here(backend, pool, query) {
         Ok(own) => own,
         Err(why) => {
             let error = format!("pool {pool} cannot be levelled now: {why}");
             return failure(StatusCode::CONFLICT, &error, &["GET /api/v1/pools"]);
         }
     };
-    let target = request.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let mut body = sum_counts(backend.name(), own, vec![backend.query_members(target)]).await;
+    let others = backend.query_members(&MemberRequest::Level { pool: pool.to_owned(), query });
+    let mut body = sum_counts(backend.name(), own, vec![others]).await;
     body["pool"] = pool.into();
     json(StatusCode::OK, &body)
 }
 
-/// The query of the route `level`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct LevelQuery {
-    rate: Option<u32>,
-    /// Connections that the listeners' rules send to another pool now.
-    by_rules: bool,
-    /// Only with `by_rules`: all other numbers are in the view of the pool.
-    is_dry_run: bool,
-}
-
-impl LevelQuery {
-    fn parse(text: &str) -> Option<Self> {
-        let mut query = Self::default();
-        parse_query(text, |key, value| {
-            match (key, value) {
-                ("rate", Some(rate)) => query.rate = Some(clients::rate_of(&rate)?),
-                ("rules", None) => query.by_rules = true,
-                ("dry_run", None) => query.is_dry_run = true,
-                _ => return None,
-            }
-            Some(())
-        })
-        .ok()?;
-        (query.by_rules || !query.is_dry_run).then_some(query)
-    }
-
-    fn apply(self, backend: &dyn AdminBackend, pool: &str) -> Result<usize, LevelObstacle> {
-        if self.by_rules {
-            Ok(backend.reassign(pool, self.rate, self.is_dry_run))
-        } else {
-            backend.level(pool, self.rate)
-        }
+pub(super) fn level_here(
+    backend: &dyn AdminBackend,
+    pool: &str,
+    query: LevelQuery,
+) -> Result<usize, LevelObstacle> {
+    if query.by_rules {
+        Ok(backend.reassign(pool, query.rate, query.is_dry_run))
+    } else {
+        backend.level(pool, query.rate)
     }
 }
 
@@ -155,27 +131,4 @@ async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> V
     }
     let total: u64 = members.iter().filter_map(|member| member["connections"].as_u64()).sum();
     json!({ "connections": total, "members": members })
-}
-
-/// Executes an operator's request that another member has forwarded. `None`: another route, or a bad query.
-pub(super) fn respond_to_member(
-    backend: &dyn AdminBackend,
-    route: &Route<'_>,
-    query: &str,
-) -> Option<String> {
-    let connections = match route {
-        Route::Kick(selector) => {
-            let (scope, rate) = clients::parse_kick(query)?;
-            backend.kick(&scope.selector(selector), rate)
-        }
-        Route::Empty(address) => {
-            let query = OverrideQuery::parse(query)?;
-            let endpoint = EndpointId(address.parse().ok()?);
-            backend.empty(endpoint, query.pool.as_deref(), query.rate)
-        }
-        // If this member is in doubt about a broker, its connections stay.
-        Route::Level(name) => LevelQuery::parse(query)?.apply(backend, name).unwrap_or(0),
-        _ => return None,
-    };
-    Some(json!({ "connections": connections }).to_string())
 }

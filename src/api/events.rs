@@ -5,12 +5,15 @@ use super::url::parse_query;
 use crate::log::journal::Event;
 use serde_json::{Value, json};
 
+/// The events that are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EventQuery {
-    pub(crate) after: u64,
-    /// Unix milliseconds.
-    pub(crate) since: u64,
-    pub(crate) limit: usize,
+pub struct EventQuery {
+    /// Those with a greater number.
+    pub after: u64,
+    /// Those since this time, in Unix milliseconds.
+    pub since: u64,
+    /// The last ones, at most this many.
+    pub limit: usize,
 }
 
 /// `None`: the query is invalid.

@@ -9,6 +9,8 @@ pub mod clients;
 pub mod closing;
 pub mod events;
 pub mod history;
+pub mod level;
+pub mod member_request;
 pub mod members;
 pub mod orders;
 pub mod problems;

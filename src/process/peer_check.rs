@@ -1,6 +1,7 @@
 //! Checks whether the other members answer and whether their clocks agree, for `tidegate check --host`.
 
 use super::host::HostFinding;
+use crate::api::member_request::MemberRequest;
 use crate::clock::system_clock;
 use crate::cluster::{self, Seed};
 use crate::config::Config;
@@ -32,7 +33,8 @@ pub fn check_peers(config: &Config) -> Vec<HostFinding> {
         }
     }
     let addrs: Vec<_> = addrs.into_iter().collect();
-    match cluster::ping_members(settings, &system_clock(), "/api/v1/status", &addrs) {
+    match cluster::ping_members(settings, &system_clock(), &MemberRequest::Status.encode(), &addrs)
+    {
         Ok(replies) => {
             findings.extend(addrs.iter().map(|addr| {
                 let reply = replies.iter().find(|reply| reply.from == *addr);

@@ -3,7 +3,8 @@
 
 use super::member_queries;
 use super::tier::Tier;
-use crate::api::clients::client_path;
+use crate::api::client_query::{ClientQuery, ClientSelector};
+use crate::api::member_request::MemberRequest;
 use crate::api::members::MemberResponse;
 use crate::pool::Pool;
 use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
@@ -37,8 +38,10 @@ async fn find_on_other_members(
     pool: &str,
     tier: &Tier,
 ) -> Option<OtherClient> {
-    let target = client_path(&suspect.client_id, true);
-    let responses = member_queries::query(tier.cluster(), &target).await;
+    let selector = Some(ClientSelector::id(&suspect.client_id));
+    let request =
+        MemberRequest::Clients(Box::new(ClientQuery { selector, ..ClientQuery::default() }));
+    let responses = member_queries::query(tier.cluster(), &request).await;
     responses.into_iter().find_map(|response| {
         let MemberResponse { member, response } = response;
         let response = response?;

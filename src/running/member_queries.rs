@@ -1,5 +1,6 @@
 //! Sends a request to all other members, and collects their responses.
 
+use crate::api::member_request::MemberRequest;
 use crate::api::members::{MemberResponse, PendingResponses};
 use crate::cluster::exchange::REPLY_TIMEOUT;
 use crate::cluster::{Cluster, InquiryReply};
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use tidegate_tier::members::view::MemberState;
 
 /// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients.
-pub(crate) fn query(cluster: Option<&Cluster>, target: &str) -> PendingResponses {
+pub(crate) fn query(cluster: Option<&Cluster>, request: &MemberRequest) -> PendingResponses {
     let Some(cluster) = cluster else {
         return Box::pin(async { Vec::new() });
     };
@@ -18,7 +19,7 @@ pub(crate) fn query(cluster: Option<&Cluster>, target: &str) -> PendingResponses
         others.map(|member| (member.addr, member.id.to_string(), member.state)).collect();
     let reachable = others.iter().filter(|(_, _, state)| *state != MemberState::Lost);
     let to = reachable.map(|(addr, ..)| *addr).collect();
-    let replies = cluster.inquire(target.to_owned(), to, REPLY_TIMEOUT);
+    let replies = cluster.inquire(request.encode(), to, REPLY_TIMEOUT);
     Box::pin(async move {
         let mut responses: Vec<_> = others
             .iter()

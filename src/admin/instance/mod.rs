@@ -11,6 +11,7 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
 use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
@@ -353,8 +354,8 @@ impl AdminBackend for InstanceBackend {
         self.closer.members(&self.name, &self.drained())
     }
 
-    fn query_members(&self, target: &str) -> PendingResponses {
-        member_queries::query(self.tier.cluster(), target)
+    fn query_members(&self, request: &MemberRequest) -> PendingResponses {
+        member_queries::query(self.tier.cluster(), request)
     }
 
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {

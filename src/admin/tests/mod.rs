@@ -5,7 +5,7 @@ mod limits;
 mod page;
 
 use super::connection::AdminLimits;
-use super::handlers::respond_to_member;
+use super::members::respond_to_member;
 use super::server::start_with;
 use super::*;
 use crate::api::bans::*;
@@ -14,6 +14,7 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::*;
 use crate::api::closing::*;
 use crate::api::history::*;
+use crate::api::member_request::MemberRequest;
 use crate::api::members::*;
 use crate::api::orders::*;
 use crate::api::problems::*;
@@ -308,11 +309,15 @@ impl AdminBackend for FakeBackend {
         }]
     }
 
-    fn query_members(&self, target: &str) -> PendingResponses {
+    fn query_members(&self, request: &MemberRequest) -> PendingResponses {
         let response = MemberResponse {
             member: "lb-2".into(),
-            response: respond_to_member(self, target, 1000)
-                .map(|text| serde_json::from_str(&text).unwrap()),
+            response: respond_to_member(
+                self,
+                MemberRequest::decode(&request.encode()).unwrap(),
+                1000,
+            )
+            .map(|text| serde_json::from_str(&text).unwrap()),
         };
         Box::pin(async move { vec![response] })
     }

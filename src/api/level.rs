@@ -1,0 +1,32 @@
+//! The query of `POST /api/v1/pools/NAME/level`.
+
+use super::clients::rate_of;
+use super::url::parse_query;
+
+/// The query of the route `level`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LevelQuery {
+    /// Connections per second over the tier; `None`: the configured rate.
+    pub rate: Option<u32>,
+    /// Connections that the listeners' rules send to another pool now.
+    pub by_rules: bool,
+    /// Only with `by_rules`: all other numbers are in the view of the pool.
+    pub is_dry_run: bool,
+}
+
+impl LevelQuery {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut query = Self::default();
+        parse_query(text, |key, value| {
+            match (key, value) {
+                ("rate", Some(rate)) => query.rate = Some(rate_of(&rate)?),
+                ("rules", None) => query.by_rules = true,
+                ("dry_run", None) => query.is_dry_run = true,
+                _ => return None,
+            }
+            Some(())
+        })
+        .ok()?;
+        (query.by_rules || !query.is_dry_run).then_some(query)
+    }
+}
