@@ -12,6 +12,7 @@ use crate::api::problems::ProblemView;
 use crate::api::views::{
     DrainView, ListenerView, MemberView, PoolView, ReadinessView, ReloadView, StatusView,
 };
+use crate::log::LogLevelError;
 use crate::log::journal::Event;
 use std::pin::Pin;
 use tidegate_tier::closing::level::LevelObstacle;
@@ -96,7 +97,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn events(&self, after: u64, limit: usize) -> Vec<Event>;
 
     /// Sets the log level, globally or for one module, until the next reload.
-    fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), String>;
+    fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), LogLevelError>;
 
     /// Reads the configuration file again. `None`: there is no file, or the queue is full.
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>>;

@@ -21,7 +21,7 @@ use crate::config::AdminSettings;
 use crate::log::journal::Event;
 use crate::metrics;
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, StatusCode, header};
+use hyper::{HeaderMap, StatusCode, header};
 use serde::{Deserialize as _, Serialize};
 use serde_json::json;
 use std::net::SocketAddr;
@@ -254,7 +254,7 @@ fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAdd
     tracing::info!(%peer, level, module = module.as_deref(), "operator changes the log level");
     match backend.set_log(level, module.as_deref()) {
         Ok(()) => json(StatusCode::OK, &json!({ "level": level, "module": module })),
-        Err(error) => failure(StatusCode::BAD_REQUEST, &error, &[]),
+        Err(error) => failure(StatusCode::BAD_REQUEST, &error.to_string(), &[]),
     }
 }
 

@@ -167,9 +167,15 @@ impl Core {
     fn handle_command(&mut self, command: ClusterCommand) {
         match command {
             ClusterCommand::AnnounceLeaving => self.protocol.set_phase(MemberPhase::Leaving, now()),
-            ClusterCommand::Inquire(text, to, replies) => {
+            ClusterCommand::Inquire { text, to, timeout, replies } => {
                 // If there are too many queries already, there are no replies.
-                self.channels.inquiries.exchange.query(text.into_bytes(), to, replies, now());
+                self.channels.inquiries.exchange.query(
+                    text.into_bytes(),
+                    to,
+                    timeout,
+                    replies,
+                    now(),
+                );
             }
             ClusterCommand::Reply(to, id, text) => self.channels.inquiries.reply(to, id, &text),
             // Handled by the loop.

@@ -99,7 +99,8 @@ impl<R> QueryExchange<R> {
     pub fn query(
         &mut self,
         text: Vec<u8>,
-        (to, timeout): (Vec<SocketAddr>, Duration),
+        to: Vec<SocketAddr>,
+        timeout: Duration,
         replies: R,
         now: Instant,
     ) -> Option<QueryId> {
@@ -241,7 +242,7 @@ mod tests {
         let start = Instant::now();
         let mut exchange = QueryExchange::new(7);
         let both = vec![member(1), member(2)];
-        let id = exchange.query(b"who".to_vec(), (both.clone(), REPLY_TIMEOUT), (), start).unwrap();
+        let id = exchange.query(b"who".to_vec(), both.clone(), REPLY_TIMEOUT, (), start).unwrap();
         assert_eq!(exchange.due(start), [(id, b"who".to_vec(), both)]);
         assert!(exchange.on_reply(id, member(1)).is_some());
         assert!(exchange.on_reply(id, member(1)).is_none(), "twice");
@@ -312,13 +313,13 @@ mod tests {
     fn the_number_of_queries_in_flight_is_limited() {
         let now = Instant::now();
         let mut exchange = QueryExchange::new(u64::MAX);
-        let mut query = |to| exchange.query(Vec::new(), (to, REPLY_TIMEOUT), (), now);
+        let mut query = |to| exchange.query(Vec::new(), to, REPLY_TIMEOUT, (), now);
         for _ in 0..IN_FLIGHT_MAX {
             assert!(query(vec![member(1)]).is_some());
         }
         assert_eq!(query(vec![member(1)]), None);
         assert_eq!(exchange.expire(now + REPLY_TIMEOUT).len(), IN_FLIGHT_MAX);
-        assert!(exchange.query(Vec::new(), (vec![], REPLY_TIMEOUT), (), now).is_some());
+        assert!(exchange.query(Vec::new(), vec![], REPLY_TIMEOUT, (), now).is_some());
         assert_eq!(exchange.expire(now).len(), 1, "an answer is not required");
     }
 }

@@ -169,7 +169,7 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<mpsc::Receiver<InquiryReply>, ClusterError> {
         let (replies, receiver) = mpsc::channel(to.len().max(1));
-        let command = ClusterCommand::Inquire(text, (to, timeout), replies);
+        let command = ClusterCommand::Inquire { text, to, timeout, replies };
         let sent = self.inner.commands.try_send(command);
         sent.map(|()| receiver).map_err(|_| ClusterError::Busy)
     }

@@ -116,7 +116,12 @@ pub(super) enum ClusterCommand {
     /// This instance is shutting down and still has connections.
     AnnounceLeaving,
     /// Query these members, which have this time to reply.
-    Inquire(String, (Vec<SocketAddr>, Duration), mpsc::Sender<InquiryReply>),
+    Inquire {
+        text: String,
+        to: Vec<SocketAddr>,
+        timeout: Duration,
+        replies: mpsc::Sender<InquiryReply>,
+    },
     /// Send the reply to another member's query.
     Reply(SocketAddr, QueryId, String),
     /// Send the goodbye, confirm, and stop.

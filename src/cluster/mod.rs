@@ -34,7 +34,7 @@ pub use handle::{Cluster, OwnInfo, PoolSide};
 pub use inquiry::{Inquiry, InquiryReply, REPLY_BYTES_MAX, UrgentInquiries};
 pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key};
 pub use ping::{PingReply, ping_members};
-pub use seeds::{SeedFuture, SeedResolver};
+pub use seeds::{SeedError, SeedFuture, SeedResolver};
 pub use settings::{Seed, Settings};
 pub use stats::{ClusterCollector, ClusterStats};
 

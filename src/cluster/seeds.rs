@@ -13,10 +13,21 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The addresses of one seed.
-pub type SeedFuture = Pin<Box<dyn Future<Output = Result<Vec<SocketAddr>, String>> + Send>>;
+/// Why a seed has no addresses.
+#[derive(Debug, thiserror::Error)]
+pub enum SeedError {
+    /// The resolver has failed.
+    #[error("{0}")]
+    Lookup(Box<dyn std::error::Error + Send + Sync>),
+    /// It has not answered in time.
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+}
 
-/// Looks up one seed. The error is for the log.
+/// The addresses of one seed.
+pub type SeedFuture = Pin<Box<dyn Future<Output = Result<Vec<SocketAddr>, SeedError>> + Send>>;
+
+/// Looks up one seed.
 pub type SeedResolver = Arc<dyn Fn(Seed) -> SeedFuture + Send + Sync>;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +84,7 @@ impl Seeds {
                     }
                     Err(error) => {
                         failed = true;
+                        let error = error.to_string();
                         if errors[index] != error {
                             tracing::warn!(
                                 ?seed,
@@ -139,14 +151,14 @@ async fn resolve(
     resolver: &SeedResolver,
     seed: &Seed,
     timeout: Duration,
-) -> Result<Vec<SocketAddr>, String> {
+) -> Result<Vec<SocketAddr>, SeedError> {
     if let Seed::Host { host, port } = seed
         && let Ok(ip) = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>()
     {
         return Ok(vec![SocketAddr::new(ip, *port)]);
     }
     let answer = tokio::time::timeout(timeout, resolver(seed.clone())).await;
-    let mut addrs = answer.map_err(|_| format!("no answer within {timeout:?}"))??;
+    let mut addrs = answer.map_err(|_| SeedError::Timeout(timeout))??;
     addrs.truncate(ADDRS_MAX);
     Ok(addrs)
 }
@@ -240,7 +252,7 @@ mod tests {
     }
 
     fn refusing() -> SeedResolver {
-        Arc::new(|_| Box::pin(async { Err("no such name".to_owned()) }))
+        Arc::new(|_| Box::pin(async { Err(SeedError::Lookup("no such name".into())) }))
     }
 
     #[tokio::test(start_paused = true)]
@@ -270,7 +282,11 @@ mod tests {
             recorded.lock().unwrap().push(start.elapsed().as_secs());
             let fails = calls.fetch_add(1, Ordering::Relaxed) < fail_first;
             Box::pin(async move {
-                if fails { Err("down".into()) } else { Ok(vec![([10, 0, 0, 1], 1).into()]) }
+                if fails {
+                    Err(SeedError::Lookup("down".into()))
+                } else {
+                    Ok(vec![([10, 0, 0, 1], 1).into()])
+                }
             })
         });
         let mut view = ClusterView::alone("me".into(), start.into_std());

@@ -60,16 +60,28 @@ pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
     guard
 }
 
+const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
+
+/// Why the level of the log was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum LogLevelError {
+    /// The instance is embedded in a program with its own subscriber.
+    #[error("the log is that of another program")]
+    Embedded,
+    /// There is no such level.
+    #[error("{0:?} is no level; one of {levels}", levels = LEVELS.join(", "))]
+    Level(String),
+    /// The name of the module is invalid.
+    #[error(transparent)]
+    Module(#[from] tracing_subscriber::filter::ParseError),
+}
+
 /// Sets the level of one module or of all, until the next reload.
-///
-/// # Errors
-/// The level or module is invalid, or the process has another subscriber.
-pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), String> {
-    let controls = CONTROLS.get().ok_or("the log is that of another program")?;
+pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), LogLevelError> {
+    let controls = CONTROLS.get().ok_or(LogLevelError::Embedded)?;
     let level = level.to_ascii_lowercase();
-    let known = ["error", "warn", "info", "debug", "trace", "off"];
-    if !known.contains(&level.as_str()) {
-        return Err(format!("{level:?} is no level; one of {}", known.join(", ")));
+    if !LEVELS.contains(&level.as_str()) {
+        return Err(LogLevelError::Level(level));
     }
     let directives = match module {
         None => directives(&level).to_owned(),
@@ -78,7 +90,7 @@ pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), String>
             format!("{now},{module}={level}")
         }
     };
-    let filter = EnvFilter::try_new(&directives).map_err(|error| error.to_string())?;
+    let filter = EnvFilter::try_new(&directives)?;
     // This only fails when the subscriber is gone.
     controls.filter.reload(filter).ok();
     Ok(())

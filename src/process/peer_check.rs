@@ -3,7 +3,7 @@
 use super::host::HostFinding;
 use crate::api::member_request::MemberRequest;
 use crate::clock::system_clock;
-use crate::cluster::{self, Seed};
+use crate::cluster::{self, Seed, SeedError};
 use crate::config::Config;
 use crate::discovery::Resolver;
 use crate::error_chain::Chain;
@@ -49,13 +49,15 @@ pub fn check_peers(config: &Config) -> Vec<HostFinding> {
     findings
 }
 
-type SeedLookup = (String, Result<Vec<SocketAddr>, String>);
+type SeedLookup = (String, Result<Vec<SocketAddr>, SeedError>);
 
 fn resolve(config: &Config, seeds: &[Seed]) -> Vec<SeedLookup> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return vec![("name server".to_owned(), Err(error.to_string()))],
+        Err(error) => {
+            return vec![("name server".to_owned(), Err(SeedError::Lookup(error.into())))];
+        }
     };
     runtime.block_on(async {
         let resolver = ArcSwap::from_pointee(Resolver::new(&config.dns));

@@ -89,10 +89,10 @@ impl AbuseTracker {
         self.with_table(|table, _| table.violations.reset(&table.settings, network));
     }
 
-    /// Another member has banned a network. `lasts`: the remaining time and the whole duration.
-    pub fn record_ban(&self, network: Network, lasts: (Duration, Duration)) {
+    /// Another member has banned a network. `left` is the remaining time, `lasts` the whole duration.
+    pub fn record_ban(&self, network: Network, left: Duration, lasts: Duration) {
         self.with_table(|table, now| {
-            table.violations.record_ban(&table.settings, network, lasts, now);
+            table.violations.record_ban(&table.settings, network, (left, lasts), now);
         });
     }
 

@@ -135,10 +135,11 @@ impl<P: Admission + 'static> EventLoop<P> {
         while let Some(work) = self.inbox.pop() {
             match work {
                 Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
-                    self.begin(Session::new(context, socket, client, admitted));
+                    let (key, session) = Session::new(context, socket, client, admitted);
+                    self.begin(key, session);
                 }
                 Work::Adopt(adopted) => match Session::adopt(*adopted) {
-                    Ok(begun) => self.begin(begun),
+                    Ok((key, session)) => self.begin(key, session),
                     Err(error) => {
                         tracing::warn!(%error, "cannot take over a connection from another process");
                     }
@@ -242,7 +243,7 @@ impl<P: Admission + 'static> EventLoop<P> {
         self.has_due = !registry.close_idle(self.clock.now());
     }
 
-    fn begin(&mut self, (key, session): (u32, Session<P>)) {
+    fn begin(&mut self, key: u32, session: Session<P>) {
         let index = key as usize;
         if self.sessions.len() <= index {
             self.sessions.resize_with(index + 1, || None);

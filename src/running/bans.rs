@@ -209,7 +209,8 @@ impl Bans {
         let new_automatic: Vec<_> = new.filter(|ban| ban.is_automatic).collect();
         let now_ms = wall_ms();
         for ban in &new_automatic {
-            self.abuse_tracker.record_ban(ban.network, durations(ban, now_ms));
+            let (left, lasts) = durations(ban, now_ms);
+            self.abuse_tracker.record_ban(ban.network, left, lasts);
         }
         let ours = Arc::clone(&self.tier.view().borrow().own_id);
         let theirs = new_automatic.iter().filter(|ban| *ban.word.by != *ours);

@@ -9,7 +9,7 @@ use super::tier::Tier;
 use crate::clock::system_clock;
 use crate::cluster::{
     self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, RejectReason, Seed,
-    SeedResolver,
+    SeedError, SeedResolver,
 };
 use crate::orders::Orders;
 use crate::pool::Pool;
@@ -81,7 +81,7 @@ pub(crate) fn seed_resolver(resolver: SharedResolver) -> SeedResolver {
                 Seed::Host { host, port } => resolver.lookup_addrs(&host, port).await,
                 Seed::Srv(name) => resolver.lookup_srv(&name).await,
             }
-            .map_err(|error| error.to_string())
+            .map_err(|error| SeedError::Lookup(error.into()))
         })
     })
 }

@@ -124,6 +124,7 @@ fn read_ring<P: Point>(rest: &mut &[u8]) -> Option<PointRing<P>> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::ring::Window;
     use super::*;
     use crate::admin::history::points::{EndpointPoint, InstancePoint};
 
@@ -162,8 +163,14 @@ mod tests {
         new.resume(&old.export(usize::MAX));
         let points = |history: &MetricHistory| {
             let state = history.0.lock();
-            let of_instance = state.instance.last(1000, 100, 1, true);
-            let of_endpoint = state.endpoints[2].ring.last(1000, 2, 1, true);
+            let of_instance =
+                state.instance.last(Window { end: 1000, count: 100, group: 1, is_fine: true });
+            let of_endpoint = state.endpoints[2].ring.last(Window {
+                end: 1000,
+                count: 2,
+                group: 1,
+                is_fine: true,
+            });
             (state.steps, of_instance, of_endpoint)
         };
         assert_eq!(points(&new), points(&old));

@@ -15,7 +15,7 @@ use crate::pool::EndpointReport;
 use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
 use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
-use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP};
+use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP, Window};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,8 +110,14 @@ impl MetricHistory {
     pub(crate) fn recent(&self) -> RecentActivity {
         let state = self.0.lock();
         let rate = |point: &InstancePoint| per_second(point.connects.into(), point.steps);
-        let last = state.instance.last(state.steps, 1, FINE_PER_COARSE, true);
-        let hour = state.instance.last(state.steps, 60, 1, false);
+        let last = state.instance.last(Window {
+            end: state.steps,
+            count: 1,
+            group: FINE_PER_COARSE,
+            is_fine: true,
+        });
+        let hour =
+            state.instance.last(Window { end: state.steps, count: 60, group: 1, is_fine: false });
         let mut usual: Vec<_> = hour.iter().filter_map(rate).collect();
         usual.sort_by(f64::total_cmp);
         let (first, latest) = (state.closed.front(), state.closed.back());
@@ -134,15 +140,15 @@ impl MetricHistory {
         let per_point = if is_fine { 1 } else { FINE_PER_COARSE };
         let count = steps.div_ceil(per_point);
         let group = count.div_ceil(query.points.max(1));
-        let points = (state.steps, count.div_ceil(group), group, is_fine);
+        let window = Window { end: state.steps, count: count.div_ceil(group), group, is_fine };
         // The last minute is only known when it is over.
         let open = if is_fine { 0 } else { state.steps % FINE_PER_COARSE };
         let ago = state.at.elapsed() + STEP * u32::try_from(open).unwrap_or(0);
         HistoryView {
             until_ms: wall_ms().saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(0)),
             step_s: (group * per_point) as u64 * STEP.as_secs(),
-            instances: vec![state.instance(name, points)],
-            endpoints: state.endpoints.iter().map(|track| track.view(points)).collect(),
+            instances: vec![state.instance(name, window)],
+            endpoints: state.endpoints.iter().map(|track| track.view(window)).collect(),
         }
     }
 }
@@ -266,12 +272,8 @@ impl HistoryState {
         }
     }
 
-    fn instance(
-        &self,
-        name: &str,
-        (end, count, group, is_fine): (usize, usize, usize, bool),
-    ) -> InstanceHistory {
-        let points = self.instance.last(end, count, group, is_fine);
+    fn instance(&self, name: &str, window: Window) -> InstanceHistory {
+        let points = self.instance.last(window);
         let rate = |of: fn(&InstancePoint) -> f64| -> Series<f64> {
             points.iter().map(|point| per_second(of(point), point.steps)).collect()
         };
@@ -316,8 +318,8 @@ impl EndpointTrack {
         (self.counted, self.last) = (counts, step);
     }
 
-    fn view(&self, (end, count, group, is_fine): (usize, usize, usize, bool)) -> EndpointHistory {
-        let points = self.ring.last(end, count, group, is_fine);
+    fn view(&self, window: Window) -> EndpointHistory {
+        let points = self.ring.last(window);
         let rate = |of: fn(&EndpointPoint) -> u32| -> Series<f64> {
             points.iter().map(|point| per_second(of(point).into(), point.steps)).collect()
         };

@@ -52,8 +52,8 @@ impl<P: Point> PointRing<P> {
         }
     }
 
-    /// The last points before the step `end`, oldest first, with `group` of them in one. `is_fine`: which resolution.
-    pub(crate) fn last(&self, end: usize, count: usize, group: usize, is_fine: bool) -> Vec<P> {
+    /// The points of a window, oldest first.
+    pub(crate) fn last(&self, Window { end, count, group, is_fine }: Window) -> Vec<P> {
         let (ring, end) =
             if is_fine { (&self.fine, end) } else { (&self.coarse, end / FINE_PER_COARSE) };
         let all = (count * group).min(ring.len());
@@ -72,6 +72,19 @@ impl<P: Point> PointRing<P> {
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut P> {
         self.fine.iter_mut().chain(&mut self.coarse)
     }
+}
+
+/// The part of a ring that is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    /// The step after its last point.
+    pub(crate) end: usize,
+    /// The points of the result.
+    pub(crate) count: usize,
+    /// The points of the ring in each of them.
+    pub(crate) group: usize,
+    /// Which resolution.
+    pub(crate) is_fine: bool,
 }
 
 #[cfg(test)]
@@ -103,23 +116,41 @@ mod tests {
             ring.set(step, Sum(step as u64));
         }
         let last = steps as u64;
-        assert_eq!(ring.last(steps, 2, 1, true), [Sum(last - 2), Sum(last - 1)]);
-        assert_eq!(ring.last(steps, 1, 2, true), [Sum(2 * last - 3)]);
+        assert_eq!(
+            ring.last(Window { end: steps, count: 2, group: 1, is_fine: true }),
+            [Sum(last - 2), Sum(last - 1)]
+        );
+        assert_eq!(
+            ring.last(Window { end: steps, count: 1, group: 2, is_fine: true }),
+            [Sum(2 * last - 3)]
+        );
         let minute = |ago: u64| {
             let end = last - 6 * ago;
             Sum((end - 6..end).sum())
         };
-        assert_eq!(ring.last(steps, 2, 1, false), [minute(1), minute(0)]);
-        let day = ring.last(steps, COARSE, 1, false);
+        assert_eq!(
+            ring.last(Window { end: steps, count: 2, group: 1, is_fine: false }),
+            [minute(1), minute(0)]
+        );
+        let day = ring.last(Window { end: steps, count: COARSE, group: 1, is_fine: false });
         assert_eq!((day.len(), day[0]), (COARSE, minute(COARSE as u64 - 1)));
-        assert_eq!(ring.last(steps, 9 * FINE, 1, true).len(), FINE);
+        assert_eq!(
+            ring.last(Window { end: steps, count: 9 * FINE, group: 1, is_fine: true }).len(),
+            FINE
+        );
     }
 
     #[test]
     fn a_young_instance_knows_nothing_of_earlier_steps() {
         let mut ring = PointRing::new();
         ring.set(0, Sum(7));
-        assert_eq!(ring.last(1, 3, 1, true), [Sum(0), Sum(0), Sum(7)]);
-        assert_eq!(ring.last(1, 2, 1, false), [Sum(0), Sum(0)]);
+        assert_eq!(
+            ring.last(Window { end: 1, count: 3, group: 1, is_fine: true }),
+            [Sum(0), Sum(0), Sum(7)]
+        );
+        assert_eq!(
+            ring.last(Window { end: 1, count: 2, group: 1, is_fine: false }),
+            [Sum(0), Sum(0)]
+        );
     }
 }

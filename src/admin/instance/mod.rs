@@ -23,7 +23,7 @@ use crate::closing::Closer;
 use crate::cluster::Cluster;
 use crate::listener::ConnectionLimit;
 use crate::log::journal::Event;
-use crate::log::{self, recorder};
+use crate::log::{self, LogLevelError, recorder};
 use crate::metrics::Metrics;
 use crate::pool::EndpointReport;
 use crate::release::{COMMIT, VERSION};
@@ -362,7 +362,7 @@ impl AdminBackend for InstanceBackend {
         recorder::after(after, limit)
     }
 
-    fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), String> {
+    fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), LogLevelError> {
         log::set_level(level, module)
     }
 

@@ -6,7 +6,7 @@ use crate::api::views::{
     SpreadView,
 };
 use crate::closing::Closer;
-use crate::pool::{EndpointReport, Zones, comparable};
+use crate::pool::{self, EndpointReport, comparable};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
 use std::time::Duration;
@@ -75,8 +75,7 @@ pub(crate) fn pool_view(
             .into_iter()
             .map(|report| {
                 let is_drained = drained.contains(&report.view.id());
-                let limits = (settings.max_connections, settings.zones.as_ref(), is_drained);
-                let mut endpoint = endpoint_view(report, limits, name, view.as_deref());
+                let mut endpoint = endpoint_view(report, &settings, is_drained, view.as_deref());
                 let current = dual_stack.current(endpoint.address);
                 if endpoint.why.is_empty() && current != endpoint.address.addr() {
                     endpoint.why = format!("reached at {current}");
@@ -89,12 +88,14 @@ pub(crate) fn pool_view(
 
 fn endpoint_view(
     report: EndpointReport,
-    (pool_limit, zones, drain): (Option<u32>, Option<&Zones>, bool),
-    pool: &str,
+    settings: &pool::Settings,
+    drain: bool,
     tier: Option<&ClusterView>,
 ) -> EndpointView {
+    let (pool_limit, zones) = (settings.max_connections, settings.zones.as_ref());
     let address = report.view.id().addr().ip();
-    let seen_by = tier.map(|view| seen_by(view, pool, report.view.id())).unwrap_or_default();
+    let seen_by =
+        tier.map(|view| seen_by(view, &settings.name, report.view.id())).unwrap_or_default();
     let now = Instant::now().into_std();
     let EndpointReport { view, is_elsewhere, traffic, cluster, is_backup, .. } = report;
     let mut why = if is_elsewhere {
@@ -103,7 +104,7 @@ fn endpoint_view(
         view.explain(now)
     };
     if let (true, Some(tier)) = (why.is_empty(), tier) {
-        why = tier.describe_problems(pool, view.id());
+        why = tier.describe_problems(&settings.name, view.id());
     }
     let max_connections = view.target.max_connections.or(pool_limit);
     if let (true, Some(max)) = (why.is_empty(), max_connections)

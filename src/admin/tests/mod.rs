@@ -22,6 +22,7 @@ use crate::api::views::*;
 use crate::cli::output::*;
 use crate::cli::{Client, ClientError};
 use crate::config::AdminSettings;
+use crate::log::LogLevelError;
 use crate::log::journal::{Event, Journal};
 use crate::metrics::{ListenerCounts, ListenerTotals, Metrics};
 use crate::secret::Secret;
@@ -329,9 +330,9 @@ impl AdminBackend for FakeBackend {
         journal.after(after, limit)
     }
 
-    fn set_log(&self, level: &str, module: Option<&str>) -> Result<(), String> {
+    fn set_log(&self, level: &str, _module: Option<&str>) -> Result<(), LogLevelError> {
         if level == "loud" {
-            return Err(format!("loud is no level, {module:?}"));
+            return Err(LogLevelError::Level(level.to_owned()));
         }
         Ok(())
     }

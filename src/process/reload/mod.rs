@@ -1,7 +1,8 @@
 //! Reloads after SIGHUP, an operator's request or a change of the file. They run one after another, and each succeeds completely or changes
 //! nothing. Everything that can fail is prepared on another thread ([`transaction`]), then all changes are applied at once.
 
-pub(crate) mod transaction;
+mod error;
+mod transaction;
 
 use super::admin_server::AdminServer;
 use super::listener_set::ListenerSet;
@@ -18,11 +19,12 @@ use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::{PoolDependencies, RunningPool};
 use crate::running::tier::Tier;
+use error::ReloadError;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::watch;
-use transaction::{PreparedReload, ReloadMistakes, mistake};
+use transaction::PreparedReload;
 
 pub(crate) struct Reloader {
     /// `None`: there is no file.
@@ -90,12 +92,12 @@ impl Reloader {
                 return with_warnings(view_of(&prepared, false));
             }
             Ok(prepared) => prepared,
-            Err(refusal) if order == ReloadOrder::Check => return refused(refusal),
-            Err(refusal) => return self.refuse(refusal),
+            Err(refusal) if order == ReloadOrder::Check => return refused(refusal.mistakes()),
+            Err(refusal) => return self.refuse(&refusal),
         };
         let view = with_warnings(view_of(&prepared, true));
         if let Err(error) = self.commit(prepared, listeners, admin) {
-            return self.refuse(error);
+            return self.refuse(&error);
         }
         // A later change of the file is found at the next check.
         self.drift.set(false);
@@ -126,10 +128,10 @@ impl Reloader {
         warnings.collect()
     }
 
-    fn refuse(&self, mistakes: ReloadMistakes) -> ReloadView {
+    fn refuse(&self, error: &ReloadError) -> ReloadView {
         let [_, count] = &*self.counts.0;
         count.fetch_add(1, Relaxed);
-        let view = refused(mistakes);
+        let view = refused(error.mistakes());
         for mistake in &view.mistakes {
             tracing::error!(%mistake, "reload refused");
         }
@@ -142,7 +144,7 @@ impl Reloader {
         prepared: PreparedReload,
         listeners: &mut ListenerSet,
         admin: &mut AdminServer,
-    ) -> Result<(), ReloadMistakes> {
+    ) -> Result<(), ReloadError> {
         let PreparedReload { active_config, listeners: opened, admin_socket, warnings, .. } =
             prepared;
         let running = Arc::clone(&self.active_config.borrow());
@@ -150,9 +152,9 @@ impl Reloader {
         let cluster = self.tier.cluster().cloned();
         let moved =
             admin_socket.map(|socket| AdminServer::start(&new.admin, &admin.backend, socket));
-        let moved = moved.transpose().map_err(|error| mistake(&error))?;
+        let moved = moved.transpose().map_err(ReloadError::AdminStart)?;
         if let (Some(cluster), Some(settings)) = (&cluster, &new.cluster) {
-            cluster.configure(settings).map_err(|error| mistake(&error))?;
+            cluster.configure(settings).map_err(ReloadError::Cluster)?;
         }
         match moved {
             Some(moved) => admin.replace(moved),

@@ -1,13 +1,13 @@
 //! The part of a reload that can fail: reads the file and all files that it names, and binds new addresses. It runs on its own thread,
 //! because a file system that hangs must not block health checks or gossip. It does not change anything that is running.
 
+use super::error::ReloadError;
 use crate::admin;
 use crate::api::views::ChangeView;
 use crate::clock::system_clock;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
-use crate::error_chain::Chain;
 use crate::process::handover::InheritedSockets;
-use crate::process::listener_set::{self, ListenerError, PreparedListeners};
+use crate::process::listener_set::{self, PreparedListeners};
 use crate::running::active_config::ActiveConfig;
 use crate::running::listeners::ActiveListener;
 use std::net::TcpListener;
@@ -34,37 +34,30 @@ const FIXED: [&str; 9] = [
     "cluster.advertise",
 ];
 
-pub(crate) struct PreparedReload {
-    pub(crate) active_config: Arc<ActiveConfig>,
-    pub(crate) listeners: PreparedListeners,
+pub(super) struct PreparedReload {
+    pub(super) active_config: Arc<ActiveConfig>,
+    pub(super) listeners: PreparedListeners,
     /// For a new address of the admin API.
-    pub(crate) admin_socket: Option<TcpListener>,
-    pub(crate) changes: Vec<ChangeView>,
-    pub(crate) warnings: Vec<ConfigError>,
-}
-
-/// Why a reload has changed nothing.
-pub(crate) type ReloadMistakes = Vec<String>;
-
-pub(crate) fn mistake(error: &(dyn std::error::Error + 'static)) -> ReloadMistakes {
-    vec![Chain(error).to_string()]
+    pub(super) admin_socket: Option<TcpListener>,
+    pub(super) changes: Vec<ChangeView>,
+    pub(super) warnings: Vec<ConfigError>,
 }
 
 /// Reads the file and prepares its differences from `running`. `active`: the accepting listeners.
-pub(crate) async fn prepare(
+pub(super) async fn prepare(
     path: PathBuf,
     running: Arc<ActiveConfig>,
     active: Arc<Vec<ActiveListener>>,
     workers: usize,
-) -> Result<PreparedReload, ReloadMistakes> {
+) -> Result<PreparedReload, ReloadError> {
     let reading = async {
         wait_until_written(&path).await;
         tokio::task::spawn_blocking(move || read(&path, &running, &active, workers)).await
     };
     match tokio::time::timeout(TIMEOUT, reading).await {
         Ok(Ok(prepared)) => prepared,
-        Ok(Err(_panicked)) => Err(vec!["internal error; see the log".to_owned()]),
-        Err(_elapsed) => Err(vec!["the files were not read within 30 s".to_owned()]),
+        Ok(Err(_panicked)) => Err(ReloadError::Panicked),
+        Err(_elapsed) => Err(ReloadError::Timeout(TIMEOUT)),
     }
 }
 
@@ -73,27 +66,24 @@ fn read(
     running: &ActiveConfig,
     active: &[ActiveListener],
     workers: usize,
-) -> Result<PreparedReload, ReloadMistakes> {
+) -> Result<PreparedReload, ReloadError> {
     let loaded = config::load_with(path, &System);
-    let LoadedConfig { config, warnings, digest, .. } = loaded.map_err(|errors| {
-        errors.mistakes.iter().map(ToString::to_string).collect::<ReloadMistakes>()
-    })?;
+    let LoadedConfig { config, warnings, digest, .. } = loaded.map_err(ReloadError::Config)?;
     let old = &running.config;
     let mut changes = config::differences(&old.redacted_json(), &config.redacted_json());
     let fixed = changes.iter().filter(|change| FIXED.contains(&change.key.as_str()));
-    let mistakes: Vec<_> = fixed.map(|change| format!("{change}; this needs a restart")).collect();
-    if !mistakes.is_empty() {
-        return Err(mistakes);
+    let fixed: Vec<_> = fixed.cloned().collect();
+    if !fixed.is_empty() {
+        return Err(ReloadError::Restart(fixed));
     }
     changes.extend(changed_secrets(old, &config));
     let listeners =
         listener_set::prepare(active, &config, workers, &mut InheritedSockets::default());
-    let listeners =
-        listeners.map_err(|errors| errors.iter().flat_map(describe).collect::<ReloadMistakes>())?;
+    let listeners = listeners.map_err(ReloadError::Listeners)?;
     let admin_socket = if config.admin.bind == old.admin.bind {
         None
     } else {
-        let bound = admin::bind(&config.admin).map_err(|error| mistake(&error))?;
+        let bound = admin::bind(&config.admin).map_err(ReloadError::AdminBind)?;
         Some(bound)
     };
     Ok(PreparedReload {
@@ -122,15 +112,6 @@ async fn wait_until_written(path: &Path) {
 fn age(path: &Path) -> Option<Duration> {
     let modified = std::fs::metadata(path).ok()?.modified().ok()?;
     system_clock()().checked_sub(modified.duration_since(UNIX_EPOCH).ok()?)
-}
-
-fn describe(error: &ListenerError) -> ReloadMistakes {
-    match error {
-        ListenerError::Certificate { source, .. } => {
-            source.mistakes.iter().map(ToString::to_string).collect()
-        }
-        ListenerError::Bind(_) | ListenerError::List { .. } => mistake(error),
-    }
 }
 
 /// Changed secrets, which the redacted documents do not show.

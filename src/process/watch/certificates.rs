@@ -87,7 +87,7 @@ struct CheckResult {
 
 /// New contents to apply.
 enum FileUpdate {
-    Certificates(Arc<Store>, IdentityRenewal),
+    Certificates(StoreRenewal),
     /// `None`: the file cannot be used.
     List(Option<AddressSet>),
 }
@@ -114,7 +114,7 @@ impl CertificateWatch {
         &mut self,
         active: &ActiveListeners,
         pools: &PoolSet,
-    ) -> (Arc<Store>, IdentityRenewal) {
+    ) -> StoreRenewal {
         loop {
             tokio::select! {
                 Some(result) = self.checks.join_next_with_id() => {
@@ -136,7 +136,7 @@ impl CertificateWatch {
                         continue;
                     };
                     match (read, &owner) {
-                        (Some(FileUpdate::Certificates(store, renewal)), _) => return (store, renewal),
+                        (Some(FileUpdate::Certificates(renewal)), _) => return renewal,
                         (Some(FileUpdate::List(Some(addresses))), FileOwner::List(access_list, which)) => {
                             tracing::info!(whose, ranges = addresses.ranges(), "address list read");
                             access_list.replace_list(*which, addresses);
@@ -243,7 +243,7 @@ fn check_listener(
         renewal = Some(renewed);
         mistakes
     });
-    (state, renewal.map(|renewal| FileUpdate::Certificates(store, renewal)))
+    (state, renewal.map(|renewal| FileUpdate::Certificates(StoreRenewal { store, renewal })))
 }
 
 fn check_pool(whose: &str, state: FileState, outbound: &OutboundTls) -> FileState {
@@ -302,7 +302,13 @@ fn describe(mistakes: &[TlsFinding]) -> Vec<String> {
     mistakes.iter().map(TlsFinding::to_string).collect()
 }
 
-pub(crate) fn apply((store, renewal): (Arc<Store>, IdentityRenewal)) {
+/// What was read from the TLS files of a listener, and the store that it is for.
+pub(crate) struct StoreRenewal {
+    store: Arc<Store>,
+    renewal: IdentityRenewal,
+}
+
+pub(crate) fn apply(StoreRenewal { store, renewal }: StoreRenewal) {
     let prepared = renewal.prepared;
     if let Some(prepared) = prepared.filter(|prepared| store.differs(prepared)) {
         for warning in renewal.warnings {

@@ -128,7 +128,8 @@ impl Attempt<'_> {
     /// Connects from the least used source address of the pool, and from the next one if its ports are used up.
     async fn dial(
         &self,
-        (endpoint, to): (EndpointId, SocketAddr),
+        endpoint: EndpointId,
+        to: SocketAddr,
         lease: &mut Option<Lease>,
     ) -> io::Result<Socket> {
         let mut from: Vec<_> =
@@ -157,7 +158,7 @@ impl Attempt<'_> {
     ) -> Result<Stream, AttemptFailure> {
         let dual_stack = &self.context.pool.dual_stack;
         let current = dual_stack.current(endpoint);
-        let failure = match self.connect_to((endpoint, current), started, deadline, lease).await {
+        let failure = match self.connect_to(endpoint, current, started, deadline, lease).await {
             Ok(stream) => return Ok(stream),
             Err(failure) => failure,
         };
@@ -166,7 +167,7 @@ impl Attempt<'_> {
                 let now = Instant::now();
                 let by = deadline.min(now + ATTEMPT_DELAY);
                 *lease = None;
-                if let Ok(stream) = self.connect_to((endpoint, other), now, by, lease).await {
+                if let Ok(stream) = self.connect_to(endpoint, other, now, by, lease).await {
                     addresses.prefer(other);
                     return Ok(stream);
                 }
@@ -177,13 +178,14 @@ impl Attempt<'_> {
 
     async fn connect_to(
         &self,
-        endpoint: (EndpointId, SocketAddr),
+        endpoint: EndpointId,
+        to: SocketAddr,
         started: Instant,
         deadline: Instant,
         lease: &mut Option<Lease>,
     ) -> Result<Stream, AttemptFailure> {
         let timeout = self.pool.connect_timeout;
-        let dial = self.dial(endpoint, lease);
+        let dial = self.dial(endpoint, to, lease);
         let by = deadline.min(started + timeout);
         match self.connection.waker.timeout_at(by, dial).await {
             Ok(Ok(socket)) => Ok(Stream::plain(socket)),

@@ -67,13 +67,13 @@ pub(crate) async fn join(
         let admitted = context.pool.admit(peer.ip(), client_id, sleep).await;
         admitted.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
         is_queued.store(false, Relaxed);
-        serve(&mut search, (&attempt, request.as_ref()), started).await
+        serve(&mut search, &attempt, request.as_ref(), started).await
     };
     let outcome = tokio::select! {
         // The broker's answer first: a client that sent CONNECT and DISCONNECT at once and closed is served.
         biased;
         outcome = served => outcome,
-        () = client_gone(stream, leftover, connect_bytes, (guard, &ended, &is_queued)) => {
+        () = client_gone(stream, leftover, connect_bytes, guard, &ended, &is_queued) => {
             ended.store(true, Relaxed);
             search.abandon();
             Err(CloseReason::ClientGone.into())
@@ -107,7 +107,8 @@ pub(crate) async fn join(
 /// Searches for a broker. In a pool with a fallback, retries until a broker is back or the fallback takes over.
 async fn serve(
     search: &mut BrokerSearch<'_>,
-    (attempt, request): (&Attempt<'_>, Option<&BrokerRequest<'_>>),
+    attempt: &Attempt<'_>,
+    request: Option<&BrokerRequest<'_>>,
     started: Instant,
 ) -> Result<FoundBroker, JoinRefusal> {
     let sleep = |span| attempt.connection.waker.sleep_until(Instant::now() + span);
@@ -300,7 +301,9 @@ async fn client_gone(
     stream: &mut Stream,
     leftover: &mut Vec<u8>,
     connect_bytes: Option<usize>,
-    (guard, ended, is_queued): (&mut ConnectionGuard, &AtomicBool, &AtomicBool),
+    guard: &mut ConnectionGuard,
+    ended: &AtomicBool,
+    is_queued: &AtomicBool,
 ) {
     while let Some(connect_bytes) = connect_bytes
         && leftover.len() < LEFTOVER_BYTES_MAX

@@ -116,7 +116,7 @@ impl<'a> BrokerSearch<'a> {
             let waker = &self.attempt.connection.waker;
             let sleep_until = |at| waker.sleep_until(at);
             let pool = &self.context.pool;
-            let picked = match pool.pick_until(&request, deadline, sleep_until).await {
+            let (slot, endpoint) = match pool.pick_until(&request, deadline, sleep_until).await {
                 Ok(picked) => picked,
                 Err(_) if !round.allows_last_resort && !round.excluded.is_empty() => {
                     self.retries.round.allows_last_resort = true;
@@ -134,7 +134,7 @@ impl<'a> BrokerSearch<'a> {
                     continue;
                 }
             };
-            if let Some(found) = self.try_one(picked, deadline).await {
+            if let Some(found) = self.try_one(slot, endpoint, deadline).await {
                 return Ok(found);
             }
         }
@@ -151,7 +151,8 @@ impl<'a> BrokerSearch<'a> {
 
     async fn try_one(
         &mut self,
-        (slot, endpoint): (Slot, EndpointId),
+        slot: Slot,
+        endpoint: EndpointId,
         deadline: Instant,
     ) -> Option<FoundBroker> {
         self.attempts += 1;

@@ -165,11 +165,11 @@ impl Direction {
     pub(crate) fn poll(
         &mut self,
         path: RelayPath,
-        streams: (&mut Stream, &mut Stream),
+        source: &mut Stream,
+        sink: &mut Stream,
         conditions: EndConditions,
         mut env: ForwardEnv<'_>,
     ) -> Poll<DirectionEvent> {
-        let (source, sink) = streams;
         let mut moved = 0;
         loop {
             let step = match self.state {
@@ -180,7 +180,7 @@ impl Direction {
                 }
                 State::Discarding => self.poll_discard(path, source),
                 State::SourceEnded | State::Cut => self.poll_forward_end(sink, conditions),
-                State::Open => self.poll_move(path, (source, sink), &mut env),
+                State::Open => self.poll_move(path, source, sink, &mut env),
             };
             match ready!(step) {
                 Ok(length) => moved += length.max(ReadBuffers::READ_BYTES),
@@ -266,10 +266,10 @@ impl Direction {
     fn poll_move(
         &mut self,
         path: RelayPath,
-        streams: (&mut Stream, &mut Stream),
+        source: &mut Stream,
+        sink: &mut Stream,
         env: &mut ForwardEnv<'_>,
     ) -> Poll<Result<usize, DirectionEvent>> {
-        let (source, sink) = streams;
         if let Err(error) = ready!(sink.poll_flush()) {
             return Poll::Ready(Err(self.sink_failed(error)));
         }
@@ -353,8 +353,7 @@ impl Direction {
                 Err(error) => return Poll::Ready(Step::SourceFailed(error)),
             }
         }
-        let step =
-            ready!(with_scratch(|scratch| { self.copy(path, (source, sink), env, scratch) }));
+        let step = ready!(with_scratch(|scratch| { self.copy(path, source, sink, env, scratch) }));
         // A read only counts as full if the sink has taken all of it: a slow one needs no pipe.
         let full = matches!(step, Step::Bytes(length) if length >= ReadBuffers::READ_BYTES);
         if full && !std::mem::replace(&mut self.had_full_read, true) {
@@ -381,11 +380,11 @@ impl Direction {
     fn copy(
         &mut self,
         path: RelayPath,
-        streams: (&mut Stream, &mut Stream),
+        source: &mut Stream,
+        sink: &mut Stream,
         env: &mut ForwardEnv<'_>,
         scratch: &mut Scratch,
     ) -> Poll<Step> {
-        let (source, sink) = streams;
         Poll::Ready(match ready!(source.poll_read(&mut scratch.inbound)) {
             Ok(ReadOutcome::Data(mut data)) => {
                 if let Some(packets) = &mut env.packets

@@ -302,14 +302,14 @@ impl Relay {
                 goodbye: BrokerGoodbye::End,
             },
         };
-        let (direction, streams) = match path {
-            RelayPath::ToBroker => (&mut self.up, (&mut self.client, &mut self.broker)),
-            RelayPath::ToClient => (&mut self.down, (&mut self.broker, &mut self.client)),
+        let (direction, source, sink) = match path {
+            RelayPath::ToBroker => (&mut self.up, &mut self.client, &mut self.broker),
+            RelayPath::ToClient => (&mut self.down, &mut self.broker, &mut self.client),
         };
         let had_ended = direction.has_ended();
         let gate = self.leaving.as_mut().and_then(|leaving| leaving.gate(path));
         let env = ForwardEnv { guard: &self.guard, packets: self.packets.as_deref_mut(), gate };
-        let polled = direction.poll(path, streams, conditions, env);
+        let polled = direction.poll(path, source, sink, conditions, env);
         if direction.take_moved() {
             self.awaits_reply = path == RelayPath::ToBroker;
         }
