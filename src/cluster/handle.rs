@@ -13,7 +13,6 @@ use crate::clock::{WallClock, unix_nanos};
 use crate::orders::Orders;
 use crate::secret::Secret;
 use std::fmt;
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -139,16 +138,19 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Keys`]: nothing was applied.
     pub fn configure(&self, settings: &Settings) -> Result<(), ClusterError> {
-        self.set_keys(&settings.keys)?;
+        // The first three need a restart, and `keys` has the content of `keys_file`.
+        let Settings { id: _, bind: _, advertise: _, keys_file: _, keys, seeds, interval } =
+            settings;
+        self.set_keys(keys)?;
         let differs = |held: &mut Vec<Seed>| {
-            let differs = *held != settings.seeds;
-            held.clone_from(&settings.seeds);
+            let differs = *held != *seeds;
+            held.clone_from(seeds);
             differs
         };
         self.inner.seeds.send_if_modified(differs);
         self.inner.interval.send_if_modified(|held| {
-            let before = std::mem::replace(held, settings.interval);
-            before != settings.interval
+            let before = std::mem::replace(held, *interval);
+            before != *interval
         });
         Ok(())
     }

@@ -187,14 +187,36 @@ impl Pool {
 
     /// Applies the settings of a reload. Existing connections stay, even above the new limits. The name does not change.
     pub fn reconfigure(&self, settings: Settings, thresholds: Thresholds) {
+        // Without `..`: see `process::reload`.
+        let Settings {
+            admission,
+            ref fallback,
+            ref outlier,
+            // In `picker_settings` or `state_settings`, or read at each use.
+            name: _,
+            policy: _,
+            affinity: _,
+            proxy_protocol: _,
+            transport: _,
+            connect_timeout: _,
+            connack_timeout: _,
+            attempts_max: _,
+            max_connections: _,
+            pending_max: _,
+            join_rate: _,
+            on_down: _,
+            on_down_grace: _,
+            source_addresses: _,
+            level: _,
+            zones: _,
+        } = settings;
         self.picker.lock().configure(picker_settings(&settings));
         self.settings_tx.send_replace(state_settings(&settings, thresholds));
         let now = tokio::time::Instant::now().into_std();
-        let admission = settings.admission;
         self.intake.configure(admission.map(|all| all.connects()), now);
         self.handshakes.configure(admission.and_then(|all| all.handshakes()), now);
-        self.comparison.set_enabled(settings.outlier.degrade);
-        self.fallback.configure(settings.fallback.as_ref());
+        self.comparison.set_enabled(outlier.degrade);
+        self.fallback.configure(fallback.as_ref());
         self.settings.store(Arc::new(settings));
         self.wake_all_waiting();
     }

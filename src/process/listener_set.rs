@@ -453,11 +453,8 @@ impl OpenListener {
     fn change(&self, contexts: Vec<Arc<ListenerContext>>, before: &Settings, settings: &Settings) {
         self.limits.configure(settings, contexts[0].pool.source_limiter());
         self.contexts.store(Arc::new(contexts));
-        let of_socket = |settings: &Settings| {
-            let relay = &settings.relay;
-            (settings.backlog, relay.tcp_keepalive, relay.socket_buffer)
-        };
-        if of_socket(before) == of_socket(settings) {
+        // Setting the same options again does no harm, and a list of them could miss one.
+        if before == settings {
             return;
         }
         for socket in &self.sockets {

@@ -2,7 +2,7 @@
 
 use super::memory::Memory;
 use crate::config::{self, Config};
-use crate::listener::ConnectionLimit;
+use crate::listener::{ConnectionLimit, LimitSettings};
 use crate::metrics::{Collector, DescriptorEncoder, Families};
 use crate::relay::BufferBudget;
 use rustix::event::{EventfdFlags, eventfd};
@@ -30,8 +30,11 @@ impl ResourceLimits {
 
     /// Applies changed limits. Existing connections stay open.
     pub(crate) fn change(&self, config: &Config) {
+        // `ListenerSet::commit` applies `handshakes_max`, and `Memory::watch` reads `memory` at each use.
+        let LimitSettings { max_connections: _, buffers_max, handshakes_max: _, memory: _ } =
+            config.limits;
         self.connection_limit.set_max(connections_max(config));
-        self.buffers.set_max(config.limits.buffers_max);
+        self.buffers.set_max(buffers_max);
     }
 }
 

@@ -170,24 +170,24 @@ impl PoolDependencies {
             settings.load_tls.clone_from(&before.load_tls);
         }
         let settings = &settings;
+        let PoolConfig { pool, source, health, tls, load, load_tls, shown: _ } = settings;
         let mut changed = RunningPool {
             settings: Arc::new(settings.clone()),
             fingerprint: pool_fingerprint(settings),
             listeners: listeners_fingerprint(config, &settings.pool.name),
             ..running.clone()
         };
-        if before.pool != settings.pool || thresholds(before) != thresholds(settings) {
-            running.pool.reconfigure(settings.pool.clone(), thresholds(settings));
+        if before.pool != *pool || thresholds(before) != thresholds(settings) {
+            running.pool.reconfigure(pool.clone(), thresholds(settings));
         }
-        let health = &settings.health;
         if (before.health.shared, before.health.probers) != (health.shared, health.probers) {
             running.sharing.send_replace(shared_probing(config, settings));
         }
         if has_other_tls {
-            changed.publish_names(settings.tls.as_ref());
+            changed.publish_names(tls.as_ref());
         }
         if has_other_load_tls {
-            changed.publish_names(settings.load_tls.as_ref());
+            changed.publish_names(load_tls.as_ref());
         }
         let source_addresses = |settings: &PoolConfig| settings.pool.source_addresses.clone();
         if before.health != *health
@@ -196,12 +196,12 @@ impl PoolDependencies {
         {
             running.health.send_replace(probe_settings(config, settings));
         }
-        let needs_new_tls = (has_other_tls || has_other_load_tls) && settings.load.is_some();
-        if before.load != settings.load || needs_new_tls {
+        let needs_new_tls = (has_other_tls || has_other_load_tls) && load.is_some();
+        if before.load != *load || needs_new_tls {
             running.load.send_replace(load_settings(settings));
         }
-        let is_looked_up = settings.source.is_looked_up();
-        if before.source != settings.source || dns_changed && is_looked_up {
+        let is_looked_up = source.is_looked_up();
+        if before.source != *source || dns_changed && is_looked_up {
             running.discovery_tasks.end.cancel();
             changed.discovery_tasks = running.tasks.group();
             running.discovery.send_modify(Status::reset);

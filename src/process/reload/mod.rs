@@ -1,15 +1,19 @@
 //! Reloads after SIGHUP, an operator's request or a change of the file. They run one after another, and each succeeds completely or changes
 //! nothing. Everything that can fail is prepared on another thread ([`transaction`]), then all changes are applied at once.
+//!
+//! A setting takes effect in one of three ways: its owner gets all of its settings anew, it is read from the active configuration at each
+//! use, or code applies it. Such code destructures its settings without `..`, so a new key does not compile until it is applied there or
+//! named as one of the other kinds. A key that needs a restart is also listed in `transaction::FIXED`.
 
 mod error;
 mod transaction;
 
 use super::admin_server::AdminServer;
-use super::listener_set::ListenerSet;
+use super::listener_set::{ListenerSet, PreparedListeners};
 use super::watch::certificates::CertificateWatch;
 use crate::api::orders::ReloadOrder;
 use crate::api::views::ReloadView;
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, InstanceSettings, LogSettings};
 use crate::log;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
@@ -149,32 +153,58 @@ impl Reloader {
             prepared;
         let running = Arc::clone(&self.active_config.borrow());
         let (old, new) = (&running.config, &active_config.config);
+        let Config {
+            admin: admin_settings,
+            cluster: cluster_settings,
+            dns,
+            // `access` is in the listeners' settings.
+            log: LogSettings { level, format, access: _ },
+            // `ResourceLimits::change`, `Self::change_pools`
+            limits: _,
+            pools: _,
+            // `ListenerSet::commit`, as at the start
+            listeners: _,
+            tls: _,
+            bans: _,
+            goodbye: _,
+            // Read at each use.
+            drain: _,
+            shown: _,
+            instance:
+                InstanceSettings {
+                    watch_files: _,
+                    handover_drain: _,
+                    // In the pools' settings.
+                    zone: _,
+                    // `FIXED`
+                    name: _,
+                    workers: _,
+                    state_dir: _,
+                    sandbox: _,
+                    handover: _,
+                },
+        } = new;
         let cluster = self.tier.cluster().cloned();
         let moved =
-            admin_socket.map(|socket| AdminServer::start(&new.admin, &admin.backend, socket));
+            admin_socket.map(|socket| AdminServer::start(admin_settings, &admin.backend, socket));
         let moved = moved.transpose().map_err(ReloadError::AdminStart)?;
-        if let (Some(cluster), Some(settings)) = (&cluster, &new.cluster) {
+        if let (Some(cluster), Some(settings)) = (&cluster, cluster_settings) {
             cluster.configure(settings).map_err(ReloadError::Cluster)?;
         }
         match moved {
             Some(moved) => admin.replace(moved),
-            None => admin.handle.configure(new.admin.clone()),
+            None => admin.handle.configure(admin_settings.clone()),
         }
-        let dns_changed = old.dns != new.dns;
+        let dns_changed = old.dns != *dns;
         if dns_changed {
-            let resolver = crate::discovery::Resolver::new(&new.dns);
+            let resolver = crate::discovery::Resolver::new(dns);
             self.pool_deps.resolver.store(Arc::new(resolver));
         }
         self.limits.change(new);
         self.change_pools(new, dns_changed);
         // Operators may have set another level in the meantime.
-        log::change(&new.log.level, new.log.format);
-        listeners.commit(opened, new, &self.pools);
-        listeners.store_in_systemd();
-        self.certificates.reset();
-        let accepting = listeners.active.load_full();
-        let accepting = accepting.iter().map(|active| active.addr);
-        self.pool_deps.own.set(accepting.chain([new.admin.bind]));
+        log::change(level, *format);
+        self.change_listeners(listeners, opened, new);
         self.active_config.send_replace(active_config);
         if let Some(cluster) = cluster {
             // Changes of the pools are sent with the next push.
@@ -183,6 +213,20 @@ impl Reloader {
         }
         log_warnings(&warnings);
         Ok(())
+    }
+
+    fn change_listeners(
+        &mut self,
+        listeners: &mut ListenerSet,
+        opened: PreparedListeners,
+        new: &Config,
+    ) {
+        listeners.commit(opened, new, &self.pools);
+        listeners.store_in_systemd();
+        self.certificates.reset();
+        let accepting = listeners.active.load_full();
+        let accepting = accepting.iter().map(|active| active.addr);
+        self.pool_deps.own.set(accepting.chain([new.admin.bind]));
     }
 
     fn change_pools(&self, new: &Config, dns_changed: bool) {

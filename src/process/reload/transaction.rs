@@ -151,3 +151,17 @@ fn changed_secrets(old: &Config, new: &Config) -> Vec<ChangeView> {
     let changed = |key| ChangeView { key, from: None, to: None };
     keys.into_iter().map(changed).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A misspelt or renamed key would match no change, and a reload would accept it without effect.
+    #[test]
+    fn every_key_that_needs_a_restart_is_declared() {
+        let declared = config::declarations();
+        for key in FIXED {
+            assert!(declared.iter().any(|declaration| declaration.path == key), "{key}");
+        }
+    }
+}
