@@ -1,6 +1,6 @@
 //! Rules for the structure of the code that neither the compiler nor clippy checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +34,28 @@ const LAYERS: [&[&str]; 12] = [
 /// Allowed imports within a line: a listener passes accepted sockets on, and the command `run` builds the application.
 const SIDEWAYS: [(&str, &str); 2] = [("listener", "relay"), ("cli", "app")];
 
+/// Parts of a folder that import each other, because together they implement one type or one parser. No other cycle is allowed, and these
+/// may only shrink.
+const CYCLES: [(&str, &[&str]); 11] = [
+    ("cli::output", &["cell", "clients"]),
+    ("cli::top", &["history", "sections"]),
+    ("closing", &["closer", "level", "removed_pool", "selection"]),
+    ("config", &["context", "key", "parse", "resolve", "table", "value"]),
+    ("config::resolve", &["listener", "passthrough", "rules"]),
+    ("config::resolve", &["pool", "zones"]),
+    (
+        "pool",
+        &["actor", "claims", "fallback", "handle", "late_answers", "settings", "slot", "turns"],
+    ),
+    ("relay", &["context", "forward", "guard", "migration", "registry"]),
+    ("relay::connect", &["attempt", "comeback", "search"]),
+    ("relay::forward", &["direction", "gate"]),
+    ("wills", &["expiry", "handle", "held", "members", "sealed"]),
+];
+
+/// `app` only builds. Whatever makes it longer has a place in a layer below.
+const APP_LINES_MAX: usize = 900;
+
 /// A longer file contains more than one idea.
 const LINES_MAX: usize = 600;
 
@@ -53,11 +75,15 @@ fn layer(module: &str) -> Option<usize> {
     LAYERS.iter().position(|line| line.contains(&module))
 }
 
+/// The lines of a file without comments and unit tests.
+fn production(text: &str) -> impl Iterator<Item = &str> {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    code.lines().map(str::trim).filter(|line| !line.starts_with("//"))
+}
+
 /// Other modules of the package that production code imports.
 fn imports(text: &str) -> impl Iterator<Item = &str> {
-    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-    lines.flat_map(|line| {
+    production(text).flat_map(|line| {
         line.split("crate::")
             .skip(1)
             .filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next())
@@ -86,6 +112,128 @@ fn modules_import_what_is_below_them() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// The segments of a path from the root of the package.
+type ItemPath = Vec<String>;
+
+/// Appends the paths of a use tree such as `a::{b, c::{self, d}}`.
+fn expand(prefix: &str, tree: &str, paths: &mut Vec<String>) {
+    let Some((head, group)) = tree.split_once('{') else {
+        paths.extend(tree.split_whitespace().next().map(|path| format!("{prefix}{path}")));
+        return;
+    };
+    let mut depth = 0;
+    let is_separator = |c: char| {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        c == ',' && depth == 0
+    };
+    for branch in group.trim_end().strip_suffix('}').unwrap().split(is_separator) {
+        expand(&format!("{prefix}{}", head.trim()), branch, paths);
+    }
+}
+
+/// What a module imports by `use`. Other crates appear as children of the module.
+fn used_items(module: &[String], text: &str) -> Vec<ItemPath> {
+    let (mut lines, mut paths) = (production(text), Vec::new());
+    while let Some(line) = lines.next() {
+        let Some((visibility, tree)) = line.split_once("use ") else { continue };
+        if ["", "pub ", "pub(crate) ", "pub(super) "].contains(&visibility) {
+            let mut tree = tree.to_owned();
+            while !tree.ends_with(';') {
+                tree.push_str(lines.next().unwrap());
+            }
+            expand("", tree.trim_end_matches(';'), &mut paths);
+        }
+    }
+    let resolve = |path: &String| {
+        let mut item = module.to_vec();
+        for segment in path.split("::") {
+            match segment {
+                "crate" => item.clear(),
+                "super" => item.truncate(item.len() - 1),
+                "self" => {}
+                name => item.push(name.to_owned()),
+            }
+        }
+        item
+    };
+    paths.iter().map(resolve).collect()
+}
+
+/// For each part (file or subfolder) of each folder, the other parts of that folder that it imports.
+fn imports_between_parts() -> BTreeMap<ItemPath, BTreeSet<ItemPath>> {
+    let mut files = Vec::new();
+    sources(Path::new("src"), &mut files);
+    let mut modules = BTreeMap::new();
+    for (path, text) in files.iter().filter(|(path, _)| !path.to_str().unwrap().contains("test")) {
+        let name = path.to_str().unwrap().trim_end_matches(".rs").trim_end_matches("/mod");
+        let module: ItemPath = name.split('/').skip(1).map(str::to_owned).collect();
+        let items = used_items(&module, text);
+        modules.insert(module, items);
+    }
+    let mut parts = BTreeMap::<_, BTreeSet<_>>::new();
+    for (module, items) in &modules {
+        for item in items {
+            // A name that is imported through a `mod.rs` counts for the part that defines it.
+            let (name, parent) = item.split_last().unwrap();
+            let mut of_parent = modules.get(parent).into_iter().flatten();
+            let defined =
+                of_parent.find(|other| other.starts_with(parent) && other.last() == Some(name));
+            let item = defined.filter(|_| !modules.contains_key(item)).unwrap_or(item);
+            let shared = module.iter().zip(item).take_while(|(one, other)| one == other).count();
+            if let (Some(from), Some(to)) = (module.get(..=shared), item.get(..=shared))
+                && modules.contains_key(to)
+            {
+                parts.entry(from.to_vec()).or_default().insert(to.to_vec());
+            }
+        }
+    }
+    parts
+}
+
+#[test]
+fn the_parts_of_a_folder_import_in_one_direction() {
+    let parts = imports_between_parts();
+    assert!(parts.len() > 150, "{}", parts.len());
+    let reached_from = |start: &ItemPath| {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![start.clone()]);
+        while let Some(part) = next.pop() {
+            let imported = parts.get(&part).into_iter().flatten();
+            next.extend(imported.filter(|other| reached.insert(*other)).cloned());
+        }
+        reached
+    };
+    let mut wrong = Vec::new();
+    for (part, imported) in &parts {
+        let (name, folder) = part.split_last().unwrap();
+        for other in imported.iter().filter(|other| reached_from(other).contains(part)) {
+            let (folder, other) = (folder.join("::"), other.last().unwrap());
+            let is_known = CYCLES.iter().any(|(known, cycle)| {
+                *known == folder
+                    && cycle.contains(&name.as_str())
+                    && cycle.contains(&other.as_str())
+            });
+            if !is_known {
+                wrong.push(format!("in {folder}, {name} imports {other}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "these imports form cycles: {wrong:#?}");
+}
+
+#[test]
+fn app_only_builds() {
+    let mut files = Vec::new();
+    sources(Path::new("src"), &mut files);
+    let app = files.iter().filter(|(path, _)| path.starts_with("src/app"));
+    let lines: usize = app.map(|(_, text)| text.lines().count()).sum();
+    assert!((1..=APP_LINES_MAX).contains(&lines), "{lines}");
+    // Each part is given what it needs, and does not find it through the backend of the API.
+    files.retain(|(path, _)| !path.starts_with("src/admin/instance"));
+    files.retain(|(_, text)| text.contains("InstanceBackend"));
+    let paths: Vec<_> = files.iter().map(|(path, _)| path.to_str().unwrap()).collect();
+    assert_eq!(paths, ["src/app/control.rs"]);
 }
 
 #[test]
