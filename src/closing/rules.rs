@@ -3,7 +3,7 @@
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::Selection;
 use crate::listener::Settings;
-use crate::relay::ConnectionView;
+use crate::relay::{ConnectionView, LEGACY_RULE};
 use crate::running::listeners::ActiveListener;
 use crate::running::pool_set::Pools;
 use std::collections::HashMap;
@@ -62,7 +62,10 @@ fn pools_of<'a>(
     let facts = connection.facts();
     let by_rule = settings.rules.iter().find(|rule: &&Rule| rule.matches(&facts));
     let by_name = || names.find(facts.sni?)?.as_deref();
-    let first = by_rule.map(|rule| rule.pool.as_str()).or_else(by_name).unwrap_or(&settings.pool);
+    let is_legacy = connection.origin().rule.as_deref() == Some(LEGACY_RULE);
+    let chosen = settings.legacy_pool().filter(|_| is_legacy);
+    let chosen = chosen.or_else(|| Some(&by_rule?.pool)).or_else(by_name);
+    let first = chosen.unwrap_or(&settings.pool);
     let next = move |name: &&'a str| {
         let running = pools.get(name)?;
         let fallback = running.settings.pool.fallback.as_ref()?;

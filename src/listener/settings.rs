@@ -43,7 +43,19 @@ impl Settings {
     pub fn pools(&self) -> impl Iterator<Item = &str> {
         let routes = self.routes.iter().flatten().map(|(_, pool)| pool);
         let rules = self.rules.iter().map(|rule| &rule.pool);
-        std::iter::once(&self.pool).chain(routes).chain(rules).map(String::as_str)
+        let pools = std::iter::once(&self.pool).chain(routes).chain(rules).map(String::as_str);
+        pools.chain(self.legacy_pool())
+    }
+
+    /// `tls.legacy_pool`
+    pub fn legacy_pool(&self) -> Option<&str> {
+        self.tls.as_ref()?.legacy_pool.as_deref()
+    }
+
+    /// Whether it has a rule with this label in metrics, for this pool.
+    pub fn has_rule(&self, label: &str, pool: &str) -> bool {
+        self.rules.iter().any(|rule| rule.pool == pool && rule.label() == label)
+            || label == relay::LEGACY_RULE && self.legacy_pool() == Some(pool)
     }
 }
 

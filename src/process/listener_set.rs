@@ -323,10 +323,8 @@ impl ListenerSet {
         let names: Vec<_> = active.iter().map(|active| active.settings.name.as_str()).collect();
         self.metrics.listeners.retain(&names);
         self.metrics.rules.retain(|[listener, rule, pool]| {
-            let settings = active.iter().map(|active| &active.settings);
-            let rules = settings.filter(|settings| settings.name == *listener);
-            let mut rules = rules.flat_map(|settings| &settings.rules);
-            rules.any(|known| known.pool == *pool && known.label() == *rule)
+            let mut settings = active.iter().map(|active| &active.settings);
+            settings.any(|settings| settings.name == *listener && settings.has_rule(rule, pool))
         });
         self.active.store(Arc::new(active));
     }

@@ -16,6 +16,9 @@ use tidegate_tier::rules::{ClientFacts, Rule};
 use tidegate_wire::server_names::ServerNames;
 use tokio::sync::Semaphore;
 
+/// What logs, metrics and `tidegate why` show as the rule for clients of `tls.legacy_pool`.
+pub const LEGACY_RULE: &str = "tls.legacy_pool";
+
 /// The contexts of other pools by TLS server name; `None` only while they are built.
 pub type SniRoutes = ServerNames<Option<Arc<ListenerContext>>>;
 
@@ -52,6 +55,8 @@ pub struct ListenerContext {
     pub tls: Option<Arc<tls::Store>>,
     /// Pass TLS through: the client's server name selects one of these contexts. Without a match this one is used.
     pub routes: Option<SniRoutes>,
+    /// `tls.legacy_pool`: passes clients through that [`Self::tls`] cannot serve.
+    pub legacy: Option<Arc<Self>>,
     /// The listener's rules, with the contexts of their pools. Empty in those contexts.
     pub rules: Vec<(Rule, Arc<Self>)>,
     /// The same listener with the pool that clients go to while this one accepts none.
@@ -88,6 +93,10 @@ impl ListenerContext {
     /// The context for a client that another process has joined to a broker.
     pub(super) fn for_adopted(self: &Arc<Self>, state: &ConnectionState) -> Arc<Self> {
         let client = &state.details.facts(state.client);
+        // Connections whose TLS is terminated here never move, so this one is passed through.
+        if let Some(legacy) = self.legacy.as_ref().filter(|_| !client.is_mqtt) {
+            return legacy.for_adopted(state);
+        }
         let by_name = self.routes.as_ref().and_then(|routes| routes.find(client.sni?)?.as_ref());
         let by_rule = self.by_rules(client);
         let near = [by_rule, by_name, Some(self)];

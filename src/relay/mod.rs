@@ -35,7 +35,7 @@ pub use abuse_tracker::AbuseTracker;
 pub use admission::{Admission, CountedSource, NameLimitExceeded};
 pub use connection::{ConnectionOrigin, FailedAttempt};
 pub use connection_view::{ChosenConnection, CloseRecord, ConnectionView};
-pub use context::{ListenerContext, SniRoutes, ZoneContexts};
+pub use context::{LEGACY_RULE, ListenerContext, SniRoutes, ZoneContexts};
 pub use event_loop::EventLoop;
 pub use forward::buffered::BufferBudget;
 pub use forward::position::POSITION_LAYOUT;

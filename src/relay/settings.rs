@@ -42,6 +42,14 @@ pub struct MqttRules {
     pub limits: Option<Arc<PacketLimits>>,
 }
 
+impl MqttRules {
+    /// Whether any client is denied, changed or limited.
+    pub fn has_any(&self) -> bool {
+        let none = DenyRules { clamps: self.deny.clamps, ..DenyRules::default() };
+        self.deny != none || !self.rewrite.is_empty() || self.limits.is_some()
+    }
+}
+
 /// Keys of `[[listeners]]` that apply to its connections.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {

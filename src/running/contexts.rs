@@ -1,12 +1,15 @@
 //! Builds what the connections of a listener share, for each worker: one context for the listener's own pool, and one for each pool that a
-//! rule, a server name or a fallback leads to.
+//! rule, a server name, `tls.legacy_pool` or a fallback leads to.
 
 use super::pool_set::Pools;
 use crate::config::Config;
 use crate::listener::{ListenerProtocol, Settings, WorkerSlot};
 use crate::metrics::Metrics;
 use crate::pool::Pool;
-use crate::relay::{AbuseTracker, ConnectionOrigin, ListenerContext, SniRoutes, ZoneContexts};
+use crate::relay::{
+    AbuseTracker, ConnectionOrigin, LEGACY_RULE, ListenerContext, MqttRules, SniRoutes,
+    ZoneContexts,
+};
 use crate::tls::Store;
 use crate::wills::Wills;
 use std::sync::Arc;
@@ -36,8 +39,17 @@ struct Builder<'a> {
 /// What led a client to a pool.
 #[derive(Clone, Copy, Default)]
 struct PoolRoute<'a> {
-    rule: Option<&'a Rule>,
+    rule: Option<&'a RouteRule>,
     instead_of: Option<&'a str>,
+}
+
+/// A rule as operators see it.
+struct RouteRule {
+    /// For logs and `tidegate why`.
+    text: String,
+    /// For metrics.
+    label: String,
+    pool: String,
 }
 
 impl ContextDependencies<'_> {
@@ -67,12 +79,28 @@ impl Builder<'_> {
             routes
         });
         let by_rule = |rule: &Rule| {
-            let route = PoolRoute { rule: Some(rule), ..PoolRoute::default() };
-            (rule.clone(), Arc::new(self.context(&rule.pool, route)))
+            let shown =
+                RouteRule { text: rule.to_string(), label: rule.label(), pool: rule.pool.clone() };
+            (rule.clone(), self.of_rule(&shown))
         };
         let rules = rules.iter().map(by_rule).collect();
         let own = self.context(&self.settings.pool, PoolRoute::default());
-        Arc::new(ListenerContext { routes, rules, ..own })
+        let legacy = self.settings.legacy_pool().map(|pool| self.legacy(pool));
+        Arc::new(ListenerContext { routes, legacy, rules, ..own })
+    }
+
+    fn of_rule(&self, rule: &RouteRule) -> Arc<ListenerContext> {
+        Arc::new(self.context(&rule.pool, PoolRoute { rule: Some(rule), ..PoolRoute::default() }))
+    }
+
+    /// The same listener as if it passed TLS through.
+    fn legacy(&self, pool: &str) -> Arc<ListenerContext> {
+        let mut settings = self.settings.clone();
+        (settings.protocol, settings.routes) = (ListenerProtocol::Tcp, Some(Vec::new()));
+        (settings.relay.mqtt, settings.relay.ws) = (MqttRules::default(), None);
+        let rule =
+            RouteRule { text: LEGACY_RULE.into(), label: LEGACY_RULE.into(), pool: pool.into() };
+        Builder { settings: &settings, store: None, ..*self }.of_rule(&rule)
     }
 
     /// The context of one pool, with its fallbacks: the configuration was checked to have no loop of them.
@@ -90,7 +118,7 @@ impl Builder<'_> {
         let pool = self.shared.pool(name);
         let of_pool = pools.get(name).map(|running| &running.settings);
         let outbound = of_pool.and_then(|settings| settings.tls.clone());
-        let rule = route.rule.map(Rule::to_string);
+        let rule = route.rule.map(|rule| rule.text.clone());
         let fallback = of_pool.and_then(|settings| settings.pool.fallback.as_ref());
         let fallback = fallback.map(|fallback| {
             let route = PoolRoute { instead_of: Some(route.instead_of.unwrap_or(name)), ..route };
@@ -98,7 +126,7 @@ impl Builder<'_> {
         });
         // Also for clients that go on to a fallback.
         let by_rule = route.rule.map(|rule| {
-            let labels = [settings.name.clone(), rule.label(), rule.pool.clone()];
+            let labels = [settings.name.clone(), rule.label.clone(), rule.pool.clone()];
             metrics.rules.for_worker(labels, worker)
         });
         let origin = Arc::new(ConnectionOrigin {
@@ -117,6 +145,7 @@ impl Builder<'_> {
             pool: Arc::clone(pool),
             tls: self.store.cloned(),
             routes: None,
+            legacy: None,
             rules: Vec::new(),
             fallback: None,
             wills: Arc::clone(wills),

@@ -24,6 +24,9 @@ const EXPLANATIONS: [(&str, &str); 4] = [
     ),
 ];
 
+/// The remedy for a client whose version or cipher suites are not supported.
+pub const LEGACY_ADVICE: &str = "tls.legacy_pool passes such clients through to the brokers";
+
 const NAMES_MAX: usize = 4;
 
 /// `None`: the error is clear enough. `hello` is the client's first message.
@@ -47,13 +50,15 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
                 "the client asks for {names} by ALPN, which is not in tls.alpn; add it there, or write [] to serve all"
             ))
         }
-        // Without a suite that needs a group, most clients send no groups, and rustls reports that first.
-        Error::PeerIncompatible(
-            PeerIncompatible::NoKxGroupsInCommon | PeerIncompatible::NoCipherSuitesInCommon,
-        ) if hello.is_some_and(|hello| !hello.has_supported_suite) => {
-            let explanation = "the client offers no cipher suite that is supported: TLS 1.3, or TLS 1.2 with ECDHE and an AEAD cipher";
-            Some(explanation.to_owned())
+        // Without a suite that needs them, most clients send no groups or signature algorithms, and rustls reports that first.
+        Error::PeerIncompatible(_) if hello.is_some_and(|hello| hello.supported_suites == 0) => {
+            Some(format!(
+                "the client offers no cipher suite that is supported: TLS 1.3, or TLS 1.2 with ECDHE and an AEAD cipher; {LEGACY_ADVICE}"
+            ))
         }
+        Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => Some(format!(
+            "the client offers no cipher suite that tls.ciphers and the certificate's key allow; {LEGACY_ADVICE}"
+        )),
         _ => None,
     }
 }
@@ -93,7 +98,7 @@ mod tests {
         assert!(alpn.contains(r#"for "x-amzn-mqtt-ca", "a\n" by ALPN"#), "{alpn}");
         let missed = || Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon);
         assert!(explain(missed()).unwrap().contains("no cipher suite"));
-        let good = ClientHello { has_supported_suite: true, ..hello };
+        let good = ClientHello { supported_suites: 1, ..hello };
         assert_eq!(describe(&TlsError::Tls(missed()), Some(&good)), None);
     }
 }

@@ -11,10 +11,12 @@ use super::tickets::SessionTickets;
 use rustls::ServerConfig;
 use std::path::Path;
 use std::sync::Arc;
+use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::server_configs::ServerConfigs;
 
 #[derive(Debug)]
 pub(super) struct TlsIdentity {
+    policy: TlsPolicy,
     pub(super) certificates: Arc<Certificates>,
     pub(super) clients: ClientVerification,
     /// The first is the listener's. The others are for server names with client CAs of their own.
@@ -66,7 +68,7 @@ impl TlsIdentity {
                 tickets,
             }
         });
-        Some(Self { profiles: profiles.collect(), clients, certificates })
+        Some(Self { profiles: profiles.collect(), clients, certificates, policy })
     }
 
     fn profile_of(&self, ca: Option<&Path>) -> Option<&ClientProfile> {
@@ -82,6 +84,12 @@ impl TlsIdentity {
         let pair = &self.certificates.for_name(server_name)[0];
         let profile = self.profile_of(pair.settings.client_ca.as_deref());
         &profile.unwrap_or(first).configs
+    }
+
+    /// Whether the client offers a version and a cipher suite for one of the certificates that it may get.
+    pub(super) fn can_serve(&self, hello: &ClientHello) -> bool {
+        let pairs = self.certificates.for_name(hello.name());
+        pairs.iter().any(|pair| self.policy.has_suite_for(hello, pair.certified.key.algorithm()))
     }
 
     fn default_profile(&self) -> &ClientProfile {

@@ -34,7 +34,7 @@ mod tickets;
 mod upstream;
 
 pub use certificates::CertificateError;
-pub use describe::describe;
+pub use describe::{LEGACY_ADVICE, describe};
 pub use files::TlsFiles;
 pub use files::cert_dir::keys_in_folder;
 pub use files::report::{TlsFinding, TlsReport};

@@ -4,8 +4,9 @@ use super::p521::SECP521R1;
 use super::settings::{CipherOrder, MinVersion, ServerSettings};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, NamedGroup, SupportedProtocolVersion};
+use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SupportedProtocolVersion};
 use std::sync::Arc;
+use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::info::openssl_name;
 use tidegate_wire::tls::rewritten_sni;
 
@@ -36,6 +37,16 @@ impl TlsPolicy {
             own_order: settings.cipher_order == CipherOrder::Server,
             alpn: settings.alpn.iter().map(|name| name.clone().into_bytes()).collect(),
         }
+    }
+
+    /// Whether the client offers one of the cipher suites for a key of this kind, and its version.
+    pub(super) fn has_suite_for(&self, hello: &ClientHello, key: SignatureAlgorithm) -> bool {
+        self.provider.cipher_suites.iter().any(|suite| {
+            hello.offers(suite.suite().into())
+                && suite.usable_for_signature_algorithm(key)
+                && self.versions.contains(&suite.version())
+                && u16::from(suite.version().version) <= hello.version_max
+        })
     }
 
     /// The same for a `ClientHello` with a rewritten server name.
@@ -127,6 +138,14 @@ mod tests {
         let suites = policy.provider.cipher_suites.iter();
         assert!(suites.map(rustls::SupportedCipherSuite::suite).eq(chosen));
         assert_eq!(policy.provider.kx_groups.len(), 1);
+    }
+
+    #[test]
+    fn the_decoder_of_the_client_hello_knows_every_suite() {
+        let hello = ClientHello { supported_suites: u16::MAX, ..ClientHello::default() };
+        for (name, _, suite) in ciphers() {
+            assert!(hello.offers(suite.into()), "{name}");
+        }
     }
 
     #[test]

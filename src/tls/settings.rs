@@ -26,6 +26,8 @@ pub struct ServerSettings {
     pub alpn: Vec<String>,
     /// `record_size_max`: most plaintext in one record to a client, 512 B to 16 KiB; default 16 KiB.
     pub record_bytes_max: Option<usize>,
+    /// `legacy_pool`: the pool to which clients are passed through that offer no version or cipher suite of this listener.
+    pub legacy_pool: Option<String>,
     /// `tls.tickets`
     pub tickets: TicketKeys,
 }

@@ -195,9 +195,12 @@ impl Store {
         wire: Vec<u8>,
         hello: Option<&ClientHello>,
     ) -> Result<(TlsState, Option<Box<str>>), TlsError> {
-        let name = hello.and_then(|hello| hello.server_name.as_deref());
-        let name = name.and_then(|name| std::str::from_utf8(name).ok());
-        self.current.load().configs(name).begin(wire, hello)
+        self.current.load().configs(hello.and_then(ClientHello::name)).begin(wire, hello)
+    }
+
+    /// Whether the client offers a version and a cipher suite of this listener.
+    pub fn can_serve(&self, hello: &ClientHello) -> bool {
+        self.current.load().can_serve(hello)
     }
 
     /// The configuration for the next client that sends no server name.

@@ -290,6 +290,7 @@ pub(super) fn settings() -> ServerSettings {
         ciphers: Vec::new(),
         groups: Vec::new(),
         alpn: vec!["mqtt".into()],
+        legacy_pool: None,
         record_bytes_max: None,
         tickets: TicketKeys::Local,
     }

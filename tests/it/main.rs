@@ -25,6 +25,7 @@ mod goodbye;
 mod hold;
 mod import;
 mod keep_alive;
+mod legacy_pool;
 mod limits;
 mod live;
 mod manual_broker;

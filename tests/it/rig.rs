@@ -182,6 +182,12 @@ endpoints = [{endpoints}]
         get(self.instance().admin(), path).await
     }
 
+    pub(crate) async fn post(&self, path: &str) -> Value {
+        let (status, body) = http_request(self.admin(), "POST", path).await;
+        assert_eq!(status, 200, "{body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
     /// Connections per endpoint in `/api/v1/pools`, sorted by address.
     pub(crate) async fn connections(&self) -> Vec<u64> {
         let (_, body) = self.get("/api/v1/pools").await;

@@ -60,13 +60,23 @@ pub struct ClientHello {
     pub fragment_bytes_max: Option<u16>,
     /// The newest version that the client offers: 0x0303 is TLS 1.2, 0x0304 TLS 1.3.
     pub version_max: u16,
-    /// Whether one of the cipher suites has forward secrecy and an AEAD cipher. tidegate supports no others.
-    pub has_supported_suite: bool,
+    /// One bit for each of the cipher suites that tidegate supports; see [`Self::offers`].
+    pub supported_suites: u16,
     /// The ALPN protocols that the client offers (RFC 7301 §3.1), each after its length. Cut after 128 bytes.
     pub alpn: Vec<u8>,
 }
 
 impl ClientHello {
+    /// The server name, if it is text.
+    pub fn name(&self) -> Option<&str> {
+        std::str::from_utf8(self.server_name.as_deref()?).ok()
+    }
+
+    /// Whether the client offers this cipher suite. Always `false` for one that tidegate does not support.
+    pub fn offers(&self, suite: u16) -> bool {
+        self.supported_suites & suite_bit(&suite.to_be_bytes()) != 0
+    }
+
     /// The first ALPN protocols that the client offers.
     pub fn protocols(&self) -> impl Iterator<Item = &[u8]> {
         let mut names = Reader::new(&self.alpn);
@@ -214,7 +224,8 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
     reader.take(RANDOM_BYTES)?;
     let session_id = usize::from(reader.u8()?);
     reader.take(session_id)?;
-    hello.has_supported_suite = reader.prefixed()?.chunks_exact(2).any(is_supported_suite);
+    let suites = reader.prefixed()?.chunks_exact(2);
+    hello.supported_suites = suites.fold(0, |bits, suite| bits | suite_bit(suite));
     let compression = usize::from(reader.u8()?);
     reader.take(compression)?;
     if reader.is_empty() {
@@ -250,9 +261,20 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
     Some(hello)
 }
 
-/// The suites of TLS 1.3, and those of TLS 1.2 with ECDHE and AES-GCM or `ChaCha20`.
-const fn is_supported_suite(suite: &[u8]) -> bool {
-    matches!(suite, [0x13, 1..=3] | [0xc0, 0x2b | 0x2c | 0x2f | 0x30] | [0xcc, 0xa8 | 0xa9])
+/// A bit for each suite of TLS 1.3, and of TLS 1.2 with ECDHE and AES-GCM or `ChaCha20`. 0 for all others.
+const fn suite_bit(suite: &[u8]) -> u16 {
+    match suite {
+        [0x13, 1] => 1,
+        [0x13, 2] => 1 << 1,
+        [0x13, 3] => 1 << 2,
+        [0xc0, 0x2b] => 1 << 3,
+        [0xc0, 0x2c] => 1 << 4,
+        [0xc0, 0x2f] => 1 << 5,
+        [0xc0, 0x30] => 1 << 6,
+        [0xcc, 0xa8] => 1 << 7,
+        [0xcc, 0xa9] => 1 << 8,
+        _ => 0,
+    }
 }
 
 fn offered(body: &[u8]) -> Option<&[u8]> {

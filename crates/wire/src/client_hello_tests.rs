@@ -114,12 +114,12 @@ fn offered_protocols_and_cipher_suites_are_decoded() {
     let hello = whole(&records(&message(0x0303, Some(&offer)), 4096));
     let names: Vec<_> = hello.protocols().collect();
     assert_eq!(names, [&b"x-amzn-mqtt-ca"[..], b"mqtt"]);
-    assert!(hello.has_supported_suite);
+    assert!(hello.offers(0x1301) && !hello.offers(0x1302));
     let mut old = records(&message(0x0303, None), 4096);
     // TLS_RSA_WITH_AES_128_CBC_SHA.
     let suite = 5 + 4 + 2 + 32 + 33 + 2;
     old[suite..suite + 2].copy_from_slice(&[0x00, 0x2f]);
-    assert!(!whole(&old).has_supported_suite);
+    assert_eq!(whole(&old).supported_suites, 0);
 }
 
 #[test]

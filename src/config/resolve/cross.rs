@@ -2,7 +2,7 @@
 
 use super::listener::COMPARED_MAX;
 use super::pool::AFFINITIES;
-use super::{ConflictIndex, ListenerSettings, addresses, capacity, timeouts};
+use super::{ConflictIndex, ListenerSettings, addresses, capacity, legacy, timeouts};
 use crate::config::context::ConfigContext;
 use crate::config::nearest::did_you_mean;
 use crate::config::settings::{Config, PoolConfig};
@@ -34,6 +34,10 @@ pub(super) fn check(
     for (path, listener) in listeners {
         if let Some(pool) = pools.get(&listener.pool) {
             timeouts::check(context, path, listener, pool);
+        }
+        let legacy = listener.tls.as_ref().and_then(|tls| pools.get(tls.legacy_pool.as_ref()?));
+        if let Some(pool) = legacy {
+            legacy::check_pool(context, path, pool);
         }
         for rule in &listener.rules {
             if let Some(pool) = pools.get(&rule.pool).filter(|_| rule.pool != listener.pool) {

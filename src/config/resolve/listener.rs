@@ -1,6 +1,7 @@
 //! `[[listeners]]`: the socket and the time-outs of its connections.
 
 use super::instance::CONNECTIONS_MAX;
+use super::legacy::LegacyKeys;
 use super::parse::{self, DAY, HOUR, MINUTE, ms, s};
 use super::passthrough::{PASSTHROUGH, passthrough};
 use super::{ConfigValue, ConflictIndex, mqtt, rules, tls, websocket};
@@ -13,7 +14,6 @@ use crate::config::table::ConfigTable;
 use crate::error_chain::Chain;
 use crate::listener::{Allowance, ListFiles, ListenerProtocol, Settings, SourceLimits, read_list};
 use crate::relay::{self, IdleRule};
-use crate::tls::ClientAuth;
 use crate::units::format_duration;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -50,13 +50,11 @@ pub(super) fn listener(
     if relay.preface_timeout != relay::Settings::default().preface_timeout {
         relay.handshake_timeout = relay.preface_timeout;
     }
-    let tls = match &passthrough {
-        Some(routes) => {
-            routes.show(table, pool.as_ref());
-            None
-        }
-        None => tls_termination(table, protocol, &mut relay),
-    };
+    if let Some(routes) = &passthrough {
+        routes.show(table, pool.as_ref());
+    }
+    let terminate = || tls_termination(table, protocol, pool_names, &mut relay);
+    let (tls, legacy) = passthrough.is_none().then(terminate).flatten().unzip();
     let accept_proxy = table.option(
         "accept_proxy",
         "Balancers in front of this listener that send a PROXY header, version 1 or 2. Limits, logs and brokers then see the client's \
@@ -68,17 +66,12 @@ pub(super) fn listener(
     let has_balancer = !relay.accept_proxy.is_empty();
     let known = rules::ClientAttributes {
         connect: protocol != ListenerProtocol::Tcp,
-        cn: verifies_clients(tls.as_ref()) || has_balancer,
+        cn: tls::verifies_clients(tls.as_ref()) || has_balancer,
         sni: tls.is_some() || passthrough.is_some() || has_balancer,
     };
     relay.mqtt = mqtt_rules(table, known);
     let rules = rules::rules(table, pool_names, known);
-    let backlog = table.key(
-        "backlog",
-        integer(1..=65_535).or(BACKLOG),
-        "Maximum number of connections that wait to be accepted. The kernel caps it at net.core.somaxconn. Raise both where all clients \
-         may reconnect at once.",
-    );
+    let backlog = backlog(table);
     let [max_connections, max_connections_per_address] = max_connections(table);
     let source = table.option(
         "source",
@@ -86,7 +79,7 @@ pub(super) fn listener(
         |table| source(table, protocol),
     );
     let lists = lists(table);
-    Some(Settings {
+    let settings = Settings {
         name: name?,
         bind: bind?,
         protocol,
@@ -100,7 +93,9 @@ pub(super) fn listener(
         source: source.unwrap_or_default(),
         lists,
         relay,
-    })
+    };
+    legacy.unwrap_or_default().check(table, &settings);
+    Some(settings)
 }
 
 /// `bind` and `name`, which is the text of the address by default.
@@ -125,6 +120,15 @@ fn bind_and_name(
         Some(addr) if !table.has("name") => (bind, Some(default_name(table, addr, seen))),
         _ => (bind, name),
     }
+}
+
+fn backlog(table: &ConfigTable<'_>) -> u32 {
+    table.key(
+        "backlog",
+        integer(1..=65_535).or(BACKLOG),
+        "Maximum number of connections that wait to be accepted. The kernel caps it at net.core.somaxconn. Raise both where all clients \
+         may reconnect at once.",
+    )
 }
 
 /// `max_connections` and `max_connections_per_address`.
@@ -308,15 +312,6 @@ fn default_name(table: &ConfigTable<'_>, bind: SocketAddr, seen: &mut ConflictIn
     name
 }
 
-/// Whether client certificates are required or optional.
-fn verifies_clients(tls: Option<&crate::tls::ServerSettings>) -> bool {
-    tls.is_some_and(|tls| {
-        let mut own = tls.pairs.iter();
-        let has_ca = tls.clients.ca.is_some() || own.any(|pair| pair.client_ca.is_some());
-        has_ca && tls.clients.auth != ClientAuth::Off
-    })
-}
-
 fn mqtt_rules(table: &ConfigTable<'_>, known: rules::ClientAttributes) -> relay::MqttRules {
     if !known.connect && table.has("mqtt") {
         let message = "CONNECTs are not read on this listener, whose protocol is \"tcp\" or whose TLS is passed through";
@@ -337,8 +332,9 @@ fn mqtt_rules(table: &ConfigTable<'_>, known: rules::ClientAttributes) -> relay:
 fn tls_termination(
     listener: &ConfigTable<'_>,
     protocol: ListenerProtocol,
+    pool_names: &[String],
     relay: &mut relay::Settings,
-) -> Option<crate::tls::ServerSettings> {
+) -> Option<(crate::tls::ServerSettings, LegacyKeys)> {
     let read = |table: &ConfigTable<'_>| {
         let timeout = table.key(
             "handshake_timeout",
@@ -348,7 +344,11 @@ fn tls_termination(
         );
         relay.handshake_timeout = timeout.unwrap_or(relay.handshake_timeout);
         table.show_default("handshake_timeout", format_duration(relay.handshake_timeout));
-        tls::tls(table, protocol)
+        let (settings, legacy) = (
+            tls::tls(table, protocol),
+            LegacyKeys::read(table, |value| known_pool(value, pool_names)),
+        );
+        Some((crate::tls::ServerSettings { legacy_pool: legacy.pool.clone(), ..settings? }, legacy))
     };
     listener.declare("tls", || {
         let word = ValueForm::Words(vec![PASSTHROUGH.to_owned()]);

@@ -12,6 +12,7 @@ mod goodbye;
 mod health;
 mod host;
 mod instance;
+mod legacy;
 mod listener;
 mod load;
 mod mqtt;

@@ -88,6 +88,8 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
             "Maximum size of the plaintext in one TLS record to a client. Default: 16KiB. Lower it for devices with buffers smaller \
              than a record that do not negotiate max_fragment_length, which is supported.",
         ),
+        // It names a pool: the listener fills it in.
+        legacy_pool: None,
         // A setting of the whole instance: `resolve` fills it in.
         tickets: TicketKeys::Local,
     };
@@ -246,6 +248,15 @@ fn clients(table: &ConfigTable<'_>, more: &[PairSettings], has_open_names: bool)
     let (auth, intermediates_max) =
         (auth.unwrap_or(ClientAuth::Required), intermediates_max(table));
     ClientSettings { ca, auth, intermediates_max, crl, crl_expired }
+}
+
+/// Whether client certificates are required or optional.
+pub(super) fn verifies_clients(tls: Option<&ServerSettings>) -> bool {
+    tls.is_some_and(|tls| {
+        let mut own = tls.pairs.iter();
+        let has_ca = tls.clients.ca.is_some() || own.any(|pair| pair.client_ca.is_some());
+        has_ca && tls.clients.auth != ClientAuth::Off
+    })
 }
 
 fn intermediates_max(table: &ConfigTable<'_>) -> Option<u8> {

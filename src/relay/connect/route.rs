@@ -50,7 +50,8 @@ pub(crate) const fn may_fall_back(reason: CloseReason) -> bool {
     matches!(reason, CloseReason::NoEndpoint | CloseReason::ConnectFailed | CloseReason::Overloaded)
 }
 
-fn switch_pool(
+/// Returns `true`, like the functions above.
+pub(crate) fn switch_pool(
     context: Arc<ListenerContext>,
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,

@@ -41,6 +41,9 @@ pub(crate) async fn read(
         let reading = Box::pin(hello::read(client, guard, accepted));
         let received = waker.timeout_at(by, reading).await;
         let mut received = received.unwrap_or_else(|_elapsed| Err(no_end()))?;
+        if passthrough::divert_legacy(client, guard, store, &mut received)? {
+            return Ok(());
+        }
         if context.pool.counts_handshakes() {
             let queued_at = Instant::now();
             // Boxed because most pools have no such budget.

@@ -9,7 +9,7 @@ use crate::relay::connection::TlsVersion;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
-use crate::tls::{Store, TlsError, TlsFacts, describe, subject};
+use crate::tls::{LEGACY_ADVICE, Store, TlsError, TlsFacts, describe, subject};
 use std::future::{pending, poll_fn};
 use std::io;
 use std::task::Poll;
@@ -144,7 +144,9 @@ fn check_version(hello: ClientHello) -> Result<ClientHello, JoinRefusal> {
     Err(JoinRefusal {
         end: ConnectionEnd::with(
             CloseReason::TlsFailed,
-            format!("the client speaks {name} at most; the oldest supported version is TLS 1.2"),
+            format!(
+                "the client speaks {name} at most; the oldest supported version is TLS 1.2; {LEGACY_ADVICE}"
+            ),
         ),
         reply: PROTOCOL_VERSION.to_vec(),
     })
