@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all="client_hello connect first_reply import packet_guard pem proxy_header tls websocket"
+all="client_hello connect dns_query first_reply import packet_guard pem proxy_header tls websocket"
 seconds=60
 case "${1-}" in
     --check)

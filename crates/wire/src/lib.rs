@@ -1,4 +1,4 @@
-//! The codecs of tidegate for bytes from untrusted peers: MQTT, WebSocket, the PROXY protocol, TLS, PEM.
+//! The codecs of tidegate for bytes from untrusted peers: MQTT, WebSocket, the PROXY protocol, TLS, PEM, DNS.
 //!
 //! They work on the caller's buffers, without sockets and clocks, so that the fuzz targets run the same code and build in seconds.
 
@@ -7,6 +7,8 @@
 
 pub mod buffers;
 pub mod client_hello;
+#[cfg(feature = "dns")]
+pub mod dns;
 pub mod mqtt;
 pub mod network;
 pub mod pem;

@@ -1,0 +1,139 @@
+//! The reply to a query: its code, its flags and its size (RFC 1035, RFC 6891, RFC 8906).
+
+use super::query::{DecodedQuery, QUERY_BYTES_MAX, decode};
+use super::zone::{DnsZone, ZoneLookup};
+use hickory_proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
+use hickory_proto::rr::{DNSClass, RecordType};
+
+/// How a query has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DnsTransport {
+    /// The reply has the size that the query allows.
+    Udp,
+    /// The source may be forged, and has had too many replies. This one is truncated, so a real resolver repeats its query by TCP.
+    UdpOverLimit,
+    /// The reply has any size.
+    Tcp,
+}
+
+/// What has become of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DnsOutcome {
+    /// Records, or the statement that there are none.
+    Answered,
+    /// The reply is truncated by the limit for its network.
+    Limited,
+    /// The name is outside the zone, or the operation is not supported.
+    Refused,
+    /// This server does not know the addresses.
+    Failed,
+    /// It is no valid query.
+    Malformed,
+}
+
+impl DnsOutcome {
+    /// All outcomes, in the order of their discriminants.
+    pub const ALL: [Self; 5] =
+        [Self::Answered, Self::Limited, Self::Refused, Self::Failed, Self::Malformed];
+
+    /// The label in metrics.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Answered => "answered",
+            Self::Limited => "limited",
+            Self::Refused => "refused",
+            Self::Failed => "failed",
+            Self::Malformed => "malformed",
+        }
+    }
+}
+
+/// What to send, and what to count.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DnsReply {
+    /// `None`: nothing is sent.
+    pub bytes: Option<Vec<u8>>,
+    /// For metrics.
+    pub outcome: DnsOutcome,
+}
+
+/// Replies to the bytes of a query. `rng` shuffles the addresses.
+pub fn reply(
+    zone: &DnsZone,
+    query: &[u8],
+    transport: DnsTransport,
+    rng: &mut fastrand::Rng,
+) -> DnsReply {
+    let query = match decode(query) {
+        DecodedQuery::Complete(query) => query,
+        DecodedQuery::Rejected(metadata, code) => {
+            let mut reply = reply_to(&metadata);
+            reply.metadata.response_code = code;
+            return DnsReply { bytes: reply.to_vec().ok(), outcome: DnsOutcome::Malformed };
+        }
+        DecodedQuery::Ignored => return DnsReply { bytes: None, outcome: DnsOutcome::Malformed },
+    };
+    let bytes_max = match transport {
+        DnsTransport::Tcp => u16::MAX,
+        _ => query.max_payload().min(QUERY_BYTES_MAX),
+    };
+    let mut reply = reply_to(&query.metadata);
+    if let Some(theirs) = &query.edns {
+        let mut edns = Edns::new();
+        edns.set_max_payload(QUERY_BYTES_MAX).set_dnssec_ok(theirs.flags().dnssec_ok);
+        reply.set_edns(edns);
+    }
+    let version = query.version();
+    reply.queries = query.queries;
+    let (code, mut outcome) = match (reply.metadata.op_code, version) {
+        (OpCode::Query, 0) => fill(&mut reply, zone, rng),
+        (OpCode::Query, _) => (ResponseCode::BADVERS, DnsOutcome::Refused),
+        _ => (ResponseCode::NotImp, DnsOutcome::Refused),
+    };
+    reply.metadata.response_code = code;
+    if transport == DnsTransport::UdpOverLimit && outcome == DnsOutcome::Answered {
+        outcome = DnsOutcome::Limited;
+    } else if let Some(bytes) =
+        reply.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(bytes_max))
+    {
+        return DnsReply { bytes: Some(bytes), outcome };
+    }
+    // Without records: some resolvers would use a part of them.
+    (reply.answers, reply.authorities) = (Vec::new(), Vec::new());
+    reply.metadata.truncation = true;
+    DnsReply { bytes: reply.to_vec().ok(), outcome }
+}
+
+fn reply_to(query: &Metadata) -> Message {
+    let mut reply = Message::response(query.id, query.op_code);
+    reply.metadata = Metadata::response_from_request(query);
+    reply
+}
+
+/// Adds the records for the question of `reply`.
+fn fill(
+    reply: &mut Message,
+    zone: &DnsZone,
+    rng: &mut fastrand::Rng,
+) -> (ResponseCode, DnsOutcome) {
+    let question = reply.queries.first().filter(|question| {
+        question.query_class == DNSClass::IN
+            && zone.apex.zone_of(&question.name)
+            && !matches!(question.query_type, RecordType::AXFR | RecordType::IXFR)
+    });
+    let Some(question) = question else {
+        return (ResponseCode::Refused, DnsOutcome::Refused);
+    };
+    let (code, records) = match zone.lookup(&question.name, question.query_type, rng) {
+        ZoneLookup::Records(records) => (ResponseCode::NoError, records),
+        ZoneLookup::NoSuchName => (ResponseCode::NXDomain, Vec::new()),
+        ZoneLookup::Unknown => return (ResponseCode::ServFail, DnsOutcome::Failed),
+    };
+    reply.metadata.authoritative = true;
+    if records.is_empty() {
+        // It sets how long the absence is cached (RFC 2308 §3).
+        reply.add_authority(zone.soa());
+    }
+    reply.answers = records;
+    (code, DnsOutcome::Answered)
+}
