@@ -16,8 +16,8 @@ ENV STATE_DIRECTORY=/var/lib/tidegate
 # A number: the image has no /etc/passwd, and Kubernetes can verify that it is not root.
 USER 65532:65532
 
-# MQTT, MQTT over TLS, admin API (on loopback by default), gossip.
-EXPOSE 1883 8883 9090 7946/udp
+# MQTT, MQTT over TLS, admin API (on loopback by default), gossip, [name_server].
+EXPOSE 1883 8883 9090 7946/udp 53 53/udp
 
 # Fails as soon as a drain begins. If the API needs a token, override it with
 # ["CMD", "/tidegate", "status", "--token-file", "FILE"].

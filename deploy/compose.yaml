@@ -11,7 +11,8 @@
 #
 # On the host, the instances use port ranges, for up to ten instances. To find the port of the first one, run
 # `docker compose port --index 1 tidegate 1883`. Containers on the same
-# network reach the tier as tidegate:1883 and tidegate:8883.
+# network reach the tier as tidegate:1883 and tidegate:8883. The instances also answer their own name, which only has those that
+# work: `dig @tidegate mqtt.tidegate.internal`. Clients use it if `dns:` of their service has addresses of instances.
 
 services:
   emqx:
@@ -50,6 +51,8 @@ services:
       # Each connection to a broker needs a local port. The default range has 28 thousand per broker.
       net.ipv4.ip_local_port_range: "10240 65535"
       net.core.somaxconn: "16384"
+      # Port 53 without a capability.
+      net.ipv4.ip_unprivileged_port_start: "53"
     # Longer than drain.timeout.
     stop_grace_period: 60s
     restart: unless-stopped

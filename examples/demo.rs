@@ -19,6 +19,7 @@ use support::client::{Client, Dialer};
 use support::dns::DnsServer;
 use support::packet::{Connect, Version};
 use tidegate::app::{Instance, Signals};
+use tidegate::discovery::{DnsSettings, Resolver};
 
 /// The demo uses the addresses 127.0.77.x, which need no setup on Linux.
 const fn address(last: u8) -> Ipv4Addr {
@@ -27,10 +28,14 @@ const fn address(last: u8) -> Ipv4Addr {
 
 const BROKERS: [Ipv4Addr; 3] = [address(21), address(22), address(23)];
 const INSTANCES: [Ipv4Addr; 3] = [address(1), address(2), address(3)];
-const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(address(53)), 5353);
+/// Port 53 would need root.
+const DNS_PORT: u16 = 5353;
+const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(address(53)), DNS_PORT);
 const NAME: &str = "brokers.demo";
-/// The name that clients resolve. Its addresses are also the gossip seeds.
-const TIER: &str = "tidegate.demo";
+/// The static addresses of the instances, by which they find each other.
+const SEEDS: &str = "instances.demo";
+/// The name that clients resolve. The instances answer it themselves.
+const TIER: &str = "mqtt.demo";
 const CLIENTS: usize = 30;
 /// Long enough for all instances to count the previous client without a claim (docs/design.md, "Thirty connections").
 const BETWEEN_CLIENTS: Duration = Duration::from_millis(20);
@@ -50,17 +55,15 @@ async fn run(once: bool) -> anyhow::Result<()> {
     let brokers = start_brokers()?;
     let name_server = DnsServer::start(DNS).await.context("the embedded DNS server")?;
     name_server.set_a(NAME, BROKERS.to_vec(), 5);
-    name_server.set_a(TIER, INSTANCES.to_vec(), 5);
+    name_server.set_a(SEEDS, INSTANCES.to_vec(), 5);
     let authority = Authority::new();
     let instances = start_instances(folder.path(), &authority)?;
     wait_until_ready(&instances).await?;
 
-    println!(
-        "{} brokers as {NAME} in the DNS of {DNS}, {} instances of tidegate as {TIER}\n",
-        BROKERS.len(),
-        instances.len()
-    );
-    let mut clients = connect_clients(&instances, &authority).await?;
+    let addresses = look_up_tier().await?;
+    println!("{} brokers as {NAME} in the DNS of {DNS}", BROKERS.len());
+    println!("{} instances of tidegate, which answer {TIER} with {addresses:?}\n", instances.len());
+    let mut clients = connect_clients(&addresses, &authority).await?;
     let level = print_table(&brokers);
     let echoed = publish(&mut clients).await;
     println!("{echoed} of {CLIENTS} QoS 1 messages went through the tier and came back");
@@ -125,8 +128,13 @@ bind = "{addr}:9090"
 access = "off"
 [cluster]
 bind = "{addr}:7946"
-seeds = ["dns+a://{TIER}:7946"]
+seeds = ["dns+a://{SEEDS}:7946"]
 keys_file = "gossip.keys"
+[name_server]
+zone = "{TIER}"
+addresses = ["{addr}"]
+bind = ["{addr}:{DNS_PORT}"]
+name_servers = ["{SEEDS}"]
 [dns]
 servers = ["{DNS}"]
 [[listeners]]
@@ -169,22 +177,36 @@ async fn wait_until_ready(instances: &[Instance]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Distributes clients over the instances, as DNS round-robin does. They alternate between plain TCP, TLS and WebSocket, and between the
+/// Queries the instances for their own name, until all of them are in the answer.
+async fn look_up_tier() -> anyhow::Result<Vec<IpAddr>> {
+    let servers = INSTANCES.map(|addr| SocketAddr::from((addr, DNS_PORT))).to_vec();
+    let settings = DnsSettings { servers, ..DnsSettings::default() };
+    for _ in 0..500 {
+        // A new resolver each time, because it would keep its answer.
+        let found = Resolver::new(&settings).lookup_addrs(TIER, 0).await.unwrap_or_default();
+        if found.len() == INSTANCES.len() {
+            return Ok(found.iter().map(SocketAddr::ip).collect());
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    anyhow::bail!("{TIER} did not get all addresses within 10 s")
+}
+
+/// Distributes clients over the addresses, as DNS round-robin does. They alternate between plain TCP, TLS and WebSocket, and between the
 /// versions of MQTT.
 async fn connect_clients(
-    instances: &[Instance],
+    addresses: &[IpAddr],
     authority: &Authority,
 ) -> anyhow::Result<Vec<Client>> {
     let tls = authority.client_config();
     let mut clients = Vec::new();
     for index in 0..CLIENTS {
         tokio::time::sleep(BETWEEN_CLIENTS).await;
-        let instance = &instances[index % instances.len()];
-        let (name, addr) = &instance.listeners()[(index / instances.len()) % 3];
-        let dialer = match &**name {
-            "mqtts" => Dialer::tls(*addr, "localhost", Arc::clone(&tls)),
-            "ws" => Dialer::plain(*addr).websocket("/mqtt", &[]),
-            _ => Dialer::plain(*addr),
+        let addr = addresses[index % addresses.len()];
+        let dialer = match (index / addresses.len()) % 3 {
+            0 => Dialer::plain((addr, 1883).into()),
+            1 => Dialer::tls((addr, 8883).into(), "localhost", Arc::clone(&tls)),
+            _ => Dialer::plain((addr, 8083).into()).websocket("/mqtt", &[]),
         };
         let version = [Version::V311, Version::V5][index % 2];
         let connect = Connect::new(version, &format!("demo-{index}"));
@@ -251,6 +273,7 @@ async fn serve_until_ctrl_c(instances: &[Instance], folder: &Path) -> anyhow::Re
             instance.admin()
         );
     }
+    println!("  dig @{} -p {DNS_PORT} {TIER}", INSTANCES[0]);
     tokio::signal::ctrl_c().await?;
     Ok(())
 }

@@ -15,6 +15,8 @@ pub mod process;
 pub mod admin;
 // Planned closes.
 mod closing;
+// The tier's own name.
+mod name_server;
 // What is in force.
 mod running;
 // The configuration.

@@ -65,7 +65,7 @@ tests:
           - labels: 'ALERTS{alertname="TidegateSourcePorts",alertstate="firing",severity="warning",namespace="x",instance="a:9090",pool="emqx",endpoint="b1"}'
             value: 1
 
-  # Members: a gets nothing from one, two have one name, and one has another pool. Each is one alert, however many report it.
+  # Members: a gets nothing from one, two have one name, one has another pool, one is unreachable. Each is one alert, however many report it.
   - interval: 15s
     input_series:
       - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x60'}
@@ -77,6 +77,9 @@ tests:
       - {series: 'tidegate_cluster_differing_pools{instance="a:9090",member="lb-3"}', values: '1x60'}
       - {series: 'tidegate_cluster_differing_pools{instance="b:9090",member="lb-3"}', values: '1x60'}
       - {series: 'tidegate_cluster_differing_pools{instance="b:9090",member="lb-1"}', values: '0x60'}
+      - {series: 'tidegate_name_candidates{instance="a:9090",state="unreachable"}', values: '1x60'}
+      - {series: 'tidegate_name_candidates{instance="b:9090",state="unreachable"}', values: '1x60'}
+      - {series: 'tidegate_name_candidates{namespace="y",instance="c:9090",state="fuller"}', values: '1x60'}
       - {series: 'tidegate_cluster_restarts_total{instance="a:9090"}', values: '0x40 1x20'}
     promql_expr_test:
       - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
@@ -84,6 +87,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidegateMemberIndirect"}', value: 1}
           - {labels: '{alertname="TidegateNameTaken"}', value: 1}
+          - {labels: '{alertname="TidegateMemberUnlisted"}', value: 1}
           - {labels: '{alertname="TidegateConfigurationDiffers"}', value: 1}
           - {labels: '{alertname="TidegateInternalError"}', value: 1}
 

@@ -7,6 +7,7 @@ use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
 use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
+use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
 use crate::api::views::{
@@ -15,6 +16,7 @@ use crate::api::views::{
 use crate::log::LogLevelError;
 use crate::log::journal::Event;
 use std::pin::Pin;
+use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::resolve::{Decision, OrderRequest};
@@ -36,6 +38,9 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// All known members; without a cluster this instance alone.
     fn members(&self) -> Vec<MemberView>;
+
+    /// The tier's own name.
+    fn own_name(&self) -> NameView;
 
     /// All listeners, sorted by name.
     fn listeners(&self) -> Vec<ListenerView>;
@@ -80,6 +85,12 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// Closes this instance's part of the connections that endpoints of a pool have above their shares, at the same rate. The error is the
     /// reason why that is not possible now.
     fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle>;
+
+    /// Begins to level the instances on this one, unless they are level. The error is the reason why that is not possible now.
+    fn level_instances(
+        &self,
+        query: InstanceLevelQuery,
+    ) -> Result<InstanceLevelView, InstanceObstacle>;
 
     /// Closes this instance's connections of a pool whose clients would now go to another one, or only counts them. Returns their number.
     fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize;

@@ -132,6 +132,8 @@ pub(super) async fn respond(
         Route::Pools => json(StatusCode::OK, &json!({ "pools": backend.pools() })),
         Route::Pool(name) => pool(backend, &name),
         Route::Members => json(StatusCode::OK, &json!({ "members": backend.members() })),
+        Route::LevelInstances => reconnects::level_instances(backend, request, peer).await,
+        Route::Name => json(StatusCode::OK, &backend.own_name()),
         Route::Listeners => json(StatusCode::OK, &json!({ "listeners": backend.listeners() })),
         Route::Config => json(StatusCode::OK, &backend.config()),
         Route::Problems => problems(backend, request).await,

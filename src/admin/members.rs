@@ -61,5 +61,8 @@ pub(super) fn respond_to_member(
         MemberRequest::Level { pool, query } => {
             closes(level_here(backend, &pool, query).unwrap_or(0))
         }
+        MemberRequest::LevelInstances(query) => {
+            closes(backend.level_instances(query).ok()?.connections.try_into().ok()?)
+        }
     }
 }

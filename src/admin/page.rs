@@ -37,8 +37,8 @@ const SOURCES: &str = concat!(
     "</script>\n</html>\n",
 );
 
-/// The sources without indentation, comment lines, needless line ends and spaces in the style. The script begins with the descriptions of
-/// all close reasons, and the remedies of refusals.
+/// The sources without indentation, comment lines, needless line ends, and spaces in the style and around arrows. The script begins with the
+/// descriptions of all close reasons, and the remedies of refusals.
 pub(super) static PAGE: LazyLock<String> = LazyLock::new(|| {
     let reasons = CloseReason::ALL.into_iter().map(|reason| {
         let remedy = Some(reason.remedy()).filter(|_| reason.is_refusal());
@@ -47,8 +47,8 @@ pub(super) static PAGE: LazyLock<String> = LazyLock::new(|| {
     let reasons: BTreeMap<_, _> = reasons.collect();
     let script = format!("<script>\nconst REASONS = {};\n", serde_json::json!(reasons));
     let (style, rest) = SOURCES.split_at(SOURCES.find("</style>").unwrap_or(0));
-    let sources =
-        style.replace(": ", ":").replace(" {", "{") + &rest.replacen("<script>", &script, 1);
+    let sources = style.replace(": ", ":").replace(" {", "{")
+        + &rest.replace(" => ", "=>").replacen("<script>", &script, 1);
     let lines = sources.lines().map(str::trim_start);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("//"));
     let end = |line: &str| if line.ends_with([';', ',', '{', '(', '[']) { "" } else { "\n" };

@@ -7,6 +7,7 @@ use crate::api::clients;
 use crate::api::level::LevelQuery;
 use crate::api::member_request::MemberRequest;
 use crate::api::members::{MemberResponse, PendingResponses};
+use crate::api::name::InstanceLevelQuery;
 use crate::api::route::{OverrideQuery, query_of};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
@@ -101,6 +102,39 @@ pub(super) async fn level(
     let mut body = sum_counts(backend.name(), own, vec![others]).await;
     body["pool"] = pool.into();
     json(StatusCode::OK, &body)
+}
+
+/// Levels the clients over the instances.
+pub(super) async fn level_instances(
+    backend: &dyn AdminBackend,
+    request: &Parts,
+    peer: SocketAddr,
+) -> ApiReply {
+    let Some(query) = InstanceLevelQuery::parse(request.uri.query().unwrap_or("")) else {
+        let error = "the query is not rate=N&dry_run";
+        return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?dry_run"]);
+    };
+    let mut view = match backend.level_instances(query) {
+        Ok(view) => view,
+        Err(why) => {
+            let error = format!("the instances cannot be levelled now: {why}");
+            return failure(
+                StatusCode::CONFLICT,
+                &error,
+                &["GET /api/v1/closing?tier", "GET /api/v1/members"],
+            );
+        }
+    };
+    if view.members.iter().any(|load| load.started) {
+        tracing::info!(%peer, rate = query.rate, "operator levels the instances");
+        let responses = backend.query_members(&MemberRequest::LevelInstances(query)).await;
+        for load in &mut view.members {
+            load.started |= responses
+                .iter()
+                .any(|other| other.member == load.member && other.response.is_some());
+        }
+    }
+    json(StatusCode::OK, &view)
 }
 
 pub(super) fn level_here(

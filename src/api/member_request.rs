@@ -8,6 +8,7 @@ use super::clients;
 use super::events::{EventQuery, parse_events};
 use super::history::{self, HistoryQuery};
 use super::level::LevelQuery;
+use super::name::InstanceLevelQuery;
 use super::route::{OverrideQuery, Route};
 use super::url::encoded;
 use crate::units::format_duration;
@@ -53,6 +54,8 @@ pub enum MemberRequest {
         /// How.
         query: LevelQuery,
     },
+    /// Level the clients over the instances.
+    LevelInstances(InstanceLevelQuery),
 }
 
 impl MemberRequest {
@@ -84,6 +87,7 @@ impl MemberRequest {
             Route::Level(pool) => {
                 Self::Level { pool: pool.into(), query: LevelQuery::parse(query)? }
             }
+            Route::LevelInstances => Self::LevelInstances(InstanceLevelQuery::parse(query)?),
             _ => return None,
         })
     }
@@ -112,6 +116,11 @@ impl MemberRequest {
                 RequestTarget::new(&format!("pools/{}/level", encoded(pool)))
                     .value("rate", *rate)
                     .flag("rules", *by_rules)
+                    .flag("dry_run", *is_dry_run)
+            }
+            Self::LevelInstances(InstanceLevelQuery { rate, is_dry_run }) => {
+                RequestTarget::new("members/level")
+                    .value("rate", *rate)
                     .flag("dry_run", *is_dry_run)
             }
         };
@@ -204,6 +213,7 @@ mod tests {
             "/api/v1/endpoints/10.0.0.1:1883/empty?pool=emqx&rate=5",
             "/api/v1/pools/emqx/level",
             "/api/v1/pools/emqx/level?rate=5&rules&dry_run",
+            "/api/v1/members/level?rate=5&dry_run",
         ] {
             let request = MemberRequest::decode(target).expect(target);
             assert_eq!(request.encode(), target);

@@ -12,6 +12,7 @@ pub mod history;
 pub mod level;
 pub mod member_request;
 pub mod members;
+pub mod name;
 pub mod orders;
 pub mod problems;
 pub(crate) mod route;

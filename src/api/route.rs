@@ -1,5 +1,6 @@
 //! Maps request paths to routes, and parses the queries of orders.
 
+use super::name::InstanceLevelQuery;
 use super::url::{decoded, parse_query, set_once};
 use super::{bans, clients, history};
 use crate::units::parse_duration;
@@ -20,6 +21,8 @@ pub(crate) enum Route<'p> {
     Pools,
     Pool(Cow<'p, str>),
     Members,
+    LevelInstances,
+    Name,
     Listeners,
     Config,
     Problems,
@@ -86,7 +89,7 @@ impl RouteAccess {
 /// The path, where a segment in capitals matches any segment, its query for messages, and the route, which takes that segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [RouteEntry; 29] = [
+const ROUTES: [RouteEntry; 31] = [
     (Open, "/", "", |_| Route::Page),
     (Open, "/healthz", "", |_| Route::Health),
     (Open, "/readyz", "", |_| Route::Ready),
@@ -95,6 +98,8 @@ const ROUTES: [RouteEntry; 29] = [
     (Read, "/api/v1/pools", "", |_| Route::Pools),
     (Read, "/api/v1/pools/NAME", "", |name| Route::Pool(name)),
     (Read, "/api/v1/members", "", |_| Route::Members),
+    (Write, "/api/v1/members/level", InstanceLevelQuery::FORM, |_| Route::LevelInstances),
+    (Read, "/api/v1/name", "", |_| Route::Name),
     (Read, "/api/v1/listeners", "", |_| Route::Listeners),
     (Read, "/api/v1/config", "", |_| Route::Config),
     (Read, "/api/v1/problems", "?tier", |_| Route::Problems),

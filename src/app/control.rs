@@ -11,6 +11,7 @@ use crate::closing::Closer;
 use crate::config::Config;
 use crate::discovery::Resolver;
 use crate::metrics::Metrics;
+use crate::name_server::{NameServer, NameSocket, NameSources};
 use crate::orders::Orders;
 use crate::process::admin_server::AdminServer;
 use crate::process::control_loop::{ChangeLoop, ControlLoop, Shutdown};
@@ -61,6 +62,7 @@ pub(crate) struct Control {
     /// The old process, which serves until this one does, and the gossip socket inherited from it.
     pub(crate) old_process: Option<OldProcess>,
     pub(crate) gossip: Option<UdpSocket>,
+    pub(crate) name_sockets: Vec<Arc<NameSocket>>,
     /// They start to accept once there are pools.
     pub(crate) prepared: PreparedListeners,
     pub(crate) listeners: ListenerSet,
@@ -136,7 +138,7 @@ impl Control {
         let (tasks, cluster_tasks) = (pool_deps.tasks.clone(), Tasks::default());
         let signals = ReceivedSignals::start(self.handlers.take(), &tasks);
         let takes_over = self.old_process.is_some();
-        let joined = tokio::select! {
+        let (joined, names) = tokio::select! {
             biased;
             // A process that took over only to drain would leave no instance.
             () = signals.stops(1), if takes_over => return Err(StartError::Stopped),
@@ -181,6 +183,7 @@ impl Control {
             pools,
             pool_deps,
             tier,
+            names,
             certificates: CertificateWatch::new(),
             counts: ReloadCounts::register(&self.metrics),
         };
@@ -198,7 +201,7 @@ impl Control {
         &mut self,
         pool_deps: &PoolDependencies,
         tasks: &Tasks,
-    ) -> Result<Joined, StartError> {
+    ) -> Result<(Joined, NameServer), StartError> {
         let (config, wills) = (&self.config, &self.listeners.wills);
         let pools = PoolSet::default();
         pools.register(&self.metrics, Arc::clone(wills));
@@ -222,6 +225,7 @@ impl Control {
         let name = &config.instance.name;
         let orders = Orders::new(name, Vec::new(), system_clock());
         orders.restore(stored.orders, &stored.lifted);
+        let names = self.start_name_server(&pools, pool_deps)?;
         let link = ClusterLink {
             pools,
             abuse_tracker: Arc::clone(self.listeners.abuse_tracker()),
@@ -251,7 +255,24 @@ impl Control {
             cluster_link::connect(running, &tier);
             running.wait_for_fixed_endpoints().await;
         }
-        Ok(Joined { link, tier, store_error })
+        Ok((Joined { link, tier, store_error }, names))
+    }
+
+    fn start_name_server(
+        &self,
+        pools: &PoolSet,
+        pool_deps: &PoolDependencies,
+    ) -> Result<NameServer, StartError> {
+        let sources = NameSources {
+            active_config: pool_deps.active_config.clone(),
+            pools: pools.clone(),
+            metrics: self.metrics.clone(),
+            connection_limit: Arc::clone(&self.limits.connection_limit),
+            phase: self.phase.subscribe(),
+        };
+        let mut names = NameServer::start(sources, &pool_deps.tasks);
+        names.serve(self.name_sockets.clone()).map_err(StartError::Thread)?;
+        Ok(names)
     }
 
     fn start_closer(&self, pools: &PoolSet, pool_deps: &PoolDependencies) -> Arc<Closer> {

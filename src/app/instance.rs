@@ -7,6 +7,7 @@ use crate::admin::instance::views;
 use crate::config::Config;
 use crate::listener::{WorkerSlot, Workers};
 use crate::metrics::Metrics;
+use crate::name_server;
 use crate::pool::Pool;
 use crate::process::handover::OldProcess;
 use crate::process::host;
@@ -61,6 +62,7 @@ impl Instance {
         let admin = admin_socket.local_addr().map_err(StartError::Thread)?;
         let cluster = config.cluster.as_ref();
         let gossip = cluster.and_then(|cluster| inherited.gossip(cluster.bind));
+        let name_sockets = name_server::prepare(config, &[], |bind| inherited.name_server(bind))?;
 
         let drain = CancellationToken::new();
         let stop = CancellationToken::new();
@@ -82,6 +84,7 @@ impl Instance {
             admin_socket,
             old_process,
             gossip,
+            name_sockets,
             prepared,
             listeners: ListenerSet::new(
                 workers,

@@ -6,6 +6,7 @@ mod control;
 mod instance;
 mod start;
 
+pub use crate::name_server::NameBindError;
 pub use crate::running::phase::InstancePhase;
 pub use instance::Instance;
 pub use start::{Signals, StartError};

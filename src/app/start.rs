@@ -1,6 +1,7 @@
 //! The parameters of an instance beside its configuration, and why it may fail to start.
 
 use crate::admin;
+use crate::name_server::NameBindError;
 use crate::process::handover::HandoverError;
 use crate::process::listener_set::ListenerError;
 use crate::process::signals::SignalHandlers;
@@ -22,6 +23,9 @@ pub enum StartError {
     /// The admin API's address cannot be bound.
     #[error(transparent)]
     AdminBind(#[from] admin::AdminBindError),
+    /// An address of the name server cannot be bound.
+    #[error(transparent)]
+    NameBind(#[from] NameBindError),
     /// The cluster's socket or keys cannot be used.
     #[error("cluster")]
     Cluster(#[source] Box<crate::cluster::ClusterError>),

@@ -267,6 +267,19 @@ impl Client {
         self.request(Method::POST, &target(&path, query))
     }
 
+    /// Levels the clients over the instances.
+    pub fn level_instances(
+        &self,
+        rate: Option<u32>,
+        is_dry_run: bool,
+    ) -> Result<Value, ClientError> {
+        let query = [
+            ("rate", rate.map(|rate| rate.to_string())),
+            ("dry_run", is_dry_run.then(String::new)),
+        ];
+        self.request(Method::POST, &target("/api/v1/members/level", query))
+    }
+
     fn endpoint(
         &self,
         verb: &str,

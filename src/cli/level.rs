@@ -1,6 +1,6 @@
-//! `tidegate level`: moves connections to the endpoints that have too few.
+//! `tidegate level`: moves connections to the endpoints or instances that have too few.
 
-use super::output::{kick_lines, level_line, reassigned_line};
+use super::output::{instance_level_lines, kick_lines, level_line, reassigned_line};
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
 use clap::Args;
@@ -19,6 +19,9 @@ pub(super) struct LevelArgs {
     /// Move clients that belong to another pool by the current rules of their listener, and no others
     #[arg(long)]
     rules: bool,
+    /// Level the instances and not the endpoints
+    #[arg(long, conflicts_with_all = ["pool", "rules"])]
+    instances: bool,
     /// Maximum number of connections closed per second, on the whole tier [default: level.rate of the pool, or drain.rate]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -29,6 +32,11 @@ pub(super) struct LevelArgs {
 pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let client = admin.client()?;
+    if args.instances {
+        let response = client.level_instances(args.rate, args.dry_run)?;
+        let view = serde_json::from_value(response.clone())?;
+        return admin.show(&response, |_| instance_level_lines(&view, args.dry_run));
+    }
     let pools = match &args.pool {
         Some(name) => vec![client.pool(name)?],
         None => client.get("/api/v1/pools")?["pools"].as_array().cloned().unwrap_or_default(),

@@ -11,6 +11,7 @@ mod empty;
 mod import;
 mod level;
 mod manual;
+mod name;
 mod orders;
 pub(crate) mod output;
 mod remote;
@@ -99,6 +100,8 @@ enum RemoteCommand {
     Pools(remote::PoolsArgs),
     /// Show the members of the tier
     Members(remote::WideArgs),
+    /// Show the addresses of the tier's own name, why a member is left out, and the records that the parent zone needs
+    Name(name::NameArgs),
     /// Reload the configuration file of an instance, and show what changed
     Reload(remote::ReloadArgs),
     /// List the connections of the whole tier
@@ -117,7 +120,7 @@ enum RemoteCommand {
     Undrain(orders::EndpointArgs),
     /// Drain an endpoint and close its clients, on the whole tier, until none is left; then it can be stopped
     Empty(orders::EmptyArgs),
-    /// Close connections on endpoints that have more than their share, so that their clients connect to the others
+    /// Close connections on endpoints or instances that have more than their share, so that their clients connect to the others
     Level(level::LevelArgs),
     /// Change the weight of an endpoint at run time, on the whole tier
     Weight(orders::SetArgs<65_535>),
@@ -271,6 +274,7 @@ impl RemoteCommand {
             Self::Report(args) => report::report(args, admin),
             Self::Pools(args) => remote::pools(&args, admin),
             Self::Members(args) => remote::members(&args, admin),
+            Self::Name(args) => name::name(&args, admin),
             Self::Reload(args) => return remote::reload(&args, admin),
             Self::Clients(args) => clients::clients(&args, admin),
             Self::Why(args) => clients::why(&args, admin),

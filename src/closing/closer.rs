@@ -2,7 +2,7 @@
 
 use super::level::LevelTimer;
 use super::removed_pool::RemovedPools;
-use super::selection::{SelectedConnection, Selection, Selector};
+use super::selection::{NextBatch, SelectedConnection, Selection};
 use crate::clock::now;
 use crate::listener::WorkerSlot;
 use crate::running::active_config::ConfigReceiver;
@@ -10,8 +10,9 @@ use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
 use crate::wills::Wills;
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tidegate_tier::closing::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use tidegate_tier::closing::rate::PeerJobs;
 use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
@@ -34,8 +35,8 @@ pub(super) struct CloseJob {
 /// The part of a job that the table keeps for the closer.
 pub(super) struct JobRule {
     until: Until,
-    /// For jobs that also close later connections: the selector, and when to apply it again.
-    repeated: Option<(Selector, Instant)>,
+    /// For jobs that select connections more than once.
+    next_batch: Option<NextBatch>,
 }
 
 /// See the module. Jobs may be submitted from any thread.
@@ -102,12 +103,9 @@ impl Closer {
         let has_jobs = table.iter().next().is_some();
         if has_jobs {
             let (peers, now) = (self.peers(), now());
-            for (key, job) in table.iter_mut() {
-                if let Some((selector, due_at)) = &mut job.rule.repeated
-                    && now >= *due_at
-                {
-                    job.connections = self.select(key.cause, &*selector);
-                    *due_at = now + self.selection_interval();
+            for (_, job) in table.iter_mut() {
+                if let Some(batch) = job.rule.next_batch.as_mut().and_then(|next| next(self)) {
+                    job.connections = batch;
                 }
             }
             table.review(&peers, now, |rule, progress| (rule.until)(progress));
@@ -120,14 +118,14 @@ impl Closer {
     /// Starts a job, or replaces the one with its key. Returns how many connections it has selected on this instance.
     pub(super) fn submit(&self, job: CloseJob) -> usize {
         let CloseJob { key, selection, pace, until } = job;
-        let (connections, repeated) = match selection {
+        let (connections, next_batch) = match selection {
             Selection::Once(connections) => (connections, None),
             Selection::Repeated(selector) => {
-                let connections = self.select(key.cause, &selector);
-                (connections, Some((selector, now() + self.selection_interval())))
+                (self.select(key.cause, &selector), Some(self.repeat(key.cause, selector)))
             }
+            Selection::Batches(next_batch) => (VecDeque::new(), Some(next_batch)),
         };
-        let (count, rule) = (connections.len(), JobRule { until, repeated });
+        let (count, rule) = (connections.len(), JobRule { until, next_batch });
         let peers = self.peers();
         // The time is read under the lock, so that it is not before the last step.
         let mut table = self.table.lock();

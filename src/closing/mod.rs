@@ -11,6 +11,7 @@ mod down;
 mod drain;
 mod empty;
 mod fallback;
+mod instances;
 mod kick;
 mod level;
 mod removed_pool;

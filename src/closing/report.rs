@@ -45,8 +45,12 @@ impl Closer {
     /// The jobs of this instance, whose name is `instance`. Leaves out those that have nothing to do here.
     pub(crate) fn jobs(&self, instance: &str) -> Vec<JobView> {
         let table = self.table.lock();
-        let shown = table.iter().filter(|(_, job)| {
-            job.phase() != JobPhase::Closing || job.connections.len() + job.closed() > 0
+        let shown = table.iter().filter(|(key, job)| {
+            // Between two batches, that job has no connections.
+            let is_batched = key.cause == JobCause::Instances;
+            is_batched
+                || job.phase() != JobPhase::Closing
+                || job.connections.len() + job.closed() > 0
         });
         let views = shown.map(|(key, job)| JobView {
             instance: instance.to_owned(),

@@ -1,6 +1,7 @@
 //! Finds the connections of a job in the workers' registries, and orders them closed.
 
 use super::Closer;
+use crate::clock::now;
 use crate::close_reason::CloseReason;
 use crate::listener::WorkerSlot;
 use crate::relay::{ChosenConnection, ConnectionView};
@@ -17,12 +18,17 @@ const INTERVAL_PER_CONNECTION: Duration = Duration::from_micros(20);
 /// Runs under the lock of a registry.
 pub(super) type Selector = Box<dyn Fn(&ConnectionView<'_>) -> bool + Send>;
 
+/// Runs in each step, under the lock of the table. `None`: the job keeps the connections that it has.
+pub(super) type NextBatch = Box<dyn FnMut(&Closer) -> Option<VecDeque<SelectedConnection>> + Send>;
+
 /// The connections of a job.
 pub(super) enum Selection {
     /// These, in this order. A client that comes back is not closed again.
     Once(VecDeque<SelectedConnection>),
     /// All that match while the job lasts.
     Repeated(Selector),
+    /// None at first, and more whenever the job asks for them.
+    Batches(NextBatch),
 }
 
 #[derive(Debug)]
@@ -37,9 +43,11 @@ pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
         JobCause::Empty => CloseReason::Emptied,
         JobCause::Kick => CloseReason::Kicked,
         JobCause::Ban => CloseReason::Banned,
-        JobCause::Level | JobCause::Rules | JobCause::Fallback | JobCause::FallbackTrial => {
-            CloseReason::Levelled
-        }
+        JobCause::Level
+        | JobCause::Instances
+        | JobCause::Rules
+        | JobCause::Fallback
+        | JobCause::FallbackTrial => CloseReason::Levelled,
         JobCause::EndpointDown => CloseReason::EndpointDown,
     }
 }
@@ -84,8 +92,19 @@ impl Closer {
         staying
     }
 
+    /// Applies a selector again and again.
+    pub(super) fn repeat(&self, cause: JobCause, selector: Selector) -> NextBatch {
+        let mut due_at = now() + self.selection_interval();
+        Box::new(move |closer| {
+            (now() >= due_at).then(|| {
+                due_at = now() + closer.selection_interval();
+                closer.select(cause, &selector)
+            })
+        })
+    }
+
     /// Keeps the cost of a repeated selection near a hundredth of a core.
-    pub(super) fn selection_interval(&self) -> Duration {
+    fn selection_interval(&self) -> Duration {
         let open: usize = self.worker_slots.iter().map(|slot| slot.registry.open()).sum();
         INTERVAL_MIN.max(INTERVAL_PER_CONNECTION * u32::try_from(open).unwrap_or(u32::MAX))
     }

@@ -28,7 +28,7 @@ pub use key::{Declaration, KeyDefault, ValueForm};
 pub(crate) use resolve::capacity::reserved;
 pub use settings::{
     AccessLog, AdminSettings, BanSettings, Config, DrainSettings, InstanceSettings, LogSettings,
-    PoolConfig, TicketMode, TlsSettings,
+    NameServerSettings, PoolConfig, TicketMode, TlsSettings,
 };
 
 use crate::encoding::{self, EncodingError};

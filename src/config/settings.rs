@@ -9,11 +9,13 @@ use crate::pool;
 pub use crate::relay::AccessLog;
 use crate::secret::Secret;
 use crate::tls::{self, TicketKeys};
+use hickory_proto::rr::Name;
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use tidegate_tier::admission::violations::Settings as ViolationSettings;
+use tidegate_wire::dns::ZoneRecord;
 
 /// A valid configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +38,8 @@ pub struct Config {
     pub dns: discovery::DnsSettings,
     /// `[cluster]`; `None`: a standalone instance.
     pub cluster: Option<cluster::Settings>,
+    /// `[name_server]`; `None`: this instance answers no queries, and is in no answer.
+    pub name_server: Option<NameServerSettings>,
     /// `[tls]`
     pub tls: TlsSettings,
     /// `[[listeners]]`, at least one.
@@ -152,10 +156,37 @@ impl TlsSettings {
     }
 }
 
+/// `[name_server]`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NameServerSettings {
+    /// `zone`: absolute, in lower case.
+    pub zone: Name,
+    /// `bind`, default port 53 of `addresses`.
+    pub bind: Vec<SocketAddr>,
+    /// `addresses`: by which clients reach this instance.
+    pub addresses: Vec<IpAddr>,
+    /// `name_servers`: as delegated in the parent zone.
+    pub name_servers: Vec<Name>,
+    /// `ttl`: whole seconds, 1s to 1h, default 10s.
+    pub ttl: Duration,
+    /// `records`
+    pub records: Vec<ZoneRecord>,
+    /// `replies_per_second`: complete ones by UDP to one network, default 1000; 0 = no limit.
+    pub replies_per_second: u32,
+}
+
+impl NameServerSettings {
+    /// How long an answer may be in use. Resolvers count whole seconds, which adds up to one.
+    pub fn cache_time(&self) -> Duration {
+        self.ttl + Duration::from_secs(1)
+    }
+}
+
 /// `[drain]`: what SIGTERM does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DrainSettings {
-    /// `delay`: readiness returns 503 for this long before listeners close, 0s to 10m, default 2s.
+    /// `delay`: readiness returns 503 for this long before listeners close, 0s to 10m, default 2s. With a name server, at least its
+    /// [`NameServerSettings::cache_time`].
     pub delay: Duration,
     /// `grace`: relays may end by themselves for this long after that, 0s to 1d, default 5s.
     pub grace: Duration,

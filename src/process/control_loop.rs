@@ -118,7 +118,7 @@ impl ChangeLoop {
                 }
                 Some(request) = requests.recv() => Some(request),
                 stream = upgrader.accept() => {
-                    match upgrader.hand_over(stream, listeners, admin, requests).await {
+                    match upgrader.hand_over(stream, listeners, admin, &mut reloader.names, requests).await {
                         Ok(sender) => return sender,
                         Err(error) => tracing::warn!(%error, "the new process has failed; this one continues"),
                     }

@@ -68,6 +68,7 @@ impl ClusterLink {
         wills.join(cluster.clone());
         tasks.spawn(log_problems(cluster.clone()));
         tasks.spawn(Arc::clone(pools.jobs()).connect(cluster.clone()));
+        tasks.spawn(Arc::clone(pools.name()).connect(cluster.clone()));
         tasks.spawn(publish_violations(Arc::clone(abuse_tracker), cluster.clone()));
         Ok(cluster)
     }
@@ -93,6 +94,7 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Will
         listeners: running.listeners,
         facts: running.pool.facts(),
         jobs: None,
+        name: None,
     };
     Arc::new(move || {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();
@@ -104,10 +106,11 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Will
             // Only automatic bans need this.
             report.facts.source_usage.has_clients &= bans;
         }
-        // Violations, jobs and holds belong to no pool, so one report is enough.
+        // Violations, jobs, holds and the name belong to no pool, so one report is enough.
         if let Some(first) = reports.first_mut() {
             first.facts.source_usage.violations = abuse_tracker.reports();
             first.jobs = Some(pools.jobs().own());
+            first.name = pools.name().own();
             first.facts.will_keys = keys;
         }
         reports

@@ -22,6 +22,7 @@ pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod member_queries;
 pub(crate) mod memory;
+pub(crate) mod name_exchange;
 pub(crate) mod orders;
 mod outage;
 pub(crate) mod own_sockets;

@@ -1,6 +1,7 @@
 //! The current pools. A reload replaces the list; readers use a snapshot.
 
 use super::job_exchange::JobExchange;
+use super::name_exchange::NameExchange;
 use super::pools::RunningPool;
 use crate::discovery::DiscoveryCollector;
 use crate::health::ProbeCollector;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 pub(crate) struct PoolSet {
     pools: Arc<ArcSwap<Pools>>,
     jobs: Arc<JobExchange>,
+    name: Arc<NameExchange>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -34,6 +36,12 @@ impl Pools {
     /// All pools whose connections count.
     pub(crate) fn counted(&self) -> impl Iterator<Item = &RunningPool> {
         self.current.iter().chain(&self.leaving)
+    }
+
+    /// The connections of this instance to all endpoints, as the other members count them.
+    pub(crate) fn connections(&self) -> u64 {
+        let reports = self.counted().flat_map(|running| running.pool.report());
+        reports.map(|report| u64::from(report.traffic.own)).sum()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&RunningPool> {
@@ -61,6 +69,11 @@ impl PoolSet {
     /// The jobs that close connections, which travel in the records of the pools.
     pub(crate) const fn jobs(&self) -> &Arc<JobExchange> {
         &self.jobs
+    }
+
+    /// The same for what this instance publishes for the tier's name.
+    pub(crate) const fn name(&self) -> &Arc<NameExchange> {
+        &self.name
     }
 
     /// Registers metrics that use the current list at each scrape.

@@ -130,7 +130,7 @@ protocol = "mqtt"
         assert!(output.status.success(), "{output:?}");
     }
 
-    async fn output(&self, index: usize, args: &[&str]) -> Output {
+    pub(crate) async fn output(&self, index: usize, args: &[&str]) -> Output {
         let mut command = Command::new(BINARY);
         command.args(args).args(["--admin", &format!("http://{}:9090", self.ip(index))]);
         let output = tokio::task::spawn_blocking(move || command.output());

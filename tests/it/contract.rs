@@ -4,6 +4,7 @@
 
 use crate::cluster::Tier;
 use crate::live::connect;
+use crate::name_server;
 use crate::rig;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::wait;
@@ -147,7 +148,9 @@ async fn what_a_running_tier_says_keeps_its_names() {
     );
     let mut tier = Tier::new(&pool);
     for index in 0..2 {
+        let name_server = name_server::table(&tier, index, "");
         tier.spawn(index, |text| {
+            text.insert_str(0, &name_server);
             *text = text.replace("access = \"off\"", "access = \"all\", format = \"json\"");
             text.insert_str(0, "bans = { refused_logins = 20 }\n");
         });

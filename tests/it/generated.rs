@@ -9,7 +9,7 @@ use tidegate::close_reason::CloseReason;
 use tidegate::config::{Declaration, KeyDefault, ValueForm, declarations};
 
 /// Tables in the order of the reference.
-const TABLES: [&str; 12] = [
+const TABLES: [&str; 13] = [
     "instance",
     "admin",
     "log",
@@ -19,6 +19,7 @@ const TABLES: [&str; 12] = [
     "dns",
     "tls",
     "cluster",
+    "name_server",
     "bans",
     "listeners",
     "pools",

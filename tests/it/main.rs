@@ -29,6 +29,7 @@ mod legacy_pool;
 mod limits;
 mod live;
 mod manual_broker;
+mod name_server;
 mod outbound;
 mod passed_on;
 mod planned_close;

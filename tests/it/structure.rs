@@ -9,7 +9,7 @@ const LAYERS: [&[&str]; 12] = [
     &["app", "cli"],
     &["process"],
     &["admin"],
-    &["closing"],
+    &["closing", "name_server"],
     &["running"],
     &["config"],
     &["listener", "relay"],
@@ -270,13 +270,15 @@ fn types_that_other_modules_see_have_names_of_their_own() {
     assert!(paths.is_empty(), "{paths:#?}");
 }
 
-/// The fuzz target tests the behaviour of this rustls version.
+/// The fuzz targets test the behaviour of these libraries.
 #[test]
-fn the_fuzz_target_has_the_rustls_that_ships() {
-    let version = |lock: &str| {
-        let text = fs::read_to_string(lock).unwrap();
-        let (_, rest) = text.split_once("name = \"rustls\"\n").expect(lock);
-        rest.lines().next().unwrap().to_owned()
-    };
-    assert_eq!(version("fuzz/Cargo.lock"), version("Cargo.lock"));
+fn the_fuzz_targets_have_the_libraries_that_ship() {
+    for library in ["rustls", "hickory-proto"] {
+        let version = |lock: &str| {
+            let text = fs::read_to_string(lock).unwrap();
+            let (_, rest) = text.split_once(&format!("name = \"{library}\"\n")).expect(lock);
+            rest.lines().next().unwrap().to_owned()
+        };
+        assert_eq!(version("fuzz/Cargo.lock"), version("Cargo.lock"), "{library}");
+    }
 }

@@ -1,5 +1,5 @@
 //! What the members of a tier decide together: load balancing, the health of brokers, membership, admission,
-//! rules for clients, operators' orders and planned closes.
+//! rules for clients, operators' orders, planned closes and the addresses of the tier's name.
 //!
 //! Invariant: nothing here reads a clock, a socket, a file or ambient randomness. The simulation passes its own time and seed in.
 
@@ -17,6 +17,7 @@ pub mod event;
 mod fixtures;
 pub mod health;
 pub mod members;
+pub mod name;
 pub mod orders;
 pub mod rules;
 pub mod wills;

@@ -1,6 +1,7 @@
 //! The admin API's backend: collects what it shows from the rest of the instance.
 
 pub(crate) mod clients;
+mod name;
 mod problems;
 pub(crate) mod views;
 
@@ -13,6 +14,7 @@ use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
 use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
+use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
 use crate::api::views::{
@@ -40,6 +42,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{ClusterView, MemberState};
@@ -204,6 +207,10 @@ impl AdminBackend for InstanceBackend {
         members
     }
 
+    fn own_name(&self) -> NameView {
+        self.name_view()
+    }
+
     fn listeners(&self) -> Vec<ListenerView> {
         let totals = self.metrics.listeners.totals();
         let listeners = self.listeners.load();
@@ -339,6 +346,13 @@ impl AdminBackend for InstanceBackend {
 
     fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
         self.closer.level(pool, rate)
+    }
+
+    fn level_instances(
+        &self,
+        query: InstanceLevelQuery,
+    ) -> Result<InstanceLevelView, InstanceObstacle> {
+        self.start_levelling(query)
     }
 
     fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {

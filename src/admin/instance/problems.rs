@@ -41,7 +41,7 @@ const NEAR_LIMIT: f64 = 0.9;
 /// Wall clocks that differ by more make it hard to compare logs. Members that differ by far more do not understand each other.
 const SKEW_MS: u64 = 2000;
 
-fn problem(
+pub(super) fn problem(
     level: Severity,
     section: ProblemSection,
     text: String,
@@ -77,6 +77,7 @@ impl InstanceBackend {
         if let Some(view) = self.view() {
             check_cluster(&view, &mut found);
         }
+        self.check_name(&mut found);
         self.check_clients(&mut found);
         if let Some(error) = self.store_error.as_ref().and_then(|stored| stored.borrow().clone()) {
             // "FILE: No space left on device (os error 28); CONSEQUENCE". The file has another name on each instance.

@@ -44,3 +44,12 @@ const showInstances = () => {
     ),
   );
 };
+const showName = tierName => {
+  if (!tierName?.zone) return fill("answer");
+  const left = tierName.members.filter(candidate => !candidate.listed);
+  fill(
+    "answer",
+    make("p", "", "The name ", code(tierName.zone), " has ", code(tierName.answer.join(" ")), soft(" TTL " + span(tierName.ttl_s))),
+    left.map(candidate => make("p", "soft", "Left out: ", foreign(candidate.member), " ", code(candidate.address), " – " + candidate.why)),
+  );
+};

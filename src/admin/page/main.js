@@ -68,6 +68,7 @@ const showState = () => {
   showFigures(status);
   showBrokers();
   showInstances();
+  showName(latest.name);
   showOrders(drains, bans);
   showJobs([...status.closing || [], ...tierJobs.filter(job => job.instance !== selfName)]);
   showListeners(listeners);
@@ -124,10 +125,11 @@ const state = repeat(STATE_MS, async isCurrent => {
     return;
   }
   const status = await get("status");
-  const [listeners, drains, bans, problems, ...rest] = await Promise.all([
+  const [listeners, drains, bans, name, problems, ...rest] = await Promise.all([
     get("listeners"),
     get("drains"),
     get("bans"),
+    getIfKnown("name"),
     getIfKnown("problems"),
     get("pools"),
     get("members"),
@@ -139,7 +141,7 @@ const state = repeat(STATE_MS, async isCurrent => {
   at("main").hidden = at("nav").hidden = at("search").hidden = false;
   at("leave").hidden = !token;
   const isFirst = latest === null;
-  latest = { status, ...listeners, ...drains, ...bans };
+  latest = { status, name, ...listeners, ...drains, ...bans };
   if (isFirst) whole.run();
   showState();
   if (isFirst) follow();

@@ -16,6 +16,7 @@ use crate::api::closing::*;
 use crate::api::history::*;
 use crate::api::member_request::MemberRequest;
 use crate::api::members::*;
+use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::*;
 use crate::api::problems::*;
 use crate::api::views::*;
@@ -32,6 +33,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
@@ -284,6 +286,17 @@ impl AdminBackend for FakeBackend {
         let endpoint = EndpointId(([10, 0, 0, 1], 1883).into());
         rate.map(|rate| rate as usize)
             .ok_or(LevelObstacle::InDoubt(endpoint, EndpointState::Degraded))
+    }
+
+    fn level_instances(
+        &self,
+        _: InstanceLevelQuery,
+    ) -> Result<InstanceLevelView, InstanceObstacle> {
+        Err(InstanceObstacle::UnderWay)
+    }
+
+    fn own_name(&self) -> NameView {
+        NameView::default()
     }
 
     fn closing(&self) -> ClosingView {

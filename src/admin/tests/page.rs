@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::admin::page::{PAGE, element};
+use crate::api::name::NameEntryView;
 use crate::close_reason::CloseReason;
 use tidegate_wire::mqtt::code_description;
 
@@ -65,6 +66,8 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
         ("endpoint", endpoint),
         ("here", member.clone()),
         ("member", member),
+        ("tierName", get("/api/v1/name", "")),
+        ("candidate", json!(NameEntryView::default())),
         ("listener", get("/api/v1/listeners", "/listeners/0")),
         ("job", get("/api/v1/closing?tier", "/jobs/0")),
         ("order", drain.clone()),

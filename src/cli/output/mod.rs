@@ -4,6 +4,7 @@ mod cell;
 mod clients;
 mod columns;
 mod levelling;
+mod name;
 mod tables;
 
 pub(crate) use cell::{plain, span};
@@ -13,6 +14,7 @@ pub(crate) use clients::{
 };
 pub(crate) use columns::{TableStyle, Width};
 pub(crate) use levelling::{level_line, reassigned_line};
+pub(crate) use name::{instance_level_lines, name_lines};
 pub(crate) use tables::{
     ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, mistakes_of,
     pools_table, reload_lines, status_table,

@@ -79,7 +79,14 @@ impl TestCluster {
         let source = Arc::clone(&facts);
         let report = move || {
             let facts = source.lock().unwrap().clone();
-            vec![PoolReport { pool: "emqx".into(), fingerprint, listeners: 0, facts, jobs: None }]
+            vec![PoolReport {
+                pool: "emqx".into(),
+                fingerprint,
+                listeners: 0,
+                facts,
+                jobs: None,
+                name: None,
+            }]
         };
         let orders = Orders::new(name, Vec::new(), Arc::clone(&clock));
         let own = OwnInfo {

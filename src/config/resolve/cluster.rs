@@ -53,7 +53,7 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
         // Not a default of `[]`: writing that prevents the messages below.
         list(ValueType::shown(TEXT, seed, shown_seed)).or_empty(SEEDS),
         "Members to contact first: \"HOST:PORT\", \"dns+a://NAME:PORT\" or \"dns+srv://NAME\". The name that clients connect to works \
-         well, because all members are behind it. Default: none; another member then has to have this one among its seeds.",
+         well, unless it is name_server.zone. Default: none; another member then has to have this one among its seeds.",
     );
     let what = "a file of base64 keys, one a line; `tidegate keygen FILE` makes one";
     let keys = table.key(

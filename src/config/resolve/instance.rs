@@ -282,7 +282,7 @@ pub(super) fn drain(table: &ConfigTable<'_>) -> DrainSettings {
             "delay",
             duration(s(0)..=s(10 * MINUTE)).or(default.delay),
             "How long /readyz answers 503 before the listeners close. Raise it to the time that DNS or the balancer in front needs to \
-             notice.",
+             notice. With [name_server], the instance waits at least for its ttl and one more second.",
         ),
         grace: table.key(
             "grace",

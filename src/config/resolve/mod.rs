@@ -16,6 +16,7 @@ mod legacy;
 mod listener;
 mod load;
 mod mqtt;
+mod name_server;
 mod outbound;
 mod passthrough;
 mod pool;
@@ -43,6 +44,10 @@ const BANS: &str = "Automatic bans on the whole tier, for addresses that reach b
                     limits_broken within window; set at least one of them. Each client that a broker accepts lowers the counts of its \
                     address by one, except flaps. Existing connections stay open, and addresses in an allow_file or with several connected \
                     clients are not banned. `tidegate bans` lists the bans, and `tidegate unban` lifts one.";
+
+/// Text of `name_server`.
+const NAME_SERVER: &str = "Makes this instance a name server for the name that clients connect to. The answer has the members that are \
+                           alive, ready and not clearly fuller than the others. Members without this table are in no answer.";
 
 /// Reads the whole file. The result is meaningful only when no mistake was reported.
 pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
@@ -85,6 +90,7 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
                 cluster::cluster,
             )
             .flatten(),
+        name_server: root.option("name_server", NAME_SERVER, name_server::name_server).flatten(),
         tls: root.section("tls", "TLS settings that all listeners share.", instance::tls),
         listeners: Vec::new(),
         pools,
@@ -104,6 +110,7 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
         let message = "missing; write at least one [pools.NAME]";
         root.context().record_missing("pools", &["pools"], message);
     }
+    name_server::apply(root.context(), &mut config, &seen);
     cross::check(root.context(), &config, &listeners, &seen);
     config.shown = root.shown();
     config

@@ -11,7 +11,7 @@ use crate::config::table::ConfigTable;
 use crate::pool::Zones;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tidegate_wire::network::{Network, NetworkBounds};
 
 /// Reads the key of a pool.
@@ -143,8 +143,9 @@ fn named_zone(zones: &Zones, name: &str) -> Result<String, String> {
 }
 
 fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, String> {
-    let is_here =
-        |networks: &[Network]| networks.iter().any(|network| has_own_address(env, network));
+    let is_here = |networks: &[Network]| {
+        networks.iter().any(|network| own_address_in(env, network).is_some())
+    };
     let here = zones.networks.iter().filter(|(_, networks)| is_here(networks));
     let here: Vec<_> = here.map(|(name, _)| name.as_str()).collect();
     match here[..] {
@@ -158,12 +159,12 @@ fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, String> {
     }
 }
 
-/// Whether this host would reach the network from an address in it.
-fn has_own_address(env: &dyn Environment, network: &Network) -> bool {
+/// The address in a network from which this host would reach it.
+pub(super) fn own_address_in(env: &dyn Environment, network: &Network) -> Option<IpAddr> {
     // The first address of a network is not a host address.
     let inside = match network.bounds() {
         NetworkBounds::V4(first, last) => Ipv4Addr::from(first + u32::from(last > first)).into(),
         NetworkBounds::V6(first, last) => Ipv6Addr::from(first + u128::from(last > first)).into(),
     };
-    env.source_towards(inside).is_some_and(|source| network.contains(source))
+    env.source_towards(inside).filter(|source| network.contains(*source))
 }

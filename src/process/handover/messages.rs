@@ -105,6 +105,13 @@ pub(crate) enum SocketRole {
     Gossip,
 }
 
+/// A release refuses a role that it does not know, but closes a socket whose address it does not use. So the name server has no roles of
+/// its own, and an upgrade can be reverted.
+impl SocketRole {
+    pub(crate) const NAME_UDP: Self = Self::Gossip;
+    pub(crate) const NAME_TCP: Self = Self::Admin;
+}
+
 /// One end of the connection between the processes. Blocks.
 #[derive(Debug)]
 pub(crate) struct HandoverChannel {

@@ -284,6 +284,11 @@ impl InheritedSockets {
         self.take(SocketRole::Admin, bind).next().map(TcpListener::from)
     }
 
+    pub(crate) fn name_server(&mut self, bind: SocketAddr) -> Option<(UdpSocket, TcpListener)> {
+        let udp = self.take(SocketRole::NAME_UDP, bind).next()?;
+        Some((udp.into(), self.take(SocketRole::NAME_TCP, bind).next()?.into()))
+    }
+
     pub(crate) fn gossip(&mut self, bind: SocketAddr) -> Option<UdpSocket> {
         self.take(SocketRole::Gossip, bind).next().map(UdpSocket::from)
     }

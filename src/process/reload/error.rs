@@ -5,7 +5,9 @@ use crate::api::views::ChangeView;
 use crate::cluster::ClusterError;
 use crate::config::ConfigErrors;
 use crate::error_chain::Chain;
+use crate::name_server::NameBindError;
 use crate::process::listener_set::ListenerError;
+use std::io;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -17,6 +19,8 @@ pub(super) enum ReloadError {
     Listeners(Vec<ListenerError>),
     AdminBind(AdminBindError),
     AdminStart(AdminStartError),
+    NameBind(NameBindError),
+    NameServer(io::Error),
     Cluster(ClusterError),
     /// The files were not read within this time.
     Timeout(Duration),
@@ -34,6 +38,8 @@ impl ReloadError {
             Self::Listeners(errors) => errors.iter().flat_map(listener_mistakes).collect(),
             Self::AdminBind(error) => vec![Chain(error).to_string()],
             Self::AdminStart(error) => vec![Chain(error).to_string()],
+            Self::NameBind(error) => vec![Chain(error).to_string()],
+            Self::NameServer(error) => vec![Chain(error).to_string()],
             Self::Cluster(error) => vec![Chain(error).to_string()],
             Self::Timeout(limit) => {
                 vec![format!("the files were not read within {} s", limit.as_secs())]

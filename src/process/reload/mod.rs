@@ -16,6 +16,7 @@ use crate::api::views::ReloadView;
 use crate::config::{Config, ConfigError, InstanceSettings, LogSettings};
 use crate::log;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
+use crate::name_server::NameServer;
 use crate::running::active_config::{ActiveConfig, ConfigDrift, refused};
 use crate::running::cluster_link;
 use crate::running::limits::ResourceLimits;
@@ -40,6 +41,7 @@ pub(crate) struct Reloader {
     pub(crate) pools: PoolSet,
     pub(crate) pool_deps: PoolDependencies,
     pub(crate) tier: Tier,
+    pub(crate) names: NameServer,
     pub(crate) certificates: CertificateWatch,
     pub(crate) counts: ReloadCounts,
 }
@@ -82,7 +84,9 @@ impl Reloader {
             return refused(vec!["there is no configuration file".to_owned()]);
         };
         let (active, workers) = (listeners.active.load_full(), listeners.worker_slots.len());
-        let prepared = transaction::prepare(path, Arc::clone(&running), active, workers).await;
+        let name_sockets = self.names.sockets().to_vec();
+        let prepared =
+            transaction::prepare(path, Arc::clone(&running), active, name_sockets, workers).await;
         let warnings = prepared
             .as_ref()
             .map(|prepared| self.removed_pool_warnings(prepared))
@@ -149,8 +153,14 @@ impl Reloader {
         listeners: &mut ListenerSet,
         admin: &mut AdminServer,
     ) -> Result<(), ReloadError> {
-        let PreparedReload { active_config, listeners: opened, admin_socket, warnings, .. } =
-            prepared;
+        let PreparedReload {
+            active_config,
+            listeners: opened,
+            admin_socket,
+            name_sockets,
+            warnings,
+            ..
+        } = prepared;
         let running = Arc::clone(&self.active_config.borrow());
         let (old, new) = (&running.config, &active_config.config);
         let Config {
@@ -169,6 +179,7 @@ impl Reloader {
             goodbye: _,
             // Read at each use.
             drain: _,
+            name_server: _,
             shown: _,
             instance:
                 InstanceSettings {
@@ -188,6 +199,7 @@ impl Reloader {
         let moved =
             admin_socket.map(|socket| AdminServer::start(admin_settings, &admin.backend, socket));
         let moved = moved.transpose().map_err(ReloadError::AdminStart)?;
+        self.names.serve(name_sockets).map_err(ReloadError::NameServer)?;
         if let (Some(cluster), Some(settings)) = (&cluster, cluster_settings) {
             cluster.configure(settings).map_err(ReloadError::Cluster)?;
         }

@@ -6,6 +6,7 @@ use crate::admin;
 use crate::api::views::ChangeView;
 use crate::clock::system_clock;
 use crate::config::{self, Config, ConfigError, LoadedConfig, PoolConfig, System};
+use crate::name_server::{self, NameSocket};
 use crate::process::handover::InheritedSockets;
 use crate::process::listener_set::{self, PreparedListeners};
 use crate::running::active_config::ActiveConfig;
@@ -39,6 +40,7 @@ pub(super) struct PreparedReload {
     pub(super) listeners: PreparedListeners,
     /// For a new address of the admin API.
     pub(super) admin_socket: Option<TcpListener>,
+    pub(super) name_sockets: Vec<Arc<NameSocket>>,
     pub(super) changes: Vec<ChangeView>,
     pub(super) warnings: Vec<ConfigError>,
 }
@@ -48,11 +50,13 @@ pub(super) async fn prepare(
     path: PathBuf,
     running: Arc<ActiveConfig>,
     active: Arc<Vec<ActiveListener>>,
+    name_sockets: Vec<Arc<NameSocket>>,
     workers: usize,
 ) -> Result<PreparedReload, ReloadError> {
     let reading = async {
         wait_until_written(&path).await;
-        tokio::task::spawn_blocking(move || read(&path, &running, &active, workers)).await
+        tokio::task::spawn_blocking(move || read(&path, &running, &active, &name_sockets, workers))
+            .await
     };
     match tokio::time::timeout(TIMEOUT, reading).await {
         Ok(Ok(prepared)) => prepared,
@@ -65,6 +69,7 @@ fn read(
     path: &Path,
     running: &ActiveConfig,
     active: &[ActiveListener],
+    name_sockets: &[Arc<NameSocket>],
     workers: usize,
 ) -> Result<PreparedReload, ReloadError> {
     let loaded = config::load_with(path, &System);
@@ -86,10 +91,12 @@ fn read(
         let bound = admin::bind(&config.admin).map_err(ReloadError::AdminBind)?;
         Some(bound)
     };
+    let name_sockets = name_server::prepare(&config, name_sockets, |_| None);
     Ok(PreparedReload {
         active_config: ActiveConfig::new(&config, Some(digest)),
         listeners,
         admin_socket,
+        name_sockets: name_sockets.map_err(ReloadError::NameBind)?,
         changes,
         warnings,
     })

@@ -8,6 +8,7 @@ use crate::cluster::{Cluster, Seed};
 use crate::config::Config;
 use crate::log::recorder;
 use crate::metrics::Metrics;
+use crate::name_server::NameServer;
 use crate::process::admin_server::AdminServer;
 use crate::process::handover::{
     HandoverSocket, InheritedState, LINE_BYTES_MAX, NewProcess, OutgoingSockets, SocketRole,
@@ -77,6 +78,7 @@ impl Upgrader {
         stream: UnixStream,
         listeners: &mut ListenerSet,
         admin: &mut AdminServer,
+        names: &mut NameServer,
         reloads: &mut mpsc::Receiver<ReloadRequest>,
     ) -> io::Result<MigrationSender> {
         if !self.phase.borrow().is_ready() {
@@ -86,7 +88,7 @@ impl Upgrader {
         let config = Arc::clone(&self.active_config.borrow());
         let (config, name) = (&config.config, config.config.instance.name.clone());
         let cluster = self.cluster.clone();
-        let outgoing = match self.outgoing_sockets(config, listeners, admin) {
+        let outgoing = match self.outgoing_sockets(config, listeners, admin, names) {
             Ok(outgoing) => outgoing,
             Err(error) => {
                 // Without a reply, the new process would assume that this one has ended.
@@ -137,6 +139,7 @@ impl Upgrader {
         tracing::info!("new process took over; draining the connections that cannot be moved");
         // If the new process dies, the next one can bind the addresses.
         listeners.close();
+        names.stop();
         (self.socket, admin.socket) = (None, None);
         Ok(sender)
     }
@@ -159,6 +162,7 @@ impl Upgrader {
         config: &Config,
         listeners: &ListenerSet,
         admin: &AdminServer,
+        names: &NameServer,
     ) -> io::Result<OutgoingSockets> {
         let mut outgoing = OutgoingSockets::default();
         listeners.copy_sockets_to(&mut outgoing)?;
@@ -168,6 +172,10 @@ impl Upgrader {
         let gossip = self.cluster.as_ref().and_then(Cluster::socket);
         if let (Some(socket), Some(settings)) = (gossip, &config.cluster) {
             outgoing.add(SocketRole::Gossip, settings.bind, &socket)?;
+        }
+        for socket in names.sockets() {
+            outgoing.add(SocketRole::NAME_UDP, socket.bind, &socket.udp)?;
+            outgoing.add(SocketRole::NAME_TCP, socket.bind, &socket.tcp)?;
         }
         Ok(outgoing)
     }

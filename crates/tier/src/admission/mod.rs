@@ -18,6 +18,7 @@ pub mod open;
 mod pace;
 pub mod queue;
 pub mod rates;
+pub mod reply_limit;
 pub mod reported_violations;
 mod rounds;
 mod shards;

@@ -7,7 +7,7 @@ use crate::health::snapshot::EndpointState;
 use std::time::{Duration, Instant};
 
 /// Clients that reconnect at all do so within this time.
-const RECONNECT_TIME: Duration = Duration::from_secs(15);
+pub(super) const RECONNECT_TIME: Duration = Duration::from_secs(15);
 
 /// A half-open endpoint that has got no client after this time will get none: its clients go elsewhere.
 const TRIAL_TIME: Duration = Duration::from_secs(60);

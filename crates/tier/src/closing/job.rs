@@ -18,6 +18,8 @@ pub enum JobCause {
     Ban,
     /// Brokers have more than their share.
     Level,
+    /// This instance has more than its share.
+    Instances,
     /// Rules send the clients to another pool now.
     Rules,
     /// Clients come back from a fallback.
@@ -32,13 +34,14 @@ pub enum JobCause {
 
 impl JobCause {
     /// All causes, in label order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Drain,
         Self::Upgrade,
         Self::Empty,
         Self::Kick,
         Self::Ban,
         Self::Level,
+        Self::Instances,
         Self::Rules,
         Self::Fallback,
         Self::FallbackTrial,
@@ -55,6 +58,7 @@ impl JobCause {
             Self::Kick => "kick",
             Self::Ban => "ban",
             Self::Level => "level",
+            Self::Instances => "instances",
             Self::Rules => "rules",
             Self::Fallback => "fallback",
             Self::FallbackTrial => "fallback_trial",
@@ -125,6 +129,8 @@ pub enum JobPhase {
     Trial,
     /// The request has arrived before the drain of its broker.
     AwaitingDrain,
+    /// Its instance has left the answers of the name, and resolvers may still have its address.
+    AwaitingResolvers,
     /// It has closed its connections, and checks that their clients come back.
     AwaitingClients,
     /// Clients did not come back, so no automatic job takes its place for a while.
@@ -140,6 +146,7 @@ impl JobPhase {
             Self::Closing => "closing",
             Self::Trial => "trial",
             Self::AwaitingDrain => "awaiting_drain",
+            Self::AwaitingResolvers => "awaiting_resolvers",
             Self::AwaitingClients => "awaiting_clients",
             Self::Resting => "resting",
             Self::Ended => "ended",

@@ -15,6 +15,7 @@ use super::will_filter::WillFilter;
 use crate::admission::reported_violations::ReportedViolations;
 use crate::admission::{DemandReport, TopSource};
 use crate::endpoint::EndpointId;
+use crate::name::report::NameReport;
 use crate::orders::Order;
 use crate::wills::filter::KeyFilter;
 use bincode::Options as _;
@@ -48,6 +49,9 @@ const WILLS: u16 = 4;
 const CLAIMS: u16 = 5;
 
 const WILL_KEYS: u16 = 6;
+
+/// Of one pool of a member. Like 16 and 17 in [`super::record`], it stays among the record's sections until it is needed.
+const NAME: u16 = 18;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -210,6 +214,17 @@ pub fn encode_query(query: MemberQuery) -> Vec<u8> {
 /// Decodes a query.
 pub fn decode_query(bytes: &[u8]) -> Result<MemberQuery, DecodeError> {
     unpack(bytes)
+}
+
+/// The section with what a member publishes for the tier's name.
+pub(super) fn name_section(report: &NameReport) -> Option<(u16, Vec<u8>)> {
+    Some((NAME, options().serialize(report).ok()?))
+}
+
+/// A later release may append more. A malformed section counts as none, and does not cost the member its counts.
+pub(super) fn name_report(sections: &ExtraSections) -> Option<NameReport> {
+    let (_, bytes) = sections.iter().find(|(id, _)| *id == NAME)?;
+    options().allow_trailing_bytes().deserialize(bytes).ok().filter(NameReport::is_bounded)
 }
 
 fn take(sections: &mut ExtraSections, number: u16) -> Option<Vec<u8>> {

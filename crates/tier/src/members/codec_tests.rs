@@ -142,6 +142,26 @@ fn an_unknown_version_is_recognised_and_trailing_bytes_are_refused() {
 }
 
 #[test]
+fn the_section_of_the_name_is_a_contract_between_releases() {
+    let mut report = NameReport {
+        zone: 7,
+        addresses: vec![[192, 0, 2, 1].into()],
+        ports: vec![(false, 80)],
+        is_ready: true,
+        arrivals: 64,
+        ..NameReport::default()
+    };
+    report.reach.failed.push(([192, 0, 2, 2], 80).into());
+    let bytes = vec![7, 1, 0, 192, 0, 2, 1, 1, 0, 80, 1, 0, 64, 0, 1, 0, 192, 0, 2, 2, 80];
+    assert_eq!(name_section(&report), Some((18, bytes.clone())));
+    let read = |bytes: &[u8]| name_report(&vec![(18, bytes.to_vec())]);
+    assert_eq!(read(&[&bytes[..], b"later"].concat()), Some(report.clone()));
+    assert!((0..bytes.len()).all(|length| read(&bytes[..length]).is_none()));
+    report.ports = vec![(false, 80); 9];
+    assert_eq!(read(&name_section(&report).unwrap().1), None);
+}
+
+#[test]
 fn every_prefix_is_refused() {
     let bytes = encode(&update(5), true).unwrap();
     for length in 0..bytes.len() {

@@ -2,11 +2,13 @@
 
 use crate::closing::rate::JobReport;
 use crate::members::claims::Answer;
+use crate::members::codec;
 use crate::members::peer::PoolFacts;
 use crate::members::push_schedule::Push;
 use crate::members::record::{
     Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
 };
+use crate::name::report::NameReport;
 use crate::orders::Order;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,6 +31,8 @@ pub struct PoolReport {
     pub facts: PoolFacts,
     /// The jobs that close connections, of all pools. One report of a member has them.
     pub jobs: Option<Vec<JobReport>>,
+    /// The same for what it publishes for the tier's name.
+    pub name: Option<NameReport>,
 }
 
 impl PoolReport {
@@ -36,6 +40,7 @@ impl PoolReport {
         let (fingerprint, facts) = (self.fingerprint, normalized(self.facts));
         let mut sections = PoolRecord::listeners_section(self.listeners);
         sections.extend(self.jobs.as_deref().map(PoolRecord::jobs_section));
+        sections.extend(self.name.as_ref().and_then(codec::name_section));
         (self.pool, PoolRecord { version, fingerprint, facts, sections })
     }
 }
@@ -307,6 +312,7 @@ mod tests {
             fingerprint: 1,
             listeners: 0,
             jobs: None,
+            name: None,
             facts: PoolFacts {
                 counts: (1..).map(endpoint).zip(counts.iter().copied()).collect(),
                 ..PoolFacts::default()

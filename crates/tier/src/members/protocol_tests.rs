@@ -33,6 +33,7 @@ fn reports(count: u32) -> Vec<PoolReport> {
         fingerprint: 1,
         listeners: 0,
         jobs: None,
+        name: None,
         facts: facts(1, count, &[]),
     }]
 }

@@ -4,9 +4,11 @@ use crate::admission::DemandReport;
 use crate::closing::rate::JobReport;
 use crate::endpoint::EndpointId;
 use crate::event::PeerVerdict;
+use crate::members::codec;
 use crate::members::incompatible::Incompatibility;
 use crate::members::peer::{PeerCounts, PoolFacts, ReportedHealth, SourceUsage};
 use crate::members::record::{MemberTag, PoolRecord};
+use crate::name::report::NameReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -104,12 +106,25 @@ impl Member {
         self.pools.values().find_map(|held| held.record.jobs())
     }
 
+    /// What it publishes for the tier's name. `None`: it has no name server, or no record of it is known.
+    pub fn name_report(&self) -> Option<NameReport> {
+        self.pools.values().find_map(|held| codec::name_report(&held.record.sections))
+    }
+
+    /// Its connections to the endpoints of all pools.
+    pub fn connections(&self) -> u64 {
+        self.pools.values().map(|held| held.record.facts.counts.total()).sum()
+    }
+
+    /// Whether it is a process that was taken over.
+    pub fn is_old_process(&self) -> bool {
+        let number = self.id.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
+        number.is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok())
+    }
+
     /// Whether it stops and closes its clients. An old process that was taken over does so slowly, and does not count.
     pub fn is_shutting_down(&self) -> bool {
-        let number = self.id.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
-        let is_old_process = number
-            .is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok());
-        self.state == MemberState::Leaving && !is_old_process
+        self.state == MemberState::Leaving && !self.is_old_process()
     }
 
     /// Whether it was unresponsive in an earlier view and has sent a message since. The report of a witness also ends the mark, but may be

@@ -217,6 +217,7 @@ impl Process {
             fingerprint: 1,
             listeners: 0,
             jobs: self.jobs.clone(),
+            name: None,
             facts: PoolFacts {
                 counts: self.picker.counts(),
                 rate: self.picker.rate(now),

@@ -6,7 +6,7 @@
 //! Reading order: `world` (the event loop) with `queue`, `clock`, `network` and `watch`; `instance` (one process); `messaging` (messages
 //! between members); `clients`, `intake`, `source_limiter`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance
 //! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `closing`, `slowness`, `zones`, `floor` (generated arrivals, beside
-//! other balancers) and `fuzz` (random faults).
+//! other balancers) and `fuzz` (random faults). `name` has a model of its own, with resolvers.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds.
 //! `scripts/sim.sh` runs everything in full size and prints the figures.
@@ -24,6 +24,7 @@ mod intake;
 mod invariants;
 mod links;
 mod messaging;
+mod name;
 mod network;
 mod queue;
 mod scenarios;

@@ -1,0 +1,94 @@
+//! What a member with `[name_server]` publishes.
+
+use super::reach::ReachReport;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The most addresses of one member.
+pub const MEMBER_ADDRESSES_MAX: usize = 4;
+
+/// The most ports of one member that the others check.
+pub const PORTS_MAX: usize = 8;
+
+/// A member gains clients if they have arrived within this time.
+const ARRIVAL_WINDOW: Duration = Duration::from_secs(30);
+
+/// Its fields are its format on the wire. It travels with every count, so it is small and seldom changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameReport {
+    /// See [`zone_tag`].
+    pub zone: u32,
+    /// By which clients reach the member.
+    pub addresses: Vec<IpAddr>,
+    /// Of its listeners, each with whether it is one of IPv6.
+    pub ports: Vec<(bool, u16)>,
+    /// It has a broker, and room for more clients.
+    pub is_ready: bool,
+    /// It has its share of the clients while the instances are levelled.
+    pub is_levelling: bool,
+    /// See [`Arrivals`].
+    pub arrivals: u32,
+    /// Its checks of the other members.
+    pub reach: ReachReport,
+}
+
+impl NameReport {
+    /// Where clients connect to the member.
+    pub fn sockets(&self) -> impl Iterator<Item = SocketAddr> {
+        self.addresses.iter().flat_map(|address| {
+            let ports = self.ports.iter().filter(|(is_v6, _)| *is_v6 == address.is_ipv6());
+            ports.map(|(_, port)| SocketAddr::new(*address, *port))
+        })
+    }
+
+    /// Whether a report of another member keeps the limits.
+    pub(crate) fn is_bounded(&self) -> bool {
+        self.addresses.len() <= MEMBER_ADDRESSES_MAX
+            && self.ports.len() <= PORTS_MAX
+            && self.reach.is_bounded()
+    }
+}
+
+/// The absolute name of a zone, in lower case, as four bytes. The same in every release.
+pub fn zone_tag(zone: &str) -> u32 {
+    u32::try_from(xxh3_64(zone.as_bytes()) >> 32).unwrap_or(0)
+}
+
+/// Counts the clients that have lately reached a broker through this member.
+#[derive(Debug, Default)]
+pub struct Arrivals(VecDeque<(Instant, u64)>);
+
+impl Arrivals {
+    /// `total`: all clients so far. The result is rounded down to a power of two, so that it is seldom news.
+    pub fn update(&mut self, total: u64, now: Instant) -> u32 {
+        self.0.retain(|(at, earlier)| now <= *at + ARRIVAL_WINDOW && *earlier <= total);
+        if self.0.back().is_none_or(|(at, _)| now >= *at + Duration::from_secs(1)) {
+            self.0.push_back((now, total));
+        }
+        let recent = self.0.front().map_or(0, |(_, earlier)| total - earlier);
+        recent.checked_ilog2().map_or(0, |power| 1 << power.min(31))
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrivals_count_for_half_a_minute() {
+        let (start, mut arrivals) = (Instant::now(), Arrivals::default());
+        let total = |second| if second < 5 { 1000 } else { 1100 };
+        let update = |second| arrivals.update(total(second), start + Duration::from_secs(second));
+        let counts: Vec<_> = (0..40).map(update).collect();
+        assert_eq!([counts[4], counts[5], counts[34], counts[35]], [0, 64, 64, 0]);
+    }
+
+    #[test]
+    fn tags_are_a_contract_between_releases() {
+        assert_eq!(zone_tag("mqtt.example."), 3_268_256_892);
+    }
+}

@@ -1,0 +1,191 @@
+//! `tidegate name`: shows the tier's own name, and checks its delegation as a resolver would see it.
+
+use super::output::name_lines;
+use super::print_line;
+use super::remote::{AdminArgs, terminal_safe};
+use crate::api::name::NameView;
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::rr::{Name, RData, RecordType};
+use serde::Deserialize as _;
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::time::Duration;
+use tidegate_tier::name::answer::Standing;
+use tidegate_wire::dns::absolute_name;
+
+const DNS_PORT: u16 = 53;
+
+/// For each query. A resolver may first try a name server that is down.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Whether to check the delegation.
+#[derive(Debug, Args)]
+pub(super) struct NameArgs {
+    /// Query a resolver and each name server; fail if the name does not work, or if a member has no name server
+    #[arg(long, conflicts_with = "json")]
+    check: bool,
+    /// The resolver for --check, with or without a port [default: the first one in /etc/resolv.conf]
+    #[arg(long, value_name = "ADDRESS", requires = "check", value_parser = server_of)]
+    resolver: Option<SocketAddr>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+fn server_of(text: &str) -> Result<SocketAddr, &'static str> {
+    let parsed = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, DNS_PORT)));
+    parsed.map_err(|_| "write an IP address, with or without a port")
+}
+
+pub(super) fn name(args: &NameArgs, global: &AdminArgs) -> anyhow::Result<()> {
+    let admin = args.admin.or(global);
+    let response = admin.client()?.get("/api/v1/name")?;
+    let view = NameView::deserialize(&response).context("the response is not understood")?;
+    let zone = view.zone.as_deref().context("this instance has no [name_server]")?;
+    admin.show(&response, |_| name_lines(zone, &view))?;
+    if !args.check {
+        return Ok(());
+    }
+    print_line("")?;
+    let resolver = args.resolver.map_or_else(system_resolver, Ok)?;
+    let failed = check(&view, &parse(zone)?, resolver)?;
+    ensure!(failed == 0, "{} failed", super::counted(failed, "check"));
+    Ok(())
+}
+
+fn system_resolver() -> anyhow::Result<SocketAddr> {
+    let config = hickory_resolver::system_conf::read_system_conf().ok();
+    let first = config.and_then(|(config, _)| Some(config.name_servers().first()?.ip));
+    let first = first.context("/etc/resolv.conf names no resolver; write --resolver ADDRESS")?;
+    Ok(SocketAddr::new(first, DNS_PORT))
+}
+
+fn parse(name: &str) -> anyhow::Result<Name> {
+    absolute_name(name).context("the response has an invalid name")
+}
+
+/// Prints a line for each check, and returns how many have failed.
+fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u64> {
+    let mut failed = 0;
+    let mut report = |what: String, result: anyhow::Result<()>| {
+        failed += u64::from(result.is_err());
+        let line = result
+            .map_or_else(|error| format!("FAILED: {what}: {error:#}"), |()| format!("ok: {what}"));
+        print_line(&terminal_safe(&line))
+    };
+    report("all members can be listed".to_owned(), check_members(view))?;
+    let servers: BTreeSet<_> =
+        view.name_servers.iter().map(|name| parse(name)).collect::<Result<_, _>>()?;
+    for server in &servers {
+        let addresses = addresses(resolver, server);
+        for address in addresses.iter().flatten() {
+            for (transport, exchange) in TRANSPORTS {
+                let reply =
+                    query(exchange, SocketAddr::new(*address, DNS_PORT), zone, RecordType::NS);
+                let result = reply.and_then(|reply| {
+                    ensure!(reply.metadata.authoritative, "the reply is not authoritative");
+                    has_servers(&reply, &servers)
+                });
+                report(format!("{server} answers at {address} by {transport}"), result)?;
+            }
+        }
+        if let Err(error) = addresses {
+            report(format!("{server} has an address"), Err(error))?;
+        }
+    }
+    let delegation = query(by_udp, resolver, zone, RecordType::NS);
+    let delegation = delegation.and_then(|reply| has_servers(&reply, &servers));
+    report(format!("resolver {resolver} finds the name servers"), delegation)?;
+    let result = addresses(resolver, zone).and_then(|addresses| {
+        let is_known =
+            |address: &IpAddr| view.members.iter().any(|entry| entry.address == Some(*address));
+        let foreign = addresses.into_iter().find(|address| !is_known(address));
+        foreign.map_or(Ok(()), |address| bail!("{address} belongs to no member"))
+    });
+    report(format!("resolver {resolver} finds the tier's addresses"), result)?;
+    Ok(failed)
+}
+
+fn check_members(view: &NameView) -> anyhow::Result<()> {
+    let lasting = [Standing::NoNameServer, Standing::Unreachable].map(Standing::label);
+    let unfit = view.members.iter().filter(|entry| lasting.contains(&entry.state.as_str()));
+    let unfit: Vec<_> = unfit
+        .map(|entry| format!("{}: {}", entry.member, entry.why.as_deref().unwrap_or_default()))
+        .collect();
+    ensure!(unfit.is_empty(), unfit.join("; "));
+    Ok(())
+}
+
+fn has_servers(reply: &Message, expected: &BTreeSet<Name>) -> anyhow::Result<()> {
+    let server =
+        |data: &RData| if let RData::NS(server) = data { Some(server.0.clone()) } else { None };
+    let found: BTreeSet<_> =
+        reply.answers.iter().filter_map(|record| server(&record.data)).collect();
+    ensure!(!found.is_empty(), "there are no NS records");
+    let names: Vec<_> = found.iter().map(Name::to_ascii).collect();
+    ensure!(found == *expected, "the NS records differ: {}", names.join(" "));
+    Ok(())
+}
+
+/// Of both families; never empty.
+fn addresses(resolver: SocketAddr, name: &Name) -> anyhow::Result<Vec<IpAddr>> {
+    let mut found = Vec::new();
+    for kind in [RecordType::A, RecordType::AAAA] {
+        let reply = query(by_udp, resolver, name, kind)?;
+        found.extend(reply.answers.iter().filter_map(|record| record.data.ip_addr()));
+    }
+    ensure!(!found.is_empty(), "there are no A or AAAA records");
+    Ok(found)
+}
+
+/// Sends the bytes of a query, and returns those of the reply.
+type Exchange = fn(SocketAddr, &[u8]) -> std::io::Result<Vec<u8>>;
+
+const TRANSPORTS: [(&str, Exchange); 2] = [("UDP", by_udp), ("TCP", by_tcp)];
+
+fn query(
+    exchange: Exchange,
+    server: SocketAddr,
+    name: &Name,
+    kind: RecordType,
+) -> anyhow::Result<Message> {
+    let mut query = Message::query();
+    query.metadata.recursion_desired = true;
+    query.add_query(Query::query(name.clone(), kind));
+    let reply = exchange(server, &query.to_vec()?).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => std::io::ErrorKind::TimedOut.into(),
+        _ => error,
+    });
+    let reply = Message::from_vec(&reply.context("no reply")?).context("the reply is malformed")?;
+    ensure!(reply.metadata.id == query.metadata.id, "the reply is for another query");
+    let code = reply.metadata.response_code;
+    ensure!(code == ResponseCode::NoError, "the reply is \"{code}\"");
+    Ok(reply)
+}
+
+fn by_udp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.connect(server)?;
+    socket.send(query)?;
+    // The most that a query without EDNS allows.
+    let mut reply = vec![0; 512];
+    let length = socket.recv(&mut reply)?;
+    reply.truncate(length);
+    Ok(reply)
+}
+
+fn by_tcp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    let mut length = u16::try_from(query.len()).map_err(std::io::Error::other)?.to_be_bytes();
+    stream.write_all(&[&length, query].concat())?;
+    stream.read_exact(&mut length)?;
+    let mut reply = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut reply)?;
+    Ok(reply)
+}
