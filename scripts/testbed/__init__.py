@@ -29,6 +29,7 @@ The commands, with their scripts and the modules that only they use:
     libraries    libraries.sh         programs/ has a client for each library
     held_wills   held-wills.sh
     level        level.sh
+    names        names.sh             a package, with a map of its own
 
 In the comparisons, harm is measured at the clients and at the brokers, never by asking the balancer.
 """

@@ -68,6 +68,10 @@ class Client:
                 return
             due = time.monotonic() + away_s
 
+    async def choose_instance(self) -> int:
+        """Returns the instance for its next attempt."""
+        return self._tier.resolve(self.instance)
+
     def send_message(self) -> None:
         assert self._connection and self.attempt, "only a connected client can send"
         delivery, payload = self._ledger.begin_delivery(self.attempt, is_to_client=False)
@@ -95,7 +99,7 @@ class Client:
         began = due
         while True:
             await asyncio.sleep(due - time.monotonic())
-            self.instance = self._tier.resolve(self.instance)
+            self.instance = await self.choose_instance()
             attempt = self._ledger.begin_attempt(self.id, self.instance)
             attempt.connect_id = f"{self.id}-{attempt.number}" if self.kind.changes_id else self.id
             self._attempts.append(attempt)

@@ -1,0 +1,45 @@
+"""Runs scenarios with the tier's own name, each in a network namespace with a root zone and four resolvers."""
+
+import argparse
+import sys
+from pathlib import Path
+
+from ..runs import run_all
+from . import clients, servers
+from .world import World
+
+SCENARIOS = {
+    "kill": clients.kill,
+    "kill-static": clients.kill_static,
+    "stop": clients.stop,
+    "hidden": clients.hidden,
+    "level": clients.level,
+    "legacy": clients.legacy,
+    "protocol": servers.protocol,
+    "partition": servers.partition,
+    "outage": servers.outage,
+    "silent-outage": servers.silent_outage,
+    "long-outage": servers.long_outage,
+    "upgrade": servers.upgrade,
+    "flood": servers.flood,
+}
+
+
+async def play(scenario: str, folder: Path) -> bool:
+    print(f"== {scenario}")
+    world = World(folder)
+    async with world.running():
+        return await SCENARIOS[scenario](world)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/names.sh", description=__doc__)
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"default: all of {', '.join(SCENARIOS)}")
+    parser.add_argument("--jobs", type=int, default=1, help="runs at a time (default: 1, because flood measures)")
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - SCENARIOS.keys():
+        parser.error(f"no scenario {', '.join(sorted(unknown))}")
+    return run_all(play, options.scenarios or list(SCENARIOS), options.jobs, timeout_s=1800)
+
+
+sys.exit(main())
