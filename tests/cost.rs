@@ -155,6 +155,7 @@ impl Client {
             let kept = tls.partial().len();
             buffer[..kept].copy_from_slice(tls.partial());
             length = kept + self.socket.read(&mut buffer[kept..]).unwrap();
+            assert!(length > kept, "closed in the handshake");
         }
     }
 

@@ -305,7 +305,7 @@ mod tests {
         let few = Budget { per_second: 1, ..SETTINGS };
         let intake = Intake::new(Some(few), 7, now());
         let enter = || intake.enter([10, 0, 0, 1].into(), || None, tokio::time::sleep);
-        while intake.counts().unwrap().0 == 0 {
+        for _ in 0..100 {
             let mut entering = std::pin::pin!(enter());
             if futures_util::poll!(&mut entering).is_pending() {
                 intake.configure(None, now());
@@ -314,5 +314,6 @@ mod tests {
                 return;
             }
         }
+        panic!("no client had to wait");
     }
 }

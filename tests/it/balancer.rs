@@ -3,6 +3,7 @@
 use crate::rig::Rig;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{self, Connect, Version};
+use crate::support::wait;
 use std::net::SocketAddr;
 use tidegate_wire::proxy_protocol::{decode, tlv};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -78,7 +79,7 @@ async fn a_hello_in_the_segment_of_the_header_is_processed() {
     let mut stream = stream;
     stream.write_all(&first).await.unwrap();
     let mut reply = [0; 6];
-    stream.read_exact(&mut reply).await.unwrap();
+    wait::within("a reply", stream.read_exact(&mut reply)).await.unwrap();
     assert_eq!((reply[0], reply[5]), (22, 2));
 }
 
@@ -157,7 +158,7 @@ mqtt = { rewrite = { username = "{cn}" } }"#;
         let mut tls_stream = connector.connect(name, stream).await.unwrap();
         let connect = Connect::new(Version::V311, "behind").bytes();
         tls_stream.write_all(&connect).await.unwrap();
-        assert_eq!(tls_stream.read_u8().await.unwrap(), 0x20);
+        assert_eq!(wait::within("more bytes", tls_stream.read_u8()).await.unwrap(), 0x20);
         let bytes = broker.wait_received(broker.accepted() - 1, connect.len() + 16).await;
         assert!(bytes.ends_with(common_name.as_bytes()), "the user name");
         let decoded = decode(&bytes, 1000).unwrap().value().unwrap();

@@ -53,7 +53,7 @@ async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
         assert!(connect(&tier, index, "127.7.1.6").await.is_some());
     }
     other.write_all(&[0xc0, 0]).await.unwrap();
-    other.read_exact(&mut [0; 2]).await.unwrap();
+    wait::within("a reply", other.read_exact(&mut [0; 2])).await.unwrap();
 
     for (args, why) in [
         (&["unban", "127.7.0.5"][..], "which contains it, is; lift that ban; try tidegate bans"),

@@ -5,6 +5,7 @@ use crate::rig::{Rig, http_request};
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
+use crate::support::wait;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -122,7 +123,7 @@ async fn a_broker_that_hangs_is_ejected_though_its_clients_leave_before_they_are
         // The client closes normally, so no other broker is tried.
         client.shutdown().await.unwrap();
         let mut reply = Vec::new();
-        client.read_to_end(&mut reply).await.unwrap();
+        wait::within("the end of the stream", client.read_to_end(&mut reply)).await.unwrap();
     }
     rig.wait_eligible(1).await;
     let attempts = mute.accepted();

@@ -132,7 +132,7 @@ async fn a_throttled_client_that_leaves_is_closed_at_once_and_loses_nothing() {
         let mut stream = tokio::net::TcpStream::connect(rig.addr("limited")).await.unwrap();
         let connect = Connect::new(Version::V311, reason).bytes();
         stream.write_all(&connect).await.unwrap();
-        stream.read_exact(&mut [0; 4]).await.unwrap();
+        wait::within("a reply", stream.read_exact(&mut [0; 4])).await.unwrap();
         stream.write_all(&all).await.unwrap();
         let delayed = "tidegate_packets_delayed_total{listener=\"limited\"}";
         let paused = wait::within("a pause", async {
@@ -252,7 +252,7 @@ async fn lingering_refused_clients_prevent_no_ban_and_an_operators_ban_closes_co
     for _ in 0..8 {
         broker.next(1, &Script::Connack(5));
         let mut stream = send_connect(&tier, "127.7.0.5").await.unwrap();
-        stream.read_exact(&mut [0; 4]).await.unwrap();
+        wait::within("a reply", stream.read_exact(&mut [0; 4])).await.unwrap();
         lingering.push(stream);
         // They end one after another, while other clients connect.
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -283,7 +283,7 @@ async fn send_connect(tier: &Tier, from: &str) -> Option<tokio::net::TcpStream> 
 async fn guess(tier: &Tier, from: &str) {
     let mut received = Vec::new();
     let mut stream = send_connect(tier, from).await.unwrap();
-    stream.read_to_end(&mut received).await.unwrap();
+    wait::within("the end of the stream", stream.read_to_end(&mut received)).await.unwrap();
     assert_eq!(received, [0x20, 2, 0, 5]);
 }
 

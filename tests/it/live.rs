@@ -22,7 +22,7 @@ pub(crate) async fn connect(tier: &Tier, index: usize, id: &str) -> (TcpStream, 
     let mut stream = TcpStream::connect((tier.ip(index), 1883)).await.unwrap();
     stream.write_all(&Connect::new(Version::V5, id).bytes()).await.unwrap();
     let mut connack = [0; 5];
-    stream.read_exact(&mut connack).await.unwrap();
+    wait::within("a reply", stream.read_exact(&mut connack)).await.unwrap();
     (stream, connack[3])
 }
 

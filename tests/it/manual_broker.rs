@@ -2,7 +2,7 @@
 
 use crate::rig::Rig;
 use crate::support::packet::{Connect, Version};
-use crate::support::wait::within;
+use crate::support::wait::{DEADLINE, within};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -30,7 +30,9 @@ impl ManualBroker {
 
     /// The next connection that sends data, after its CONNECT was read. Probes send none.
     pub(crate) async fn accept(&self) -> TcpStream {
+        let began = tokio::time::Instant::now();
         loop {
+            assert!(began.elapsed() < DEADLINE, "only probes have connected");
             let (mut socket, _) = within("accept", self.0.accept()).await.unwrap();
             let mut connect = [0; 1024];
             if within("CONNECT", socket.read(&mut connect)).await.unwrap() > 0 {

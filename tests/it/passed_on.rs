@@ -3,6 +3,7 @@
 use crate::rig::Rig;
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{self, Connect, Version};
+use crate::support::wait;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -72,7 +73,7 @@ async fn an_answer_that_bends_the_specification_reaches_the_client_unchanged_and
         let connect = Connect::new(version, "bent").bytes();
         stream.write_all(&connect).await.unwrap();
         let mut received = vec![0; answer.len()];
-        stream.read_exact(&mut received).await.unwrap();
+        wait::within("a reply", stream.read_exact(&mut received)).await.unwrap();
         assert_eq!(received, answer);
         let attempts = brokers[0].accepted() + brokers[1].accepted() - attempts;
         assert_eq!(attempts, 1, "{answer:02x?}: one broker was asked");
@@ -84,7 +85,7 @@ async fn connect_and_read(rig: &Rig, version: Version) -> Vec<u8> {
     let connect = Connect::new(version, "a").bytes();
     stream.write_all(&connect).await.unwrap();
     let mut received = Vec::new();
-    stream.read_to_end(&mut received).await.unwrap();
+    wait::within("the end of the stream", stream.read_to_end(&mut received)).await.unwrap();
     received
 }
 

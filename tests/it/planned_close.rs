@@ -321,13 +321,13 @@ async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_
         connect[9] |= WILL_RETAIN;
         let mut stream = dialer.open().await.unwrap();
         stream.write_all(&connect).await.unwrap();
-        stream.read_exact(&mut [0; 4]).await.unwrap();
+        wait::within("a reply", stream.read_exact(&mut [0; 4])).await.unwrap();
         stream
     };
     let mut client = join(tier.dialer(0), "door-1").await;
     let number = broker.accepted() - 1;
     kick((tier.ip(0), 9090).into(), "door-1").await;
-    client.read_to_end(&mut Vec::new()).await.unwrap();
+    wait::within("the end of the stream", client.read_to_end(&mut Vec::new())).await.unwrap();
     tier.signal(0, rustix::process::Signal::STOP);
     tier.spawn(1, |_| {});
     tier.wait_eligible(1, 1).await;

@@ -193,9 +193,11 @@ async fn one_bad_client_does_not_activate_the_fallback() {
         assert!(rig.metric(is_on).await < 0.5);
     }
     // A second client fails in the same way, so the brokers are at fault.
-    while rig.metric(is_on).await < 0.5 {
+    wait::until_async("the fallback is on", async || {
         drop(Client::connect(&dialer, &Connect::new(Version::V311, "good")).await);
-    }
+        rig.metric(is_on).await > 0.5
+    })
+    .await;
     Client::connect(&dialer, &Connect::new(Version::V311, "good")).await.unwrap();
 }
 
@@ -243,18 +245,21 @@ async fn clients_without_ids_from_one_address_activate_the_fallback_in_an_outage
         let (_rig, dialer) = rig_with_fallback(&spare, &main).await;
         main.set(script);
         let all = futures_util::future::join_all((0..5).map(|_| join(&dialer, "")));
-        let _clients = tokio::time::timeout(wait::DEADLINE, all).await.unwrap();
+        let _clients = all.await;
         assert_eq!(spare.open(), 5);
     }
 }
 
 /// Connects until a broker accepts the client.
 async fn join(dialer: &Dialer, id: &str) -> Client {
-    loop {
-        if let Ok(client) = Client::connect(dialer, &Connect::new(Version::V311, id)).await {
-            return client;
+    let joining = async {
+        loop {
+            if let Ok(client) = Client::connect(dialer, &Connect::new(Version::V311, id)).await {
+                return Ok(client);
+            }
         }
-    }
+    };
+    wait::within("a broker that accepts the client", joining).await.unwrap()
 }
 
 #[tokio::test]

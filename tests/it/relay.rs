@@ -333,9 +333,7 @@ async fn a_drain_reports_unready_first_then_closes_what_is_left_and_ends() {
         Client::connect(&rig.plain(), &Connect::new(Version::V5, "drained")).await.unwrap();
     assert_eq!(rig.get("/readyz").await.0, 200);
     rig.drain();
-    while rig.get("/readyz").await.0 == 200 {
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("it is not ready", async || rig.get("/readyz").await.0 != 200).await;
     Client::connect(&rig.plain(), &Connect::new(Version::V5, "late"))
         .await
         .expect("accepted during the delay");
@@ -358,7 +356,7 @@ async fn a_slow_reader_holds_back_its_broker_and_loses_nothing() {
         let mut total = 0;
         let mut piece = [0; 1500];
         loop {
-            match reader.read(&mut piece).await.unwrap() {
+            match wait::within("more bytes", reader.read(&mut piece)).await.unwrap() {
                 0 => break total,
                 read => total += read,
             }
@@ -402,7 +400,7 @@ async fn bulk_transfers_side_by_side_lose_and_mix_nothing() {
                 let mut got = Vec::with_capacity(LENGTH);
                 let mut piece = vec![0; 70_000];
                 loop {
-                    let read = reader.read(&mut piece).await.unwrap();
+                    let read = wait::within("more bytes", reader.read(&mut piece)).await.unwrap();
                     if read == 0 {
                         break got;
                     }
@@ -482,7 +480,7 @@ async fn slow_readers_together_stay_under_a_limit_and_do_not_affect_other_client
 
     let mut quick = rig.tcp().open().await.unwrap();
     quick.write_all(&data[..100_000]).await.unwrap();
-    quick.read_exact(&mut vec![0; 100_000]).await.unwrap();
+    wait::within("a reply", quick.read_exact(&mut vec![0; 100_000])).await.unwrap();
 
     drop(slow);
     rig.wait_metric("tidegate_buffers_held_bytes", |held| held < 1.0).await;
@@ -576,7 +574,7 @@ async fn a_tls_client_can_read_the_alert_between_handshake_and_connack() {
     junk[..5].copy_from_slice(&[23, 3, 3, 0, 32]);
     tcp.write_all(&junk).await.unwrap();
     let mut reply = Vec::new();
-    tcp.read_to_end(&mut reply).await.unwrap();
+    wait::within("the end of the stream", tcp.read_to_end(&mut reply)).await.unwrap();
     tls.read_tls(&mut reply.as_slice()).unwrap();
     assert_eq!(
         tls.process_new_packets().unwrap_err(),
@@ -611,11 +609,11 @@ async fn a_drained_tls_client_gets_a_close_notify() {
     let mut tls = rig.tls().open().await.unwrap();
     let connect = Connect::new(Version::V5, "drained").bytes();
     tls.write_all(&connect).await.unwrap();
-    assert_eq!(tls.read_u8().await.unwrap(), 0x20);
+    assert_eq!(wait::within("more bytes", tls.read_u8()).await.unwrap(), 0x20);
     rig.drain();
     let mut rest = Vec::new();
     // A missing `close_notify` is an error for this reader.
-    tls.read_to_end(&mut rest).await.unwrap();
+    wait::within("the end of the stream", tls.read_to_end(&mut rest)).await.unwrap();
 }
 
 #[tokio::test]

@@ -80,7 +80,7 @@ async fn is_resumed(addr: SocketAddr, config: &Arc<ClientConfig>) -> bool {
     let connect = Connect::new(Version::V5, "device").bytes();
     tls.write_all(&connect).await.unwrap();
     // In TLS 1.3 the ticket arrives with the CONNACK.
-    assert_eq!(tls.read_u8().await.unwrap(), 0x20);
+    assert_eq!(wait::within("more bytes", tls.read_u8()).await.unwrap(), 0x20);
     tls.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed)
 }
 
@@ -262,7 +262,7 @@ impl Device {
         let connect = Connect::new(Version::V5, id).bytes();
         stream.write_all(&connect).await.unwrap();
         let mut connack = [0; 5];
-        stream.read_exact(&mut connack).await.unwrap();
+        wait::within("a reply", stream.read_exact(&mut connack)).await.unwrap();
         assert_eq!(connack[0], 0x20, "{id}");
         Self(stream)
     }

@@ -71,7 +71,8 @@ async fn a_denied_client_gets_a_connack_of_its_version_and_reaches_no_broker() {
         let mut stream = TcpStream::connect(rig.addr("edge")).await.unwrap();
         stream.write_all(&Connect::new(version, client_id).bytes()).await.unwrap();
         let mut connack = Vec::new();
-        tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut connack).await.unwrap();
+        let reading = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut connack);
+        crate::support::wait::within("the end of the stream", reading).await.unwrap();
         assert_eq!(connack, expected, "{version:?} {client_id}");
     }
     rig.wait_closed("edge", "denied", 4.0).await;

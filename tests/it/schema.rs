@@ -5,6 +5,7 @@ use crate::config::{reference_with_every_key, toml_files};
 use crate::live::connect;
 use crate::rig::http_request;
 use crate::support::fake::{FakeBroker, Script};
+use crate::support::wait;
 use crate::validator::Schema;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -114,7 +115,9 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
     for client in ["203.0.113.7", "203.0.113.8"] {
         let target = format!("/api/v1/bans?cidr={client}&for=1h&reason=a%20scan");
         assert_eq!(request("POST", &target).await.0, 200);
-        while !request("GET", "/api/v1/bans").await.1.to_string().contains(client) {}
+        let is_listed =
+            async || request("GET", "/api/v1/bans").await.1.to_string().contains(client);
+        wait::until_async("the ban is listed", is_listed).await;
     }
 
     let paths = schema.root["paths"].as_object().unwrap();

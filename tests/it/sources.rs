@@ -5,6 +5,7 @@ use crate::cluster::Tier;
 use crate::rig::Rig;
 use crate::support::client::{Client, ConnectError, Dialer};
 use crate::support::packet::{Connect, Version};
+use crate::support::wait;
 
 fn tier_with(source: &str, pool: &str) -> Tier {
     let mut tier = Tier::new(pool);
@@ -40,9 +41,8 @@ async fn the_connection_limit_of_an_address_holds_for_the_whole_tier() {
     assert!(late.len() < 4, "{}", late.len());
     assert!(connect(&tier, 1, "127.7.0.6").await.is_some());
     drop((held, late));
-    while connect(&tier, 1, "127.7.0.5").await.is_none() {
-        tokio::task::yield_now().await;
-    }
+    let is_admitted = async || connect(&tier, 1, "127.7.0.5").await.is_some();
+    wait::until_async("the address is admitted again", is_admitted).await;
 }
 
 #[tokio::test]

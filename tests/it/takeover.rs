@@ -203,7 +203,7 @@ async fn open_websocket(tier: &Tier) -> TcpStream {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        head.push(stream.read_u8().await.unwrap());
+        head.push(wait::within("more bytes", stream.read_u8()).await.unwrap());
     }
     assert!(head.starts_with(b"HTTP/1.1 101"));
     stream
@@ -240,7 +240,7 @@ async fn a_connection_is_migrated_in_the_middle_of_a_packet_or_frame() {
     let hello = Connect::new(Version::V5, "framed").bytes();
     framed.write_all(&frame(&hello)).await.unwrap();
     let mut connack = [0; 7];
-    framed.read_exact(&mut connack).await.unwrap();
+    wait::within("a reply", framed.read_exact(&mut connack)).await.unwrap();
 
     let whole = publish(Version::V5, "good/b/c", b"x", 0, 0);
     let deep = publish(Version::V5, "bad/b/c/d", b"x", 0, 0);
@@ -265,14 +265,14 @@ async fn a_connection_is_migrated_in_the_middle_of_a_packet_or_frame() {
     framed.write_all(&wire[11..]).await.unwrap();
     framed.write_all(&frame(&[0xc0, 0])).await.unwrap();
     let mut reply = [0; 4];
-    framed.read_exact(&mut reply).await.unwrap();
+    wait::within("a reply", framed.read_exact(&mut reply)).await.unwrap();
     assert_eq!(reply, [0x82, 2, 0xd0, 0]);
     assert!(has(&[&whole[..], &[0xc0, 0]].concat()));
     assert!(has(&[&in_frame[..], &[0xc0, 0]].concat()));
     // The topic levels sent before the takeover count.
     bad.write_all(&deep[10..]).await.unwrap();
     let mut goodbye = [0; 3];
-    bad.read_exact(&mut goodbye).await.unwrap();
+    wait::within("a reply", bad.read_exact(&mut goodbye)).await.unwrap();
     assert_eq!(goodbye, [0xe0, 1, 0x90]);
     drop(new_process);
 }
@@ -351,7 +351,7 @@ async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_pr
         let mut device = TcpStream::connect((tier.ip(0), 1883)).await.unwrap();
         let connect = Connect { keep_alive_s, ..Connect::new(Version::V311, "") };
         device.write_all(&connect.bytes()).await.unwrap();
-        device.read_exact(&mut [0; 4]).await.unwrap();
+        wait::within("a reply", device.read_exact(&mut [0; 4])).await.unwrap();
         fall_asleep(&device);
         devices.push(device);
     }

@@ -5,6 +5,7 @@ use crate::support::brokers::Broker;
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
+use crate::support::wait;
 use crate::support::websocket::{Gateway, UpgradeReply};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +34,7 @@ async fn send_and_read(addr: SocketAddr, request: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(request).await.unwrap();
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).await.unwrap();
+    wait::within("the end of the stream", stream.read_to_end(&mut response)).await.unwrap();
     response
 }
 
@@ -95,7 +96,10 @@ async fn a_connect_comes_in_as_many_pieces_as_the_client_likes() {
         let expected = b"\x8a\x02hi\x82\x04\x20\x02\0\0\x82\x02\xd0\0";
         let mut response = Vec::new();
         while !response.ends_with(expected) {
-            assert!(stream.read_buf(&mut response).await.unwrap() > 0, "{response:02x?}");
+            assert!(
+                wait::within("more bytes", stream.read_buf(&mut response)).await.unwrap() > 0,
+                "{response:02x?}"
+            );
         }
         assert!(response.starts_with(b"HTTP/1.1 101 "));
         let received = broker.wait_received(before, connect.len() + 2).await;
@@ -217,7 +221,11 @@ async fn a_drained_client_receives_a_goodbye_in_both_protocols() {
         stream.write_all(&request).await.unwrap();
         let mut response = Vec::new();
         while !response.windows(2).any(|two| two == b"\x82\x04" || two == b"\x82\x05") {
-            stream.read_buf(&mut response).await.unwrap();
+            assert_ne!(
+                wait::within("more bytes", stream.read_buf(&mut response)).await.unwrap(),
+                0,
+                "closed before the CONNACK"
+            );
         }
         streams.push(stream);
     }
@@ -225,7 +233,7 @@ async fn a_drained_client_receives_a_goodbye_in_both_protocols() {
     let goodbyes = [&b"\x88\x02\x03\xf4"[..], b"\x82\x03\xe0\x01\x8b\x88\x02\x03\xf4"];
     for (mut stream, goodbye) in streams.into_iter().zip(goodbyes) {
         let mut received = Vec::new();
-        stream.read_to_end(&mut received).await.unwrap();
+        wait::within("the end of the stream", stream.read_to_end(&mut received)).await.unwrap();
         assert!(received.ends_with(goodbye), "{received:02x?}");
     }
 }
@@ -241,7 +249,7 @@ async fn an_idle_client_is_pinged_and_closed_if_it_does_not_reply() {
     let mut answering =
         Client::connect(&dialer(&rig), &Connect::new(Version::V311, "answers")).await.unwrap();
     let mut received = Vec::new();
-    silent.read_to_end(&mut received).await.unwrap();
+    wait::within("the end of the stream", silent.read_to_end(&mut received)).await.unwrap();
     assert!(received.windows(2).any(|two| two == b"\x89\0"), "{received:02x?}");
     rig.wait_closed("ws", "client_error", 1.0).await;
     answering.ping().await.unwrap();
@@ -290,12 +298,15 @@ async fn tcp_ends_with_the_closing_handshake_when_a_joined_client_breaks_the_pro
             stream.write_all(&request).await.unwrap();
             let mut received = Vec::new();
             while !received.ends_with(b"\x82\x04\x20\x02\0\0") {
-                assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
+                assert_ne!(
+                    wait::within("more bytes", stream.read_buf(&mut received)).await.unwrap(),
+                    0
+                );
             }
             let begun = Instant::now();
             let frames = [frame(0x81, b"text"), frame(0x88, b"\x03\xeb")];
             stream.write_all(&frames.concat()).await.unwrap();
-            stream.read_to_end(&mut received).await.unwrap();
+            wait::within("the end of the stream", stream.read_to_end(&mut received)).await.unwrap();
             ends.push(begun.elapsed());
         }
     }
@@ -337,7 +348,7 @@ async fn an_empty_line_before_a_request_is_ignored() {
         tokio::task::yield_now().await;
         stream.write_all(second).await.unwrap();
         let mut response = Vec::new();
-        stream.read_to_end(&mut response).await.unwrap();
+        wait::within("the end of the stream", stream.read_to_end(&mut response)).await.unwrap();
         assert!(response.starts_with(b"HTTP/1.1 200 OK\r\n"), "{split}");
     }
 }
@@ -362,7 +373,10 @@ async fn an_oversized_message_gets_its_close_code_while_it_is_still_being_sent()
         let reading = async {
             let is_why = |four: &[u8]| four[0] == 0x88 && four[2..] == 1009_u16.to_be_bytes();
             while !response.windows(4).any(is_why) {
-                assert_ne!(reader.read_buf(&mut response).await.unwrap(), 0);
+                assert_ne!(
+                    wait::within("more bytes", reader.read_buf(&mut response)).await.unwrap(),
+                    0
+                );
             }
         };
         tokio::join!(writing, reading);
@@ -399,7 +413,7 @@ async fn a_client_over_the_address_limit_behind_a_balancer_gets_status_429() {
         |client: &str| REQUEST.replace("Host:", &format!("X-Forwarded-For: {client}\r\nHost:"));
     let mut first = TcpStream::connect(rig.addr("ws")).await.unwrap();
     first.write_all(from("192.0.2.1").as_bytes()).await.unwrap();
-    first.read_exact(&mut [0; 12]).await.unwrap();
+    wait::within("a reply", first.read_exact(&mut [0; 12])).await.unwrap();
     let second = send_and_read(rig.addr("ws"), from("192.0.2.1").as_bytes()).await;
     assert!(second.starts_with(b"HTTP/1.1 429 "), "{}", String::from_utf8_lossy(&second));
 }

@@ -8,16 +8,18 @@ pub const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Checks `condition` every 2 ms until it holds. Panics with `what` after [`DEADLINE`].
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    until_async(what, async || condition()).await;
+}
+
+/// Like [`until`], for a condition that needs I/O.
+pub async fn until_async(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let waiting = async {
-        while !condition() {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, waiting).await.unwrap_or_else(|_| panicked(what));
-}
-
-fn panicked(what: &str) {
-    assert!(what.is_empty(), "not within {DEADLINE:?}: {what}");
+    let waited = tokio::time::timeout(DEADLINE, waiting).await;
+    assert!(waited.is_ok(), "not within {DEADLINE:?}: {what}");
 }
 
 /// Limits an operation to [`DEADLINE`]; the error names it.
