@@ -26,6 +26,11 @@ impl fmt::Display for EncodingError {
     }
 }
 
+/// An [`EncodingError`] with its remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}; save it as UTF-8 text")]
+pub(crate) struct NotText(EncodingError);
+
 /// The text, without a byte order mark.
 pub(crate) fn text(content: Vec<u8>) -> Result<String, EncodingError> {
     if content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff") {
@@ -59,7 +64,7 @@ pub(crate) fn text(content: Vec<u8>) -> Result<String, EncodingError> {
 
 /// The text of a file of another program. Such programs accept any bytes in comments, and PowerShell writes the output of kubectl in
 /// UTF-16.
-pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, String> {
+pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, NotText> {
     let unit: fn([u8; 2]) -> u16 = match content.get(..2) {
         Some(b"\xff\xfe") => u16::from_le_bytes,
         Some(b"\xfe\xff") => u16::from_be_bytes,
@@ -69,7 +74,7 @@ pub(crate) fn text_lenient(content: Vec<u8>) -> Result<String, String> {
             let fallback = std::str::from_utf8(&content).is_err().then(|| lossy(&content));
             return match (text(content), fallback) {
                 (Err(EncodingError::OneByte(_)), Some(lossy)) => Ok(lossy),
-                (text, _) => text.map_err(|wrong| format!("{wrong}; save it as UTF-8 text")),
+                (text, _) => text.map_err(NotText),
             };
         }
     };
@@ -127,7 +132,7 @@ mod tests {
                 Err("binary data and no text; save it as UTF-8 text"),
             ),
         ] {
-            let found = text_lenient(content.to_vec());
+            let found = text_lenient(content.to_vec()).map_err(|error| error.to_string());
             assert_eq!(found.as_deref().map_err(String::as_str), expected, "{content:?}");
         }
     }

@@ -14,7 +14,7 @@ impl FileAccess for Folder<'_> {
         name.starts_with('A').then(|| "1883".to_owned())
     }
 
-    fn read(&self, _: &str) -> Result<String, String> {
+    fn read(&self, _: &str) -> std::io::Result<String> {
         Ok(self.0.to_owned())
     }
 

@@ -132,9 +132,9 @@ impl FileAccess for EnvironmentFiles<'_> {
         self.0.variable(name)
     }
 
-    fn read(&self, path: &str) -> Result<String, String> {
-        let content = self.0.read_long(Path::new(path)).map_err(|error| error.to_string())?;
-        let text = crate::encoding::text_lenient(content)?;
+    fn read(&self, path: &str) -> io::Result<String> {
+        let content = self.0.read_long(Path::new(path))?;
+        let text = crate::encoding::text_lenient(content).map_err(io::Error::other)?;
         // Some editors still end lines with CR alone.
         Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
     }

@@ -3,6 +3,7 @@
 //! resolv.conf is checked for changes before every look-up, so a laptop that changes networks or a container whose runtime rewrites the
 //! file needs no restart. If it names no server, the previous ones are used, or at first the one on this host, as in resolv.conf(5).
 
+use crate::discovery::error::LookupError;
 use crate::discovery::resolv_conf::ResolvConf;
 use crate::discovery::search::SearchRules;
 use crate::discovery::settings::DnsSettings;
@@ -10,6 +11,7 @@ use crate::discovery::upstream::NameServerGroup;
 use crate::discovery::zone;
 use hickory_resolver::Hosts;
 use hickory_resolver::config::{ResolveHosts, ResolverOpts};
+use hickory_resolver::net::NetError;
 use parking_lot::Mutex;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -74,7 +76,7 @@ impl NameServers {
     }
 
     /// The clients for the current configuration, or the reason why hickory could not create any.
-    pub(super) fn clients(&self) -> Result<Arc<DnsClients>, String> {
+    pub(super) fn clients(&self) -> Result<Arc<DnsClients>, LookupError> {
         let stamps = match &self.origin {
             NameServerSource::Configured(_) => [None, None],
             NameServerSource::System { resolv_conf, hosts, .. } => {
@@ -93,15 +95,15 @@ impl NameServers {
                 }
                 Err(problem) => {
                     tracing::warn!(origin = ?self.origin, %problem, "name servers unusable");
-                    current.problem = problem;
+                    current.problem = problem.to_string();
                 }
             }
             current.stamps = Some(stamps);
         }
-        current.clients.clone().ok_or_else(|| current.problem.clone())
+        current.clients.clone().ok_or_else(|| LookupError::NoNameServer(current.problem.clone()))
     }
 
-    fn build(&self, current: &mut State) -> Result<DnsClients, String> {
+    fn build(&self, current: &mut State) -> Result<DnsClients, NetError> {
         let options = options(self.timeout);
         match &self.origin {
             NameServerSource::Configured(servers) => Ok(DnsClients {
@@ -134,7 +136,10 @@ impl NameServers {
     }
 }
 
-fn in_turn(servers: &[SocketAddr], options: &ResolverOpts) -> Result<Vec<NameServerGroup>, String> {
+fn in_turn(
+    servers: &[SocketAddr],
+    options: &ResolverOpts,
+) -> Result<Vec<NameServerGroup>, NetError> {
     let mut in_turn = vec![NameServerGroup::new(servers, options)?];
     if servers.len() > 1 {
         for server in servers {

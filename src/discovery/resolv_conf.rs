@@ -2,6 +2,7 @@
 //!
 //! Ignored on purpose: `timeout`, `attempts`, `rotate` and EDNS options, which tidegate sets itself.
 
+use hickory_resolver::proto::ProtoError;
 use hickory_resolver::proto::rr::Name;
 use std::net::IpAddr;
 
@@ -73,10 +74,9 @@ impl ResolvConf {
     }
 }
 
-fn domain_name(text: &str) -> Result<String, String> {
+fn domain_name(text: &str) -> Result<String, ProtoError> {
     // Relaxed, because the domains of home routers may contain underscores.
-    let name = Name::from_str_relaxed(text);
-    name.map(|name| name.to_ascii()).map_err(|error| error.to_string())
+    Name::from_str_relaxed(text).map(|name| name.to_ascii())
 }
 
 #[cfg(test)]

@@ -169,7 +169,7 @@ impl Resolver {
     }
 
     fn clients(&self) -> Result<Arc<DnsClients>, LookupError> {
-        self.shared.name_servers.clients().map_err(LookupError::NoNameServer)
+        self.shared.name_servers.clients()
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct NameServerGroup {
 }
 
 impl NameServerGroup {
-    pub(super) fn new(servers: &[SocketAddr], options: &ResolverOpts) -> Result<Self, String> {
+    pub(super) fn new(servers: &[SocketAddr], options: &ResolverOpts) -> Result<Self, NetError> {
         let client = |edns0| {
             let mut options = options.clone();
             options.edns0 = edns0;
@@ -36,7 +36,6 @@ impl NameServerGroup {
             )
             .with_options(options)
             .build()
-            .map_err(|error: NetError| error.to_string())
         };
         Ok(Self {
             with_edns: client(true)?,

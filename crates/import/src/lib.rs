@@ -27,7 +27,7 @@ mod value;
 mod writer;
 mod yaml;
 
-pub use sources::{FileAccess, ImportError};
+pub use sources::{FileAccess, ImportError, SyntaxError};
 
 use format::SourceFormat;
 use model::DraftConfig;

@@ -155,13 +155,32 @@ pub(crate) fn port_of(address: &str) -> Option<u16> {
     address.rsplit_once(':')?.1.parse().ok()
 }
 
+/// Why tidegate cannot listen on an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ListenError {
+    #[error("UDP and QUIC are not supported")]
+    Udp,
+    #[error("not an IP address; tidegate only listens on TCP")]
+    NotIp,
+    #[error("a Unix socket; tidegate only listens on TCP")]
+    UnixSocket,
+    #[error("has no port")]
+    NoPort,
+    #[error("not a port")]
+    BadPort,
+    #[error("not a range of ports")]
+    BadRange,
+    #[error("too many ports; write a listener for each that you need")]
+    TooManyPorts,
+}
+
 /// The addresses of these hosts with each port of a range.
 pub(crate) fn each_port(
     hosts: &[&str],
     (first, last): (u16, u16),
-) -> Result<Vec<String>, &'static str> {
+) -> Result<Vec<String>, ListenError> {
     if last.saturating_sub(first) >= PORTS_MAX {
-        return Err("too many ports; write a listener for each that you need");
+        return Err(ListenError::TooManyPorts);
     }
     let ports = first..=last;
     Ok(ports.flat_map(|port| hosts.iter().map(move |host| format!("{host}:{port}"))).collect())

@@ -2,6 +2,7 @@
 
 use crate::note::SourcePos;
 use std::collections::HashMap;
+use std::io;
 
 /// All files together, in bytes. Large configurations have a few megabytes, mostly of servers and maps.
 const BYTES_MAX: usize = 64 << 20;
@@ -14,11 +15,8 @@ pub trait FileAccess {
     /// The value of an environment variable.
     fn variable(&self, name: &str) -> Option<String>;
 
-    /// The text of a file, or why there is none.
-    ///
-    /// # Errors
-    /// A message for operators, without the path.
-    fn read(&self, path: &str) -> Result<String, String>;
+    /// The text of a file. Operators read the error, which need not name the path.
+    fn read(&self, path: &str) -> io::Result<String>;
 
     /// Whether there is a file at this path.
     fn exists(&self, path: &str) -> bool;
@@ -54,7 +52,7 @@ pub enum ImportError {
         /// From 1.
         line: u32,
         /// What is wrong there.
-        what: &'static str,
+        what: SyntaxError,
     },
     /// The file is neither YAML nor JSON.
     #[error(
@@ -79,6 +77,34 @@ pub enum ImportError {
         /// The limit and what it counts.
         limit: String,
     },
+}
+
+/// Why the rest of a file cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the message describes each variant")]
+pub enum SyntaxError {
+    #[error("a single quote without an end")]
+    SingleQuote,
+    #[error("a double quote without an end")]
+    DoubleQuote,
+    #[error("a quote without an end")]
+    Quote,
+    #[error("a variable without }}")]
+    Variable,
+    #[error("an .if without .endif")]
+    OpenIf,
+    #[error("an unknown directive, or one without .if")]
+    Conditional,
+    #[error("a directive without ; at its end")]
+    Semicolon,
+    #[error("a }} without {{")]
+    ClosingBrace,
+    #[error("a {{ without }}")]
+    OpenBrace,
+    #[error("a {{ without a directive")]
+    NamelessBlock,
+    #[error("too many blocks within each other")]
+    Depth,
 }
 
 /// Reads files, and remembers their names.
@@ -134,9 +160,9 @@ impl<'f> InputFiles<'f> {
         if self.reads > FILES_MAX {
             return limit_exceeded(format!("{FILES_MAX} files"));
         }
-        let text = self.files.read(path).map_err(|why| {
-            let path = path.to_owned();
-            ImportError::Unreadable { path, why }
+        let text = self.files.read(path).map_err(|error| ImportError::Unreadable {
+            path: path.to_owned(),
+            why: error.to_string(),
         })?;
         self.bytes = self.bytes.saturating_add(text.len());
         if self.bytes > BYTES_MAX {
@@ -155,7 +181,7 @@ impl<'f> InputFiles<'f> {
         self.names.get(file as usize).map_or("", String::as_str)
     }
 
-    pub(crate) fn syntax(&self, pos: SourcePos, what: &'static str) -> ImportError {
+    pub(crate) fn syntax(&self, pos: SourcePos, what: SyntaxError) -> ImportError {
         ImportError::Syntax { path: self.name(pos.file).to_owned(), line: pos.line, what }
     }
 
@@ -195,6 +221,7 @@ pub(crate) fn join(folder: &str, path: &str) -> String {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::FileAccess;
+    use std::io;
 
     /// Files with their texts.
     pub(crate) struct FakeFolder<'a>(pub(crate) &'a [(&'a str, &'a str)]);
@@ -203,9 +230,9 @@ pub(crate) mod tests {
         fn variable(&self, _: &str) -> Option<String> {
             None
         }
-        fn read(&self, path: &str) -> Result<String, String> {
+        fn read(&self, path: &str) -> io::Result<String> {
             let file = self.0.iter().find(|(name, _)| *name == path);
-            file.map(|(_, text)| (*text).to_owned()).ok_or_else(|| "none".to_owned())
+            file.map(|(_, text)| (*text).to_owned()).ok_or_else(|| io::Error::other("none"))
         }
         fn exists(&self, path: &str) -> bool {
             self.read(path).is_ok()

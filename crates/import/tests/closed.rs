@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "the helpers of a test")]
 
 use std::fmt::Write as _;
+use std::io;
 use tidegate_import::{FileAccess, ImportOutput, import};
 
 /// Files with their texts. The first one is imported.
@@ -13,9 +14,9 @@ impl FileAccess for Folder<'_> {
         (name == "SET").then(|| "10.0.0.1".to_owned())
     }
 
-    fn read(&self, path: &str) -> Result<String, String> {
+    fn read(&self, path: &str) -> io::Result<String> {
         let file = self.0.iter().find(|(name, _)| *name == path);
-        file.map(|(_, text)| (*text).to_owned()).ok_or_else(|| "none".to_owned())
+        file.map(|(_, text)| (*text).to_owned()).ok_or_else(|| io::Error::other("none"))
     }
 
     fn exists(&self, path: &str) -> bool {

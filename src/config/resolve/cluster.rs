@@ -1,7 +1,7 @@
 //! `[cluster]`: the other members and the shared keys.
 
 use super::ConfigValue;
-use super::host::{is_host_name, split_host_port, srv_name};
+use super::host::{HostError, is_host_name, split_host_port, srv_name};
 use super::parse::{self, ms, s};
 use crate::cluster::{Seed, Settings};
 use crate::config::key::{ADDRESS, NAME, TEXT, ValueType, duration, list};
@@ -112,7 +112,7 @@ fn seed(value: &ConfigValue<'_>) -> Option<Seed> {
     if is_ipv6 || is_host_name(host) {
         return Some(Seed::Host { host: host.to_owned(), port });
     }
-    value.wrong("has a name that DNS does not take", SEED_FORMS)
+    value.wrong(HostError::BadName, SEED_FORMS)
 }
 
 fn shown_seed(seed: &Seed) -> String {

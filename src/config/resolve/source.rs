@@ -1,6 +1,6 @@
 //! `discover` and `endpoints`: where a pool's endpoints come from.
 
-use super::host::{is_host_name, split_host_port, srv_name};
+use super::host::{HostError, is_host_name, split_host_port, srv_name};
 use super::instance::CONNECTIONS_MAX;
 use super::{ConfigValue, ConflictIndex, parse};
 use crate::config::key::{ValueForm, ValueType, boolean, integer};
@@ -119,9 +119,7 @@ fn discover(value: &ConfigValue<'_>) -> Option<DnsSource> {
         Ok((name, _)) if is_ip(name) => {
             value.wrong("has an IP address and no name", "write endpoints = [\"ADDRESS:PORT\"]")
         }
-        Ok((name, _)) if !is_host_name(name) => {
-            value.wrong("has a name that DNS does not take", FORMS)
-        }
+        Ok((name, _)) if !is_host_name(name) => value.wrong(HostError::BadName, FORMS),
         Ok((name, port)) => Some(DnsSource::Addresses { name: name.to_owned(), port, ipv4, ipv6 }),
         Err(wrong) => value.wrong(wrong, FORMS),
     }

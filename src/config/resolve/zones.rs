@@ -133,16 +133,25 @@ pub(super) fn find_own(context: &ConfigContext<'_>, config: &mut Config) {
     }
 }
 
-fn named_zone(zones: &Zones, name: &str) -> Result<String, String> {
+/// Why this instance is in no zone of a pool.
+#[derive(Debug, thiserror::Error)]
+enum OwnZoneError {
+    #[error("this instance is in zone {0} (instance.zone), which has no networks here; add them")]
+    NoNetworks(String),
+    #[error("no network has an address of this host; add its network, or set instance.zone")]
+    NoAddress,
+    #[error("this host has addresses in zones {}; set instance.zone", .0.join(" and "))]
+    Several(Vec<String>),
+}
+
+fn named_zone(zones: &Zones, name: &str) -> Result<String, OwnZoneError> {
     if zones.networks.contains_key(name) {
         return Ok(name.to_owned());
     }
-    Err(format!(
-        "this instance is in zone {name} (instance.zone), which has no networks here; add them"
-    ))
+    Err(OwnZoneError::NoNetworks(name.to_owned()))
 }
 
-fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, String> {
+fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, OwnZoneError> {
     let is_here = |networks: &[Network]| {
         networks.iter().any(|network| own_address_in(env, network).is_some())
     };
@@ -150,12 +159,8 @@ fn local_zone(zones: &Zones, env: &dyn Environment) -> Result<String, String> {
     let here: Vec<_> = here.map(|(name, _)| name.as_str()).collect();
     match here[..] {
         [zone] => Ok(zone.to_owned()),
-        [] => Err("no network has an address of this host; add its network, or set instance.zone"
-            .to_owned()),
-        _ => Err(format!(
-            "this host has addresses in zones {}; set instance.zone",
-            here.join(" and ")
-        )),
+        [] => Err(OwnZoneError::NoAddress),
+        _ => Err(OwnZoneError::Several(here.into_iter().map(str::to_owned).collect())),
     }
 }
 

@@ -38,8 +38,17 @@ pub(crate) struct CertificateFacts {
     pub(crate) key_kind: Option<KeyKind>,
 }
 
+/// Why bytes are no certificate.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum X509Fault {
+    #[error("{0}")]
+    Malformed(x509_parser::nom::Err<x509_parser::error::X509Error>),
+    #[error("{0} bytes too many")]
+    TrailingBytes(usize),
+}
+
 impl CertificateFacts {
-    pub(crate) fn read(line: usize, der: Vec<u8>) -> Result<Self, String> {
+    pub(crate) fn read(line: usize, der: Vec<u8>) -> Result<Self, X509Fault> {
         match read_in_full(line, &der) {
             Ok(facts) => Ok(facts),
             // It may be malformed where rustls never looks, such as in the dates of a root.
@@ -53,11 +62,11 @@ impl CertificateFacts {
     }
 }
 
-fn read_in_full(line: usize, der: &[u8]) -> Result<CertificateFacts, String> {
+fn read_in_full(line: usize, der: &[u8]) -> Result<CertificateFacts, X509Fault> {
     let (rest, certificate) =
-        x509_parser::parse_x509_certificate(der).map_err(|error| error.to_string())?;
+        x509_parser::parse_x509_certificate(der).map_err(X509Fault::Malformed)?;
     if !rest.is_empty() {
-        return Err(format!("{} bytes too many", rest.len()));
+        return Err(X509Fault::TrailingBytes(rest.len()));
     }
     let names = host_names(&certificate);
     let subject = certificate.subject().to_string();
@@ -121,7 +130,7 @@ fn key_id(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     })
 }
 
-fn accepted_by_rustls(line: usize, der: Vec<u8>, error: &str) -> Option<CertificateFacts> {
+fn accepted_by_rustls(line: usize, der: Vec<u8>, error: &X509Fault) -> Option<CertificateFacts> {
     let der = CertificateDer::from(der);
     let public_key = ParsedCertificate::try_from(&der).ok()?.subject_public_key_info().to_vec();
     Some(CertificateFacts {
@@ -129,7 +138,7 @@ fn accepted_by_rustls(line: usize, der: Vec<u8>, error: &str) -> Option<Certific
         name: "a certificate without a readable name".to_owned(),
         names: Vec::new(),
         validity: None,
-        parse_error: Some(error.to_owned()),
+        parse_error: Some(error.to_string()),
         is_before_v3: false,
         subject: Vec::new(),
         issuer: Vec::new(),
@@ -165,6 +174,8 @@ mod tests {
             assert!(CertificateFacts::read(1, damaged.to_vec()).is_err());
         }
         der.push(0);
-        assert!(CertificateFacts::read(1, der).unwrap_err().contains("1 bytes too many"));
+        assert!(
+            CertificateFacts::read(1, der).unwrap_err().to_string().contains("1 bytes too many")
+        );
     }
 }

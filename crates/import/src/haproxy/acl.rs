@@ -172,9 +172,10 @@ pub(super) fn glob(text: &str, method: &str) -> Option<String> {
 pub(super) fn test(words: &[String], files: &dyn FileAccess) -> AclTest {
     let (text, rest) = expression(words);
     let known = Patterns::read(rest).and_then(|patterns| match &*text {
-        "src" if patterns.method.is_none_or(|method| method == "ip") => {
-            Some(source(&patterns, files).map_or_else(AclTest::Unknown, AclTest::Source))
-        }
+        "src" if patterns.method.is_none_or(|method| method == "ip") => Some(
+            source(&patterns, files)
+                .map_or_else(|error| AclTest::Unknown(error.to_string()), AclTest::Source),
+        ),
         text => text_test(text, &patterns, files).or_else(|| number_test(text, &patterns)),
     });
     known.unwrap_or_else(|| {
@@ -268,20 +269,32 @@ fn counter(name: &str, argument: &str, count: u64) -> Option<CounterTest> {
     is_listed("conn_cur conn_rate sess_rate", counter).then_some(test)
 }
 
-/// The error names the address or the file that cannot be read.
-fn source(patterns: &Patterns<'_>, files: &dyn FileAccess) -> Result<AddressMatch, String> {
+/// The address or the file of a `src` test that cannot be read. The messages follow "by".
+#[derive(Debug, thiserror::Error)]
+enum AddressError {
+    #[error("the address {0}")]
+    Invalid(String),
+    #[error("the file {0} ({1})")]
+    Unreadable(String, std::io::Error),
+    #[error("the file {0}, which has an entry that is no address")]
+    InvalidEntry(String),
+}
+
+fn source(patterns: &Patterns<'_>, files: &dyn FileAccess) -> Result<AddressMatch, AddressError> {
     let mut networks = Vec::new();
     for text in &patterns.texts {
-        add_network(&mut networks, text).ok_or_else(|| format!("the address {text}"))?;
+        add_network(&mut networks, text)
+            .ok_or_else(|| AddressError::Invalid((*text).to_owned()))?;
     }
     let mut can_stay = networks.is_empty() && patterns.files.len() == 1;
     for file in &patterns.files {
-        let text = files.read(file).map_err(|why| format!("the file {file} ({why})"))?;
+        let text =
+            files.read(file).map_err(|why| AddressError::Unreadable((*file).to_owned(), why))?;
         for entry in entries(&text) {
             let (before, address) =
                 (networks.len(), entry.split('#').next().unwrap_or_default().trim());
             add_network(&mut networks, address)
-                .ok_or_else(|| format!("the file {file}, which has an entry that is no address"))?;
+                .ok_or_else(|| AddressError::InvalidEntry((*file).to_owned()))?;
             can_stay &= networks.len() == before + 1 && address.parse::<Network>().is_ok();
         }
         // For tidegate, a single CR ends a comment.

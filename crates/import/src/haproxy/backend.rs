@@ -126,7 +126,9 @@ fn endpoint(
         return None;
     }
     let address = server_address(address, listen_port);
-    let address = address.inspect_err(|why| line.note(NoteLevel::Todo, line.word(1), *why)).ok()?;
+    let address = address
+        .inspect_err(|why| line.note(NoteLevel::Todo, line.word(1), why.to_string()))
+        .ok()?;
     let url = (line.keyword() == "server-template" || address.starts_with('_')).then(|| {
         match address.rsplit_once(':') {
             Some((host, _)) if host.starts_with('_') => format!("dns+srv://{host}"),
@@ -136,11 +138,22 @@ fn endpoint(
     Some(DraftEndpoint { address, weight, max_connections, is_backup, url })
 }
 
+/// Why the address of a server is left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum ServerError {
+    #[error("no TCP address")]
+    NotTcp,
+    #[error("has a port relative to that of the client; write the port")]
+    RelativePort,
+    #[error("has no port, and there are several listeners; write the port")]
+    NoPort,
+}
+
 /// `10.0.0.11:1883`, `emqx-1:1883`, `fd00::11:1883`; without a port, it is the one that the client used.
-fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, &'static str> {
+fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, ServerError> {
     let (family, text) = text.split_once('@').unwrap_or(("", text));
     if ["unix", "abns", "abnsz", "sockpair", "rhttp"].contains(&family) || text.starts_with('/') {
-        return Err("no TCP address");
+        return Err(ServerError::NotTcp);
     }
     let is_port = |port: &str| {
         port.starts_with('$')
@@ -149,12 +162,12 @@ fn server_address(text: &str, listen_port: Option<u16>) -> Result<String, &'stat
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if is_port(port) && !host.ends_with(':') => (host, port.to_owned()),
         Some((_, port)) if port.starts_with(['+', '-']) => {
-            return Err("has a port relative to that of the client; write the port");
+            return Err(ServerError::RelativePort);
         }
         _ => match listen_port {
             Some(port) => (text.trim_end_matches(':'), port.to_string()),
             None if text.starts_with('_') => (text, String::new()),
-            None => return Err("has no port, and there are several listeners; write the port"),
+            None => return Err(ServerError::NoPort),
         },
     };
     let bare = host.trim_matches(['[', ']']);
@@ -314,9 +327,9 @@ mod tests {
             ("[fd00::11]:1883", None, Ok("[fd00::11]:1883")),
             ("ipv6@fd00::11:1883", None, Ok("[fd00::11]:1883")),
             ("${BROKER}:${PORT}", None, Ok("${BROKER}:${PORT}")),
-            ("emqx-1", None, Err("has no port, and there are several listeners; write the port")),
-            ("emqx-1:+10", None, Err("has a port relative to that of the client; write the port")),
-            ("/run/a.sock", None, Err("no TCP address")),
+            ("emqx-1", None, Err(ServerError::NoPort)),
+            ("emqx-1:+10", None, Err(ServerError::RelativePort)),
+            ("/run/a.sock", None, Err(ServerError::NotTcp)),
         ] {
             let found = server_address(text, listen_port);
             assert_eq!(found.as_deref().map_err(|why| *why), expected, "{text}");

@@ -2,7 +2,7 @@
 
 use super::parameters::Parameters;
 use crate::ledger::{Line, Statement, WordLedger};
-use crate::model::{DraftListener, each_port};
+use crate::model::{DraftListener, ListenError, each_port};
 use crate::note::{NoteLevel, Notes};
 
 /// The addresses that tidegate can listen on. The others are reported.
@@ -12,7 +12,7 @@ pub(super) fn addresses(line: &Statement, notes: &mut Notes) -> Vec<String> {
     for text in line.word(1).split(',') {
         match address(text, is_v6_only) {
             Ok(found) => addresses.extend(found),
-            Err(why) => notes.todo(line.pos, text, why),
+            Err(why) => notes.todo(line.pos, text, why.to_string()),
         }
     }
     addresses
@@ -46,15 +46,15 @@ pub(super) fn socket(
 }
 
 /// `*:1883`, `:::1883`, `10.0.0.5:1883-1885`. IPv6 for all addresses includes IPv4 on Linux, unless `v6only` is set.
-fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, &'static str> {
+fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, ListenError> {
     let (family, text) = text.split_once('@').unwrap_or(("", text));
     if family.starts_with("quic") || family.starts_with("udp") {
-        return Err("UDP and QUIC are not supported");
+        return Err(ListenError::Udp);
     }
     if !["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6"].contains(&family) || text.starts_with('/') {
-        return Err("not an IP address; tidegate only listens on TCP");
+        return Err(ListenError::NotIp);
     }
-    let (host, ports) = text.rsplit_once(':').ok_or("has no port")?;
+    let (host, ports) = text.rsplit_once(':').ok_or(ListenError::NoPort)?;
     let host = host.trim_matches(['[', ']']);
     let hosts: &[&str] = match host {
         "" | "*" if family.ends_with('6') => &["[::]"],
@@ -70,7 +70,7 @@ fn address(text: &str, is_v6_only: bool) -> Result<Vec<String>, &'static str> {
         return Ok(hosts.iter().map(|host| format!("{host}:{ports}")).collect());
     };
     let range = first.parse::<u16>().ok().zip(last.parse::<u16>().ok());
-    each_port(&hosts, range.ok_or("not a range of ports")?)
+    each_port(&hosts, range.ok_or(ListenError::BadRange)?)
 }
 
 #[cfg(test)]
@@ -89,10 +89,10 @@ mod tests {
             ("fd00::5:1883", false, Ok("[fd00::5]:1883")),
             ("10.0.0.5:1883-1884", false, Ok("10.0.0.5:1883 10.0.0.5:1884")),
             ("0.0.0.0:${PORT}", false, Ok("0.0.0.0:${PORT}")),
-            (":1-65535", false, Err("too many ports; write a listener for each that you need")),
-            ("1883", false, Err("has no port")),
-            ("unix@/run/a.sock", false, Err("not an IP address; tidegate only listens on TCP")),
-            ("quic4@:8883", false, Err("UDP and QUIC are not supported")),
+            (":1-65535", false, Err(ListenError::TooManyPorts)),
+            ("1883", false, Err(ListenError::NoPort)),
+            ("unix@/run/a.sock", false, Err(ListenError::NotIp)),
+            ("quic4@:8883", false, Err(ListenError::Udp)),
         ] {
             let found = address(text, is_v6_only).map(|found| found.join(" "));
             assert_eq!(found.as_deref().map_err(|why| *why), expected, "{text}");

@@ -40,6 +40,17 @@ pub(super) struct BackendChooser<'a, 'r> {
     pub(super) sni_fetches: &'a [&'a str],
 }
 
+/// What tidegate cannot choose a pool by.
+#[derive(Debug, thiserror::Error)]
+enum ChoiceError {
+    #[error("a rule after one with nbsrv")]
+    AfterFallback,
+    #[error("this expression or its map")]
+    Expression,
+    #[error("{0}")]
+    Condition(String),
+}
+
 impl<'a> BackendChooser<'a, '_> {
     pub(super) fn choose(mut self, ledger: &'a WordLedger<'a>) -> BackendChoice {
         ledger.value("default_backend");
@@ -65,8 +76,12 @@ impl<'a> BackendChooser<'a, '_> {
         choice
     }
 
-    /// Returns whether the line decides about all clients. The error names what is not supported.
-    fn line(&mut self, line: &'a Line<'a>, choice: &mut BackendChoice) -> Result<bool, String> {
+    /// Returns whether the line decides about all clients.
+    fn line(
+        &mut self,
+        line: &'a Line<'a>,
+        choice: &mut BackendChoice,
+    ) -> Result<bool, ChoiceError> {
         let backend = line.value();
         let condition = self.acls.condition(line, self.received);
         let is_always = condition.alternatives.iter().any(Alternative::is_always);
@@ -78,12 +93,10 @@ impl<'a> BackendChooser<'a, '_> {
             line.note(NoteLevel::Todo, &format!("use_backend {backend}"), text);
         }
         if choice.fallback.is_some() && !condition.alternatives.is_empty() {
-            return Err("a rule after one with nbsrv".to_owned());
+            return Err(ChoiceError::AfterFallback);
         }
         if backend.contains('%') && !condition.alternatives.is_empty() {
-            self.by_map(backend, choice)
-                .filter(|()| is_always)
-                .ok_or("this expression or its map")?;
+            self.by_map(backend, choice).filter(|()| is_always).ok_or(ChoiceError::Expression)?;
             return Ok(true);
         }
         if is_always {
@@ -101,7 +114,8 @@ impl<'a> BackendChooser<'a, '_> {
                 }
                 _ if alternative.addresses.set.is_empty() => {}
                 _ => {
-                    let rule = rule(alternative).ok_or_else(|| alternative.describe())?;
+                    let rule = rule(alternative)
+                        .ok_or_else(|| ChoiceError::Condition(alternative.describe()))?;
                     if rule.has("percent") {
                         note_share(line, choice);
                     }

@@ -90,7 +90,7 @@ impl<'a> CounterRules<'a> {
         for limit in &self.limits {
             let note = |level, text: &str| limit.line.note(level, &limit.test.counter, text);
             match (self.convert(limit, has_proxy, context), all.first()) {
-                (Err(why), _) => note(NoteLevel::Closes, why),
+                (Err(why), _) => note(NoteLevel::Closes, &why.to_string()),
                 (Ok(next), Some(first)) if next.prefixes != first.prefixes => {
                     note(
                         NoteLevel::Closes,
@@ -133,7 +133,7 @@ impl<'a> CounterRules<'a> {
         limit: &Limit<'a>,
         has_proxy: bool,
         context: &ImportContext<'_>,
-    ) -> Result<Converted<'a>, &'static str> {
+    ) -> Result<Converted<'a>, LimitError> {
         let test = &limit.test;
         let mut trackers =
             self.trackers.iter().enumerate().filter(|(_, tracker)| match &test.tracker {
@@ -141,35 +141,32 @@ impl<'a> CounterRules<'a> {
                 None => tracker.table == test.table.as_deref().unwrap_or(limit.section),
             });
         let (Some((index, tracker)), None) = (trackers.next(), trackers.next()) else {
-            return Err("needs exactly one track-sc rule for its counter in the same section");
+            return Err(LimitError::NoTracker);
         };
         let is_counted = index < limit.earlier;
         let is_same_table = test.table.as_deref().is_none_or(|table| table == tracker.table);
         let prefixes =
             prefixes(&tracker.key).filter(|prefixes| prefixes.is_empty() || test.tracker.is_some());
         let (Some(prefixes), Some(sources)) = (prefixes, &tracker.addresses) else {
-            return Err("tidegate counts by address, but track-sc has another key or condition");
+            return Err(LimitError::OtherKey);
         };
         if !is_same_table || (test.tracker.is_some() && !is_counted) {
-            return Err("track-sc does not count this connection in this table before the test");
+            return Err(LimitError::NotCounted);
         }
         if has_proxy && [limit.stage, tracker.stage].contains(&Stage::Connection) {
-            return Err(
-                "counts the address of the balancer in front; tidegate counts that in the PROXY header",
-            );
+            return Err(LimitError::BehindProxy);
         }
         let table = context.tables.get(tracker.table).and_then(|proxy| proxy.last("stick-table"));
         let mut words =
             table.iter().flat_map(|table| &table.words).flat_map(|word| word.split(','));
-        let argument = words
-            .find_map(|word| word.strip_prefix(&test.counter))
-            .ok_or("its stick-table does not store this counter")?;
+        let argument =
+            words.find_map(|word| word.strip_prefix(&test.counter)).ok_or(LimitError::NotStored)?;
         // A test before track-sc does not see the new connection yet.
         let allowed = test.count.saturating_add(u64::from(!is_counted));
         let period = time::haproxy(argument.trim_matches(['(', ')'])).filter(|period| *period > 0);
         let most = period.map_or(allowed, |period| allowed.saturating_mul(1_000_000) / period);
         if most == 0 || period.is_some() != test.counter.ends_with("rate") {
-            return Err("tidegate has no such limit");
+            return Err(LimitError::Unsupported);
         }
         if let Some(period) = period.filter(|period| *period != 1000) {
             let comment = format!(
@@ -181,6 +178,25 @@ impl<'a> CounterRules<'a> {
         let addresses = limit.addresses.within(sources);
         Ok(Converted { table: tracker.table, is_rate: period.is_some(), most, prefixes, addresses })
     }
+}
+
+/// Why a limit has no counterpart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum LimitError {
+    #[error("needs exactly one track-sc rule for its counter in the same section")]
+    NoTracker,
+    #[error("tidegate counts by address, but track-sc has another key or condition")]
+    OtherKey,
+    #[error("track-sc does not count this connection in this table before the test")]
+    NotCounted,
+    #[error(
+        "counts the address of the balancer in front; tidegate counts that in the PROXY header"
+    )]
+    BehindProxy,
+    #[error("its stick-table does not store this counter")]
+    NotStored,
+    #[error("tidegate has no such limit")]
+    Unsupported,
 }
 
 /// The prefix lengths of `src,ipmask(24,64)`; none for `src`.

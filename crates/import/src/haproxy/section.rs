@@ -4,7 +4,7 @@ use super::words::{self, SplitLine, VariableValue};
 use crate::format;
 use crate::ledger::{Doubt, Statement, is_listed};
 use crate::note::{NoteLevel, SourcePos};
-use crate::sources::{ImportError, InputFiles};
+use crate::sources::{ImportError, InputFiles, SyntaxError};
 use std::collections::HashMap;
 
 /// Maximum number of inherited lines, over all sections. No real configuration has more.
@@ -130,7 +130,7 @@ pub(super) fn read(
             reader.line(SourcePos { file: *file, line: number }, line)?;
         }
         if let Some(branch) = reader.branches.last() {
-            return Err(sources.syntax(branch.pos, "an .if without .endif"));
+            return Err(sources.syntax(branch.pos, SyntaxError::OpenIf));
         }
     }
     if reader.inherited > INHERITED_MAX {
@@ -298,7 +298,7 @@ impl Reader<'_> {
                 self.branches.pop();
                 branch
             }
-            _ => return Err(self.sources.syntax(pos, "an unknown directive, or one without .if")),
+            _ => return Err(self.sources.syntax(pos, SyntaxError::Conditional)),
         };
         if keyword == ".endif" {
             self.doubt_next_line(&branch);

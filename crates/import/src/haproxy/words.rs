@@ -1,5 +1,6 @@
 //! Words of a line: quotes, escapes, comments and variables (HAProxy's manual, section 2).
 
+use crate::sources::SyntaxError;
 use std::iter::Peekable;
 use std::str::CharIndices;
 
@@ -29,7 +30,7 @@ pub(super) struct SplitLine {
 pub(super) fn split(
     line: &str,
     variable: &dyn Fn(&str) -> Option<VariableValue>,
-) -> Result<SplitLine, &'static str> {
+) -> Result<SplitLine, SyntaxError> {
     let (mut words, mut guesses) = (Vec::new(), Vec::new());
     let mut word: Option<String> = None;
     let mut is_quoted = false;
@@ -42,7 +43,7 @@ pub(super) fn split(
             }
             '\'' if !is_quoted => {
                 let rest = line.get(at + 1..).unwrap_or_default();
-                let end = rest.find('\'').ok_or("a single quote without an end")?;
+                let end = rest.find('\'').ok_or(SyntaxError::SingleQuote)?;
                 let text = rest.get(..end).unwrap_or_default();
                 word.get_or_insert_default().push_str(&text.replace("${", "$${"));
                 while chars.next_if(|(next, _)| *next <= at + 1 + end).is_some() {}
@@ -62,7 +63,7 @@ pub(super) fn split(
         }
     }
     if is_quoted {
-        return Err("a double quote without an end");
+        return Err(SyntaxError::DoubleQuote);
     }
     words.extend(word);
     Ok(SplitLine { words, guesses })
@@ -98,11 +99,11 @@ fn expanded(
     at: usize,
     chars: &mut Peekable<CharIndices<'_>>,
     variable: &dyn Fn(&str) -> Option<VariableValue>,
-) -> Result<(String, Option<VariableGuess>), &'static str> {
+) -> Result<(String, Option<VariableGuess>), SyntaxError> {
     let rest = line.get(at + 1..).unwrap_or_default();
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (name, default, end) = if let Some(inner) = rest.strip_prefix('{') {
-        let close = inner.find('}').ok_or("a variable without }")?;
+        let close = inner.find('}').ok_or(SyntaxError::Variable)?;
         let inner = inner.get(..close).unwrap_or_default();
         let name_end = inner.find(|c| !is_name(c)).unwrap_or(inner.len());
         let (name, default) = inner.split_at(name_end);
@@ -132,7 +133,7 @@ fn expanded(
 mod tests {
     use super::*;
 
-    fn check(line: &str, expected: Result<&[&str], &str>) {
+    fn check(line: &str, expected: Result<&[&str], SyntaxError>) {
         let variable = |name: &str| {
             (name == "PORT").then(|| VariableValue { text: "1883".to_owned(), is_guess: false })
         };
@@ -152,8 +153,8 @@ mod tests {
         check("a ''", Ok(&["a", ""]));
         check("^/x\\.y$", Ok(&["^/x\\.y$"]));
         check("\\x41\\x4", Ok(&["A\u{4}"]));
-        check("a 'b", Err("a single quote without an end"));
-        check("a \"b", Err("a double quote without an end"));
+        check("a 'b", Err(SyntaxError::SingleQuote));
+        check("a \"b", Err(SyntaxError::DoubleQuote));
         check("größe ü", Ok(&["größe", "ü"]));
     }
 
@@ -163,7 +164,7 @@ mod tests {
         check("\"${HOST-127.0.0.1}:${PORT-1}\"", Ok(&["127.0.0.1:1883"]));
         check("${HOST}:1 ${LIST[*]}", Ok(&["${HOST}:1", "${LIST}"]));
         check("'${PORT}'", Ok(&["$${PORT}"]));
-        check("${PORT", Err("a variable without }"));
+        check("${PORT", Err(SyntaxError::Variable));
         check("a$ $", Ok(&["a$", "$"]));
     }
 }

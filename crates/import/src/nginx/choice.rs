@@ -149,7 +149,7 @@ impl UpstreamChooser<'_, '_> {
                 self.config.add_pool(target, pool)
             }
             Err(why) => {
-                pass.note(NoteLevel::Closes, &format!("proxy_pass {target}"), why);
+                pass.note(NoteLevel::Closes, &format!("proxy_pass {target}"), why.to_string());
                 String::new()
             }
         }

@@ -4,7 +4,7 @@ use super::scope::{self, Definitions};
 use super::tls;
 use crate::access::{AccessRules, AccessVerdict, AddressMatch};
 use crate::ledger::{Line, Statement, WordLedger, is_listed};
-use crate::model::{DraftConfig, DraftListener, DraftProtocol, each_port};
+use crate::model::{DraftConfig, DraftListener, DraftProtocol, ListenError, each_port};
 use crate::note::{NoteLevel, Notes};
 use crate::protocol;
 use crate::ranges::IpRangeSet;
@@ -31,7 +31,7 @@ pub(super) fn sockets<'t>(
     for directive in directives {
         match addresses(directive, default.map(|_| 80)) {
             Ok(found) => sockets.extend(found.into_iter().map(|address| (directive, address))),
-            Err(why) => notes.todo(directive.pos, "listen", why),
+            Err(why) => notes.todo(directive.pos, "listen", why.to_string()),
         }
     }
     sockets
@@ -56,17 +56,14 @@ pub(super) fn add_listeners<'t>(
     }
 }
 
-fn addresses(
-    directive: &Statement,
-    default_port: Option<u16>,
-) -> Result<Vec<String>, &'static str> {
+fn addresses(directive: &Statement, default_port: Option<u16>) -> Result<Vec<String>, ListenError> {
     let has = |wanted: &str| directive.words.iter().any(|word| word == wanted);
     let text = directive.word(1);
     if text.starts_with("unix:") {
-        return Err("a Unix socket; tidegate only listens on TCP");
+        return Err(ListenError::UnixSocket);
     }
     if has("udp") || has("quic") {
-        return Err("UDP and QUIC are not supported");
+        return Err(ListenError::Udp);
     }
     let is_port = |text: &str| {
         !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-')
@@ -75,7 +72,7 @@ fn addresses(
     let (host, ports) = match text.rsplit_once(':') {
         Some((host, ports)) if is_port(ports) && !text.ends_with(']') => (host, ports.to_owned()),
         _ if is_port(text) => ("*", text.to_owned()),
-        _ => (text, default.ok_or("has no port")?),
+        _ => (text, default.ok_or(ListenError::NoPort)?),
     };
     let hosts = match host {
         "*" | "" => vec!["0.0.0.0"],
@@ -85,7 +82,7 @@ fn addresses(
     };
     let (first, last) = ports.split_once('-').unwrap_or((&ports, &ports));
     let range = first.parse::<u16>().ok().zip(last.parse::<u16>().ok());
-    each_port(&hosts, range.ok_or("not a port")?)
+    each_port(&hosts, range.ok_or(ListenError::BadPort)?)
 }
 
 /// The parameters of `listen`, and TLS.
@@ -297,8 +294,8 @@ mod tests {
             ("[fd00::5]", Ok("[fd00::5]:80")),
             ("10.0.0.5", Ok("10.0.0.5:80")),
             ("1883-1884", Ok("0.0.0.0:1883 0.0.0.0:1884")),
-            ("1-65535", Err("too many ports; write a listener for each that you need")),
-            ("53 udp", Err("UDP and QUIC are not supported")),
+            ("1-65535", Err(ListenError::TooManyPorts)),
+            ("53 udp", Err(ListenError::Udp)),
         ] {
             let words = format!("listen {text}").split(' ').map(str::to_owned).collect();
             let directive = Statement::new(crate::note::SourcePos::default(), words);

@@ -2,7 +2,7 @@
 
 use crate::ledger::Statement;
 use crate::note::SourcePos;
-use crate::sources::{ImportError, InputFiles, folder_of, join};
+use crate::sources::{ImportError, InputFiles, SyntaxError, folder_of, join};
 use glob::{MatchOptions, Pattern};
 use std::iter::Peekable;
 use std::str::Chars;
@@ -91,11 +91,11 @@ impl Reader<'_, '_> {
                 }
                 Token::Close => {
                     if !words.is_empty() {
-                        return Err(self.sources.syntax(start, "a directive without ; at its end"));
+                        return Err(self.sources.syntax(start, SyntaxError::Semicolon));
                     }
                     let closed = blocks.pop().filter(|_| !blocks.is_empty());
                     let Some((mut directive, block)) = closed else {
-                        return Err(self.sources.syntax(pos, "a } without {"));
+                        return Err(self.sources.syntax(pos, SyntaxError::ClosingBrace));
                     };
                     directive.block = block;
                     if let Some((_, outer)) = blocks.last_mut() {
@@ -105,21 +105,21 @@ impl Reader<'_, '_> {
             }
         }
         if !words.is_empty() {
-            return Err(self.sources.syntax(start, "a directive without ; at its end"));
+            return Err(self.sources.syntax(start, SyntaxError::Semicolon));
         }
         match (blocks.pop(), &*blocks) {
             (Some((_, directives)), []) => Ok(directives),
-            (Some((open, _)), _) => Err(self.sources.syntax(open.pos, "a { without }")),
+            (Some((open, _)), _) => Err(self.sources.syntax(open.pos, SyntaxError::OpenBrace)),
             (None, _) => Ok(Vec::new()),
         }
     }
 
     fn check_block(&self, directive: &Statement, depth: usize) -> Result<(), ImportError> {
         if depth >= DEPTH_MAX {
-            return Err(self.sources.syntax(directive.pos, "too many blocks within each other"));
+            return Err(self.sources.syntax(directive.pos, SyntaxError::Depth));
         }
         if directive.words.is_empty() {
-            return Err(self.sources.syntax(directive.pos, "a { without a directive"));
+            return Err(self.sources.syntax(directive.pos, SyntaxError::NamelessBlock));
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Reader<'_, '_> {
             {
                 return Ok(vec![Statement::new(directive.pos, vec!["load_module".to_owned()])]);
             }
-            Err(why) => return Ok(vec![unread(pattern, why)]),
+            Err(why) => return Ok(vec![unread(pattern, &why.to_string())]),
         };
         let mut found = Vec::new();
         for path in paths {
@@ -169,7 +169,7 @@ impl Reader<'_, '_> {
     }
 
     /// The files that a pattern stands for, in NGINX's order.
-    fn matching(&self, pattern: &str) -> Result<Vec<String>, &'static str> {
+    fn matching(&self, pattern: &str) -> Result<Vec<String>, PatternError> {
         let Some(first) = pattern.find(['*', '?', '[']) else {
             return Ok(vec![join(&self.folder, pattern)]);
         };
@@ -183,26 +183,37 @@ impl Reader<'_, '_> {
             let wanted = Pattern::new(&part.replace("[^", "[!")).ok();
             let wanted =
                 wanted.filter(|_| !part.contains("[:") && !part.contains('\\') && part != "..");
-            let wanted = wanted.ok_or("a pattern that is not supported")?;
+            let wanted = wanted.ok_or(PatternError::Unsupported)?;
             let mut inside = Vec::new();
             for folder in paths {
                 match files.list(&folder) {
                     Some(listed) => inside.extend(listed),
                     None if depth > 0 && files.exists(&folder) => {}
-                    None => return Err("a folder that is missing or cannot be read"),
+                    None => return Err(PatternError::NoFolder),
                 }
             }
             inside.retain(|path| {
                 wanted.matches_with(path.rsplit('/').next().unwrap_or_default(), options)
             });
             if inside.len() > MATCHES_MAX {
-                return Err("too many files");
+                return Err(PatternError::TooManyFiles);
             }
             paths = inside;
         }
         paths.sort();
         Ok(paths)
     }
+}
+
+/// Why the files of an `include` are unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum PatternError {
+    #[error("a pattern that is not supported")]
+    Unsupported,
+    #[error("a folder that is missing or cannot be read")]
+    NoFolder,
+    #[error("too many files")]
+    TooManyFiles,
 }
 
 struct Tokens<'t> {
@@ -218,7 +229,7 @@ impl Tokens<'_> {
         Some(c)
     }
 
-    fn next(&mut self) -> Result<Option<Token>, &'static str> {
+    fn next(&mut self) -> Result<Option<Token>, SyntaxError> {
         loop {
             match self.chars.peek() {
                 None => return Ok(None),
@@ -241,11 +252,11 @@ impl Tokens<'_> {
         }))
     }
 
-    fn quoted(&mut self, quote: char) -> Result<String, &'static str> {
+    fn quoted(&mut self, quote: char) -> Result<String, SyntaxError> {
         let mut word = String::new();
         loop {
             match self.take() {
-                None => return Err("a quote without an end"),
+                None => return Err(SyntaxError::Quote),
                 Some(c) if c == quote => return Ok(word),
                 Some('\\') => self.escaped(&mut word),
                 Some(c) => word.push(c),

@@ -9,37 +9,50 @@ use crate::time;
 use crate::value::TomlTable;
 use std::net::IpAddr;
 
+/// Why a target of `proxy_pass` has no pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum TargetError {
+    #[error("has no server that tidegate can use")]
+    NoServer,
+    #[error("a Unix socket; tidegate only connects by TCP")]
+    UnixSocket,
+    #[error(
+        "the pool depends on a variable that tidegate does not have; write a listener for each pool"
+    )]
+    Variable,
+    #[error("there is no such upstream, so NGINX refuses these clients")]
+    NoUpstream,
+    #[error("has no port")]
+    NoPort,
+}
+
 /// The pool for a target of `proxy_pass`: an upstream or a host with a port.
 pub(super) fn pool(
     target: &str,
     pos: SourcePos,
     definitions: &Definitions<'_>,
     left_out: &mut LeftOutLines,
-) -> Result<DraftPool, &'static str> {
+) -> Result<DraftPool, TargetError> {
     let pool = match definitions.upstreams.get(target) {
         Some(upstream) => from_upstream(upstream, definitions, left_out),
         None => from_host(target, pos)?,
     };
     if pool.is_empty() && !pool.notes.closes() {
-        return Err("has no server that tidegate can use");
+        return Err(TargetError::NoServer);
     }
     Ok(pool)
 }
 
-fn from_host(target: &str, pos: SourcePos) -> Result<DraftPool, &'static str> {
+fn from_host(target: &str, pos: SourcePos) -> Result<DraftPool, TargetError> {
     if target.starts_with("unix:") {
-        return Err("a Unix socket; tidegate only connects by TCP");
+        return Err(TargetError::UnixSocket);
     }
     if target.contains('$') {
-        return Err(
-            "the pool depends on a variable that tidegate does not have; write a listener for each pool",
-        );
+        return Err(TargetError::Variable);
     }
-    let (host, port) = target
-        .rsplit_once(':')
-        .ok_or("there is no such upstream, so NGINX refuses these clients")?;
+    let (host, port) = target.rsplit_once(':').ok_or(TargetError::NoUpstream)?;
     if port.parse::<u16>().is_err() {
-        return Err("has no port");
+        return Err(TargetError::NoPort);
     }
     let is_address = host.chars().all(|c| c.is_ascii_digit() || ".:[]".contains(c));
     let label = host.split('.').next().unwrap_or_default();
@@ -106,7 +119,7 @@ fn server(line: &Line<'_>) -> Option<DraftEndpoint> {
     let address = line.value();
     let parameter = |name| scope::parameter(line, name);
     if address.starts_with("unix:") {
-        line.todo("server", "a Unix socket; tidegate only connects by TCP");
+        line.todo("server", &TargetError::UnixSocket.to_string());
         return None;
     }
     if parameter("down").or_else(|| parameter("drain")).is_some() {
