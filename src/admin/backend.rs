@@ -5,14 +5,13 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
 use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::listeners::ListenerView;
 use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
-use crate::api::views::{
-    DrainView, ListenerView, MemberView, PoolView, ReadinessView, ReloadView, StatusView,
-};
+use crate::api::views::{DrainView, MemberView, PoolView, ReadinessView, ReloadView, StatusView};
 use crate::log::LogLevelError;
 use crate::log::journal::Event;
 use std::pin::Pin;

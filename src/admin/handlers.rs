@@ -7,22 +7,24 @@ use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::reconnects;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
-use crate::api::bans::{self, BanOrder};
+use crate::api::bans::{self, BanOrder, BansView};
 use crate::api::client_query::ClientQuery;
 use crate::api::closing::{ClosingView, JobView, SessionsView};
 use crate::api::events::{self, EventQuery};
+use crate::api::listeners::ListenersView;
 use crate::api::member_request::MemberRequest;
-use crate::api::orders::ReloadOrder;
+use crate::api::orders::{LogView, ReloadOrder};
+use crate::api::problems::ProblemsView;
 use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
-use crate::api::views::StatusView;
+use crate::api::views::{DrainsView, MembersView, PoolsView, StatusView};
 use crate::api::{clients, history, problems};
 use crate::config::AdminSettings;
 use crate::log::journal::Event;
 use crate::metrics;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, header};
-use serde::{Deserialize as _, Serialize};
+use serde::Deserialize as _;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -128,19 +130,23 @@ pub(super) async fn respond(
             json(status, &ready)
         }
         Route::Metrics => scrape(backend, &request.headers),
-        Route::Status => status(backend, admitted.may_write),
-        Route::Pools => json(StatusCode::OK, &json!({ "pools": backend.pools() })),
+        Route::Status => {
+            json(StatusCode::OK, &StatusView { may_write: admitted.may_write, ..backend.status() })
+        }
+        Route::Pools => json(StatusCode::OK, &json!(PoolsView { pools: backend.pools() })),
         Route::Pool(name) => pool(backend, &name),
-        Route::Members => json(StatusCode::OK, &json!({ "members": backend.members() })),
+        Route::Members => json(StatusCode::OK, &json!(MembersView { members: backend.members() })),
         Route::LevelInstances => reconnects::level_instances(backend, request, peer).await,
         Route::Name => json(StatusCode::OK, &backend.own_name()),
-        Route::Listeners => json(StatusCode::OK, &json!({ "listeners": backend.listeners() })),
+        Route::Listeners => {
+            json(StatusCode::OK, &json!(ListenersView { listeners: backend.listeners() }))
+        }
         Route::Config => json(StatusCode::OK, &backend.config()),
         Route::Problems => problems(backend, request).await,
         Route::History => history(backend, request).await,
         Route::Closing => closing(backend, request.uri.query().unwrap_or("")).await,
-        Route::Drains => json(StatusCode::OK, &json!({ "drains": backend.drains() })),
-        Route::Bans => json(StatusCode::OK, &json!({ "bans": backend.bans() })),
+        Route::Drains => json(StatusCode::OK, &json!(DrainsView { drains: backend.drains() })),
+        Route::Bans => json(StatusCode::OK, &json!(BansView { bans: backend.bans() })),
         Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
             Ok(order) => ban(backend, &order, peer).await,
             Err(part) => {
@@ -174,19 +180,12 @@ pub(super) async fn respond(
     }
 }
 
-fn status(backend: &dyn AdminBackend, may_write: bool) -> ApiReply {
-    #[derive(Serialize)]
-    struct StatusBody {
-        #[serde(flatten)]
-        status: StatusView,
-        may_write: bool,
-    }
-    json(StatusCode::OK, &StatusBody { status: backend.status(), may_write })
-}
-
 async fn problems(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
     match request.uri.query().unwrap_or("") {
-        "" => json(StatusCode::OK, &json!({ "problems": backend.problems() })),
+        "" => json(
+            StatusCode::OK,
+            &json!(ProblemsView { problems: backend.problems(), members: Vec::new() }),
+        ),
         "tier" => {
             let own = backend.problems();
             let others = backend.query_members(&MemberRequest::Problems).await;
@@ -255,7 +254,10 @@ fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAdd
     };
     tracing::info!(%peer, level, module = module.as_deref(), "operator changes the log level");
     match backend.set_log(level, module.as_deref()) {
-        Ok(()) => json(StatusCode::OK, &json!({ "level": level, "module": module })),
+        Ok(()) => json(
+            StatusCode::OK,
+            &LogView { level: level.to_owned(), module: module.map(Into::into) },
+        ),
         Err(error) => failure(StatusCode::BAD_REQUEST, &error.to_string(), &[]),
     }
 }

@@ -2,13 +2,13 @@
 
 use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
-use crate::api::bans::{BanChange, BanError, BanOrder};
-use crate::api::orders::OverrideError;
+use crate::api::bans::{BanChange, BanError, BanOrder, BannedView};
+use crate::api::orders::{OrderView, OverrideError};
 use crate::api::route::{FORCE, OverrideQuery, query_of};
 use crate::units::format_duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::net::SocketAddr;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::EndpointOverride;
@@ -36,7 +36,7 @@ pub(super) async fn order(
     match backend.order(&order) {
         Ok(decision) => json(
             StatusCode::OK,
-            &log_and_describe(&order, &decision, stored.await.as_deref(), peer),
+            &json!(log_and_describe(&order, &decision, stored.await.as_deref(), peer)),
         ),
         Err(error) => refusal_reply(&error),
     }
@@ -68,13 +68,13 @@ pub(super) async fn ban(
     let (cidr, not_stored) = (network.to_string(), stored.await);
     json(
         StatusCode::OK,
-        &json!({
-            "cidr": cidr,
-            "banned": on,
-            "for": lasts,
-            "ended": ended,
-            "within": within.as_ref().map(Network::to_string),
-            "not_stored": not_stored,
+        &json!(BannedView {
+            cidr,
+            banned: *on,
+            lasts,
+            ended,
+            within: within.as_ref().map(Network::to_string),
+            not_stored
         }),
     )
 }
@@ -85,7 +85,7 @@ pub(super) fn log_and_describe(
     decision: &Decision,
     not_stored: Option<&str>,
     peer: SocketAddr,
-) -> Value {
+) -> OrderView {
     let OrderRequest { action: what, on, lasts, reason, .. } = *order;
     let lasts = lasts.map(format_duration).unwrap_or_default();
     let Decision { endpoint, addresses, is_unused, pools, without_endpoint, no_longer_ends } =
@@ -119,11 +119,17 @@ pub(super) fn log_and_describe(
             "{endpoint} gets no clients: the brokers of its name are reached by IPv4, so give the order for the IPv4 address"
         ));
     }
-    let mut body = json!({ "endpoint": endpoint, "addresses": addresses, "order": what.to_string(), "on": on, "pools": pools, "warnings": warnings, "not_stored": not_stored });
-    if what == EndpointOverride::Drain {
-        body["drain"] = on.into();
+    OrderView {
+        endpoint: (*endpoint).into(),
+        addresses: addresses.iter().copied().map(Into::into).collect(),
+        order: what.to_string(),
+        on,
+        drain: (what == EndpointOverride::Drain).then_some(on),
+        pools: pools.clone(),
+        warnings,
+        not_stored: not_stored.map(str::to_owned),
+        ..OrderView::default()
     }
-    body
 }
 
 pub(super) fn refusal_reply(error: &OverrideError) -> ApiReply {

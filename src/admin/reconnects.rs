@@ -8,10 +8,11 @@ use crate::api::level::LevelQuery;
 use crate::api::member_request::MemberRequest;
 use crate::api::members::{MemberResponse, PendingResponses};
 use crate::api::name::InstanceLevelQuery;
+use crate::api::orders::{KickView, MemberCountView, OrderView};
 use crate::api::route::{OverrideQuery, query_of};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use tidegate_tier::closing::level::LevelObstacle;
@@ -32,7 +33,7 @@ pub(super) async fn kick(
     tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
     let others = backend.query_members(&MemberRequest::Kick { selector: selector.clone(), rate });
     let own = backend.kick(&selector, rate);
-    json(StatusCode::OK, &sum_counts(backend.name(), own, vec![others]).await)
+    json(StatusCode::OK, &json!(sum_counts(backend.name(), own, vec![others]).await))
 }
 
 /// Drains an endpoint and closes its clients.
@@ -53,7 +54,7 @@ pub(super) async fn empty(
         Ok(decision) => decision,
         Err(error) => return refusal_reply(&error),
     };
-    let mut body = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
+    let described = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
     // One request for each address, because a member may have connections under any of them.
     let (mut own, mut others) = (0, Vec::new());
     for address in decision.addresses {
@@ -65,10 +66,8 @@ pub(super) async fn empty(
         }));
         own += backend.empty(address, query.pool.as_deref(), query.rate);
     }
-    let counts = sum_counts(backend.name(), own, others).await;
-    body["connections"] = counts["connections"].clone();
-    body["members"] = counts["members"].clone();
-    json(StatusCode::OK, &body)
+    let KickView { connections, members, .. } = sum_counts(backend.name(), own, others).await;
+    json(StatusCode::OK, &json!(OrderView { connections: Some(connections), members, ..described }))
 }
 
 /// Closes connections that endpoints have above their shares, or those that belong to another pool.
@@ -99,9 +98,8 @@ pub(super) async fn level(
         }
     };
     let others = backend.query_members(&MemberRequest::Level { pool: pool.to_owned(), query });
-    let mut body = sum_counts(backend.name(), own, vec![others]).await;
-    body["pool"] = pool.into();
-    json(StatusCode::OK, &body)
+    let counts = sum_counts(backend.name(), own, vec![others]).await;
+    json(StatusCode::OK, &json!(KickView { pool: Some(pool.to_owned()), ..counts }))
 }
 
 /// Levels the clients over the instances.
@@ -150,7 +148,7 @@ pub(super) fn level_here(
 }
 
 /// The number of connections that each member closes for all of the queries, and the sum.
-async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> Value {
+async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> KickView {
     let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
     for responses in queries {
         for MemberResponse { member, response } in responses.await {
@@ -159,10 +157,11 @@ async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> V
             *connections += response.and_then(|body| body["connections"].as_u64()).unwrap_or(0);
         }
     }
-    let mut members = vec![json!({ "member": name, "answered": true, "connections": own })];
+    let mut members =
+        vec![MemberCountView { member: name.to_owned(), answered: true, connections: own as u64 }];
     for (member, (answered, connections)) in others {
-        members.push(json!({ "member": member, "answered": answered, "connections": connections }));
+        members.push(MemberCountView { member, answered, connections });
     }
-    let total: u64 = members.iter().filter_map(|member| member["connections"].as_u64()).sum();
-    json!({ "connections": total, "members": members })
+    let connections = members.iter().map(|member| member.connections).sum();
+    KickView { pool: None, connections, members }
 }

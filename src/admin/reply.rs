@@ -1,21 +1,18 @@
 //! Builds responses with the headers that all of them have.
 
 use super::body::ReplyBody;
+use crate::api::views::ErrorView;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
-use serde_json::json;
 
 pub(super) type ApiReply = Response<ReplyBody>;
 
 /// An error message, with hints on what to try instead.
 pub(super) fn failure(status: StatusCode, error: &str, hints: &[&str]) -> ApiReply {
-    let mut body = json!({ "error": error });
-    if !hints.is_empty() {
-        body["try"] = json!(hints);
-    }
-    json(status, &body)
+    let hints = hints.iter().copied().map(str::to_owned).collect();
+    json(status, &ErrorView { error: error.to_owned(), hints })
 }
 
 pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> ApiReply {

@@ -2,13 +2,24 @@
 
 use super::url::{parse_query, set_once};
 use crate::units::parse_duration;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tidegate_tier::orders::REASON_BYTES_MAX;
 use tidegate_wire::network::Network;
 
+/// `GET /api/v1/bans`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct BansView {
+    /// The active bans, operators' bans first.
+    pub bans: Vec<BanView>,
+}
+
 /// An entry of `GET /api/v1/bans`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct BanView {
     /// An address, or a range such as `203.0.113.0/24`.
     pub cidr: String,
@@ -22,6 +33,27 @@ pub struct BanView {
     pub left_s: Option<u64>,
     /// Reason of the ban.
     pub reason: String,
+}
+
+/// The result of a request to ban or unban addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct BannedView {
+    /// The addresses.
+    pub cidr: String,
+    /// Whether they were banned or unbanned.
+    pub banned: bool,
+    /// Duration of the ban; none if it lasts until it is lifted.
+    #[serde(rename = "for")]
+    pub lasts: Option<String>,
+    /// Bans that were lifted: of the network, and of parts of it.
+    pub ended: Vec<String>,
+    /// A ban of a larger network that still applies.
+    pub within: Option<String>,
+    /// Why it will not outlive a restart of all instances; none if it will.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub not_stored: Option<String>,
 }
 
 /// An operator's request to ban or unban addresses.

@@ -6,13 +6,17 @@ use serde_json::Value;
 use std::cmp::Reverse;
 
 /// The connections of one client id, user name or address in the last ten minutes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct BusiestView {
-    /// "`client_id`", "user" or "address".
+    /// What the name is.
+    #[cfg_attr(test, schemars(extend("enum" = ["client_id", "user", "address"])))]
     pub kind: String,
     /// The client id, user name or address.
     pub name: String,
-    /// Connections that ended or were refused, at least.
+    /// Connections that ended or were refused in the last ten minutes, at least.
+    #[cfg_attr(test, schemars(range(min = 1)))]
     pub connects: u64,
     /// Those of them that got no broker.
     pub refused: u64,

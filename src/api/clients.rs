@@ -4,11 +4,13 @@ use super::busiest::{self, BusiestView};
 use super::client_query::{
     ClientQuery, ClientSort, ID_BYTES, LIMIT_MAX, NAME_BYTES, SORTS, beginning,
 };
-use super::members::{MemberResponse, QueryScope};
+use super::lenient::Lenient;
+use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::{encoded, parse_query};
 use crate::units::parse_duration;
-use serde::Serialize;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 
@@ -78,8 +80,10 @@ pub(crate) fn parse_kick(query: &str) -> Option<(QueryScope, Option<u32>)> {
     Some((scope, rate))
 }
 
-/// `GET /api/v1/clients` of one instance.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+/// `GET /api/v1/clients`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct ClientsView {
     /// The matching connections.
     pub clients: Vec<ClientView>,
@@ -88,25 +92,32 @@ pub struct ClientsView {
     /// The list was cut by the limit or the maximum size of a response.
     pub is_cut: bool,
     /// Sources refused in the last ten minutes, the latest first, for queries about an address.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub refused: Vec<RefusalView>,
     /// Who connected most often in the last ten minutes, for `sort=connects`.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub busiest: Vec<BusiestView>,
+    /// With `?tier`: the other members that were queried.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<AnsweredView>,
 }
 
 /// Maximum number of refused sources in a response.
 pub const REFUSED_MAX: usize = 50;
 
 /// An IPv4 address or an IPv6 /64 that was refused by a ban, a list, a limit or a pool's admission.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct RefusalView {
     /// The instance that refused it.
     pub instance: String,
-    /// The last address refused.
-    pub address: IpAddr,
+    /// The last address refused; of IPv6, the last one of its /64.
+    pub address: Lenient<IpAddr>,
     /// The listener that refused it last.
     pub listener: String,
     /// The latest reason, as in the access log.
-    pub reason: &'static str,
+    pub reason: Cow<'static, str>,
     /// Number of refusals.
     pub count: u32,
     /// Seconds since the first refusal.
@@ -136,14 +147,16 @@ pub(crate) fn fitted(mut view: ClientsView, bytes_max: usize) -> Option<String> 
 }
 
 /// One connection.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct ClientView {
     /// The instance that serves it.
     pub instance: String,
     /// Empty before its CONNECT, and when the broker assigns the client id.
     pub client_id: String,
     /// Its source address.
-    pub address: SocketAddr,
+    pub address: Lenient<SocketAddr>,
     /// The user name of its CONNECT.
     pub user: Option<String>,
     /// The common name of its certificate.
@@ -151,14 +164,14 @@ pub struct ClientView {
     /// The server name (SNI) that it requested.
     pub server_name: Option<String>,
     /// "3.1", "3.1.1", "5.0"; none before its CONNECT, and for `tcp`.
-    pub protocol: Option<&'static str>,
+    pub protocol: Option<Cow<'static, str>>,
     /// "kept" if its session outlives the connection, else "clean".
-    pub session: Option<&'static str>,
+    pub session: Option<Cow<'static, str>>,
     /// Its will: "none", "immediate" if the broker publishes it as soon as the connection is lost, else "delayed". "unknown" for a
     /// connection that was taken over from an earlier release.
-    pub will: Option<&'static str>,
+    pub will: Option<Cow<'static, str>>,
     /// "TLSv1.3", or none.
-    pub tls: Option<&'static str>,
+    pub tls: Option<Cow<'static, str>>,
     /// The listener that accepted it.
     pub listener: String,
     /// The pool it belongs to.
@@ -215,12 +228,14 @@ impl ClientView {
 }
 
 /// How a connection ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct EndView {
     /// Seconds until its broker publishes its will, unless it comes back before; none if no will is held.
     pub will_in_s: Option<u64>,
     /// The close reason of the access log.
-    pub reason: &'static str,
+    pub reason: Cow<'static, str>,
     /// The underlying error.
     pub error: Option<String>,
     /// Seconds since then.
@@ -263,7 +278,7 @@ pub(crate) fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQue
     // A cursor is valid on one instance only.
     own["cursor"] = Value::Null;
     own["is_cut"] = has_more.into();
-    own["members"] = members.into();
+    own["members"] = json!(members);
     own
 }
 
@@ -299,7 +314,7 @@ mod tests {
     fn strings_of_a_client_are_counted_with_their_json_escapes() {
         let mut client = ClientView {
             client_id: String::new(),
-            tls: Some("TLSv1.3"),
+            tls: Some("TLSv1.3".into()),
             endpoint: Some(([127, 0, 0, 1], 1883).into()),
             why: Some("least_connections: 12 connections there, 12.3 on average".into()),
             from_client_bytes: 1 << 40,

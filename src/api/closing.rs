@@ -1,15 +1,18 @@
 //! `GET /api/v1/closing`: the jobs that close connections on purpose.
 
+use super::lenient::Lenient;
 use serde::{Deserialize, Serialize};
 use tidegate_tier::endpoint::EndpointId;
 
 /// A job on one instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct JobView {
     /// The instance.
     pub instance: String,
-    /// Why it closes, such as "empty".
+    /// Why it closes: `drain`, `upgrade`, `empty`, `kick`, `ban`, `level`, `instances`, `rules`, `fallback`, `fallback_trial`,
+    /// `endpoint_down` or `removed_pool`.
     pub cause: String,
     /// The pool, if it is limited to one.
     pub pool: Option<String>,
@@ -17,7 +20,7 @@ pub struct JobView {
     pub target: Option<String>,
     /// The close reason of its connections.
     pub reason: String,
-    /// What it does now, such as "closing".
+    /// What it does now: `closing`, `trial`, `awaiting_drain`, `awaiting_resolvers`, `awaiting_clients` or `resting`.
     pub phase: String,
     /// The most connections that it closes per second, over the tier.
     pub rate: u32,
@@ -30,20 +33,23 @@ pub struct JobView {
 }
 
 /// The clients with kept sessions that one instance has closed to empty a broker, and that are not back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct SessionsView {
     /// The instance.
     pub instance: String,
     /// The broker.
-    pub endpoint: EndpointId,
+    pub endpoint: Lenient<EndpointId>,
     /// Those that were closed less than `goodbye.hold` ago.
     pub awaited: usize,
-    /// The others.
+    /// The others, for ten minutes.
     pub overdue: usize,
 }
 
 /// A member, for a command that waits until a broker is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ClosingMemberView {
     /// Its name.
@@ -57,16 +63,18 @@ pub struct ClosingMemberView {
     /// It is known to have a release that answers this query.
     pub reports_jobs: bool,
     /// The drained brokers to which it has connections, or had when it fell silent.
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub uses: Vec<EndpointId>,
 }
 
 /// What is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ClosingView {
-    /// The jobs.
+    /// The jobs that close connections on purpose.
     pub jobs: Vec<JobView>,
-    /// For drained brokers, where there are any.
+    /// For drained brokers: clients with kept sessions that `empty` has closed, and that are not back.
     pub sessions: Vec<SessionsView>,
     /// Jobs were left out, because the response to another member is limited.
     pub is_cut: bool,

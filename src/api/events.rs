@@ -1,9 +1,36 @@
 //! `GET /api/v1/events`: query, response, and the joined response of all members.
 
-use super::members::{MemberResponse, QueryScope};
+use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::parse_query;
 use crate::log::journal::Event;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+/// `GET /api/v1/events`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct EventsView {
+    /// The events, the latest last.
+    pub events: Vec<EventView>,
+    /// Events were left out, because the size of a response is limited.
+    pub is_cut: bool,
+    /// With `?tier`: the other members that were queried.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<AnsweredView>,
+}
+
+/// An event of an instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct EventView {
+    /// What happened, and when.
+    #[serde(flatten)]
+    pub event: Event,
+    /// The instance where it happened.
+    pub instance: String,
+}
 
 /// The events that are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +67,8 @@ pub(crate) fn parse_events(query: &str) -> Option<(QueryScope, EventQuery)> {
 }
 
 pub(crate) fn events(instance: &str, events: Vec<Event>) -> Value {
-    let named = |event| {
-        let mut event = serde_json::to_value(event).unwrap_or_default();
-        event["instance"] = instance.into();
-        event
-    };
-    json!({ "events": events.into_iter().map(named).collect::<Vec<_>>(), "is_cut": false })
+    let named = |event| EventView { event, instance: instance.to_owned() };
+    json!(EventsView { events: events.into_iter().map(named).collect(), ..EventsView::default() })
 }
 
 /// The same as text, without the oldest events if it is too long.
@@ -76,6 +99,6 @@ pub(crate) fn merge_events(mut own: Value, others: &[MemberResponse], limit: usi
         all.sort_by_key(|event| event["at_ms"].as_u64());
         all.drain(..all.len().saturating_sub(limit));
     }
-    own["members"] = members.into();
+    own["members"] = json!(members);
     own
 }

@@ -1,6 +1,6 @@
 //! `GET /api/v1/history`: query, response, and the joined response of all members.
 
-use super::members::{MemberResponse, QueryScope};
+use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::parse_query;
 use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
@@ -52,31 +52,42 @@ pub type Series<T> = Vec<Option<T>>;
 
 /// Points at equal distances.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct HistoryView {
     /// The end of the last point, in Unix milliseconds.
     pub until_ms: u64,
     /// Seconds of each point.
+    #[cfg_attr(test, schemars(range(min = 1)))]
     pub step_s: u64,
-    /// The instances.
+    /// The instances. A series has a value for each point, the oldest first; null stands for an unknown one.
     pub instances: Vec<InstanceHistory>,
     /// The brokers of all pools.
     pub endpoints: Vec<EndpointHistory>,
+    /// With `?tier`: the other members that were queried.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<AnsweredView>,
 }
 
 /// An instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct InstanceHistory {
     /// Its name.
     pub instance: String,
     /// Open client connections.
     pub connections: Series<u32>,
     /// Connections accepted per second.
+    #[cfg_attr(test, schemars(inner(range(min = 0))))]
     pub connects_per_s: Series<f64>,
     /// Clients per second that got no broker.
+    #[cfg_attr(test, schemars(inner(range(min = 0))))]
     pub refused_per_s: Series<f64>,
     /// Application bytes per second, both directions together.
     pub bytes_per_s: Series<u64>,
     /// CPU time; 100 is one core.
+    #[cfg_attr(test, schemars(inner(range(min = 0))))]
     pub cpu_percent: Series<f64>,
     /// Resident memory in MiB.
     pub memory_mb: Series<u32>,
@@ -84,6 +95,8 @@ pub struct InstanceHistory {
 
 /// A broker.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct EndpointHistory {
     /// Its pool.
     pub pool: String,
@@ -92,12 +105,14 @@ pub struct EndpointHistory {
     /// Connections of the whole tier.
     pub connections: Series<u32>,
     /// Clients per second that it answered.
+    #[cfg_attr(test, schemars(inner(range(min = 0))))]
     pub connects_per_s: Series<f64>,
     /// Failed attempts per second.
+    #[cfg_attr(test, schemars(inner(range(min = 0))))]
     pub failures_per_s: Series<f64>,
     /// Milliseconds from CONNECT to CONNACK, the median.
     pub connack_median_ms: Series<u16>,
-    /// The same, the 99th percentile.
+    /// Milliseconds from CONNECT to CONNACK, the 99th percentile.
     pub connack_p99_ms: Series<u16>,
 }
 
@@ -136,13 +151,13 @@ pub(crate) fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value 
         let is_cut = response.as_ref().is_some_and(|response| response["is_cut"] == true);
         let view =
             response.and_then(|response| serde_json::from_value::<HistoryView>(response).ok());
-        members.push(json!({ "member": member, "answered": view.is_some(), "is_cut": is_cut }));
+        members.push(AnsweredView { member, answered: view.is_some(), is_cut });
         if let Some(view) = view {
             own.add(view, &mut median_of);
         }
     }
     let mut all = serde_json::to_value(own).unwrap_or_default();
-    all["members"] = members.into();
+    all["members"] = json!(members);
     all
 }
 
@@ -282,7 +297,13 @@ mod tests {
             connections: connects.iter().map(count).collect(),
             ..InstanceHistory::default()
         };
-        HistoryView { until_ms, step_s, instances: vec![own], endpoints: vec![endpoint] }
+        HistoryView {
+            until_ms,
+            step_s,
+            instances: vec![own],
+            endpoints: vec![endpoint],
+            members: Vec::new(),
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Requests to the other members of the tier, and their responses.
 
 use super::client_query::ClientSelector;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::pin::Pin;
 
 /// The part of a query that selects members and the meaning of the client's name.
@@ -20,6 +21,19 @@ impl QueryScope {
     }
 }
 
+/// A member that was queried.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct AnsweredView {
+    /// Its name.
+    pub member: String,
+    /// Whether it has answered.
+    pub answered: bool,
+    /// Its response was truncated.
+    pub is_cut: bool,
+}
+
 /// One member's response to a query of the whole tier.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberResponse {
@@ -31,10 +45,10 @@ pub struct MemberResponse {
 
 impl MemberResponse {
     /// A list in its response, and the member's entry in the merged response.
-    pub(crate) fn list(&self, key: &str) -> (&[Value], Value) {
+    pub(crate) fn list(&self, key: &str) -> (&[Value], AnsweredView) {
         let response = self.response.as_ref().unwrap_or(&Value::Null);
         let (list, is_cut) = (response[key].as_array(), response["is_cut"] == true);
-        let status = json!({ "member": self.member, "answered": list.is_some(), "is_cut": is_cut });
+        let status = AnsweredView { member: self.member.clone(), answered: list.is_some(), is_cut };
         (list.map_or(&[], Vec::as_slice), status)
     }
 }

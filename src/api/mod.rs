@@ -1,6 +1,9 @@
 //! The types of the admin API: routes, queries, views and requests between members. No I/O: `admin` serves them, `cli` reads them.
 //!
 //! `route` lists the paths, `url` has their syntax, `views` the JSON of an instance. The other files have one topic each.
+//!
+//! A command also reads the views of other releases. So a missing field has its default, an unknown one is ignored, and a word of a fixed
+//! set is `lenient`. `schema` writes docs/api.schema.json from the views; the comments of their fields are its descriptions.
 
 pub mod bans;
 pub mod busiest;
@@ -9,12 +12,16 @@ pub mod clients;
 pub mod closing;
 pub mod events;
 pub mod history;
+pub mod lenient;
 pub mod level;
+pub mod listeners;
 pub mod member_request;
 pub mod members;
 pub mod name;
 pub mod orders;
 pub mod problems;
 pub(crate) mod route;
+#[cfg(test)]
+mod schema;
 pub(crate) mod url;
 pub mod views;

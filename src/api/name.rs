@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 /// The tier's own name, as one instance answers it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NameView {
     /// The name, with a final dot; none if the instance has no name server.
@@ -23,6 +24,7 @@ pub struct NameView {
 
 /// One address of a member, or a member without any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NameEntryView {
     /// The member's name.
@@ -41,6 +43,7 @@ pub struct NameEntryView {
 
 /// What levelling the instances does, or would do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceLevelView {
     /// The connections above the mean, over the tier; 0 if the instances are level.
@@ -53,6 +56,7 @@ pub struct InstanceLevelView {
 
 /// The clients of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceLoadView {
     /// Its name.

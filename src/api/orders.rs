@@ -1,6 +1,90 @@
-//! Requests that change an instance, and why they fail.
+//! Requests that change an instance, their results, and why they fail.
 
+use super::lenient::Lenient;
+use serde::{Deserialize, Serialize};
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::resolve::OrderRefusal;
+
+/// The result of an order for an endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct OrderView {
+    /// Its address.
+    pub endpoint: Lenient<EndpointId>,
+    /// All addresses of the broker, `endpoint` first.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub addresses: Vec<Lenient<EndpointId>>,
+    /// "drain", "weight 5", "max 1000".
+    pub order: String,
+    /// Whether the order was given or revoked.
+    pub on: bool,
+    /// Equal to `on`, and present for a drain only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "bool"))]
+    pub drain: Option<bool>,
+    /// The pools in which it applies.
+    pub pools: Vec<String>,
+    /// What the operator should know about it.
+    pub warnings: Vec<String>,
+    /// Why it will not outlive a restart of all instances; none if it will.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub not_stored: Option<String>,
+    /// For `empty`: the number of connections that are being closed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "u64"))]
+    pub connections: Option<u64>,
+    /// For `empty`: their number on each member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberCountView>,
+}
+
+impl OrderView {
+    /// `endpoint` and `addresses`, which earlier releases do not send.
+    pub fn all_addresses(&self) -> impl Iterator<Item = &Lenient<EndpointId>> {
+        self.addresses.iter().chain([&self.endpoint])
+    }
+}
+
+/// The result of `kick` and `level`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct KickView {
+    /// For `level`: the pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub pool: Option<String>,
+    /// The number of connections that are being closed.
+    pub connections: u64,
+    /// Their number on each member.
+    pub members: Vec<MemberCountView>,
+}
+
+/// The connections that one member closes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+#[cfg_attr(test, schemars(inline))]
+pub struct MemberCountView {
+    /// Its name.
+    pub member: String,
+    /// Whether it has answered.
+    pub answered: bool,
+    /// The number of connections.
+    pub connections: u64,
+}
+
+/// The result of `POST /api/v1/log/LEVEL`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct LogView {
+    /// The level, as it was requested.
+    pub level: String,
+    /// The module that it applies to; none for all.
+    pub module: Option<String>,
+}
 
 /// What to do with the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

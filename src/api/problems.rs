@@ -1,11 +1,13 @@
 //! `GET /api/v1/problems`: what is wrong with the tier, in sentences.
 
-use super::members::MemberResponse;
+use super::lenient::Lenient;
+use super::members::{AnsweredView, MemberResponse};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The severity of a problem. The list is sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(strum::VariantArray))]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// Clients are refused or cut.
@@ -16,6 +18,7 @@ pub enum Severity {
 
 /// The section of the status page that shows more, in their order there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(strum::VariantArray))]
 #[serde(rename_all = "lowercase")]
 pub enum ProblemSection {
     /// The brokers of a pool, and its discovery.
@@ -30,15 +33,29 @@ pub enum ProblemSection {
     Listeners,
 }
 
+/// `GET /api/v1/problems`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ProblemsView {
+    /// What is wrong, the worst first.
+    pub problems: Vec<ProblemView>,
+    /// With `?tier`: the other members that were queried.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<AnsweredView>,
+}
+
 /// A problem.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct ProblemView {
     /// The instance that has found it; several with `?tier`.
     pub instance: String,
     /// "error": clients are refused or cut; "warn": they are served.
-    pub level: Severity,
+    pub level: Lenient<Severity>,
     /// "brokers", "instances", "busiest", "orders" or "listeners": where the status page shows more.
-    pub section: ProblemSection,
+    pub section: Lenient<ProblemSection>,
     /// The pool.
     pub pool: Option<String>,
     /// The broker.
@@ -71,12 +88,15 @@ pub(crate) fn merge(mut own: Vec<ProblemView>, others: &[MemberResponse]) -> Val
         let (problems, status) = other.list("problems");
         members.push(status);
         // Later releases may have other levels and sections.
-        for problem in problems.iter().filter_map(|one| ProblemView::deserialize(one).ok()) {
+        let is_known =
+            |one: &ProblemView| one.level.known().is_some() && one.section.known().is_some();
+        let problems = problems.iter().filter_map(|one| ProblemView::deserialize(one).ok());
+        for problem in problems.filter(is_known) {
             match own.iter_mut().find(|own| own.text == problem.text) {
                 Some(own) => {
                     own.instance = format!("{}, {}", own.instance, problem.instance);
                     own.for_s = own.for_s.max(problem.for_s);
-                    own.level = own.level.min(problem.level);
+                    own.level = problem.level.min(own.level.clone());
                 }
                 None => own.push(problem),
             }
@@ -88,7 +108,7 @@ pub(crate) fn merge(mut own: Vec<ProblemView>, others: &[MemberResponse]) -> Val
 
 /// The worst first, then in the order of the page.
 pub fn sort(problems: &mut [ProblemView]) {
-    problems.sort_by_key(|problem| (problem.level, problem.section));
+    problems.sort_by_key(|problem| (problem.level.known(), problem.section.known()));
 }
 
 #[cfg(test)]
@@ -97,10 +117,10 @@ mod tests {
 
     #[test]
     fn what_several_members_see_is_one_problem_and_the_worst_comes_first() {
-        let problem = |instance: &str, level, text: &str, for_s| ProblemView {
+        let problem = |instance: &str, level: Severity, text: &str, for_s| ProblemView {
             instance: instance.into(),
-            level,
-            section: ProblemSection::Brokers,
+            level: level.into(),
+            section: ProblemSection::Brokers.into(),
             pool: None,
             endpoint: None,
             text: text.into(),

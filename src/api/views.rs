@@ -1,8 +1,8 @@
 //! The JSON of the admin API as plain structs, independent of where the values come from.
 
 use super::closing::JobView;
-use crate::metrics::ListenerTotals;
-use serde::Serialize;
+use super::lenient::Lenient;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::SocketAddr;
 use tidegate_tier::endpoint::EndpointId;
@@ -10,8 +10,22 @@ use tidegate_tier::health::snapshot::EndpointState;
 
 use tidegate_tier::members::view::MemberState;
 
+/// The body of every refusal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ErrorView {
+    /// What is wrong.
+    pub error: String,
+    /// What would be valid, or what exists.
+    #[serde(rename = "try", skip_serializing_if = "Vec::is_empty")]
+    pub hints: Vec<String>,
+}
+
 /// `GET /api/v1/status`
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is a question of its own in the API's JSON"
@@ -51,11 +65,16 @@ pub struct StatusView {
     /// Another instance of the tier uses the same name, so the other members count only one of the two.
     pub name_taken: bool,
     /// The jobs of this instance that close connections.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub closing: Vec<JobView>,
+    /// The token of this request may give orders; false without one.
+    pub may_write: bool,
 }
 
 /// A pool without an endpoint that is up; its clients are refused.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct OutageView {
     /// Its name.
     pub pool: String,
@@ -64,11 +83,13 @@ pub struct OutageView {
 }
 
 /// `GET /readyz`. It needs no token, so it contains names but no addresses.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct ReadinessView {
     /// Whether load balancers should send clients here: status 200 or 503.
     pub ready: bool,
-    /// As in [`StatusView::phase`].
+    /// As in `status`.
     pub phase: String,
     /// Pools without an eligible endpoint.
     pub pools_without_endpoint: Vec<String>,
@@ -76,14 +97,26 @@ pub struct ReadinessView {
     pub cluster: String,
 }
 
+/// `GET /api/v1/pools`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct PoolsView {
+    /// The pools, sorted by name.
+    pub pools: Vec<PoolView>,
+}
+
 /// One pool of `GET /api/v1/pools`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct PoolView {
     /// The pool's name in the configuration.
     pub name: String,
     /// The balancing policy.
     pub policy: String,
     /// The zone of this instance, whose endpoints come first; none without zones.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub zone: Option<String>,
     /// Number of the pool snapshot that these values come from.
     pub snapshot: u64,
@@ -95,8 +128,10 @@ pub struct PoolView {
     #[serde(flatten)]
     pub spread: SpreadView,
     /// What `tidegate level` would do.
-    pub level: LevelView,
-    /// Where clients go while no broker takes them.
+    // The first release has no levelling.
+    #[cfg_attr(test, schemars(with = "LevelView"))]
+    pub level: Option<LevelView>,
+    /// Where clients go while no broker takes them; none without a fallback.
     pub fallback: Option<FallbackView>,
     /// Where the endpoints come from.
     pub discovery: DiscoveryView,
@@ -105,7 +140,9 @@ pub struct PoolView {
 }
 
 /// Connections of a pool that are on the wrong endpoints.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct LevelView {
     /// Connections of the whole tier above the endpoints' shares.
     pub connections: u64,
@@ -116,7 +153,9 @@ pub struct LevelView {
 }
 
 /// The fallback of a pool.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct FallbackView {
     /// The other pool.
     pub pool: String,
@@ -125,7 +164,9 @@ pub struct FallbackView {
 }
 
 /// State of a pool's service discovery.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct DiscoveryView {
     /// "fixed", or the value of the `discover` key.
     pub source: String,
@@ -138,14 +179,16 @@ pub struct DiscoveryView {
 }
 
 /// One endpoint of a pool.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is a question of its own in the API's JSON"
 )]
 pub struct EndpointView {
     /// Its address.
-    pub address: EndpointId,
+    pub address: Lenient<EndpointId>,
     /// The DNS name that resolved to it; empty for fixed addresses.
     pub name: String,
     /// Its share of the connections relative to the other endpoints.
@@ -153,11 +196,13 @@ pub struct EndpointView {
     /// SRV priority; 1 for a backup among fixed endpoints.
     pub priority: u16,
     /// It only gets clients that no endpoint of a better priority takes.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub backup: bool,
     /// Its zone; none if the pool has no zones, or none with this address.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub zone: Option<String>,
     /// Its state as the balancer uses it.
-    pub state: EndpointState,
+    pub state: Lenient<EndpointState>,
     /// Whether probes and client connections succeed.
     pub healthy: bool,
     /// Whether it accepts new connections.
@@ -176,7 +221,7 @@ pub struct EndpointView {
     pub own_connections: u64,
     /// Of these, connections that are not joined yet.
     pub own_pending: u64,
-    /// Of these, connections in the endpoint's queue.
+    /// Of these, connections that wait for their turn, because the endpoint has as many unanswered CONNECTs as it may.
     pub own_queued: u64,
     /// Connections of all live members.
     pub cluster_connections: u64,
@@ -195,7 +240,9 @@ pub struct EndpointView {
 }
 
 /// The health of an endpoint as one member reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct SeenByView {
     /// The member.
     pub member: String,
@@ -205,8 +252,19 @@ pub struct SeenByView {
     pub evacuating: bool,
 }
 
+/// `GET /api/v1/members`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MembersView {
+    /// All known members; without a cluster this instance alone.
+    pub members: Vec<MemberView>,
+}
+
 /// One member of `GET /api/v1/members`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct MemberView {
     /// Its id: the configured name of the instance.
     pub id: String,
@@ -215,7 +273,7 @@ pub struct MemberView {
     /// Its restart counter, as a string: the value exceeds the integers that jq and browsers represent exactly.
     pub generation: String,
     /// Its membership state.
-    pub state: MemberState,
+    pub state: Lenient<MemberState>,
     /// Milliseconds since the member wrote its last record; 0 for this instance.
     pub record_age_ms: u64,
     /// Version of the program; empty if unknown.
@@ -233,15 +291,26 @@ pub struct MemberView {
     pub is_self: bool,
 }
 
+/// `GET /api/v1/drains`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct DrainsView {
+    /// Operators' overrides of endpoints that are in force.
+    pub drains: Vec<DrainView>,
+}
+
 /// One order of `GET /api/v1/drains`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct DrainView {
     /// "drain", "weight 5", "max 1000".
     pub order: String,
     /// The pool.
     pub pool: String,
     /// The endpoint.
-    pub endpoint: EndpointId,
+    pub endpoint: Lenient<EndpointId>,
     /// The member that received the order.
     pub by: String,
     /// Seconds since then.
@@ -255,7 +324,9 @@ pub struct DrainView {
 }
 
 /// The result of `POST /api/v1/reload`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct ReloadView {
     /// The file is in force.
     pub taken: bool,
@@ -268,7 +339,9 @@ pub struct ReloadView {
 }
 
 /// A configuration key whose value differs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct ChangeView {
     /// Its path: `pools.emqx.policy`.
     pub key: String,
@@ -290,24 +363,10 @@ impl fmt::Display for ChangeView {
     }
 }
 
-/// One listener of `GET /api/v1/listeners`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ListenerView {
-    /// The address it listens on.
-    pub bind: SocketAddr,
-    /// What it reads before it picks an endpoint: "mqtt", "tcp" ...
-    pub protocol: String,
-    /// Whether it terminates TLS.
-    pub tls: bool,
-    /// Connection limit; none if only that of the instance applies.
-    pub max_connections: Option<u32>,
-    /// Name, pool and counters.
-    #[serde(flatten)]
-    pub totals: ListenerTotals,
-}
-
 /// Imbalance of a pool.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
 pub struct SpreadView {
     /// (max - min) / mean of the connections per weight; 0 for fewer than two endpoints or no connections. With only a few connections per
     /// endpoint it means little, because a single one is a large part of the mean.
@@ -363,7 +422,7 @@ mod tests {
             id: "lb-1".into(),
             address: None,
             generation: 1_795_466_502_235_135_509_u64.to_string(),
-            state: MemberState::Alive,
+            state: MemberState::Alive.into(),
             record_age_ms: 0,
             version: "1".into(),
             commit: String::new(),

@@ -1,11 +1,19 @@
 //! HTTP client of the admin API, for the commands that query a running instance. Blocking, with one deadline and a size limit per request.
 //! Only plain http: the token is sent unencrypted, so use it on loopback or through a tunnel.
 
+use crate::api::bans::{BannedView, BansView};
 use crate::api::client_query::{ID_BYTES, beginning};
-use crate::api::clients::client_path;
+use crate::api::clients::{ClientsView, client_path};
 use crate::api::closing::ClosingView;
+use crate::api::events::EventsView;
+use crate::api::name::{InstanceLevelView, NameView};
+use crate::api::orders::{KickView, LogView, OrderView};
+use crate::api::problems::ProblemsView;
 use crate::api::route::{FORCE, NO_SUCH_PATH};
 use crate::api::url::encoded;
+use crate::api::views::{
+    DrainsView, ErrorView, MembersView, PoolView, PoolsView, ReadinessView, ReloadView, StatusView,
+};
 use crate::secret::Secret;
 use crate::units::format_duration;
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
@@ -14,10 +22,13 @@ use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::borrow::Cow;
 use std::future::pending;
 use std::io;
+use std::marker::PhantomData;
 use std::pin::pin;
 use std::time::Duration;
 use tidegate_tier::orders::resolve::OrderRequest;
@@ -92,6 +103,9 @@ pub enum ClientError {
     /// The response is not JSON, so this is not the admin API of tidegate.
     #[error("the response of {0} is not json")]
     NotJson(String),
+    /// The response is JSON, but a field has another type than in this release.
+    #[error("the response has a field that this release cannot read")]
+    Unexpected(#[source] serde_json::Error),
     /// The runtime could not be built: the process lacks a resource.
     #[error("cannot start a runtime")]
     Runtime(#[source] io::Error),
@@ -109,6 +123,34 @@ impl ClientError {
         )
     }
 }
+
+/// A response whose view is `T`. It keeps the JSON, because `--json` also prints the fields that this release does not know.
+#[derive(Clone, Debug)]
+pub struct ApiResponse<T> {
+    /// What the instance sent.
+    pub json: Value,
+    view: PhantomData<T>,
+}
+
+impl<T> From<Value> for ApiResponse<T> {
+    fn from(json: Value) -> Self {
+        Self { json, view: PhantomData }
+    }
+}
+
+impl<T: DeserializeOwned> ApiResponse<T> {
+    /// The fields that this release knows.
+    pub fn view(&self) -> Result<T, ClientError> {
+        T::deserialize(&self.json).map_err(ClientError::Unexpected)
+    }
+
+    /// The entries of one of its lists, for commands that print them one by one.
+    pub fn entries<E>(&self, list: &str) -> Vec<ApiResponse<E>> {
+        self.json[list].as_array().into_iter().flatten().cloned().map(Into::into).collect()
+    }
+}
+
+type Requested<T> = Result<ApiResponse<T>, ClientError>;
 
 /// One admin API.
 #[derive(Clone, Debug)]
@@ -148,57 +190,84 @@ impl Client {
         Ok(Self { host, port, authority: authority.as_str().to_owned(), token })
     }
 
-    /// The status, or the part of it in `GET /readyz` where a token is required and there is none: health checks have none.
-    pub fn status_or_readiness(&self) -> Result<Value, ClientError> {
-        match self.get("/api/v1/status") {
-            Err(ClientError::Unauthorized(_)) => self.get("/readyz"),
-            response => response,
-        }
+    /// `GET /readyz`
+    pub fn readiness(&self) -> Requested<ReadinessView> {
+        self.request(Method::GET, "/readyz")
+    }
+
+    /// `GET /api/v1/status`
+    pub fn status(&self) -> Requested<StatusView> {
+        self.request(Method::GET, "/api/v1/status")
+    }
+
+    /// `GET /api/v1/problems`
+    pub fn problems(&self) -> Requested<ProblemsView> {
+        self.request(Method::GET, "/api/v1/problems")
+    }
+
+    /// `GET /api/v1/members`
+    pub fn members(&self) -> Requested<MembersView> {
+        self.request(Method::GET, "/api/v1/members")
+    }
+
+    /// `GET /api/v1/drains`
+    pub fn drains(&self) -> Requested<DrainsView> {
+        self.request(Method::GET, "/api/v1/drains")
+    }
+
+    /// `GET /api/v1/bans`
+    pub fn bans(&self) -> Requested<BansView> {
+        self.request(Method::GET, "/api/v1/bans")
+    }
+
+    /// `GET /api/v1/pools`
+    pub fn pools(&self) -> Requested<PoolsView> {
+        self.request(Method::GET, "/api/v1/pools")
+    }
+
+    /// `GET /api/v1/name`
+    pub fn name(&self) -> Requested<NameView> {
+        self.request(Method::GET, "/api/v1/name")
     }
 
     /// `GET /api/v1/pools/NAME`
-    pub fn pool(&self, name: &str) -> Result<Value, ClientError> {
-        self.get(&format!("/api/v1/pools/{}", encoded(name)))
+    pub fn pool(&self, name: &str) -> Requested<PoolView> {
+        self.request(Method::GET, &format!("/api/v1/pools/{}", encoded(name)))
     }
 
     /// `GET /api/v1/clients` with these query keys; `tier` queries all members.
-    pub fn clients(&self, tier: bool, query: &[(&str, String)]) -> Result<Value, ClientError> {
+    pub fn clients(&self, tier: bool, query: &[(&str, String)]) -> Requested<ClientsView> {
         let tier = ("tier", tier.then(String::new));
         let query = query.iter().map(|(key, value)| (*key, Some(value.clone())));
-        self.get(&target("/api/v1/clients", [tier].into_iter().chain(query)))
+        self.request(Method::GET, &target("/api/v1/clients", [tier].into_iter().chain(query)))
     }
 
     /// `GET /api/v1/clients/ID` of all members. `is_id`: `selector` is a client id, even if it looks like an address.
-    pub fn client(&self, selector: &str, is_id: bool) -> Result<Value, ClientError> {
-        self.get(&client_path(selector, is_id))
+    pub fn client(&self, selector: &str, is_id: bool) -> Requested<ClientsView> {
+        self.request(Method::GET, &client_path(selector, is_id))
     }
 
     /// `POST /api/v1/clients/ID/kick`
-    pub fn kick(
-        &self,
-        selector: &str,
-        is_id: bool,
-        rate: Option<u32>,
-    ) -> Result<Value, ClientError> {
+    pub fn kick(&self, selector: &str, is_id: bool, rate: Option<u32>) -> Requested<KickView> {
         let selector = encoded(beginning(selector, ID_BYTES));
         let query = [("id", is_id.then(String::new)), ("rate", rate.map(|rate| rate.to_string()))];
         self.request(Method::POST, &target(&format!("/api/v1/clients/{selector}/kick"), query))
     }
 
     /// `GET /api/v1/events` of all members, from `since` (Unix milliseconds).
-    pub fn events(&self, limit: usize, since: u64) -> Result<Value, ClientError> {
-        self.get(&format!("/api/v1/events?tier&limit={limit}&since={since}"))
+    pub fn events(&self, limit: usize, since: u64) -> Requested<EventsView> {
+        self.request(Method::GET, &format!("/api/v1/events?tier&limit={limit}&since={since}"))
     }
 
     /// `POST /api/v1/log/LEVEL`
-    pub fn log(&self, level: &str, module: Option<&str>) -> Result<Value, ClientError> {
+    pub fn log(&self, level: &str, module: Option<&str>) -> Requested<LogView> {
         let path = format!("/api/v1/log/{}", encoded(level));
         self.request(Method::POST, &target(&path, [("module", module.map(str::to_owned))]))
     }
 
-    /// `GET` of a path with its query.
+    /// `GET` of a path with its query, as plain JSON.
     pub fn get(&self, path: &str) -> Result<Value, ClientError> {
-        self.request(Method::GET, path)
+        self.request::<Value>(Method::GET, path).map(|response| response.json)
     }
 
     /// `GET /metrics` as text.
@@ -211,7 +280,7 @@ impl Client {
     }
 
     /// `POST /api/v1/reload`. A file with errors is a normal response. `check`: only report the changes.
-    pub fn reload(&self, check: bool) -> Result<Value, ClientError> {
+    pub fn reload(&self, check: bool) -> Requested<ReloadView> {
         let query = if check { "?check" } else { "" };
         self.request(Method::POST, &format!("/api/v1/reload{query}"))
     }
@@ -222,7 +291,7 @@ impl Client {
         network: Network,
         lasts: Option<Duration>,
         reason: &str,
-    ) -> Result<Value, ClientError> {
+    ) -> Requested<BannedView> {
         let query = [
             ("cidr", Some(network.to_string())),
             ("for", lasts.map(format_duration)),
@@ -232,35 +301,29 @@ impl Client {
     }
 
     /// `DELETE /api/v1/bans/CIDR`
-    pub fn unban(&self, network: Network) -> Result<Value, ClientError> {
+    pub fn unban(&self, network: Network) -> Requested<BannedView> {
         let cidr = network.to_string();
         self.request(Method::DELETE, &format!("/api/v1/bans/{}", encoded(&cidr)))
     }
 
     /// Applies or revokes an override of an endpoint, in one pool or in all that have it.
-    pub fn order(&self, order: &OrderRequest<'_>) -> Result<Value, ClientError> {
+    pub fn order(&self, order: &OrderRequest<'_>) -> Requested<OrderView> {
         let (verb, value) = order.action.command(order.on);
-        self.endpoint(verb, ("value", value), order)
+        self.endpoint(verb, "value", value, order)
     }
 
     /// Drains an endpoint and closes its clients, at most `rate` a second.
-    pub fn empty(&self, drain: &OrderRequest<'_>, rate: Option<u32>) -> Result<Value, ClientError> {
-        self.endpoint("empty", ("rate", rate.map(|rate| rate.to_string())), drain)
+    pub fn empty(&self, drain: &OrderRequest<'_>, rate: Option<u32>) -> Requested<OrderView> {
+        self.endpoint("empty", "rate", rate.map(|rate| rate.to_string()), drain)
     }
 
     /// The jobs that close connections, on all members.
     pub fn closing(&self) -> Result<ClosingView, ClientError> {
-        let response = self.get("/api/v1/closing?tier")?;
-        serde_json::from_value(response).map_err(|_| ClientError::NotJson(self.authority.clone()))
+        self.request(Method::GET, "/api/v1/closing?tier")?.view()
     }
 
     /// `POST /api/v1/pools/NAME/level`. `options`: of the query, such as `rules`.
-    pub fn level(
-        &self,
-        pool: &str,
-        rate: Option<u32>,
-        options: &[&str],
-    ) -> Result<Value, ClientError> {
+    pub fn level(&self, pool: &str, rate: Option<u32>, options: &[&str]) -> Requested<KickView> {
         let rate = ("rate", rate.map(|rate| rate.to_string()));
         let query = options.iter().map(|option| (*option, Some(String::new()))).chain([rate]);
         let path = format!("/api/v1/pools/{}/level", encoded(pool));
@@ -272,7 +335,7 @@ impl Client {
         &self,
         rate: Option<u32>,
         is_dry_run: bool,
-    ) -> Result<Value, ClientError> {
+    ) -> Requested<InstanceLevelView> {
         let query = [
             ("rate", rate.map(|rate| rate.to_string())),
             ("dry_run", is_dry_run.then(String::new)),
@@ -283,9 +346,10 @@ impl Client {
     fn endpoint(
         &self,
         verb: &str,
-        (key, value): (&str, Option<String>),
+        key: &str,
+        value: Option<String>,
         order: &OrderRequest<'_>,
-    ) -> Result<Value, ClientError> {
+    ) -> Requested<OrderView> {
         let path = format!("/api/v1/endpoints/{}/{verb}", encoded(order.endpoint));
         let query = [
             (key, value),
@@ -297,9 +361,9 @@ impl Client {
         self.request(Method::POST, &target(&path, query))
     }
 
-    fn request(&self, method: Method, path: &str) -> Result<Value, ClientError> {
+    fn request<T>(&self, method: Method, path: &str) -> Requested<T> {
         let (status, body) = self.fetch(method, path)?;
-        self.parse_response(status, &body)
+        self.parse_response(status, &body).map(Into::into)
     }
 
     fn fetch(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
@@ -378,18 +442,15 @@ impl Client {
         if status.is_success() || status == StatusCode::UNPROCESSABLE_ENTITY || is_not_ready {
             return value.ok_or_else(|| ClientError::NotJson(self.authority.clone()));
         }
-        let server_message = value.as_ref().and_then(|value| value["error"].as_str());
-        if (status, server_message) == (StatusCode::NOT_FOUND, Some(NO_SUCH_PATH)) {
+        let refusal = value.and_then(|value| ErrorView::deserialize(value).ok());
+        let ErrorView { error: mut message, hints } = refusal.unwrap_or_default();
+        if status == StatusCode::NOT_FOUND && message == NO_SUCH_PATH {
             return Err(ClientError::OtherRelease(self.authority.clone()));
         }
-        let mut message = server_message.unwrap_or("the request was refused").to_owned();
-        let hints = value.as_ref().and_then(|value| value["try"].as_array());
-        let hints: Vec<_> = hints
-            .into_iter()
-            .flatten()
-            .filter_map(|hint| hint.as_str())
-            .map(as_a_command)
-            .collect();
+        if message.is_empty() {
+            message.push_str("the request was refused");
+        }
+        let hints: Vec<_> = hints.iter().map(|hint| as_a_command(hint)).collect();
         if !hints.is_empty() {
             message.push_str("; try ");
             message.push_str(&hints.join(", "));

@@ -1,7 +1,9 @@
 //! The commands that ban client addresses on the whole tier: `ban`, `unban`, `bans`.
 
+use super::api_client::Client;
+use super::argument::{ArgumentError, span_of};
 use super::output::{ban_lines, bans_table};
-use super::remote::{AdminArgs, ViewArgs, span_of};
+use super::remote::{AdminArgs, ViewArgs};
 use clap::Args;
 use std::time::Duration;
 use tidegate_tier::orders::REASON_BYTES_MAX;
@@ -33,9 +35,9 @@ pub(super) struct UnbanArgs {
     admin: AdminArgs,
 }
 
-fn reason_of(text: &str) -> Result<String, String> {
+fn reason_of(text: &str) -> Result<String, ArgumentError> {
     if text.len() > REASON_BYTES_MAX {
-        return Err(format!("longer than {REASON_BYTES_MAX} bytes"));
+        return Err(ArgumentError::LongReason);
     }
     Ok(text.to_owned())
 }
@@ -54,5 +56,5 @@ pub(super) fn unban(args: &UnbanArgs, global: &AdminArgs) -> anyhow::Result<()> 
 }
 
 pub(super) fn bans(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
-    args.show(global, |client| client.get("/api/v1/bans"), bans_table).map(drop)
+    args.show(global, Client::bans, bans_table)
 }

@@ -1,19 +1,23 @@
 //! The commands about live connections, events and the log level.
 
 use super::api_client::Client;
+use super::argument::{ArgumentError, span_of};
 use super::output::{
     PrintedEvents, busiest_table, client_reports, clients_table, event_lines, kick_lines,
+    member_notes,
 };
-use super::remote::{AdminArgs, WideArgs, span_of, terminal_safe};
+use super::remote::{AdminArgs, WideArgs, terminal_safe};
 use super::{print_line, try_print_line};
 use crate::api::client_query::ClientSelector;
+use crate::api::clients::ClientsView;
+use crate::api::views::PoolsView;
 use crate::units::format_duration;
 use anyhow::bail;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::network::{InvalidNetwork, Network};
 
 /// Which connections, and in which order.
@@ -123,10 +127,10 @@ pub(super) struct LogArgs {
 }
 
 /// Accepts only a module path: the log filter would interpret other characters as further directives.
-fn module_of(text: &str) -> Result<String, &'static str> {
+fn module_of(text: &str) -> Result<String, ArgumentError> {
     let is_path = |c: char| c.is_ascii_alphanumeric() || "_:-".contains(c);
     if text.is_empty() || !text.chars().all(is_path) {
-        return Err("write the path of a module, such as tidegate::health");
+        return Err(ArgumentError::Module);
     }
     Ok(text.to_owned())
 }
@@ -149,10 +153,15 @@ pub(super) fn events(args: &EventsArgs, global: &AdminArgs) -> anyhow::Result<()
     }
     loop {
         let lines = if admin.json {
-            let events: Vec<_> = printed.filter_new(&response).iter().map(terminal_safe).collect();
+            let mut events = Vec::new();
+            for event in response.entries("events") {
+                if printed.insert(&event.view()?) {
+                    events.push(terminal_safe(&event.json));
+                }
+            }
             events.join("\n")
         } else {
-            event_lines(&response, &mut printed)
+            event_lines(&response.view()?, &mut printed)
         };
         if !lines.is_empty() && !try_print_line(lines.trim_end())? {
             return Ok(());
@@ -188,26 +197,25 @@ pub(super) fn clients(args: &ClientsArgs, global: &AdminArgs) -> anyhow::Result<
     let query: Vec<_> = given.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
     let fetch = |client: &Client| client.clients(!args.here, &query);
     let lists_open = !matches!(args.sort, Some(Sort::Connects));
-    let table = |response: &Value| match args.wide.width() {
+    let table = |response: &ClientsView| match args.wide.width() {
         width if lists_open => clients_table(response, width),
         width => busiest_table(response, width),
     };
-    args.wide.view.show(global, fetch, table).map(drop)
+    args.wide.view.show(global, fetch, table)
 }
 
 pub(super) fn why(args: &WhyArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let response = admin.client()?.client(&args.client, args.id)?;
-    match client_reports(&response) {
-        Ok(reports) => admin.show(&response, |_| reports),
-        Err(member_notes) => {
-            let client = &args.client;
-            let message = format!(
-                "no client {client} is connected, and none was among the last that disconnected; write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{member_notes}"
-            );
-            bail!("{}", message.trim_end())
-        }
+    let found = response.view()?;
+    if found.clients.is_empty() && found.refused.is_empty() {
+        let (client, member_notes) = (&args.client, member_notes(&found.members));
+        let message = format!(
+            "no client {client} is connected, and none was among the last that disconnected; write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{member_notes}"
+        );
+        bail!("{}", message.trim_end())
     }
+    admin.show(&response, client_reports)
 }
 
 pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
@@ -215,9 +223,8 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let (client, selector) = (admin.client()?, args.selector.as_str());
     // A client can choose `0.0.0.0/0` as its client id.
     if !args.id && !matches!(ClientSelector::of(selector), ClientSelector::Id(_)) {
-        let named = client.client(selector, true)?;
-        let mut named = named["clients"].as_array().into_iter().flatten();
-        if named.any(|client| client["ended"].is_null()) {
+        let named = client.client(selector, true)?.view()?;
+        if named.clients.iter().any(|client| client.ended.is_none()) {
             bail!(
                 "a client uses {selector} as its client id; close it first with `tidegate kick --id {selector}`, then repeat this command for the address"
             );
@@ -226,9 +233,9 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let response = client.kick(selector, args.id, args.rate)?;
     admin.show(&response, kick_lines)?;
     // `drain` accepts a broker's address without its port, but here a bare address selects clients.
-    if response["connections"] == 0
-        && !(args.id || admin.json)
-        && let Ok(pools) = client.get("/api/v1/pools")
+    if !(args.id || admin.json)
+        && response.view()?.connections == 0
+        && let Ok(pools) = client.pools().and_then(|pools| pools.view())
         && let Some(broker) = broker_at(&pools, selector)
     {
         return print_line(&format!(
@@ -239,12 +246,9 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
 }
 
 /// The endpoint with this address.
-fn broker_at(pools: &Value, address: &str) -> Option<String> {
+fn broker_at(pools: &PoolsView, address: &str) -> Option<EndpointId> {
     let address: IpAddr = address.parse().ok()?;
-    let pools = pools["pools"].as_array()?.iter();
-    let mut endpoints = pools.filter_map(|pool| pool["endpoints"].as_array()).flatten();
-    let is_match = |endpoint: &&str| {
-        endpoint.parse().is_ok_and(|endpoint: SocketAddr| endpoint.ip() == address)
-    };
-    endpoints.find_map(|endpoint| endpoint["address"].as_str().filter(is_match)).map(str::to_owned)
+    let endpoints = pools.pools.iter().flat_map(|pool| &pool.endpoints);
+    let mut addresses = endpoints.filter_map(|endpoint| endpoint.address.known());
+    addresses.find(|endpoint| endpoint.addr().ip() == address)
 }

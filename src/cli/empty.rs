@@ -3,8 +3,9 @@
 
 use super::api_client::{Client, ClientError};
 use crate::api::closing::{ClosingMemberView, ClosingView, JobView};
-use serde::Deserialize as _;
-use serde_json::Value;
+use crate::api::lenient::Lenient;
+use crate::api::orders::OrderView;
+use crate::api::views::{MembersView, PoolsView};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
@@ -18,7 +19,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(5);
 const EARLIER_RELEASE_STALL: Duration = Duration::from_secs(35);
 
 /// Sends the request, and returns the response.
-pub(super) type EmptyRequest<'a> = &'a dyn Fn() -> Result<Value, ClientError>;
+pub(super) type EmptyRequest<'a> = &'a dyn Fn() -> Result<OrderView, ClientError>;
 
 /// Clients with kept sessions that were closed and are not back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,24 +56,20 @@ fn has_earlier_release(member: &ClosingMemberView) -> bool {
 
 impl EmptyWatch {
     /// `response`: to the first request.
-    pub(super) fn new(response: &Value) -> Self {
-        // Earlier releases do not send `addresses`.
-        let addresses = response["addresses"].as_array().into_iter().flatten();
-        let addresses = addresses.chain([&response["endpoint"]]);
-        let addresses = addresses.filter_map(|address| EndpointId::deserialize(address).ok());
+    pub(super) fn new(response: &OrderView) -> Self {
+        let addresses = response.all_addresses().filter_map(Lenient::known);
         let mut watch = Self { addresses: addresses.collect(), ..Self::default() };
         watch.record_response(response);
         watch
     }
 
-    pub(super) fn record_response(&mut self, response: &Value) {
-        for member in response["members"].as_array().into_iter().flatten() {
-            let name = member["member"].as_str().unwrap_or_default();
-            if member["answered"] == true {
-                self.requested.insert(name.to_owned());
+    pub(super) fn record_response(&mut self, response: &OrderView) {
+        for member in &response.members {
+            if member.answered {
+                self.requested.insert(member.member.clone());
             }
-            if member["connections"].as_u64() > Some(0) {
-                self.involved.insert(name.to_owned());
+            if member.connections > 0 {
+                self.involved.insert(member.member.clone());
             }
         }
     }
@@ -80,9 +77,7 @@ impl EmptyWatch {
     /// Queries all members.
     pub(super) fn poll(&mut self, client: &Client) -> Result<(), ClientError> {
         let view = match client.closing() {
-            Err(ClientError::OtherRelease(_)) => {
-                self.view_of_members(&client.get("/api/v1/members")?)
-            }
+            Err(ClientError::OtherRelease(_)) => self.view_of_members(&client.members()?.view()?),
             view => view?,
         };
         self.record_view(view);
@@ -90,11 +85,10 @@ impl EmptyWatch {
     }
 
     /// An instance of an earlier release does not know which brokers a member uses, so each may use this one.
-    fn view_of_members(&self, response: &Value) -> ClosingView {
-        let members = response["members"].as_array().into_iter().flatten();
-        let members = members.map(|member| ClosingMemberView {
-            member: member["id"].as_str().unwrap_or_default().to_owned(),
-            state: member["state"].as_str().unwrap_or_default().to_owned(),
+    fn view_of_members(&self, response: &MembersView) -> ClosingView {
+        let members = response.members.iter().map(|member| ClosingMemberView {
+            member: member.id.clone(),
+            state: member.state.to_string(),
             uses: self.addresses.clone(),
             ..ClosingMemberView::default()
         });
@@ -118,7 +112,9 @@ impl EmptyWatch {
             if member.answered {
                 *sessions = MissingSessions::default();
                 let of_member = view.sessions.iter().filter(|away| away.instance == member.member);
-                for away in of_member.filter(|away| self.addresses.contains(&away.endpoint)) {
+                for away in
+                    of_member.filter(|away| self.addresses.iter().any(|at| away.endpoint == *at))
+                {
                     sessions.awaited += away.awaited;
                     sessions.at_risk += away.awaited + away.overdue;
                 }
@@ -169,11 +165,9 @@ impl EmptyWatch {
         })
     }
 
-    /// The pools that still have connections to the broker, but are not in `pools`, the response of `/api/v1/pools`.
-    pub(super) fn removed_pools(&self, pools: &Value) -> BTreeSet<String> {
-        let is_removed = |name: &String| {
-            !pools["pools"].as_array().into_iter().flatten().any(|pool| pool["name"] == *name)
-        };
+    /// The pools that still have connections to the broker, but are not in `pools`.
+    pub(super) fn removed_pools(&self, pools: &PoolsView) -> BTreeSet<String> {
+        let is_removed = |name: &String| !pools.pools.iter().any(|pool| pool.name == *name);
         self.jobs().filter_map(|job| job.pool.clone()).filter(is_removed).collect()
     }
 
@@ -201,19 +195,16 @@ impl EmptyWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::view;
     use serde_json::json;
 
     const BROKER: &str = "10.0.0.1:1883";
 
     fn watch() -> EmptyWatch {
-        EmptyWatch::new(&json!({ "endpoint": BROKER, "members": [
+        EmptyWatch::new(&view(&json!({ "endpoint": BROKER, "members": [
             { "member": "a", "answered": true, "connections": 3 },
             { "member": "b", "answered": false, "connections": 0 },
-        ]}))
-    }
-
-    fn view(view: &Value) -> ClosingView {
-        ClosingView::deserialize(view).unwrap()
+        ]})))
     }
 
     #[test]
@@ -235,7 +226,7 @@ mod tests {
         }
         let members =
             json!({ "members": [{ "id": "c", "state": "lost" }, { "id": "d", "state": "alive" }] });
-        watch.record_view(watch.view_of_members(&members));
+        watch.record_view(watch.view_of_members(&view(&members)));
         assert_eq!(Vec::from_iter(&watch.silent), ["c"]);
     }
 

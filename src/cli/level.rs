@@ -34,49 +34,50 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let client = admin.client()?;
     if args.instances {
         let response = client.level_instances(args.rate, args.dry_run)?;
-        let view = serde_json::from_value(response.clone())?;
-        return admin.show(&response, |_| instance_level_lines(&view, args.dry_run));
+        return admin.show(&response, |view| instance_level_lines(view, args.dry_run));
     }
     let pools = match &args.pool {
         Some(name) => vec![client.pool(name)?],
-        None => client.get("/api/v1/pools")?["pools"].as_array().cloned().unwrap_or_default(),
+        None => client.pools()?.entries("pools"),
     };
     let (mut responses, mut lines) = (Vec::new(), String::new());
     if args.rules {
         let options = if args.dry_run { &["rules", "dry_run"][..] } else { &["rules"] };
         for pool in &pools {
-            let name = pool["name"].as_str().unwrap_or_default();
+            let name = &pool.view()?.name;
             let response = client.level(name, args.rate, options)?;
             if args.dry_run {
-                lines += &reassigned_line(&response);
+                lines += &reassigned_line(&response.view()?);
             } else {
-                lines.extend(["pool ", name, ": ", &kick_lines(&response)]);
+                lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
             }
-            responses.push(response);
+            responses.push(response.json);
         }
         return print_line(
             if admin.json { terminal_safe(&Value::Array(responses)) } else { lines }.trim_end(),
         );
     }
     let (count, mut obstacles) = (pools.len(), 0);
-    for mut pool in pools {
+    for mut sent in pools {
+        let mut pool = sent.view()?;
         if let Some(rate) = args.rate {
-            pool["level"]["rate"] = rate.into();
+            pool.level.iter_mut().for_each(|level| level.rate = rate);
+            sent.json["level"]["rate"] = rate.into();
         }
-        let level = &pool["level"];
+        let (name, level) = (&pool.name, pool.level.as_ref());
+        let has_obstacle = level.is_some_and(|level| level.obstacle.is_some());
         // A pool that cannot be levelled does not block the others.
-        let has_nothing =
-            level["connections"] == 0 && (level["obstacle"].is_null() || args.pool.is_none());
+        let has_nothing = level.is_some_and(|level| level.connections == 0)
+            && (!has_obstacle || args.pool.is_none());
         if args.dry_run || has_nothing {
-            obstacles += usize::from(!args.dry_run && !level["obstacle"].is_null());
+            obstacles += usize::from(!args.dry_run && has_obstacle);
             lines += &level_line(&pool);
-            responses.push(json!({ "pool": pool["name"], "level": pool["level"] }));
+            responses.push(json!({ "pool": name, "level": sent.json["level"] }));
             continue;
         }
-        let name = pool["name"].as_str().unwrap_or_default();
         let response = client.level(name, args.rate, &[])?;
-        lines.extend(["pool ", name, ": ", &kick_lines(&response)]);
-        responses.push(response);
+        lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
+        responses.push(response.json);
     }
     print_line(
         if admin.json { terminal_safe(&Value::Array(responses)) } else { lines }.trim_end(),

@@ -5,6 +5,7 @@
 //! stderr.
 
 mod api_client;
+mod argument;
 mod bans;
 mod clients;
 mod empty;
@@ -21,7 +22,7 @@ mod top;
 mod wait;
 mod watch;
 
-pub use api_client::{Client, ClientError};
+pub use api_client::{ApiResponse, Client, ClientError};
 pub use import::{Conversion, convert};
 
 use crate::app;

@@ -1,5 +1,6 @@
 //! `tidegate name`: shows the tier's own name, and checks its delegation as a resolver would see it.
 
+use super::argument::ArgumentError;
 use super::output::name_lines;
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
@@ -8,7 +9,6 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
-use serde::Deserialize as _;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
@@ -34,15 +34,15 @@ pub(super) struct NameArgs {
     admin: AdminArgs,
 }
 
-fn server_of(text: &str) -> Result<SocketAddr, &'static str> {
+fn server_of(text: &str) -> Result<SocketAddr, ArgumentError> {
     let parsed = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, DNS_PORT)));
-    parsed.map_err(|_| "write an IP address, with or without a port")
+    parsed.map_err(|_| ArgumentError::Server)
 }
 
 pub(super) fn name(args: &NameArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
-    let response = admin.client()?.get("/api/v1/name")?;
-    let view = NameView::deserialize(&response).context("the response is not understood")?;
+    let response = admin.client()?.name()?;
+    let view = response.view()?;
     let zone = view.zone.as_deref().context("this instance has no [name_server]")?;
     admin.show(&response, |_| name_lines(zone, &view))?;
     if !args.check {

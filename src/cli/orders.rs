@@ -1,12 +1,14 @@
 //! The commands that override an endpoint's settings: `drain`, `undrain`, `weight`, `max`.
 
+use super::api_client::ApiResponse;
+use super::argument::{ArgumentError, span_of};
 use super::output::{drain_lines, empty_lines};
-use super::remote::{AdminArgs, span_of};
+use super::remote::AdminArgs;
 use super::wait::wait;
+use crate::api::orders::OrderView;
 use anyhow::Context as _;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use serde_json::Value;
 use std::time::Duration;
 use tidegate_tier::orders::resolve::{OrderRefusal, OrderRequest};
 use tidegate_tier::orders::{EndpointOverride, REASON_BYTES_MAX};
@@ -57,15 +59,15 @@ pub(super) struct SetArgs<const MAX: u32> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting(Option<u32>);
 
-fn value_of<const MAX: u32>(text: &str) -> Result<Setting, String> {
+fn value_of<const MAX: u32>(text: &str) -> Result<Setting, ArgumentError> {
     if text == "reset" {
         return Ok(Setting(None));
     }
     let value = text.parse().ok().filter(|value| (1..=MAX).contains(value));
     let setting = value.map(|value| Setting(Some(value)));
-    setting.ok_or_else(|| {
-        let drain = if text == "0" { "; `tidegate drain` sends it no clients" } else { "" };
-        format!("write a number from 1 to {MAX}, or reset{drain}")
+    setting.ok_or(match text {
+        "0" => ArgumentError::ZeroSetting { max: MAX },
+        _ => ArgumentError::Setting { max: MAX },
     })
 }
 
@@ -109,7 +111,7 @@ pub(super) fn drain(args: &DrainArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let response = args.order.endpoint.send(&order, global)?;
     if args.wait {
         let admin = args.order.endpoint.admin.or(global);
-        return wait(&admin, &response, args.timeout, None);
+        return wait(&admin, &response.view()?, args.timeout, None);
     }
     Ok(())
 }
@@ -121,8 +123,8 @@ pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let client = admin.client()?;
     let response = client.empty(&order, args.rate)?;
     admin.show(&response, empty_lines)?;
-    let again = || client.empty(&order, args.rate);
-    wait(&admin, &response, args.timeout, Some(&again))
+    let again = || client.empty(&order, args.rate)?.view();
+    wait(&admin, &response.view()?, args.timeout, Some(&again))
 }
 
 pub(super) fn undrain(args: &EndpointArgs, global: &AdminArgs) -> anyhow::Result<()> {
@@ -165,7 +167,11 @@ impl EndpointArgs {
     }
 
     /// Sends the order and prints the result.
-    fn send(&self, order: &OrderRequest<'_>, global: &AdminArgs) -> anyhow::Result<Value> {
+    fn send(
+        &self,
+        order: &OrderRequest<'_>,
+        global: &AdminArgs,
+    ) -> anyhow::Result<ApiResponse<OrderView>> {
         let admin = self.admin.or(global);
         let response = admin.client()?.order(order)?;
         admin.show(&response, drain_lines)?;

@@ -1,25 +1,25 @@
 //! The commands that query a running instance through its admin API.
 
-use super::api_client::{Client, ClientError};
+use super::api_client::{ApiResponse, Client, ClientError};
 use super::output::{
-    TableStyle, Width, drains_table, members_table, mistakes_of, pools_table, reload_lines, span,
-    status_table,
+    TableStyle, Width, drains_table, members_table, plain, pools_table, readiness_table,
+    reload_lines, span, status_table,
 };
 use super::service::{self, ServiceReload};
 use super::watch::WatchArgs;
 use super::{CliError, print_line};
+use crate::api::views::{OutageView, PoolView, ReadinessView, ReloadView, StatusView};
 use crate::config::{Config, differences};
 use crate::secret::Secret;
-use crate::units::parse_duration;
 use anyhow::{Context as _, anyhow, bail};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ColorChoice};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use std::ffi::OsString;
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// The admin API if neither `--admin` nor [`ADMIN_VARIABLE`] is set.
 const ADMIN_DEFAULT: &str = "http://127.0.0.1:9090";
@@ -162,33 +162,37 @@ impl AdminArgs {
         Ok(Client::new(&url, token)?)
     }
 
-    pub(super) fn show(
+    pub(super) fn show<T: DeserializeOwned>(
         &self,
-        response: &Value,
-        table: impl FnOnce(&Value) -> String,
+        response: &ApiResponse<T>,
+        table: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
-        print_line(&self.text(response, table))
+        print_line(&self.text(response, table)?)
     }
 
-    fn text(&self, response: &Value, table: impl FnOnce(&Value) -> String) -> String {
-        let text =
-            if self.json { terminal_safe(&format_args!("{response:#}")) } else { table(response) };
-        text.trim_end().to_owned()
+    fn text<T: DeserializeOwned>(
+        &self,
+        response: &ApiResponse<T>,
+        table: impl FnOnce(&T) -> String,
+    ) -> Result<String, ClientError> {
+        if self.json {
+            return Ok(terminal_safe(&format_args!("{:#}", response.json)));
+        }
+        Ok(table(&response.view()?).trim_end().to_owned())
     }
 }
 
 impl ViewArgs {
-    /// Queries and prints once or repeatedly. Returns the last response.
-    pub(super) fn show(
+    /// Queries and prints once or repeatedly.
+    pub(super) fn show<T: DeserializeOwned>(
         &self,
         global: &AdminArgs,
-        fetch: impl Fn(&Client) -> Result<Value, ClientError>,
-        table: impl Fn(&Value) -> String,
-    ) -> anyhow::Result<Value> {
+        fetch: impl Fn(&Client) -> Result<ApiResponse<T>, ClientError>,
+        table: impl Fn(&T) -> String,
+    ) -> anyhow::Result<()> {
         let admin = self.admin.or(global);
         let client = admin.client()?;
-        let text = |response: &Value| admin.text(response, &table);
-        self.watch.show(|| fetch(&client), text)
+        self.watch.show(|| admin.text(&fetch(&client)?, &table))
     }
 }
 
@@ -222,65 +226,74 @@ fn variable(name: &str) -> Option<OsString> {
 
 /// `tidegate status`: fails if the instance is not ready, so that it can serve as a health check.
 pub(super) fn status(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
-    // Scripts that read the JSON rely on all of its keys.
-    let is_json = args.admin.or(global).json;
-    let fetch = |client: &Client| {
-        if is_json {
-            return client.get("/api/v1/status");
+    let admin = args.admin.or(global);
+    let client = admin.client()?;
+    let mut obstacle = None;
+    args.watch.show(|| match client.status() {
+        // Health checks have no token. Scripts that read the JSON rely on all of its keys.
+        Err(ClientError::Unauthorized(_)) if !admin.json => {
+            let response = client.readiness()?;
+            obstacle = readiness_obstacle(&response.view()?);
+            admin.text(&response, readiness_table)
         }
-        let mut status = client.status_or_readiness()?;
-        if let Ok(mut response) = client.get("/api/v1/problems") {
-            status["problems"] = response["problems"].take();
+        response => {
+            let response = response?;
+            obstacle = status_obstacle(&response.view()?);
+            admin.text(&response, |status| {
+                let problems = client.problems().and_then(|problems| problems.view());
+                status_table(status, &problems.unwrap_or_default().problems)
+            })
         }
-        Ok(status)
-    };
-    let response = args.show(global, fetch, status_table)?;
-    if response["ready"] == true || args.watch.is_on() {
-        return Ok(());
+    })?;
+    match obstacle {
+        Some(why) if !args.watch.is_on() => bail!("the instance is not ready: {why}"),
+        _ => Ok(()),
     }
-    bail!("the instance is not ready: {}", why_not_ready(&response));
 }
 
-/// Names the phase, or the pools without an endpoint.
-fn why_not_ready(response: &Value) -> String {
-    let phase = response["phase"].as_str().unwrap_or("unknown");
-    let outage = |outage: &Value| {
-        let pool = outage["pool"].as_str()?;
-        let since = span(outage["for_s"].as_u64()?);
-        Some(format!(
+/// Why the instance is not ready: its phase, or the pools without an endpoint.
+fn status_obstacle(status: &StatusView) -> Option<String> {
+    let outage = |OutageView { pool, for_s }: &OutageView| {
+        let since = span(*for_s);
+        format!(
             "pool {pool} has had no healthy endpoint for {since}; `tidegate pools {pool}` shows why"
-        ))
+        )
     };
-    let outages = response["outages"].as_array().into_iter().flatten();
-    let outages: Vec<_> = outages.filter_map(outage).collect();
-    match phase {
-        "ready" if !outages.is_empty() => outages.join("; "),
-        // The response of `/readyz`.
-        "ready" if response["pools_without_endpoint"].is_array() => {
-            format!("no endpoint is up in {}", terminal_safe(&response["pools_without_endpoint"]))
+    (!status.ready).then(|| match status.phase.as_str() {
+        "ready" if !status.outages.is_empty() => {
+            status.outages.iter().map(outage).collect::<Vec<_>>().join("; ")
         }
-        _ => format!("phase {phase}"),
-    }
+        "" => "phase unknown".to_owned(),
+        phase => format!("phase {phase}"),
+    })
+}
+
+fn readiness_obstacle(readiness: &ReadinessView) -> Option<String> {
+    let pools = terminal_safe(&json!(readiness.pools_without_endpoint));
+    (!readiness.ready).then(|| match readiness.phase.as_str() {
+        "ready" => format!("no endpoint is up in {pools}"),
+        phase => format!("phase {phase}"),
+    })
 }
 
 pub(super) fn pools(args: &PoolsArgs, global: &AdminArgs) -> anyhow::Result<()> {
-    let fetch = |client: &Client| match &args.name {
-        Some(name) => client.pool(name),
-        None => client.get("/api/v1/pools"),
-    };
-    let style = args.wide.style(global);
-    let table = |response: &Value| pools_table(response, style);
-    args.wide.view.show(global, fetch, table).map(drop)
+    let (view, style) = (&args.wide.view, args.wide.style(global));
+    match &args.name {
+        Some(name) => {
+            let table = |pool: &PoolView| pools_table(std::slice::from_ref(pool), style);
+            view.show(global, |client| client.pool(name), table)
+        }
+        None => view.show(global, Client::pools, |all| pools_table(&all.pools, style)),
+    }
 }
 
 pub(super) fn members(args: &WideArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let style = args.style(global);
-    let table = |response: &Value| members_table(response, style);
-    args.view.show(global, |client| client.get("/api/v1/members"), table).map(drop)
+    args.view.show(global, Client::members, |members| members_table(members, style))
 }
 
 pub(super) fn drains(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
-    args.show(global, |client| client.get("/api/v1/drains"), drains_table).map(drop)
+    args.show(global, Client::drains, drains_table)
 }
 
 /// `tidegate reload`: errors in the file are a configuration error, as for `check`.
@@ -288,14 +301,15 @@ pub(super) fn reload(args: &ReloadArgs, global: &AdminArgs) -> Result<(), CliErr
     let admin = args.admin.or(global);
     let response = if args.service {
         match service::reload()? {
-            ServiceReload::Reloaded(response) => response,
+            ServiceReload::Reloaded(response) => response.into(),
             ServiceReload::Upgraded(message) => return Ok(print_line(&message)?),
         }
     } else {
         let client = admin.client()?;
         client.reload(args.check).map_err(anyhow::Error::from)?
     };
-    let mut mistakes = mistakes_of(&response);
+    let view: ReloadView = response.view().map_err(anyhow::Error::from)?;
+    let mut mistakes: Vec<_> = view.mistakes.iter().map(plain).collect();
     if admin.json || mistakes.is_empty() {
         admin.show(&response, reload_lines)?;
     }
@@ -322,17 +336,10 @@ pub(super) fn compare(config: &Config, args: &AdminArgs, global: &AdminArgs) -> 
     found.iter().try_for_each(|difference| print_line(&format!("  {difference}")))
 }
 
-pub(super) fn span_of(text: &str) -> Result<Duration, String> {
-    match parse_duration(text) {
-        Some(span) if span.is_zero() => Err("write more than 0".to_owned()),
-        span => span.ok_or_else(|| "write a number with a unit, such as 30m, 2h or 1d".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use crate::cli::output::view;
     use crate::cli::remote::*;
-    use serde_json::json;
 
     #[test]
     fn options_after_the_command_override_those_before_it() {
@@ -361,15 +368,13 @@ mod tests {
             ),
             (json!({ "phase": "draining", "outages": [out("a", 75)] }), "phase draining"),
             (json!({ "phase": "ready" }), "phase ready"),
-            (
-                json!({ "phase": "ready", "pools_without_endpoint": ["a"] }),
-                "no endpoint is up in [\"a\"]",
-            ),
             (json!({}), "phase unknown"),
         ] {
-            assert_eq!(why_not_ready(&response), why);
+            assert_eq!(status_obstacle(&view(&response)).unwrap(), why);
         }
         let two = json!({ "phase": "ready", "outages": [out("a", 1), out("b", 2)] });
-        assert!(why_not_ready(&two).contains("; pool b"));
+        assert!(status_obstacle(&view(&two)).unwrap().contains("; pool b"));
+        let readiness = json!({ "phase": "ready", "pools_without_endpoint": ["a"] });
+        assert_eq!(readiness_obstacle(&view(&readiness)).unwrap(), "no endpoint is up in [\"a\"]");
     }
 }

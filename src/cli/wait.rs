@@ -5,12 +5,15 @@ use super::empty::{EmptyRequest, EmptyWatch};
 use super::output::plain;
 use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
+use crate::api::orders::OrderView;
+use crate::api::views::{MembersView, PoolsView};
 use crate::units::format_duration;
-use anyhow::{Context as _, bail};
-use serde_json::{Value, json};
+use anyhow::{Context as _, bail, ensure};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
+use tidegate_tier::members::view::MemberState;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,24 +29,15 @@ struct DrainState {
 
 impl DrainState {
     /// `order`: the response to the drain. An endpoint that no longer exists has no connections.
-    fn of(pools: &Value, order: &Value) -> Self {
-        let pools = pools["pools"].as_array().into_iter().flatten();
-        let names = order["pools"].as_array();
-        let is_meant = |pool: &&Value| names.is_some_and(|names| names.contains(&pool["name"]));
-        // Earlier releases do not send `addresses`.
-        let is_its = |address: &Value| {
-            *address == order["endpoint"]
-                || order["addresses"].as_array().is_some_and(|all| all.contains(address))
-        };
-        let endpoints = pools
-            .filter(is_meant)
-            .filter_map(|pool| pool["endpoints"].as_array())
-            .flatten()
-            .filter(|endpoint| is_its(&endpoint["address"]));
+    fn of(pools: &PoolsView, order: &OrderView) -> Self {
+        let endpoints = (pools.pools.iter())
+            .filter(|pool| order.pools.contains(&pool.name))
+            .flat_map(|pool| &pool.endpoints)
+            .filter(|endpoint| order.all_addresses().any(|address| *address == endpoint.address));
         let mut left = Self { connections: 0, is_drained: true };
         for endpoint in endpoints {
-            left.connections += endpoint["cluster_connections"].as_u64().unwrap_or(0);
-            left.is_drained &= endpoint["drain"] == true;
+            left.connections += endpoint.cluster_connections;
+            left.is_drained &= endpoint.drain;
         }
         left
     }
@@ -61,7 +55,7 @@ const HELD: &str =
 /// A command that waits for a drained endpoint.
 struct DrainWait<'a> {
     client: Client,
-    order: &'a Value,
+    order: &'a OrderView,
     /// For `empty`.
     request: Option<EmptyRequest<'a>>,
     watch: EmptyWatch,
@@ -74,7 +68,7 @@ struct DrainWait<'a> {
 }
 
 impl<'a> DrainWait<'a> {
-    fn new(client: Client, order: &'a Value, request: Option<EmptyRequest<'a>>) -> Self {
+    fn new(client: Client, order: &'a OrderView, request: Option<EmptyRequest<'a>>) -> Self {
         Self {
             client,
             order,
@@ -92,7 +86,7 @@ impl<'a> DrainWait<'a> {
         if self.request.is_some() {
             self.watch.poll(&self.client)?;
         }
-        let pools = self.client.get("/api/v1/pools")?;
+        let pools = self.client.pools()?.view()?;
         let state = DrainState::of(&pools, self.order);
         self.removed_pools = self.watch.removed_pools(&pools);
         if state.connections < self.fewest {
@@ -112,7 +106,7 @@ impl<'a> DrainWait<'a> {
     /// What the command waits for beside connections, to follow their number.
     fn notes(&self) -> String {
         let mut notes = vec![String::new()];
-        let removed = self.removed_pools.iter().map(|name| plain(&name.as_str().into()));
+        let removed = self.removed_pools.iter().map(plain);
         notes.extend(removed.map(|name| format!("the removed pool {name} has more")));
         let awaited = self.watch.sessions().awaited;
         if awaited > 0 {
@@ -121,19 +115,19 @@ impl<'a> DrainWait<'a> {
                 counted(awaited as u64, "kept session")
             ));
         }
-        let silent = self.watch.silent.iter().map(|name| plain(&name.as_str().into()));
+        let silent = self.watch.silent.iter().map(plain);
         notes.extend(silent.map(|name| format!("{name} does not answer and may have more")));
         notes.join("; ")
     }
 
     /// Prints what the operator should know before the broker is stopped.
     fn conclude(&self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
-        warn_of_lost_members(&self.client.get("/api/v1/members")?, endpoint);
+        warn_of_lost_members(&self.client.members()?.view()?, endpoint);
         if self.request.is_none() {
             return Ok(());
         }
         for name in self.watch.uncounted() {
-            let name = plain(&name.into());
+            let name = plain(name);
             eprint_line(&format!(
                 "warning: kept sessions on {name} are not counted: it or the instance that was asked runs an earlier release"
             ));
@@ -160,11 +154,12 @@ impl<'a> DrainWait<'a> {
 /// Waits until a drain is complete, and prints the progress. `request`: for `empty`.
 pub(super) fn wait(
     admin: &AdminArgs,
-    order: &Value,
+    order: &OrderView,
     timeout: Option<Duration>,
     request: Option<EmptyRequest<'_>>,
 ) -> anyhow::Result<()> {
-    let endpoint = order["endpoint"].as_str().context("no endpoint in the answer")?;
+    let endpoint = &order.endpoint.to_string();
+    ensure!(!endpoint.is_empty(), "no endpoint in the answer");
     let (mut progress, began) = (Progress::new(admin.json), Instant::now());
     let mut wait = DrainWait::new(admin.client()?, order, request);
     let mut left = "an unknown number of connections".to_owned();
@@ -224,10 +219,9 @@ pub(super) fn wait(
 }
 
 /// Warns of members that are cut off: they may still serve clients, but their connections are not counted.
-fn warn_of_lost_members(members: &Value, endpoint: &str) {
-    let members = members["members"].as_array().into_iter().flatten();
-    for member in members.filter(|member| member["state"] == "lost") {
-        let name = member["id"].as_str().unwrap_or("a member");
+fn warn_of_lost_members(response: &MembersView, endpoint: &str) {
+    for member in response.members.iter().filter(|member| member.state == MemberState::Lost) {
+        let name = &member.id;
         eprint_line(&format!(
             "warning: {name} does not answer: its connections to {endpoint} are not counted"
         ));
@@ -276,6 +270,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::view;
 
     #[test]
     fn connections_are_those_of_the_pools_that_were_drained() {
@@ -288,13 +283,13 @@ mod tests {
         let check = |endpoint: &str, names: &[&str], connections, is_drained| {
             let order = json!({ "endpoint": endpoint, "pools": names });
             let left = DrainState { connections, is_drained };
-            assert_eq!(DrainState::of(&pools, &order), left, "{order}");
+            assert_eq!(DrainState::of(&view(&pools), &view(&order)), left, "{order}");
         };
         check("10.0.0.1:1", &["a", "b"], 7, true);
         check("10.0.0.1:1", &["b", "c"], 13, false);
         check("10.0.0.9:1", &["a", "b"], 0, true);
         let both = ["10.0.0.1:1", "10.0.0.2:1"];
         let order = json!({ "endpoint": both[0], "addresses": both, "pools": ["a"] });
-        assert_eq!(DrainState::of(&pools, &order).connections, 8);
+        assert_eq!(DrainState::of(&view(&pools), &view(&order)).connections, 8);
     }
 }

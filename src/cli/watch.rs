@@ -4,11 +4,11 @@
 //! output.
 
 use super::api_client::ClientError;
+use super::argument::ArgumentError;
 use super::{eprint_line, try_print_line};
 use anyhow::Context as _;
 use clap::Args;
 use rustix::termios::tcgetwinsize;
-use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ pub(super) struct WatchArgs {
     watch: Option<Duration>,
 }
 
-fn pause_of(text: &str) -> Result<Duration, &'static str> {
+fn pause_of(text: &str) -> Result<Duration, ArgumentError> {
     let seconds = text.parse().ok();
     let seconds = seconds.filter(|seconds| (0.1..=86_400.0).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or("write seconds, 0.1 to 86400, or put --watch last")
+    seconds.map(Duration::from_secs_f64).ok_or(ArgumentError::Pause)
 }
 
 impl WatchArgs {
@@ -31,25 +31,24 @@ impl WatchArgs {
         self.watch.is_some()
     }
 
-    /// Queries and prints once, or until the reader closes the pipe. Returns the last response. Only the first query has to succeed; later
+    /// Queries and prints once, or until the reader closes the pipe. Only the first query has to succeed; later
     /// the instance may be unavailable for a while.
     pub(super) fn show(
         &self,
-        fetch: impl Fn() -> Result<Value, ClientError>,
-        text: impl Fn(&Value) -> String,
-    ) -> anyhow::Result<Value> {
-        let mut response = fetch()?;
+        mut fetch: impl FnMut() -> Result<String, ClientError>,
+    ) -> anyhow::Result<()> {
+        let mut text = fetch()?;
         let Some(pause) = self.watch else {
-            try_print_line(&text(&response))?;
-            return Ok(response);
+            try_print_line(&text)?;
+            return Ok(());
         };
         let mut screen = WatchOutput::new();
         let mut failure = None;
-        while screen.show(&text(&response), failure.as_deref())? {
+        while screen.show(&text, failure.as_deref())? {
             // There is no runtime here that this could block.
             std::thread::park_timeout(pause);
             match fetch() {
-                Ok(fresh) => (response, failure) = (fresh, None),
+                Ok(fresh) => (text, failure) = (fresh, None),
                 Err(error) if error.is_transient() => {
                     let error = anyhow::Error::from(error);
                     failure = Some(format!("{error:#}; retrying"));
@@ -57,7 +56,7 @@ impl WatchArgs {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(response)
+        Ok(())
     }
 }
 

@@ -75,7 +75,12 @@ impl Closer {
     ) -> Vec<SessionsView> {
         let views = drained.iter().map(|endpoint| {
             let SessionsAway { awaited, overdue } = self.wills.sessions_away(*endpoint);
-            SessionsView { instance: instance.to_owned(), endpoint: *endpoint, awaited, overdue }
+            SessionsView {
+                instance: instance.to_owned(),
+                endpoint: (*endpoint).into(),
+                awaited,
+                overdue,
+            }
         });
         views.filter(|view| view.awaited + view.overdue > 0).collect()
     }

@@ -9,7 +9,6 @@ use crate::close_reason::{ByReason, CloseReason};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
@@ -18,14 +17,13 @@ use std::time::Duration;
 use tidegate_wire::websocket;
 
 /// Totals of one listener over all workers.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListenerTotals {
     /// The listener's name in the configuration.
     pub name: String,
     /// The pool of the listener.
     pub pool: String,
     /// The sums.
-    #[serde(flatten)]
     pub counts: ListenerCounts<u64>,
 }
 
@@ -428,15 +426,5 @@ mod tests {
         listeners.retain(&[]);
         assert!(listeners.totals().is_empty());
         assert_eq!((bytes(true), bytes(false)), ([10, 0], [0, 7]), "a counter does not decrease");
-    }
-
-    #[test]
-    fn json_uses_labels_for_reasons_and_versions() {
-        let listeners = ListenerMetrics::default();
-        listeners.for_worker("mqtt", "emqx", 0).closed[CloseReason::Drained].add(9);
-        let json = serde_json::to_value(&listeners.totals()[0]).unwrap();
-        assert_eq!(json["closed"]["drained"], 9);
-        assert_eq!(json["closed"].as_object().unwrap().len(), CloseReason::COUNT);
-        assert_eq!(json["connects"]["3.1.1"], 0);
     }
 }

@@ -20,4 +20,6 @@ pub use process::ProcessUsage;
 pub use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 pub use registry::Metrics;
 pub use rules::{RuleMetrics, RuleTallies};
-pub use tally::{JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, LiveCollector, Tally, tls_index};
+pub use tally::{
+    JOIN_BUCKETS_S, ListenerCounts, ListenerTallies, LiveCollector, Tally, VERSIONS, tls_index,
+};

@@ -1,10 +1,9 @@
 //! Counters of the data path. Each has one writer, so an addition is a load and a store without a locked instruction.
 
 use crate::client_class::ClientClass;
-use crate::close_reason::{ByReason, CloseReason};
+use crate::close_reason::ByReason;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use serde::{Serialize, Serializer};
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -37,7 +36,7 @@ pub const JOIN_BUCKETS_S: [f64; 10] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 20.0];
 
 /// Values of the label `version`, in the order of [`ListenerCounts::connects`].
-pub(super) const VERSIONS: [&str; 3] = ["3.1", "3.1.1", "5.0"];
+pub const VERSIONS: [&str; 3] = ["3.1", "3.1.1", "5.0"];
 
 /// TLS versions, as the PROXY protocol writes them.
 pub(super) const TLS_VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
@@ -58,7 +57,7 @@ pub fn tls_index(version: &str, group: &str) -> usize {
 pub type ListenerTallies = ListenerCounts<Tally>;
 
 /// The counters of a listener since the process started: tallies, or their sums.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListenerCounts<T> {
     /// Connections accepted.
     pub accepted: T,
@@ -66,8 +65,7 @@ pub struct ListenerCounts<T> {
     pub open: T,
     /// Connections joined to an endpoint now, a gauge.
     pub joined: T,
-    /// Closed connections by reason; in JSON a map of labels.
-    #[serde(serialize_with = "closed_by_label")]
+    /// Closed connections by reason.
     pub closed: ByReason<T>,
     /// Networks refused so often that the kernel started to drop their connections.
     pub silent_drops: T,
@@ -79,11 +77,9 @@ pub struct ListenerCounts<T> {
     pub bytes_from_clients: T,
     /// Application bytes to clients, before TLS.
     pub bytes_to_clients: T,
-    /// CONNECTs read, by protocol level 3, 4, 5; in JSON a map of versions.
-    #[serde(serialize_with = "connects_by_version")]
+    /// CONNECTs read, by protocol level 3, 4, 5.
     pub connects: [T; 3],
     /// MQTT clients joined to an endpoint now, by [`ClientClass::index`].
-    #[serde(skip)]
     pub clients: [T; ClientClass::COUNT],
     /// Further endpoints tried for a client because an earlier one failed.
     pub retries: T,
@@ -91,15 +87,13 @@ pub struct ListenerCounts<T> {
     pub tls_full: T,
     /// TLS handshakes completed by resumption.
     pub tls_resumed: T,
-    /// TLS handshakes by version and group, see [`tls_index`]; too long for JSON.
-    #[serde(skip)]
+    /// TLS handshakes by version and group, see [`tls_index`].
     pub tls_negotiated: [T; TLS_VERSIONS.len() * TLS_GROUPS.len()],
     /// How often reading from a client was paused because it exceeded `mqtt.limits`.
     pub packets_delayed: T,
     /// The same for limits in shadow mode, and packets that would have closed the connection.
     pub packets_excused: T,
-    /// Requests that did not become a WebSocket, by [`websocket::UpgradeRefusal::index`]; in JSON a map of labels.
-    #[serde(serialize_with = "refused_by_label")]
+    /// Requests that did not become a WebSocket, by [`websocket::UpgradeRefusal::index`].
     pub ws_refused: [T; websocket::UpgradeRefusal::ALL.len()],
     /// WebSocket frames from clients.
     pub ws_frames: T,
@@ -107,33 +101,10 @@ pub struct ListenerCounts<T> {
     pub ws_pings_received: T,
     /// WebSocket pings to clients.
     pub ws_pings_sent: T,
-    /// Time from the complete CONNECT to the forwarded CONNACK: counts per bucket of [`JOIN_BUCKETS_S`]; too long for JSON.
-    #[serde(skip)]
+    /// Time from the complete CONNECT to the forwarded CONNACK: counts per bucket of [`JOIN_BUCKETS_S`].
     pub join_seconds: [T; JOIN_BUCKETS_S.len() + 1],
     /// Sum of these times, in microseconds.
     pub join_micros_sum: T,
-}
-
-fn closed_by_label<T: Serialize, S: Serializer>(
-    closed: &ByReason<T>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(CloseReason::ALL.map(CloseReason::label).iter().zip(&closed.0))
-}
-
-fn refused_by_label<T: Serialize, S: Serializer>(
-    refused: &[T; websocket::UpgradeRefusal::ALL.len()],
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    let labels = websocket::UpgradeRefusal::ALL.map(websocket::UpgradeRefusal::label);
-    serializer.collect_map(labels.iter().zip(refused))
-}
-
-fn connects_by_version<T: Serialize, S: Serializer>(
-    connects: &[T; 3],
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(VERSIONS.iter().zip(connects))
 }
 
 impl ListenerTallies {

@@ -17,7 +17,7 @@ pub(crate) async fn kick(admin: SocketAddr, client_id: &str) {
     let id = client_id.to_owned();
     let kick = move || {
         let client = tidegate::cli::Client::new(&format!("http://{admin}"), None).unwrap();
-        client.kick(&id, true, None).unwrap()
+        client.kick(&id, true, None).unwrap().json
     };
     let response = tokio::task::spawn_blocking(kick).await.unwrap();
     assert_eq!(response["connections"], 1, "{response}");

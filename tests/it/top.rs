@@ -128,10 +128,10 @@ fn current_responses() -> Vec<(&'static str, Value)> {
         (
             "/api/v1/history",
             json!({ "until_ms": 1_766_301_000_000_u64, "step_s": 10,
-                "instances": [{ "instance": "lb-1", "connections": curve(405.0), "connects_per_s": curve(3.1), "refused_per_s": curve(0.4),
-                    "bytes_per_s": curve(1e4), "cpu_percent": curve(1.2), "memory_mb": curve(31.0) }],
-                "endpoints": [{ "pool": "emqx", "address": "10.0.0.11:1883", "connections": curve(270.0), "connects_per_s": curve(1.0),
-                    "failures_per_s": curve(0.0), "connack_median_ms": curve(2.0), "connack_p99_ms": [8, null] }] }),
+                "instances": [{ "instance": "lb-1", "connections": vec![405; 60], "connects_per_s": curve(3.1), "refused_per_s": curve(0.4),
+                    "bytes_per_s": vec![10_000; 60], "cpu_percent": curve(1.2), "memory_mb": vec![31; 60] }],
+                "endpoints": [{ "pool": "emqx", "address": "10.0.0.11:1883", "connections": vec![270; 60], "connects_per_s": curve(1.0),
+                    "failures_per_s": curve(0.0), "connack_median_ms": vec![2; 60], "connack_p99_ms": [8, null] }] }),
         ),
     ]);
     responses

@@ -149,6 +149,7 @@ impl MetricHistory {
             step_s: (group * per_point) as u64 * STEP.as_secs(),
             instances: vec![state.instance(name, window)],
             endpoints: state.endpoints.iter().map(|track| track.view(window)).collect(),
+            members: Vec::new(),
         }
     }
 }

@@ -12,14 +12,14 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
 use crate::api::closing::{ClosingMemberView, ClosingView};
 use crate::api::history::{HistoryQuery, HistoryView};
+use crate::api::listeners::ListenerView;
 use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::problems::ProblemView;
 use crate::api::views::{
-    DrainView, ListenerView, MemberView, OutageView, PoolView, ReadinessView, ReloadView,
-    StatusView,
+    DrainView, MemberView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
 };
 use crate::closing::Closer;
 use crate::cluster::Cluster;
@@ -160,6 +160,8 @@ impl AdminBackend for InstanceBackend {
             short_of_memory: self.connection_limit.is_memory_short(),
             name_taken: self.view().is_some_and(|view| view.duplicate.is_some()),
             closing: self.closer.jobs(&self.name),
+            // The route knows the token of the request.
+            may_write: false,
         }
     }
 
@@ -190,7 +192,7 @@ impl AdminBackend for InstanceBackend {
             id: self.name.clone(),
             address: self.tier.cluster().map(Cluster::addr),
             generation: view.as_ref().map_or(0, |view| view.own_generation).to_string(),
-            state: MemberState::Alive,
+            state: MemberState::Alive.into(),
             record_age_ms: 0,
             version: VERSION.to_owned(),
             commit: COMMIT.to_owned(),
@@ -220,15 +222,17 @@ impl AdminBackend for InstanceBackend {
                 let totals = totals.iter().find(|totals| totals.name == settings.name)?.clone();
                 let protocol = serde_json::to_value(settings.protocol).ok()?.as_str()?.to_owned();
                 Some(ListenerView {
-                    bind: *addr,
+                    bind: (*addr).into(),
                     protocol,
                     tls: settings.tls.is_some(),
                     max_connections: settings.max_connections,
-                    totals,
+                    name: totals.name,
+                    pool: totals.pool,
+                    counts: totals.counts.into(),
                 })
             })
             .collect();
-        views.sort_by(|a, b| a.totals.name.cmp(&b.totals.name));
+        views.sort_by(|a, b| a.name.cmp(&b.name));
         views
     }
 
@@ -285,7 +289,7 @@ impl AdminBackend for InstanceBackend {
                 DrainView {
                     order: drain.action.to_string(),
                     pool: drain.pool.clone(),
-                    endpoint: drain.endpoint,
+                    endpoint: drain.endpoint.into(),
                     by: drain.word.by.clone(),
                     age_s: wall_ms.saturating_sub(drain.word.stamp_ms) / 1000,
                     left_s: until_ms.map(|until_ms| until_ms.saturating_sub(wall_ms) / 1000),
@@ -330,7 +334,9 @@ impl AdminBackend for InstanceBackend {
         let bans = Arc::clone(&self.tier.orders.now().bans);
         for refusal in &mut found.refused {
             let mut bans = bans.iter();
-            let ban = bans.find(|ban| ban.network.contains(refusal.address));
+            let ban = bans.find(|ban| {
+                refusal.address.known().is_some_and(|address| ban.network.contains(address))
+            });
             refusal.ban = ban.map(|ban| ban.network.to_string());
         }
         found

@@ -49,8 +49,8 @@ pub(super) fn problem(
 ) -> ProblemView {
     ProblemView {
         instance: String::new(),
-        level,
-        section,
+        level: level.into(),
+        section: section.into(),
         pool: None,
         endpoint: None,
         text,
@@ -220,11 +220,11 @@ fn check_pool(pool: &PoolView, status: &StatusView, found: &mut Vec<ProblemView>
 }
 
 fn endpoint_problem(endpoint: &EndpointView, is_outage: bool) -> Option<ProblemView> {
-    let (address, why) = (endpoint.address, without_duration(&endpoint.why));
+    let (address, why) = (&endpoint.address, without_duration(&endpoint.why));
     let is_gone = endpoint.state == EndpointState::Vanished;
-    let text = match endpoint.state {
-        EndpointState::Down | EndpointState::Ejected | EndpointState::Degraded => {
-            format!("broker {address} is {}: {why}", endpoint.state.label().replace('_', " "))
+    let text = match endpoint.state.known() {
+        Some(state @ (EndpointState::Down | EndpointState::Ejected | EndpointState::Degraded)) => {
+            format!("broker {address} is {}: {why}", state.label().replace('_', " "))
         }
         _ if endpoint.failing => format!("broker {address} refuses or loses clients: {why}"),
         _ if is_gone && endpoint.cluster_connections > 0 && !endpoint.drain => {
@@ -309,16 +309,16 @@ fn check_members(members: &[MemberView], found: &mut Vec<ProblemView>) {
     for member in members {
         let id = &member.id;
         let age = Some(member.record_age_ms / 1000);
-        let (text, advice) = match member.state {
-            MemberState::Lost => (
+        let (text, advice) = match member.state.known() {
+            Some(MemberState::Lost) => (
                 format!("instance {id} is silent: it has stopped, or the network between is cut"),
                 "look at its host and its cluster.keys_file; its connections are not counted, so brokers may fill unevenly",
             ),
-            MemberState::Indirect => (
+            Some(MemberState::Indirect) => (
                 format!("messages of instance {id} arrive only through others"),
                 "check the UDP port between the two",
             ),
-            MemberState::Alive | MemberState::Leaving | MemberState::Gone => {
+            Some(MemberState::Alive | MemberState::Leaving | MemberState::Gone) | None => {
                 let differs = own.is_some_and(|own| {
                     !member.config_fingerprint.is_empty()
                         && member.config_fingerprint != own.config_fingerprint

@@ -51,12 +51,12 @@ pub(crate) fn pool_view(
             let spreads = groups.into_iter().map(SpreadView::of);
             spreads.max_by(|a, b| a.connections.total_cmp(&b.connections)).unwrap_or_default()
         },
-        level: match closer.excess(&running.pool) {
+        level: Some(match closer.excess(&running.pool) {
             Ok(connections) => {
                 LevelView { connections, rate: closer.level_rate(name, None), obstacle: None }
             }
             Err(why) => LevelView { obstacle: Some(why.to_string()), ..LevelView::default() },
-        },
+        }),
         fallback: running.pool.fallback().status().map(|(settings, since)| {
             let now = Instant::now().into_std();
             let on_for = since.map(|since| now.saturating_duration_since(since));
@@ -74,10 +74,11 @@ pub(crate) fn pool_view(
         endpoints: reports
             .into_iter()
             .map(|report| {
-                let is_drained = drained.contains(&report.view.id());
+                let id = report.view.id();
+                let is_drained = drained.contains(&id);
                 let mut endpoint = endpoint_view(report, &settings, is_drained, view.as_deref());
-                let current = dual_stack.current(endpoint.address);
-                if endpoint.why.is_empty() && current != endpoint.address.addr() {
+                let current = dual_stack.current(id);
+                if endpoint.why.is_empty() && current != id.addr() {
                     endpoint.why = format!("reached at {current}");
                 }
                 endpoint
@@ -92,7 +93,6 @@ fn endpoint_view(
     drain: bool,
     tier: Option<&ClusterView>,
 ) -> EndpointView {
-    let (pool_limit, zones) = (settings.max_connections, settings.zones.as_ref());
     let address = report.view.id().addr().ip();
     let seen_by =
         tier.map(|view| seen_by(view, &settings.name, report.view.id())).unwrap_or_default();
@@ -106,7 +106,7 @@ fn endpoint_view(
     if let (true, Some(tier)) = (why.is_empty(), tier) {
         why = tier.describe_problems(&settings.name, view.id());
     }
-    let max_connections = view.target.max_connections.or(pool_limit);
+    let max_connections = view.target.max_connections.or(settings.max_connections);
     if let (true, Some(max)) = (why.is_empty(), max_connections)
         && cluster >= u64::from(max)
     {
@@ -117,13 +117,13 @@ fn endpoint_view(
     }
     let failing = view.failing.is_some_and(|failing| failing.is_certain());
     EndpointView {
-        address: view.id(),
+        address: view.id().into(),
         name: view.target.name,
         weight: view.target.weight,
         priority: view.target.priority,
         backup: is_backup,
-        zone: zones.and_then(|zones| zones.of(address)).map(str::to_owned),
-        state: view.state,
+        zone: settings.zones.as_ref().and_then(|zones| zones.of(address)).map(str::to_owned),
+        state: view.state.into(),
         healthy: !failing
             && !matches!(
                 view.state,
@@ -177,7 +177,7 @@ pub(crate) fn member_view(member: &Member, now: std::time::Instant) -> MemberVie
         id: member.id.to_string(),
         address: Some(member.addr),
         generation: member.generation.to_string(),
-        state: member.state,
+        state: member.state.into(),
         record_age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
         version: member.release.to_string(),
         commit: member.commit.to_string(),

@@ -266,14 +266,14 @@ fn the_client_works_against_the_server() {
     let server = start_server(Some("s3cret"), |_| {});
     let url = format!("http://{}", server.addr);
     let client = Client::new(&url, Some(Secret::new("s3cret".into()))).unwrap();
-    assert!(status_table(&client.get("/api/v1/status").unwrap()).contains("lb-1"));
+    assert!(status_table(&client.status().unwrap().view().unwrap(), &[]).contains("lb-1"));
     let wide = Width::Wide;
-    let pools = pools_table(&client.get("/api/v1/pools").unwrap(), wide);
+    let pools = pools_table(&client.pools().unwrap().view().unwrap().pools, wide);
     assert!(pools.contains("fixed, zone eu-1a\n"), "{pools}");
     assert!(pools.contains("emqx.internal  eu-1a  half_open  yes"), "{pools}");
-    let pool = pools_table(&client.pool("emqx").unwrap(), wide);
+    let pool = pools_table(&[client.pool("emqx").unwrap().view().unwrap()], wide);
     assert_eq!(pool, pools);
-    assert!(members_table(&client.get("/api/v1/members").unwrap(), wide).contains("lb-1"));
+    assert!(members_table(&client.members().unwrap().view().unwrap(), wide).contains("lb-1"));
     let order = OrderRequest {
         endpoint: "[::1]:1883",
         pool: Some("emqx"),
@@ -283,7 +283,7 @@ fn the_client_works_against_the_server() {
         reason: "",
         force: true,
     };
-    let output = drain_lines(&client.order(&order).unwrap());
+    let output = drain_lines(&client.order(&order).unwrap().view().unwrap());
     assert!(
         output.starts_with("[::1]:1883 drains in emqx\nwarning: no other endpoint"),
         "{output}"
@@ -309,9 +309,9 @@ fn the_client_works_against_the_server() {
     let error = without_token.get("/api/v1/pools").unwrap_err();
     assert!(matches!(error, ClientError::Unauthorized(_)), "{error:?}");
     // A health check has no token and needs only the readiness.
-    let ready = without_token.status_or_readiness().unwrap();
-    assert_eq!(ready["ready"], true);
-    assert!(status_table(&ready).contains("--token-file"), "{ready}");
+    let ready = without_token.readiness().unwrap().view().unwrap();
+    assert!(ready.ready);
+    assert!(readiness_table(&ready).contains("--token-file"), "{ready:?}");
     server.handle.stop();
     let error = client.get("/api/v1/pools").unwrap_err();
     assert!(matches!(error, ClientError::Connect { .. }), "{error:?}");

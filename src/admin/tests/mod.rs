@@ -14,6 +14,7 @@ use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::*;
 use crate::api::closing::*;
 use crate::api::history::*;
+use crate::api::listeners::ListenerView;
 use crate::api::member_request::MemberRequest;
 use crate::api::members::*;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
@@ -25,7 +26,7 @@ use crate::cli::{Client, ClientError};
 use crate::config::AdminSettings;
 use crate::log::LogLevelError;
 use crate::log::journal::{Event, Journal};
-use crate::metrics::{ListenerCounts, ListenerTotals, Metrics};
+use crate::metrics::{ListenerCounts, Metrics};
 use crate::secret::Secret;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -72,6 +73,7 @@ impl AdminBackend for FakeBackend {
             pools: 1,
             outages: vec![OutageView { pool: "other".into(), for_s: 5 }],
             uptime_s: 60,
+            may_write: false,
             connections: 3,
             connections_limit: 100,
             joined: 2,
@@ -95,13 +97,13 @@ impl AdminBackend for FakeBackend {
 
     fn pools(&self) -> Vec<PoolView> {
         let endpoint = EndpointView {
-            address: broker(),
+            address: broker().into(),
             name: "emqx.internal".into(),
             weight: 1,
             priority: 0,
             backup: false,
             zone: Some("eu-1a".into()),
-            state: EndpointState::HalfOpen,
+            state: EndpointState::HalfOpen.into(),
             healthy: true,
             eligible: true,
             last_resort: false,
@@ -128,7 +130,7 @@ impl AdminBackend for FakeBackend {
             own_connections: 3,
             cluster_connections: 9,
             spread: SpreadView::default(),
-            level: LevelView::default(),
+            level: Some(LevelView::default()),
             fallback: None,
             discovery: DiscoveryView { source: "fixed".into(), ..DiscoveryView::default() },
             endpoints: vec![endpoint],
@@ -140,7 +142,7 @@ impl AdminBackend for FakeBackend {
             id: "lb-1".into(),
             address: None,
             generation: "1".into(),
-            state: MemberState::Alive,
+            state: MemberState::Alive.into(),
             record_age_ms: 0,
             version: "0.1.0".into(),
             commit: "0123456789ab".into(),
@@ -154,8 +156,8 @@ impl AdminBackend for FakeBackend {
     fn problems(&self) -> Vec<ProblemView> {
         vec![ProblemView {
             instance: "lb-1".into(),
-            level: Severity::Warn,
-            section: ProblemSection::Brokers,
+            level: Severity::Warn.into(),
+            section: ProblemSection::Brokers.into(),
             pool: Some("emqx".into()),
             endpoint: Some(broker().to_string()),
             text: "broker [::1]:1883 is half open: on trial".into(),
@@ -167,6 +169,7 @@ impl AdminBackend for FakeBackend {
     fn history(&self, query: HistoryQuery) -> HistoryView {
         let known = |points| vec![Some(points); query.points];
         HistoryView {
+            members: Vec::new(),
             until_ms: 1_766_301_000_000,
             step_s: query.span.as_secs() / query.points as u64,
             instances: vec![InstanceHistory {
@@ -192,14 +195,15 @@ impl AdminBackend for FakeBackend {
 
     fn listeners(&self) -> Vec<ListenerView> {
         let counts = ListenerCounts { accepted: 5, ..ListenerCounts::default() };
-        let totals = ListenerTotals { name: "mqtt".into(), pool: String::new(), counts };
         let bind = SocketAddr::from(([0, 0, 0, 0], 1883));
         vec![ListenerView {
-            bind,
+            name: "mqtt".into(),
+            pool: String::new(),
+            bind: bind.into(),
             protocol: "mqtt".into(),
             tls: false,
             max_connections: Some(50),
-            totals,
+            counts: counts.into(),
         }]
     }
 
@@ -217,7 +221,7 @@ impl AdminBackend for FakeBackend {
         let view = |(endpoint, ..): &Drained| DrainView {
             order: "drain".into(),
             pool: "emqx".into(),
-            endpoint: *endpoint,
+            endpoint: (*endpoint).into(),
             by: "lb-1".into(),
             age_s: 1,
             left_s: None,
@@ -459,13 +463,13 @@ pub(crate) fn client() -> ClientView {
     ClientView {
         instance: "lb-1".into(),
         client_id: "meter-7".into(),
-        address: ([10, 0, 0, 5], 40_000).into(),
+        address: SocketAddr::from(([10, 0, 0, 5], 40_000)).into(),
         user: None,
         common_name: None,
         server_name: None,
-        protocol: Some("5.0"),
-        session: Some("clean"),
-        will: Some("none"),
+        protocol: Some("5.0".into()),
+        session: Some("clean".into()),
+        will: Some("none".into()),
         tls: None,
         listener: "mqtt".into(),
         pool: "emqx".into(),
@@ -483,6 +487,11 @@ pub(crate) fn client() -> ClientView {
         quiet_s: 0,
         keep_alive_s: 60,
         rival: None,
-        ended: Some(EndView { will_in_s: None, reason: "connect_refused", error: None, ago_s: 1 }),
+        ended: Some(EndView {
+            will_in_s: None,
+            reason: "connect_refused".into(),
+            error: None,
+            ago_s: 1,
+        }),
     }
 }

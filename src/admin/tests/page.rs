@@ -28,9 +28,9 @@ fn known(server: &TestServer) -> Vec<(&'static str, Value)> {
     };
     let refusal = RefusalView {
         instance: "lb-1".into(),
-        address: [10, 0, 0, 5].into(),
+        address: std::net::IpAddr::from([10, 0, 0, 5]).into(),
         listener: "mqtt".into(),
-        reason: "banned",
+        reason: "banned".into(),
         count: 1,
         first_ago_s: 1,
         last_ago_s: 1,

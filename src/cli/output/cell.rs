@@ -1,66 +1,42 @@
-//! Formats JSON values for the terminal, and removes what the terminal would interpret.
+//! Formats single values for the terminal, and removes what the terminal would interpret.
 
-use super::clients::bytes;
-use serde_json::Value;
+use std::fmt::Display;
 use std::net::SocketAddr;
-
-pub(super) fn rows<'v>(value: &'v Value, key: &str) -> Vec<&'v Value> {
-    value[key].as_array().into_iter().flatten().collect()
-}
-
-pub(super) fn text(value: &Value, key: &str) -> String {
-    plain(&value[key])
-}
 
 /// Characters that change the text direction (Unicode Technical Report 36 §2.7), and could make a row read as another one.
 const fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A value as text. Control characters are replaced: some texts come from clients, brokers and name servers, and a terminal interprets
-/// escape sequences.
-pub(crate) fn plain(value: &Value) -> String {
-    let text = match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) if text.is_empty() => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
+/// A value as text, and a dash for an empty one. Control characters are replaced: some texts come from clients, brokers and name servers,
+/// and a terminal interprets escape sequences.
+pub(crate) fn plain(value: &(impl Display + ?Sized)) -> String {
+    let text = value.to_string();
+    if text.is_empty() {
+        return "-".to_owned();
+    }
     text.chars()
         .map(|c| if c.is_control() || is_bidi_control(c) { '\u{fffd}' } else { c })
         .collect()
 }
 
-/// A value of a row in the unit that its key ends in.
-pub(super) fn cell(row: &Value, key: &str) -> String {
-    let value = &row[key];
-    match key {
-        _ if key.split('_').any(|word| word == "bytes") => bytes(value),
-        _ if key.ends_with("_ms") => milliseconds(value),
-        _ if key.ends_with("_s") => value.as_u64().map_or_else(|| "-".to_owned(), span),
-        _ => plain(value),
-    }
+/// [`plain`], and a dash for no value.
+pub(super) fn optional(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| plain(&value))
 }
 
-pub(super) fn yes_no(value: &Value) -> String {
-    match value.as_bool() {
-        Some(true) => "yes".to_owned(),
-        Some(false) => "no".to_owned(),
-        None => plain(value),
-    }
+/// [`plain`] texts with commas between them.
+pub(crate) fn listed(texts: &[String]) -> String {
+    texts.iter().map(plain).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) fn yes_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
 }
 
 /// Without a fraction, unless weights produce one.
 pub(super) fn rounded(value: f64) -> String {
     if value.fract().abs() < 0.05 { format!("{value:.0}") } else { format!("{value:.1}") }
-}
-
-fn milliseconds(value: &Value) -> String {
-    match (value.as_u64(), value.as_f64()) {
-        (Some(whole), _) => format!("{whole} ms"),
-        (None, Some(part)) => format!("{part:.1} ms"),
-        (None, None) => plain(value),
-    }
 }
 
 /// A duration in its two largest units.
@@ -78,8 +54,20 @@ pub(crate) fn span(seconds: u64) -> String {
     }
 }
 
+/// In the largest unit that leaves at least one digit before the decimal point.
+pub(crate) fn bytes(count: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KB", "MB", "GB", "TB"];
+    let (mut amount, mut unit) = (count as f64, 0);
+    while amount >= 999.5 && unit + 1 < UNITS.len() {
+        amount /= 1000.0;
+        unit += 1;
+    }
+    let digits = usize::from(unit > 0 && amount < 99.95);
+    format!("{amount:.digits$} {}", UNITS[unit])
+}
+
 /// Sort key: addresses in numeric order, so that .9 comes before .10, then other texts alphabetically.
-pub(super) fn by_address(value: &Value) -> (bool, Option<SocketAddr>, String) {
+pub(super) fn by_address(value: &impl Display) -> (bool, Option<SocketAddr>, String) {
     let text = plain(value);
     let addr = text.parse().ok();
     (addr.is_none(), addr, text)
@@ -88,14 +76,25 @@ pub(super) fn by_address(value: &Value) -> (bool, Option<SocketAddr>, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+
+    #[test]
+    fn amounts_are_short_and_no_unit_overflows() {
+        for (amount, expected) in [
+            (0, "0 B"),
+            (999, "999 B"),
+            (1000, "1.0 KB"),
+            (99_960, "100 KB"),
+            (999_600, "1.0 MB"),
+            (u64::MAX, "18446744 TB"),
+        ] {
+            assert_eq!(bytes(amount), expected);
+        }
+    }
 
     #[test]
     fn addresses_sort_by_number_and_other_words_last() {
-        let mut values =
-            [json!("x"), json!("10.0.0.10:1"), json!("[::1]:1"), json!("10.0.0.9:1"), json!(null)];
+        let mut values = ["x", "10.0.0.10:1", "[::1]:1", "10.0.0.9:1", ""];
         values.sort_by_key(by_address);
-        let sorted = ["10.0.0.9:1", "10.0.0.10:1", "[::1]:1", "-", "x"];
-        assert_eq!(values.iter().map(plain).collect::<Vec<_>>(), sorted);
+        assert_eq!(values.map(plain), ["10.0.0.9:1", "10.0.0.10:1", "[::1]:1", "-", "x"]);
     }
 }

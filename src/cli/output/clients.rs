@@ -1,74 +1,84 @@
-//! Formats live connections: a table of many, or a detailed report on one client.
+//! Formats live connections and events: a table of many, or a detailed report on one client.
 
-use super::cell::{by_address, cell, plain, rows, text};
+use super::cell::{by_address, bytes, listed, optional, plain, span};
 use super::columns::{Columns, Width};
+use crate::api::clients::{ClientView, ClientsView, EndView, RefusalView};
+use crate::api::events::{EventView, EventsView};
+use crate::api::members::AnsweredView;
+use crate::api::orders::{KickView, MemberCountView};
 use crate::close_reason::CloseReason;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use tidegate_wire::mqtt::code_description;
 use time::OffsetDateTime;
 
 /// `tidegate clients`: one line per connection, in the order of the response.
-pub(crate) fn clients_table(response: &Value, width: Width) -> String {
-    let columns = [
-        ("CLIENT", Width::Narrow, "client_id"),
-        ("ADDRESS", Width::Narrow, "address"),
-        ("USER", Width::Wide, "user"),
-        ("INSTANCE", Width::Wide, "instance"),
-        ("LISTENER", Width::Wide, "listener"),
-        ("POOL", Width::Wide, "pool"),
-        ("RULE", Width::Wide, "rule"),
-        ("TLS", Width::Wide, "tls"),
-        ("SESSION", Width::Wide, "session"),
-        ("WILL", Width::Wide, "will"),
-        ("ENDPOINT", Width::Narrow, "endpoint"),
-        (">AGE", Width::Narrow, "age_s"),
-        (">QUIET", Width::Wide, "quiet_s"),
-        (">IN", Width::Narrow, "from_client_bytes"),
-        (">OUT", Width::Narrow, "to_client_bytes"),
-        (">PER S", Width::Wide, "bytes_per_s"),
-    ];
-    let clients = rows(response, "clients");
-    let table = Columns::new(&columns, width, &clients, |client, key| match key {
-        "client_id" => cut_name(text(client, key), width),
-        _ => cell(client, key),
-    });
-    let out = if clients.is_empty() { "no such clients\n".to_owned() } else { table.print() };
-    out + &more_hint(response) + &member_notes(response)
+pub(crate) fn clients_table(response: &ClientsView, width: Width) -> String {
+    let table = Columns::new(&response.clients, width)
+        .column("CLIENT", |one| cut_name(plain(&one.client_id), width))
+        .column("ADDRESS", |one| plain(&one.address))
+        .wide("USER", |one| optional(one.user.as_ref()))
+        .wide("INSTANCE", |one| plain(&one.instance))
+        .wide("LISTENER", |one| plain(&one.listener))
+        .wide("POOL", |one| plain(&one.pool))
+        .wide("RULE", |one| optional(one.rule.as_ref()))
+        .wide("TLS", |one| optional(one.tls.as_ref()))
+        .wide("SESSION", |one| optional(one.session.as_ref()))
+        .wide("WILL", |one| optional(one.will.as_ref()))
+        .column("ENDPOINT", |one| optional(one.endpoint))
+        .column(">AGE", |one| span(one.age_s))
+        .wide(">QUIET", |one| span(one.quiet_s))
+        .column(">IN", |one| bytes(one.from_client_bytes))
+        .column(">OUT", |one| bytes(one.to_client_bytes))
+        .wide(">PER S", |one| bytes(one.bytes_per_s));
+    let out =
+        if response.clients.is_empty() { "no such clients\n".to_owned() } else { table.print() };
+    out + more_hint(response) + &member_notes(&response.members)
 }
 
-fn more_hint(response: &Value) -> String {
-    if response["cursor"].is_string() || response["is_cut"] == true {
-        return "there are more: `tidegate clients --limit N` shows more of them, and --endpoint or --address fewer\n"
-            .to_owned();
+/// `tidegate clients --sort connects`
+pub(crate) fn busiest_table(response: &ClientsView, width: Width) -> String {
+    if response.busiest.is_empty() {
+        return "no connection ended or was refused in the last 10 minutes\n".to_owned();
     }
-    String::new()
+    Columns::new(&response.busiest, width)
+        .column("WHO", |one| plain(&one.kind).replace('_', " "))
+        .column("", |one| cut_name(plain(&one.name), width))
+        .column(">CONNECTS", |one| plain(&one.connects))
+        .column(">REFUSED", |one| plain(&one.refused))
+        .column("LAST END", |one| plain(&one.last_reason))
+        .column(">AGO", |one| span(one.last_ago_s))
+        .wide(">BYTES", |one| bytes(one.bytes))
+        .wide("INSTANCES", |one| listed(&one.instances))
+        .print()
+}
+
+const fn more_hint(response: &ClientsView) -> &'static str {
+    if response.cursor.is_some() || response.is_cut {
+        return "there are more: `tidegate clients --limit N` shows more of them, and --endpoint or --address fewer\n";
+    }
+    ""
 }
 
 /// Number of ended connections per client that are shown in full. A client that is closed every second would fill the screen.
 const ENDED_SHOWN_MAX: u32 = 2;
 
-/// `tidegate why`: all that is known about each connection. The error says that there is none, and lists the members that did not reply.
-pub(crate) fn client_reports(response: &Value) -> Result<String, String> {
-    let clients = rows(response, "clients");
+/// `tidegate why`: all that is known about each connection and each refusal.
+pub(crate) fn client_reports(response: &ClientsView) -> String {
     let mut out = String::new();
-    let has_conflict = |client: &&&Value| !client["rival"].is_null();
-    let conflicts = clients.iter().filter(has_conflict);
-    let conflicts: BTreeSet<_> =
-        conflicts.map(|client| (name(client), text(client, "rival"))).collect();
+    let conflict = |client: &ClientView| Some((name(client), plain(client.rival.as_ref()?)));
+    let conflicts: BTreeSet<_> = response.clients.iter().filter_map(conflict).collect();
     for (id, other_client) in conflicts {
         writeln!(out, "two clients use client id {id}, and the broker closes the one when the other comes: {other_client} is one").ok();
     }
     let (mut ended_counts, mut others) = (BTreeMap::new(), BTreeMap::new());
-    for client in &clients {
+    for client in &response.clients {
         let id = name(client);
         let ended_count: &mut u32 = ended_counts.entry(id.clone()).or_default();
-        if !client["ended"].is_null() {
+        if let Some(ended) = &client.ended {
             *ended_count += 1;
             if *ended_count > ENDED_SHOWN_MAX {
-                let reason = text(&client["ended"], "reason");
-                *others.entry((id, reason)).or_insert(0_u32) += 1;
+                *others.entry((id, plain(&ended.reason))).or_insert(0_u32) += 1;
                 continue;
             }
         }
@@ -77,31 +87,27 @@ pub(crate) fn client_reports(response: &Value) -> Result<String, String> {
     for ((id, reason), count) in others {
         writeln!(out, "{id}: {count} more before that, ended by {reason}").ok();
     }
-    let refused = rows(response, "refused");
-    for refusal in &refused {
+    for refusal in &response.refused {
         refused_line(&mut out, refusal);
     }
-    if clients.is_empty() && refused.is_empty() {
-        return Err(member_notes(response));
-    }
-    Ok(out + &more_hint(response) + &member_notes(response))
+    out + more_hint(response) + &member_notes(&response.members)
 }
 
 /// A refused source, the reason, and how an operator can change that.
-fn refused_line(out: &mut String, refusal: &Value) {
-    let [address, instance, listener, reason] =
-        ["address", "instance", "listener", "reason"].map(|key| text(refusal, key));
-    let times = match refusal["count"].as_u64() {
-        Some(1) | None => "once".to_owned(),
-        Some(count) => format!("{count} times within {}", cell(refusal, "first_ago_s")),
+fn refused_line(out: &mut String, refusal: &RefusalView) {
+    let (address, reason) = (plain(&refusal.address), plain(&refusal.reason));
+    let (listener, instance) = (plain(&refusal.listener), plain(&refusal.instance));
+    let times = match refusal.count {
+        0 | 1 => "once".to_owned(),
+        count => format!("{count} times within {}", span(refusal.first_ago_s)),
     };
-    let last = cell(refusal, "last_ago_s");
+    let last = span(refusal.last_ago_s);
     writeln!(
         out,
         "{address} was refused {times} by listener {listener} on {instance}, last {last} ago: {reason}"
     )
     .ok();
-    let remedy = match (refusal["ban"].as_str(), CloseReason::of(&reason)) {
+    let remedy = match (&refusal.ban, CloseReason::of(&reason)) {
         (Some(ban), _) => {
             format!("`tidegate bans` says why {ban} is banned, `tidegate unban {ban}` ends it")
         }
@@ -112,7 +118,7 @@ fn refused_line(out: &mut String, refusal: &Value) {
 }
 
 /// Truncates a name, which clients choose, so that it does not displace the other columns.
-pub(super) fn cut_name(id: String, width: Width) -> String {
+fn cut_name(id: String, width: Width) -> String {
     const SHOWN: usize = 48;
     if width == Width::Wide || id.chars().count() <= SHOWN {
         return id;
@@ -120,96 +126,85 @@ pub(super) fn cut_name(id: String, width: Width) -> String {
     id.chars().take(SHOWN - 1).chain(['\u{2026}']).collect()
 }
 
-fn name(client: &Value) -> String {
-    match text(client, "client_id").as_str() {
+fn name(client: &ClientView) -> String {
+    match plain(&client.client_id).as_str() {
         "-" => "a client without an id".to_owned(),
         id => id.to_owned(),
     }
 }
 
-fn write_report(out: &mut String, client: &Value) {
-    let has = |key: &str| !client[key].is_null();
+fn write_report(out: &mut String, client: &ClientView) {
     let id = name(client);
-    let (address, instance) = (text(client, "address"), text(client, "instance"));
-    let (listener, age) = (text(client, "listener"), cell(client, "age_s"));
+    let (address, instance) = (plain(&client.address), plain(&client.instance));
+    let (listener, age) = (plain(&client.listener), span(client.age_s));
     writeln!(out, "{id} from {address}, on {instance} by listener {listener}, for {age}").ok();
-    let mut facts = Vec::new();
-    for (key, name) in [
-        ("protocol", "MQTT"),
-        ("tls", ""),
-        ("user", "user"),
-        ("common_name", "certificate"),
-        ("server_name", "asked for"),
-    ] {
-        if has(key) {
-            facts.push(format!("{name} {}", text(client, key)).trim().to_owned());
-        }
-    }
-    for (key, usual, noun) in [("session", "clean", "session"), ("will", "none", "will")] {
-        let value = text(client, key);
-        if has(key) && value != usual {
-            facts.push(format!("{value} {noun}"));
-        }
-    }
-    line(out, "client", &facts.join(", "));
-    let tried: Vec<_> = rows(client, "tried").into_iter().map(plain).collect();
-    line(out, "tried", &tried.join(", "));
-    if has("endpoint") {
-        let (endpoint, pool) = (text(client, "endpoint"), text(client, "pool"));
-        let joined = client["join_ms"].as_u64().unwrap_or(0);
+    line(out, "client", &facts(client).join(", "));
+    line(out, "tried", &listed(&client.tried));
+    if let Some(endpoint) = client.endpoint {
+        let (pool, joined) = (plain(&client.pool), client.join_ms);
         line(out, "broker", &format!("{endpoint} of pool {pool}, answered after {joined} ms"));
-        if has("rule") {
-            line(out, "rule", &text(client, "rule"));
+        if let Some(rule) = &client.rule {
+            line(out, "rule", &plain(rule));
         }
-        if has("instead_of") {
-            let own = text(client, "instead_of");
+        if let Some(own) = client.instead_of.as_ref().map(plain) {
             line(out, "pool", &format!("{pool} is the fallback of {own}, which took no clients"));
         }
-        line(out, "why", &text(client, "why"));
-    } else if has("protocol") && !has("ended") {
+        line(out, "why", &optional(client.why.as_ref()));
+    } else if client.protocol.is_some() && client.ended.is_none() {
         line(out, "broker", "none has accepted it yet; `tidegate pools` shows their state");
     }
-    if client["ended"].is_null() {
-        let quiet = cell(client, "quiet_s");
-        let keep_alive = match client["keep_alive_s"].as_u64() {
-            Some(seconds) if seconds > 0 => format!(", keep-alive {seconds} s"),
-            _ => String::new(),
-        };
-        line(out, "quiet", &format!("for {quiet}{keep_alive}"));
+    if let Some(ended) = &client.ended {
+        write_end(out, ended, client.connack);
     } else {
-        line(out, "ended", &ending(client));
-        let reason = CloseReason::of(&text(&client["ended"], "reason"));
-        let refusal = reason.filter(|reason| reason.is_refusal());
-        line(out, "remedy", refusal.map_or("", CloseReason::remedy));
-        if client["ended"]["will_in_s"].is_u64() {
-            let rest = cell(&client["ended"], "will_in_s");
-            line(
-                out,
-                "will",
-                &format!("held: its broker publishes it in {rest}, unless the client comes back"),
-            );
-        }
+        let keep_alive = match client.keep_alive_s {
+            0 => String::new(),
+            seconds => format!(", keep-alive {seconds} s"),
+        };
+        line(out, "quiet", &format!("for {}{keep_alive}", span(client.quiet_s)));
     }
-    let (from, to) = (&client["from_client_bytes"], &client["to_client_bytes"]);
-    if from.as_u64() == Some(0) && to.as_u64() == Some(0) {
-        return;
+    let (from, to) = (client.from_client_bytes, client.to_client_bytes);
+    if from > 0 || to > 0 {
+        let [from, to, rate] = [from, to, client.bytes_per_s].map(bytes);
+        line(out, "bytes", &format!("{from} from it, {to} to it, {rate} a second"));
     }
-    let rate = bytes(&client["bytes_per_s"]);
-    let moved = format!("{} from it, {} to it, {rate} a second", bytes(from), bytes(to));
-    line(out, "bytes", &moved);
 }
 
-fn ending(client: &Value) -> String {
-    let ended = &client["ended"];
-    let mut how = format!("{} ago: {}", cell(ended, "ago_s"), text(ended, "reason"));
-    let code = client["connack"].as_u64();
-    if let Some(code) = code.and_then(|code| u8::try_from(code).ok()) {
+/// What the client said about itself.
+fn facts(client: &ClientView) -> Vec<String> {
+    let mut facts = Vec::new();
+    for (name, value) in [
+        ("MQTT", client.protocol.as_deref()),
+        ("", client.tls.as_deref()),
+        ("user", client.user.as_deref()),
+        ("certificate", client.common_name.as_deref()),
+        ("asked for", client.server_name.as_deref()),
+    ] {
+        facts.extend(value.map(|value| format!("{name} {}", plain(value)).trim().to_owned()));
+    }
+    for (value, usual, noun) in
+        [(&client.session, "clean", "session"), (&client.will, "none", "will")]
+    {
+        let unusual = value.as_deref().filter(|value| *value != usual);
+        facts.extend(unusual.map(|value| format!("{} {noun}", plain(value))));
+    }
+    facts
+}
+
+fn write_end(out: &mut String, ended: &EndView, connack: Option<u8>) {
+    let mut how = format!("{} ago: {}", span(ended.ago_s), plain(&ended.reason));
+    if let Some(code) = connack {
         write!(how, ", CONNACK 0x{code:02x} {}", code_description(code)).ok();
     }
-    if !ended["error"].is_null() {
-        write!(how, ", {}", text(ended, "error")).ok();
+    if let Some(error) = &ended.error {
+        write!(how, ", {}", plain(error)).ok();
     }
-    how
+    line(out, "ended", &how);
+    let refusal = CloseReason::of(&ended.reason).filter(|reason| reason.is_refusal());
+    line(out, "remedy", refusal.map_or("", CloseReason::remedy));
+    if let Some(rest) = ended.will_in_s.map(span) {
+        let text = format!("held: its broker publishes it in {rest}, unless the client comes back");
+        line(out, "will", &text);
+    }
 }
 
 fn line(out: &mut String, name: &str, what: &str) {
@@ -219,38 +214,45 @@ fn line(out: &mut String, name: &str, what: &str) {
 }
 
 /// `tidegate kick`: the number of closed connections, and the members that did not reply.
-pub(crate) fn kick_lines(response: &Value) -> String {
-    let count = response["connections"].as_u64().unwrap_or(0);
-    let mut members = rows(response, "members");
-    members.retain(|member| member["connections"].as_u64().unwrap_or(0) > 0);
-    let on: Vec<_> = members.iter().map(|member| text(member, "member")).collect();
+pub(crate) fn kick_lines(response: &KickView) -> String {
+    closed_lines(response.connections, &response.members)
+}
+
+pub(super) fn closed_lines(count: u64, members: &[MemberCountView]) -> String {
+    let on = members.iter().filter(|member| member.connections > 0);
+    let on = on.map(|member| plain(&member.member)).collect::<Vec<_>>().join(", ");
     let summary = match count {
         0 => "no matching connections\n".to_owned(),
-        1 => format!("1 connection is being closed, on {}\n", on.join(", ")),
-        _ => format!("{count} connections are being closed, on {}\n", on.join(", ")),
+        1 => format!("1 connection is being closed, on {on}\n"),
+        _ => format!("{count} connections are being closed, on {on}\n"),
     };
-    summary + &member_notes(response)
+    let answered = |one: &MemberCountView| AnsweredView {
+        member: one.member.clone(),
+        answered: one.answered,
+        is_cut: false,
+    };
+    summary + &member_notes(&members.iter().map(answered).collect::<Vec<_>>())
 }
 
 /// `tidegate events`: one line in UTC per event not yet `printed`, and the members that did not reply, once.
-pub(crate) fn event_lines(response: &Value, printed: &mut PrintedEvents) -> String {
+pub(crate) fn event_lines(response: &EventsView, printed: &mut PrintedEvents) -> String {
     let mut out = String::new();
-    for event in printed.filter_new(response) {
-        let instance = text(event, "instance");
-        let at = clock(event["at_ms"].as_u64().unwrap_or(0));
-        let level = match text(event, "level").as_str() {
+    for EventView { event, instance } in
+        response.events.iter().filter(|event| printed.insert(event))
+    {
+        let level = match event.level.as_str() {
             "info" => String::new(),
-            level => format!("{} ", level.to_uppercase()),
+            level => format!("{} ", plain(level).to_uppercase()),
         };
-        writeln!(out, "{at}  {instance}  {level}{}", text(event, "text")).ok();
+        writeln!(out, "{}  {}  {level}{}", clock(event.at_ms), plain(instance), plain(&event.text))
+            .ok();
     }
-    for member in rows(response, "members") {
-        let name = text(member, "member");
-        let is_unresponsive = member["answered"] == false;
-        if is_unresponsive && printed.events.insert((name.clone(), u64::MAX, 0)) {
+    for member in &response.members {
+        let name = plain(&member.member);
+        if !member.answered && printed.events.insert((name.clone(), u64::MAX, 0)) {
             writeln!(out, "{name} has not answered").ok();
         }
-        if member["is_cut"] == true {
+        if member.is_cut {
             writeln!(out, "the response of {name} was truncated: query it directly with --admin")
                 .ok();
         }
@@ -265,15 +267,9 @@ pub(crate) struct PrintedEvents {
 }
 
 impl PrintedEvents {
-    /// Returns the events that no earlier response contained, and remembers them.
-    pub(crate) fn filter_new<'a>(&mut self, response: &'a Value) -> Vec<&'a Value> {
-        let number = |event: &Value, key: &str| event[key].as_u64().unwrap_or(0);
-        let mut events = rows(response, "events");
-        events.retain(|event| {
-            let (count, at_ms) = (number(event, "number"), number(event, "at_ms"));
-            self.events.insert((text(event, "instance"), count, at_ms))
-        });
-        events
+    /// Remembers an event. Returns whether it is new.
+    pub(crate) fn insert(&mut self, view: &EventView) -> bool {
+        self.events.insert((view.instance.clone(), view.event.number, view.event.at_ms))
     }
 
     /// The time of the latest event, in Unix milliseconds.
@@ -294,15 +290,15 @@ pub(crate) fn clock(unix_ms: u64) -> String {
 }
 
 /// Members that did not reply, or whose response was cut.
-fn member_notes(response: &Value) -> String {
-    let mut members = rows(response, "members");
-    members.sort_by_key(|member| by_address(&member["member"]));
+pub(crate) fn member_notes(members: &[AnsweredView]) -> String {
+    let mut members = Vec::from_iter(members);
+    members.sort_by_key(|member| by_address(&member.member));
     let mut out = String::new();
     for member in members {
-        let name = text(member, "member");
-        if member["answered"] == false {
+        let name = plain(&member.member);
+        if !member.answered {
             writeln!(out, "{name} has not answered").ok();
-        } else if member["is_cut"] == true {
+        } else if member.is_cut {
             writeln!(out, "the response of {name} was truncated: query it directly with --admin")
                 .ok();
         }
@@ -310,64 +306,11 @@ fn member_notes(response: &Value) -> String {
     out
 }
 
-/// In the largest unit that leaves at least one digit before the decimal point.
-pub(crate) fn bytes(value: &Value) -> String {
-    const UNITS: [&str; 5] = ["B", "KB", "MB", "GB", "TB"];
-    let Some(mut amount) = value.as_f64() else {
-        return plain(value);
-    };
-    let mut unit = 0;
-    while amount >= 999.5 && unit + 1 < UNITS.len() {
-        amount /= 1000.0;
-        unit += 1;
-    }
-    let digits = usize::from(unit > 0 && amount < 99.95);
-    format!("{amount:.digits$} {}", UNITS[unit])
-}
-
-/// `tidegate clients --sort connects`
-pub(crate) fn busiest_table(response: &Value, width: Width) -> String {
-    let columns = [
-        ("WHO", Width::Narrow, "kind"),
-        ("", Width::Narrow, "name"),
-        (">CONNECTS", Width::Narrow, "connects"),
-        (">REFUSED", Width::Narrow, "refused"),
-        ("LAST END", Width::Narrow, "last_reason"),
-        (">AGO", Width::Narrow, "last_ago_s"),
-        (">BYTES", Width::Wide, "bytes"),
-        ("INSTANCES", Width::Wide, "instances"),
-    ];
-    let all = rows(response, "busiest");
-    let table = Columns::new(&columns, width, &all, |one, key| match key {
-        "kind" => text(one, key).replace('_', " "),
-        "name" => cut_name(text(one, key), width),
-        "instances" => rows(one, key).into_iter().map(plain).collect::<Vec<_>>().join(", "),
-        _ => cell(one, key),
-    });
-    if all.is_empty() {
-        return "no connection ended or was refused in the last 10 minutes\n".to_owned();
-    }
-    table.print()
-}
-
 #[cfg(test)]
 mod tests {
     use crate::cli::output::clients::*;
+    use crate::cli::output::view;
     use serde_json::json;
-
-    #[test]
-    fn amounts_are_short_and_no_unit_overflows() {
-        for (amount, expected) in [
-            (0, "0 B"),
-            (999, "999 B"),
-            (1000, "1.0 KB"),
-            (99_960, "100 KB"),
-            (999_600, "1.0 MB"),
-            (u64::MAX, "18446744 TB"),
-        ] {
-            assert_eq!(bytes(&json!(amount)), expected);
-        }
-    }
 
     #[test]
     fn a_report_shows_how_a_client_ended_and_unresponsive_members() {
@@ -381,7 +324,7 @@ mod tests {
         let mut response =
             json!({ "clients": [client], "members": [{ "member": "lb-3", "answered": false }] });
         assert_eq!(
-            client_reports(&response).unwrap(),
+            client_reports(&view(&response)),
             "meter-7 from 10.0.0.5:40000, on lb-2 by listener mqtts, for 1 min 15 s\n  \
              client  MQTT 5.0, TLSv1.3, user meter\n  \
              tried   10.0.1.1:1883:connack_timeout\n  \
@@ -392,7 +335,7 @@ mod tests {
              bytes   1.2 KB from it, 4 B to it, 16 B a second\n\
              lb-3 has not answered\n"
         );
-        let table = clients_table(&response, Width::Narrow);
+        let table = clients_table(&view(&response), Width::Narrow);
         assert!(
             table.contains("meter-7  10.0.0.5:40000  10.0.1.2:1883  1 min 15 s  1.2 KB  4 B"),
             "{table}"
@@ -400,7 +343,7 @@ mod tests {
         let mut conflicting = response["clients"][0].clone();
         conflicting["rival"] = "10.0.0.6:40000 on lb-3".into();
         response["clients"] = vec![conflicting; 9].into();
-        let output = client_reports(&response).unwrap();
+        let output = client_reports(&view(&response));
         let first = "two clients use client id meter-7, and the broker closes the one when the other comes: \
                      10.0.0.6:40000 on lb-3 is one\n";
         assert!(output.starts_with(first), "{output}");
@@ -415,7 +358,7 @@ mod tests {
               "last_ago_s": 80, "ban": null },
         ]);
         assert_eq!(
-            client_reports(&response).unwrap(),
+            client_reports(&view(&response)),
             "10.0.0.5 was refused 12 times within 1 min 15 s by listener mqtt on lb-1, last 3 s ago: banned\n  \
              remedy  `tidegate bans` says why 10.0.0.0/24 is banned, `tidegate unban 10.0.0.0/24` ends it\n\
              10.0.0.5 was refused once by listener mqtt on lb-2, last 1 min 20 s ago: source_rate\n  \
@@ -423,9 +366,9 @@ mod tests {
              lb-3 has not answered\n"
         );
         response["refused"] = json!([]);
-        assert_eq!(client_reports(&response), Err("lb-3 has not answered\n".to_owned()));
+        assert_eq!(client_reports(&view(&response)), "lb-3 has not answered\n");
         assert_eq!(
-            clients_table(&response, Width::Wide),
+            clients_table(&view(&response), Width::Wide),
             "no such clients\nlb-3 has not answered\n"
         );
     }
@@ -434,9 +377,9 @@ mod tests {
     fn a_client_without_a_broker_is_shown_as_waiting_until_it_ends() {
         let mut response = json!({ "clients": [{ "client_id": "meter-7", "protocol": "5.0" }] });
         let waits = "broker  none has accepted it yet";
-        assert!(client_reports(&response).unwrap().contains(waits));
+        assert!(client_reports(&view(&response)).contains(waits));
         response["clients"][0]["ended"] = json!({ "reason": "client_gone" });
-        assert!(!client_reports(&response).unwrap().contains(waits));
+        assert!(!client_reports(&view(&response)).contains(waits));
     }
 
     #[test]
@@ -445,13 +388,13 @@ mod tests {
         let mut response = json!({ "events": [event(1, 1_709_210_096_789, "info")], "members": [{ "member": "b", "answered": false }] });
         let mut printed = PrintedEvents::default();
         assert_eq!(
-            event_lines(&response, &mut printed),
+            event_lines(&view(&response), &mut printed),
             "2024-02-29 12:34:56.789  a  x y=1\nb has not answered\n"
         );
         // The same number at another time is an event after a restart.
         response["events"] = json!([event(1, 1_709_210_096_789, "info"), event(1, 0, "warn")]);
         assert_eq!(
-            event_lines(&response, &mut printed),
+            event_lines(&view(&response), &mut printed),
             "1970-01-01 00:00:00.000  a  WARN x y=1\n"
         );
     }
@@ -460,14 +403,14 @@ mod tests {
     fn a_kick_prints_the_count_and_the_members() {
         let member = |name: &str, connections: u64| json!({ "member": name, "answered": true, "connections": connections });
         let response = json!({ "connections": 3, "members": [member("a", 1), member("b", 2), member("c", 0)] });
-        assert_eq!(kick_lines(&response), "3 connections are being closed, on a, b\n");
-        assert_eq!(kick_lines(&json!({ "connections": 0 })), "no matching connections\n");
+        assert_eq!(kick_lines(&view(&response)), "3 connections are being closed, on a, b\n");
+        assert_eq!(kick_lines(&view(&json!({ "connections": 0 }))), "no matching connections\n");
     }
 
     #[test]
     fn the_wide_table_of_the_busiest_shows_bytes_with_a_unit() {
-        let client = serde_json::json!({ "kind": "client_id", "name": "loop", "bytes": 20_321 });
-        let table = busiest_table(&serde_json::json!({ "busiest": [client] }), Width::Wide);
+        let client = json!({ "kind": "client_id", "name": "loop", "bytes": 20_321 });
+        let table = busiest_table(&view(&json!({ "busiest": [client] })), Width::Wide);
         assert!(table.contains("20.3 KB"), "{table}");
     }
 }

@@ -1,6 +1,5 @@
 //! Text in aligned columns, some of them for wide terminals only.
 
-use serde_json::Value;
 use std::fmt::Write as _;
 
 /// Which columns are shown.
@@ -39,90 +38,76 @@ fn color(state: &str) -> Option<&'static str> {
     }
 }
 
-/// Aligned columns. Widths are counted in characters, so wide glyphs would be misaligned; names contain none.
-pub(super) struct Columns {
-    right: Vec<bool>,
-    shown: Vec<bool>,
-    rows: Vec<Vec<String>>,
-    /// The column to colour.
-    states: Option<usize>,
+/// A table of `rows`, built column by column. Widths are counted in characters, so wide glyphs would be misaligned; names contain none.
+pub(super) struct Columns<'r, T> {
+    rows: Vec<&'r T>,
+    style: TableStyle,
+    /// The heading, and a line for each row.
+    lines: Vec<String>,
 }
 
-impl Columns {
-    /// A table with these rows. A column has a heading, which `>` aligns to the right, a minimum width, and the key of its values, which
-    /// `cell` formats.
-    pub(super) fn new(
-        columns: &[(&str, Width, &str)],
-        style: impl Into<TableStyle>,
-        rows: &[&Value],
-        cell: impl Fn(&Value, &str) -> String,
+impl<'r, T> Columns<'r, T> {
+    pub(super) fn new(rows: impl IntoIterator<Item = &'r T>, style: impl Into<TableStyle>) -> Self {
+        let rows: Vec<_> = rows.into_iter().collect();
+        Self { lines: vec![String::new(); 1 + rows.len()], rows, style: style.into() }
+    }
+
+    /// Adds a column. `>` before its heading aligns it to the right.
+    pub(super) fn column(self, heading: &str, cell: impl Fn(&T) -> String) -> Self {
+        self.column_if(true, heading, cell)
+    }
+
+    /// Adds a column to a wide table.
+    pub(super) fn wide(self, heading: &str, cell: impl Fn(&T) -> String) -> Self {
+        let is_wide = self.style.width == Width::Wide;
+        self.column_if(is_wide, heading, cell)
+    }
+
+    /// Adds a column to a wide table, and to a narrow one unless all its values are equal.
+    pub(super) fn if_different(self, heading: &str, cell: impl Fn(&T) -> String) -> Self {
+        let differs = self.rows.windows(2).any(|pair| cell(pair[0]) != cell(pair[1]));
+        let is_shown = differs || self.style.width == Width::Wide;
+        self.column_if(is_shown, heading, cell)
+    }
+
+    pub(super) fn column_if(
+        mut self,
+        is_shown: bool,
+        heading: &str,
+        cell: impl Fn(&T) -> String,
     ) -> Self {
-        let TableStyle { width, colors } = style.into();
-        let columns = || columns.iter();
-        let names = columns().map(|(heading, ..)| heading.trim_start_matches('>').to_owned());
-        let names: Vec<_> = names.collect();
-        let cells = rows.iter().map(|row| columns().map(|(.., key)| cell(row, key)).collect());
-        Self {
-            right: columns().map(|(heading, ..)| heading.starts_with('>')).collect(),
-            shown: columns()
-                .map(|(_, min_width, _)| width == Width::Wide || *min_width == Width::Narrow)
-                .collect(),
-            states: names.iter().position(|name| colors && name == "STATE"),
-            rows: [names].into_iter().chain(cells).collect(),
+        if !is_shown {
+            return self;
         }
-    }
-
-    pub(super) fn bare(columns: usize) -> Self {
-        Self {
-            right: vec![false; columns],
-            shown: vec![true; columns],
-            rows: Vec::new(),
-            states: None,
+        let name = heading.trim_start_matches('>');
+        let cells = self.rows.iter().map(|row| cell(row));
+        let cells: Vec<_> = [name.to_owned()].into_iter().chain(cells).collect();
+        let width = cells.iter().map(|cell| cell.chars().count()).max().unwrap_or(0);
+        for (line, cell) in self.lines.iter_mut().zip(cells) {
+            // Escape sequences take no space, so the padding is computed from the plain text.
+            let padding = " ".repeat(width - cell.chars().count());
+            let cell = match color(&cell).filter(|_| self.style.colors && name == "STATE") {
+                Some(code) => format!("\x1b[{code}m{cell}\x1b[0m"),
+                None => cell,
+            };
+            let (left, right) =
+                if heading.starts_with('>') { (padding, cell) } else { (cell, padding) };
+            line.extend([&*left, &*right, "  "]);
         }
-    }
-
-    /// Leaves out a column that has no values, in wide tables as well.
-    pub(super) fn hide(&mut self, heading: &str) {
-        let names = self.rows.first().into_iter().flatten();
-        for (shown, _) in self.shown.iter_mut().zip(names).filter(|(_, name)| *name == heading) {
-            *shown = false;
-        }
-    }
-
-    pub(super) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        debug_assert_eq!(N, self.right.len());
-        self.rows.push(cells.into());
+        self
     }
 
     pub(super) fn print(&self) -> String {
-        let width = |column: usize| {
-            self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..self.right.len()).map(width).collect();
-        let mut out = String::new();
-        for row in &self.rows {
-            let mut line = String::new();
-            for (column, cell) in row.iter().enumerate() {
-                if !self.shown[column] {
-                    continue;
-                }
-                // Escape sequences take no space, so the padding is computed from the plain text.
-                let padding = " ".repeat(widths[column] - cell.chars().count());
-                let color = color(cell).filter(|_| self.states == Some(column));
-                let cell = match color {
-                    Some(code) => format!("\x1b[{code}m{cell}\x1b[0m"),
-                    None => cell.clone(),
-                };
-                let wrote = if self.right[column] {
-                    write!(line, "{padding}{cell}  ")
-                } else {
-                    write!(line, "{cell}{padding}  ")
-                };
-                debug_assert!(wrote.is_ok(), "a string takes everything");
-            }
-            out.push_str(line.trim_end());
-            out.push('\n');
-        }
-        out
+        self.lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect()
     }
+}
+
+/// A line for each label and its value, with the values aligned.
+pub(super) fn labelled(rows: &[(&str, String)]) -> String {
+    let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
+    let mut out = String::new();
+    for (label, value) in rows {
+        writeln!(out, "{label:<width$}  {}", value.trim_end()).ok();
+    }
+    out
 }

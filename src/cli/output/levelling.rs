@@ -1,52 +1,50 @@
 //! Lines about clients on other brokers or pools than new ones would get, for `tidegate level` and `tidegate pools`.
 
-use super::cell::{plain, span, text};
-use serde_json::Value;
+use super::cell::{optional, plain, span};
+use crate::api::orders::KickView;
+use crate::api::views::{FallbackView, LevelView, PoolView};
 
 /// `tidegate level --rules --dry-run`
-pub(crate) fn reassigned_line(response: &Value) -> String {
-    let (pool, count) = (text(response, "pool"), response["connections"].as_u64().unwrap_or(0));
-    match count {
+pub(crate) fn reassigned_line(response: &KickView) -> String {
+    let pool = optional(response.pool.as_ref());
+    match response.connections {
         0 => format!("pool {pool}: all clients belong there\n"),
         1 => format!("pool {pool}: 1 client belongs to another pool\n"),
-        _ => format!("pool {pool}: {count} clients belong to another pool\n"),
+        count => format!("pool {pool}: {count} clients belong to another pool\n"),
     }
 }
 
 /// `tidegate level`: how many connections move, or would.
-pub(crate) fn level_line(pool: &Value) -> String {
-    let (name, level) = (text(pool, "name"), &pool["level"]);
-    let count = level["connections"].as_u64().unwrap_or(0);
-    let seconds = count.div_ceil(level["rate"].as_u64().unwrap_or(1).max(1));
-    match level["obstacle"].as_str() {
-        Some(why) => format!("pool {name} cannot be levelled now: {}\n", plain(&why.into())),
-        None if count == 0 => format!("pool {name} is level\n"),
+pub(crate) fn level_line(pool: &PoolView) -> String {
+    let name = plain(&pool.name);
+    let LevelView { connections, rate, obstacle } = pool.level.clone().unwrap_or_default();
+    match obstacle {
+        Some(why) => format!("pool {name} cannot be levelled now: {}\n", plain(&why)),
+        None if connections == 0 => format!("pool {name} is level\n"),
         None => format!(
-            "pool {name}: {count} of {} connections would move, in {}\n",
-            text(pool, "cluster_connections"),
-            span(seconds)
+            "pool {name}: {connections} of {} connections would move, in {}\n",
+            pool.cluster_connections,
+            span(connections.div_ceil(rate.max(1).into()))
         ),
     }
 }
 
 /// Names the fallback pool while it serves the clients of this one.
-pub(super) fn fallback(pool: &Value) -> String {
-    let fallback = &pool["fallback"];
-    let Some(seconds) = fallback["on_for_s"].as_u64() else {
+pub(super) fn fallback(pool: &PoolView) -> String {
+    let Some(FallbackView { pool, on_for_s: Some(seconds) }) = &pool.fallback else {
         return String::new();
     };
-    let (pool, lasts) = (text(fallback, "pool"), span(seconds));
+    let (pool, lasts) = (plain(pool), span(*seconds));
     format!("clients go to pool {pool} for {lasts}, because no broker here took them\n")
 }
 
 /// Names the remedy where levelling would make a difference.
-pub(super) fn uneven(pool: &Value) -> String {
-    let count = pool["level"]["connections"].as_u64().unwrap_or(0);
-    let total = pool["cluster_connections"].as_u64().unwrap_or(0);
-    if count < 10 || count * 20 < total {
+pub(super) fn uneven(pool: &PoolView) -> String {
+    let count = pool.level.as_ref().map_or(0, |level| level.connections);
+    if count < 10 || count * 20 < pool.cluster_connections {
         return String::new();
     }
-    let name = text(pool, "name");
+    let name = plain(&pool.name);
     format!(
         "{count} connections are above their endpoints' shares: `tidegate level {name}` moves them\n"
     )

@@ -7,15 +7,21 @@ mod levelling;
 mod name;
 mod tables;
 
-pub(crate) use cell::{plain, span};
+pub(crate) use cell::{bytes, listed, plain, span};
 pub(crate) use clients::{
-    PrintedEvents, busiest_table, bytes, client_reports, clients_table, clock, event_lines,
-    kick_lines,
+    PrintedEvents, busiest_table, client_reports, clients_table, clock, event_lines, kick_lines,
+    member_notes,
 };
 pub(crate) use columns::{TableStyle, Width};
 pub(crate) use levelling::{level_line, reassigned_line};
 pub(crate) use name::{instance_level_lines, name_lines};
 pub(crate) use tables::{
-    ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, mistakes_of,
-    pools_table, reload_lines, status_table,
+    ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, pools_table,
+    readiness_table, reload_lines, status_table,
 };
+
+/// Reads a response that a test has written as JSON.
+#[cfg(test)]
+pub(super) fn view<T: serde::de::DeserializeOwned>(json: &serde_json::Value) -> T {
+    T::deserialize(json).unwrap()
+}

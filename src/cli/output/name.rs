@@ -1,7 +1,7 @@
 //! The output of `tidegate name` and `tidegate level --instances`.
 
-use super::cell::{plain, span};
-use super::columns::Columns;
+use super::cell::{optional, plain, span, yes_no};
+use super::columns::{Columns, Width};
 use crate::api::name::{InstanceLevelView, NameView};
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -9,29 +9,20 @@ use std::net::IpAddr;
 /// The TTL that is suggested for the records in the parent zone.
 const DELEGATION_TTL_S: u32 = 3600;
 
-fn safe(text: &str) -> String {
-    plain(&text.into())
-}
-
 /// The answer, the state of each member, and the records for the parent zone.
 pub(crate) fn name_lines(zone: &str, view: &NameView) -> String {
-    let (zone, answer) = (safe(zone), view.answer.iter().map(IpAddr::to_string));
+    let (zone, answer) = (plain(zone), view.answer.iter().map(IpAddr::to_string));
     let mut out =
         format!("{zone} has {}, TTL {} s\n", answer.collect::<Vec<_>>().join(" "), view.ttl_s);
-    let mut table = Columns::bare(5);
-    table.row(["MEMBER", "ADDRESS", "CONNECTIONS", "LISTED", "WHY"].map(str::to_owned));
-    for entry in &view.members {
-        table.row([
-            safe(&entry.member),
-            entry.address.map_or_else(|| "-".to_owned(), |address| address.to_string()),
-            entry.connections.to_string(),
-            if entry.listed { "yes" } else { "no" }.to_owned(),
-            safe(entry.why.as_deref().unwrap_or_default()),
-        ]);
-    }
+    let table = Columns::new(&view.members, Width::Narrow)
+        .column("MEMBER", |entry| plain(&entry.member))
+        .column("ADDRESS", |entry| optional(entry.address))
+        .column("CONNECTIONS", |entry| plain(&entry.connections))
+        .column("LISTED", |entry| yes_no(entry.listed))
+        .column("WHY", |entry| optional(entry.why.as_ref()));
     out += &table.print();
     out += "\nThe parent zone needs:\n";
-    for server in view.name_servers.iter().map(|server| safe(server)) {
+    for server in view.name_servers.iter().map(plain) {
         writeln!(out, "{zone} {DELEGATION_TTL_S} IN NS {server}").ok();
         // Members usually have the name of their host.
         let first_label = |name: &str| name.split('.').next().map(str::to_ascii_lowercase);
@@ -54,17 +45,13 @@ pub(crate) fn instance_level_lines(view: &InstanceLevelView, is_dry_run: bool) -
     if view.connections == 0 {
         return "the instances are level".to_owned();
     }
-    let mut table = Columns::bare(4);
-    table.row(["MEMBER", "CONNECTIONS", "EXCESS", ""].map(str::to_owned));
-    for load in &view.members {
-        let remark = if load.started || is_dry_run { "" } else { "does not take part" };
-        table.row([
-            safe(&load.member),
-            load.connections.to_string(),
-            load.excess.to_string(),
-            remark.to_owned(),
-        ]);
-    }
+    let table = Columns::new(&view.members, Width::Narrow)
+        .column("MEMBER", |load| plain(&load.member))
+        .column("CONNECTIONS", |load| plain(&load.connections))
+        .column("EXCESS", |load| plain(&load.excess))
+        .column("", |load| {
+            if load.started || is_dry_run { "" } else { "does not take part" }.to_owned()
+        });
     let wait = (view.wait_s > 0).then(|| format!(", after {} for resolvers", span(view.wait_s)));
     let (verb, progress) = if is_dry_run {
         ("would move", "")

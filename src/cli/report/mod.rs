@@ -96,7 +96,7 @@ fn render(parts: &[ReportPart]) -> (String, String) {
     let what: Vec<_> = parts.iter().map(|part| part.name).collect();
     let summary = format!(
         "the report has {} of JSON with: {}\nnames in it are replaced ({kinds})\npasswords, keys, tokens and messages of clients are not in it",
-        bytes(&out.len().into()),
+        bytes(out.len() as u64),
         what.join(", "),
     );
     (out, summary)

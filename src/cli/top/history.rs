@@ -1,68 +1,39 @@
 //! Rates and plots from the responses of `/api/v1/history`.
 
-use super::queries::{TopQuery, TopResponses};
-use super::sections::{rate, rows};
+use super::sections::rate;
 use super::table::{Cell, StyledText, Tone, display_width, sparkline};
-use serde_json::Value;
+use crate::api::history::{HistoryView, InstanceHistory, Series};
 
 /// Width of a plot in a table.
 const SPARKLINE_WIDTH: usize = 10;
 
-/// One entry of a history: an array for each quantity, the latest value last.
-pub(super) struct HistoryEntry<'a>(&'a Value);
-
-pub(super) fn endpoint_rates<'a>(
-    history: &'a Value,
-    pool: &Value,
-    address: &Value,
-) -> HistoryEntry<'a> {
-    let mut all = rows(history, "endpoints");
-    HistoryEntry(
-        all.find(|one| one["pool"] == *pool && one["address"] == *address).unwrap_or(&Value::Null),
-    )
+/// The value of the last step, which is the present.
+pub(super) fn last(series: &[Option<f64>]) -> Cell {
+    Cell::number(series.last().copied().flatten(), rate)
 }
 
-pub(super) fn instance_rates<'a>(history: &'a Value, instance: &Value) -> HistoryEntry<'a> {
-    let mut all = rows(history, "instances");
-    HistoryEntry(all.find(|one| one["instance"] == *instance).unwrap_or(&Value::Null))
+/// For values that a step without new clients does not have.
+pub(super) fn last_known<T: Copy + Into<f64>>(series: &[Option<T>]) -> Option<f64> {
+    series.iter().flatten().next_back().copied().map(Into::into)
 }
 
-impl HistoryEntry<'_> {
-    fn values(&self, key: &str) -> Vec<Option<f64>> {
-        rows(self.0, key).map(Value::as_f64).collect()
+/// A plot that fits a table.
+pub(super) fn small_plot(series: &[Option<f64>]) -> Cell {
+    // A flat line at zero has no information.
+    if series.iter().flatten().all(|value| *value == 0.0) {
+        return Cell::text("-");
     }
-
-    /// The value of the last step, which is the present.
-    pub(super) fn last(&self, key: &str) -> Cell {
-        Cell::number(self.values(key).last().copied().flatten(), rate)
-    }
-
-    /// For values that a step without new clients does not have.
-    pub(super) fn last_known(&self, key: &str) -> Option<f64> {
-        self.values(key).into_iter().flatten().next_back()
-    }
-
-    pub(super) fn sparkline(&self, key: &str) -> String {
-        let values = self.values(key);
-        // A flat line at zero has no information.
-        if values.iter().flatten().all(|value| *value == 0.0) {
-            return "-".to_owned();
-        }
-        sparkline(&values, SPARKLINE_WIDTH)
-    }
+    Cell::text(&sparkline(series, SPARKLINE_WIDTH))
 }
 
 /// A day of the whole tier as plots over the width of the screen, with the highest and the last value.
-pub(super) fn plots(responses: &TopResponses, width: usize) -> Vec<Vec<StyledText>> {
-    const NAMES: [(&str, &str); 3] = [
-        ("connections", "clients"),
-        ("connects_per_s", "connects/s"),
-        ("refused_per_s", "refused/s"),
-    ];
-    let history = responses.get(TopQuery::Day);
+pub(super) fn plots(day: &HistoryView, width: usize) -> Vec<Vec<StyledText>> {
     let mut lines = Vec::new();
-    for (key, name) in NAMES {
-        let values = sum(history, key);
+    for (name, values) in [
+        ("clients", sum(day, |instance| &instance.connections)),
+        ("connects/s", sum(day, |instance| &instance.connects_per_s)),
+        ("refused/s", sum(day, |instance| &instance.refused_per_s)),
+    ] {
         let known = || values.iter().flatten().copied();
         let (Some(highest), Some(last)) = (known().reduce(f64::max), known().next_back()) else {
             continue;
@@ -83,10 +54,14 @@ pub(super) fn plots(responses: &TopResponses, width: usize) -> Vec<Vec<StyledTex
 }
 
 /// The sum over the instances, for each step.
-fn sum(history: &Value, key: &str) -> Vec<Option<f64>> {
+fn sum<T: Copy + Into<f64>>(
+    history: &HistoryView,
+    series: fn(&InstanceHistory) -> &Series<T>,
+) -> Series<f64> {
     let mut sums: Vec<Option<f64>> = Vec::new();
-    for instance in rows(history, "instances") {
-        for (index, value) in rows(instance, key).map(Value::as_f64).enumerate() {
+    for instance in &history.instances {
+        for (index, value) in series(instance).iter().map(|value| value.map(Into::into)).enumerate()
+        {
             match (sums.get_mut(index), value) {
                 (None, _) => sums.push(value),
                 (Some(sum), Some(value)) => *sum = Some(sum.unwrap_or(0.0) + value),

@@ -16,6 +16,7 @@ use anyhow::bail;
 use clap::Args;
 use queries::TopResponses;
 use sections::{TopSection, summary};
+use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use table::{StyledText, Tone};
@@ -42,9 +43,15 @@ pub(super) fn top(args: &TopArgs, global: &AdminArgs) -> anyhow::Result<()> {
         }
         return terminal::run(client, admin.colors());
     }
-    let responses = TopResponses::fetch_all(&client)?;
+    let fetched = queries::fetch_all(&client)?.into_iter();
     if admin.json {
-        return print_line(&terminal_safe(&format_args!("{:#}", responses.json())));
+        let by_name =
+            fetched.map(|(query, response)| (format!("{query:?}").to_lowercase(), response));
+        return print_line(&terminal_safe(&format_args!("{:#}", by_name.collect::<Value>())));
+    }
+    let mut responses = TopResponses::default();
+    for (query, response) in fetched {
+        responses.insert(query, response)?;
     }
     print_line(text(&responses, admin.colors()).trim_end())
 }

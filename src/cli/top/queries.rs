@@ -2,9 +2,16 @@
 //!
 //! An instance of an earlier release lacks some paths. Then the response is null, and the sections use the other responses.
 
+use crate::api::bans::BansView;
+use crate::api::clients::ClientsView;
+use crate::api::events::EventsView;
+use crate::api::history::HistoryView;
+use crate::api::listeners::ListenersView;
+use crate::api::problems::ProblemsView;
+use crate::api::views::{DrainsView, MembersView, PoolsView, StatusView};
 use crate::cli::api_client::{Client, ClientError};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -20,7 +27,7 @@ const TIER_INTERVAL: Duration = Duration::from_secs(5);
 /// For what changes slowly, and for paths that the instance does not know: it may be upgraded meanwhile.
 const SLOW_INTERVAL: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TopQuery {
     Status,
     Pools,
@@ -59,35 +66,49 @@ const ALL: [(TopQuery, &str, Duration); 11] = [
 /// Live connections, for an earlier release that does not track the busiest clients.
 const BUSIEST_FALLBACK: &str = "/api/v1/clients?sort=rate&tier&limit=50";
 
-/// The last response to each query.
+/// The last response to each query. Where there is none, it is `None` or empty.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TopResponses(BTreeMap<TopQuery, Value>);
+pub(super) struct TopResponses {
+    pub(super) status: Option<StatusView>,
+    pub(super) pools: PoolsView,
+    pub(super) members: MembersView,
+    pub(super) problems: Option<ProblemsView>,
+    pub(super) recent: Option<HistoryView>,
+    pub(super) day: HistoryView,
+    pub(super) busiest: ClientsView,
+    pub(super) events: EventsView,
+    pub(super) drains: DrainsView,
+    pub(super) bans: BansView,
+    pub(super) listeners: ListenersView,
+}
 
 impl TopResponses {
-    /// Null: there is none.
-    pub(super) fn get(&self, query: TopQuery) -> &Value {
-        static NONE: Value = Value::Null;
-        self.0.get(&query).unwrap_or(&NONE)
-    }
-
-    pub(super) fn insert(&mut self, query: TopQuery, response: Value) {
-        self.0.insert(query, response);
-    }
-
-    /// Runs every query once.
-    pub(super) fn fetch_all(client: &Client) -> Result<Self, ClientError> {
-        let mut responses = Self::default();
-        for (query, path, _) in ALL {
-            responses.insert(query, fetch(client, query, path)?);
+    pub(super) fn insert(&mut self, query: TopQuery, response: Value) -> Result<(), ClientError> {
+        fn read<T: DeserializeOwned + Default>(response: Value) -> Result<T, ClientError> {
+            let view: Option<T> =
+                serde_json::from_value(response).map_err(ClientError::Unexpected)?;
+            Ok(view.unwrap_or_default())
         }
-        Ok(responses)
+        match query {
+            Status => self.status = read(response)?,
+            Pools => self.pools = read(response)?,
+            Members => self.members = read(response)?,
+            Problems => self.problems = read(response)?,
+            Recent => self.recent = read(response)?,
+            Day => self.day = read(response)?,
+            Busiest => self.busiest = read(response)?,
+            Events => self.events = read(response)?,
+            Drains => self.drains = read(response)?,
+            Bans => self.bans = read(response)?,
+            Listeners => self.listeners = read(response)?,
+        }
+        Ok(())
     }
+}
 
-    /// All of them by name, for programs.
-    pub(super) fn json(&self) -> Value {
-        let name = |query: &TopQuery| format!("{query:?}").to_lowercase();
-        self.0.iter().map(|(query, response)| (name(query), response.clone())).collect()
-    }
+/// Runs every query once.
+pub(super) fn fetch_all(client: &Client) -> Result<Vec<(TopQuery, Value)>, ClientError> {
+    ALL.into_iter().map(|(query, path, _)| Ok((query, fetch(client, query, path)?))).collect()
 }
 
 fn fetch(client: &Client, query: TopQuery, path: &str) -> Result<Value, ClientError> {

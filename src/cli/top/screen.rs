@@ -72,7 +72,9 @@ impl Screen {
                 if self.failure.as_ref().is_some_and(|(failed, _)| *failed == query) {
                     self.failure = None;
                 }
-                self.responses.insert(query, response);
+                if let Err(error) = self.responses.insert(query, response) {
+                    self.failure = Some((query, format!("{:#}", anyhow::Error::from(error))));
+                }
             }
             PollUpdate::NoResponse(query, why) => self.failure = Some((query, why)),
             PollUpdate::Fatal(error) => return Err(error),
@@ -156,7 +158,7 @@ impl Screen {
     pub(super) fn lines(&mut self, width: usize, height: usize) -> Vec<Vec<StyledText>> {
         let mut lines = vec![self.heading(width)];
         if let Some((_, why)) = &self.failure {
-            let message = format!("NO ANSWER, trying again: {}", plain(&why.as_str().into()));
+            let message = format!("NO ANSWER, trying again: {}", plain(why));
             lines.push(vec![(cut(&message, width), Tone::Bad)]);
         }
         let footer = self.footer(width);
@@ -224,7 +226,7 @@ impl Screen {
                 lines.remove(0);
             }
             let plots = match section {
-                TopSection::Timeline => plots(&self.responses, width),
+                TopSection::Timeline => plots(&self.responses.day, width),
                 _ => Vec::new(),
             };
             parts.push(SectionLayout { index, table, lines, has_names, plots });
@@ -372,9 +374,9 @@ mod tests {
             (
                 TopQuery::Recent,
                 json!({ "instances": [{ "instance": "lb-1", "connects_per_s": curve(3.2), "refused_per_s": curve(0.0),
-                    "cpu_percent": curve(1.2), "memory_mb": curve(31.0) }],
+                    "cpu_percent": curve(1.2), "memory_mb": vec![31; 60] }],
                     "endpoints": [{ "pool": "emqx", "address": "10.0.0.2:1883", "connects_per_s": curve(0.0),
-                    "failures_per_s": curve(2.0), "connack_median_ms": curve(2.0), "connack_p99_ms": [8, null] }] }),
+                    "failures_per_s": curve(2.0), "connack_median_ms": vec![2; 60], "connack_p99_ms": [8, null] }] }),
             ),
             (
                 TopQuery::Day,

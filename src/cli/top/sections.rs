@@ -1,14 +1,18 @@
 //! The sections of `tidegate top`: the same as on the page for browsers, in the same order. Each is a table made from the responses of the
 //! instance. Data that an earlier release lacks is left out.
 
-use super::history::{HistoryEntry, endpoint_rates, instance_rates};
-use super::queries::{TopQuery, TopResponses};
+use super::history::{last, last_known, small_plot};
+use super::queries::TopResponses;
 use super::table::{Cell, Tone, TopTable};
-use crate::cli::output::{bytes, clock, plain, span};
+use crate::api::events::EventView;
+use crate::api::history::{EndpointHistory, InstanceHistory};
+use crate::api::problems::{ProblemView, Severity};
+use crate::cli::output::{bytes, clock, listed, plain, span};
 use crate::clock::wall_ms;
-use serde_json::Value;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use strum::VariantArray;
+use tidegate_tier::members::view::MemberState;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub(super) enum TopSection {
@@ -43,22 +47,18 @@ impl TopSection {
     }
 }
 
-/// The objects of an array; none if there is no array.
-pub(super) fn rows<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    value[key].as_array().into_iter().flatten()
-}
-
-fn tone(state: &Value) -> Tone {
-    match state.as_str() {
-        Some("up" | "alive") => Tone::Good,
-        Some("down" | "ejected" | "lost") => Tone::Bad,
-        Some("vanished" | "gone") | None => Tone::Plain,
-        Some(_) => Tone::Warning,
+/// Of the state of an endpoint or a member. States of later releases are warnings.
+fn tone(state: &impl Display) -> Tone {
+    match state.to_string().as_str() {
+        "up" | "alive" => Tone::Good,
+        "down" | "ejected" | "lost" => Tone::Bad,
+        "vanished" | "gone" | "" => Tone::Plain,
+        _ => Tone::Warning,
     }
 }
 
-fn seconds(value: &Value) -> Cell {
-    Cell::number(value.as_f64(), |_| value.as_u64().map_or_else(|| "-".to_owned(), span))
+fn seconds(value: impl Into<Option<u64>>) -> Cell {
+    Cell::whole(value.into(), span)
 }
 
 /// Per second, or another small number.
@@ -68,20 +68,23 @@ pub(super) fn rate(value: f64) -> String {
 
 fn problems(responses: &TopResponses) -> TopTable {
     let mut table = TopTable::new([("LEVEL", 0), ("INSTANCE", 1), (">FOR", 2), ("PROBLEM", 0)]);
-    let reported = responses.get(TopQuery::Problems);
-    let members = rows(responses.get(TopQuery::Members), "members").count();
-    let guessed = if reported.is_null() { guessed_problems(responses) } else { Vec::new() };
-    for problem in rows(reported, "problems").chain(&guessed) {
-        let is_error = problem["level"] == "error";
-        let text = plain(&problem["text"]);
-        let reporters = problem["instance"].as_str().map_or(0, |names| names.split(", ").count());
-        let is_all = reporters > 1 && reporters == members;
-        let advice = problem["advice"].as_str().filter(|advice| !advice.is_empty());
-        let text = advice.map_or_else(|| text.clone(), |advice| format!("{text}; {advice}"));
+    let problems = match &responses.problems {
+        Some(reported) => &reported.problems,
+        None => &guessed_problems(responses),
+    };
+    for ProblemView { instance, level, text, advice, for_s, .. } in problems {
+        let reporters = instance.split(", ").count();
+        let is_all = reporters > 1 && reporters == responses.members.members.len();
+        let text =
+            if advice.is_empty() { plain(text) } else { format!("{}; {advice}", plain(text)) };
         table.row([
-            Cell::of(&problem["level"]).with(if is_error { Tone::Bad } else { Tone::Warning }),
-            if is_all { Cell::text("all") } else { Cell::of(&problem["instance"]) },
-            seconds(&problem["for_s"]),
+            Cell::text(level).with(if *level == Severity::Error {
+                Tone::Bad
+            } else {
+                Tone::Warning
+            }),
+            Cell::text(if is_all { "all" } else { instance }),
+            seconds(*for_s),
             Cell::text(&text),
         ]);
     }
@@ -89,41 +92,37 @@ fn problems(responses: &TopResponses) -> TopTable {
 }
 
 /// Derives problems from other responses, for an instance that does not list its problems.
-fn guessed_problems(responses: &TopResponses) -> Vec<Value> {
-    let status = responses.get(TopQuery::Status);
-    let own = &status["name"];
+fn guessed_problems(responses: &TopResponses) -> Vec<ProblemView> {
+    let status = responses.status.clone().unwrap_or_default();
     let mut found = Vec::new();
-    let mut add = |level: &str, instance: &Value, for_s: &Value, text: String| {
-        found.push(serde_json::json!({ "level": level, "instance": instance, "for_s": for_s, "text": text }));
+    let mut add = |level: Severity, for_s: Option<u64>, text: String| {
+        let (instance, level) = (status.name.clone(), level.into());
+        found.push(ProblemView { instance, level, text, for_s, ..ProblemView::default() });
     };
-    for outage in rows(status, "outages") {
-        let text = format!("pool {} has no healthy endpoint", plain(&outage["pool"]));
-        add("error", own, &outage["for_s"], text);
+    for outage in &status.outages {
+        let text = format!("pool {} has no healthy endpoint", plain(&outage.pool));
+        add(Severity::Error, Some(outage.for_s), text);
     }
-    for pool in rows(responses.get(TopQuery::Pools), "pools") {
-        let endpoints = rows(pool, "endpoints");
-        for endpoint in endpoints.filter(|endpoint| tone(&endpoint["state"]) == Tone::Bad) {
-            let [address, state, why] =
-                ["address", "state", "why"].map(|key| plain(&endpoint[key]));
-            let for_s = endpoint["state_age_s"].as_f64().map(f64::round).unwrap_or_default();
-            // Always a whole number of seconds.
-            let for_s = format!("{for_s:.0}").parse::<u64>().unwrap_or_default();
-            add("error", own, &for_s.into(), format!("broker {address} is {state}: {why}"));
+    let endpoints = responses.pools.pools.iter().flat_map(|pool| &pool.endpoints);
+    for endpoint in endpoints.filter(|endpoint| tone(&endpoint.state) == Tone::Bad) {
+        let (address, state, why) =
+            (plain(&endpoint.address), &endpoint.state, plain(&endpoint.why));
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an age")]
+        let for_s = endpoint.state_age_s.round() as u64;
+        add(Severity::Error, Some(for_s), format!("broker {address} is {state}: {why}"));
+    }
+    for member in &responses.members.members {
+        if member.state == MemberState::Lost {
+            add(Severity::Error, None, format!("member {} does not answer", plain(&member.id)));
         }
     }
-    for member in rows(responses.get(TopQuery::Members), "members") {
-        if member["state"] == "lost" {
-            let text = format!("member {} does not answer", plain(&member["id"]));
-            add("error", own, &Value::Null, text);
-        }
-    }
-    for (key, text) in [
-        ("short_of_memory", "memory is at limits.memory: new clients are refused"),
-        ("name_taken", "another instance has the same name"),
-        ("config_file_differs", "the configuration file is not in force"),
+    for (applies, text) in [
+        (status.short_of_memory, "memory is at limits.memory: new clients are refused"),
+        (status.name_taken, "another instance has the same name"),
+        (status.config_file_differs, "the configuration file is not in force"),
     ] {
-        if status[key] == true {
-            add("warn", own, &Value::Null, text.to_owned());
+        if applies {
+            add(Severity::Warn, None, text.to_owned());
         }
     }
     found
@@ -144,33 +143,35 @@ fn brokers(responses: &TopResponses) -> TopTable {
         ("10 MIN", 5),
         ("WHY", 0),
     ]);
-    let history = responses.get(TopQuery::Recent);
-    let pools = responses.get(TopQuery::Pools);
-    let is_alone = rows(pools, "pools").count() < 2;
-    let mut all: Vec<_> = rows(pools, "pools")
-        .flat_map(|pool| rows(pool, "endpoints").map(move |endpoint| (&pool["name"], endpoint)))
+    let pools = &responses.pools.pools;
+    let mut all: Vec<_> = (pools.iter())
+        .flat_map(|pool| pool.endpoints.iter().map(move |endpoint| (&pool.name, endpoint)))
         .collect();
-    all.sort_by_key(|(_, endpoint)| match tone(&endpoint["state"]) {
+    all.sort_by_key(|(_, endpoint)| match tone(&endpoint.state) {
         Tone::Bad => 0,
         Tone::Warning => 1,
         _ => 2,
     });
+    let unknown = EndpointHistory::default();
     for (pool, endpoint) in all {
-        let rates = endpoint_rates(history, pool, &endpoint["address"]);
+        let address = endpoint.address.to_string();
+        let mut rates = responses.recent.iter().flat_map(|history| &history.endpoints);
+        let rates =
+            rates.find(|one| one.pool == *pool && one.address == address).unwrap_or(&unknown);
         let ms = |value: Option<f64>| Cell::number(value, |ms| format!("{ms:.0} ms"));
-        let probe = endpoint["latency_ms"].as_f64().filter(|_| history.is_null());
+        let probe = endpoint.latency_ms.filter(|_| responses.recent.is_none());
         table.row([
-            if is_alone { Cell::text("-") } else { Cell::of(pool) },
-            Cell::of(&endpoint["address"]),
-            Cell::of(&endpoint["state"]).with(tone(&endpoint["state"])),
-            Cell::of(&endpoint["cluster_connections"]),
-            rates.last("connects_per_s"),
-            alarming(rates.last("failures_per_s")),
-            ms(rates.last_known("connack_median_ms")),
-            ms(rates.last_known("connack_p99_ms")),
+            Cell::text(if pools.len() < 2 { "-" } else { pool }),
+            Cell::text(&address),
+            Cell::text(&endpoint.state).with(tone(&endpoint.state)),
+            Cell::count(endpoint.cluster_connections),
+            last(&rates.connects_per_s),
+            alarming(last(&rates.failures_per_s)),
+            ms(last_known(&rates.connack_median_ms)),
+            ms(last_known(&rates.connack_p99_ms)),
             Cell::number(probe, |ms| format!("{ms:.1} ms")),
-            Cell::text(&rates.sparkline("connects_per_s")),
-            Cell::of(&endpoint["why"]),
+            small_plot(&rates.connects_per_s),
+            Cell::text(&endpoint.why),
         ]);
     }
     table
@@ -195,28 +196,26 @@ fn instances(responses: &TopResponses) -> TopTable {
         ("CONFIG", 2),
         ("VERSION", 4),
     ]);
-    let history = responses.get(TopQuery::Recent);
-    let members = responses.get(TopQuery::Members);
-    let configs: BTreeSet<_> = rows(members, "members")
-        .filter_map(|member| member["config_fingerprint"].as_str())
-        .collect();
-    for member in rows(members, "members") {
-        let rates: HistoryEntry<'_> = instance_rates(history, &member["id"]);
-        let star = if member["self"] == true { " *" } else { "" };
+    let members = &responses.members.members;
+    let configs: BTreeSet<_> = members.iter().map(|member| &member.config_fingerprint).collect();
+    let unknown = InstanceHistory::default();
+    for member in members {
+        let mut rates = responses.recent.iter().flat_map(|history| &history.instances);
+        let rates = rates.find(|one| one.instance == member.id).unwrap_or(&unknown);
+        let star = if member.is_self { " *" } else { "" };
         // Fingerprints are shown only if they differ.
-        let config = member["config_fingerprint"].as_str().filter(|_| configs.len() > 1);
-        let config: String = config.unwrap_or("-").chars().take(8).collect();
+        let config = if configs.len() > 1 { &member.config_fingerprint } else { "-" };
         table.row([
-            Cell::text(&(plain(&member["id"]) + star)),
-            Cell::of(&member["state"]).with(tone(&member["state"])),
-            Cell::of(&member["connections"]),
-            rates.last("connects_per_s"),
-            alarming(rates.last("refused_per_s")),
-            Cell::number(rates.last_known("cpu_percent"), |percent| format!("{} %", rate(percent))),
-            Cell::number(rates.last_known("memory_mb"), |mb| format!("{mb:.0} MB")),
-            Cell::text(&rates.sparkline("connects_per_s")),
-            Cell::text(&config),
-            Cell::of(&member["version"]),
+            Cell::text(&(plain(&member.id) + star)),
+            Cell::text(&member.state).with(tone(&member.state)),
+            Cell::count(member.connections),
+            last(&rates.connects_per_s),
+            alarming(last(&rates.refused_per_s)),
+            Cell::number(last_known(&rates.cpu_percent), |percent| format!("{} %", rate(percent))),
+            Cell::number(last_known(&rates.memory_mb), |mb| format!("{mb:.0} MB")),
+            small_plot(&rates.connects_per_s),
+            Cell::text(&config.chars().take(8).collect::<String>()),
+            Cell::text(&member.version),
         ]);
     }
     table
@@ -226,21 +225,16 @@ fn instances(responses: &TopResponses) -> TopTable {
 fn events(responses: &TopResponses) -> TopTable {
     let mut table = TopTable::new([("UTC", 0), ("INSTANCE", 1), ("LEVEL", 2), ("EVENT", 0)]);
     let today = clock(wall_ms());
-    let mut events: Vec<_> = rows(responses.get(TopQuery::Events), "events").collect();
-    events.reverse();
-    for event in events {
-        let at = clock(event["at_ms"].as_u64().unwrap_or(0));
+    for EventView { event, instance } in responses.events.events.iter().rev() {
+        let at = clock(event.at_ms);
         let is_today = at.get(..10) == today.get(..10);
         let at = if is_today { at.get(11..19) } else { at.get(5..16) };
-        let level = event["level"].as_str().filter(|level| *level != "info");
+        let level = if event.level == "info" { "-" } else { &event.level };
         table.row([
             Cell::text(at.unwrap_or("-")),
-            Cell::of(&event["instance"]),
-            Cell::text(level.unwrap_or("-")).with(match level {
-                Some("error") => Tone::Bad,
-                _ => Tone::Warning,
-            }),
-            Cell::of(&event["text"]),
+            Cell::text(instance),
+            Cell::text(level).with(if level == "error" { Tone::Bad } else { Tone::Warning }),
+            Cell::text(&event.text),
         ]);
     }
     table
@@ -258,38 +252,33 @@ fn busiest(responses: &TopResponses) -> TopTable {
         (">AGO", 3),
         ("INSTANCE", 4),
     ]);
-    let response = responses.get(TopQuery::Busiest);
     let none = || Cell::text("-");
-    for client in rows(response, "busiest") {
-        let instances: Vec<_> = rows(client, "instances").map(plain).collect();
-        let refused = Cell::of(&client["refused"]);
+    for client in &responses.busiest.busiest {
         table.row([
-            Cell::text(&plain(&client["kind"]).replace('_', " ")),
-            Cell::of(&client["name"]),
-            Cell::of(&client["connects"]),
-            alarming(refused),
-            Cell::number(client["bytes"].as_f64(), |_| bytes(&client["bytes"])),
+            Cell::text(&plain(&client.kind).replace('_', " ")),
+            Cell::text(&client.name),
+            Cell::count(client.connects),
+            alarming(Cell::count(client.refused)),
+            Cell::whole(Some(client.bytes), bytes),
             none(),
-            Cell::of(&client["last_reason"]),
-            seconds(&client["last_ago_s"]),
-            Cell::text(&instances.join(", ")),
+            Cell::text(&client.last_reason),
+            seconds(client.last_ago_s),
+            Cell::text(&listed(&client.instances)),
         ]);
     }
     // Live connections of an earlier release.
-    for client in rows(response, "clients") {
-        let moved = ["from_client_bytes", "to_client_bytes"].map(|key| client[key].as_u64());
-        let moved = moved.into_iter().flatten().fold(0, u64::saturating_add);
-        let per_s = &client["bytes_per_s"];
+    for client in &responses.busiest.clients {
+        let moved = client.from_client_bytes.saturating_add(client.to_client_bytes);
         table.row([
             Cell::text("client id"),
-            Cell::of(&client["client_id"]),
+            Cell::text(&client.client_id),
             none(),
             none(),
-            Cell::number(Some(moved as f64), |_| bytes(&moved.into())),
-            Cell::number(per_s.as_f64(), |_| bytes(per_s)),
+            Cell::whole(Some(moved), bytes),
+            Cell::whole(Some(client.bytes_per_s), bytes),
             none(),
             none(),
-            Cell::of(&client["instance"]),
+            Cell::text(&client.instance),
         ]);
     }
     table
@@ -305,27 +294,27 @@ fn orders(responses: &TopResponses) -> TopTable {
         ("BY", 3),
         ("REASON", 0),
     ]);
-    for drain in rows(responses.get(TopQuery::Drains), "drains") {
+    for drain in &responses.drains.drains {
         table.row([
-            Cell::of(&drain["order"]),
-            Cell::of(&drain["endpoint"]),
-            Cell::of(&drain["pool"]),
-            seconds(&drain["age_s"]),
-            seconds(&drain["left_s"]),
-            Cell::of(&drain["by"]),
-            Cell::of(&drain["reason"]),
+            Cell::text(&drain.order),
+            Cell::text(&drain.endpoint),
+            Cell::text(&drain.pool),
+            seconds(drain.age_s),
+            seconds(drain.left_s),
+            Cell::text(&drain.by),
+            Cell::text(&drain.reason),
         ]);
     }
-    for ban in rows(responses.get(TopQuery::Bans), "bans") {
-        let order = if ban["automatic"] == true { "automatic ban" } else { "ban" };
+    for ban in &responses.bans.bans {
+        let order = if ban.automatic { "automatic ban" } else { "ban" };
         table.row([
             Cell::text(order),
-            Cell::of(&ban["cidr"]),
+            Cell::text(&ban.cidr),
             Cell::text("-"),
-            seconds(&ban["age_s"]),
-            seconds(&ban["left_s"]),
-            Cell::of(&ban["by"]),
-            Cell::of(&ban["reason"]),
+            seconds(ban.age_s),
+            seconds(ban.left_s),
+            Cell::text(&ban.by),
+            Cell::text(&ban.reason),
         ]);
     }
     table
@@ -341,19 +330,18 @@ fn listeners(responses: &TopResponses) -> TopTable {
         (">ACCEPTED", 2),
         ("MOST ENDED BY", 0),
     ]);
-    for listener in rows(responses.get(TopQuery::Listeners), "listeners") {
-        let closed = listener["closed"].as_object().into_iter().flatten();
-        let most = closed.max_by_key(|(_, count)| count.as_u64());
-        let most = most.filter(|(_, count)| count.as_u64() > Some(0));
+    for listener in &responses.listeners.listeners {
+        let most = listener.counts.closed.iter().max_by_key(|(_, count)| **count);
+        let most = most.filter(|(_, count)| **count > 0);
         let most =
             most.map_or_else(|| "-".to_owned(), |(reason, count)| format!("{reason} ({count})"));
         table.row([
-            Cell::of(&listener["name"]),
-            Cell::of(&listener["bind"]),
-            Cell::of(&listener["protocol"]),
-            Cell::text(if listener["tls"] == true { "yes" } else { "no" }),
-            Cell::of(&listener["open"]),
-            Cell::of(&listener["accepted"]),
+            Cell::text(&listener.name),
+            Cell::text(&listener.bind),
+            Cell::text(&listener.protocol),
+            Cell::text(if listener.tls { "yes" } else { "no" }),
+            Cell::count(listener.counts.open),
+            Cell::count(listener.counts.accepted),
             Cell::text(&most),
         ]);
     }
@@ -362,18 +350,18 @@ fn listeners(responses: &TopResponses) -> TopTable {
 
 /// The state of the tier in a line, and whether it is good.
 pub(super) fn summary(responses: &TopResponses) -> (String, Tone) {
-    let status = responses.get(TopQuery::Status);
-    if status.is_null() {
+    let Some(status) = &responses.status else {
         return ("no answer yet".to_owned(), Tone::Warning);
-    }
-    let (state, tone) = match (status["ready"].as_bool(), status["phase"].as_str()) {
-        (Some(true), _) => ("ready".to_owned(), Tone::Good),
-        (_, Some("ready")) => ("NOT READY: a pool has no broker".to_owned(), Tone::Bad),
-        _ => (format!("NOT READY: {}", plain(&status["phase"])), Tone::Bad),
     };
-    let members = responses.get(TopQuery::Members);
-    let clients = rows(members, "members").filter_map(|member| member["connections"].as_u64());
-    let (name, count) = (plain(&status["name"]), plain(&status["members"]));
+    let (state, tone) = match (status.ready, status.phase.as_str()) {
+        (true, _) => ("ready".to_owned(), Tone::Good),
+        (false, "ready") => ("NOT READY: a pool has no broker".to_owned(), Tone::Bad),
+        (false, phase) => (format!("NOT READY: {}", plain(phase)), Tone::Bad),
+    };
+    let clients = responses.members.members.iter().map(|member| member.connections);
     let clients = clients.fold(0, u64::saturating_add);
-    (format!("{name} {state}, members {count}, clients {clients}"), tone)
+    (
+        format!("{} {state}, members {}, clients {clients}", plain(&status.name), status.members),
+        tone,
+    )
 }

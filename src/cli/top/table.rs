@@ -3,8 +3,8 @@
 
 use crate::cli::output::plain;
 use ratatui::text::Span;
-use serde_json::Value;
 use std::cmp::Ordering;
+use std::fmt::Display;
 
 /// Longer texts are cut here already: a client id may have 64 KB.
 const CHARS_MAX: usize = 400;
@@ -40,17 +40,23 @@ pub(super) struct Cell {
 
 impl Cell {
     /// Text of any origin, without control characters.
-    pub(super) fn of(value: &Value) -> Self {
+    pub(super) fn text(value: &(impl Display + ?Sized)) -> Self {
         let mut text = plain(value);
         if let Some((end, _)) = text.char_indices().nth(CHARS_MAX) {
             text.truncate(end);
             text.push('\u{2026}');
         }
-        Self { text, tone: Tone::Plain, number: value.as_f64() }
+        Self { text, tone: Tone::Plain, number: None }
     }
 
-    pub(super) fn text(text: &str) -> Self {
-        Self::of(&text.into())
+    pub(super) fn count(count: u64) -> Self {
+        Self::whole(Some(count), |count| count.to_string())
+    }
+
+    /// [`Self::number`] for a whole number.
+    pub(super) fn whole(number: Option<u64>, written: impl FnOnce(u64) -> String) -> Self {
+        let text = number.map_or_else(|| "-".to_owned(), written);
+        Self { text, tone: Tone::Plain, number: number.map(|number| number as f64) }
     }
 
     /// `written` is what people read, `number` what rows are sorted by.
@@ -364,7 +370,6 @@ pub(super) fn sparkline(values: &[Option<f64>], width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn table() -> TopTable {
         let mut table = TopTable::new([("NAME", 0), (">COUNT", 0), (">RATE", 2), ("NOTE", 1)]);
@@ -433,7 +438,7 @@ mod tests {
     #[test]
     fn hostile_text_is_short_and_harmless() {
         let id = format!("\u{1b}[2J<b>{}", "x".repeat(65_000));
-        let cell = Cell::of(&json!(id));
+        let cell = Cell::text(&id);
         assert!(cell.text.starts_with("\u{fffd}[2J<b>xxx") && cell.text.chars().count() == 401);
         assert_eq!(cut("日本語", 5), "日本…");
         assert_eq!(

@@ -152,7 +152,7 @@ impl fmt::Display for FailureStreak {
 }
 
 /// Whether and why an endpoint takes new connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointState {
     /// New in the pool, without a finished probe. It takes connections only when no proven endpoint does, backups aside.

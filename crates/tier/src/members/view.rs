@@ -18,7 +18,9 @@ use std::time::Instant;
 pub const OLD_PROCESS_INFIX: &str = ".old-";
 
 /// Whether and how a member counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
     /// It serves.
