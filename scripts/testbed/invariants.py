@@ -101,9 +101,16 @@ def _is_excused(will: Will, later: Sequence[Attempt], periods: Sequence[Period])
     instances = {attempt.instance, *(each.instance for each in later[:1])}
     return (
         _overlaps(periods, Effect.INSTANCE_KILLED, attempt.instance, ended_at - WILLS_AFTER_S, will.at)
+        or _has_lost_its_witness(will, later)
         or _overlaps(periods, Effect.BROKER_SILENT, will.broker, recently, will.at)
         or any(_overlaps(periods, Effect.INSTANCE_CUT_OFF, each, ended_at - LIVENESS_S, will.at) for each in instances)
     )
+
+
+def _has_lost_its_witness(will: Will, later: Sequence[Attempt]) -> bool:
+    """Whether the client's new instances were killed before the will. Then the will is true, and they may have had no time to report."""
+    before = [each for each in later if each.born_at and each.born_at < will.at]
+    return bool(before) and all(each.instance_was_killed and (each.ended_at or math.inf) < will.at for each in before)
 
 
 def _overlaps(periods: Sequence[Period], effect: Effect, victim: int | None, begin: float, end: float) -> bool:

@@ -108,8 +108,8 @@ def _run_here(run: Run[Case], case: Case, timeout_s: float) -> Verdict:
     try:
         verdict = Verdict.PASSED if asyncio.run(bounded()) else Verdict.FAILED
     except asyncio.CancelledError:
-        shutil.rmtree(folder)
-        return Verdict.NO_RESULT
+        print(f"{case}: interrupted")
+        verdict = Verdict.NO_RESULT
     except Exception as error:  # noqa: BLE001 - uncaught, it would exit with 1, which means a result
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
