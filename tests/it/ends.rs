@@ -129,6 +129,19 @@ async fn a_client_that_half_closes_after_its_connect_gets_the_connack() {
 
 #[tokio::test]
 async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
+    let (sent, received) = publish_through_a_drain(false).await;
+    assert_eq!(received, sent);
+}
+
+/// The broker's connection ends at the first reply that the client would not get. Unread data would make the kernel send a reset.
+#[tokio::test]
+async fn a_drain_resets_neither_side_while_both_are_sending() {
+    let (sent, received) = publish_through_a_drain(true).await;
+    assert!(received <= sent);
+}
+
+/// Returns the bytes that the clients have sent, and those that the broker has received. Panics at a reset.
+async fn publish_through_a_drain(broker_replies: bool) -> (usize, usize) {
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with(
         &[broker.addr()],
@@ -148,7 +161,9 @@ async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
                 tokio::select! {
                     // A normal end of stream, not a reset.
                     read = reader.read(&mut received) => if read.unwrap() == 0 {
-                        return sent;
+                        // This one crosses the end of the stream.
+                        writer.write_all(&publish).await.unwrap();
+                        return sent + publish.len();
                     },
                     () = tokio::time::sleep(Duration::from_micros(200)) => {
                         writer.write_all(&publish).await.unwrap();
@@ -157,7 +172,6 @@ async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
                 }
             }
         });
-        // Reads as well: unread data would make the kernel reply with a reset.
         receiving.spawn(async move {
             let (mut received, mut buffer) = (0, [0; 4096]);
             loop {
@@ -165,8 +179,10 @@ async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
                     0 => return received,
                     length => received += length,
                 }
-                // The peer may have closed already.
-                let _taken = socket.write_all(&[0xd0, 0]).await;
+                if broker_replies {
+                    // The peer may have closed already.
+                    let _taken = socket.write_all(&[0xd0, 0]).await;
+                }
             }
         });
     }
@@ -175,8 +191,8 @@ async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
     let all_end = async { Ok((publishing.join_all().await, receiving.join_all().await)) };
     let (sent, received) = within("both sides", all_end).await.unwrap();
     let sum = |counts: Vec<usize>| counts.into_iter().sum::<usize>();
-    assert_eq!(sum(received), sum(sent));
     rig.wait_closed("mqtt", "drained", 10.0).await;
+    (sum(sent), sum(received))
 }
 
 #[tokio::test]
