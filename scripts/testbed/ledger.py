@@ -89,6 +89,8 @@ class Ledger:
         self._forgotten = 0
         # By broker and the client id of its CONNECT: the latest connection, until its end is recorded.
         self._open: dict[tuple[int, str], Attempt] = {}
+        # Connections that ended before their birth message. Only a will shows which attempt that was.
+        self._closed_unborn: dict[tuple[int, str], float] = {}
         self.wills: list[Will] = []
         # By client id: the last retained value of its will topic on any broker, and the attempt that it stems from.
         self.presence: dict[str, tuple[str, Attempt]] = {}
@@ -130,6 +132,8 @@ class Ledger:
         attempt = self.attempts[int(number)]
         if value == WILL:
             self.wills.append(Will(attempt, broker, time.monotonic()))
+            if attempt.born_at is None:
+                attempt.closed_at = self._closed_unborn.get((broker, attempt.connect_id))
         elif value == BIRTH:
             attempt.broker, attempt.born_at = broker, time.monotonic()
             self._open[broker, attempt.connect_id] = attempt
@@ -142,6 +146,8 @@ class Ledger:
     def record_close(self, broker: int, connect_id: str) -> None:
         if attempt := self._open.pop((broker, connect_id), None):
             attempt.closed_at = time.monotonic()
+        else:
+            self._closed_unborn[broker, connect_id] = time.monotonic()
 
     def record_instance_killed(self, instance: int) -> None:
         for attempt in self.attempts:
