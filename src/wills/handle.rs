@@ -197,7 +197,7 @@ impl Wills {
     /// Applies what the other members report.
     pub fn apply_view(&self, view: &ClusterView) {
         let before = self.holders.load();
-        let holders = WillHolder::all(view, &before);
+        let holders = WillHolder::all(view, &before, now());
         if holders != **before {
             self.has_holders.store(!holders.is_empty(), Relaxed);
             self.holders.store(Arc::new(holders));

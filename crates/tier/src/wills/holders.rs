@@ -6,6 +6,10 @@ use crate::members::view::{ClusterView, Member, MemberState};
 use crate::members::will_filter::WillFilter;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The old process of an upgrade joins the cluster anew, and knows all members again well within this time.
+const REJOIN_TIME: Duration = Duration::from_secs(5);
 
 /// A member that holds wills, or waits for clients with kept sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +21,8 @@ pub struct WillHolder {
     /// What it has published.
     pub filter: HolderFilter,
     id: Arc<str>,
+    /// Since when the view does not have it.
+    missing_since: Option<Instant>,
 }
 
 /// What a holder has published.
@@ -30,17 +36,24 @@ pub enum HolderFilter {
 
 impl WillHolder {
     /// The holders in a view. A member without records stays as it was `before`: a lost one may only be stalled, and a new process stands in
-    /// for the holds of its old one.
-    pub fn all(view: &ClusterView, before: &[Self]) -> Vec<Self> {
+    /// for the holds of its old one. So does a holder that is missing from the view, for a while.
+    pub fn all(view: &ClusterView, before: &[Self], now: Instant) -> Vec<Self> {
         let of_member = |member: &Member| {
             if member.state == MemberState::Gone || !member.pools.is_empty() {
                 return Self::of(member);
             }
             let earlier = before.iter().find(|earlier| earlier.id == member.id)?;
             let is_responsive = member.state.counts() && !member.is_unresponsive;
-            Some(Self { addr: member.addr, is_responsive, ..earlier.clone() })
+            Some(Self { addr: member.addr, is_responsive, missing_since: None, ..earlier.clone() })
         };
-        view.members.iter().filter_map(of_member).collect()
+        let if_missing = |earlier: &Self| {
+            let since = earlier.missing_since.unwrap_or(now);
+            let is_missing = view.members.iter().all(|member| member.id != earlier.id);
+            (is_missing && now < since + REJOIN_TIME)
+                .then(|| Self { missing_since: Some(since), ..earlier.clone() })
+        };
+        let present = view.members.iter().filter_map(of_member);
+        present.chain(before.iter().filter_map(if_missing)).collect()
     }
 
     fn of(member: &Member) -> Option<Self> {
@@ -60,6 +73,7 @@ impl WillHolder {
             is_responsive: !member.is_unresponsive,
             filter: keys.cloned().map_or_else(logins, HolderFilter::Keys),
             id: Arc::clone(&member.id),
+            missing_since: None,
         })
     }
 

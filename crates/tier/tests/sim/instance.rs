@@ -237,7 +237,7 @@ impl Process {
     /// Applies the cluster view: counts for the picker, demands and sources for the limits, the rest as events for the pool.
     pub(crate) fn read_view(&mut self, own_id: &str, now: Instant) -> Vec<PoolEvent> {
         let view: ClusterView = self.protocol.view();
-        self.holders = WillHolder::all(&view, &self.holders);
+        self.holders = WillHolder::all(&view, &self.holders, now);
         self.picker.set_peers(own_id, view.peer_counts(POOL));
         if let Some(intake) = &mut self.intake {
             intake.admission_queue.apply_reports(&view.demands(POOL, |facts| facts.demand), now);

@@ -4,6 +4,8 @@ use crate::scenarios::report;
 use crate::world::{Setup, World};
 use std::collections::VecDeque;
 use std::time::Duration;
+use tidegate_tier::members::view::ClusterView;
+use tidegate_tier::wills::holders::WillHolder;
 use tidegate_tier::wills::{ClientKeys, ClosedClient, Comeback, ComebackStage, WillKey};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -104,4 +106,19 @@ fn few_other_clients_wait_for_a_member_with_thousands_of_holds() {
     assert!((0..9000).all(|client| world.holders_to_query(1, client) == [0]));
     let others = (9000..10_000).filter(|client| !world.holders_to_query(1, *client).is_empty());
     assert!(others.count() < 10);
+}
+
+#[test]
+fn a_process_that_joins_anew_keeps_its_holders_for_a_while() {
+    let mut world = World::new(Setup::new(3, 3, 34));
+    world.run_for(2 * SECOND);
+    world.expect_will(0, 7);
+    world.run_for(SECOND);
+    let (process, now) = world.process(1).unwrap();
+    let alone = ClusterView::alone("old".into(), now);
+    let kept = WillHolder::all(&alone, &process.holders, now);
+    assert_eq!(kept.iter().map(|holder| holder.is_responsive).collect::<Vec<_>>(), [true]);
+    assert_eq!(WillHolder::all(&alone, &kept, now + SECOND), kept);
+    assert_eq!(WillHolder::all(&alone, &kept, now + 5 * SECOND), []);
+    assert_eq!(WillHolder::all(&process.protocol.view(), &kept, now), process.holders);
 }
