@@ -66,7 +66,7 @@ run_codecs() {
     local crate unoptimised=()
     for crate in wire tier; do unoptimised+=(--config "profile.dev.package.tidegate-$crate.opt-level=0"); done
     linted test "${unoptimised[@]}" --package tidegate-wire --package tidegate-tier --package tidegate-import \
-        --features tidegate-wire/tls --lib
+        --features tidegate-wire/tls,tidegate-wire/dns --lib --test closed
 }
 
 run_scripts() {
