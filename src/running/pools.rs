@@ -190,11 +190,14 @@ impl PoolDependencies {
             changed.publish_names(load_tls.as_ref());
         }
         let source_addresses = |settings: &PoolConfig| settings.pool.source_addresses.clone();
+        let probes = probe_settings(config, settings);
+        let has_other_path = running.health.borrow().websocket != probes.websocket;
         if before.health != *health
             || has_other_tls
+            || has_other_path
             || source_addresses(before) != source_addresses(settings)
         {
-            running.health.send_replace(probe_settings(config, settings));
+            running.health.send_replace(probes);
         }
         let needs_new_tls = (has_other_tls || has_other_load_tls) && load.is_some();
         if before.load != *load || needs_new_tls {

@@ -6,6 +6,7 @@ use crate::support::certs::{Authority, Folder};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
+use crate::support::websocket::Gateway;
 use rustix::process::Signal;
 use rustls::{ClientConfig, HandshakeKind};
 use std::io::ErrorKind;
@@ -419,4 +420,24 @@ async fn a_change_of_the_file_is_reloaded_if_watched_and_logged_otherwise() {
     change("", first);
     live.process.wait_logged(1, "is not in force").await;
     live.process.wait_logged(1, "reloaded").await;
+}
+
+#[tokio::test]
+async fn probes_follow_a_reloaded_websocket_path() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let (gateway, bind) = (Gateway::start(broker.addr()).await.unwrap(), free_port());
+    let text = |path: &str| {
+        let pool = format!(
+            "[pools.one]\nendpoints = [\"{}\"]\ntransport = \"ws\"\nws = {{ path = \"{path}\" }}\n\
+             health = {{ probe = \"mqtt\", interval = \"1s\", timeout = \"1s\" }}\n",
+            gateway.addr()
+        );
+        listener("mqtt", bind, "one", "") + &pool
+    };
+    let is_probed = |path: &str| gateway.requests().iter().any(|request| request.uri() == path);
+    let live = LiveInstance::start("", |_| text("/first")).await;
+    wait::until("a probe of the first path", || is_probed("/first")).await;
+    let (code, output) = live.reload("", &text("/second"));
+    assert_eq!(code, 0, "{output}");
+    wait::until("a probe of the second path", || is_probed("/second")).await;
 }
