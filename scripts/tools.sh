@@ -101,6 +101,7 @@ unpack() {
     if ! download "$@" >log 2>&1; then
         mkdir -p "$TIDEGATE_TOOLS/apt/partial"
         own_apt update >log 2>&1 || true
+        rm -f ./*.deb
         download "$@" >>log 2>&1 || { cat log >&2 && return 1; }
     fi
     local archive
@@ -119,7 +120,7 @@ download() {
     plan=$(own_apt install --simulate --no-install-recommends "$@") || return
     while read -r action name _; do
         # The C library only works with the loader of its own version.
-        case $action:$name in Inst:libc6 | Inst:libc6-* | Inst:libc-*) continue ;; esac
+        case $action:$name in Inst:libc6 | Inst:libc6-* | Inst:libc-bin | Inst:libc-dev* | Inst:libc-l10n) continue ;; esac
         if [ "$action" = Inst ] && [ ! -e "$TIDEGATE_TOOLS_ROOT/unpacked/$name" ]; then names+=("$name"); fi
     done <<<"$plan"
     [ "${#names[@]}" -eq 0 ] || own_apt download "${names[@]}"
