@@ -373,14 +373,14 @@ groups:
           manual: docs/troubleshooting.md#members-and-configuration
 
       - alert: TidegateMemberUnlisted
-        expr: max by (namespace) (tidegate_name_candidates{state=~"unreachable|no_name_server"}) > 0
+        expr: max by (namespace) (tidegate_name_candidates{state=~"unreachable|other_zone|no_name_server"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "the tier's name leaves out a member that runs"
           description: >-
             The others carry its clients. `tidegate name` shows which member it is, and why: open the ports of its listeners, correct
-            name_server.addresses, or give it [name_server].
+            name_server.addresses or name_server.zone, or give it [name_server].
           page: *instances
           manual: docs/tier.md#the-tiers-own-name
 

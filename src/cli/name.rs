@@ -109,7 +109,8 @@ fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u
 }
 
 fn check_members(view: &NameView) -> anyhow::Result<()> {
-    let lasting = [Standing::NoNameServer, Standing::Unreachable].map(Standing::label);
+    let lasting =
+        [Standing::NoNameServer, Standing::OtherZone, Standing::Unreachable].map(Standing::label);
     let unfit = view.members.iter().filter(|entry| lasting.contains(&entry.state.as_str()));
     let unfit: Vec<_> = unfit
         .map(|entry| format!("{}: {}", entry.member, entry.why.as_deref().unwrap_or_default()))

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_tier::closing::instances::{InstanceLeveller, InstanceLoads, InstanceObstacle};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
-use tidegate_tier::members::view::MemberState;
+use tidegate_tier::members::view::{Member, MemberState};
 use tidegate_tier::name::answer::{NameMember, Standing};
 
 const KEY: JobKey = JobKey::new(JobCause::Instances);
@@ -108,6 +108,10 @@ fn loads(
             entries.any(|entry| *entry.member == *name && entry.standing <= Standing::Levelling)
         })
     };
+    // Its clients are not in the count of its instance.
+    if view.as_ref().is_some_and(|view| view.counting().any(Member::is_old_process)) {
+        return Err(InstanceObstacle::Members);
+    }
     let members = view.map(|view| NameMember::others(&view, &[])).unwrap_or_default();
     if !takes_part(own_name) || members.iter().any(|member| member.state == MemberState::Leaving) {
         return Err(InstanceObstacle::Members);

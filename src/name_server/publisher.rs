@@ -43,7 +43,7 @@ pub(crate) struct NameSources {
 
 pub(super) struct Publisher {
     sources: NameSources,
-    zone: watch::Sender<Option<ServedZone>>,
+    zone: watch::Sender<Option<Arc<ServedZone>>>,
     started_at: Instant,
     /// From when on this instance knows the other members.
     known_at: Instant,
@@ -124,9 +124,9 @@ impl Publisher {
         log_unreachable(exchange.answer().as_deref(), &answer);
 
         let is_known = config.cluster.is_none() || now() >= self.known_at;
-        // The others may be alive, and ready.
+        // The others may be alive, and ready. If this one is only full, they have probably died.
         let is_cut_off = view.is_some_and(|view| view.is_alone() && !view.all_left());
-        let is_useful = is_known && (!is_cut_off || report.is_ready && !is_leaving);
+        let is_useful = is_known && (!is_cut_off || self.has_broker() && !is_leaving);
         if is_known || now() >= self.started_at + HOLD_TIME {
             self.zone.send_replace(Some(served(settings, is_useful.then(|| answer.addresses()))));
         }
@@ -141,9 +141,12 @@ impl Publisher {
         }
     }
 
+    fn has_broker(&self) -> bool {
+        self.sources.pools.load().current.iter().any(|pool| pool.outage.borrow().is_none())
+    }
+
     fn report(&mut self, config: &Config, settings: &NameServerSettings) -> NameReport {
         let NameSources { pools, metrics, connection_limit, .. } = &self.sources;
-        let has_broker = pools.load().current.iter().any(|pool| pool.outage.borrow().is_none());
         let is_full = connection_limit.has_waiting() || connection_limit.is_memory_short();
         let totals = metrics.listeners.totals();
         let joins = totals.iter().flat_map(|listener| listener.join_seconds).sum();
@@ -151,7 +154,7 @@ impl Publisher {
             zone: zone_tag(&settings.zone.to_ascii()),
             addresses: settings.addresses.clone(),
             ports: client_ports(config, &settings.addresses),
-            is_ready: has_broker && !is_full,
+            is_ready: self.has_broker() && !is_full,
             is_levelling: pools.name().is_levelling(),
             arrivals: self.arrivals.update(joins, now()),
             reach: self.checks.report(),
@@ -171,7 +174,7 @@ fn client_ports(config: &Config, addresses: &[IpAddr]) -> Vec<(bool, u16)> {
     ports.into_iter().take(PORTS_MAX).collect()
 }
 
-fn served(settings: &NameServerSettings, addresses: Option<Vec<IpAddr>>) -> ServedZone {
+fn served(settings: &NameServerSettings, addresses: Option<Vec<IpAddr>>) -> Arc<ServedZone> {
     let zone = DnsZone {
         apex: settings.zone.clone(),
         name_servers: settings.name_servers.clone(),
@@ -179,7 +182,7 @@ fn served(settings: &NameServerSettings, addresses: Option<Vec<IpAddr>>) -> Serv
         records: settings.records.clone(),
         addresses,
     };
-    ServedZone { zone, replies_per_second: settings.replies_per_second }
+    Arc::new(ServedZone { zone, replies_per_second: settings.replies_per_second })
 }
 
 /// Other changes of the answer follow from events that have their own log lines, or are too frequent.

@@ -43,7 +43,7 @@ pub(super) struct ServedZone {
 }
 
 /// `None`: nothing is published yet, and queries wait in their sockets.
-pub(super) type ZoneReceiver = watch::Receiver<Option<ServedZone>>;
+pub(super) type ZoneReceiver = watch::Receiver<Option<Arc<ServedZone>>>;
 
 /// By [`DnsOutcome`].
 pub(super) type QueryCounts = [AtomicU64; DnsOutcome::ALL.len()];
@@ -131,8 +131,9 @@ impl Responder {
 
     /// `source`: of a datagram; `None` for TCP, whose source cannot be forged.
     fn reply(&self, query: &[u8], source: Option<IpAddr>) -> Option<Vec<u8>> {
-        let served = self.zone.borrow();
-        let ServedZone { zone, replies_per_second } = served.as_ref()?;
+        // Not borrowed while the reply is made: the control thread would wait for this one, whose priority is low.
+        let served = self.zone.borrow().clone()?;
+        let ServedZone { zone, replies_per_second } = &*served;
         let admits = |source| self.limit.borrow_mut().admits(source, *replies_per_second, now());
         let transport = match source.map(admits) {
             None => DnsTransport::Tcp,

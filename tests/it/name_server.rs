@@ -214,11 +214,13 @@ async fn level(named: usize, choose: impl AsyncFn(&Tier) -> usize) -> ([u64; 2],
     for number in 0..30 {
         add(&mut clients, 0, number).await;
     }
-    eventually("the other member counts them", async || {
-        let output = tier.output(1, &["level", "--instances", "--dry-run"]).await;
-        String::from_utf8_lossy(&output.stdout).contains("15 connections would move")
-    })
-    .await;
+    for index in [0, 1] {
+        eventually("both members count the clients and each other", async || {
+            let output = tier.output(index, &["level", "--instances", "--dry-run"]).await;
+            String::from_utf8_lossy(&output.stdout).contains("15 connections would move")
+        })
+        .await;
+    }
     let (is_ok, output) = run(&tier, &["level", "--instances"]).await;
     assert!(
         is_ok && output.contains("15 connections move") && !output.contains("not take part"),

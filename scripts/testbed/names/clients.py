@@ -57,7 +57,7 @@ async def kill(world: World, name: str = ZONE) -> bool:
         last_s, limit_s = max(filter(None, times), default=0.0), cache_s + MARGIN_S + retry_s
         text = f"{name}, {kind}: {len(times) - times.count(None)} of {len(times)} are back, the last after {last_s:.1f} s"
         if name == ZONE:
-            results.append(report(f"{text}, limit {limit_s:.0f} s", None not in times and last_s <= limit_s))
+            results.append(report(f"{text}, limit {limit_s:.0f} s", bool(times) and None not in times and last_s <= limit_s))
         else:
             print(text)
     return all(results)

@@ -71,7 +71,8 @@ async def partition(world: World) -> bool:
     async with firewall.filtering(firewall.cut_gossip(hosts[:1], hosts[1:]), firewall.cut_gossip(hosts[1:], hosts[:1])):
         await world.until_answer(hosts[:1], hosts[:1])
         await world.until_answer(hosts[1:], hosts[1:])
-        is_split = report(f"each side lists itself; {await _poll(TTL_S + 2)} look-ups have failed", True)
+        failed = await _poll(TTL_S + 2)
+        is_split = report(f"each side lists itself; {failed} look-ups have failed", failed == 0)
         async with firewall.filtering(f"ip daddr {hosts[0]} drop"):
             began = time.monotonic()
             await world.until_answer(list(RESOLVERS.values()), hosts[1:])

@@ -45,6 +45,7 @@ impl InstanceBackend {
                 Standing::NoNameServer => {
                     "give it [name_server]; until then the name sends it no clients"
                 }
+                Standing::OtherZone => "give all instances the same name_server.zone",
                 _ => continue,
             };
             let address = entry.address.map(|address| format!(" at {address}")).unwrap_or_default();

@@ -171,6 +171,15 @@ pub(super) fn apply(context: &ConfigContext<'_>, config: &mut Config, seen: &Con
             format_args!("overlaps {} ({bind}); write another port", context.describe_key(path));
         context.mistake_at("name_server.bind", message);
     }
+    let has_listener = |address: &&IpAddr| {
+        config.listeners.iter().any(|listener| listener.bind.is_ipv6() == address.is_ipv6())
+    };
+    if let Some(address) = settings.addresses.iter().find(|address| !has_listener(address)) {
+        let message = format_args!(
+            "no listener has the address family of {address}, so clients that take it are refused; add one, or remove the address"
+        );
+        context.warning_at("name_server.addresses", message);
+    }
     let (drain, cache_time) = (&mut config.drain, settings.cache_time());
     if cache_time > drain.delay {
         drain.delay = cache_time;

@@ -198,14 +198,29 @@ fn entries_of(member: &NameMember, zone: u32, all: &[NameMember]) -> Vec<NameEnt
 /// Lists the best addresses of one family.
 fn list(family: &mut [&mut NameEntry]) {
     let best = family.iter().map(|entry| entry.standing).min();
+    let is_doubtful = are_checks_doubtful(family);
     for entry in &mut *family {
-        entry.is_listed = Some(entry.standing) == best;
+        entry.is_listed = Some(entry.standing) == best || is_doubtful;
     }
-    let fuller = if best == Some(Standing::Ready) { fuller_members(family) } else { Vec::new() };
+    let is_by_load = best == Some(Standing::Ready) && !is_doubtful;
+    let fuller = if is_by_load { fuller_members(family) } else { Vec::new() };
     for entry in family.iter_mut().filter(|entry| entry.is_listed && fuller.contains(&entry.member))
     {
         (entry.standing, entry.is_listed) = (Standing::Fuller, false);
     }
+}
+
+/// Whether the addresses that fail the members' checks are the majority, or the ones that have clients. Behind NAT without hairpinning,
+/// those may be the ones that work, and the one that passes a private address.
+fn are_checks_doubtful(family: &[&mut NameEntry]) -> bool {
+    let count_and_most = |is_failing: bool| {
+        let entries =
+            family.iter().filter(|entry| (entry.standing == Standing::Unreachable) == is_failing);
+        entries.fold((0, 0), |(count, most), entry| (count + 1, entry.connections.max(most)))
+    };
+    let ((failing, most_failing), (passing, most_passing)) =
+        (count_and_most(true), count_and_most(false));
+    failing > passing || most_failing / u64::from(GAIN_RATIO_MAX) > most_passing
 }
 
 /// The listed members that are left out for their load.

@@ -117,6 +117,17 @@ fn a_port_that_works_elsewhere_and_there_for_no_member_is_unreachable() {
 }
 
 #[test]
+fn a_member_that_only_its_peers_reach_does_not_displace_those_behind_nat() {
+    for (connections, expected) in
+        [(&[0, 0, 0][..], &[0, 1, 2][..]), (&[1, 900], &[0, 1]), (&[800, 900], &[0])]
+    {
+        let mut members = tier(connections);
+        check(&mut members, |_, socket| socket.ip() == IpAddr::from([192, 0, 2, 0]));
+        assert_eq!(listed(&members), expected, "{connections:?}");
+    }
+}
+
+#[test]
 fn a_new_member_does_not_displace_those_whose_checks_all_fail() {
     let mut members = tier(&[0; 4]);
     check(&mut members[..3], |_, _| false);
