@@ -45,7 +45,7 @@ fn main() {
     let pool = pool();
     let connection_limit = ConnectionLimit::new(10_000_000);
     let limits = limits(&connection_limit);
-    let registry = Metrics::new(("", ""), "");
+    let registry = Metrics::new("", "", "");
     for threads in THREADS {
         measure("connections: limits, pick, CONNACK, end", threads, time, 1, |worker| {
             let mut held = VecDeque::new();

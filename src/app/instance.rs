@@ -46,7 +46,7 @@ impl Instance {
     /// Starts everything in `config`. When this returns, connections are accepted.
     pub fn start(config: &Config, signals: Signals) -> Result<Self, StartError> {
         host::prepare(config);
-        let metrics = Metrics::new((VERSION, COMMIT), &config.instance.name);
+        let metrics = Metrics::new(VERSION, COMMIT, &config.instance.name);
         let worker_count = worker_count(config);
         let (file, handlers) = signals.into_parts();
         let handles_signals = handlers.is_some();

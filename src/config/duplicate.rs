@@ -48,7 +48,7 @@ impl<'t> KeyIndex<'t> {
             offsets.push(header.offset);
         }
         let mut keys = HashMap::new();
-        collect(tree, ("", None), &mut keys);
+        collect(tree, "", None, &mut keys);
         for keys in keys.values_mut() {
             keys.sort_by_key(|key: &KeyEntry| key.occurrence.offset);
         }
@@ -107,7 +107,8 @@ fn header(line: &str) -> Option<String> {
 
 fn collect(
     table: &DeTable<'_>,
-    (path, within): (&str, Option<&Range<usize>>),
+    path: &str,
+    within: Option<&Range<usize>>,
     found: &mut HashMap<String, Vec<KeyEntry>>,
 ) {
     for (name, value) in table {
@@ -131,7 +132,7 @@ fn collect_nested(
         DeValue::Table(table) => {
             let span = value.span();
             let is_inline = table.iter().any(|(name, _)| span.contains(&name.span().start));
-            collect(table, (path, is_inline.then_some(&span)), found);
+            collect(table, path, is_inline.then_some(&span), found);
         }
         DeValue::Array(items) => {
             for (index, item) in items.iter().enumerate() {

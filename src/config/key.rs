@@ -137,7 +137,7 @@ impl<'k, T: 'k> ValueType<'k, T> {
         absent: impl FnOnce(Json) -> KeyDefault + 'k,
     ) -> KeyReader<'k, T> {
         Box::new(move |table, name, text| {
-            let (value, show) = self.read_key(table, (name, text), |show| absent(show(&default)));
+            let (value, show) = self.read_key(table, name, text, |show| absent(show(&default)));
             value.unwrap_or_else(|| {
                 table.show(name, show(&default));
                 default
@@ -149,7 +149,7 @@ impl<'k, T: 'k> ValueType<'k, T> {
     pub(super) fn unless_wrong(self, default: T) -> KeyReader<'k, Option<T>> {
         Box::new(move |table, name, text| {
             let absent = |show: &ShowFn<'k, T>| KeyDefault::Default(show(&default).to_string());
-            let (value, show) = self.read_key(table, (name, text), absent);
+            let (value, show) = self.read_key(table, name, text, absent);
             if table.has(name) {
                 return value;
             }
@@ -165,7 +165,7 @@ impl<'k, T: 'k> ValueType<'k, T> {
 
     /// The value, if there is one. The caller reports it if it is missing.
     pub(super) fn declared(self, absent: KeyDefault) -> KeyReader<'k, Option<T>> {
-        Box::new(move |table, name, text| self.read_key(table, (name, text), |_| absent).0)
+        Box::new(move |table, name, text| self.read_key(table, name, text, |_| absent).0)
     }
 
     /// The value, whose absence is a mistake that says what to write.
@@ -201,7 +201,8 @@ impl<'k, T: 'k> ValueType<'k, T> {
     fn read_key(
         mut self,
         table: &ConfigTable<'_>,
-        (name, text): (&'static str, &'static str),
+        name: &'static str,
+        text: &'static str,
         absent: impl FnOnce(&ShowFn<'k, T>) -> KeyDefault,
     ) -> (Option<T>, ShowFn<'k, T>) {
         let value = table.get(name, |value| (self.read)(value));

@@ -29,13 +29,14 @@ pub(super) struct ConfigTable<'a> {
 impl<'a> ConfigTable<'a> {
     /// Reads the whole file.
     pub(super) fn root(context: &'a ConfigContext<'a>, entries: Option<&'a DeTable<'a>>) -> Config {
-        Self::read(context, (String::new(), String::new()), entries, resolve)
+        Self::read(context, String::new(), String::new(), entries, resolve)
     }
 
     /// Reads a table, given its path, its pattern and its entries.
     pub(super) fn read<T>(
         context: &'a ConfigContext<'a>,
-        (path, pattern): (String, String),
+        path: String,
+        pattern: String,
         entries: Option<&'a DeTable<'a>>,
         read: impl FnOnce(&Self) -> T,
     ) -> T {
@@ -119,8 +120,8 @@ impl<'a> ConfigTable<'a> {
 
     /// The same table as if nothing were written in it.
     pub(super) fn with_defaults<T>(&self, read: impl FnOnce(&Self) -> T) -> T {
-        let paths = (self.path.clone(), self.pattern.clone());
-        Self::read(self.context, paths, None, read)
+        let (path, pattern) = (self.path.clone(), self.pattern.clone());
+        Self::read(self.context, path, pattern, None, read)
     }
 
     /// Reads a table in this one, and shows it.
@@ -201,8 +202,8 @@ impl<'a> ConfigTable<'a> {
             entries = value.entries();
             Some(())
         });
-        let paths = (self.path_of(key), join(&self.pattern, key));
-        Self::read(self.context, paths, entries, |table| self.read_nested(key, table, read))
+        let (path, pattern) = (self.path_of(key), join(&self.pattern, key));
+        Self::read(self.context, path, pattern, entries, |table| self.read_nested(key, table, read))
     }
 
     /// Reads the tables of a table whose keys are names that the operator chose: `[pools.NAME]`. For `subtables` and
@@ -210,13 +211,16 @@ impl<'a> ConfigTable<'a> {
     pub(super) fn named_tables<T>(
         &self,
         key: &'static str,
-        (subtables, advice): (&[&str], &str),
+        subtables: &[&str],
+        advice: &str,
         mut read: impl FnMut(&str, &Self) -> T,
     ) -> Vec<T> {
         if self.context.is_describing() {
             let pattern = join(&join(&self.pattern, key), "NAME");
-            let paths = (pattern.clone(), pattern);
-            return vec![Self::read(self.context, paths, None, |table| read("NAME", table))];
+            let path = pattern.clone();
+            return vec![Self::read(self.context, path, pattern, None, |table| {
+                read("NAME", table)
+            })];
         }
         let read_all = |value: &ConfigValue<'a>| {
             let one =

@@ -164,8 +164,8 @@ impl<'a> ConfigValue<'a> {
 
     /// Reads the value as a table.
     pub(super) fn table<T>(&self, read: impl FnOnce(&ConfigTable<'a>) -> T) -> Option<T> {
-        let paths = (self.path.clone(), self.pattern.clone());
-        Some(ConfigTable::read(self.context, paths, Some(self.entries()?), read))
+        let (path, pattern) = (self.path.clone(), self.pattern.clone());
+        Some(ConfigTable::read(self.context, path, pattern, Some(self.entries()?), read))
     }
 
     /// The keys and values of a table whose keys the operator has chosen.

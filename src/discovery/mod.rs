@@ -58,7 +58,7 @@ pub fn spawn(
         match source {
             Source::Fixed(endpoints) => send_fixed(&endpoints, events, status).await,
             Source::Several { names, fixed } => {
-                several::run(&pool, (names, fixed), &dns, events, status).await;
+                several::run(&pool, names, fixed, &dns, events, status).await;
             }
             Source::Dns(source) => {
                 dns::LookupTask::new(&pool, source, &dns, events, status).run().await;

@@ -41,7 +41,8 @@ struct NameState {
 /// Runs until the pool is gone. Cancel-safe.
 pub(super) async fn run(
     pool: &str,
-    (names, endpoints): (Vec<NamedSource>, Vec<FixedEndpoint>),
+    names: Vec<NamedSource>,
+    endpoints: Vec<FixedEndpoint>,
     dns: &Resolver,
     events: mpsc::Sender<PoolEvent>,
     status: watch::Sender<Status>,

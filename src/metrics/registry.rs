@@ -26,7 +26,7 @@ pub struct Metrics {
 impl Metrics {
     /// A registry with `tidegate_build_info`, the process metrics and the listeners' families. `instance` becomes the label `name`, as in
     /// the configuration, because Prometheus sets a label `instance` itself.
-    pub fn new((version, commit): (&str, &str), instance: &str) -> Self {
+    pub fn new(version: &str, commit: &str, instance: &str) -> Self {
         let mut build = Encoder::default();
         build.register(
             "tidegate_build",
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn scrape_is_well_formed_in_both_formats() {
-        let registry = Metrics::new(("1.2.3", "0123456789ab"), "lb-1");
+        let registry = Metrics::new("1.2.3", "0123456789ab", "lb-1");
         let tallies = registry.listeners.for_worker("mqtt", "emqx", 0);
         registry.listeners.for_worker("mqtt", "emqx", 1).accepted.add(1);
         registry.listeners.for_worker("a \"quoted\\\nname", "emqx", 0);
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn collectors_share_a_family_and_a_failing_one_is_left_out() {
-        let registry = Metrics::new(("1", ""), "lb-1");
+        let registry = Metrics::new("1", "", "lb-1");
         registry.collector(Box::new(PerPool("one", false)));
         registry.collector(Box::new(PerPool("broken", true)));
         registry.clone().collector(Box::new(PerPool("two", false)));

@@ -92,7 +92,7 @@ impl AbuseTracker {
     /// Another member has banned a network. `left` is the remaining time, `lasts` the whole duration.
     pub fn record_ban(&self, network: Network, left: Duration, lasts: Duration) {
         self.with_table(|table, now| {
-            table.violations.record_ban(&table.settings, network, (left, lasts), now);
+            table.violations.record_ban(&table.settings, network, left, lasts, now);
         });
     }
 

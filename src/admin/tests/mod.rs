@@ -377,7 +377,7 @@ fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> T
         AdminSettings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
     let listener = bind(&settings).unwrap();
     let addr = listener.local_addr().unwrap();
-    let metrics = Metrics::new(("0.1.0", "0123456789ab"), "lb-1");
+    let metrics = Metrics::new("0.1.0", "0123456789ab", "lb-1");
     metrics.listeners.for_worker("mqtt", "emqx", 0).accepted.add(5);
     let backend = FakeBackend { ready: AtomicBool::new(true), drained: Mutex::default(), metrics };
     let backend = Arc::new(backend);

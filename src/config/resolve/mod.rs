@@ -129,7 +129,7 @@ fn pools(
     });
     let mut names = Vec::new();
     let pools =
-        root.named_tables("pools", (&pool::SUBTABLES, pool::NAMELESS_ADVICE), |name, table| {
+        root.named_tables("pools", &pool::SUBTABLES, pool::NAMELESS_ADVICE, |name, table| {
             names.push(name.to_owned());
             pool::pool(table, name, instance_name, seen)
         });

@@ -341,7 +341,8 @@ impl Violations {
         &mut self,
         settings: &Settings,
         network: Network,
-        (left, lasts): (Duration, Duration),
+        left: Duration,
+        lasts: Duration,
         now: Instant,
     ) {
         let (client, now_ms) = (network.first(), self.ms(now));

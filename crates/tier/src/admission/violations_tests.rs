@@ -297,7 +297,7 @@ fn a_ban_of_another_member_makes_the_next_one_longer_and_counts_for_the_neighbou
     for client in ["10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.1.1"] {
         let network = client.parse().unwrap();
         let now = fixture.at(0);
-        fixture.violations.record_ban(&settings, network, (lasts, lasts), now);
+        fixture.violations.record_ban(&settings, network, lasts, lasts, now);
     }
     let (_, verdict) = fixture.violate(ip("10.0.0.3"), 0, 5).unwrap();
     assert_eq!((verdict.sources, verdict.lasts), (3, lasts));

@@ -136,7 +136,7 @@ impl MemberTable {
             news = news.max(entry.apply(update, directly, now));
         }
         if let Some(heartbeat) = heartbeat.filter(|_| directly)
-            && self.apply_heartbeat(&id, heartbeat, (sent_us, orders), now)
+            && self.apply_heartbeat(&id, heartbeat, sent_us, orders, now)
         {
             news = Staleness::Facts;
         }
@@ -149,7 +149,8 @@ impl MemberTable {
         &mut self,
         id: &Arc<str>,
         heartbeat: Heartbeat,
-        (sent_us, orders): (u64, u64),
+        sent_us: u64,
+        orders: u64,
         now: Instant,
     ) -> bool {
         let Some(entry) = self.members.get_mut(id).filter(|entry| entry.counts()) else {
