@@ -133,6 +133,7 @@ impl Reactor {
     }
 
     /// How long the event loop may sleep, until `until` at most. From now on, scheduling a key wakes it.
+    #[inline]
     pub(crate) fn park(&self, now: Instant, until: Instant) -> Duration {
         let mut wakeups = self.wakeups.lock();
         if !wakeups.keys.is_empty() {
@@ -165,12 +166,14 @@ impl Reactor {
     }
 
     /// Call this after the wait. Appends the keys that were scheduled.
+    #[inline]
     pub(crate) fn unpark(&self, keys: &mut Vec<u32>) {
         let mut wakeups = self.wakeups.lock();
         wakeups.asleep = false;
         keys.append(&mut wakeups.keys);
     }
 
+    #[inline]
     pub(crate) fn take_due_timers(&self, now: Instant, keys: &mut Vec<u32>) {
         let mut wakeups = self.wakeups.lock();
         while let Some((_, key)) = wakeups.timers.first().filter(|(at, _)| *at <= now) {

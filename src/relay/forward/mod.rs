@@ -368,7 +368,11 @@ impl Relay {
 
     /// Whether one side has closed, no answer is expected and nothing is buffered. Then both sockets can be closed. Nothing is unread
     /// either, or the directions would not be waiting, so both sides see an orderly end.
+    #[inline]
     fn is_finished(&self) -> bool {
+        if !self.up.has_ended() && !self.down.has_ended() {
+            return false;
+        }
         let one_has_closed = self.up.has_ended() && (self.disconnect_sent() || !self.awaits_reply)
             || self.down.has_ended() && self.disconnect_sent();
         let is_flushed = self.client.unsent() == 0 && self.broker.unsent() == 0;
@@ -457,6 +461,7 @@ impl Relay {
     }
 
     /// What is buffered. The client's side decides about progress first, so that a client that sends but does not read counts as slow.
+    #[inline]
     fn buffered(&self) -> BufferedBytes {
         let bytes = self.client.held() + self.broker.held();
         if bytes == 0 {

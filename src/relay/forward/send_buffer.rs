@@ -69,7 +69,13 @@ impl SendBuffer {
     }
 
     /// Ready when everything has been sent.
+    #[inline]
     pub(crate) fn poll_flush(&mut self, socket: &Socket) -> Poll<io::Result<()>> {
+        if self.0.is_none() { Poll::Ready(Ok(())) } else { self.poll_flush_stored(socket) }
+    }
+
+    #[inline(never)]
+    fn poll_flush_stored(&mut self, socket: &Socket) -> Poll<io::Result<()>> {
         match self.0.as_deref_mut() {
             None => {}
             Some(Storage::Rest { bytes, sent }) => {

@@ -222,6 +222,7 @@ impl Stream {
 
     /// Sends `data` after a TLS ticket that may be waiting for it, and buffers what the socket does not take. Except for the first time,
     /// call it only after a ready [`Self::poll_flush`], so that at most one call's data is buffered.
+    #[inline]
     pub(crate) fn poll_send(&mut self, data: Payload<'_>, sealed: &mut Vec<u8>) -> io::Result<()> {
         match self.transport.framing() {
             None => self.poll_send_wrapped(data.bytes(), sealed),
@@ -265,6 +266,7 @@ impl Stream {
     }
 
     /// Ready when everything has been sent.
+    #[inline]
     pub(crate) fn poll_flush(&mut self) -> Poll<io::Result<()>> {
         self.out.poll_flush(&self.socket)
     }
