@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -110,12 +110,21 @@ fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u
 
 fn check_members(view: &NameView) -> anyhow::Result<()> {
     let lasting =
-        [Standing::NoNameServer, Standing::OtherZone, Standing::Unreachable].map(Standing::label);
+        [Standing::NoNameServer, Standing::OtherZone, Standing::Unreachable, Standing::Lost]
+            .map(Standing::label);
     let unfit = view.members.iter().filter(|entry| lasting.contains(&entry.state.as_str()));
     let unfit: Vec<_> = unfit
         .map(|entry| format!("{}: {}", entry.member, entry.why.as_deref().unwrap_or_default()))
         .collect();
     ensure!(unfit.is_empty(), unfit.join("; "));
+    let mut owners = BTreeMap::new();
+    for entry in &view.members {
+        if let Some(address) = entry.address
+            && let Some(other) = owners.insert(address, &entry.member)
+        {
+            bail!("{other} and {} both have {address} in name_server.addresses", entry.member);
+        }
+    }
     Ok(())
 }
 
@@ -132,12 +141,14 @@ fn has_servers(reply: &Message, expected: &BTreeSet<Name>) -> anyhow::Result<()>
 
 /// Of both families; never empty.
 fn addresses(resolver: SocketAddr, name: &Name) -> anyhow::Result<Vec<IpAddr>> {
-    let mut found = Vec::new();
-    for kind in [RecordType::A, RecordType::AAAA] {
-        let reply = query(by_udp, resolver, name, kind)?;
-        found.extend(reply.answers.iter().filter_map(|record| record.data.ip_addr()));
+    let replies = [RecordType::A, RecordType::AAAA].map(|kind| query(by_udp, resolver, name, kind));
+    let records = replies.iter().flatten().flat_map(|reply| &reply.answers);
+    let found: Vec<_> = records.filter_map(|record| record.data.ip_addr()).collect();
+    // dnsmasq refuses a query for the family that a local name does not have.
+    if found.is_empty() {
+        replies.into_iter().try_for_each(|reply| reply.map(drop))?;
+        bail!("there are no A or AAAA records");
     }
-    ensure!(!found.is_empty(), "there are no A or AAAA records");
     Ok(found)
 }
 
@@ -189,4 +200,23 @@ fn by_tcp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut reply = vec![0; u16::from_be_bytes(length).into()];
     stream.read_exact(&mut reply)?;
     Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_member_and_a_shared_address_fail_the_check() {
+        let check = |address: &str, state: &str| {
+            let members = serde_json::json!({ "members": [
+                { "member": "lb-1", "address": "192.0.2.1", "state": "ready" },
+                { "member": "lb-2", "address": address, "state": state },
+            ] });
+            check_members(&serde_json::from_value(members).unwrap()).map_err(|e| e.to_string())
+        };
+        assert_eq!(check("192.0.2.2", "fuller"), Ok(()));
+        assert!(check("192.0.2.2", "lost").unwrap_err().contains("lb-2"));
+        assert!(check("192.0.2.1", "ready").unwrap_err().contains("both have 192.0.2.1"));
+    }
 }

@@ -22,7 +22,7 @@ pub(crate) fn pool_fingerprint(pool: &PoolConfig) -> u64 {
     without(pool.shown.clone(), &["health", "tls", "source_addresses", "level"])
 }
 
-/// The fingerprint of a pool's listeners, in any order: their ports, and what their clients may do.
+/// The fingerprint of a pool's listeners, in any order: their ports, and what their clients may do. It includes the tier's zone.
 pub(crate) fn listeners_fingerprint(config: &Config, pool: &str) -> u64 {
     let shown = config.shown["listeners"].as_array().into_iter().flatten();
     let of_pool = config.listeners.iter().zip(shown);
@@ -33,7 +33,8 @@ pub(crate) fn listeners_fingerprint(config: &Config, pool: &str) -> u64 {
         let rest = without(shown.clone(), &own);
         rest ^ u64::from(listener.bind.port())
     };
-    of_pool.map(of_one).fold(0, u64::wrapping_add)
+    let zone = |_| without(config.shown["name_server"].clone(), &["addresses", "bind"]);
+    of_pool.map(of_one).fold(config.name_server.as_ref().map_or(0, zone), u64::wrapping_add)
 }
 
 fn without(mut settings: Value, own: &[&str]) -> u64 {

@@ -97,8 +97,9 @@ fn address(value: &ConfigValue<'_>) -> Option<IpAddr> {
     let text = value.text(allowed)?;
     let address = match (text.parse::<IpAddr>(), text.parse::<Network>()) {
         (Ok(address), _) => address.to_canonical(),
-        (_, Ok(network)) => own_address_in(value.env(), &network)
-            .or_else(|| value.wrong("this host has no address in this network", allowed))?,
+        (_, Ok(network)) => own_address_in(value.env(), &network).or_else(|| {
+            value.wrong("this host does not route to this network from an address in it", allowed)
+        })?,
         _ => return value.wrong("no address", allowed),
     };
     if address.is_unspecified() || parse::is_multicast_or_broadcast(address) {

@@ -92,7 +92,7 @@ pub enum InstanceObstacle {
     #[error("they are being levelled")]
     UnderWay,
     /// The mean is about to change, or has.
-    #[error("a member is starting, stopping or not ready")]
+    #[error("a member is starting, stopping or not ready, or is the old process of an upgrade")]
     Members,
     /// Closing more would not move them.
     #[error("the clients come back to this instance: they do not look up the name again")]

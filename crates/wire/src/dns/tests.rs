@@ -159,6 +159,7 @@ fn records_are_in_the_zone_and_an_alias_stands_alone() {
     let zone = zone(0);
     let parse = |line| ZoneRecord::parse(line, &zone.apex, &zone.records).map(|record| record.name);
     assert_eq!(parse(" A.mqtt.example.  txt \"two words\""), Ok(name("a.mqtt.example")));
+    assert_eq!(parse("a.mqtt.example TXT x"), Ok(name("a.mqtt.example")));
     for (line, error) in [
         ("a A 192.0.2.1", ZoneRecordError::Form),
         ("a TXT", ZoneRecordError::Form),

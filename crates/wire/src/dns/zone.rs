@@ -62,7 +62,7 @@ pub fn absolute_name(text: &str) -> Option<Name> {
 }
 
 impl ZoneRecord {
-    /// Parses `NAME TYPE VALUE`. The name is `@`, relative to the apex, or absolute with a final dot. A target is always absolute.
+    /// Parses `NAME TYPE VALUE`. The name is `@`, relative to the apex, or absolute. A target is always absolute.
     pub fn parse(line: &str, apex: &Name, earlier: &[Self]) -> Result<Self, ZoneRecordError> {
         let (name, rest) = first_word(line).ok_or(ZoneRecordError::Form)?;
         let (kind, value) = first_word(rest).ok_or(ZoneRecordError::Form)?;
@@ -75,7 +75,10 @@ impl ZoneRecord {
         let name = match name {
             "@" => Some(apex.clone()),
             _ if name.ends_with('.') => absolute_name(name),
-            _ => absolute_name(&format!("{name}.{}", apex.to_ascii())),
+            // A name that ends in the zone only lacks its dot.
+            _ => absolute_name(name)
+                .filter(|name| apex.zone_of(name))
+                .or_else(|| absolute_name(&format!("{name}.{}", apex.to_ascii()))),
         };
         let name = name.filter(|name| apex.zone_of(name) && !name.is_wildcard());
         let name = name.ok_or(ZoneRecordError::Name)?;
