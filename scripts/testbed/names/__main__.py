@@ -42,4 +42,5 @@ def main() -> int:
     return run_all(play, options.scenarios or list(SCENARIOS), options.jobs, timeout_s=1800)
 
 
-sys.exit(main())
+if __name__ == "__main__":
+    sys.exit(main())
