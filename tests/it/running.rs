@@ -1,7 +1,7 @@
 //! A running `tidegate` that logs to a file and ends with the test.
 
 use crate::support::wait;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -61,7 +61,13 @@ impl RunningBinary {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, signal).unwrap();
+        // On a busy machine, other threads run on until the one that got the signal is scheduled.
+        if signal == Signal::STOP {
+            let changes = WaitIdOptions::STOPPED | WaitIdOptions::EXITED;
+            waitid(WaitId::Pid(pid), changes | WaitIdOptions::NOWAIT).unwrap();
+        }
     }
 
     /// `None`: it still runs.
