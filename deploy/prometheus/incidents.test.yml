@@ -583,10 +583,10 @@ tests:
       - {series: 'tidegate_cluster_clock_skew_seconds{instance="lb-3:9090"}', values: '0x11 -600 0x51'}
       - {series: 'up{instance="lb-3:9090",job="tidegate"}', values: '1x64'}
     promql_expr_test:
-      - expr: 'group by (alertname) (ALERTS{alertstate="firing"})'
+      - expr: 'group by (alertname) (ALERTS{alertname!="TidegateGossipRejected",alertstate="firing"})'
         eval_time: 345s
         exp_samples: [{labels: '{alertname="TidegateMembersDisagree"}', value: 1}]
-      - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateMembersDisagree",alertstate="firing"}[1h]))'
+      - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateMembersDisagree",alertname!="TidegateGossipRejected",alertstate="firing"}[1h]))'
         eval_time: 975s
   # Two devices with one client id: the broker closes one when the other connects.
   - interval: 15s
@@ -982,10 +982,10 @@ tests:
       - {series: 'tidegate_config_file_differs{instance="lb-3:9090"}', values: '0x12 1x50'}
       - {series: 'up{instance="lb-3:9090",job="tidegate"}', values: '1x63'}
     promql_expr_test:
-      - expr: 'group by (alertname) (ALERTS{alertstate="firing"})'
+      - expr: 'group by (alertname) (ALERTS{alertname!="TidegateReloadRefused",alertstate="firing"})'
         eval_time: 825s
         exp_samples: [{labels: '{alertname="TidegateFileNotInForce"}', value: 1}]
-      - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateFileNotInForce",alertstate="firing"}[1h]))'
+      - expr: 'group by (alertname) (max_over_time(ALERTS{alertname!="TidegateFileNotInForce",alertname!="TidegateReloadRefused",alertstate="firing"}[1h]))'
         eval_time: 960s
   # After a change at the pool, the brokers get a header that they do not understand.
   - interval: 15s

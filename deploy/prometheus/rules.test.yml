@@ -90,6 +90,7 @@ tests:
           - {labels: '{alertname="TidegateMemberUnlisted"}', value: 1}
           - {labels: '{alertname="TidegateConfigurationDiffers"}', value: 1}
           - {labels: '{alertname="TidegateInternalError"}', value: 1}
+          - {labels: '{alertname="TidegateGossipRestarted"}', value: 1}
 
   # The clock of one instance is an hour off.
   - interval: 15s
@@ -168,6 +169,7 @@ tests:
           - {labels: '{alertname="TidegateInstanceFull",instance="a:9090"}', value: 1}
           - {labels: '{alertname="TidegateConnectionLimit",instance="b:9090"}', value: 1}
           - {labels: '{alertname="TidegateConnectionLimit",instance="c:9090"}', value: 1}
+          - {labels: '{alertname="TidegateDescriptors",instance="c:9090"}', value: 1}
           - {labels: '{alertname="TidegateMemoryLimit",instance="d:9090"}', value: 1}
           - {labels: '{alertname="TidegateSlowConsumers",instance="d:9090"}', value: 1}
 
@@ -188,3 +190,43 @@ tests:
           - {labels: '{alertname="TidegateAddressListRefused"}', value: 1}
           - {labels: '{alertname="TidegateCertificateFilesRefused"}', value: 1}
           - {labels: '{alertname="TidegateOrdersUnstored"}', value: 1}
+
+  # The labels that routes and silences match. On a, a reload is refused and gossip restarts after five minutes, files are short, and a
+  # sender has another key. b has had a refusal and a restart long ago, reloads well, and rejects a datagram a minute.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x100'}
+      - {series: 'tidegate_reloads_total{job="tidegate",instance="a:9090",result="refused"}', values: '0x19 1x80'}
+      - {series: 'tidegate_reloads_total{job="tidegate",instance="b:9090",result="refused"}', values: '3x100'}
+      - {series: 'tidegate_reloads_total{job="tidegate",instance="b:9090",result="taken"}', values: '0x19 1x80'}
+      - {series: 'tidegate_cluster_restarts_total{job="tidegate",instance="a:9090"}', values: '0x19 1x80'}
+      - {series: 'tidegate_cluster_restarts_total{job="tidegate",instance="b:9090"}', values: '2x100'}
+      - {series: 'process_open_fds{job="tidegate",instance="a:9090"}', values: '850x40 100x60'}
+      - {series: 'process_max_fds{job="tidegate",instance="a:9090"}', values: '1000x100'}
+      - {series: 'process_open_fds{job="tidegate",instance="b:9090"}', values: '790x100'}
+      - {series: 'process_max_fds{job="tidegate",instance="b:9090"}', values: '1000x100'}
+      - {series: 'process_open_fds{job="other",instance="c:9100"}', values: '990x100'}
+      - {series: 'process_max_fds{job="other",instance="c:9100"}', values: '1000x100'}
+      - {series: 'tidegate_cluster_datagrams_rejected_total{job="tidegate",instance="a:9090",reason="key"}', values: '0+60x40 2400x60'}
+      - {series: 'tidegate_cluster_datagrams_rejected_total{job="tidegate",instance="b:9090",reason="replay"}', values: '0+0.25x100'}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidegateGossipRejected
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "a:9090", reason: key}
+            exp_annotations:
+              summary: "a:9090 rejects gossip: key"
+              description: "The sender has other keys: compare cluster.keys_file on all instances."
+              page: http://a:9090/#instances
+              manual: docs/troubleshooting.md#members-and-configuration
+    promql_expr_test:
+      - expr: 'ALERTS{alertname=~"Tidegate(Descriptors|ReloadRefused|GossipRestarted)",alertstate="firing"}'
+        eval_time: 8m
+        exp_samples:
+          - labels: 'ALERTS{alertname="TidegateDescriptors",alertstate="firing",severity="warning",job="tidegate",instance="a:9090"}'
+            value: 1
+          - labels: 'ALERTS{alertname="TidegateReloadRefused",alertstate="firing",severity="warning",job="tidegate",instance="a:9090",result="refused"}'
+            value: 1
+          - labels: 'ALERTS{alertname="TidegateGossipRestarted",alertstate="firing",severity="warning",job="tidegate",instance="a:9090"}'
+            value: 1
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 22m}

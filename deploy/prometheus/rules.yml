@@ -6,6 +6,9 @@
 #
 # The label namespace separates several tiers. An incident has one alert as far as possible: it counts instances instead of repeating itself
 # for each, and a cause silences its consequences. scripts/incidents.sh plays incidents to these rules.
+#
+# Users' routes and silences name alerts, so none is renamed, removed or merged into another (tests/it/contract.rs). That is why four of them
+# can fire beside a more general one.
 groups:
   - name: tidegate
     rules:
@@ -360,6 +363,22 @@ groups:
           page: *instances
           manual: docs/troubleshooting.md#members-and-configuration
 
+      # Beside TidegateMembersDisagree if the sender is a target, too.
+      - alert: TidegateGossipRejected
+        expr: sum by (namespace, instance, reason) (rate(tidegate_cluster_datagrams_rejected_total[5m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects gossip: {{ $labels.reason }}"
+          description: >-
+            {{ if match "^(key|auth)$" $labels.reason }}The sender has other keys: compare cluster.keys_file on all instances.
+            {{- else if eq $labels.reason "stale" }}The sender's clock is more than 30 s off: correct it (NTP).
+            {{- else if eq $labels.reason "cluster" }}The sender has another cluster.id: correct that, or its seeds.
+            {{- else if eq $labels.reason "name" }}Two instances have the same name: set instance.name on one of them.
+            {{- else }}Run `tidegate check --host`, and allow only the instances to reach UDP port 7946.{{ end }}
+          page: "http://{{ $labels.instance }}/#instances"
+          manual: docs/troubleshooting.md#members-and-configuration
+
       - alert: TidegateMemberIndirect
         expr: max by (namespace, instance) (tidegate_cluster_members{state="indirect"}) > 0
         for: 2m
@@ -419,7 +438,18 @@ groups:
           page: *instances
           manual: docs/troubleshooting.md#members-and-configuration
 
-      # After a refused reload as well.
+      # TidegateFileNotInForce follows if the file stays as it is. `tidegate reload --check` does not count.
+      - alert: TidegateReloadRefused
+        expr: increase(tidegate_reloads_total{result="refused"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused to reload its configuration"
+          description: >-
+            The former configuration stays in force. The log and `tidegate reload --check` name the mistakes. The alert ends 15 minutes after
+            the last refusal.
+          page: "http://{{ $labels.instance }}/#problems"
+          manual: docs/operations.md#change-the-configuration
+
       - alert: TidegateFileNotInForce
         expr: count by (namespace) (tidegate_config_file_differs > 0)
         for: 10m
@@ -458,6 +488,17 @@ groups:
           page: "http://{{ $labels.instance }}/#instances"
           manual: docs/operations.md#sizing
 
+      # TidegateConnectionLimit follows.
+      - alert: TidegateDescriptors
+        expr: process_open_fds{job="tidegate"} / process_max_fds{job="tidegate"} > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the open files that it may have"
+          description: "At the limit, new clients wait. Raise LimitNOFILE=, or add an instance."
+          page: "http://{{ $labels.instance }}/#instances"
+          manual: docs/install.md#host-settings
+
       - alert: TidegateMemoryLimit
         expr: |
           max by (namespace, instance) (tidegate_memory_used_bytes) / max by (namespace, instance) (tidegate_memory_limit_bytes) > 0.9 < 1
@@ -481,6 +522,16 @@ groups:
             It goes on. Please send the file that `tidegate report` writes to the makers of tidegate; it has the lines of the log.
           page: "http://{{ $labels.instance }}/#timeline"
           manual: docs/troubleshooting.md#close-reasons
+
+      # Beside TidegateInternalError.
+      - alert: TidegateGossipRestarted
+        expr: increase(tidegate_cluster_restarts_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} had to restart its gossip"
+          description: "Clients and balancing are not affected. This is a fault in tidegate: please report it with `tidegate report`."
+          page: "http://{{ $labels.instance }}/#timeline"
+          manual: docs/troubleshooting.md#members-and-configuration
 
       # Certificates and address lists.
 

@@ -149,6 +149,7 @@ class Clock_At_Start(Clock):
     """One instance restarts with a clock that is ten minutes ahead. The others ignore it."""
 
     alert = "TidegateMembersDisagree", 165
+    beside = ("TidegateGossipRejected",)
 
     async def strike(self):
         await super().strike()
@@ -270,6 +271,7 @@ class Mistake(Incident):
     """Every instance gets a new file with a typing error, and the service is reloaded."""
 
     alert = "TidegateFileNotInForce", 645
+    beside = ("TidegateReloadRefused",)
 
     async def strike(self):
         for instance in self.instances:

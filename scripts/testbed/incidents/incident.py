@@ -33,8 +33,10 @@ class Incident:
     extra = ""
     # Set by an incident that has put server.crt and server.key into its folder.
     tls: ssl.SSLContext | None = None
-    # The alert that fires, and after how many seconds at the latest. No other may fire at any time.
+    # The alert that fires, and after how many seconds at the latest.
     alert: tuple[str, int] | None = None
+    # The more specific alerts that may fire as well. No other may fire at any time.
+    beside: tuple[str, ...] = ()
 
     def __init__(self, number: int, folder: Path) -> None:
         self.number = number

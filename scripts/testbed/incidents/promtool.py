@@ -121,13 +121,14 @@ def test(tier, recorded, wanted):
             without = ("namespace",) if metric["__name__"] == "up" else ("job", "namespace")
             lines.append(f"      - {{series: '{metric['__name__']}{labels(metric, *without)}', values: '{notation(values)}'}}")
     lines.append("    promql_expr_test:")
+    beside = "".join(f'alertname!="{name}",' for name in tier.beside)
     if tier.alert:
         alert, latest = tier.alert
-        lines.append("      - expr: 'group by (alertname) (ALERTS{alertstate=\"firing\"})'")
+        lines.append(f"      - expr: 'group by (alertname) (ALERTS{{{beside}alertstate=\"firing\"}})'")
         lines.append(f"        eval_time: {BEGIN_S + latest}s")
         lines.append(f"        exp_samples: [{{labels: '{{alertname=\"{alert}\"}}', value: 1}}]")
     other = f'alertname!="{tier.alert[0]}",' if tier.alert else ""
-    lines.append(f"      - expr: 'group by (alertname) (max_over_time(ALERTS{{{other}alertstate=\"firing\"}}[1h]))'")
+    lines.append(f"      - expr: 'group by (alertname) (max_over_time(ALERTS{{{other}{beside}alertstate=\"firing\"}}[1h]))'")
     lines.append(f"        eval_time: {count * SCRAPE_S}s")
     return lines
 
