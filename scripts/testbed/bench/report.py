@@ -59,8 +59,8 @@ HEADLINES = (
     Headline("TLS handshakes per second, resumed", "connect-tls-resumed", "cpu_us", 1e6),
     Headline("bulk transfer in GB per second, plain", "bulk-plain-up", "cpu_s_per_gb", 1),
     Headline("bulk transfer in GB per second, TLS", "bulk-tls-up", "cpu_s_per_gb", 1),
-    Headline("idle connections per GB of memory, plain", "idle-plain", "bytes", 1e9),
-    Headline("idle connections per GB of memory, TLS", "idle-tls", "bytes", 1e9),
+    Headline("bytes per idle connection without the kernel, plain", "idle-plain", "bytes"),
+    Headline("bytes per idle connection without the kernel, TLS", "idle-tls", "bytes"),
     Headline("latency in µs, plain, median", "qos1-plain-paced", "p50_us"),
     Headline("latency in µs, plain, p99", "qos1-plain-paced", "p99_us"),
     Headline("latency in µs, TLS, median", "qos1-tls-paced", "p50_us"),
@@ -196,16 +196,14 @@ def rounded(value: float) -> str:
     return text.rstrip(".").replace(",", " ")
 
 
-def table(title: str, lines: list[tuple[str, list[float | None], bool]]) -> str:
-    """Formats lines of (title, figures, higher is better) as a table. The best figure is bold. Lines without figures are omitted."""
+def table(title: str, lines: list[tuple[str, list[float | None]]]) -> str:
+    """Formats lines of (title, figures) as a table, without those that have no figure. No winner is marked, because it may be noise."""
     head = " | ".join(["", title, *PROXIES.values(), ""]).strip()
     text = [head, "|---" * (head.count("|") - 1) + "|"]
-    for name, values, more in lines:
-        known = [value for value in values if value is not None]
-        if known:
-            best = rounded(max(known) if more else min(known)) if len(known) > 1 else ""
+    for name, values in lines:
+        if any(value is not None for value in values):
             cells = ["-" if value is None else rounded(value) for value in values]
-            text.append(" | ".join(["", name, *(f"**{cell}**" if cell == best else cell for cell in cells), ""]).strip())
+            text.append(" | ".join(["", name, *cells, ""]).strip())
     return "\n".join(text) + "\n"
 
 
@@ -220,7 +218,7 @@ def million(results: Results, points: list[dict[str, str]]) -> str:
     lines = []
     for row, word in (("idle-plain", "plain"), ("idle-tls", "TLS")):
         values = [value and (value + kernel) / 1000 for value in measured(results, row, "bytes")]
-        lines.append((word, values, False))
+        lines.append((word, values))
     return table("GB of memory", lines)
 
 
@@ -229,13 +227,8 @@ def publish(folder: pathlib.Path, repository: pathlib.Path) -> None:
     results = load(folder)
     if not results["rows"]:
         raise SystemExit(f"{folder} has no results")
-    rows = [
-        (f"{row.title} | {LABELS.get(row.figures[0], row.figures[0])}", measured(results, row.name, row.figures[0]), False)
-        for row in all_rows()
-    ]
     parts = {
-        "headlines": table("one core", [(one.title, one.values(results), one.budget > 0) for one in HEADLINES]),
-        "rows": table("load | unit", rows),
+        "headlines": table("one core", [(one.title, one.values(results)) for one in HEADLINES]),
         "machine": machine(results),
     }
     if (folder / "scale.json").exists():

@@ -23,7 +23,7 @@ class Row:
 
     name: str
     title: str
-    # Names of the reported figures. docs/performance.md shows the first.
+    # Names of the reported figures. table.md compares the contenders by the first.
     figures: tuple
     run: object
     buffers: dict = dataclasses.field(default_factory=lambda: MESSAGES)
