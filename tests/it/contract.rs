@@ -1,5 +1,6 @@
-//! The interface that users rely on: commands with options and exit codes, configuration keys, API fields, metrics with labels, and fields
-//! of the access log. `tests/fixtures/contract` lists them, one a line. A line that the binary no longer has is a breaking change.
+//! The interface that users rely on: commands with options and exit codes, configuration keys, API fields, metrics with labels, alerts,
+//! fields of the access log, and the lines that log what operators do. `tests/fixtures/contract` lists them, one a line. A line that the
+//! binary no longer has is a breaking change.
 //! `CONTRACT=add cargo test --test it contract` adds new ones.
 
 use crate::cluster::Tier;
@@ -188,4 +189,68 @@ async fn what_a_running_tier_says_keeps_its_names() {
         log.extend(fields.into_iter().map(|(name, _)| name));
     }
     hold("access-log", &log);
+}
+
+/// Routes and silences match the names.
+#[test]
+fn alerts_keep_their_names() {
+    let rules = std::fs::read_to_string("deploy/prometheus/rules.yml").unwrap();
+    let names = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
+    hold("alerts", &names.map(str::to_owned).collect());
+}
+
+/// `message: field` for each field of the lines about operators' requests.
+fn audit_lines(log: &str) -> Lines {
+    let mut found = Lines::new();
+    // The last line may be incomplete.
+    for line in log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+        let message = line["message"].as_str().unwrap_or_default();
+        if message.starts_with("operator ") {
+            let fields = line.as_object().unwrap().keys();
+            found.extend(fields.map(|field| format!("{message}: {field}")));
+        }
+    }
+    found
+}
+
+#[tokio::test]
+async fn the_audit_log_keeps_its_messages() {
+    let any = "127.0.0.1:0".parse().unwrap();
+    let broker = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let endpoint = broker.addr();
+    let mut tier = Tier::new(&format!("endpoints = [\"{endpoint}\"]"));
+    for index in 0..2 {
+        tier.spawn(index, |text| *text = text.replace("access = \"off\"", "format = \"json\""));
+    }
+    tier.wait_members(0, 2).await;
+    tier.wait_eligible(0, 1).await;
+    // Instances are only levelled if they are uneven.
+    let mut clients = Vec::new();
+    for number in 0..20 {
+        clients.push(connect(&tier, 0, &format!("meter-{number}")).await);
+    }
+    let admin = (tier.ip(0), 9090).into();
+    let post =
+        async |path: &str| rig::http_request(admin, "POST", &format!("/api/v1/{path}")).await;
+    wait::until_async("the instances are being levelled", async || {
+        post("members/level").await;
+        tier.log(0).contains("operator levels the instances")
+    })
+    .await;
+    for path in [
+        "pools/brokers/level?rate=10",
+        "clients/meter-0/kick?rate=10",
+        "bans?cidr=203.0.113.7&for=1h&reason=test",
+        &format!("endpoints/{endpoint}/weight?value=2&for=1h&reason=test"),
+        &format!("endpoints/{endpoint}/drain?force&for=1h&reason=test"),
+        "reload?check",
+        "log/info?module=tidegate::health",
+    ] {
+        post(path).await;
+    }
+    wait::until("the last request is logged", || {
+        audit_lines(&tier.log(0)).iter().any(|line| line.ends_with(": module"))
+    })
+    .await;
+    hold("audit-log", &audit_lines(&tier.log(0)));
 }
