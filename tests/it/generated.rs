@@ -4,6 +4,7 @@
 //! `UPDATE=1 cargo test --test it generated` writes them.
 
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use tidegate::close_reason::CloseReason;
 use tidegate::config::{Declaration, KeyDefault, ValueForm, declarations};
@@ -54,12 +55,37 @@ const REFERENCE: &str = "\
 const PAGE: &str = "\
 # Configuration
 
-Every key of the configuration file. This page, [the reference file](../config/tidegate.toml) and
-[its JSON Schema](../config/tidegate.schema.json) are generated from the program. `tidegate check -c FILE` reports all mistakes of a file at
-once, with line, key and remedy.
+Most files need only these keys. A single instance needs the first one, and `discover` or `endpoints`.
 
+| table | key | set it to |
+|---|---|---|
+";
+
+/// The keys at the top of the page, each with what to write.
+const COMMON: [(&str, &str); 12] = [
+    ("listeners.bind", "the address and port for clients: `\"0.0.0.0:1883\"`"),
+    ("listeners.protocol", "`\"mqtt-ws\"` for [WebSocket](websocket.md)"),
+    ("listeners.tls.cert", "the file with the [certificate](certificates.md)"),
+    ("listeners.tls.key", "the file with its key"),
+    ("pools.NAME.discover", "the brokers' name in DNS: `\"dns+a://emqx.internal:1883\"`"),
+    ("pools.NAME.endpoints", "their addresses instead: `[\"10.0.0.11:1883\"]`"),
+    ("pools.NAME.proxy_protocol", "`\"v2\"` if the [brokers](emqx.md) expect clients' addresses"),
+    (
+        "pools.NAME.health.probe",
+        "`\"http\"` for EMQX, else `\"mqtt\"`, to notice brokers that hang",
+    ),
+    ("cluster.seeds", "some instances of the [tier](tier.md): `[\"10.0.0.5:7946\"]`"),
+    ("cluster.keys_file", "a file from `tidegate keygen`, the same on all instances"),
+    ("admin.bind", "`\"0.0.0.0:9090\"` to reach status page and metrics from other hosts"),
+    ("admin.token_file", "the file with the token that this requires"),
+];
+
+const SYNTAX: &str = "
 Durations are whole numbers with `ms`, `s`, `m`, `h` or `d`, such as `\"1m30s\"`; sizes have `B`, `KiB`, `MiB` or `GiB`. `\"${NAME}\"` in a string
-is an environment variable. Paths are relative to the folder of the file.
+is an environment variable. Paths are relative to the folder of the file. `tidegate check FILE` reports all mistakes at once.
+
+All keys follow. This page, [the reference file](../config/tidegate.toml) and [its JSON Schema](../config/tidegate.schema.json) are
+generated from the program.
 ";
 
 /// A key with the keys of its table.
@@ -271,31 +297,50 @@ fn rows(out: &mut String, nodes: &[&Node], prefix: &str) {
     }
 }
 
-fn page_table(out: &mut String, node: &Node, header: &str) {
+/// `printed` has the title of each table by its rows, so that equal rows are printed once.
+fn page_table(out: &mut String, node: &Node, header: &str, printed: &mut BTreeMap<String, String>) {
     let title = match &node.declaration.form {
         ValueForm::List(_) => format!("[[{header}]]"),
         _ => format!("[{header}]"),
     };
-    let level = "#".repeat(2 + header.matches('.').count().min(2));
+    let level = "#".repeat(2 + header.replace(".NAME", "").matches('.').count());
     write!(out, "\n{level} `{title}`\n\n{}\n", node.declaration.text).unwrap();
     let (keys, tables): (Vec<_>, Vec<_>) = node.children.iter().partition(|node| !node.is_table());
-    if !keys.is_empty() {
-        out.push_str("\n| key | values | default | what it does |\n|---|---|---|---|\n");
-        rows(out, &keys, "");
+    let mut text = String::new();
+    rows(&mut text, &keys, "");
+    if let Some(earlier) = printed.get(&text) {
+        writeln!(out, "\nIts keys are those of `{earlier}`.").unwrap();
+    } else if !keys.is_empty() {
+        write!(out, "\n| key | values | default | what it does |\n|---|---|---|---|\n{text}")
+            .unwrap();
+        printed.insert(text, title);
     }
     for part in tables {
-        page_table(out, part, &format!("{header}.{}", part.name()));
+        page_table(out, part, &format!("{header}.{}", part.name()), printed);
     }
 }
 
 fn page() -> String {
     let mut out = PAGE.to_owned();
+    let declared = declarations();
+    for (path, value) in COMMON {
+        assert!(declared.iter().any(|declaration| declaration.path == path), "no key {path}");
+        let (table, key) = path.rsplit_once('.').unwrap();
+        writeln!(
+            out,
+            "| [`{table}`](#{}) | `{key}` | {value} |",
+            table.replace('.', "").to_lowercase()
+        )
+        .unwrap();
+    }
+    out += SYNTAX;
+    let mut printed = BTreeMap::new();
     for node in tree() {
         let header = match node.name() {
             "pools" => "pools.NAME",
             name => name,
         };
-        page_table(&mut out, &node, header);
+        page_table(&mut out, &node, header, &mut printed);
     }
     out
 }

@@ -51,9 +51,8 @@ fn violations(table: &ConfigTable<'_>) -> Settings {
         refused_logins: count(
             "refused_logins",
             "20",
-            "Number of refused logins (CONNACK \"not authorized\" or \"bad user name or password\") that leads to a ban. While the brokers \
-             refuse all logins, addresses that were served within the last day are not banned, and no address is while no client is \
-             connected. Default: not counted.",
+            "Number of refused logins (CONNACK \"not authorized\" or \"bad user name or password\") that leads to a ban. Default: not \
+             counted.",
         ),
         tls_failures: count(
             "tls_failures",

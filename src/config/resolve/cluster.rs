@@ -61,8 +61,7 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
         ValueType::shown(TEXT, keys, |(path, _)| path.display().to_string())
             .required("\"gossip.keys\"", what),
         "File with 1 to 16 keys that encrypt gossip: base64 of 32 bytes, one per line; \"#\" begins a comment. `tidegate keygen \
-         gossip.keys` creates it. The first key encrypts, and all of them decrypt. To change keys, add the new one at the end on every \
-         member, then move it to the top.",
+         gossip.keys` creates it. The first key encrypts, and all of them decrypt. docs/tier.md says how to change them.",
     );
     let interval = table.key(
         "interval",

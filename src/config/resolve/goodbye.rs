@@ -13,9 +13,8 @@ pub(super) fn goodbye(table: &ConfigTable<'_>) -> Settings {
         hold: table.key(
             "hold",
             duration_or_zero(s(1)..=s(10 * MINUTE)).or(default.hold),
-            "How long the connection to the broker is kept for a client with a will. A client that is back within this time was never \
-             offline: its will is not published. That of a client that stays away is published after this time. Raise it when clients \
-             take longer to reconnect. 0s: never, all wills are published at once.",
+            "How long the connection to the broker is kept for a client with a will. The will is published only if the client is not back \
+             within this time. Raise it when clients take longer to reconnect. 0s: never, all wills are published at once.",
         ),
         disconnect: table.key(
             "disconnect",
@@ -51,8 +50,8 @@ fn exceptions(table: &ConfigTable<'_>) -> Vec<HoldException> {
         ValueType::shown(form, all, |_: &Vec<HoldException>| ())
             .or_empty("[{ will_topic = \"control/*\" }, { client_id = \"scada-*\" }]"),
         "Clients that are never held, so that their wills are published at once. Every condition of an entry has to hold. List clients \
-         whose absence others must notice, and those that the broker adds to a shared subscription by itself. Sparkplug hosts, with a \
-         will on spBv1.0/STATE/* or STATE/*, and clients that subscribe to a share group are never held either.",
+         whose absence others must notice, and those that the broker adds to a shared subscription by itself. Sparkplug hosts and clients \
+         that subscribe to a share group are never held anyway.",
     );
     if exceptions.is_empty() {
         table.hide(&["except"]);

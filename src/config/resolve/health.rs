@@ -69,7 +69,7 @@ pub(super) fn health(
     let timeout = table.key(
         "timeout",
         duration(ms(10)..=s(60)).or(default.timeout),
-        "Timeout of a probe as a whole. Raise it for distant brokers.",
+        "Timeout of a probe as a whole. Raise it for distant brokers, and for RabbitMQ if it refuses the probe's login, which takes 3 s.",
     );
     let fast_interval = fast_interval.unwrap_or_else(|| quarter(interval));
     table.show_default("fast_interval", format_duration(fast_interval));
@@ -124,9 +124,8 @@ fn proxy_header(table: &ConfigTable<'_>, proxy_protocol: Option<ProxyProtocol>) 
         "proxy_command",
         word(&[("proxy", ProxyCommand::Proxy), ("local", ProxyCommand::Local)]).or(ProxyCommand::Proxy),
         "What probes of the brokers' MQTT port send in the header of proxy_protocol = \"v2\". \"proxy\": the address of this instance, \
-         like a client and as with \"v1\". \"local\": the command for a balancer's own connections. Mosquitto 2.1.2, VerneMQ 1.10 and TBMQ \
-         2.3 close such connections; in EMQX 6.3, each one crashes a process and logs an error. Set \"local\" where probes must not look \
-         like clients.",
+         like a client and as with \"v1\". \"local\": the command for a balancer's own connections. Several brokers fail on it \
+         (docs/emqx.md). Set \"local\" where probes must not look like clients.",
     );
     let lacks_commands = matches!(proxy_protocol, Some(ProxyProtocol::Off | ProxyProtocol::V1));
     if lacks_commands && command == ProxyCommand::Local {

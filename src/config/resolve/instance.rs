@@ -200,9 +200,10 @@ pub(super) fn tls(table: &ConfigTable<'_>) -> TlsSettings {
             "tickets",
             word(&[("shared", TicketMode::Shared), ("local", TicketMode::Local), ("off", TicketMode::Off)])
                 .or(TicketMode::Shared),
-            "Where a client can resume its TLS session, which costs a fifth of a handshake. \"shared\": on every instance of the tier, with \
-             keys derived from cluster.keys_file and the hour. \"local\": on the same instance. \"off\": nowhere. With TLS 1.2, an attacker with \
-             keys_file can decrypt recorded sessions that used shared tickets; choose \"local\" where that matters more than CPU.",
+            "Where a client can resume its TLS session, which saves the signature and the check of its certificate. \"shared\": on every \
+             instance of the tier, with keys derived from cluster.keys_file and the hour. \"local\": on the same instance. \"off\": \
+             nowhere. With TLS 1.2, an attacker with keys_file can decrypt recorded sessions that used shared tickets; choose \"local\" \
+             where that matters more than CPU.",
         ),
     }
 }
@@ -213,14 +214,14 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
     let max_connections = table.key(
         "max_connections",
         integer(0..=CONNECTIONS_MAX).or(default.max_connections),
-        "Maximum number of client connections on this instance. 0 takes what the limit of open files allows: (nofile - 256) / 2. At the limit, \
-         new clients wait in the accept queue. Lower it where memory ends before descriptors do.",
+        "Maximum number of client connections on this instance. 0 takes what the limit of open files allows, as `tidegate check --host` \
+         shows. At the limit, new clients wait in the accept queue. Lower it where memory ends before descriptors do.",
     );
     let handshakes_max = table.key(
         "handshakes_max",
         integer(1..=100_000).or(default.handshakes_max),
-        "Maximum number of TLS handshakes that a worker computes before it returns to forwarding messages. More of them only delay messages \
-         during a reconnect storm. Values above 16 had another meaning once and work as 1.",
+        "Maximum number of TLS handshakes that a worker computes before it returns to forwarding messages. More of them only delay \
+         messages during a reconnect storm. Values above 16 work as 1.",
     );
     if handshakes_max > LimitSettings::HANDSHAKES_MAX {
         let message = format_args!(

@@ -201,8 +201,8 @@ fn source_limits(table: &ConfigTable<'_>) -> SourceLimits {
             connects_per_second: rate(
                 "connects_per_second",
                 "50",
-                "New connections per second from one address or prefix. Those of one second may come at once; each member then accepts its \
-                 part of them. Default: no limit. Mind carrier-grade NAT, where thousands of clients share an address.",
+                "New connections per second from one address or prefix. A burst may use up a second's worth, divided among the instances. \
+                 Default: no limit. Mind carrier-grade NAT, where thousands of clients share an address.",
             ),
             concurrent: count(
                 "concurrent",
@@ -504,10 +504,9 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
         slow_timeout: table.key(
             "slow_timeout",
             duration_or_zero(s(1)..=s(HOUR)).or_implied(default.slow_timeout, "\"30s\""),
-            "A connection is closed (\"slow_consumer\") if one side has read none of the data that waits for it for this long, even if \
-             it sends data itself. 0s: never. Default: 30s, but not while anything is forwarded within the client's keep-alive, unless \
-             limits.memory is reached. Set it to close clients that send pings and do not read. That also closes those that read a few \
-             kilobytes per second with a backlog, and devices that sleep between reads.",
+            "A connection is closed (\"slow_consumer\") if one side has read none of the data that waits for it for this long, even if it \
+             sends data itself. 0s: never. Default: 30s, but a client that pings within its keep-alive stays until limits.memory is \
+             reached. Set it to close such clients, and with them those that read slowly or sleep.",
         ),
         is_slow_timeout_set: table.has("slow_timeout"),
         idle_timeout: table.key(

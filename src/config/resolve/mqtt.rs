@@ -55,7 +55,7 @@ pub(super) fn rules(table: &ConfigTable<'_>, has_certificates: bool, has_names: 
             .option(
                 "limits",
                 "Limits for what each client sends after its CONNECT. A client above a rate is read more slowly; one that exceeds another \
-                 limit is disconnected, with a reason code in MQTT 5.0. Without this table, packets are not inspected. \
+                 limit is disconnected, with a reason code in MQTT 5.0. Without this table, no packet is refused or delayed. \
                  docs/storms-and-bans.md describes the effects on clients and brokers.",
                 limits,
             )
@@ -137,7 +137,7 @@ fn read_limits(table: &ConfigTable<'_>) -> PacketLimits {
             .key(
                 "publishes_per_second",
                 integer(1..=1_000_000).option("100"),
-                "Average rate of PUBLISH packets; those of one second may arrive at once. A new connection starts from zero, and \
+                "Average rate of PUBLISH packets. A burst may use up a second's worth. A new connection starts from zero, and \
                  source.client_id_connects_per_second limits how often that happens. Default: no limit.",
             )
             .and_then(NonZeroU32::new),
@@ -145,7 +145,7 @@ fn read_limits(table: &ConfigTable<'_>) -> PacketLimits {
             .key(
                 "bytes_per_second",
                 size(64..=1 << 30).option("\"1MiB\""),
-                "Average rate of bytes in all packets; those of one second may arrive at once. Default: no limit.",
+                "Average rate of bytes in all packets. A burst may use up a second's worth. Default: no limit.",
             )
             .and_then(NonZeroU32::new),
         topic_bytes_max: table.key(

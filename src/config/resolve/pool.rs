@@ -127,9 +127,8 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
     pool.fallback = fallback(table);
     pool.level = table.option(
         "level",
-        "Close connections on brokers that have more than their share, so that their clients connect to the others: after a restart of all \
-         brokers, the last one would otherwise stay empty. Clients without a will go first, none within ten minutes of its connect, and \
-         none while a broker is in doubt. `tidegate level` does it once. Default: connections stay where they are.",
+        "Close connections on brokers that have more than their share, so that their clients connect to the others (docs/operations.md). \
+         `tidegate level` does it once. Default: connections stay where they are.",
         level,
     );
     pool.zones = zones::zones(table);
@@ -141,9 +140,8 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.source_addresses = table.key(
         "source_addresses",
         ValueType::custom(ValueForm::List(Box::new(IP)), source_addresses).or_empty("[\"10.0.0.5\"]"),
-        "Addresses of this host for connections to the brokers and for probes. The least used one comes first. Each address allows 28232 \
-         connections to a broker with the kernel's default net.ipv4.ip_local_port_range. Default: the kernel chooses the address. Set it \
-         when a broker needs more connections than that.",
+        "Addresses of this host for connections to the brokers and for probes. The least used one comes first. Default: the kernel chooses \
+         the address. Set it when a broker needs more connections than net.ipv4.ip_local_port_range has ports.",
     );
     pool.transport = websocket::transport(table);
     pool.connect_timeout = table.key(
@@ -170,7 +168,7 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
         "max_connections",
         integer(1..=CONNECTIONS_MAX).option("100000"),
         "Maximum number of connections per broker, over all members. Further clients go to the other brokers, and are refused when all are \
-         full. Default: no limit. Set it below the brokers' own limit.",
+         full. Default: no limit. Set it below the brokers' own limit, which in EMQX includes the sessions of absent clients.",
     );
     pool.pending_max = table.key(
         "pending_max",

@@ -37,10 +37,9 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
             "a folder with certificates and their keys, relative to the folder of the configuration file",
         ))
         .option("\"certs\""),
-        "Folder with more certificates and keys, as the tools that renew them write them: NAME.crt with NAME.key, NAME/tls.crt with \
-         NAME/tls.key (cert-manager), NAME/fullchain.pem with NAME/privkey.pem (certbot), NAME.pem with both in it or with NAME.pem.key, \
-         NAME.pem.rsa and NAME.pem.ecdsa (HAProxy), and the folders of acme.sh, Caddy and dehydrated. The pair with the name \"default\" \
-         comes before the others. `tidegate check` names the files that are left out.",
+        "Folder with more certificates and keys, such as NAME.crt with NAME.key, or as certbot, cert-manager, HAProxy and other tools \
+         write them (docs/certificates.md). The pair with the name \"default\" comes before the others. `tidegate check` names the files \
+         that are left out.",
     );
     let has_open_names = table.has("cert")
         || table.has("cert_dir")

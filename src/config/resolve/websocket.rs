@@ -149,9 +149,8 @@ pub(super) fn transport(table: &ConfigTable<'_>) -> Transport {
         "transport",
         word(&[("tcp", false), ("ws", true)]).or(false),
         "Transport to the brokers, whatever the clients use. \"tcp\": plain MQTT, usually on port 1883, or 8883 with tls; it costs less. \
-         \"ws\": WebSocket, usually on port 8083, or 8084 with tls, for brokers that need the client's own request. Without \
-         proxy_protocol, EMQX 6.3 then learns the client's address only if its listener has websocket.proxy_address_header = \
-         \"x-forwarded-for\".",
+         \"ws\": WebSocket, usually on port 8083, or 8084 with tls, for brokers that need the client's own request. EMQX 6.3 then needs a \
+         setting to learn the client's address (docs/emqx.md).",
     );
     let upstream = table.section(
         "ws",
