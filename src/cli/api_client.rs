@@ -25,7 +25,6 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::borrow::Cow;
 use std::future::pending;
 use std::io;
 use std::marker::PhantomData;
@@ -93,7 +92,7 @@ pub enum ClientError {
     )]
     OtherRelease(String),
     /// Any other error status, with the message of the server.
-    #[error("{message} ({status})")]
+    #[error("{message}")]
     Refused {
         /// The HTTP status.
         status: u16,
@@ -448,13 +447,9 @@ impl Client {
             return Err(ClientError::OtherRelease(self.authority.clone()));
         }
         if message.is_empty() {
-            message.push_str("the request was refused");
+            message = format!("the request was refused with the status {status}");
         }
-        let hints: Vec<_> = hints.iter().map(|hint| as_a_command(hint)).collect();
-        if !hints.is_empty() {
-            message.push_str("; try ");
-            message.push_str(&hints.join(", "));
-        }
+        message.push_str(&advice(&hints));
         Err(ClientError::Refused { status: status.as_u16(), message })
     }
 }
@@ -469,17 +464,22 @@ fn target<'k>(path: &str, query: impl IntoIterator<Item = (&'k str, Option<Strin
     format!("{path}?{}", query.join("&")).trim_end_matches('?').to_owned()
 }
 
-/// Translates a hint of the API to the command line where there is an equivalent.
-fn as_a_command(hint: &str) -> Cow<'_, str> {
-    if hint == FORCE {
-        return "--force".into();
-    }
-    match hint.strip_prefix("GET /api/v1/") {
-        Some(command @ ("bans" | "members" | "pools" | "status")) => {
-            format!("tidegate {command}").into()
+/// The hints of the API in the words of the command line: what to write instead, then where to look.
+fn advice(hints: &[String]) -> String {
+    let (mut values, mut commands) = (Vec::new(), Vec::new());
+    for hint in hints {
+        match hint.strip_prefix("GET /api/v1/") {
+            Some(command @ ("bans" | "members" | "pools" | "status")) => {
+                commands.push(format!("`tidegate {command}`"));
+            }
+            Some("closing?tier") => commands.push("`tidegate status`".to_owned()),
+            _ if hint == FORCE => values.push("--force".to_owned()),
+            _ => values.push(hint.clone()),
         }
-        _ => hint.into(),
     }
+    let parts = [("try", values, " or "), ("see", commands, " and ")].into_iter();
+    let parts = parts.filter(|(_, words, _)| !words.is_empty());
+    parts.map(|(verb, words, and)| ["; ", verb, " ", &words.join(and)].concat()).collect()
 }
 
 #[cfg(test)]
@@ -523,12 +523,12 @@ mod tests {
         let client = Client::new("127.0.0.1:9090", None).unwrap();
         let body = br#"{"error": "no pool of this name", "try": ["emqx", "other"]}"#;
         let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
-        assert_eq!(error.to_string(), "no pool of this name; try emqx, other (404)");
+        assert_eq!(error.to_string(), "no pool of this name; try emqx or other");
         let body = br#"{"error": "there is no endpoint x", "try": ["10.0.0.1:1883", "GET /api/v1/pools"]}"#;
         let error = client.parse_response(StatusCode::NOT_FOUND, body).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "there is no endpoint x; try 10.0.0.1:1883, tidegate pools (404)"
+            "there is no endpoint x; try 10.0.0.1:1883; see `tidegate pools`"
         );
         let body =
             br#"{"error": "no such path", "try": ["GET /api/v1/pools", "GET /api/v1/status"]}"#;
@@ -536,9 +536,9 @@ mod tests {
         assert!(error.to_string().contains("another release"), "{error}");
         let body = br#"{"error": "it is the last one", "try": ["?force"]}"#;
         let error = client.parse_response(StatusCode::CONFLICT, body).unwrap_err();
-        assert_eq!(error.to_string(), "it is the last one; try --force (409)");
+        assert_eq!(error.to_string(), "it is the last one; try --force");
         let error = client.parse_response(StatusCode::BAD_GATEWAY, b"<html>").unwrap_err();
-        assert_eq!(error.to_string(), "the request was refused (502)");
+        assert_eq!(error.to_string(), "the request was refused with the status 502 Bad Gateway");
         let refused = |token: Option<&str>| {
             let token = token.map(|token| Secret::new(token.to_owned()));
             let client = Client::new("127.0.0.1:9090", token).unwrap();

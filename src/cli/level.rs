@@ -3,6 +3,7 @@
 use super::output::{instance_level_lines, kick_lines, level_line, reassigned_line};
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
+use crate::api::orders::{KickView, MemberCountView};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -19,7 +20,7 @@ pub(super) struct LevelArgs {
     /// Move clients that belong to another pool by the current rules of their listener, and no others
     #[arg(long)]
     rules: bool,
-    /// Level the instances and not the endpoints
+    /// Level the instances and not the brokers
     #[arg(long, conflicts_with_all = ["pool", "rules"])]
     instances: bool,
     /// Maximum number of connections closed per second, on the whole tier [default: level.rate of the pool, or drain.rate]
@@ -40,7 +41,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
         Some(name) => vec![client.pool(name)?],
         None => client.pools()?.entries("pools"),
     };
-    let (mut responses, mut lines) = (Vec::new(), String::new());
+    let (mut responses, mut lines, mut members) = (Vec::new(), String::new(), Vec::new());
     if args.rules {
         let options = if args.dry_run { &["rules", "dry_run"][..] } else { &["rules"] };
         for pool in &pools {
@@ -50,12 +51,11 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
                 lines += &reassigned_line(&response.view()?);
             } else {
                 lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
+                members.extend(other_members(response.view()?));
             }
             responses.push(response.json);
         }
-        return print_line(
-            if admin.json { terminal_safe(&Value::Array(responses)) } else { lines }.trim_end(),
-        );
+        return report(&admin, &responses, &lines, &members);
     }
     let (count, mut obstacles) = (pools.len(), 0);
     for mut sent in pools {
@@ -77,12 +77,35 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
         }
         let response = client.level(name, args.rate, &[])?;
         lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
+        members.extend(other_members(response.view()?));
         responses.push(response.json);
     }
-    print_line(
-        if admin.json { terminal_safe(&Value::Array(responses)) } else { lines }.trim_end(),
-    )?;
+    report(&admin, &responses, &lines, &members)?;
     // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
+    Ok(())
+}
+
+/// The instance that was queried comes first in its response.
+fn other_members(response: KickView) -> impl Iterator<Item = MemberCountView> {
+    response.members.into_iter().skip(1)
+}
+
+/// Prints the result. Fails if the order has reached none of the `others`: then it was no levelling of the tier.
+fn report(
+    admin: &AdminArgs,
+    responses: &[Value],
+    lines: &str,
+    others: &[MemberCountView],
+) -> anyhow::Result<()> {
+    print_line(&if admin.json {
+        terminal_safe(&json!(responses))
+    } else {
+        lines.trim_end().to_owned()
+    })?;
+    anyhow::ensure!(
+        others.is_empty() || others.iter().any(|member| member.answered),
+        "no other member has answered, so only the clients of this instance move; see `tidegate members`"
+    );
     Ok(())
 }

@@ -263,6 +263,7 @@ fn status_obstacle(status: &StatusView) -> Option<String> {
         "ready" if !status.outages.is_empty() => {
             status.outages.iter().map(outage).collect::<Vec<_>>().join("; ")
         }
+        "ready" => "no broker is up".to_owned(),
         "" => "phase unknown".to_owned(),
         phase => format!("phase {phase}"),
     })
@@ -367,7 +368,7 @@ mod tests {
                 "pool a has had no healthy endpoint for 1 min 15 s; `tidegate pools a` shows why",
             ),
             (json!({ "phase": "draining", "outages": [out("a", 75)] }), "phase draining"),
-            (json!({ "phase": "ready" }), "phase ready"),
+            (json!({ "phase": "ready" }), "no broker is up"),
             (json!({}), "phase unknown"),
         ] {
             assert_eq!(status_obstacle(&view(&response)).unwrap(), why);

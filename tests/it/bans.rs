@@ -56,7 +56,7 @@ async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
     wait::within("a reply", other.read_exact(&mut [0; 2])).await.unwrap();
 
     for (args, why) in [
-        (&["unban", "127.7.0.5"][..], "which contains it, is; lift that ban; try tidegate bans"),
+        (&["unban", "127.7.0.5"][..], "which contains it, is; lift that ban; see `tidegate bans`"),
         (&["unban", "10.0.0.0/8"], "10.0.0.0/8 is not banned"),
         (&["ban", "0.0.0.0/0"], "more than a ban may be"),
         (&["ban", "ten"], "write an address such as 10.0.0.5"),

@@ -125,7 +125,7 @@ async fn an_undrain_of_what_is_not_drained_fails_by_name() {
     let (code, stdout, error) = run_cli(rig.admin(), &["drain", &other]);
     assert_eq!((code, stdout.as_str()), (Some(1), ""));
     let expected = format!(
-        "{other} is the last endpoint of brokers that takes clients: without it new ones are refused; try --force, "
+        "{other} is the last endpoint of brokers that takes clients: without it new ones are refused; try --force; see `tidegate pools`\n"
     );
     assert!(error.contains(&expected), "{error}");
     let (code, stdout, _) = run_cli(rig.admin(), &["drain", &other, "--force"]);
@@ -146,6 +146,7 @@ async fn status_names_the_pool_without_an_endpoint() {
     rig.wait_eligible(0).await;
     let (code, stdout, error) = run_cli(rig.admin(), &["status"]);
     assert_eq!(code, Some(1));
+    assert!(stdout.contains(" running\nready ") && !stdout.contains(" ready\n"), "{stdout}");
     assert!(stdout.contains("pool brokers has had no healthy endpoint for "), "{stdout}");
     assert!(
         error.contains("not ready: pool brokers has had")
@@ -155,6 +156,18 @@ async fn status_names_the_pool_without_an_endpoint() {
     let (code, stdout, _) = run_cli(rig.admin(), &["pools", "brokers"]);
     assert_eq!(code, Some(0));
     assert_eq!(stdout.matches("drained by an operator").count(), 2, "{stdout}");
+}
+
+#[tokio::test]
+async fn level_fails_if_no_other_member_answers() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let mut tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
+    tier.kill(1);
+    assert_eq!(tier.output(0, &["level", "--rules"]).await.status.code(), Some(0));
+    tier.kill(2);
+    let (code, stdout, error) = outcome(&tier.output(0, &["level", "--rules"]).await);
+    assert!(stdout.contains("lb-1 has not answered\nlb-2 has not answered"), "{stdout}");
+    assert!(code == Some(1) && error.contains("no other member has answered"), "{error}");
 }
 
 #[test]
@@ -172,6 +185,7 @@ fn a_file_is_checked_with_and_without_the_option() {
     }
     let both = outcome(&tidegate(&["check", file, "-c", file]).output().unwrap());
     assert_eq!(both.0, Some(64));
+    assert_eq!(outcome(&tidegate(&["run", file, "-c", file]).output().unwrap()).0, Some(64));
 }
 
 #[tokio::test]

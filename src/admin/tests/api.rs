@@ -299,11 +299,11 @@ fn the_client_works_against_the_server() {
     let expected = vec![(broker(), Some("emqx".into()), true), (broker(), None, false)];
     assert_eq!(*server.backend.drained.lock().unwrap(), expected);
     let error = client.order(&back).unwrap_err();
-    let message = "[::1]:1883 is not drained by an operator in emqx; try tidegate pools (409)";
+    let message = "[::1]:1883 is not drained by an operator in emqx; see `tidegate pools`";
     assert_eq!(error.to_string(), message);
     let other = OrderRequest { pool: Some("other & more"), ..order };
     let error = client.order(&other).unwrap_err();
-    let message = "there is no pool other & more; try emqx, tidegate pools (404)";
+    let message = "there is no pool other & more; try emqx; see `tidegate pools`";
     assert_eq!(error.to_string(), message);
     let without_token = Client::new(&url, None).unwrap();
     let error = without_token.get("/api/v1/pools").unwrap_err();

@@ -170,7 +170,7 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
         ("name", plain(&status.name)),
         ("version", plain(&status.version)),
         ("commit", plain(&status.commit)),
-        ("phase", plain(&status.phase)),
+        ("phase", phase(&status.phase, status.ready)),
         ("ready", yes_no(status.ready)),
         ("uptime", span(status.uptime_s)),
         ("connections", plain(&status.connections)),
@@ -202,10 +202,15 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
 /// `tidegate status` without the token that the instance requires.
 pub(crate) fn readiness_table(readiness: &ReadinessView) -> String {
     labelled(&[
-        ("phase", plain(&readiness.phase)),
+        ("phase", phase(&readiness.phase, readiness.ready)),
         ("ready", yes_no(readiness.ready)),
         ("more", "with the token of the admin API: --token-file".to_owned()),
     ])
+}
+
+/// The phase `ready` only means that the instance is not stopping. Without a broker, the word would contradict the next row.
+fn phase(phase: &str, is_ready: bool) -> String {
+    plain(if phase == "ready" && !is_ready { "running" } else { phase })
 }
 
 fn job_line(job: &JobView) -> String {
