@@ -103,6 +103,9 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// Sends a request to all other members.
     fn query_members(&self, request: &MemberRequest) -> PendingResponses;
 
+    /// Sends a request to one other member. There is no entry for it if it is unknown.
+    fn query_member(&self, name: &str, request: &MemberRequest) -> PendingResponses;
+
     /// The last `limit` events of this instance with a number greater than `after`.
     fn events(&self, after: u64, limit: usize) -> Vec<Event>;
 

@@ -6,6 +6,7 @@ use super::body::{EventStream, ReplyBody};
 use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::reconnects;
+use super::reloads::reload;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
 use crate::api::bans::{self, BanOrder, BansView};
 use crate::api::client_query::ClientQuery;
@@ -13,7 +14,7 @@ use crate::api::closing::{ClosingView, JobView, SessionsView};
 use crate::api::events::{self, EventQuery};
 use crate::api::listeners::ListenersView;
 use crate::api::member_request::MemberRequest;
-use crate::api::orders::{LogView, ReloadOrder};
+use crate::api::orders::LogView;
 use crate::api::problems::ProblemsView;
 use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
@@ -28,7 +29,6 @@ use serde::Deserialize as _;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tidegate_wire::network::InvalidNetwork;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(super) fn admit<'p>(
     }
     // `?check` changes nothing, and reports only what a reader may see.
     let is_check_only =
-        request.uri.query() == Some("check") && matches!(found, Some((_, Route::Reload)));
+        request.uri.query() == Some("check") && matches!(found, Some((_, Route::Reload(_))));
     if writes && !rights.writes && !is_check_only {
         let error = "this needs the token that may write";
         return Err(failure(StatusCode::FORBIDDEN, error, &["admin.write_token_file"]).into());
@@ -164,7 +164,9 @@ pub(super) async fn respond(
         Route::Override { address, command } => {
             order(backend, request, peer, &address, command).await
         }
-        Route::Reload => reload(backend, request.uri.query(), peer).await,
+        Route::Reload(member) => {
+            reload(backend, member.as_deref(), request.uri.query(), peer).await
+        }
         Route::Clients | Route::Client(_) => {
             let selector = match admitted.route {
                 Route::Client(selector) => Some(selector),
@@ -285,33 +287,6 @@ async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &P
     let others = backend.query_members(&MemberRequest::Clients(Box::new(query.clone()))).await;
     let own = serde_json::to_value(own).unwrap_or_default();
     json(StatusCode::OK, &clients::merge(own, &others, &query))
-}
-
-/// Waits for the result for less time than a request may take.
-async fn reload(backend: &dyn AdminBackend, query: Option<&str>, peer: SocketAddr) -> ApiReply {
-    const TIMEOUT: Duration = Duration::from_secs(4);
-    let order = match query {
-        None | Some("") => ReloadOrder::Take,
-        Some("check") => ReloadOrder::Check,
-        Some(_) => {
-            let error = "the query is not check";
-            return failure(StatusCode::BAD_REQUEST, error, &["?check"]);
-        }
-    };
-    tracing::info!(%peer, ?order, "operator requests a reload");
-    let Some(receiver) = backend.reload(order) else {
-        let error = "reloads are waiting already, or this instance has no configuration file";
-        return failure(StatusCode::SERVICE_UNAVAILABLE, error, &[]);
-    };
-    match tokio::time::timeout(TIMEOUT, receiver).await {
-        Ok(Ok(view)) if view.mistakes.is_empty() => json(StatusCode::OK, &view),
-        Ok(Ok(view)) => json(StatusCode::UNPROCESSABLE_ENTITY, &view),
-        Ok(Err(_gone)) => failure(StatusCode::SERVICE_UNAVAILABLE, "the instance stops", &[]),
-        Err(_elapsed) => {
-            let error = "still reading files; see the log for the result";
-            failure(StatusCode::GATEWAY_TIMEOUT, error, &[])
-        }
-    }
 }
 
 pub(super) fn unreadable(too_large: bool) -> ApiReply {

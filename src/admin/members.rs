@@ -3,6 +3,7 @@
 use super::backend::AdminBackend;
 use super::handlers::matching_events;
 use super::reconnects::level_here;
+use super::reloads::{RELOADS, reload_for_member};
 use crate::api::member_request::MemberRequest;
 use crate::api::{clients, closing, events, history, problems};
 use crate::cluster::{Cluster, Inquiry, REPLY_BYTES_MAX};
@@ -17,17 +18,28 @@ pub(crate) async fn serve_members(
     tasks: &Tasks,
 ) {
     if let Some(inquiries) = cluster.inquiries().await {
-        tasks.spawn(serve(inquiries, Arc::clone(backend)));
+        tasks.spawn(serve(inquiries, Arc::clone(backend), tasks.clone()));
     }
 }
 
 /// Serves the other members' queries on blocking threads, because visiting all connections takes milliseconds.
-async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, backend: Arc<dyn AdminBackend>) {
+async fn serve(
+    mut inquiries: mpsc::Receiver<Inquiry>,
+    backend: Arc<dyn AdminBackend>,
+    tasks: Tasks,
+) {
     while let Some(inquiry) = inquiries.recv().await {
         let Some(request) = MemberRequest::decode(&inquiry.text) else {
             continue;
         };
         let backend = Arc::clone(&backend);
+        if let MemberRequest::Reload(order) = request {
+            // It may take seconds, in which other queries are served. The queue of reloads limits these tasks.
+            tasks.spawn(async move {
+                inquiry.reply(reload_for_member(&*backend, order, REPLY_BYTES_MAX).await).await;
+            });
+            continue;
+        }
         let respond = move || respond_to_member(&*backend, request, REPLY_BYTES_MAX);
         if let Ok(Some(text)) = tokio::task::spawn_blocking(respond).await {
             inquiry.reply(text).await;
@@ -43,7 +55,11 @@ pub(super) fn respond_to_member(
 ) -> Option<String> {
     let closes = |connections: usize| Some(json!({ "connections": connections }).to_string());
     match request {
-        MemberRequest::Status => Some(json!({ "instance": backend.name() }).to_string()),
+        MemberRequest::Status => {
+            Some(json!({ "instance": backend.name(), RELOADS: true }).to_string())
+        }
+        // `serve` awaits it.
+        MemberRequest::Reload(_) => None,
         MemberRequest::Problems => problems::fitted(backend.problems(), bytes_max),
         MemberRequest::Closing => closing::fitted(backend.closing(), bytes_max),
         MemberRequest::Clients(query) => clients::fitted(backend.clients(&query), bytes_max),

@@ -1,8 +1,8 @@
 //! The admin API: health, metrics and JSON. It has its own thread and runtime, so that it responds while the data path is saturated.
 //!
 //! Reading order:
-//! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `page`, and `members` for those of other members. Their types are in
-//!   [`crate::api`].
+//! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `reloads`, `page`, and `members` for those of other members. Their
+//!   types are in [`crate::api`].
 //! - their data: `backend` is the interface, `instance` implements it, `history` keeps the plots
 //! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which connection is closed when all are in
 //!   use)
@@ -23,6 +23,7 @@ pub(crate) mod members;
 mod orders;
 mod page;
 mod reconnects;
+mod reloads;
 mod reply;
 mod server;
 #[cfg(test)]

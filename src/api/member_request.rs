@@ -9,6 +9,7 @@ use super::events::{EventQuery, parse_events};
 use super::history::{self, HistoryQuery};
 use super::level::LevelQuery;
 use super::name::InstanceLevelQuery;
+use super::orders::ReloadOrder;
 use super::route::{OverrideQuery, Route};
 use super::url::encoded;
 use crate::units::format_duration;
@@ -56,6 +57,8 @@ pub enum MemberRequest {
     },
     /// Level the clients over the instances.
     LevelInstances(InstanceLevelQuery),
+    /// Read its configuration file again.
+    Reload(ReloadOrder),
 }
 
 impl MemberRequest {
@@ -88,6 +91,7 @@ impl MemberRequest {
                 Self::Level { pool: pool.into(), query: LevelQuery::parse(query)? }
             }
             Route::LevelInstances => Self::LevelInstances(InstanceLevelQuery::parse(query)?),
+            Route::Reload(None) => Self::Reload(ReloadOrder::parse(query)?),
             _ => return None,
         })
     }
@@ -122,6 +126,9 @@ impl MemberRequest {
                 RequestTarget::new("members/level")
                     .value("rate", *rate)
                     .flag("dry_run", *is_dry_run)
+            }
+            Self::Reload(order) => {
+                RequestTarget::new("reload").flag("check", *order == ReloadOrder::Check)
             }
         };
         target.0
@@ -214,6 +221,8 @@ mod tests {
             "/api/v1/pools/emqx/level",
             "/api/v1/pools/emqx/level?rate=5&rules&dry_run",
             "/api/v1/members/level?rate=5&dry_run",
+            "/api/v1/reload",
+            "/api/v1/reload?check",
         ] {
             let request = MemberRequest::decode(target).expect(target);
             assert_eq!(request.encode(), target);
@@ -231,9 +240,13 @@ mod tests {
 
     #[test]
     fn other_routes_and_invalid_queries_are_rejected() {
-        for target in
-            ["/api/v1/config", "/api/v1/reload", "/api/v1/clients?limit=0", "wills a 1", ""]
-        {
+        for target in [
+            "/api/v1/config",
+            "/api/v1/members/a/reload",
+            "/api/v1/clients?limit=0",
+            "wills a 1",
+            "",
+        ] {
             assert_eq!(MemberRequest::decode(target), None, "{target}");
         }
     }

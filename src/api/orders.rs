@@ -95,6 +95,17 @@ pub enum ReloadOrder {
     Check,
 }
 
+impl ReloadOrder {
+    /// Reads the query of a request.
+    pub(crate) fn parse(query: &str) -> Option<Self> {
+        match query {
+            "" => Some(Self::Take),
+            "check" => Some(Self::Check),
+            _ => None,
+        }
+    }
+}
+
 /// Why an order for an endpoint was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OverrideError {

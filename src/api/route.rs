@@ -37,7 +37,8 @@ pub(crate) enum Route<'p> {
         address: Cow<'p, str>,
         command: &'static str,
     },
-    Reload,
+    /// Of this instance, or of the member with this name.
+    Reload(Option<Cow<'p, str>>),
     Clients,
     Client(Cow<'p, str>),
     Kick(Cow<'p, str>),
@@ -89,7 +90,7 @@ impl RouteAccess {
 /// The path, where a segment in capitals matches any segment, its query for messages, and the route, which takes that segment.
 type RouteEntry = (RouteAccess, &'static str, &'static str, for<'p> fn(Cow<'p, str>) -> Route<'p>);
 
-const ROUTES: [RouteEntry; 31] = [
+const ROUTES: [RouteEntry; 32] = [
     (Open, "/", "", |_| Route::Page),
     (Open, "/healthz", "", |_| Route::Health),
     (Open, "/readyz", "", |_| Route::Ready),
@@ -114,7 +115,8 @@ const ROUTES: [RouteEntry; 31] = [
     (Write, "/api/v1/clients/ID/kick", "?rate=N", |selector| Route::Kick(selector)),
     (Read, "/api/v1/events", "?tier&after=N&limit=N", |_| Route::Events),
     (Write, "/api/v1/log/LEVEL", "?module=NAME", |level| Route::Log(level)),
-    (Write, "/api/v1/reload", "?check", |_| Route::Reload),
+    (Write, "/api/v1/reload", "?check", |_| Route::Reload(None)),
+    (Write, "/api/v1/members/MEMBER/reload", "?check", |member| Route::Reload(Some(member))),
     (Write, "/api/v1/endpoints/ADDRESS/drain", "?pool=NAME&for=2h&reason=TEXT&force", |address| {
         Route::Override { address, command: "drain" }
     }),

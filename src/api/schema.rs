@@ -49,6 +49,7 @@ fn paths(generator: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
         ("GET /api/v1/events", generator.subschema_for::<EventsView>()),
         ("POST /api/v1/log/LEVEL", generator.subschema_for::<LogView>()),
         ("POST /api/v1/reload", generator.subschema_for::<ReloadView>()),
+        ("POST /api/v1/members/MEMBER/reload", generator.subschema_for::<ReloadView>()),
         ("POST /api/v1/endpoints/ADDRESS/drain", generator.subschema_for::<OrderView>()),
         ("POST /api/v1/endpoints/ADDRESS/empty", generator.subschema_for::<OrderView>()),
         ("POST /api/v1/pools/NAME/level", generator.subschema_for::<KickView>()),

@@ -284,6 +284,12 @@ impl Client {
         self.request(Method::POST, &format!("/api/v1/reload{query}"))
     }
 
+    /// `POST /api/v1/members/MEMBER/reload`, which responds like [`Self::reload`].
+    pub fn reload_member(&self, member: &str, check: bool) -> Requested<ReloadView> {
+        let path = format!("/api/v1/members/{}/reload", encoded(member));
+        self.request(Method::POST, &target(&path, [("check", check.then(String::new))]))
+    }
+
     /// `POST /api/v1/bans`
     pub fn ban(
         &self,

@@ -15,6 +15,7 @@ mod manual;
 mod name;
 mod orders;
 pub(crate) mod output;
+mod reload;
 mod remote;
 mod report;
 mod service;
@@ -104,7 +105,7 @@ enum RemoteCommand {
     /// Show the addresses of the tier's own name, why a member is left out, and the records that the parent zone needs
     Name(name::NameArgs),
     /// Reload the configuration file of an instance, and show what changed
-    Reload(remote::ReloadArgs),
+    Reload(reload::ReloadArgs),
     /// List the connections of the whole tier
     Clients(clients::ClientsArgs),
     /// Show which broker a client is on and why, or how its last connection ended
@@ -276,7 +277,7 @@ impl RemoteCommand {
             Self::Pools(args) => remote::pools(&args, admin),
             Self::Members(args) => remote::members(&args, admin),
             Self::Name(args) => name::name(&args, admin),
-            Self::Reload(args) => return remote::reload(&args, admin),
+            Self::Reload(args) => return reload::reload(&args, admin),
             Self::Clients(args) => clients::clients(&args, admin),
             Self::Why(args) => clients::why(&args, admin),
             Self::Kick(args) => clients::kick(&args, admin),

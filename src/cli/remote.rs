@@ -2,13 +2,12 @@
 
 use super::api_client::{ApiResponse, Client, ClientError};
 use super::output::{
-    TableStyle, Width, drains_table, members_table, plain, pools_table, readiness_table,
-    reload_lines, span, status_table,
+    TableStyle, Width, drains_table, members_table, pools_table, readiness_table, span,
+    status_table,
 };
-use super::service::{self, ServiceReload};
+use super::print_line;
 use super::watch::WatchArgs;
-use super::{CliError, print_line};
-use crate::api::views::{OutageView, PoolView, ReadinessView, ReloadView, StatusView};
+use crate::api::views::{OutageView, PoolView, ReadinessView, StatusView};
 use crate::config::{Config, differences};
 use crate::secret::Secret;
 use anyhow::{Context as _, anyhow, bail};
@@ -77,19 +76,6 @@ pub(super) struct WideArgs {
     wide: bool,
     #[command(flatten)]
     pub(super) view: ViewArgs,
-}
-
-/// How to reload.
-#[derive(Debug, Args)]
-pub(super) struct ReloadArgs {
-    /// Only show what would change
-    #[arg(long)]
-    check: bool,
-    /// For the reload of a systemd unit: reload the service, or replace its process if the program was upgraded
-    #[arg(long, conflicts_with = "check")]
-    service: bool,
-    #[command(flatten)]
-    admin: AdminArgs,
 }
 
 /// Which pool.
@@ -295,30 +281,6 @@ pub(super) fn members(args: &WideArgs, global: &AdminArgs) -> anyhow::Result<()>
 
 pub(super) fn drains(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {
     args.show(global, Client::drains, drains_table)
-}
-
-/// `tidegate reload`: errors in the file are a configuration error, as for `check`.
-pub(super) fn reload(args: &ReloadArgs, global: &AdminArgs) -> Result<(), CliError> {
-    let admin = args.admin.or(global);
-    let response = if args.service {
-        match service::reload()? {
-            ServiceReload::Reloaded(response) => response.into(),
-            ServiceReload::Upgraded(message) => return Ok(print_line(&message)?),
-        }
-    } else {
-        let client = admin.client()?;
-        client.reload(args.check).map_err(anyhow::Error::from)?
-    };
-    let view: ReloadView = response.view().map_err(anyhow::Error::from)?;
-    let mut mistakes: Vec<_> = view.mistakes.iter().map(plain).collect();
-    if admin.json || mistakes.is_empty() {
-        admin.show(&response, reload_lines)?;
-    }
-    if mistakes.is_empty() {
-        return Ok(());
-    }
-    mistakes.push("the running configuration was not changed".to_owned());
-    Err(CliError::Refused(mistakes))
 }
 
 pub(super) fn compare(config: &Config, args: &AdminArgs, global: &AdminArgs) -> anyhow::Result<()> {

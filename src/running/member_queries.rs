@@ -1,25 +1,41 @@
-//! Sends a request to all other members, and collects their responses.
+//! Sends a request to other members, and collects their responses.
 
 use crate::api::member_request::MemberRequest;
 use crate::api::members::{MemberResponse, PendingResponses};
 use crate::cluster::exchange::REPLY_TIMEOUT;
 use crate::cluster::{Cluster, InquiryReply};
 use std::sync::Arc;
+use std::time::Duration;
 use tidegate_tier::members::view::MemberState;
+
+/// A member replies to a reload only when it has read its files.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients.
 pub(crate) fn query(cluster: Option<&Cluster>, request: &MemberRequest) -> PendingResponses {
+    query_some(cluster, request, |_| true)
+}
+
+/// Like [`query`], for the members whose names are selected.
+pub(crate) fn query_some(
+    cluster: Option<&Cluster>,
+    request: &MemberRequest,
+    is_selected: impl Fn(&str) -> bool,
+) -> PendingResponses {
     let Some(cluster) = cluster else {
         return Box::pin(async { Vec::new() });
     };
     let view = Arc::clone(&cluster.view().borrow());
     let others = view.members.iter();
-    let others = others.filter(|member| member.state != MemberState::Gone);
+    let others =
+        others.filter(|member| member.state != MemberState::Gone && is_selected(&member.id));
     let others: Vec<_> =
         others.map(|member| (member.addr, member.id.to_string(), member.state)).collect();
     let reachable = others.iter().filter(|(_, _, state)| *state != MemberState::Lost);
     let to = reachable.map(|(addr, ..)| *addr).collect();
-    let replies = cluster.inquire(request.encode(), to, REPLY_TIMEOUT);
+    let timeout =
+        if matches!(request, MemberRequest::Reload(_)) { RELOAD_TIMEOUT } else { REPLY_TIMEOUT };
+    let replies = cluster.inquire(request.encode(), to, timeout);
     Box::pin(async move {
         let mut responses: Vec<_> = others
             .iter()

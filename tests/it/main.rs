@@ -38,6 +38,7 @@ mod process;
 mod relay;
 mod released;
 mod reload;
+mod reload_all;
 mod report;
 mod rig;
 mod rules;

@@ -126,6 +126,7 @@ async fn responses_of_a_live_tier_match_the_schema_and_every_route_is_described(
         let path = path
             .replace("CIDR", "203.0.113.7")
             .replace("NAME", "brokers")
+            .replace("MEMBER", "lb-1")
             .replace("ID", "gone")
             .replace("LEVEL", "info")
             .replace("ADDRESS", &two);

@@ -13,6 +13,7 @@ import pytest
 from ..crowd import Crowd
 from ..fake_broker import FakeBroker
 from ..instance import binary
+from ..process import call
 from ..script import ClientKind, Layout
 from ..site import Site
 from ..stream import Target, Transport
@@ -90,6 +91,19 @@ async def test_a_mixed_tier_agrees_after_each_restart(bed, released):
 
     for member in tier:
         assert not re.search("cannot be a member|panicked", member.log.read_text())
+
+
+async def test_reload_all_names_a_member_that_is_too_old_and_goes_on(bed, released):
+    tier = await bed.tier(CONFIG)
+    tier[1].process.send_signal(signal.SIGTERM)
+    await tier[1].process.ended()
+    await start(tier[1], released)
+    await eventually(lambda: tier[0].get("members"), lambda view: [each["state"] for each in view["members"]] == ["alive"] * 3)
+
+    result = await call(*tier[0].command_line("reload", "--all"))
+
+    assert (result.returncode, result.stderr) == (1, "tidegate: too old: lb-1\n"), result.stdout
+    assert [await member.metric("reloads_total", result="taken") for member in tier] == [1, 0, 1]
 
 
 INSTANCES = 3

@@ -378,6 +378,10 @@ impl AdminBackend for InstanceBackend {
         member_queries::query(self.tier.cluster(), request)
     }
 
+    fn query_member(&self, name: &str, request: &MemberRequest) -> PendingResponses {
+        member_queries::query_some(self.tier.cluster(), request, |member| member == name)
+    }
+
     fn events(&self, after: u64, limit: usize) -> Vec<Event> {
         recorder::after(after, limit)
     }

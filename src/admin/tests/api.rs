@@ -318,6 +318,20 @@ fn the_client_works_against_the_server() {
 }
 
 #[test]
+fn the_reload_of_a_member_tells_why_there_is_no_result() {
+    let server = start_server(None, |_| {});
+    let client = Client::new(&server.addr.to_string(), None).unwrap();
+    assert!(client.reload_member("lb-1", false).unwrap().view().unwrap().taken, "its own name");
+    for (member, expected) in [("silent", 502), ("old", 501), ("crashing", 504), ("a/b", 404)] {
+        let error = client.reload_member(member, false).unwrap_err();
+        assert!(
+            matches!(error, ClientError::Refused { status, .. } if status == expected),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn the_client_reports_a_response_that_is_not_http() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = listener.local_addr().unwrap().to_string();

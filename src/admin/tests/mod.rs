@@ -327,6 +327,19 @@ impl AdminBackend for FakeBackend {
         }]
     }
 
+    /// Each of these members behaves as its name says. All others are unknown.
+    fn query_member(&self, name: &str, request: &MemberRequest) -> PendingResponses {
+        let is_status = *request == MemberRequest::Status;
+        let response = match name {
+            "silent" => None,
+            "old" => is_status.then(|| serde_json::json!({ "instance": name })),
+            "crashing" => is_status.then(|| serde_json::json!({ "reloads": true })),
+            _ => return Box::pin(async { Vec::new() }),
+        };
+        let response = MemberResponse { member: name.into(), response };
+        Box::pin(async move { vec![response] })
+    }
+
     fn query_members(&self, request: &MemberRequest) -> PendingResponses {
         let response = MemberResponse {
             member: "lb-2".into(),

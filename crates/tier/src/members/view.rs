@@ -17,6 +17,12 @@ use std::time::Instant;
 /// Part of the name of an old process that keeps the connections it could not hand over to the new process. Four hexadecimal digits follow.
 pub const OLD_PROCESS_INFIX: &str = ".old-";
 
+/// Whether this is the name of a process that was taken over.
+pub fn is_old_process(name: &str) -> bool {
+    let number = name.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
+    number.is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok())
+}
+
 /// Whether and how a member counts.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
@@ -120,8 +126,7 @@ impl Member {
 
     /// Whether it is a process that was taken over.
     pub fn is_old_process(&self) -> bool {
-        let number = self.id.rsplit_once(OLD_PROCESS_INFIX).map(|(_, number)| number);
-        number.is_some_and(|number| number.len() == 4 && u16::from_str_radix(number, 16).is_ok())
+        is_old_process(&self.id)
     }
 
     /// Whether it stops and closes its clients. An old process that was taken over does so slowly, and does not count.

@@ -1,0 +1,149 @@
+//! Routes that reload a configuration file: of this instance, or of one other member.
+
+use super::backend::AdminBackend;
+use super::reply::{ApiReply, failure, json};
+use crate::api::member_request::MemberRequest;
+use crate::api::orders::ReloadOrder;
+use crate::api::views::{ErrorView, ReloadView};
+use hyper::StatusCode;
+use serde::Deserialize as _;
+use serde_json::json;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a result is awaited: less than a request may take.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The key in a member's status which shows that it accepts [`MemberRequest::Reload`]. Earlier releases ignore that request.
+pub(super) const RELOADS: &str = "reloads";
+
+/// Why there is no result of a reload.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum NoResult {
+    #[error("reloads are waiting already, or this instance has no configuration file")]
+    Busy,
+    #[error("the instance stops")]
+    Stopping,
+    #[error("still reading files; see the log for the result")]
+    Slow,
+    #[error("there is no member {0}")]
+    UnknownMember(String),
+    #[error("the member does not answer, and was not reloaded")]
+    Silent,
+    #[error("the member's release is too old for this; run `tidegate reload` on its host")]
+    TooOld,
+    #[error("the member was asked to reload and has not answered; see its log for the result")]
+    Unconfirmed,
+    /// One of the first three, in the member's words.
+    #[error("{0}")]
+    OfMember(String),
+}
+
+impl NoResult {
+    const fn status(&self) -> StatusCode {
+        match self {
+            Self::Busy | Self::Stopping | Self::OfMember(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Slow | Self::Unconfirmed => StatusCode::GATEWAY_TIMEOUT,
+            Self::UnknownMember(_) => StatusCode::NOT_FOUND,
+            Self::Silent => StatusCode::BAD_GATEWAY,
+            Self::TooOld => StatusCode::NOT_IMPLEMENTED,
+        }
+    }
+}
+
+/// `member`: `None` for this instance.
+pub(super) async fn reload(
+    backend: &dyn AdminBackend,
+    member: Option<&str>,
+    query: Option<&str>,
+    peer: SocketAddr,
+) -> ApiReply {
+    let Some(order) = ReloadOrder::parse(query.unwrap_or("")) else {
+        return failure(StatusCode::BAD_REQUEST, "the query is not check", &["?check"]);
+    };
+    tracing::info!(%peer, ?order, member, "operator requests a reload");
+    let result = match member.filter(|member| *member != backend.name()) {
+        None => reload_here(backend, order).await,
+        Some(member) => timeout(TIMEOUT, reload_there(backend, member, order))
+            .await
+            .unwrap_or(Err(NoResult::Unconfirmed)),
+    };
+    match result {
+        Ok(view) if view.mistakes.is_empty() => json(StatusCode::OK, &view),
+        Ok(view) => json(StatusCode::UNPROCESSABLE_ENTITY, &view),
+        Err(error) => failure(error.status(), &error.to_string(), &[]),
+    }
+}
+
+async fn reload_here(
+    backend: &dyn AdminBackend,
+    order: ReloadOrder,
+) -> Result<ReloadView, NoResult> {
+    let receiver = backend.reload(order).ok_or(NoResult::Busy)?;
+    timeout(TIMEOUT, receiver).await.map_err(|_| NoResult::Slow)?.map_err(|_| NoResult::Stopping)
+}
+
+/// Queries the member's status first, so that one that has stalled does not reload when it wakes up.
+async fn reload_there(
+    backend: &dyn AdminBackend,
+    member: &str,
+    order: ReloadOrder,
+) -> Result<ReloadView, NoResult> {
+    let status = backend.query_member(member, &MemberRequest::Status).await.pop();
+    let status = status.ok_or_else(|| NoResult::UnknownMember(member.to_owned()))?;
+    if status.response.ok_or(NoResult::Silent)?[RELOADS] != true {
+        return Err(NoResult::TooOld);
+    }
+    let reply = backend.query_member(member, &MemberRequest::Reload(order)).await.pop();
+    let response = reply.and_then(|reply| reply.response).ok_or(NoResult::Unconfirmed)?;
+    if let Some(error) = response["error"].as_str() {
+        return Err(NoResult::OfMember(error.to_owned()));
+    }
+    ReloadView::deserialize(response).map_err(|_| NoResult::Unconfirmed)
+}
+
+/// Reloads for another member. The response has at most `bytes_max`.
+pub(super) async fn reload_for_member(
+    backend: &dyn AdminBackend,
+    order: ReloadOrder,
+    bytes_max: usize,
+) -> String {
+    tracing::info!(?order, "a member requests a reload");
+    match reload_here(backend, order).await {
+        Ok(view) => fitted(view, bytes_max),
+        Err(error) => json!(ErrorView { error: error.to_string(), hints: Vec::new() }).to_string(),
+    }
+}
+
+/// Halves the lists until the response fits. A refusal stays one.
+fn fitted(mut view: ReloadView, bytes_max: usize) -> String {
+    const CUT: &str = "the rest is left out; see the log of the member";
+    let is_refused = !view.mistakes.is_empty();
+    let mut text = json!(view).to_string();
+    while text.len() > bytes_max
+        && view.changes.len() + view.mistakes.len() + view.warnings.len() > 0
+    {
+        view.changes.truncate(view.changes.len() / 2);
+        view.mistakes.truncate(view.mistakes.len() / 2);
+        view.warnings.truncate(view.warnings.len() / 2);
+        let mut cut = view.clone();
+        if is_refused { &mut cut.mistakes } else { &mut cut.warnings }.push(CUT.to_owned());
+        text = json!(cut).to_string();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_refusal_is_cut_and_stays_a_refusal() {
+        for (mistakes, kept) in [(vec!["x".repeat(100); 40], 5), (vec!["x".repeat(2000)], 0)] {
+            let text = fitted(ReloadView { mistakes, ..ReloadView::default() }, 1000);
+            let view: ReloadView = serde_json::from_str(&text).unwrap();
+            assert!(text.len() <= 1000 && view.mistakes[kept].contains("left out"), "{text}");
+        }
+    }
+}

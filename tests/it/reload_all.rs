@@ -1,0 +1,76 @@
+//! `tidegate reload --all` on a tier of real processes. A member of an earlier release is in `scripts/testbed/acceptance/test_mixed_tier.py`.
+
+use crate::cluster::Tier;
+use crate::support::fake::{FakeBroker, Script};
+use rustix::process::Signal;
+use serde_json::Value;
+
+async fn start() -> (FakeBroker, Tier) {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
+    (broker, tier)
+}
+
+/// Replaces the last line of each file, which belongs to the pool.
+fn set_in_pools(tier: &Tier, lines: [&str; 3]) {
+    for (index, line) in lines.into_iter().enumerate() {
+        let path = tier.folder().path().join(format!("lb-{index}.toml"));
+        let text = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, format!("{}\n{line}", text.rsplit_once('\n').unwrap().0)).unwrap();
+    }
+}
+
+/// The exit code, `member=outcome` for each, and stderr.
+async fn reload_all(tier: &Tier, index: usize, options: &[&str]) -> (Option<i32>, String, String) {
+    let output = tier.output(index, &[&["reload", "--all", "--json"], options].concat()).await;
+    let response: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let members = response["members"].as_array().unwrap().iter();
+    let outcomes: Vec<_> =
+        members.map(|one| format!("{}={}", one["member"], one["outcome"])).collect();
+    let error = String::from_utf8(output.stderr).unwrap();
+    (output.status.code(), outcomes.join(" ").replace('"', ""), error)
+}
+
+async fn taken(tier: &Tier) -> [bool; 3] {
+    let mut taken = [false; 3];
+    for (index, taken) in taken.iter_mut().enumerate() {
+        *taken = tier.metric(index, "tidegate_reloads_total{result=\"taken\"}").await > 0.0;
+    }
+    taken
+}
+
+#[tokio::test]
+async fn members_reload_one_by_one_until_one_refuses() {
+    let (_broker, tier) = start().await;
+    set_in_pools(&tier, ["join_rate = \"many\"", "join_rate = 77", "join_rate = 77"]);
+
+    let (code, outcomes, _) = reload_all(&tier, 1, &["--check"]).await;
+    assert_eq!((code, outcomes.as_str()), (Some(64), "lb-1=valid lb-0=refused lb-2=valid"));
+    assert_eq!(taken(&tier).await, [false; 3]);
+
+    let (code, outcomes, error) = reload_all(&tier, 1, &[]).await;
+    assert_eq!((code, outcomes.as_str()), (Some(64), "lb-1=reloaded lb-0=refused lb-2=not_tried"));
+    assert_eq!(error, "tidegate: refused by lb-0; not tried on lb-2\n");
+    assert_eq!(taken(&tier).await, [false, true, false]);
+    let text = String::from_utf8(tier.output(1, &["reload", "--all"]).await.stdout).unwrap();
+    assert!(text.contains("lb-0: refuses its file:\n  ") && text.contains("lb-0.toml:"), "{text}");
+
+    set_in_pools(&tier, ["join_rate = 77"; 3]);
+    let output = tier.output(1, &["reload", "--all"]).await;
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("lb-2: reloaded; it has changed:\n  pools.brokers.join_rate"), "{text}");
+    assert_eq!(taken(&tier).await, [true; 3]);
+}
+
+#[tokio::test]
+async fn a_member_that_does_not_answer_is_named_and_the_others_reload() {
+    let (_broker, tier) = start().await;
+    tier.signal(1, Signal::STOP);
+    let (code, outcomes, error) = reload_all(&tier, 0, &[]).await;
+    assert_eq!((code, outcomes.as_str()), (Some(1), "lb-0=reloaded lb-1=no_answer lb-2=reloaded"));
+    assert_eq!(error, "tidegate: no answer from lb-1\n");
+    tier.signal(1, Signal::CONT);
+    tier.wait_members(0, 3).await;
+    assert_eq!(taken(&tier).await, [true, false, true]);
+}
