@@ -30,4 +30,4 @@ mod server;
 pub(crate) mod tests;
 
 pub use backend::{AdminBackend, PendingSave};
-pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, start};
+pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, page_url, start};

@@ -12,7 +12,7 @@ use crate::config::AdminSettings;
 use crate::local_addresses;
 use arc_swap::ArcSwap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -58,6 +58,18 @@ pub enum AdminStartError {
 pub struct AdminBindError {
     addr: SocketAddr,
     source: io::Error,
+}
+
+/// Where a browser on this host finds the status page, if the API is bound to `addr`.
+pub fn page_url(mut addr: SocketAddr) -> String {
+    if addr.ip().is_unspecified() {
+        addr.set_ip(if addr.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    format!("http://{addr}/")
 }
 
 /// Binds the admin socket. Separate from [`start`], so that a port in use is reported as an error at startup.

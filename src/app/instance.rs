@@ -99,7 +99,7 @@ impl Instance {
         };
         let (phase, active) = (control.phase.subscribe(), Arc::clone(&control.listeners.active));
         let (control, pools, tier) = control.start().inspect_err(|_error| stop.cancel())?;
-        tracing::info!(instance = %config.instance.name, version = VERSION, commit = COMMIT, %admin, "started");
+        tracing::info!(instance = %config.instance.name, version = VERSION, commit = COMMIT, %admin, page = %admin::page_url(admin), "started");
         let named = |active: &ActiveListener| (active.settings.name.clone(), active.addr);
         Ok(Self {
             listeners: active.load().iter().map(named).collect(),

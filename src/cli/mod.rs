@@ -1,5 +1,5 @@
-//! The command line. This module has the commands that work alone: `run`, `check`, `keygen`, `version`. Those that query a running instance
-//! are in `remote`, `clients`, `orders` and `bans`.
+//! The command line. This module has the commands that work alone: `run`, `check`, `keygen`, `version`; `init` and `import` have their
+//! own. Those that query a running instance are in `remote`, `reload`, `clients`, `orders` and `bans`.
 //!
 //! Exit codes: 0 success, 1 failure, 64 bad usage or configuration (`EX_USAGE` of sysexits.h). Results go to stdout, errors and warnings to
 //! stderr.
@@ -9,7 +9,9 @@ mod argument;
 mod bans;
 mod clients;
 mod empty;
+mod help;
 mod import;
+mod init;
 mod level;
 mod manual;
 mod name;
@@ -28,11 +30,11 @@ pub use import::{Conversion, convert};
 
 use crate::app;
 use crate::cluster::generate_key;
-use crate::config::{self, ConfigErrors, System};
+use crate::config::{self, LoadedConfig, System};
 use crate::process::{self, Host};
 use anyhow::Context as _;
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -67,8 +69,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Write configuration, keys and a trial certificate for one instance or a tier
+    Init(init::InitArgs),
     /// Run an instance until SIGTERM
-    Run(ConfigArgs),
+    Run(FileArgs),
     /// Check a configuration file and list all errors in it
     Check(CheckArgs),
     /// Print the configuration of HAProxy, NGINX or ingress-nginx as one of tidegate
@@ -96,47 +100,47 @@ enum Command {
 enum RemoteCommand {
     /// Show the state of an instance; fails if it is not ready
     Status(remote::ViewArgs),
-    /// Show the tier on this terminal, and keep it up to date: problems, brokers, instances, events, busiest clients
+    /// Show problems, brokers, instances, events and the busiest clients, live
     Top(top::TopArgs),
-    /// Show pools and endpoints, with the connections of this instance and of the tier
+    /// Show the brokers of each pool, with their state and connections
     Pools(remote::PoolsArgs),
     /// Show the members of the tier
     Members(remote::WideArgs),
-    /// Show the addresses of the tier's own name, why a member is left out, and the records that the parent zone needs
+    /// Show the addresses of the tier's own name, and the records for its parent zone
     Name(name::NameArgs),
-    /// Reload the configuration file of an instance, and show what changed
+    /// Reload the configuration file of an instance or of all, and show what changed
     Reload(reload::ReloadArgs),
-    /// List the connections of the whole tier
+    /// List the connections
     Clients(clients::ClientsArgs),
     /// Show which broker a client is on and why, or how its last connection ended
     Why(clients::WhyArgs),
-    /// Close connections on the whole tier, at a limited rate
+    /// Close connections, at a limited rate
     Kick(clients::KickArgs),
     /// Show recent events of the tier: members, brokers, drains, reloads
     Events(clients::EventsArgs),
     /// Set the log level of an instance until its next reload
     Log(clients::LogArgs),
-    /// Stop sending new connections to an endpoint, on the whole tier
+    /// Stop sending new connections to a broker
     Drain(orders::DrainArgs),
     /// End a drain
     Undrain(orders::EndpointArgs),
-    /// Drain an endpoint and close its clients, on the whole tier, until none is left; then it can be stopped
+    /// Drain a broker and move its clients to the others; then it can be stopped
     Empty(orders::EmptyArgs),
-    /// Close connections on endpoints or instances that have more than their share, so that their clients connect to the others
+    /// Move clients away from brokers or instances that have more than their share
     Level(level::LevelArgs),
-    /// Change the weight of an endpoint at run time, on the whole tier
+    /// Change the weight of a broker
     Weight(orders::SetArgs<65_535>),
-    /// Change the connection limit of an endpoint at run time, on the whole tier
+    /// Change the connection limit of a broker
     Max(orders::SetArgs<CONNECTIONS_MAX>),
     /// Show the drains, weights and limits that operators have set
     Drains(remote::ViewArgs),
-    /// Refuse clients from an address or range on the whole tier, and close their connections
+    /// Refuse clients from an address or range, and close their connections
     Ban(bans::BanArgs),
     /// Lift a ban
     Unban(bans::UnbanArgs),
     /// Show the active bans
     Bans(remote::ViewArgs),
-    /// Write a file for a bug report, with the state of an instance and without names, addresses and secrets
+    /// Write a file for a bug report, without names, addresses and secrets
     Report(report::ReportArgs),
 }
 
@@ -147,11 +151,17 @@ struct ConfigArgs {
 }
 
 #[derive(Debug, Args)]
-struct CheckArgs {
+struct FileArgs {
     #[arg(value_name = "FILE", conflicts_with = "config", help = CONFIG_HELP)]
     file: Option<PathBuf>,
     #[command(flatten)]
     config: ConfigArgs,
+}
+
+#[derive(Debug, Args)]
+struct CheckArgs {
+    #[command(flatten)]
+    file: FileArgs,
     /// Show the differences to the configuration of a running instance
     #[arg(long)]
     against_running: bool,
@@ -172,16 +182,27 @@ impl ConfigArgs {
     }
 }
 
+impl FileArgs {
+    fn load(self) -> Result<(PathBuf, LoadedConfig), CliError> {
+        let path = self.file.unwrap_or_else(|| self.config.path());
+        let errors = match config::load_with(&path, &System) {
+            Ok(loaded) => return Ok((path, loaded)),
+            Err(errors) => errors,
+        };
+        let mut lines = vec![errors.to_string()];
+        if path == Path::new(CONFIG_DEFAULT) && matches!(path.try_exists(), Ok(false)) {
+            lines.push(
+                "name another file after the command, or write one with `tidegate init`".into(),
+            );
+        }
+        Err(CliError::Refused(lines))
+    }
+}
+
 enum CliError {
     /// Errors in the configuration.
     Refused(Vec<String>),
     Other(anyhow::Error),
-}
-
-impl From<ConfigErrors> for CliError {
-    fn from(errors: ConfigErrors) -> Self {
-        Self::Refused(vec![errors.to_string()])
-    }
 }
 
 impl From<anyhow::Error> for CliError {
@@ -192,7 +213,8 @@ impl From<anyhow::Error> for CliError {
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let matches = help::grouped(Cli::command()).try_get_matches();
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };
@@ -251,11 +273,11 @@ fn try_print_line(text: &str) -> anyhow::Result<bool> {
 /// `admin`: the options before the command.
 fn execute(command: Command, admin: &remote::AdminArgs) -> Result<(), CliError> {
     match command {
+        Command::Init(args) => init::init(&args),
         Command::Run(args) => {
             let handlers =
                 process::SignalHandlers::install().context("cannot listen for signals")?;
-            let path = args.path();
-            let loaded = config::load_with(&path, &System)?;
+            let (path, loaded) = args.load()?;
             Ok(app::run(&loaded, path, handlers)?)
         }
         Command::Check(args) => check(args, admin),
@@ -300,8 +322,7 @@ impl RemoteCommand {
 
 /// Prints warnings to stderr; notes and the result go to stdout.
 fn check(args: CheckArgs, admin: &remote::AdminArgs) -> Result<(), CliError> {
-    let path = args.file.unwrap_or_else(|| args.config.path());
-    let loaded = config::load_with(&path, &System)?;
+    let (path, loaded) = args.file.load()?;
     for warning in &loaded.warnings {
         eprint_line(&format!("warning: {warning}"));
     }

@@ -16,10 +16,10 @@ use tidegate_tier::orders::{EndpointOverride, REASON_BYTES_MAX};
 /// What to drain, and whether to wait for it.
 #[derive(Debug, Args)]
 pub(super) struct DrainArgs {
-    /// Drain it even if no other endpoint of a pool accepts clients
+    /// Drain it even if no other broker of a pool accepts clients
     #[arg(long)]
     force: bool,
-    /// Wait until the endpoint has no connections from the whole tier
+    /// Wait until the broker has no connections from the whole tier
     #[arg(long)]
     wait: bool,
     /// Fail if connections are left after this time
@@ -38,7 +38,7 @@ pub(super) struct EmptyArgs {
     /// Fail if connections are left after this time; the command can be repeated, from any instance
     #[arg(long, value_name = "DURATION", value_parser = span_of)]
     timeout: Option<Duration>,
-    /// Empty it even if no other endpoint of a pool accepts clients
+    /// Empty it even if no other broker of a pool accepts clients
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -95,10 +95,10 @@ fn reason_of(text: &str) -> Result<String, OrderRefusal> {
 /// Which endpoint, in which pool.
 #[derive(Debug, Args)]
 pub(super) struct EndpointArgs {
-    /// ADDRESS:PORT of the endpoint; the address or the DNS name is enough if it is unique
+    /// ADDRESS:PORT of the broker; the address or the DNS name is enough if it is unique
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     endpoint: String,
-    /// Only in this pool [default: every pool that has the endpoint]
+    /// Only in this pool [default: every pool that has the broker]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pool: Option<String>,
     #[command(flatten)]

@@ -330,7 +330,8 @@ fn every_command_has_a_manual_page_and_is_completed() {
     assert!(read("tidegate-drain.1").contains(r"\-\-wait"));
     let (_, help, _) = outcome(&tidegate(&["--help"]).output().unwrap());
     let commands = help.split("Commands:").nth(1).unwrap();
-    let commands = commands.split("\n\n").next().unwrap().lines();
+    let commands = commands.split("Options:").next().unwrap().lines();
+    let commands = commands.filter(|line| line.starts_with("    "));
     let names: Vec<_> = commands.filter_map(|line| line.split_whitespace().next()).collect();
     assert!(names.len() > 15, "{names:?}");
     for shell in ["bash", "zsh", "fish"] {

@@ -24,6 +24,7 @@ mod generated;
 mod goodbye;
 mod hold;
 mod import;
+mod init;
 mod keep_alive;
 mod legacy_pool;
 mod limits;

@@ -85,25 +85,30 @@ impl Authority {
 
     /// A client configuration that trusts only this authority, without a client certificate and ALPN.
     pub fn client_config(&self) -> Arc<ClientConfig> {
-        Arc::new(self.builder().with_no_client_auth())
+        trusting(&self.cert_pem)
     }
 
     pub fn client_config_with(&self, identity: &Identity) -> Arc<ClientConfig> {
         let cert = CertificateDer::from_pem_slice(identity.cert_pem.as_bytes()).expect("own PEM");
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).expect("own PEM");
-        Arc::new(self.builder().with_client_auth_cert(vec![cert], key).expect("own key"))
+        Arc::new(builder(&self.cert_pem).with_client_auth_cert(vec![cert], key).expect("own key"))
     }
+}
 
-    fn builder(&self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        let mut roots = RootCertStore::empty();
-        let own = CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).expect("own PEM");
-        roots.add(own).expect("own certificate");
-        // The test brokers add a second provider to the build, so rustls has no default one.
-        ClientConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("aws-lc-rs has TLS 1.2 and 1.3")
-            .with_root_certificates(roots)
-    }
+/// A client configuration that trusts only the authority with this certificate.
+pub fn trusting(cert_pem: &str) -> Arc<ClientConfig> {
+    Arc::new(builder(cert_pem).with_no_client_auth())
+}
+
+fn builder(cert_pem: &str) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let mut roots = RootCertStore::empty();
+    let own = CertificateDer::from_pem_slice(cert_pem.as_bytes()).expect("PEM");
+    roots.add(own).expect("a certificate");
+    // The test brokers add a second provider to the build, so rustls has no default one.
+    ClientConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("aws-lc-rs has TLS 1.2 and 1.3")
+        .with_root_certificates(roots)
 }
 
 /// A temporary folder, removed on drop.

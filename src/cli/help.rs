@@ -1,0 +1,56 @@
+//! The first page of `--help`, with the commands in groups. clap has only one list for them.
+
+use clap::Command;
+use std::fmt::Write as _;
+
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Set up", &["init", "import", "check", "run", "reload", "keygen"]),
+    ("Watch the tier", &["top", "status", "pools", "members", "name", "events"]),
+    ("Clients, on the whole tier", &["clients", "why", "kick", "ban", "unban", "bans"]),
+    (
+        "Brokers, on the whole tier",
+        &["drain", "empty", "undrain", "level", "weight", "max", "drains"],
+    ),
+    ("Find a fault", &["log", "report"]),
+    ("This program", &["version", "help"]),
+];
+
+/// Replaces the list of commands in the help of `program`.
+pub(super) fn grouped(program: Command) -> Command {
+    let mut list = String::new();
+    for (heading, names) in GROUPS {
+        writeln!(list, "  {heading}").ok();
+        for name in names {
+            // clap adds `help` only when it parses.
+            let about = program.find_subcommand(name).and_then(Command::get_about);
+            let about =
+                about.map_or_else(|| "Print the help of a command".into(), ToString::to_string);
+            writeln!(list, "    {name:<9}{about}").ok();
+        }
+        list.push('\n');
+    }
+    program.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\nCommands:\n{list}Options:\n{{options}}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Cli;
+    use clap::CommandFactory as _;
+
+    #[test]
+    fn every_command_is_in_one_group_and_fits_a_line() {
+        let mut program = Cli::command();
+        program.build();
+        let shown = program.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut shown: Vec<_> = shown.map(Command::get_name).collect();
+        let mut listed = GROUPS.map(|(_, names)| names).concat();
+        shown.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, shown);
+        let help = grouped(Cli::command()).render_help().to_string();
+        assert!(help.lines().all(|line| line.len() <= 100) && !help.contains("endpoint"), "{help}");
+    }
+}

@@ -1,0 +1,58 @@
+//! A certificate for trials, and the authority that clients verify it with.
+//!
+//! A self-signed certificate would not do: some libraries refuse an authority as the server's certificate, others trust only authorities. The
+//! authority's key is never stored, so a client that trusts it trusts this one certificate.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
+};
+use std::time::Duration;
+use time::OffsetDateTime;
+
+pub(super) const VALID_DAYS: u32 = 90;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// All in PEM. The keys are P-256.
+pub(super) struct TrialCertificate {
+    pub(super) authority: String,
+    pub(super) certificate: String,
+    pub(super) key: String,
+}
+
+impl TrialCertificate {
+    /// `names`: DNS names and IP addresses. `now`: since the Unix epoch.
+    pub(super) fn new(names: Vec<String>, now: Duration) -> Result<Self, rcgen::Error> {
+        let mut authority = parameters("tidegate trial CA", Vec::new(), now)?;
+        authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let authority_key = KeyPair::generate()?;
+        let authority_pem = authority.self_signed(&authority_key)?.pem();
+
+        let mut server = parameters("tidegate trial", names, now)?;
+        // Strict verification, the default of Python 3.13, needs the key identifiers. Apple's needs the extended usage.
+        server.is_ca = IsCa::ExplicitNoCa;
+        server.use_authority_key_identifier_extension = true;
+        server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let key = KeyPair::generate()?;
+        let certificate = server.signed_by(&key, &Issuer::new(authority, authority_key))?.pem();
+        Ok(Self { authority: authority_pem, certificate, key: key.serialize_pem() })
+    }
+}
+
+fn parameters(
+    common_name: &str,
+    names: Vec<String>,
+    now: Duration,
+) -> Result<CertificateParams, rcgen::Error> {
+    let mut parameters = CertificateParams::new(names)?;
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    let now = OffsetDateTime::UNIX_EPOCH + now;
+    // The clock of a client may be behind.
+    parameters.not_before = now - DAY;
+    parameters.not_after = now + DAY * VALID_DAYS;
+    Ok(parameters)
+}

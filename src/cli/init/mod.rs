@@ -1,0 +1,74 @@
+//! `tidegate init`: writes the files for one instance or a tier into a folder, and prints what to do next.
+//!
+//! Reading order: `host` (the arguments), `plan` (addresses and ports), `configuration` and `certificate` (the contents), `folder` (writes
+//! all files or none), `steps` (the output). It looks up no name and contacts no host: the files may be for another network.
+
+mod certificate;
+mod configuration;
+mod folder;
+mod host;
+mod plan;
+mod steps;
+
+use super::{CliError, print_line};
+use crate::clock;
+use crate::cluster::generate_key;
+use crate::config::{Environment as _, System};
+use anyhow::Context as _;
+use certificate::TrialCertificate;
+use clap::Args;
+use folder::NewFile;
+use host::{BrokerAddress, HostAddress};
+use plan::TierPlan;
+use std::path::PathBuf;
+
+/// Where to write, for which brokers and hosts.
+#[derive(Debug, Args)]
+pub(super) struct InitArgs {
+    /// Folder for the files; it is created if it is missing, and no file in it is overwritten
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+    /// A DNS name with the addresses of all brokers, or each broker, separated by commas
+    #[arg(long, value_name = "NAME:PORT", required = true, value_delimiter = ',')]
+    brokers: Vec<BrokerAddress>,
+    /// The IP address or host name of each instance, separated by commas [default: one instance on this host]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    tier: Vec<HostAddress>,
+    /// The DNS name that clients will connect to, for the certificate
+    #[arg(long, value_parser = host::dns_name)]
+    name: Option<String>,
+}
+
+pub(super) fn init(args: &InitArgs) -> Result<(), CliError> {
+    let plan = TierPlan::new(&args.tier, &args.brokers, plan::is_in_use)
+        .map_err(|error| CliError::Refused(vec![format!("tidegate: --tier: {error}")]))?;
+    let files = files(args, &plan)?;
+    folder::write_all(&args.folder, &files).context("nothing was written")?;
+    // "." and ".." have no name under which a copy would arrive.
+    let resolved = args.folder.canonicalize().context("cannot resolve the folder")?;
+    let folder = steps::FolderNames::new(&args.folder, &resolved);
+    Ok(print_line(&steps::next_steps(&plan, &folder, args.name.as_deref()))?)
+}
+
+fn files(args: &InitArgs, plan: &TierPlan) -> anyhow::Result<Vec<NewFile>> {
+    let mut names: Vec<_> = args.name.iter().cloned().collect();
+    names.extend(plan.instances.iter().map(|instance| instance.host.to_string()));
+    if args.tier.is_empty() {
+        names.push("localhost".to_owned());
+        names.extend(host::dns_name(&System.host_name()).ok().filter(|name| name != "localhost"));
+    }
+    let TrialCertificate { authority, certificate, key } =
+        TrialCertificate::new(names, clock::wall_time()).context("cannot make a certificate")?;
+    let random = || generate_key().context("cannot make a key");
+    let mut files = vec![
+        NewFile::secret("gossip.keys", format!("{}\n", random()?.expose())),
+        NewFile::secret("admin.token", format!("{}\n", random()?.expose())),
+        NewFile::secret("server.key", key),
+        NewFile::public("server.crt", certificate),
+        NewFile::public("ca.crt", authority),
+    ];
+    files.extend(plan.instances.iter().map(|instance| {
+        NewFile::public(&instance.file(), configuration::text(plan, instance, &args.brokers))
+    }));
+    Ok(files)
+}

@@ -1,0 +1,163 @@
+//! What `init` prints: the commands for each host, the ports and the DNS records. Each command can be pasted into a shell.
+
+use super::certificate::VALID_DAYS;
+use super::host::HostAddress;
+use super::plan::{PlannedInstance, PortUse, TierPlan};
+use std::fmt::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+/// The folder, as words of a shell.
+pub(super) struct FolderNames {
+    /// From the working directory of `init`.
+    here: String,
+    /// From any working directory.
+    absolute: String,
+    /// Its copy, from the home directory on another host.
+    copy: String,
+}
+
+impl FolderNames {
+    /// `resolved`: the canonical form of `given`.
+    pub(super) fn new(given: &Path, resolved: &Path) -> Self {
+        let given: PathBuf = given.components().collect();
+        let given = if given.file_name().is_some() { given.as_path() } else { resolved };
+        let copy = given.file_name().map_or(given, Path::new);
+        Self { here: shell_word(given), absolute: shell_word(resolved), copy: shell_word(copy) }
+    }
+}
+
+/// Quotes a path where needed. No program takes the result for an option, and scp not for a host.
+fn shell_word(path: &Path) -> String {
+    let bytes = path.as_os_str().as_bytes();
+    let is_ambiguous = path.is_relative() && (bytes.starts_with(b"-") || bytes.contains(&b':'));
+    let prefix = if is_ambiguous { "./" } else { "" };
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    match path.to_str().filter(|text| !text.contains(char::is_control)) {
+        Some(text) if text.chars().all(is_plain) => format!("{prefix}{text}"),
+        Some(text) => format!("'{prefix}{}'", text.replace('\'', r"'\''")),
+        // Keeps control characters from the terminal (POSIX.1-2024 §2.2.4).
+        None => format!("$'{prefix}{}'", bytes.escape_ascii()),
+    }
+}
+
+/// `name`: the one that clients will connect to.
+pub(super) fn next_steps(plan: &TierPlan, folder: &FolderNames, name: Option<&str>) -> String {
+    let files: Vec<_> = plan.instances.iter().map(PlannedInstance::file).collect();
+    let written = format!(
+        "Written to {}:\n  {}\n  gossip.keys, admin.token, server.key: secrets, which only you can read\n  \
+         server.crt, ca.crt: a trial certificate for {VALID_DAYS} days, and the CA that clients verify it with\n",
+        folder.here,
+        files.join(", "),
+    );
+    let parts = [written, start(plan, folder), first_look(plan, folder), ports(plan)];
+    let parts: Vec<_> = parts.into_iter().chain(records(plan, name)).collect();
+    parts.join("\n").trim_end().to_owned()
+}
+
+fn start(plan: &TierPlan, FolderNames { here, copy, .. }: &FolderNames) -> String {
+    let mut out = String::new();
+    if plan.instances[0].host.is_loopback() {
+        out.push_str("Start:\n");
+        for instance in &plan.instances {
+            writeln!(out, "  tidegate run {here}/{} &", instance.file()).ok();
+        }
+        return out;
+    }
+    out.push_str("Copy the folder to each host:\n");
+    for PlannedInstance { host, .. } in &plan.instances {
+        let quote = if host.is_ipv6() { "'" } else { "" };
+        writeln!(out, "  scp -rp {here} {quote}{}:{quote}", host.bracketed()).ok();
+    }
+    for instance in &plan.instances {
+        let (host, file) = (&instance.host, instance.file());
+        writeln!(out, "Start on {host}:\n  tidegate run {copy}/{file}").ok();
+    }
+    out
+}
+
+fn first_look(plan: &TierPlan, FolderNames { here, absolute, .. }: &FolderNames) -> String {
+    let first = &plan.instances[0];
+    let (host, port) = (&first.host, plan.port(PortUse::Tls));
+    let url = format!("http://{}", plan.address(first, PortUse::Admin));
+    let quote = if host.is_ipv6() { "'" } else { "" };
+    format!(
+        "Connect a client with TLS:\n  mosquitto_sub -d -h {host} -p {port} --cafile {here}/ca.crt -t test\n\n\
+         Open the status page at {url}/ with the token in {here}/admin.token, or use commands:\n  \
+         export TIDEGATE_ADMIN={quote}{url}{quote} TIDEGATE_TOKEN_FILE={absolute}/admin.token\n  tidegate top\n"
+    )
+}
+
+fn ports(plan: &TierPlan) -> String {
+    let mut out = "Ports:\n".to_owned();
+    for purpose in PortUse::ALL {
+        let what = match purpose {
+            PortUse::Mqtt => "tcp  MQTT, from clients",
+            PortUse::Tls => "tcp  MQTT with TLS, from clients",
+            PortUse::Admin => "tcp  status page, commands and metrics; no TLS, so keep it private",
+            PortUse::Gossip => "udp  gossip, only between the instances",
+        };
+        let (port, default) = (plan.port(purpose), purpose.default_port());
+        let moved = (port != default).then(|| format!(" ({default} is taken)"));
+        writeln!(out, "  {port}/{what}{}", moved.unwrap_or_default()).ok();
+    }
+    out
+}
+
+/// `None`: one instance, whose address is not known here.
+fn records(plan: &TierPlan, name: Option<&str>) -> Option<String> {
+    plan.instances[0].name.as_ref()?;
+    let mut out = match name {
+        Some(_) => "DNS records for the clients:\n",
+        None => "DNS records for the clients, with a name of yours (--name adds it to the certificate):\n",
+    }
+    .to_owned();
+    let name = name.unwrap_or("mqtt.example.com");
+    for PlannedInstance { host, .. } in &plan.instances {
+        let kind = if host.is_ipv6() { "AAAA" } else { "A" };
+        let address = match host {
+            HostAddress::Ip(ip) => ip.to_string(),
+            HostAddress::Name(host) => format!("<the IPv4 address of {host}>"),
+        };
+        writeln!(out, "  {name}.  30  IN  {kind}  {address}").ok();
+    }
+    Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::ffi::OsStr;
+
+    #[test]
+    fn paths_stay_one_word_and_are_no_option_or_host() {
+        for (path, word) in [
+            (&b"/etc/tier-1"[..], "/etc/tier-1"),
+            (b"-r", "./-r"),
+            (b"a:b", "'./a:b'"),
+            (b"~/it's $HOME", r"'~/it'\''s $HOME'"),
+            (b"a\n'\x1b\xff", r"$'a\n\'\x1b\xff'"),
+        ] {
+            assert_eq!(shell_word(Path::new(OsStr::from_bytes(path))), word);
+        }
+    }
+
+    #[test]
+    fn other_hosts_get_a_copy_a_command_and_a_record() {
+        let tier = ["fd00::5", "fd00::6"].map(|host| host.parse().unwrap());
+        let plan = TierPlan::new(&tier, &[], |_, addr| addr.port() == 9090).unwrap();
+        for (given, here) in [("../tier/", "../tier"), (".", "/srv/tier")] {
+            let folder = FolderNames::new(Path::new(given), Path::new("/srv/tier"));
+            let text = next_steps(&plan, &folder, Some("mqtt.test"));
+            for part in [
+                &format!("  scp -rp {here} '[fd00::6]:'\n"),
+                "Start on fd00::6:\n  tidegate run tier/lb-2.toml\n",
+                "TIDEGATE_ADMIN='http://[fd00::5]:9091' TIDEGATE_TOKEN_FILE=/srv/tier/admin.token\n",
+                "(9090 is taken)\n",
+                "  mqtt.test.  30  IN  AAAA  fd00::6",
+            ] {
+                assert!(text.contains(part), "{part} in\n{text}");
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! `tidegate init` as a real process, and instances that run with its files. `scripts/testbed/acceptance/test_readme.py` adds real clients.
+
+use crate::running::{BINARY, RunningBinary};
+use crate::support::certs::{Folder, trusting};
+use crate::support::client::{Client, Dialer};
+use crate::support::fake::{FakeBroker, Script};
+use crate::support::packet::{Connect, Version};
+use crate::support::wait;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Command;
+
+/// Exit code, stdout and stderr.
+fn outcome(command: &mut Command) -> (Option<i32>, String, String) {
+    let output = command.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+fn init(within: &Folder, name: impl AsRef<OsStr>, options: &str) -> (Option<i32>, String, String) {
+    let mut command = Command::new(BINARY);
+    command.current_dir(within.path()).arg("init").args(options.split(' ')).arg("--").arg(name);
+    outcome(&mut command)
+}
+
+fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+    let content = |path| fs::read(path).unwrap_or_default();
+    entries.map(|entry| (entry.file_name().into_string().unwrap(), content(entry.path()))).collect()
+}
+
+#[test]
+fn all_files_pass_check_without_a_warning_after_they_were_moved() {
+    for (options, instances) in [
+        ("--brokers localhost:1883", 1),
+        ("--brokers emqx.internal.:1883 --tier 127.0.0.2", 1),
+        ("--brokers emqx:1883 --tier 192.0.2.5,192.0.2.6,192.0.2.7 --name mqtt.example.com", 3),
+        ("--brokers [2001:db8::11]:1883,b.example:1884 --tier 2001:db8::5,[2001:db8::6]", 2),
+        ("--brokers a.example:1883,b.example:1883 --tier lb-1.example,192.0.2.6", 2),
+    ] {
+        let folder = Folder::new();
+        let (code, _, error) = init(&folder, "new/tier", options);
+        assert_eq!((code, error.as_str()), (Some(0), ""), "{options}");
+        let moved = folder.path().join("moved");
+        fs::rename(folder.path().join("new/tier"), &moved).unwrap();
+        let mut files = contents(&moved);
+        for secret in ["gossip.keys", "admin.token", "server.key"] {
+            let mode = moved.join(secret).metadata().unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "{secret}");
+        }
+        assert_ne!(files["gossip.keys"], files["admin.token"]);
+        files.retain(|name, _| Path::new(name).extension().is_some_and(|end| end == "toml"));
+        assert_eq!(files.len(), instances, "{options}");
+        for (name, content) in files {
+            assert!(String::from_utf8(content).unwrap().lines().count() <= 30, "{name}");
+            let mut check = Command::new(BINARY);
+            let (code, _, error) =
+                outcome(check.current_dir("/").arg("check").arg(moved.join(name)));
+            assert_eq!((code, error.as_str()), (Some(0), ""), "{options}");
+        }
+    }
+}
+
+#[test]
+fn nothing_is_written_if_one_file_exists() {
+    let folder = Folder::new();
+    folder.write("lb-2.toml", "mine");
+    symlink("elsewhere", folder.path().join("server.key")).unwrap();
+    let before = contents(folder.path());
+    let (code, stdout, error) = init(&folder, ".", "--brokers emqx:1883 --tier a,b");
+    assert_eq!((code, stdout.as_str()), (Some(1), ""));
+    assert!(error.contains("nothing was written: . has server.key, lb-2.toml already"), "{error}");
+    assert_eq!(init(&folder, "lb-2.toml/tier", "--brokers emqx:1883").0, Some(1));
+    assert_eq!(contents(folder.path()), before);
+}
+
+#[test]
+fn invalid_arguments_are_usage_errors_and_write_nothing() {
+    let folder = Folder::new();
+    for (options, part) in [
+        ("--tier a", "--brokers <NAME:PORT>"),
+        ("--brokers emqx", "write NAME:PORT"),
+        ("--brokers emqx:1883 --tier a:7946", "without a port"),
+        ("--brokers emqx:1883 --tier a,,b", "write an IP address or a host name"),
+        ("--brokers emqx:1883 --tier a,b,a", "a is named twice"),
+        ("--brokers emqx:1883 --name a\"b", "write a DNS name"),
+    ] {
+        let (code, _, error) = init(&folder, "tier", options);
+        assert!(code == Some(64) && error.contains(part), "{options}: {error}");
+    }
+    assert_eq!(contents(folder.path()).len(), 0);
+}
+
+/// The printed line that begins with `start`.
+fn printed<'t>(text: &'t str, start: &str) -> impl Iterator<Item = &'t str> {
+    text.lines().map(str::trim).filter(move |line| line.starts_with(start))
+}
+
+#[tokio::test]
+async fn the_printed_commands_start_a_tier_and_reach_it_from_a_folder_with_an_odd_name() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let (folder, name) = (Folder::new(), OsStr::from_bytes(b"-it's: ${a} \"tier\"\n\xff"));
+    let options =
+        format!("--brokers {} --tier 127.0.149.1,127.0.149.2 --name mqtt.test", broker.addr());
+    let (code, steps, error) = init(&folder, name, &options);
+    assert_eq!(code, Some(0), "{error}");
+    let shell = |script: &str| {
+        let mut command = Command::new("bash");
+        command.current_dir(folder.path()).env("BINARY", BINARY);
+        command.arg("-c").arg(format!("tidegate() {{ exec \"$BINARY\" \"$@\"; }}\n{script}"));
+        command
+    };
+    let start = |(line, index): (&str, u8)| {
+        let log = folder.path().join(format!("{index}.log"));
+        RunningBinary::spawn(&mut shell(line.trim_end_matches('&')), &log)
+    };
+    let instances: Vec<_> = printed(&steps, "tidegate run ").zip(0..).map(start).collect();
+    let page = steps.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
+    instances[0].wait_logged(1, &format!("page={page}")).await;
+    instances[1].wait_logged(1, "page=http://127.0.149.2:").await;
+
+    let export = printed(&steps, "export ").next().unwrap();
+    let members = || outcome(&mut shell(&format!("cd /; {export}; tidegate members"))).1;
+    wait::until("both are members", || members().matches(" alive ").count() == 2).await;
+
+    let subscribe = printed(&steps, "mosquitto_sub ").next().unwrap();
+    let port: u16 =
+        subscribe.split(' ').skip_while(|word| *word != "-p").nth(1).unwrap().parse().unwrap();
+    let tls = trusting(&fs::read_to_string(folder.path().join(name).join("ca.crt")).unwrap());
+    for (server_name, is_valid) in
+        [("127.0.149.2", true), ("mqtt.test", true), ("other.test", false)]
+    {
+        let dialer =
+            Dialer::tls(([127, 0, 149, 2], port).into(), server_name, std::sync::Arc::clone(&tls));
+        let client = Client::connect(&dialer, &Connect::new(Version::V5, "meter")).await;
+        assert_eq!(client.is_ok(), is_valid, "{server_name}");
+    }
+}
