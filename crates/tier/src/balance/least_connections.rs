@@ -6,6 +6,7 @@
 //!
 //! Nothing here guesses where other members send their clients. Without peers it is exact weighted least connections.
 
+use super::EQUAL;
 use super::claims::{Claims, DueClaim, Entitlement};
 use super::peers::{LAST, Peer, Peers};
 use super::row::Row;
@@ -21,9 +22,6 @@ const EXPECT_AFTER_S: f64 = 0.005;
 
 /// Endpoints with the same load take turns. Otherwise all clients that leave before the next one comes would get the same one.
 const TURN: f64 = 0.002;
-
-/// Values closer than this are equal. Sums of fractions leave noise in the last digits, which must not decide.
-pub(super) const EQUAL: f64 = 1e-9;
 
 /// The client for which an endpoint is chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -229,11 +227,15 @@ impl LeastConnections {
         if entitlement != Entitlement::Share {
             return least(rows, first, |row| candidates.has(row), load).map(Choice::Row);
         }
-        let has_share = |row: &Row| candidates.has(row) && share::own_share(row, self.top) > 0.5;
         let due = in_turn(table, peers, candidates)?;
+        let is_due = |row: &Row| row.next_turn <= rows[due].next_turn.max(last_turn) + EQUAL;
+        let has_share = |row: &Row| {
+            candidates.has(row)
+                && share::own_share(row, self.top) > 0.5
+                && (is_due(row) || share::has_room(row, self.top))
+        };
         let index = least(rows, first, has_share, load).unwrap_or(due);
-        let is_due = rows[index].next_turn <= rows[due].next_turn.max(last_turn) + EQUAL;
-        Some(if is_due { Choice::Row(index) } else { Choice::OutOfTurn(index) })
+        Some(if is_due(&rows[index]) { Choice::Row(index) } else { Choice::OutOfTurn(index) })
     }
 
     /// Updates [`Row::expected`] before `clients` of this member get their endpoints.

@@ -55,6 +55,9 @@ use crate::health::slowness::ShareFactor;
 use std::net::IpAddr;
 use std::time::Duration;
 
+/// Values closer than this are equal. Sums of fractions leave noise in the last digits, which must not decide.
+const EQUAL: f64 = 1e-9;
+
 /// The setting `policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]

@@ -7,6 +7,7 @@
 //!
 //! Rejected: shares in proportion to the deficits. They grow back with every record, so members with late news take the same gap twice.
 
+use super::EQUAL;
 use super::peers::Peers;
 use super::row::Row;
 use std::collections::BTreeMap;
@@ -45,6 +46,12 @@ pub(super) fn expect_shares(
 /// What is left of this member's share of an endpoint's gap.
 pub(super) fn own_share(row: &Row, top: f64) -> f64 {
     lack(top, row, row.total() + row.expected)
+}
+
+/// Whether a whole connection fits into an endpoint's gap. With weights, gaps are fractions. Overfilling one out of turn opens a gap on all
+/// other endpoints, round after round, which the members that it falls to know nothing of.
+pub(super) fn has_room(row: &Row, top: f64) -> bool {
+    lack(top, row, row.total()) >= 1.0 - EQUAL
 }
 
 /// Sets [`Row::expected`] to where the peers put the clients of the claims before `number`: the same choice that each of them makes.

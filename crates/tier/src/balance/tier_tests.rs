@@ -276,31 +276,50 @@ fn a_record_has_few_claims_however_many_records_are_sent() {
     assert_eq!(gap.after(CLAIM_WAIT), 9999);
 }
 
+/// All members place 1000 clients by the same old records. Returns how far the endpoints end apart, in connections per weight.
+fn spread_without_news(held: &[[u32; 4]], weights: [u16; 4]) -> usize {
+    let now = Instant::now();
+    let records: Vec<_> =
+        held.iter().enumerate().map(|(id, counts)| holding(&id.to_string(), now, counts)).collect();
+    let listings: Vec<_> =
+        (0..4).map(|index| Listing { weight: weights[index], ..listing(index) }).collect();
+    let mut totals = [0; 4];
+    for (id, counts) in held.iter().enumerate() {
+        let mut picker = uncapped(0, now);
+        picker.set_endpoints(&listings);
+        adopt(&mut picker, counts);
+        picker.set_peers(&id.to_string(), records.clone());
+        for client in 0..1000 {
+            // Time passes, so the shares are computed again and again.
+            picker.pick(now + MS * client, &from(1)).unwrap();
+        }
+        totals.iter_mut().zip(own(&picker)).for_each(|(total, own)| *total += own);
+    }
+    let levels: Vec<_> =
+        totals.iter().zip(weights).map(|(total, weight)| total / u32::from(weight)).collect();
+    spread(&levels) as usize
+}
+
 proptest! {
-    /// Whatever each member holds: all fill their shares on the same old records, and the endpoints end level.
+    /// Whatever each member holds, the endpoints end level, apart from a rounded share and an unfinished round of each member.
     #[test]
     fn the_shares_of_all_members_add_up_to_the_gaps(
-        held in prop::collection::vec(prop::collection::vec(0_u32..60, 4), 2..7),
-        weights in prop::collection::vec(1_u16..4, 4),
+        held in prop::collection::vec(prop::array::uniform4(0_u32..60), 2..7),
+        weights in prop::array::uniform4(1_u16..4),
     ) {
-        let now = Instant::now();
-        let records: Vec<_> =
-            held.iter().enumerate().map(|(id, counts)| holding(&id.to_string(), now, counts)).collect();
-        let listings: Vec<_> = (0..4).map(|index| Listing { weight: weights[index], ..listing(index) }).collect();
-        let mut totals = [0; 4];
-        for (id, counts) in held.iter().enumerate() {
-            let mut picker = uncapped(0, now);
-            picker.set_endpoints(&listings);
-            adopt(&mut picker, counts);
-            picker.set_peers(&id.to_string(), records.clone());
-            for client in 0..1000 {
-                // Time passes, so the shares are computed again and again.
-                picker.pick(now + MS * client, &from(1)).unwrap();
-            }
-            totals.iter_mut().zip(own(&picker)).for_each(|(total, own)| *total += own);
-        }
-        let levels: Vec<_> = totals.iter().zip(&weights).map(|(total, weight)| total / u32::from(*weight)).collect();
-        prop_assert!(spread(&levels) as usize <= 2 * held.len(), "{totals:?}");
+        prop_assert!(spread_without_news(&held, weights) <= 2 * held.len());
+    }
+}
+
+#[test]
+fn rounds_over_unequal_weights_open_no_gap() {
+    for (held, weights) in [
+        (&[[26, 10, 47, 19], [23, 38, 9, 0]][..], [3, 3, 3, 1]),
+        (&[[0, 0, 54, 6], [24, 55, 13, 42]], [1, 3, 3, 2]),
+        (&[[25, 56, 0, 32], [36, 0, 9, 0]], [3, 3, 1, 2]),
+        (&[[0, 19, 3, 13], [40, 12, 4, 27], [3, 47, 13, 11]], [1, 3, 1, 3]),
+    ] {
+        assert!(spread_without_news(held, weights) <= 2 * held.len(), "{held:?}");
     }
 }
 

@@ -3,7 +3,8 @@
 //! Claims delay clients and cost datagrams. So a difference is left to the shares while it stays well within what the tier promises: 1 % of
 //! the mean, or one connection for each member.
 
-use super::least_connections::{Candidates, EQUAL};
+use super::EQUAL;
+use super::least_connections::Candidates;
 use super::row::Row;
 
 /// Differences up to this part of an endpoint's connections are not worth a claim.
