@@ -106,6 +106,8 @@ impl FallbackState {
         match self.phase {
             FallbackPhase::Own => true,
             FallbackPhase::Fallback => false,
+            // It has passed, and the next evaluation ends it.
+            FallbackPhase::Trial if self.served_at.is_some() => true,
             FallbackPhase::Trial if self.is_tried(now) || self.shows_outage(now) => false,
             FallbackPhase::Trial => {
                 self.tried_at = Some(now);
@@ -212,6 +214,7 @@ impl FallbackState {
             pause += times.back_after;
         }
         let is_due = self.phase == FallbackPhase::Trial
+            && self.served_at.is_none()
             && !self.is_tried(now)
             && self.sent_at.is_none_or(|at| now >= at + pause);
         if is_due {

@@ -217,6 +217,16 @@ fn one_bad_client_does_not_fail_the_trial_and_does_not_keep_others_from_it() {
     }
 }
 
+/// Each instance sends a client, and they may all come back to one. Those that it sent to the fallback would be closed a second time.
+#[test]
+fn clients_stay_from_the_moment_at_which_the_trial_is_passed() {
+    let mut pool = Fixture::on_trial();
+    assert!(pool.state.accepts_client(pool.now));
+    pool.state.record_served(pool.now);
+    assert_eq!([(); 2].map(|()| pool.state.accepts_client(pool.now)), [true; 2]);
+    assert!(!pool.state.needs_trial_client(pool.now + Duration::from_secs(2), TIMES));
+}
+
 /// A kick, a ban or a lack of memory ends a connection in any state, without a report.
 #[test]
 fn a_trial_client_that_disappears_makes_room_for_the_next_one() {
