@@ -125,6 +125,8 @@ pub struct InstanceLeveller {
     /// The most clients that the tier has had in this run. Those that are reconnecting do not lower the mean.
     total: u64,
     withdrawn_at: Option<Instant>,
+    /// When this member, which was out of the answers, found the instances level.
+    level_at: Option<Instant>,
     /// The smallest deficit so far, and since when.
     best: (u64, Instant),
     batch: Option<Batch>,
@@ -143,6 +145,7 @@ impl InstanceLeveller {
             held_before: loads.held,
             total: loads.total(),
             withdrawn_at: None,
+            level_at: None,
             best: (u64::MAX, now),
             batch: None,
             requested: None,
@@ -184,6 +187,11 @@ impl InstanceLeveller {
         present: u64,
         progress: &JobProgress,
     ) -> Result<JobPhase, InstanceObstacle> {
+        if let Some(level_at) = self.level_at {
+            // Clients that the operator's next command closes would all go to the members that resolvers still have.
+            let is_cached = progress.now < level_at + self.cache_time;
+            return Ok(if is_cached { JobPhase::AwaitingResolvers } else { JobPhase::Ended });
+        }
         if loads.others.len() != self.members {
             return Err(InstanceObstacle::Members);
         }
@@ -211,7 +219,9 @@ impl InstanceLeveller {
             self.judge(batch, own, away, deficit)?;
         }
         if loads.is_level(share) {
-            return Ok(JobPhase::Ended);
+            let was_withdrawn = self.withdrawn_at.take().is_some_and(|at| at < now);
+            self.level_at = was_withdrawn.then_some(now);
+            return Ok(if was_withdrawn { JobPhase::AwaitingResolvers } else { JobPhase::Ended });
         }
         if now > self.best.1 + self.cache_time + PATIENCE {
             return Err(InstanceObstacle::NoProgress);

@@ -129,7 +129,7 @@ pub enum JobPhase {
     Trial,
     /// The request has arrived before the drain of its broker.
     AwaitingDrain,
-    /// Its instance has left the answers of the name, and resolvers may still have its address.
+    /// Its instance has left the answers of the name or is back in them, and resolvers may still have the former answer.
     AwaitingResolvers,
     /// It has closed its connections, and checks that their clients come back.
     AwaitingClients,

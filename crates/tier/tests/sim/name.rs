@@ -267,6 +267,8 @@ fn levelling_ends_near_the_mean_whichever_address_clients_take() {
             site.run_level();
             assert!(site.spread() <= 0.1, "{loads:?}, {:?}: {:?}", site.choice, site.counts());
             assert!(site.closed <= total * 3 / 2 && site.failed == 0, "{loads:?}: {}", site.closed);
+            let fewest = site.caches.iter().map(|(cached, _)| cached.len()).min();
+            assert!(fewest >= Some(loads.len().div_ceil(2).max(2)), "{loads:?}: {:?}", site.caches);
         }
     }
 }
