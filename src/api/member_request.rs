@@ -1,7 +1,7 @@
 //! The requests of the admin API that a member sends to the others.
 //!
 //! A request is encoded as the path and query of its route, which all releases read. A member rejects a request with a key that it does
-//! not know, so optional keys are only sent when they are used. The requests about held wills are in `wills::members`.
+//! not know, so optional keys are only sent when they are used. The requests about held wills are in `wills::request`.
 
 use super::client_query::{ClientQuery, ClientSelector, SORTS};
 use super::clients;

@@ -6,7 +6,7 @@
 
 use super::Wills;
 use super::handle::{ComebackRequest, QUEUED_MAX};
-use super::members::AgedComeback;
+use super::request::AgedComeback;
 use crate::clock::now;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;

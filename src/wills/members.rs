@@ -1,18 +1,9 @@
 //! Holds on other members: sends them comebacks, asks them for clients, and replies to the same from them.
-//!
-//! | query | meaning | reply |
-//! |---|---|---|
-//! | `comebacks JSON` | connections that may end holds, with their ages | what was recognised, once those holds have ended |
-//! | `connected JSON` | client ids and topics, with the ages of their closed connections | those that have a younger connection |
-//! | `wills POOL LOGIN...` | an earlier release: cancel these wills | empty |
-//!
-//! Times are sent as ages, because the members' clocks differ.
 
 use super::Wills;
 use super::handle::{ComebackRequest, QUEUED_MAX, RELEASE_TIMEOUT};
-use crate::clock::now;
+use super::request::{AgedComeback, WillRequest, age_ms, json};
 use crate::cluster::Inquiry;
-use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,10 +15,6 @@ use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, WillKey};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
-
-const COMEBACKS: &str = "comebacks";
-const CONNECTED: &str = "connected";
-const LOGINS: &str = "wills";
 
 /// Comebacks in one query: some six datagrams.
 const BATCH_MAX: usize = 64;
@@ -46,29 +33,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a will waits for members that do not reply whether they have its client.
 const FIND_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// A comeback on its way to another process, with the milliseconds since its connection began.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct AgedComeback(Comeback, u64);
-
-impl AgedComeback {
-    pub(super) fn new(comeback: Comeback, at: Instant) -> Self {
-        Self(comeback, age_ms(at))
-    }
-
-    /// When its connection began, on this process's clock.
-    fn at(self) -> Instant {
-        now().checked_sub(Duration::from_millis(self.1)).unwrap_or_else(now)
-    }
-}
-
-fn age_ms(at: Instant) -> u64 {
-    u64::try_from(now().saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
-}
-
-fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("numbers and lists of them are valid JSON")
-}
 
 /// Has the cluster push the filters when they change.
 pub(super) async fn publish_filters(wills: Arc<Wills>) {
@@ -184,21 +148,26 @@ async fn send_batch(
 
 /// `None`: the holder did not reply in time. The reply of an earlier release is empty.
 async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option<Vec<Recognition>> {
-    let texts: Vec<_> = match &holder.filter {
+    let requests = match &holder.filter {
         HolderFilter::Keys(_) => {
             let aged = reports.iter().map(|(comeback, at)| AgedComeback::new(*comeback, *at));
-            vec![format!("{COMEBACKS} {}", json(&aged.collect::<Vec<_>>()))]
+            vec![WillRequest::Comebacks(aged.collect())]
         }
         HolderFilter::Logins(pools) => {
             let logins = reports.iter().filter_map(|(comeback, _)| comeback.keys.login);
-            let logins = logins.map(|login| login.0.to_string()).collect::<Vec<_>>().join(" ");
-            pools.iter().map(|(pool, _)| format!("{LOGINS} {pool} {logins}")).collect()
+            let request = |pool: &str| WillRequest::Logins {
+                pool: pool.to_owned(),
+                logins: logins.clone().collect(),
+            };
+            pools.iter().map(|(pool, _)| request(pool)).collect()
         }
     };
     let cluster = wills.cluster.load_full()?;
-    let send = |text| cluster.inquire(text, vec![holder.addr], RELEASE_TIMEOUT).ok();
+    let send = |request: &WillRequest| {
+        cluster.inquire(request.encode(), vec![holder.addr], RELEASE_TIMEOUT).ok()
+    };
     let mut recognitions = Vec::new();
-    for mut replies in texts.into_iter().map(send).collect::<Option<Vec<_>>>()? {
+    for mut replies in requests.iter().map(send).collect::<Option<Vec<_>>>()? {
         let reply = timeout(RELEASE_TIMEOUT, replies.recv()).await.ok()??;
         recognitions = serde_json::from_str(&reply.text).unwrap_or_default();
     }
@@ -221,7 +190,7 @@ pub(super) async fn find_clients(
     let members = view.members.iter().filter(|member| member.state != MemberState::Gone);
     let to = members.map(|member| member.addr).collect();
     if let Ok(mut replies) =
-        cluster.inquire(format!("{CONNECTED} {}", json(&clients)), to, FIND_TIMEOUT)
+        cluster.inquire(WillRequest::Connected(clients).encode(), to, FIND_TIMEOUT)
     {
         while let Ok(Some(reply)) = timeout(FIND_TIMEOUT, replies.recv()).await {
             connected.extend(serde_json::from_str::<Vec<WillKey>>(&reply.text).unwrap_or_default());
@@ -233,40 +202,32 @@ pub(super) async fn find_clients(
 impl Wills {
     /// Replies to another member's query. Returns it if it is not about wills.
     pub fn serve(self: &Arc<Self>, inquiry: Inquiry) -> Option<Inquiry> {
+        let Some(request) = WillRequest::decode(&inquiry.text) else {
+            return Some(inquiry);
+        };
         let wills = Arc::clone(self);
-        match inquiry.text.split_once(' ') {
-            Some((COMEBACKS, text)) => {
-                let comebacks = serde_json::from_str(text).ok()?;
-                self.runtime.spawn(async move {
-                    let recognitions = wills.receive(comebacks).await;
-                    inquiry.reply(json(&recognitions)).await;
-                });
+        self.runtime.spawn(async move {
+            if let Some(reply) = wills.execute(request).await {
+                inquiry.reply(reply).await;
             }
-            Some((LOGINS, text)) => {
-                let of_login = |login: &str| {
-                    let keys = ClientKeys {
-                        login: Some(WillKey(login.parse().ok()?)),
-                        ..ClientKeys::default()
-                    };
-                    Some(AgedComeback(Comeback { keys, stage: ComebackStage::Connecting }, 0))
-                };
-                let comebacks = text.split(' ').skip(1).filter_map(of_login).collect();
-                self.runtime.spawn(async move {
-                    wills.receive(comebacks).await;
-                    inquiry.reply(String::new()).await;
-                });
-            }
-            Some((CONNECTED, text)) => {
-                let clients = serde_json::from_str(text).ok()?;
-                self.runtime.spawn(async move {
-                    if let Some(connected) = wills.connected(clients).await {
-                        inquiry.reply(json(&connected)).await;
-                    }
-                });
-            }
-            _ => return Some(inquiry),
-        }
+        });
         None
+    }
+
+    /// `None`: there is no reply.
+    async fn execute(self: &Arc<Self>, request: WillRequest) -> Option<String> {
+        match request {
+            WillRequest::Comebacks(comebacks) => Some(json(&self.receive(comebacks).await)),
+            WillRequest::Connected(clients) => Some(json(&self.connected(clients).await?)),
+            WillRequest::Logins { logins, pool: _ } => {
+                let of_login = |login| {
+                    let keys = ClientKeys { login: Some(login), ..ClientKeys::default() };
+                    AgedComeback(Comeback { keys, stage: ComebackStage::Connecting }, 0)
+                };
+                self.receive(logins.into_iter().map(of_login).collect()).await;
+                Some(String::new())
+            }
+        }
     }
 
     /// Applies comebacks from another process. Returns when the holds that they end have ended.

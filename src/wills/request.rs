@@ -1,0 +1,108 @@
+//! The requests about held wills that a member sends to the others, and their text.
+//!
+//! Times are sent as ages, because the members' clocks differ.
+
+use crate::clock::now;
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
+use tidegate_tier::wills::{Comeback, WillKey};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum WillRequest {
+    /// Connections that may end holds. The reply is what was recognised, once those holds have ended.
+    Comebacks(Vec<AgedComeback>),
+    /// Client ids and topics, with the milliseconds since their closed connections began. The reply has those with a younger connection.
+    Connected(Vec<(WillKey, u64)>),
+    /// From and to an earlier release: cancel these wills. The reply is empty.
+    Logins { pool: String, logins: Vec<WillKey> },
+}
+
+impl WillRequest {
+    /// `None`: it is about something else, or invalid.
+    pub(super) fn decode(text: &str) -> Option<Self> {
+        match text.split_once(' ')? {
+            ("comebacks", list) => serde_json::from_str(list).ok().map(Self::Comebacks),
+            ("connected", list) => serde_json::from_str(list).ok().map(Self::Connected),
+            ("wills", words) => {
+                let mut words = words.split(' ');
+                let pool = words.next()?.to_owned();
+                let logins = words.filter_map(|login| login.parse().ok()).map(WillKey).collect();
+                Some(Self::Logins { pool, logins })
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn encode(&self) -> String {
+        match self {
+            Self::Comebacks(comebacks) => format!("comebacks {}", json(comebacks)),
+            Self::Connected(clients) => format!("connected {}", json(clients)),
+            Self::Logins { pool, logins } => {
+                let logins: Vec<_> = logins.iter().map(|login| login.0.to_string()).collect();
+                format!("wills {pool} {}", logins.join(" "))
+            }
+        }
+    }
+}
+
+/// A comeback on its way to another process, with the milliseconds since its connection began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AgedComeback(pub(super) Comeback, pub(super) u64);
+
+impl AgedComeback {
+    pub(super) fn new(comeback: Comeback, at: Instant) -> Self {
+        Self(comeback, age_ms(at))
+    }
+
+    /// When its connection began, on this process's clock.
+    pub(super) fn at(self) -> Instant {
+        now().checked_sub(Duration::from_millis(self.1)).unwrap_or_else(now)
+    }
+}
+
+pub(super) fn age_ms(at: Instant) -> u64 {
+    u64::try_from(now().saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("numbers and lists of them are valid JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tidegate_tier::wills::{ClientKeys, ComebackStage};
+
+    fn key(number: u64) -> WillKey {
+        WillKey(number.try_into().unwrap())
+    }
+
+    #[test]
+    fn the_texts_are_a_contract_between_releases() {
+        let logins = |logins| WillRequest::Logins { pool: "emqx".to_owned(), logins };
+        for (text, request) in [
+            ("wills emqx 7 18446744073709551615", logins(vec![key(7), key(u64::MAX)])),
+            ("wills emqx ", logins(Vec::new())),
+            ("connected [[7,1500]]", WillRequest::Connected(vec![(key(7), 1500)])),
+            ("comebacks []", WillRequest::Comebacks(Vec::new())),
+        ] {
+            assert_eq!(request.encode(), text);
+            assert_eq!(WillRequest::decode(text), Some(request));
+        }
+    }
+
+    #[test]
+    fn a_comeback_arrives_unchanged() {
+        let keys = ClientKeys { id: Some(key(3)), ..ClientKeys::default() };
+        let comeback = AgedComeback(Comeback { keys, stage: ComebackStage::Connecting }, 20);
+        let request = WillRequest::Comebacks(vec![comeback]);
+        assert_eq!(WillRequest::decode(&request.encode()), Some(request));
+    }
+
+    #[test]
+    fn other_texts_are_left_to_the_admin_api() {
+        for text in ["/api/v1/status", "connected {", "wills", "news 1", ""] {
+            assert_eq!(WillRequest::decode(text), None, "{text}");
+        }
+    }
+}
