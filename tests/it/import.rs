@@ -66,7 +66,7 @@ impl Environment for Host {
     }
 
     fn is_folder(&self, path: &Path) -> bool {
-        path.is_dir() || path.ends_with("haproxy/certs")
+        path.is_relative() && path.is_dir() || path.ends_with("haproxy/certs")
     }
 
     /// 1 January 2027, when the certificates are valid.
