@@ -158,6 +158,8 @@ class Ledger:
         for attempt in self.attempts:
             if not attempt.has_ended:
                 attempt.killed_brokers.add(broker)
+        # It reports no end of these. Otherwise the end of the client's next connection would be taken for theirs.
+        self._open = {key: attempt for key, attempt in self._open.items() if key[0] != broker}
 
     def dropped(self) -> int:
         return sum(attempt.is_dropped for attempt in self.attempts)

@@ -1,6 +1,6 @@
 import pytest
 
-from ..ledger import Attempt, Ledger, presence_payload
+from ..ledger import WILL, Attempt, Ledger, presence_payload
 
 
 @pytest.fixture
@@ -69,3 +69,13 @@ def test_a_late_will_of_a_killed_instance_is_not(ledger):
     connect(ledger, instance=1, broker=1)
     ledger.record_presence(0, presence_payload("offline", first))
     assert ledger.presence["meter"][0] == "online"
+
+
+def test_the_end_of_a_connection_is_not_taken_for_that_of_one_before_the_brokers_death(ledger):
+    before = connect(ledger)
+    ledger.record_broker_killed(0)
+    # Its birth message is sent before the backend is back.
+    after = ledger.begin_attempt("meter", 0)
+    ledger.record_close(0, after.connect_id)
+    ledger.record_presence(0, presence_payload(WILL, after))
+    assert before.closed_at is None and after.closed_at is not None
