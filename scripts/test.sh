@@ -25,6 +25,8 @@ TEST_PACKAGES=(
 debug=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug")
 # CI builds once, so incremental state and debug information would only cost time.
 if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false; fi
+# The result of CI depends on the commit alone. Elsewhere, the property tests search new cases in each run.
+if [ -n "${CI-}" ]; then export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}; fi
 
 # linted SUBCOMMAND...: runs cargo with clippy as the compiler of this workspace, and warnings as errors. One build then serves the lints
 # and the tests; `cargo clippy` would build all libraries again. Do not measure this build: clippy turns some optimisations off. It also
