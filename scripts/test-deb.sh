@@ -96,6 +96,11 @@ message() {
     within timeout 10 sh -c 'mosquitto_sub -h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1 -C 1 >/tmp/got & sleep 0.3
         mosquitto_pub -h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1 -m hello && wait && grep -q hello /tmp/got'
 }
+# resolves: whether port 53 answers the tier's name.
+resolves() {
+    within python3 -c 'import asyncio, testbed.names.dns as dns
+assert asyncio.run(dns.look_up("127.0.0.1")).addresses == ("127.0.0.1",)'
+}
 
 if [ -z "$(docker image ls --quiet "$image")" ]; then
     if [ "$(id -u)" -ne 0 ] && ! command -v newuidmap >/dev/null; then
@@ -151,7 +156,7 @@ within systemd-analyze verify tidegate.service
 # The exposure may be at most 2.0 of 10. systemd rates that better than "OK".
 within systemd-analyze security --threshold=20 --no-pager tidegate.service | tail -n 1
 
-step "start: notify, a message over TLS"
+step "start: notify, a message over TLS, the name on port 53"
 certificate 11
 cat >"$state/tidegate.toml" <<'TOML'
 [drain]
@@ -168,6 +173,12 @@ tls = { cert = "/etc/tidegate/server.crt", key = "/etc/tidegate/server.key" }
 name = "mqtt"
 bind = "0.0.0.0:1884"
 
+[name_server]
+zone = "mqtt.site.example"
+addresses = ["127.0.0.1"]
+name_servers = ["lb-1.site.example"]
+ttl = "1s"
+
 [pools.local]
 endpoints = ["127.0.0.1:1883"]
 health = { probe = "mqtt", interval = "500ms" }
@@ -179,6 +190,7 @@ within systemctl enable --quiet --now tidegate
 wait_until "ready" within tidegate status
 within tidegate status
 message || fail "a message over TLS"
+wait_until "the name" resolves
 
 step "hardening, as the kernel sees it"
 pid=$(main_pid)
@@ -243,6 +255,7 @@ grep upgraded "$state/upgrade"
 nobody_failed
 succeeded "$old" >/dev/null || fail "the old process has the service"
 message || fail "a message after the upgrade"
+wait_until "the name after a crash, a hang and an upgrade" resolves
 new=$(main_pid)
 # This is longer than WatchdogSec, so systemd must be watching the new process by now.
 sleep 4.5
