@@ -6,6 +6,7 @@ It reads commands as JSON lines from standard input, and answers each with a JSO
   {"do": "report"}                             returns counts, and the number of clients that each broker reports
   {"do": "settle", "seconds": N}               stops publishing, and waits up to N seconds for unfinished messages
   {"do": "publish"}                            starts publishing again
+  {"do": "name", "own": BOOLEAN}               from now on, clients use one address of the tier's own name, or all of Docker's name
 
 The clients behave as recommended: they look up the name for each connect, try the addresses in random order, send pings,
 and reconnect 0.2 to 1 s after a disconnect. They shuffle the addresses because getaddrinfo sorts them (RFC 6724, rule 9),
@@ -27,6 +28,7 @@ from collections.abc import Callable
 
 from ..connection import Connection
 from ..mqtt import Connect, Message
+from ..names.dns import look_up
 from ..stream import Stream, Transport, open_stream
 
 TIER, BROKERS = "tidegate.test", "brokers.test"
@@ -42,6 +44,14 @@ STALLED_AFTER = 5.0
 async def resolve(name: str) -> list[str]:
     found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM, family=socket.AF_INET)
     return [entry[4][0] for entry in found]
+
+
+async def own_address(servers: list[str]) -> list[str]:
+    """One address of the tier's own name, from the first instance that answers, as through a forward zone."""
+    for server in servers:
+        if addresses := (await look_up(server, attempts=1)).addresses:
+            return [addresses[0]]
+    return []
 
 
 class WatchedStream(Stream):
@@ -84,6 +94,7 @@ class ClientGroup:
         self.clients = []
         self.publishers = []
         self.publishing = True
+        self.uses_own_name = False
         self.brokers = {}
 
     async def connect(self, client_id):
@@ -97,7 +108,7 @@ class ClientGroup:
                 self.failed["dns"] += 1
                 addresses = []
             random.shuffle(addresses)
-            for address in addresses:
+            for address in await own_address(addresses) if self.uses_own_name else addresses:
                 self.attempts += 1
                 try:
                     return await connect(address, client_id, transport)
@@ -263,6 +274,8 @@ class Commands:
                 return await self.turnover(command)
             case "settle":
                 return await self.settle(command)
+            case "name":
+                self.group.uses_own_name = command["own"]
             case "publish":
                 self.group.publishing = True
         return self.report()

@@ -12,7 +12,20 @@ The brokers publish their numbers of clients once a second, so `seconds` is accu
 import contextlib
 import time
 
-from .cluster import PROJECT, Bounds, containers, docker, joined, networks_of, scale, wait, wait_brokers_answer, wait_eligible, wait_members
+from .cluster import (
+    PROJECT,
+    Bounds,
+    Scenario,
+    containers,
+    docker,
+    joined,
+    networks_of,
+    scale,
+    wait,
+    wait_brokers_answer,
+    wait_eligible,
+    wait_members,
+)
 from .pods import Pod
 
 IDLE, PUBLISHERS = 300, 20
@@ -94,6 +107,14 @@ def instance_stop(run):
     docker("stop", victim)
     run.level(3)
     back_again(run, victim)
+
+
+def own_name(run: Scenario) -> None:
+    """A stop and a death, for clients that use one address."""
+    run.clients.do("name", own=True)
+    instance_stop(run)
+    instance_kill(run)
+    run.clients.do("name", own=False)
 
 
 def instance_pause(run):
@@ -232,6 +253,7 @@ SCENARIOS = [
     (broker_kill, Bounds(failed=5, reconnect=115, seconds=40, spread=4)),
     (instance_kill, Bounds(failed=0, reconnect=160, seconds=30, spread=4)),
     (instance_stop, Bounds(failed=80, reconnect=160, seconds=30, spread=4)),
+    (own_name, Bounds(failed=0, reconnect=320, seconds=90, spread=4)),
     (instance_pause, Bounds(failed=400, reconnect=260, seconds=40, spread=4)),
     (cut_from_peers, Bounds(failed=0, reconnect=0, seconds=40, spread=4)),
     (cut_from_brokers, Bounds(failed=120, reconnect=160, seconds=40, spread=4)),
