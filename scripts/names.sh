@@ -9,8 +9,12 @@ need nsd=nsd unbound=unbound named=bind9 kresd=knot-resolver dnsmasq=dnsmasq-bas
     zonemaster-cli=zonemaster-cli cc=gcc javac=default-jdk-headless /usr/include/MQTTAsync.h=libpaho-mqtt-dev || exit 2
 
 export NAME_PROGRAMS=$TIDEGATE_TOOLS/names
-mkdir -p "$NAME_PROGRAMS"
+mkdir -p "$NAME_PROGRAMS" "$TIDEGATE_TOOLS_ROOT/usr"
 LIBRARY_PATH=$LD_LIBRARY_PATH cc -I "$(dirname "$(packaged /usr/include/MQTTAsync.h)")" -o "$NAME_PROGRAMS/with_paho" \
     "$scripts_dir/testbed/programs/with_paho.c" -lpaho-mqtt3as
 javac -d "$NAME_PROGRAMS" "$scripts_dir/testbed/programs/OneAddress.java"
-launch names "$@"
+find_programs
+# Knot Resolver and Zonemaster only find their modules in /usr. This run alone sees the unpacked ones there.
+# shellcheck disable=SC2016 # The inner shell expands it.
+exec unshare --mount sh -ec 'mount -t overlay -o "lowerdir=/usr:$0/usr" unpacked /usr; exec "$@"' "$TIDEGATE_TOOLS_ROOT" \
+    python3 -u -m testbed.names "$@"

@@ -98,6 +98,7 @@ server:
   interface: {unbound}
   username: ""
   chroot: ""
+  directory: "{folder}"
   pidfile: ""
   use-syslog: no
   do-ip6: no
