@@ -1,6 +1,6 @@
 //! Authorization: bearer tokens, and protection against web pages in an operator's browser.
 
-use crate::config::AdminSettings;
+use crate::config::{AdminSettings, AdminToken};
 use crate::secret::Secret;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
@@ -20,7 +20,8 @@ pub(super) struct Rights {
 
 /// Without a write token, a client that may read may also write.
 pub(super) fn rights(settings: &AdminSettings, headers: &HeaderMap) -> Rights {
-    let has_token = |token: &Option<Secret>| token.as_ref().map(|token| has_token(token, headers));
+    let has_token =
+        |token: &Option<AdminToken>| token.as_ref().map(|token| has_token(&token.secret, headers));
     let (read, write) = (has_token(&settings.token), has_token(&settings.write_token));
     let writer = write == Some(true);
     let reads = read.unwrap_or(true) || writer;
@@ -133,7 +134,10 @@ mod tests {
     use super::*;
 
     fn settings(token: Option<&str>, write_token: Option<&str>) -> AdminSettings {
-        let secret = |token: &str| Secret::new(token.to_owned());
+        let secret = |token: &str| AdminToken {
+            file: "token".into(),
+            secret: Secret::new(token.to_owned()),
+        };
         AdminSettings {
             token: token.map(secret),
             write_token: write_token.map(secret),

@@ -146,6 +146,11 @@ pub struct AdminHandle {
 }
 
 impl AdminHandle {
+    /// The settings in force. Their tokens may be newer than those of the active configuration.
+    pub fn settings(&self) -> AdminSettings {
+        AdminSettings::clone(&self.settings.load())
+    }
+
     /// Replaces the tokens, from the next request on. The address does not change.
     pub fn configure(&self, settings: AdminSettings) {
         self.settings.store(Arc::new(settings));

@@ -104,9 +104,18 @@ pub struct AdminSettings {
     /// `bind`, default 127.0.0.1:9090.
     pub bind: SocketAddr,
     /// `token_file`: bearer token for everything but `/`, `/healthz` and `/readyz`; required when `bind` is not loopback.
-    pub token: Option<Secret>,
+    pub token: Option<AdminToken>,
     /// `write_token_file`: token for requests that change something; it also allows reading. Without it, `token` allows both.
-    pub write_token: Option<Secret>,
+    pub write_token: Option<AdminToken>,
+}
+
+/// A token of the admin API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdminToken {
+    /// Its file, which is read again when it changes.
+    pub file: PathBuf,
+    /// The token.
+    pub secret: Secret,
 }
 
 impl Default for AdminSettings {

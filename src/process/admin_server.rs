@@ -34,9 +34,9 @@ impl AdminServer {
     }
 
     /// Serves again after a pause. Tries until it succeeds, because only the admin API shows the state of this instance.
-    pub(super) async fn resume(&mut self, settings: &AdminSettings) {
+    pub(super) async fn resume(&mut self) {
         while let Some(socket) = &self.socket {
-            match serve(settings, &self.backend, socket) {
+            match serve(&self.handle.settings(), &self.backend, socket) {
                 Ok(handle) => {
                     self.handle = handle;
                     return;

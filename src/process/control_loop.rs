@@ -112,7 +112,7 @@ impl ChangeLoop {
                     (upgrader.socket, accepts) = (None, false);
                     continue;
                 }
-                renewals = reloader.certificates.changed(&listeners.active, &reloader.pools) => {
+                renewals = reloader.certificates.changed(&listeners.active, &reloader.pools, &admin.handle) => {
                     certificates::apply(renewals);
                     continue;
                 }

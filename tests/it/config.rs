@@ -377,7 +377,7 @@ fn toml_text(tree: &serde_json::Value) -> String {
 fn the_contract_is_accepted_as_it_is_written() {
     let config = load_file(Path::new("tests/fixtures/config/valid/contract.toml")).unwrap().config;
     assert_eq!(config.instance.name, "lb-1");
-    assert_eq!(config.admin.token.as_ref().map(Secret::expose), Some("admin-token"));
+    assert_eq!(config.admin.token.as_ref().map(|token| token.secret.expose()), Some("admin-token"));
     let cluster = config.cluster.as_ref().unwrap();
     let keys = cluster.keys.iter().map(Secret::expose).collect::<Vec<_>>();
     assert_eq!(keys, [GOOD_KEY, OTHER_KEY]);

@@ -54,6 +54,7 @@ mod structure;
 mod support_smoke;
 mod takeover;
 mod tls_terminator;
+mod tokens;
 mod top;
 mod validator;
 mod websocket;

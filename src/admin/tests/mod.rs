@@ -23,7 +23,7 @@ use crate::api::problems::*;
 use crate::api::views::*;
 use crate::cli::output::*;
 use crate::cli::{Client, ClientError};
-use crate::config::AdminSettings;
+use crate::config::{AdminSettings, AdminToken};
 use crate::log::LogLevelError;
 use crate::log::journal::{Event, Journal};
 use crate::metrics::{ListenerCounts, Metrics};
@@ -385,7 +385,8 @@ struct TestServer {
 }
 
 fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> TestServer {
-    let token = token.map(|token| Secret::new(token.to_owned()));
+    let token = token
+        .map(|token| AdminToken { file: "token".into(), secret: Secret::new(token.to_owned()) });
     let settings =
         AdminSettings { bind: SocketAddr::from(([127, 0, 0, 1], 0)), token, write_token: None };
     let listener = bind(&settings).unwrap();

@@ -6,7 +6,8 @@ use crate::config::key::{
     path, secret, size, word,
 };
 use crate::config::settings::{
-    AccessLog, AdminSettings, DrainSettings, InstanceSettings, LogSettings, TicketMode, TlsSettings,
+    AccessLog, AdminSettings, AdminToken, DrainSettings, InstanceSettings, LogSettings, TicketMode,
+    TlsSettings,
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::{ConfigValue, unknown_word};
@@ -128,13 +129,13 @@ pub(super) fn admin(table: &ConfigTable<'_>) -> AdminSettings {
         ),
         token: table.key(
             "token_file",
-            secret(parse::secret_file).option("\"admin.token\""),
+            secret(token).option("\"admin.token\""),
             "File with one bearer token, which all requests need except those for /healthz and /readyz. Required when bind is not a \
              loopback address. `check` warns of secrets that all users of the host can read.",
         ),
         write_token: table.key(
             "write_token_file",
-            secret(parse::secret_file).option("\"write.token\""),
+            secret(token).option("\"write.token\""),
             "File with the token for requests that change something (drains, bans, reloads). It may read as well. Without it, the token \
              of token_file may change things too. Set it when dashboards have that one.",
         ),
@@ -143,6 +144,10 @@ pub(super) fn admin(table: &ConfigTable<'_>) -> AdminSettings {
         table.mistake("token_file", "missing; required because bind is not a loopback address");
     }
     settings
+}
+
+fn token(value: &ConfigValue<'_>) -> Option<AdminToken> {
+    parse::secret_with_path(value).map(|(file, secret)| AdminToken { file, secret })
 }
 
 pub(super) fn log(table: &ConfigTable<'_>) -> LogSettings {

@@ -127,7 +127,7 @@ impl Upgrader {
                     cluster.exchange_socket(gossip);
                 }
                 listeners.resume();
-                admin.resume(&config.admin).await;
+                admin.resume().await;
                 return Err(error);
             }
         };

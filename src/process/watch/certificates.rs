@@ -1,5 +1,5 @@
-//! Applies renewed certificates and address lists without a reload, so that certbot, cert-manager or an operator only need to write the
-//! files.
+//! Applies renewed certificates, address lists and admin tokens without a reload, so that certbot, cert-manager or an operator only need
+//! to write the files.
 //!
 //! The files are checked every two seconds, or less often if there are thousands, on threads that may hang. They are read after a change. A
 //! certificate and its key are written one after the other: until they match, the previous pair stays in use. If they still do not match at
@@ -7,13 +7,16 @@
 //! written.
 
 use super::settled::FileState;
-use crate::config::{Environment as _, System, files};
+use super::token;
+use crate::admin::AdminHandle;
+use crate::config::{AdminSettings, AdminToken, Environment as _, System, files};
 use crate::error_chain::Chain;
 use crate::listener::{AccessList, AddressSet, ListKind, read_list};
 use crate::process::listener_set::log_certificates;
 use crate::running::listeners::{ActiveListener, ActiveListeners};
 use crate::running::pool_set::PoolSet;
 use crate::running::pools::RunningPool;
+use crate::secret::Secret;
 use crate::tls::{IdentityRenewal, OutboundTls, ServerSettings, Store, TlsFinding};
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -65,7 +68,16 @@ enum FileOwner {
     Certificates(Arc<Store>),
     List(Arc<AccessList>, ListKind),
     Pool,
+    Token(TokenField),
 }
+
+/// Selects one of the admin API's tokens.
+type TokenField = fn(&mut AdminSettings) -> &mut Option<AdminToken>;
+
+const TOKENS: [(&str, TokenField); 2] = [
+    ("admin.token_file", |settings| &mut settings.token),
+    ("admin.write_token_file", |settings| &mut settings.write_token),
+];
 
 impl FileOwner {
     /// Replaces the number of mistakes in changed files. Returns the former one.
@@ -73,7 +85,7 @@ impl FileOwner {
         match self {
             Self::Certificates(store) => store.set_mistake_count(mistakes),
             Self::List(access_list, which) => access_list.set_refused(*which, mistakes > 0).into(),
-            Self::Pool => 0,
+            Self::Pool | Self::Token(_) => 0,
         }
     }
 }
@@ -90,6 +102,7 @@ enum FileUpdate {
     Certificates(StoreRenewal),
     /// `None`: the file cannot be used.
     List(Option<AddressSet>),
+    Token(Secret),
 }
 
 impl CertificateWatch {
@@ -109,11 +122,12 @@ impl CertificateWatch {
         *self = Self { states, ..Self::new() };
     }
 
-    /// Returns renewed certificates, and applies changed address lists. Cancel-safe.
+    /// Returns renewed certificates, and applies changed address lists and tokens. Cancel-safe.
     pub(crate) async fn changed(
         &mut self,
         active: &ActiveListeners,
         pools: &PoolSet,
+        admin: &AdminHandle,
     ) -> StoreRenewal {
         loop {
             tokio::select! {
@@ -144,7 +158,10 @@ impl CertificateWatch {
                         (Some(FileUpdate::List(_)), _) => {
                             owner.set_mistakes(1);
                         }
-                        (None, _) => {
+                        (Some(FileUpdate::Token(secret)), FileOwner::Token(field)) => {
+                            replace_token(&whose, admin, *field, secret);
+                        }
+                        (None | Some(FileUpdate::Token(_)), _) => {
                             if let Some(before) = hangs {
                                 owner.set_mistakes(before);
                             }
@@ -154,6 +171,7 @@ impl CertificateWatch {
                 () = tokio::time::sleep_until(self.next_check) => {
                     self.next_check = Instant::now() + POLL_INTERVAL;
                     self.start_checks(&active.load(), &pools.load().current);
+                    self.start_token_checks(admin.settings());
                     self.report_hanging_checks();
                 }
             }
@@ -192,6 +210,15 @@ impl CertificateWatch {
                     (check_pool(whose, state, &outbound), None)
                 };
                 self.begin(whose, FileOwner::Pool, read);
+            }
+        }
+    }
+
+    fn start_token_checks(&mut self, mut settings: AdminSettings) {
+        for (whose, field) in TOKENS {
+            if let Some(in_force) = field(&mut settings).take() {
+                let read = move |whose: &str, state| check_token(whose, state, &in_force);
+                self.begin(whose.to_owned(), FileOwner::Token(field), read);
             }
         }
     }
@@ -284,6 +311,37 @@ fn check_list(whose: &str, state: FileState, path: &Path) -> (FileState, Option<
         }
     });
     (state, read)
+}
+
+fn check_token(
+    whose: &str,
+    state: FileState,
+    in_force: &AdminToken,
+) -> (FileState, Option<FileUpdate>) {
+    let mut update = None;
+    let file = &in_force.file;
+    let state = state.check(
+        whose,
+        vec![file.clone()],
+        || QUIET,
+        |_| match token::read(in_force) {
+            Ok(secret) => {
+                update = (secret != in_force.secret).then_some(FileUpdate::Token(secret));
+                Vec::new()
+            }
+            Err(error) => vec![format!("{}: {error}", file.display())],
+        },
+    );
+    (state, update)
+}
+
+fn replace_token(whose: &str, admin: &AdminHandle, field: TokenField, secret: Secret) {
+    let mut settings = admin.settings();
+    if let Some(token) = field(&mut settings) {
+        token.secret = secret;
+        admin.configure(settings);
+        tracing::info!(whose, "token read");
+    }
 }
 
 /// Whether the list may be incomplete, because it does not end with a line feed.

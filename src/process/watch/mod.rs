@@ -1,5 +1,7 @@
-//! Reads the configuration (`config_file`), certificates and address lists (`certificates`) again once they have changed (`settled`).
+//! Reads the configuration (`config_file`), certificates, address lists and tokens (`certificates`, `token`) again once they have changed
+//! (`settled`).
 
 pub(crate) mod certificates;
 pub(crate) mod config_file;
 pub(crate) mod settled;
+mod token;

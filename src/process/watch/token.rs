@@ -1,0 +1,74 @@
+//! Decides whether a changed token file of the admin API replaces the token in force.
+//!
+//! Any part of a token is a valid token, and a short one is easy to guess. So a file only counts as complete if it ends with a line feed,
+//! or if its token is at least as long as the one in force. A reload takes any token.
+
+use crate::config::{AdminToken, Environment as _, System};
+use crate::encoding;
+use crate::secret::Secret;
+use std::io;
+
+/// Why the token in force stays. No message contains a part of the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TokenFileError {
+    #[error("cannot read it: {0}")]
+    Read(io::Error),
+    #[error("it is empty")]
+    Empty,
+    #[error("it is not one line of text")]
+    NotOneLine,
+    #[error(
+        "it may be cut off: its token is shorter than the one in force; end it with a line feed"
+    )]
+    Incomplete,
+}
+
+/// The token that the file has now.
+pub(super) fn read(in_force: &AdminToken) -> Result<Secret, TokenFileError> {
+    // A pipe or a terminal can only be read once.
+    if in_force.file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        return Ok(in_force.secret.clone());
+    }
+    parse(System.read(&in_force.file).map_err(TokenFileError::Read)?, &in_force.secret)
+}
+
+fn parse(content: Vec<u8>, in_force: &Secret) -> Result<Secret, TokenFileError> {
+    let text = encoding::text(content).map_err(|_| TokenFileError::NotOneLine)?;
+    let token = text.trim();
+    if token.is_empty() {
+        return Err(TokenFileError::Empty);
+    }
+    // After a crash, a file may consist of zeros. No request can contain those.
+    if token.contains(|letter: char| letter.is_ascii_control() && letter != '\t') {
+        return Err(TokenFileError::NotOneLine);
+    }
+    if !text.ends_with('\n') && token.len() < in_force.expose().len() {
+        return Err(TokenFileError::Incomplete);
+    }
+    Ok(Secret::new(token.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_token_replaces_the_one_in_force() {
+        for (content, expected) in [
+            (&b"new-token\n"[..], Some("new-token")),
+            (b"new-token", Some("new-token")),
+            (b"\xef\xbb\xbf new-token\r\n", Some("new-token")),
+            (b"short\n", Some("short")),
+            (b"new-tok", None),
+            (b"\nn", None),
+            (b"", None),
+            (b" \n", None),
+            (b"new-token\nand another\n", None),
+            (b"\0\0\0\0\0\0\0\0\0\0", None),
+            (b"new-token\xff\n", None),
+        ] {
+            let found = parse(content.to_vec(), &Secret::new("old-token".to_owned())).ok();
+            assert_eq!(found.as_ref().map(Secret::expose), expected, "{content:?}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The tokens of the admin API, when their files change.
+
+use crate::running::{RunningBinary, free_port};
+use crate::support::certs::Folder;
+use std::net::SocketAddr;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// The status of a request that only the write token may make, and that changes nothing.
+async fn status(admin: SocketAddr, token: &str) -> u16 {
+    let mut stream = tokio::net::TcpStream::connect(admin).await.unwrap();
+    let request = format!(
+        "POST /api/v1/clients/nobody/kick HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response[9..12].parse().unwrap()
+}
+
+#[tokio::test]
+async fn a_changed_token_is_in_force_without_a_reload_and_a_damaged_file_changes_nothing() {
+    let (folder, admin) = (Folder::new(), free_port());
+    folder.write("read", "old-reader\n");
+    folder.write("write", "old-writer\n");
+    let text = format!(
+        r#"
+admin = {{ bind = "{admin}", token_file = "read", write_token_file = "write" }}
+instance = {{ workers = 1 }}
+listeners = [{{ bind = "127.0.0.1:0" }}]
+pools.brokers.endpoints = ["127.0.0.1:1"]
+"#
+    );
+    let running = RunningBinary::start(&folder.write("tidegate.toml", &text));
+    running.wait_logged(1, "started").await;
+
+    folder.write("read", "");
+    folder.write("write", "new");
+    running.wait_logged(1, "read: it is empty").await;
+    running.wait_logged(1, "write: it may be cut off").await;
+    for (token, expected) in [("old-reader", 403), ("old-writer", 200), ("new", 401), ("", 401)] {
+        assert_eq!(status(admin, token).await, expected, "{token:?}");
+    }
+
+    folder.write("read", "new-reader");
+    folder.write("write", "new-writer\n");
+    running.wait_logged(2, "token read").await;
+    for (token, expected) in
+        [("new-reader", 403), ("new-writer", 200), ("old-reader", 401), ("old-writer", 401)]
+    {
+        assert_eq!(status(admin, token).await, expected, "{token:?}");
+    }
+    assert!(!running.log().contains("-writer"), "{}", running.log());
+}
