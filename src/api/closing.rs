@@ -12,7 +12,7 @@ pub struct JobView {
     /// The instance.
     pub instance: String,
     /// Why it closes: `drain`, `upgrade`, `empty`, `kick`, `ban`, `level`, `instances`, `rules`, `fallback`, `fallback_trial`,
-    /// `endpoint_down` or `removed_pool`.
+    /// `endpoint_down`, `removed_pool` or `vanished`.
     pub cause: String,
     /// The pool, if it is limited to one.
     pub pool: Option<String>,

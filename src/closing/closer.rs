@@ -18,7 +18,7 @@ use tidegate_tier::closing::rate::PeerJobs;
 use tidegate_tier::closing::table::{JobRequest, JobTable, STEP};
 use tokio::sync::Notify;
 
-/// How often an instance without jobs checks for brokers that are down, fallbacks that end, and removed pools.
+/// How often an instance without jobs checks for brokers that are down or have vanished, fallbacks that end, and removed pools.
 const IDLE_STEP: Duration = Duration::from_millis(250);
 
 /// Decides the phase of a job in each step, under the lock of the table.
@@ -86,6 +86,7 @@ impl Closer {
         let (mut removed_pools, mut level_timer) = (RemovedPools::default(), LevelTimer::new());
         loop {
             self.watch_endpoints();
+            self.watch_vanished();
             self.watch_fallbacks();
             self.watch_removed_pools(&mut removed_pools);
             self.watch_levels(&mut level_timer);

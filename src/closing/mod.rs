@@ -18,5 +18,6 @@ mod removed_pool;
 mod report;
 mod rules;
 mod selection;
+mod vanished;
 
 pub(crate) use closer::Closer;

@@ -40,7 +40,7 @@ pub(super) struct SelectedConnection {
 pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
     match cause {
         JobCause::Drain | JobCause::Upgrade | JobCause::RemovedPool => CloseReason::Drained,
-        JobCause::Empty => CloseReason::Emptied,
+        JobCause::Empty | JobCause::Vanished => CloseReason::Emptied,
         JobCause::Kick => CloseReason::Kicked,
         JobCause::Ban => CloseReason::Banned,
         JobCause::Level

@@ -206,6 +206,7 @@ impl Pool {
             join_rate: _,
             on_down: _,
             on_down_grace: _,
+            empty_vanished_after: _,
             source_addresses: _,
             level: _,
             zones: _,

@@ -48,6 +48,8 @@ pub struct Settings {
     pub on_down: OnDown,
     /// `on_down_grace`: an endpoint that is back within this time keeps its connections, 0s to 1h, default 10s.
     pub on_down_grace: Duration,
+    /// `empty_vanished_after`: an endpoint that discovery has not listed for this long is emptied, 0s to 1h. `None`: never.
+    pub empty_vanished_after: Option<Duration>,
     /// `source_addresses`: local addresses for connections to endpoints, the least used first; default: the kernel's choice.
     pub source_addresses: Vec<IpAddr>,
     /// `outlier`
@@ -86,6 +88,7 @@ impl Settings {
             max_connections: None,
             pending_max: None,
             join_rate: 1000,
+            empty_vanished_after: None,
             on_down: OnDown::Close,
             on_down_grace: Duration::from_secs(10),
             source_addresses: Vec::new(),

@@ -57,6 +57,7 @@ mod tls_terminator;
 mod tokens;
 mod top;
 mod validator;
+mod vanished;
 mod websocket;
 mod websocket_ends;
 mod zones;

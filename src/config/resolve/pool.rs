@@ -106,11 +106,7 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
     );
     connect_settings(table, &mut pool);
     limits(table, &mut pool);
-    pool.on_down_grace = table.key(
-        "on_down_grace",
-        duration(s(0)..=s(HOUR)).or(pool.on_down_grace),
-        "A broker that is up again within this time keeps its connections.",
-    );
+    closing_delays(table, &mut pool);
     pool.outlier = table.section(
         "outlier",
         "Passive health checks: brokers on which clients' attempts fail get no new connections for a while (\"ejected\"). The last broker \
@@ -133,6 +129,22 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
     );
     pool.zones = zones::zones(table);
     (pool, proxy_protocol)
+}
+
+/// When the connections of a lost broker are closed.
+fn closing_delays(table: &ConfigTable<'_>, pool: &mut Settings) {
+    pool.on_down_grace = table.key(
+        "on_down_grace",
+        duration(s(0)..=s(HOUR)).or(pool.on_down_grace),
+        "A broker that is up again within this time keeps its connections.",
+    );
+    pool.empty_vanished_after = table.key(
+        "empty_vanished_after",
+        duration(s(0)..=s(HOUR)).option("\"10s\""),
+        "Empty a broker that has been missing from DNS, or from endpoints, for this long: its clients move at drain.rate, and their wills \
+         are held. This waits while more brokers are missing than are up, or the others lack room. Set it above the time between two \
+         look-ups, so that one wrong answer moves no client. Default: the connections stay.",
+    );
 }
 
 /// How brokers are connected to.

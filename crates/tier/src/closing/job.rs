@@ -30,11 +30,13 @@ pub enum JobCause {
     EndpointDown,
     /// A pool is no longer configured.
     RemovedPool,
+    /// Discovery no longer lists a broker.
+    Vanished,
 }
 
 impl JobCause {
     /// All causes, in label order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Drain,
         Self::Upgrade,
         Self::Empty,
@@ -47,6 +49,7 @@ impl JobCause {
         Self::FallbackTrial,
         Self::EndpointDown,
         Self::RemovedPool,
+        Self::Vanished,
     ];
 
     /// The label in API and metrics, and in the tags that members exchange.
@@ -64,6 +67,7 @@ impl JobCause {
             Self::FallbackTrial => "fallback_trial",
             Self::EndpointDown => "endpoint_down",
             Self::RemovedPool => "removed_pool",
+            Self::Vanished => "vanished",
         }
     }
 }

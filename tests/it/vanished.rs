@@ -1,0 +1,58 @@
+//! `empty_vanished_after`: brokers that leave DNS, and answers that only look like it.
+
+use crate::cluster::Tier;
+use crate::support::client::Client;
+use crate::support::dns::DnsServer;
+use crate::support::fake::{FakeBroker, Script};
+use crate::support::packet::{Connect, Version};
+use crate::support::wait;
+use std::net::SocketAddr;
+use tokio::io::AsyncReadExt as _;
+
+#[tokio::test]
+async fn a_broker_that_leaves_dns_is_emptied_but_not_after_a_partial_answer() {
+    let pool = "discover = \"dns+a://brokers.test:1884\"\npolicy = \"round-robin\"\nempty_vanished_after = \"0s\"";
+    let mut tier = Tier::new(pool);
+    let hosts = [0, 1, 2].map(|index| tier.ip(index));
+    let mut brokers = Vec::new();
+    for host in hosts {
+        brokers.push(FakeBroker::start((host, 1884).into(), Script::Serve).await.unwrap());
+    }
+    let dns = DnsServer::start(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
+    let servers = format!("dns = {{ servers = [\"{}\"], ttl_floor = \"1s\" }}\n", dns.addr());
+    dns.set_a("brokers.test", hosts.to_vec(), 1);
+    tier.spawn(0, |text| text.insert_str(0, &servers));
+    tier.wait_eligible(0, 3).await;
+    // Clients are only spread over all brokers when each has had its probe.
+    wait::until_async("all brokers are up", async || {
+        let pools = tier.output(0, &["pools", "--json"]).await.stdout;
+        let pools: serde_json::Value = serde_json::from_slice(&pools).unwrap();
+        (0..3).all(|index| pools["pools"][0]["endpoints"][index]["state"] == "up")
+    })
+    .await;
+    let mut clients = Vec::new();
+    for id in ["a", "b", "c"] {
+        let connect = Connect::new(Version::V311, id);
+        clients.push(Client::connect(&tier.dialer(0), &connect).await.unwrap());
+    }
+
+    dns.set_a("brokers.test", hosts[..1].to_vec(), 1);
+    tier.wait_eligible(0, 1).await;
+    let queries = dns.queries();
+    wait::until("the answer is repeated", || dns.queries() >= queries + 4).await;
+    for client in &mut clients {
+        client.ping().await.unwrap();
+    }
+
+    dns.set_a("brokers.test", hosts[..2].to_vec(), 1);
+    let ends = clients.iter_mut().map(|client| Box::pin(client.stream().read_u8()));
+    let ends = futures_util::future::select_all(ends);
+    let closed = wait::within("a client is closed", async { Ok(ends.await.1) }).await.unwrap();
+    drop(clients.remove(closed));
+    let logged =
+        format!("vanished endpoint pool=\"brokers\" endpoint={}:1884 connections=1", hosts[2]);
+    wait::until("the job has ended", || tier.log(0).contains(&logged)).await;
+    for client in &mut clients {
+        client.ping().await.unwrap();
+    }
+}
