@@ -66,6 +66,7 @@ pub(super) struct Inner {
     inquiries: Mutex<Option<mpsc::Receiver<Inquiry>>>,
     pub(super) changed: Arc<ChangeSignal>,
     seeds: watch::Sender<Vec<Seed>>,
+    seed_addrs: watch::Receiver<Arc<Vec<SocketAddr>>>,
     interval: watch::Sender<Duration>,
     pub(super) transport: Arc<ClusterTransport>,
 }
@@ -116,6 +117,13 @@ impl Cluster {
     /// The address that peers send to.
     pub fn addr(&self) -> SocketAddr {
         *self.inner.addr.borrow()
+    }
+
+    /// Whether there are seeds, and none of them has led to the address of another instance.
+    pub fn awaits_seeds(&self) -> bool {
+        let own = self.addr();
+        !self.inner.seeds.borrow().is_empty()
+            && self.inner.seed_addrs.borrow().iter().all(|addr| *addr == own)
     }
 
     /// A pool's facts have changed: they are pushed as soon as the gap allows. Returns when they were read. For any thread. Cancel-safe.
@@ -288,7 +296,7 @@ impl Startup {
             interval: rounds,
             transport: Arc::clone(&self.transport),
             inbox: Arc::new(Mutex::new(inbox)),
-            seeds: seed_addrs,
+            seeds: seed_addrs.clone(),
             view: view_reader.clone(),
             found,
             cancel: cancel.clone(),
@@ -313,6 +321,7 @@ impl Startup {
                 inquiries: Mutex::new(Some(received)),
                 changed,
                 seeds: seeds_tx,
+                seed_addrs,
                 interval,
                 transport: self.transport,
             }),

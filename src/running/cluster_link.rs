@@ -151,6 +151,10 @@ async fn log_problems(cluster: Cluster) {
     }
 }
 
+/// The advice for an instance that has no address to send to. Its keys and firewall are not the cause.
+pub(crate) const AWAITS_SEEDS: &str = "cluster.seeds has no address of another instance yet; DNS servers keep an earlier answer for \
+                                       its TTL, often 30 s; if this lasts, check that name";
+
 fn warn_if_alone(cluster: &Cluster) {
     let view = Arc::clone(&cluster.view().borrow());
     // Duplicate names are logged elsewhere.
@@ -159,6 +163,10 @@ fn warn_if_alone(cluster: &Cluster) {
     }
     if let Some((addr, obstacle)) = view.incompatible.first() {
         tracing::warn!("no other member answers: serving alone; {addr} is there, but {obstacle}");
+        return;
+    }
+    if cluster.awaits_seeds() {
+        tracing::warn!("no other member answers: serving alone; {AWAITS_SEEDS}");
         return;
     }
     tracing::warn!(

@@ -53,8 +53,10 @@ async fn an_instance_without_peers_serves_alone_and_reports_it() {
     let a = tier.start("a").await;
     a.until("its own generation", |view| view.own_generation > 0).await;
     assert!(a.view().is_alone());
+    assert!(a.cluster.awaits_seeds(), "the seed names only this instance");
     let b = tier.start("b").await;
     b.until_state("a", MemberState::Alive).await;
+    assert!(!b.cluster.awaits_seeds());
     a.until("company", |view| !view.is_alone()).await;
     b.kill().await;
     a.until("being alone again", ClusterView::is_alone).await;
