@@ -3,7 +3,7 @@
 #
 # Checks the alert rules with promtool, the dashboard against Grafana's types, and the compose files with docker-compose 1.29 and against
 # the Compose specification. Renders the Helm chart and the kustomize files, and compares the results with the Kubernetes API schemas and
-# with each other. Runs `tidegate check` on each embedded configuration. The tools come from Debian and PyPI, into target/tools.
+# with each other and the last release. Runs `tidegate check` on each embedded configuration. Its tools go into target/tools.
 #
 # --binary FILE  uses this tidegate [default: the debug build]
 set -euo pipefail
@@ -51,4 +51,5 @@ done
 
 need_python scripts/deploy/requirements.txt
 python3 scripts/deploy/dashboard.py
-python3 scripts/deploy/check.py "$binary" "$TIDEGATE_TOOLS/venv/bin/kubectl"
+# Helm reports the chart's links to the alerts and the dashboard each time that it loads them.
+python3 scripts/deploy/check.py "$binary" "$TIDEGATE_TOOLS/venv/bin/kubectl" 2>&1 | grep -v 'found symbolic link in path'

@@ -20,6 +20,7 @@ spec:
   template:
     metadata:
       labels: *labels
+      annotations: {kubectl.kubernetes.io/default-container: tidegate}
     spec:
       # Longer than drain.delay and drain.timeout together.
       terminationGracePeriodSeconds: 75
@@ -46,24 +47,47 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: *labels
+      initContainers:
+        # While it runs, Kubernetes publishes the pod's address. Otherwise the first instances would look up the name of the seeds
+        # before it exists, and CoreDNS would repeat that answer for 30 s.
+        - name: check
+          image: tidegate
+          imagePullPolicy: IfNotPresent
+          args: [check]
+          terminationMessagePolicy: FallbackToLogsOnError
+          env: &env
+            - name: POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            # Commands in `kubectl exec` need no options.
+            - {name: TIDEGATE_CONFIG, value: /etc/tidegate/config/tidegate.toml}
+            - {name: TIDEGATE_TOKEN_FILE, value: /etc/tidegate/secrets/admin.token}
+          securityContext: &security
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          # No CPU limit: throttling delays all clients of an instance at once. See "Sizing" in docs/operations.md.
+          resources: &resources
+            requests: {cpu: 500m, memory: 256Mi}
+            limits: {memory: 1Gi}
+          volumeMounts: &mounts
+            - {name: state, mountPath: /var/lib/tidegate}
+            - {name: config, mountPath: /etc/tidegate/config, readOnly: true}
+            - {name: secrets, mountPath: /etc/tidegate/secrets, readOnly: true}
+            - {name: tls, mountPath: /etc/tidegate/tls, readOnly: true}
       containers:
         - name: tidegate
           image: tidegate
           imagePullPolicy: IfNotPresent
           args: [run, -c, /etc/tidegate/config/tidegate.toml]
-          env:
-            - name: POD_IP
-              valueFrom:
-                fieldRef: {fieldPath: status.podIP}
+          terminationMessagePolicy: FallbackToLogsOnError
+          env: *env
           ports:
             - {name: mqtt, containerPort: 1883}
             - {name: mqtts, containerPort: 8883}
             - {name: admin, containerPort: 9090}
             - {name: gossip, containerPort: 7946, protocol: UDP}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: *security
           # 503 during a drain, when Kubernetes has already removed the pod, and while no broker is up.
           readinessProbe:
             httpGet: {path: /readyz, port: admin}
@@ -77,21 +101,14 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
-          # No CPU limit: throttling delays all clients of an instance at once. See "Sizing" in docs/operations.md.
-          resources:
-            requests: {cpu: 500m, memory: 256Mi}
-            limits: {memory: 1Gi}
-          volumeMounts:
-            - {name: state, mountPath: /var/lib/tidegate}
-            - {name: config, mountPath: /etc/tidegate/config, readOnly: true}
-            - {name: secrets, mountPath: /etc/tidegate/secrets, readOnly: true}
-            - {name: tls, mountPath: /etc/tidegate/tls, readOnly: true}
+          resources: *resources
+          volumeMounts: *mounts
       volumes:
+        - name: config
+          configMap: {name: tidegate}
         # Keeps drains when the container restarts, even after a power failure of all nodes. A new pod gets them from the other members.
         - name: state
           emptyDir: {sizeLimit: 16Mi}
-        - name: config
-          configMap: {name: tidegate}
         - name: secrets
           secret: {secretName: tidegate, defaultMode: 0440}
         - name: tls

@@ -13,6 +13,17 @@ spec:
     - {name: mqtt, port: 1883, targetPort: mqtt}
     - {name: mqtts, port: 8883, targetPort: mqtts}
 ---
+# The admin API and the status page of any instance that is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tidegate-admin
+  labels: {app.kubernetes.io/name: tidegate}
+spec:
+  selector: {app.kubernetes.io/name: tidegate}
+  ports:
+    - {name: admin, port: 9090, targetPort: admin}
+---
 # Headless Service by which the instances find each other. It includes pods that are not ready yet, because a starting
 # instance has to join the tier first.
 apiVersion: v1

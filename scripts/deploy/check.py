@@ -16,6 +16,7 @@ import tomllib
 import compose_spec
 import helm_python
 import kubernetes_validate
+import releases
 import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -23,9 +24,10 @@ CHART = ROOT / "deploy/helm/tidegate"
 # The oldest version that the chart supports, and the newest one with schemas in kubernetes_validate.
 KUBERNETES = ["1.27", "1.37"]
 # Custom resources have no schemas in kubernetes_validate.
-CUSTOM = {"PodMonitor"}
+CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "Certificate"}
 
-VALUES = {
+# Those that the chart of the last release has, too.
+RELEASED_VALUES = {
     "defaults": {},
     "one plain listener, no TLS": {"tls": {"secretName": ""}, "replicas": 1, "brokers": {"proxyProtocol": "off", "probe": "mqtt"}},
     "DaemonSet on the nodes' network": {
@@ -62,6 +64,7 @@ VALUES = {
     "inside alone": {"service": {"type": "ClusterIP"}, "disruptionBudget": {"enabled": False}},
     "source ranges": {"service": {"loadBalancerSourceRanges": ["192.0.2.0/24"]}, "fullnameOverride": "edge"},
     "more configuration": {"extraConfig": '[log]\naccess = "errors"\n[pools.emqx.outlier]\nfailures = 9\n'},
+    "more keys of the pool": {"extraConfig": 'affinity = "client-id"\n', "maxConnections": 999, "drainRate": 9},
     "one more listener": {
         "service": {"extraPorts": [{"name": "dashboard", "port": 80, "containerPort": 18083}]},
         "extraConfig": '[[listeners]]\nbind = "0.0.0.0:18083"\nprotocol = "tcp"\npool = "ui"\n'
@@ -72,6 +75,38 @@ VALUES = {
         'token_file = "/etc/tidegate/secrets/admin.token"\n'
         '[[listeners]]\nbind = "0.0.0.0:1883"\n'
         '[pools.p]\nendpoints = ["192.0.2.1:1883"]\n'
+    },
+}
+VALUES = RELEASED_VALUES | {
+    "brokers by name": {"brokers": {"name": "mosquitto"}},
+    "any key": {
+        "maxConnections": 1e6,
+        "settings": {
+            "log": {"format": "json"},
+            "listeners": {"ui": {"bind": "0.0.0.0:18083", "protocol": "tcp", "pool": "ui"}},
+            "pools": {"emqx": {"empty_vanished_after": "10s"}, "ui": {"endpoints": ["192.0.2.1:18083"]}},
+        },
+    },
+    "more of a pod": {
+        "image": {"digest": "sha256:" + 64 * "a"},
+        "env": [{"name": "TIDEGATE_TOKEN_FILE", "value": "/ca/token"}],
+        "envFrom": [{"secretRef": {"name": "more"}}],
+        "extraVolumes": [{"name": "ca", "secret": {"secretName": "ca"}}],
+        "extraVolumeMounts": [{"name": "ca", "mountPath": "/ca"}],
+        "strategy": {"rollingUpdate": {"maxSurge": 1}},
+        "podSecurityContext": {"runAsUser": None},
+        "securityContext": {"runAsGroup": 1000},
+        "serviceAccountName": "mqtt",
+    },
+    "more of a service": {
+        "service": {"labels": {"a": "b"}, "nodePorts": {"mqtt": 31883}, "loadBalancerClass": "example.com/lb", "ipFamilies": ["IPv4"]},
+        "networkPolicy": {"adminFrom": [{"podSelector": {}}]},
+    },
+    "for other operators": {
+        "certificate": {"enabled": True, "issuerRef": {"name": "ca"}, "dnsNames": ["mqtt.example"]},
+        "serviceMonitor": {"enabled": True},
+        "prometheusRule": {"enabled": True},
+        "dashboard": {"enabled": True},
     },
 }
 # Invalid values, and a word that the error message has to contain.
@@ -85,6 +120,11 @@ REFUSED = [
     ({"config": '[[listeners]]\nbind = "0.0.0.0:1883"\n'}, "[admin]"),
     ({"kind": "DaemonSet", "autoscaling": {"enabled": True}}, "autoscaling"),
     ({"config": "x", "extraConfig": "y"}, "extraConfig"),
+    ({"config": "x", "settings": {"log": {}}}, "settings"),
+    ({"settings": {"listeners": [{}]}}, "listeners"),
+    ({"brokers": {"name": "a", "discover": "dns+a://b:1883"}}, "brokers.name"),
+    ({"certificate": {"enabled": True}}, "issuerRef"),
+    ({"podMonitor": {"enabled": True}, "serviceMonitor": {"enabled": True}}, "enable one"),
 ]
 
 misses = []
@@ -221,11 +261,8 @@ def difference(left, right, path=""):
 
 
 def render(values):
-    with helm_python.Chart.load(str(CHART)) as chart:
-        rendered = chart.render(values, name="tidegate", namespace="mqtt")
-    return [
-        document for name, text in rendered.items() if not name.endswith("NOTES.txt") for document in yaml.safe_load_all(text) if document
-    ]
+    """Renders as an upgrade, which has the most objects."""
+    return list(releases.render(values, is_upgrade=True).values())
 
 
 def check_helm(tidegate):
@@ -240,7 +277,7 @@ def check_helm(tidegate):
         validate(where, documents)
         references(where, documents)
         broker_selector(where, documents, values)
-        text = next(document for document in documents if document["kind"] == "ConfigMap")["data"]["tidegate.toml"]
+        (text,) = (document["data"]["tidegate.toml"] for document in documents if "tidegate.toml" in document.get("data", {}))
         configuration(where, text, tidegate)
     for values, word in REFUSED:
         try:
@@ -249,6 +286,11 @@ def check_helm(tidegate):
         except helm_python.HelmError as error:
             if word not in str(error):
                 miss(f"helm: {values} is refused without naming {word}: {error}")
+    for fault in releases.released_values(RELEASED_VALUES):
+        miss(f"helm, the values of the last release: {fault}")
+    for check in (releases.secrets, releases.bad_configuration, releases.autoscaling, releases.settings, releases.monitoring):
+        for fault in check():
+            miss(f"helm, {check.__name__}: {fault}")
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     cargo = tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["version"]
     if chart["appVersion"] != cargo:
@@ -262,7 +304,8 @@ def check_kustomize(tidegate, kubectl):
     validate("kustomize", documents)
     references("kustomize", documents)
     configuration("kustomize", next(d for d in documents if d["kind"] == "ConfigMap")["data"]["tidegate.toml"], tidegate)
-    for found in difference(comparable(documents), comparable(render({}))):
+    defaults = [document for document in render({}) if "helm.sh/hook" not in document["metadata"].get("annotations", {})]
+    for found in difference(comparable(documents), comparable(defaults)):
         miss(f"deploy/kubernetes and the chart's defaults differ: {found}")
     print(f"kustomize: {len(documents)} objects, the same as the chart's defaults; schemas of Kubernetes {' and '.join(KUBERNETES)}")
 

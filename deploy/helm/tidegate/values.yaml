@@ -10,10 +10,15 @@ image:
   repository: tidegate
   # Default: the chart's appVersion.
   tag: ""
+  # "sha256:...". It replaces the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
 brokers:
+  # The name of a headless Service, or any DNS name with an address for each broker: "mosquitto", "emqx-headless.mqtt". It replaces
+  # selector and discover.
+  name: ""
   # The pods of the brokers. {} is apps.emqx.io/instance: emqx, the EMQX operator's with a resource that is called emqx. With
   # EMQX's own Helm chart: app.kubernetes.io/name: emqx and app.kubernetes.io/instance: the name of its release. With the operator
   # and replicants: apps.emqx.io/instance: emqx and apps.emqx.io/db-role: replicant, so that core nodes get no clients.
@@ -24,10 +29,10 @@ brokers:
   # DNS name of the brokers, if they are not pods of this namespace: "dns+a://emqx.example:1883",
   # "dns+srv://_mqtt._tcp.emqx.example". The chart then creates no Service and no egress rule for the selector.
   discover: ""
-  # off, v1, v2. EMQX needs the same setting: listeners.tcp.default.proxy_protocol = true.
-  proxyProtocol: v2
-  # tcp, mqtt, http.
-  probe: http
+  # off, v1, v2. EMQX needs the same setting: listeners.tcp.default.proxy_protocol = true. "" is v2, but off with name.
+  proxyProtocol: ""
+  # tcp, mqtt, http. "" is http, which asks EMQX's API, but mqtt with name.
+  probe: ""
   # Maximum number of connections per broker, for the whole tier. Set it below max_connections of the broker's listener. 0: no limit.
   maxConnections: 0
 
@@ -36,10 +41,18 @@ tls:
   # used as soon as the kubelet has written it into the pods.
   secretName: tidegate-tls
 
-# A Secret with gossip.keys and admin.token. Create it once:
-#   docker run --rm tidegate:latest keygen > gossip.keys; openssl rand -hex 32 > admin.token
-#   kubectl create secret generic tidegate --from-file=gossip.keys --from-file=admin.token
+# A Certificate of cert-manager, which keeps the Secret above.
+certificate:
+  enabled: false
+  # {name: letsencrypt, kind: ClusterIssuer}
+  issuerRef: {}
+  dnsNames: []
+
+# A Secret with gossip.keys and admin.token.
 secretName: tidegate
+# `helm install` creates the Secrets tidegate and tidegate-tls (self-signed) if they are used and missing. It never creates one with
+# another name. Nothing else creates, changes or deletes them: not an upgrade, a rollback, an uninstall or `helm template`.
+createSecrets: true
 
 # Maximum number of client connections per instance. It must fit the memory limit in resources below.
 maxConnections: 50000
@@ -47,6 +60,15 @@ maxConnections: 50000
 # 25 s + maxConnections / drainRate, or the rest is closed at once.
 drainRate: 1000
 
+# Any keys of the configuration. They replace the generated ones, and null removes one. Listeners are a map by name.
+#   settings:
+#     log: {format: json}
+#     pools: {emqx: {affinity: client-id}}
+#     listeners: {mqtts: {tls: {client_ca: /etc/tidegate/ca/ca.crt}}}
+settings: {}
+# `helm upgrade` first runs `tidegate check` in a Job, and changes nothing if that fails. Turn it off if the same upgrade creates
+# something that extraVolumes or env refer to.
+checkBeforeUpgrade: true
 # The whole configuration in TOML, instead of the one generated from the values above. ${POD_IP} is set. The probes need
 # [admin] with bind = "0.0.0.0:9090" and token_file = "/etc/tidegate/secrets/admin.token".
 config: ""
@@ -60,15 +82,24 @@ service:
   # Local keeps the client's address; nodes without an instance get no clients.
   externalTrafficPolicy: Local
   annotations: {}
+  labels: {}
+  loadBalancerClass: ""
   loadBalancerSourceRanges: []
+  ipFamilies: []
+  ipFamilyPolicy: ""
   mqttPort: 1883
   mqttsPort: 8883
-  # For listeners of extraConfig: [{name: dashboard, port: 18083, containerPort: 18083}]
+  # By the name of the port: {mqtt: 31883}. Kubernetes chooses the others.
+  nodePorts: {}
+  # For further listeners: [{name: dashboard, port: 18083, containerPort: 18083}]
   extraPorts: []
 
 # Runs the instances on the nodes' addresses, for clients that use DNS round-robin over nodes. A NetworkPolicy does not
-# apply to such pods: block UDP 7946 from outside. The admin API then uses loopback, unless podMonitor needs it.
+# apply to such pods: block UDP 7946 from outside. The admin API then uses loopback, unless a monitor needs it.
 hostNetwork: false
+
+# Replaces the strategy of the Deployment, or the updateStrategy of the DaemonSet.
+strategy: {}
 
 disruptionBudget:
   # Not for DaemonSet: draining a node ignores its pods.
@@ -77,7 +108,7 @@ disruptionBudget:
 
 networkPolicy:
   enabled: true
-  # Peers that can connect to the admin API, besides the kubelet. Restrict this to Prometheus.
+  # Peers that can connect to the admin API, besides the kubelet. Restrict this to Prometheus, and to brokers with a preStop hook.
   adminFrom:
     - namespaceSelector: {}
 
@@ -88,11 +119,23 @@ autoscaling:
   maxReplicas: 10
   targetCPUUtilizationPercentage: 60
 
-# A PodMonitor of the Prometheus operator.
+# For the Prometheus operator: one of the two monitors, and the alerts.
 podMonitor:
   enabled: false
   labels: {}
   interval: 15s
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: 15s
+prometheusRule:
+  enabled: false
+  labels: {}
+# A ConfigMap with the dashboard, for Grafana's sidecar.
+dashboard:
+  enabled: false
+  labels: {grafana_dashboard: "1"}
+  annotations: {}
 
 # No CPU limit: throttling delays all clients of an instance at once.
 resources:
@@ -101,6 +144,16 @@ resources:
 
 # Longer than drain.delay and drain.timeout together.
 terminationGracePeriodSeconds: 75
+
+# As in a container and a pod. The configuration can use a variable as ${NAME}.
+env: []
+envFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+# Merged into the chart's own, which meet the Pod Security Standard "restricted". null removes a key.
+podSecurityContext: {}
+securityContext: {}
+serviceAccountName: ""
 
 podAnnotations: {}
 podLabels: {}

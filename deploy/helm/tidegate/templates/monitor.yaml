@@ -20,3 +20,60 @@ spec:
       authorization:
         credentials: {name: {{ .Values.secretName }}, key: admin.token}
 {{- end }}
+{{- if (.Values.serviceMonitor).enabled }}
+{{- if .Values.podMonitor.enabled }}
+{{- fail "podMonitor and serviceMonitor would each scrape all instances, and every sum would double: enable one" }}
+{{- end }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "tidegate.fullname" . }}
+  labels:
+    {{- include "tidegate.labels" . | nindent 4 }}
+    {{- with .Values.serviceMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  jobLabel: app.kubernetes.io/part-of
+  selector:
+    matchLabels:
+      {{- include "tidegate.selector" . | nindent 6 }}
+      app.kubernetes.io/component: admin
+  endpoints:
+    - port: admin
+      interval: {{ default "15s" .Values.serviceMonitor.interval }}
+      authorization:
+        credentials: {name: {{ .Values.secretName }}, key: admin.token}
+{{- end }}
+{{- if (.Values.prometheusRule).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "tidegate.fullname" . }}
+  labels:
+    {{- include "tidegate.labels" . | nindent 4 }}
+    {{- with .Values.prometheusRule.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  {{- .Files.Get "files/rules.yml" | fromYaml | toYaml | nindent 2 }}
+{{- end }}
+{{- if (.Values.dashboard).enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "tidegate.fullname" . }}-dashboard
+  labels:
+    {{- include "tidegate.labels" . | nindent 4 }}
+    {{- with .Values.dashboard.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- with .Values.dashboard.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+data:
+  tidegate.json: {{ .Files.Get "files/dashboard.json" | toJson }}
+{{- end }}

@@ -30,6 +30,12 @@ spec:
     # The network plugin allows the kubelet's probes.
     - from:
         {{- toYaml .Values.networkPolicy.adminFrom | nindent 8 }}
+        {{- if not (has (dict "namespaceSelector" dict) .Values.networkPolicy.adminFrom) }}
+        # `helm test`
+        - podSelector:
+            matchLabels:
+              {{- include "tidegate.hookLabels" . | nindent 14 }}
+        {{- end }}
       ports:
         - {port: admin}
   egress:
@@ -39,7 +45,7 @@ spec:
               {{- include "tidegate.selector" . | nindent 14 }}
       ports:
         - {port: 7946, protocol: UDP}
-    {{- if .Values.brokers.discover }}
+    {{- if include "tidegate.discover" . }}
     # Brokers found by DNS have no selector, and with SRV records any port.
     - ports:
         - {protocol: TCP}

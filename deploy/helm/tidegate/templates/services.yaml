@@ -6,6 +6,9 @@ metadata:
   name: {{ include "tidegate.fullname" . }}
   labels:
     {{- include "tidegate.labels" . | nindent 4 }}
+    {{- with .Values.service.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -15,20 +18,42 @@ spec:
   {{- with $local }}
   externalTrafficPolicy: {{ . }}
   {{- end }}
-  {{- if and (eq .Values.service.type "LoadBalancer") .Values.service.loadBalancerSourceRanges }}
-  loadBalancerSourceRanges:
-    {{- toYaml .Values.service.loadBalancerSourceRanges | nindent 4 }}
+  {{- $details := pick .Values.service "ipFamilies" "ipFamilyPolicy" }}
+  {{- if eq .Values.service.type "LoadBalancer" }}
+  {{- $details = merge $details (pick .Values.service "loadBalancerClass" "loadBalancerSourceRanges") }}
+  {{- end }}
+  {{- range $key, $value := $details }}
+  {{- if $value }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}
   {{- end }}
   selector:
     {{- include "tidegate.selector" . | nindent 4 }}
   ports:
-    - {name: mqtt, port: {{ .Values.service.mqttPort }}, targetPort: mqtt}
+    {{- $ports := list (dict "name" "mqtt" "port" .Values.service.mqttPort) }}
     {{- if .Values.tls.secretName }}
-    - {name: mqtts, port: {{ .Values.service.mqttsPort }}, targetPort: mqtts}
+    {{- $ports = append $ports (dict "name" "mqtts" "port" .Values.service.mqttsPort) }}
     {{- end }}
-    {{- range .Values.service.extraPorts }}
-    - {name: {{ .name }}, port: {{ .port }}, targetPort: {{ .name }}}
+    {{- range concat $ports (default list .Values.service.extraPorts) }}
+    {{- $nodePort := and (ne $.Values.service.type "ClusterIP") (get (default dict $.Values.service.nodePorts) .name) }}
+    - {name: {{ .name }}, port: {{ .port }}, targetPort: {{ .name }}{{ with $nodePort }}, nodePort: {{ . }}{{ end }}}
     {{- end }}
+{{- if ne (include "tidegate.adminHost" .) "127.0.0.1" }}
+---
+# The admin API and the status page of any instance that is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "tidegate.fullname" . }}-admin
+  labels:
+    {{- include "tidegate.labels" . | nindent 4 }}
+    app.kubernetes.io/component: admin
+spec:
+  selector:
+    {{- include "tidegate.selector" . | nindent 4 }}
+  ports:
+    - {name: admin, port: 9090, targetPort: admin}
+{{- end }}
 ---
 # Headless Service by which the instances find each other. It includes pods that are not ready yet, because a starting
 # instance has to join the tier first.
@@ -46,7 +71,7 @@ spec:
   ports:
     - {name: gossip, port: 7946, targetPort: gossip, protocol: UDP}
     - {name: admin, port: 9090, targetPort: admin}
-{{- if not .Values.brokers.discover }}
+{{- if not (include "tidegate.discover" .) }}
 ---
 # Headless Service by which the tier finds the brokers' pods. The EMQX operator's own headless Service has no MQTT port.
 apiVersion: v1

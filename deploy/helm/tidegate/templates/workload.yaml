@@ -2,20 +2,45 @@
 {{- if and .Values.autoscaling.enabled (not $deployment) }}
 {{- fail "autoscaling is for kind: Deployment; a DaemonSet has an instance on every node that it selects" }}
 {{- end }}
+{{- $installed := include "tidegate.installed" . | fromJson }}
+{{- $annotations := dict }}
+{{- with include "tidegate.servingConfig" . }}
+{{- $_ := set $annotations "tidegate/previous-config" . }}
+{{- end }}
+{{- $replicas := .Values.replicas }}
+{{- if .Values.autoscaling.enabled }}
+{{- /*
+Kubernetes resets a field that leaves the manifest, and the default of replicas is 1. So a Deployment that had it before its autoscaler
+keeps it, with the number that is in force.
+*/}}
+{{- $replicas = 0 }}
+{{- $autoscaler := include "tidegate.lookup" (list . "autoscaling/v2" "HorizontalPodAutoscaler" (include "tidegate.fullname" .)) | fromJson }}
+{{- if and $installed (or (not $autoscaler) (dig "metadata" "annotations" "tidegate/keeps-replicas" "" $installed)) }}
+{{- $replicas = $installed.spec.replicas }}
+{{- $_ := set $annotations "tidegate/keeps-replicas" "true" }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: {{ .Values.kind }}
 metadata:
   name: {{ include "tidegate.fullname" . }}
   labels:
     {{- include "tidegate.labels" . | nindent 4 }}
+  {{- with $annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
-  {{- if and $deployment (not .Values.autoscaling.enabled) }}
-  replicas: {{ .Values.replicas }}
+  {{- if and $deployment $replicas }}
+  replicas: {{ int $replicas }}
   {{- end }}
   selector:
     matchLabels:
       {{- include "tidegate.selector" . | nindent 6 }}
-  {{- if $deployment }}
+  {{- if .Values.strategy }}
+  {{ ternary "strategy" "updateStrategy" $deployment }}:
+    {{- toYaml .Values.strategy | nindent 4 }}
+  {{- else if $deployment }}
   strategy:
     rollingUpdate:
       {{- if .Values.hostNetwork }}
@@ -42,40 +67,19 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        # A changed configuration causes a rolling update.
-        checksum/config: {{ include "tidegate.config" . | sha256sum }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- toYaml (merge (deepCopy (default dict .Values.podAnnotations)) (dict "kubectl.kubernetes.io/default-container" "tidegate")) | nindent 8 }}
     spec:
       # Longer than drain.delay and drain.timeout together.
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      {{- include "tidegate.pod" . | nindent 6 }}
       {{- if .Values.hostNetwork }}
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        # The group that can read the secrets below.
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
-        {{- if not .Values.hostNetwork }}
-        sysctls:
-          # A safe sysctl. Each connection to a broker needs a local port; the default range has 28 thousand per broker.
-          # With hostNetwork, set it on the nodes instead.
-          - {name: net.ipv4.ip_local_port_range, value: "10240 65535"}
-        {{- end }}
+      {{- with .Values.affinity }}
+      affinity:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       {{- if $deployment }}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -91,15 +95,16 @@ spec:
             matchLabels:
               {{- include "tidegate.selector" . | nindent 14 }}
       {{- end }}
+      initContainers:
+        # While it runs, Kubernetes publishes the pod's address. Otherwise the first instances would look up the name of the seeds
+        # before it exists, and CoreDNS would repeat that answer for 30 s.
+        - name: check
+          args: [check]
+          {{- include "tidegate.container" . | nindent 10 }}
       containers:
         - name: tidegate
-          image: "{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [run, -c, /etc/tidegate/config/tidegate.toml]
-          env:
-            - name: POD_IP
-              valueFrom:
-                fieldRef: {fieldPath: status.podIP}
+          {{- include "tidegate.container" . | nindent 10 }}
           ports:
             - {name: mqtt, containerPort: 1883}
             {{- if .Values.tls.secretName }}
@@ -110,10 +115,6 @@ spec:
             {{- end }}
             - {name: admin, containerPort: 9090}
             - {name: gossip, containerPort: 7946, protocol: UDP}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           # 503 during a drain, when Kubernetes has already removed the pod, and while no broker is up.
           readinessProbe:
             httpGet: {path: /readyz, port: admin{{ include "tidegate.probeHost" . }}}
@@ -127,36 +128,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
-          resources:
-            {{- toYaml .Values.resources | nindent 12 }}
-          volumeMounts:
-            - {name: state, mountPath: /var/lib/tidegate}
-            - {name: config, mountPath: /etc/tidegate/config, readOnly: true}
-            - {name: secrets, mountPath: /etc/tidegate/secrets, readOnly: true}
-            {{- if .Values.tls.secretName }}
-            - {name: tls, mountPath: /etc/tidegate/tls, readOnly: true}
-            {{- end }}
       volumes:
-        # Keeps drains when the container restarts, even after a power failure of all nodes. A new pod gets them from the other members.
-        - name: state
-          emptyDir: {sizeLimit: 16Mi}
         - name: config
-          configMap: {name: {{ include "tidegate.fullname" . }}}
-        - name: secrets
-          secret: {secretName: {{ .Values.secretName }}, defaultMode: 0440}
-        {{- with .Values.tls.secretName }}
-        - name: tls
-          secret: {secretName: {{ . }}, defaultMode: 0440}
-        {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+          configMap: {name: {{ include "tidegate.configName" . }}}
+        {{- include "tidegate.volumes" . | nindent 8 }}

@@ -1,0 +1,121 @@
+{{/* The configuration file. deploy/kubernetes/tidegate.toml has the same keys, with the reasons for their values. */}}
+
+{{- define "tidegate.config" -}}
+{{- if .Values.config -}}
+{{- if or .Values.extraConfig .Values.settings -}}
+{{- fail "extraConfig and settings are added to the configuration that the chart makes; with config of your own put them there" -}}
+{{- end -}}
+{{- if not (regexMatch "bind *= *\"(0\\.0\\.0\\.0|\\[::\\]):9090\"" .Values.config) -}}
+{{- fail "config: the probes come from outside of the pod; it needs [admin] with bind = \"0.0.0.0:9090\" and token_file = \"/etc/tidegate/secrets/admin.token\"" -}}
+{{- end -}}
+{{ .Values.config }}
+{{- else -}}
+{{- $tables := include "tidegate.generated" . | fromYaml -}}
+{{- include "tidegate.merge" (list $tables (default dict .Values.settings)) -}}
+# Made by the chart. config/tidegate.toml of the sources explains every key.
+{{- range $name, $table := omit $tables "listeners" "pools" }}
+
+[{{ include "tidegate.tomlKey" $name }}]{{ include "tidegate.tomlLines" $table }}
+{{- end }}
+{{- range $name, $table := $tables.listeners }}
+
+[[listeners]]{{ include "tidegate.tomlLines" (merge $table (dict "name" $name)) }}
+{{- end }}
+{{- /* The pool emqx comes last, because extraConfig may begin with more of its keys. */}}
+{{- range $pools := list (omit $tables.pools "emqx") (pick $tables.pools "emqx") }}
+{{- range $name, $table := $pools }}
+
+[pools.{{ include "tidegate.tomlKey" $name }}]{{ include "tidegate.tomlLines" $table }}
+{{- end }}
+{{- end }}
+{{- with .Values.extraConfig }}
+
+{{ . }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* A changed configuration is a new ConfigMap, so a pod never gets another one than it has started with. */}}
+{{- define "tidegate.configName" -}}
+{{ include "tidegate.fullname" . }}-{{ include "tidegate.config" . | sha256sum | trunc 8 }}
+{{- end -}}
+
+{{- define "tidegate.proxyProtocol" -}}
+{{ default (ternary "v2" "off" (empty .Values.brokers.name)) .Values.brokers.proxyProtocol }}
+{{- end -}}
+
+{{- define "tidegate.generated" -}}
+{{- $name := include "tidegate.fullname" . -}}
+{{- $brokers := .Values.brokers -}}
+{{- $probe := default (ternary "http" "mqtt" (empty $brokers.name)) $brokers.probe -}}
+admin: {bind: "{{ include "tidegate.adminHost" . }}:9090", token_file: /etc/tidegate/secrets/admin.token}
+dns: {ttl_ceiling: 5s}
+limits: {max_connections: {{ int .Values.maxConnections }}}
+drain:
+  delay: 5s
+  rate: {{ int .Values.drainRate }}
+  timeout: {{ max 1 (sub (int .Values.terminationGracePeriodSeconds) 15) }}s
+cluster:
+  advertise: "${POD_IP}:7946"
+  seeds: ["dns+a://{{ $name }}-gossip:7946"]
+  keys_file: /etc/tidegate/secrets/gossip.keys
+listeners:
+  mqtt: {bind: "0.0.0.0:1883", protocol: mqtt, pool: emqx}
+  {{- if .Values.tls.secretName }}
+  mqtts: {bind: "0.0.0.0:8883", protocol: mqtt, pool: emqx, tls: {cert: /etc/tidegate/tls/tls.crt, key: /etc/tidegate/tls/tls.key}}
+  {{- end }}
+pools:
+  emqx:
+    discover: {{ include "tidegate.discover" . | default (printf "dns+a://%s-brokers:%d" $name (int $brokers.port)) | quote }}
+    proxy_protocol: {{ include "tidegate.proxyProtocol" . | quote }}
+    {{- with $brokers.maxConnections }}
+    max_connections: {{ int . }}
+    {{- end }}
+    health:
+      probe: {{ $probe }}
+      interval: 2s
+      {{- if and (eq $probe "http") (ne (int $brokers.httpPort) 18083) }}
+      port: {{ int $brokers.httpPort }}
+      {{- end }}
+{{- end -}}
+
+{{/* (list TARGET CHANGES): changes the map TARGET. Unlike with mergeOverwrite, null removes a key. */}}
+{{- define "tidegate.merge" -}}
+{{- $target := first . -}}
+{{- range $key, $value := last . -}}
+{{- if kindIs "invalid" $value -}}
+{{- $_ := unset $target $key -}}
+{{- else if kindIs "map" $value -}}
+{{- if not (kindIs "map" (get $target $key)) }}{{ $_ := set $target $key dict }}{{ end -}}
+{{- include "tidegate.merge" (list (get $target $key) $value) -}}
+{{- else -}}
+{{- $_ := set $target $key $value -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Helm reads all numbers of a values file as floats, and its toToml writes them so. JSON writes whole ones as integers. */}}
+{{- define "tidegate.tomlValue" -}}
+{{- $items := list -}}
+{{- if kindIs "map" . -}}
+{{- range $key, $value := . -}}
+{{- $items = append $items (printf "%s = %s" (include "tidegate.tomlKey" $key) (include "tidegate.tomlValue" $value)) -}}
+{{- end -}}
+{ {{ join ", " $items }} }
+{{- else if kindIs "slice" . -}}
+{{- range . }}{{ $items = append $items (include "tidegate.tomlValue" .) }}{{ end -}}
+[{{ join ", " $items }}]
+{{- else -}}
+{{ toRawJson . }}
+{{- end -}}
+{{- end -}}
+
+{{- define "tidegate.tomlKey" -}}
+{{ ternary . (toRawJson .) (regexMatch "^[A-Za-z0-9_-]+$" .) }}
+{{- end -}}
+
+{{- define "tidegate.tomlLines" -}}
+{{- range $key, $value := . }}
+{{ include "tidegate.tomlKey" $key }} = {{ include "tidegate.tomlValue" $value }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,161 @@
+"""Checks of the chart over the life of a release: earlier values, what it reads from the cluster, and what it must never render.
+
+Each check yields its faults. A copy of the chart stands in for a cluster: its `lookup` reads from a file.
+"""
+
+import base64
+import json
+import pathlib
+import shutil
+import tempfile
+import tomllib
+from collections.abc import Iterator
+from typing import Any
+
+import helm_python
+import yaml
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+CHART = ROOT / "deploy/helm/tidegate"
+# The chart of c892cfc.
+RELEASED = ROOT / "tests/fixtures/released/chart"
+LOOKUP = "lookup (index . 1) (index . 2) (first .).Release.Namespace (index . 3)"
+FROM_FILE = 'get ((first .).Files.Get "cluster.json" | fromJson) (printf "%s/%s" (index . 2) (index . 3)) | default dict'
+
+Json = dict[str, Any]
+Objects = dict[str, Json]
+
+
+def render(values: Json, chart: pathlib.Path = CHART, is_upgrade: bool = False) -> Objects:
+    """Returns the objects by KIND/NAME."""
+    with helm_python.Chart.load(str(chart)) as loaded:
+        rendered = loaded.render(values, name="tidegate", namespace="mqtt", is_install=not is_upgrade, is_upgrade=is_upgrade)
+    documents = (document for name, text in rendered.items() if not name.endswith("NOTES.txt") for document in yaml.safe_load_all(text))
+    return {f"{document['kind']}/{document['metadata']['name']}": document for document in documents if document}
+
+
+def render_in(cluster: Objects, values: Json, is_upgrade: bool = True, defaults: pathlib.Path = CHART) -> Objects:
+    """Renders as `helm install` or `helm upgrade` would with these objects. `--reuse-values` has the defaults of the installed chart."""
+    with tempfile.TemporaryDirectory() as folder:
+        chart = shutil.copytree(CHART, pathlib.Path(folder, "tidegate"))
+        shutil.copy(defaults / "values.yaml", chart)
+        template = chart / "templates/_cluster.tpl"
+        assert LOOKUP in template.read_text(), "the chart reads the cluster in another way"
+        template.write_text(template.read_text().replace(LOOKUP, FROM_FILE))
+        secrets = {"items": [found for found in cluster.values() if found["kind"] == "Secret"]}
+        (chart / "cluster.json").write_text(json.dumps(cluster | {"Secret/": secrets}))
+        return render(values, chart, is_upgrade)
+
+
+def of_kind(objects: Objects, kind: str) -> Objects:
+    return {name: found for name, found in objects.items() if found["kind"] == kind}
+
+
+def configuration(objects: Objects) -> Json:
+    """The one that the pods mount."""
+    (workload,) = (of_kind(objects, "Deployment") | of_kind(objects, "DaemonSet")).values()
+    (name,) = (volume["configMap"]["name"] for volume in workload["spec"]["template"]["spec"]["volumes"] if volume["name"] == "config")
+    return tomllib.loads(objects[f"ConfigMap/{name}"]["data"]["tidegate.toml"])
+
+
+def lost(old: Any, new: Any, path: str = "") -> Iterator[str]:
+    """Yields the paths at which `new` lacks or changes something of `old`. Lists may grow and change their order."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        for key, value in old.items():
+            yield from lost(value, new.get(key), f"{path}.{key}")
+    elif isinstance(old, list) and isinstance(new, list):
+        for index, value in enumerate(old):
+            yield from min((list(lost(value, other, f"{path}[{index}]")) for other in new), key=len, default=[path])
+    elif old != new:
+        yield f"{path}: {old!r} became {new!r}"
+
+
+def released_values(sets: dict[str, Json]) -> Iterator[str]:
+    """The values of the released chart give the same configuration, and objects that have all they had."""
+    for name, values in sets.items():
+        old = render(values, RELEASED)
+        wanted = configuration(old)
+        del old["ConfigMap/edge" if "fullnameOverride" in values else "ConfigMap/tidegate"]
+        for workload in (of_kind(old, "Deployment") | of_kind(old, "DaemonSet")).values():
+            # The name of the ConfigMap has the checksum now.
+            template = workload["spec"]["template"]
+            del template["metadata"]["annotations"]["checksum/config"]
+            template["spec"]["volumes"] = [volume for volume in template["spec"]["volumes"] if volume["name"] != "config"]
+        for way, new in (("values", render(values)), ("--reuse-values", render_in({}, values, defaults=RELEASED))):
+            yield from (f"{name}, {way}: {path}" for path in lost(old, new))
+            if configuration(new) != wanted:
+                yield f"{name}, {way}: the configuration has changed to {configuration(new)}"
+
+
+def secrets() -> Iterator[str]:
+    first, second = (of_kind(render_in({}, {}, is_upgrade=False), "Secret") for _ in range(2))
+    if first.keys() != {"Secret/tidegate", "Secret/tidegate-tls"}:
+        yield f"an installation makes {list(first)}"
+    for name, secret in first.items():
+        if secret["metadata"]["annotations"] != {"helm.sh/hook": "pre-install"}:
+            yield f"{name} is part of the release, so a rollback would change it"
+        if secret["data"].items() & second[name]["data"].items():
+            yield f"{name} is the same in two installations"
+    if len(base64.b64decode(base64.b64decode(first["Secret/tidegate"]["data"]["gossip.keys"]))) != 32:
+        yield "the gossip key does not have 32 bytes"
+    for when, objects in {
+        "without a cluster": render({}),
+        "although they exist": render_in(first, {}, is_upgrade=False),
+        "in an upgrade": render_in({}, {}),
+        "with other names": render_in({}, {"secretName": "own", "tls": {"secretName": "own-tls"}}, is_upgrade=False),
+        "with createSecrets=false": render_in({}, {"createSecrets": False}, is_upgrade=False),
+    }.items():
+        if of_kind(objects, "Secret"):
+            yield f"Secrets are made {when}"
+
+
+def bad_configuration() -> Iterator[str]:
+    """The ConfigMap of the pods that serve stays as it is, however many upgrades fail."""
+    cluster = render({})
+    serving = {name: {"data": found["data"]} for name, found in of_kind(cluster, "ConfigMap").items()}
+    cluster["Deployment/tidegate"]["status"] = {"replicas": 3, "updatedReplicas": 3}
+    for typo in ("levle", "lvel", "lvel"):
+        cluster = render_in(cluster, {"settings": {"log": {typo: "debug"}}})
+        cluster["Deployment/tidegate"]["status"] = {"replicas": 6, "updatedReplicas": 3}
+        yield from (f"after the typo {typo}: {path}" for path in lost(serving, cluster))
+        if typo not in cluster["Job/tidegate-check"]["spec"]["template"]["metadata"]["annotations"]["tidegate/config"]:
+            yield "the Job does not check the new configuration"
+    cluster["Deployment/tidegate"]["status"] = {"replicas": 3, "updatedReplicas": 3}
+    if len(of_kind(render_in(cluster, {}), "ConfigMap")) != 2:
+        yield "ConfigMaps pile up"
+
+
+def autoscaling() -> Iterator[str]:
+    values, cluster = {"autoscaling": {"enabled": True}}, render({})
+    for replicas in (3, 7):
+        cluster["Deployment/tidegate"]["spec"]["replicas"] = replicas
+        cluster = render_in(cluster, values)
+        if cluster["Deployment/tidegate"]["spec"].get("replicas") != replicas:
+            yield f"an upgrade does not keep {replicas} replicas"
+    cluster = render(values)
+    cluster["Deployment/tidegate"]["spec"]["replicas"] = 7
+    if "replicas" in render_in(cluster, values)["Deployment/tidegate"]["spec"]:
+        yield "an upgrade takes the replicas from an autoscaler that has always had them"
+
+
+def settings() -> Iterator[str]:
+    # Helm reads all numbers of a values file as floats.
+    pool = {"join_rate": 2e6, "health": {"interval": None}}
+    listener = {"allow": ['a "b"\\\n<c>'], "a.b": False, "part": 0.5}
+    values = {"maxConnections": 1e6, "drainRate": 1e6, "brokers": {"maxConnections": 1e6}}
+    found = configuration(render(values | {"settings": {"pools": {"emqx": pool}, "listeners": {"mqtt": listener}}}))
+    emqx = found["pools"]["emqx"]
+    numbers = [found["limits"]["max_connections"], found["drain"]["rate"], emqx["max_connections"], emqx["join_rate"]]
+    if str(numbers) != "[1000000, 1000000, 1000000, 2000000]":
+        yield f"integers became {numbers}"
+    yield from lost(listener | {"name": "mqtt", "bind": "0.0.0.0:1883"}, found["listeners"][0])
+    if emqx["health"] != {"probe": "http"}:
+        yield f"null removes no key: {emqx['health']}"
+
+
+def monitoring() -> Iterator[str]:
+    objects = render({"prometheusRule": {"enabled": True}, "dashboard": {"enabled": True}})
+    if objects["PrometheusRule/tidegate"]["spec"] != yaml.safe_load((ROOT / "deploy/prometheus/rules.yml").read_text()):
+        yield "the PrometheusRule differs from deploy/prometheus/rules.yml"
+    if objects["ConfigMap/tidegate-dashboard"]["data"]["tidegate.json"] != (ROOT / "deploy/grafana/tidegate.json").read_text():
+        yield "the dashboard differs from deploy/grafana/tidegate.json"
