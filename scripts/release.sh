@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds all files of a release: ./scripts/release.sh [--binary FILE] [--out FOLDER]
 #
-# These are a tarball with a static binary, the Debian package, the image, a bill of materials and checksums. The version comes from
-# Cargo.toml. --binary uses an existing binary; if it is not static, it needs the libraries of this host.
+# These are a tarball with a static binary, the Debian package, the image, the Helm chart, a bill of materials and checksums. The
+# version comes from Cargo.toml. --binary uses an existing binary; if it is not static, it needs the libraries of this host.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
@@ -43,6 +43,9 @@ for shell in bash zsh fish; do
 done
 python3 scripts/package-files.py "$root"
 tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "$stage" "$name"
+
+# A chart's package is a tarball of its folder. The alerts and the dashboard in it are links.
+tar --create --gzip --owner 0 --group 0 --dereference --file "$out/tidegate-$version.tgz" --directory deploy/helm tidegate
 
 ./scripts/build-deb.sh --binary "$binary" --out "$out"
 python3 scripts/sbom.py "$binary" >"$out/$name.cdx.json"

@@ -20,6 +20,7 @@ done
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$folder"' EXIT
 ./scripts/release.sh --out "$files" "$@" >"$folder/log" || { cat "$folder/log" && exit 1; }
 (cd "$files" && sha256sum --check --quiet SHA256SUMS)
+tar --extract --gzip --to-stdout --file "$files"/tidegate-*.tgz tidegate/files/rules.yml | cmp - deploy/prometheus/rules.yml
 mkdir "$folder/there"
 tar --extract --gzip --file "$files"/tidegate-*-linux.tar.gz --directory "$folder/there" --strip-components 1
 cd "$folder/there"
