@@ -213,6 +213,7 @@ everything() {
     if [ "${TEST_CLUSTER-}" != no ]; then sections containers; else skip "the cluster of containers" "TEST_CLUSTER=no"; fi
     skip_unavoidably "the acceptance tests at full size" "they run on request: scripts/acceptance/all.sh"
     [ "${TEST_CLUSTER-}" = all ] || skip_unavoidably "all but five scenarios in containers" "they run on request: TEST_CLUSTER=all"
+    skip_unavoidably "the chart on a Kubernetes" "it runs on request: scripts/test-kubernetes.sh"
     skip_unavoidably "advisories of the dependencies" "they need the internet; run ./scripts/test.sh advisories"
 }
 

@@ -66,10 +66,21 @@ need_python() {
 need_conda() {
     ! is_present "${1%%=*}" || return 0
     command -v micromamba >/dev/null || return
-    printf 'installing into %s/conda: %s\n' "$TIDEGATE_TOOLS" "${1#*=}"
+    create_conda_environment conda "${1#*=}"
+}
+
+# need_conda_environment NAME PACKAGE...: the same for programs that stay out of PATH, in the folder NAME.
+need_conda_environment() {
+    local installed
+    installed=$TIDEGATE_TOOLS/$1/installed-$(cksum <<<"$*" | cut -d ' ' -f 1)
+    [ -e "$installed" ] || { command -v micromamba >/dev/null && create_conda_environment "$@" && touch "$installed"; }
+}
+
+create_conda_environment() {
+    printf 'installing into %s/%s: %s\n' "$TIDEGATE_TOOLS" "$1" "${*:2}"
     # It would list the environment in ~/.conda.
     HOME=$TIDEGATE_TOOLS/mamba MAMBA_ROOT_PREFIX=$TIDEGATE_TOOLS/mamba exclusively conda \
-        micromamba create --quiet --yes --prefix "$TIDEGATE_TOOLS/conda" --override-channels --channel conda-forge "${1#*=}"
+        micromamba create --quiet --yes --prefix "$TIDEGATE_TOOLS/$1" --override-channels --channel conda-forge "${@:2}"
 }
 
 # missing_packages WHAT=PACKAGE...: prints the packages that `need` would unpack.

@@ -23,6 +23,7 @@ The commands, with their scripts and the modules that only they use:
     bench/       bench.sh, bench/instructions.py
     experiments/ fairness.sh, storm.sh, cluster-cost.sh
     containers/  test-cluster.sh, test-deb.sh
+    kubernetes/  test-kubernetes.sh   a package, with a map of its own
     incidents/   incidents.sh
     test_page    test-page.sh
     nemesis      soak.sh              faults, invariants, resources

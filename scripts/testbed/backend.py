@@ -17,14 +17,15 @@ CLOSE_LINE = re.compile(rb"[Cc]lient ([\w-]+)(?: closed| disconnected| has excee
 
 
 class Backend:
-    def __init__(self, ledger: Ledger, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
-        self._ledger, self._spawn = ledger, spawn
+    def __init__(self, ledger: Ledger, spawn: Callable[[Coroutine[None, None, None]], None], source: str | None = SOURCE) -> None:
+        self._ledger, self._spawn, self._source = ledger, spawn, source
         self._connections: dict[int, Connection] = {}
         self._filters = ["up/#", "presence/#"]
 
     async def attach(self, broker: int, host: str) -> None:
         """Connects to a broker that has just started. Returns when it has the subscriptions."""
-        connection = self._connections[broker] = await Connection.open(await open_stream(host, source=SOURCE), Connect("backend"))
+        stream = await open_stream(host, source=self._source)
+        connection = self._connections[broker] = await Connection.open(stream, Connect("backend"))
         subscribed = asyncio.Semaphore(0)
         filters = list(self._filters)
         for topic_filter in filters:
