@@ -1,7 +1,7 @@
 //! The whole tier in one process: brokers, a DNS server with their names, three instances of tidegate, and clients.
 //!
-//! `cargo run --release --example demo` runs until Ctrl-C. With `-- --once` it ends after the table, with exit code 1 if the brokers are
-//! not level or a message was lost.
+//! `cargo demo` (.cargo/config.toml) and `cargo run --release --example demo` run until Ctrl-C. With `--once` it ends after the table, with
+//! exit code 1 if the brokers are not level or a message was lost. With other arguments it is `tidegate`, so that `top` needs no other build.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the demo talks to a person")]
 
@@ -11,6 +11,7 @@ mod support;
 use anyhow::{Context as _, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use support::brokers::Broker;
@@ -40,14 +41,14 @@ const CLIENTS: usize = 30;
 /// Long enough for all instances to count the previous client without a claim (docs/design.md, "Thirty connections").
 const BETWEEN_CLIENTS: Duration = Duration::from_millis(20);
 
-fn main() -> anyhow::Result<()> {
-    let once = match std::env::args().nth(1).as_deref() {
+fn main() -> anyhow::Result<ExitCode> {
+    let once = match std::env::args_os().nth(1) {
         None => false,
-        Some("--once") => true,
-        Some(other) => anyhow::bail!("unknown argument {other}; usage: demo [--once]"),
+        Some(argument) if argument == "--once" => true,
+        Some(_) => return Ok(tidegate::cli::main()),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(run(once))
+    runtime.block_on(run(once)).map(|()| ExitCode::SUCCESS)
 }
 
 async fn run(once: bool) -> anyhow::Result<()> {
@@ -68,7 +69,7 @@ async fn run(once: bool) -> anyhow::Result<()> {
     let echoed = publish(&mut clients).await;
     println!("{echoed} of {CLIENTS} QoS 1 messages went through the tier and came back");
 
-    let outcome = if once { Ok(()) } else { serve_until_ctrl_c(&instances, folder.path()).await };
+    let outcome = if once { Ok(()) } else { serve_until_ctrl_c(folder.path()).await };
     drop(clients);
     for instance in &instances {
         instance.stop();
@@ -97,7 +98,9 @@ fn start_brokers() -> anyhow::Result<Vec<Broker>> {
 }
 
 fn start_instances(folder: &Path, authority: &Authority) -> anyhow::Result<Vec<Instance>> {
-    let identity = authority.listener(&["localhost"]);
+    let addresses = INSTANCES.map(|addr| addr.to_string());
+    let names: Vec<_> = addresses.iter().map(String::as_str).chain([TIER]).collect();
+    let identity = authority.listener(&names);
     std::fs::write(folder.join("server.crt"), identity.cert_pem)?;
     std::fs::write(folder.join("server.key"), identity.key_pem)?;
     std::fs::write(folder.join("ca.crt"), &authority.cert_pem)?;
@@ -205,7 +208,7 @@ async fn connect_clients(
         let addr = addresses[index % addresses.len()];
         let dialer = match (index / addresses.len()) % 3 {
             0 => Dialer::plain((addr, 1883).into()),
-            1 => Dialer::tls((addr, 8883).into(), "localhost", Arc::clone(&tls)),
+            1 => Dialer::tls((addr, 8883).into(), TIER, Arc::clone(&tls)),
             _ => Dialer::plain((addr, 8083).into()).websocket("/mqtt", &[]),
         };
         let version = [Version::V311, Version::V5][index % 2];
@@ -251,29 +254,18 @@ async fn publish(clients: &mut [Client]) -> usize {
     echoed
 }
 
-async fn serve_until_ctrl_c(instances: &[Instance], folder: &Path) -> anyhow::Result<()> {
-    println!("\nUp until Ctrl-C. Connect a client of your own:");
-    for instance in instances {
-        for (name, addr) in instance.listeners() {
-            let (ip, port) = (addr.ip(), addr.port());
-            if name == "ws" {
-                println!("  MQTT.js in a browser: mqtt.connect(\"ws://{ip}:{port}/mqtt\")");
-                continue;
-            }
-            let tls = if name == "mqtts" {
-                format!(" --cafile {}/ca.crt --insecure", folder.display())
-            } else {
-                String::new()
-            };
-            println!("  mosquitto_sub -h {ip} -p {port}{tls} -t 'demo/#' -v");
-        }
-        println!(
-            "  page: http://{}/   metrics: http://{}/metrics",
-            instance.admin(),
-            instance.admin()
-        );
-    }
-    println!("  dig @{} -p {DNS_PORT} {TIER}", INSTANCES[0]);
+async fn serve_until_ctrl_c(folder: &Path) -> anyhow::Result<()> {
+    let (ip, folder) = (INSTANCES[0], folder.display());
+    println!(
+        "
+Up until Ctrl-C. The first instance is at {ip}:
+  status page   http://{ip}:9090/
+  terminal      cargo demo top --admin {ip}:9090
+  MQTT          mosquitto_sub -d -h {ip} -t 'demo/#'
+  with TLS      mosquitto_sub -d -h {ip} -p 8883 --cafile {folder}/ca.crt -t 'demo/#'
+  WebSocket     ws://{ip}:8083/mqtt
+  DNS           dig @{ip} -p {DNS_PORT} {TIER}"
+    );
     tokio::signal::ctrl_c().await?;
     Ok(())
 }

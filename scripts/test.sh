@@ -20,8 +20,7 @@ TEST_PACKAGES=(
     mmdebstrap=mmdebstrap "${BROWSER_PACKAGES[@]}"
 )
 
-# One profile (dev) throughout, so that tests, docs and the demo share their dependencies' builds. The demo normally uses a release
-# build, which would compile everything a second time. It only differs in speed, which other scripts measure.
+# One profile (dev) throughout, so that tests, docs and `cargo demo` share their dependencies' builds. Other scripts measure speed.
 debug=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/debug")
 # CI builds once, so incremental state and debug information would only cost time.
 if [ -n "${CI-}" ]; then export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false; fi
@@ -40,8 +39,12 @@ build_tools() {
     # Links Debian's zstd instead of compiling it.
     export ZSTD_SYS_USE_PKG_CONFIG=1
     if [ ! -e /usr/include/zstd.h ]; then
-        PKG_CONFIG_PATH=$(dirname "$(packaged '/usr/lib/*/pkgconfig/libzstd.pc')")
-        export PKG_CONFIG_PATH
+        # Only pkg-config gets this variable. If cargo saw it, it would build aws-lc again after `cargo demo`, and all that depends on it.
+        mkdir "$scratch/bin"
+        printf '#!/usr/bin/env bash\nPKG_CONFIG_PATH=%q exec %q "$@"\n' \
+            "$(dirname "$(packaged '/usr/lib/*/pkgconfig/libzstd.pc')")" "$(command -v pkg-config)" >"$scratch/bin/pkg-config"
+        chmod +x "$scratch/bin/pkg-config"
+        PATH=$scratch/bin:$PATH
     fi
 }
 

@@ -18,7 +18,7 @@ BROWSER_PACKAGES=(
     '/usr/lib/*/libatomic.so.1=libatomic1'
 )
 
-# Scripts call each other, and the paths must not grow each time: cargo builds again when PKG_CONFIG_PATH changes.
+# Scripts call each other, and the paths must not grow each time.
 if [ -z "${TIDEGATE_TOOLS_ROOT-}" ]; then
     TIDEGATE_TOOLS=$(cd "$scripts_dir/.." && realpath --canonicalize-missing "${TIDEGATE_TOOLS:-${CARGO_TARGET_DIR:-target}/tools}")
     export TIDEGATE_TOOLS TIDEGATE_TOOLS_ROOT=$TIDEGATE_TOOLS/root
