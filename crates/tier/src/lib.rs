@@ -19,5 +19,6 @@ pub mod health;
 pub mod members;
 pub mod name;
 pub mod orders;
+pub mod problems;
 pub mod rules;
 pub mod wills;

@@ -1,0 +1,199 @@
+//! What one member knows at one time. Members send it to each other as JSON, so every field has a default, and none may be renamed.
+
+use super::problem::Problem;
+use crate::health::snapshot::EndpointState;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// "Recent" facts are at most this old. With the intervals of those who ask, a problem ends within 30 s of its cause.
+pub const RECENT: Duration = Duration::from_secs(20);
+
+/// A member names at most so many clients or addresses in one list.
+pub const NAMES_MAX: usize = 50;
+
+/// The facts of one member.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberFacts {
+    /// The name of its instance.
+    pub name: String,
+    /// It shuts down, or a new process has taken over.
+    pub is_ending: bool,
+    /// Its pools.
+    pub pools: Vec<PoolCondition>,
+    /// Its limits and its configuration.
+    pub instance: InstanceCondition,
+    /// What it sees of the other members.
+    pub tier: TierCondition,
+    /// What happened to its clients recently.
+    pub clients: ClientCondition,
+    /// Problems that need no comparison with other facts.
+    pub stated: Vec<Problem>,
+}
+
+/// A pool on one member.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PoolCondition {
+    /// Its name.
+    pub name: String,
+    /// For how long no broker has served.
+    pub outage_s: Option<u64>,
+    /// The pool that serves its clients now.
+    pub fallback: Option<String>,
+    /// Why no client has got through for a long time, if ever.
+    pub blocked: Option<ClientFailures>,
+    /// Where its brokers come from, and why that fails.
+    pub discovery_error: Option<(String, String)>,
+    /// Clients that wait for `admission`.
+    pub waiting: u64,
+    /// Milliseconds since a broker last accepted a client.
+    pub accepted_ago_ms: Option<u64>,
+    /// Its brokers.
+    pub brokers: Vec<BrokerCondition>,
+}
+
+/// A broker, as one member sees it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BrokerCondition {
+    /// Its address.
+    pub address: String,
+    /// The DNS name that resolved to it, or empty.
+    pub name: String,
+    /// Its state.
+    pub state: Option<EndpointState>,
+    /// The reason for the state, without times.
+    pub why: String,
+    /// Seconds in this state.
+    pub for_s: u64,
+    /// An operator drains it.
+    pub is_drained: bool,
+    /// It is at `max_connections`.
+    pub is_full: bool,
+    /// Its connections over the tier.
+    pub connections: u64,
+    /// The last clients have all failed on it.
+    pub failing: Option<ClientFailures>,
+    /// Milliseconds since it last answered a client, if only with a refusal.
+    pub answered_ago_ms: Option<u64>,
+    /// Clients that it answered recently.
+    pub answers: u64,
+    /// Their median time to a CONNACK.
+    pub connack_ms: u64,
+    /// Recent attempts that failed.
+    pub failures: u64,
+    /// The clients that it refused recently, each once, the latest first.
+    pub refused: Vec<RefusedLogin>,
+}
+
+/// Attempts of clients that failed in a row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientFailures {
+    /// How the last one failed.
+    pub last: String,
+    /// The likely cause if all brokers fail like this.
+    pub hint: String,
+    /// Seconds since the first one.
+    pub for_s: u64,
+}
+
+/// A client that a broker has refused with a CONNACK.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RefusedLogin {
+    /// Its client id, or its address if it has none.
+    pub client: String,
+    /// The code of the CONNACK.
+    pub code: u8,
+    /// Milliseconds since then.
+    pub ago_ms: u64,
+    /// Milliseconds since the first of its refusals in a row.
+    pub first_ago_ms: u64,
+}
+
+/// The limits and the configuration of an instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceCondition {
+    /// Open connections.
+    pub connections: u64,
+    /// Their limit.
+    pub connections_max: u64,
+    /// It is at `limits.memory`.
+    pub is_memory_short: bool,
+    /// For how long its file has differed from the configuration in force.
+    pub file_differs_s: Option<u64>,
+    /// Seconds since it started or reloaded.
+    pub configured_s: u64,
+}
+
+/// The other members, as one sees them. Old processes are left out: they end by themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TierCondition {
+    /// For how long no other member has answered, although its seeds name some.
+    pub alone_s: Option<u64>,
+    /// Another instance has its name.
+    pub is_name_taken: bool,
+    /// Silent members, and for how many seconds.
+    pub lost: Vec<(String, u64)>,
+    /// Members whose messages arrive only through others.
+    pub indirect: Vec<String>,
+    /// Members with other pools.
+    pub differing: Vec<String>,
+    /// Seeds and former members that send with an unknown key, by name if it is known, else by address.
+    pub other_keys: Vec<String>,
+    /// Instances that cannot be members for another reason, and that reason.
+    pub incompatible: Vec<(String, String)>,
+    /// How far the clocks of the others are ahead.
+    pub clock_skew_ms: i64,
+}
+
+/// What happened to the clients of one member recently.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientCondition {
+    /// Clients that a broker has accepted.
+    pub accepted: u64,
+    /// Connections that got no broker, by close reason.
+    pub refusals: Vec<RefusalCount>,
+    /// Clients that do not read what waits for them.
+    pub stalled: Vec<String>,
+    /// Client ids that two clients use.
+    pub shared_ids: Vec<String>,
+    /// Clients that were disconnected by their broker, and how often.
+    pub dropped: Vec<(String, u64)>,
+}
+
+/// The refusals with one close reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RefusalCount {
+    /// The close reason.
+    pub reason: String,
+    /// The same in a few words.
+    pub summary: String,
+    /// What to do about it.
+    pub remedy: String,
+    /// Who can change it.
+    pub origin: RefusalOrigin,
+    /// Connections.
+    pub count: u64,
+    /// Some of their addresses, the most frequent first.
+    pub addresses: Vec<String>,
+}
+
+/// Where a refusal comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RefusalOrigin {
+    /// The client does something wrong.
+    #[default]
+    Client,
+    /// An operator keeps the client out.
+    Order,
+    /// The tier or its brokers cannot serve the client.
+    Tier,
+}

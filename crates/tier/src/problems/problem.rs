@@ -1,0 +1,207 @@
+//! A problem, the causes in their order of harm, and which cause explains which.
+
+use serde::{Deserialize, Serialize};
+
+/// The severity of a problem. The list is sorted in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Clients are refused or cut.
+    Error,
+    /// Clients are served, but something needs attention.
+    Warn,
+}
+
+impl Severity {
+    /// Both.
+    pub const ALL: [Self; 2] = [Self::Error, Self::Warn];
+
+    /// An error if the condition holds.
+    pub const fn error_if(is_error: bool) -> Self {
+        if is_error { Self::Error } else { Self::Warn }
+    }
+}
+
+/// The section of the status page that shows more, in their order there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProblemSection {
+    /// The brokers of a pool, and its discovery.
+    Brokers,
+    /// The members of the tier.
+    Instances,
+    /// Who connects most often.
+    Busiest,
+    /// Operators' orders and bans.
+    Orders,
+    /// Listeners and their certificates.
+    Listeners,
+}
+
+impl ProblemSection {
+    /// All sections.
+    pub const ALL: [Self; 5] =
+        [Self::Brokers, Self::Instances, Self::Busiest, Self::Orders, Self::Listeners];
+}
+
+/// The cause of a problem. Among problems of one severity, an earlier one does more harm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProblemCause {
+    /// A pool has no broker that takes clients.
+    NoBroker,
+    /// The brokers of a pool pass their probes, and fail all clients.
+    PoolBlocked,
+    /// Brokers answer every CONNECT with a refusal.
+    LoginsRefused,
+    /// All brokers of a pool are at their limit.
+    PoolFull,
+    /// A certificate is not valid.
+    CertificateInvalid,
+    /// An instance is at or near its limit of connections, or at that of its memory.
+    InstanceFull,
+    /// Brokers are down, or fail all clients while others work.
+    BrokerDown,
+    /// Instances are silent.
+    InstanceLost,
+    /// Two instances have one name.
+    NameTaken,
+    /// An instance has another key of the cluster.
+    WrongKey,
+    /// An instance has another clock or message format.
+    Incompatible,
+    /// An instance finds none of its seeds.
+    Alone,
+    /// The other members cannot connect to a listener of an instance.
+    Unreachable,
+    /// An instance is left out of the tier's name by its configuration.
+    Unlisted,
+    /// Brokers fail some clients, or those of some instances.
+    BrokerFails,
+    /// Brokers answer slowly.
+    BrokerSlow,
+    /// The brokers of a pool cannot be looked up.
+    Discovery,
+    /// Clients are refused for a reason of the tier: a limit, or brokers that failed them.
+    ClientsUnserved,
+    /// Clients wait for `admission`.
+    Storm,
+    /// Clients are refused for a reason of their own.
+    ClientsRefused,
+    /// Subscribers do not read.
+    StalledSubscriber,
+    /// Two clients have one client id.
+    SharedClientId,
+    /// Clients are disconnected again and again.
+    ClientsDropped,
+    /// Two members reach each other only through others.
+    Indirect,
+    /// A certificate expires soon.
+    CertificateExpires,
+    /// Changed certificates or address lists cannot be used.
+    FilesRefused,
+    /// Orders cannot be saved.
+    OrdersUnsaved,
+    /// A configuration file is not in force.
+    FileNotInForce,
+    /// Members have different pools.
+    PoolsDiffer,
+    /// A clock is wrong.
+    Clock,
+    /// Brokers that DNS no longer lists have clients.
+    BrokerVanished,
+    /// A member of another release has reported it.
+    #[serde(other)]
+    Other,
+}
+
+/// One cause, with all that it affects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// What kind of problem it is.
+    pub cause: ProblemCause,
+    /// Whether clients are refused or cut.
+    pub level: Severity,
+    /// Where the status page shows more.
+    pub section: ProblemSection,
+    /// What is wrong, with a count and examples.
+    pub text: String,
+    /// What to do, or where to look.
+    pub advice: String,
+    /// The members that have found it.
+    pub seen_by: Vec<String>,
+    /// The pool, if it concerns one.
+    pub pool: Option<String>,
+    /// The broker, or the first of several.
+    pub broker: Option<String>,
+    /// Seconds since it began, if known.
+    pub for_s: Option<u64>,
+}
+
+impl Problem {
+    /// A problem that concerns no pool.
+    pub fn new(cause: ProblemCause, level: Severity, text: String, advice: &str) -> Self {
+        use ProblemCause as C;
+        let section = match cause {
+            C::NoBroker
+            | C::PoolBlocked
+            | C::LoginsRefused
+            | C::PoolFull
+            | C::BrokerDown
+            | C::BrokerFails
+            | C::BrokerSlow
+            | C::Discovery
+            | C::BrokerVanished => ProblemSection::Brokers,
+            C::StalledSubscriber | C::SharedClientId | C::ClientsDropped => ProblemSection::Busiest,
+            C::CertificateInvalid
+            | C::CertificateExpires
+            | C::FilesRefused
+            | C::ClientsUnserved
+            | C::ClientsRefused => ProblemSection::Listeners,
+            C::OrdersUnsaved => ProblemSection::Orders,
+            _ => ProblemSection::Instances,
+        };
+        let (advice, seen_by) = (advice.to_owned(), Vec::new());
+        Self { cause, level, section, text, advice, seen_by, pool: None, broker: None, for_s: None }
+    }
+
+    pub(super) fn seen_by<'m>(self, members: impl IntoIterator<Item = &'m str>) -> Self {
+        let mut seen_by: Vec<_> = members.into_iter().map(str::to_owned).collect();
+        seen_by.sort();
+        seen_by.dedup();
+        Self { seen_by, ..self }
+    }
+
+    pub(super) fn lasting(self, for_s: Option<u64>) -> Self {
+        Self { for_s, ..self }
+    }
+
+    /// Whether `other` follows from this one, so that an operator has nothing to do about it. `brokers` decides this within a pool.
+    pub(super) fn explains(&self, other: &Self) -> bool {
+        use ProblemCause as C;
+        let is_error = self.level == Severity::Error;
+        let stops_all =
+            matches!(self.cause, C::NoBroker | C::PoolBlocked | C::LoginsRefused | C::PoolFull);
+        let cuts_clients = matches!(self.cause, C::BrokerDown | C::InstanceLost);
+        match other.cause {
+            // Refused clients retry, and so run into the limits for sources.
+            C::ClientsRefused => is_error && (stops_all || self.cause == C::CertificateInvalid),
+            C::ClientsUnserved => {
+                is_error && (stops_all || matches!(self.cause, C::BrokerDown | C::InstanceFull))
+            }
+            C::Storm => stops_all || cuts_clients || self.cause == C::ClientsUnserved,
+            C::ClientsDropped => stops_all || self.cause == C::BrokerDown,
+            C::Alone => {
+                matches!(self.cause, C::InstanceLost | C::WrongKey | C::Incompatible | C::NameTaken)
+            }
+            C::PoolsDiffer => self.cause == C::FileNotInForce,
+            // What an earlier release says of a pool or of refusals, this one has said better.
+            C::Other if other.pool.is_some() => self.cause != C::Other && other.pool == self.pool,
+            C::Other if other.text.contains(" clients are refused: ") => {
+                stops_all
+                    || matches!(self.cause, C::ClientsRefused | C::ClientsUnserved | C::BrokerDown)
+            }
+            _ => false,
+        }
+    }
+}
