@@ -10,7 +10,6 @@ use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
-use crate::api::problems::ProblemView;
 use crate::api::views::{DrainView, MemberView, PoolView, ReadinessView, ReloadView, StatusView};
 use crate::log::LogLevelError;
 use crate::log::journal::Event;
@@ -19,6 +18,8 @@ use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::resolve::{Decision, OrderRequest};
+use tidegate_tier::problems::facts::MemberFacts;
+use tidegate_wire::network::Network;
 use tokio::sync::oneshot;
 
 /// The backend of the API. All methods run on the admin thread and must not block: read published state, or enqueue a request and return.
@@ -47,8 +48,8 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// The active configuration, every default filled in, secrets redacted.
     fn config(&self) -> serde_json::Value;
 
-    /// Current problems, the worst first.
-    fn problems(&self) -> Vec<ProblemView>;
+    /// What this instance knows that may be a problem.
+    fn facts(&self) -> MemberFacts;
 
     /// The last hours of this instance.
     fn history(&self, query: HistoryQuery) -> HistoryView;
@@ -64,6 +65,9 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// Bans addresses, or lifts a ban.
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError>;
+
+    /// The number of this instance's connections that a ban of these addresses would close.
+    fn count_banned(&self, network: Network) -> usize;
 
     /// Reports whether an order was saved. Call it before the order is applied, and await the result afterwards.
     fn save_result(&self) -> PendingSave;

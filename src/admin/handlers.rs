@@ -15,7 +15,6 @@ use crate::api::events::{self, EventQuery};
 use crate::api::listeners::ListenersView;
 use crate::api::member_request::MemberRequest;
 use crate::api::orders::LogView;
-use crate::api::problems::ProblemsView;
 use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
 use crate::api::views::{DrainsView, MembersView, PoolsView, StatusView};
@@ -184,14 +183,10 @@ pub(super) async fn respond(
 
 async fn problems(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
     match request.uri.query().unwrap_or("") {
-        "" => json(
-            StatusCode::OK,
-            &json!(ProblemsView { problems: backend.problems(), members: Vec::new() }),
-        ),
+        "" => json(StatusCode::OK, &json!(problems::of_instance(&backend.facts()))),
         "tier" => {
-            let own = backend.problems();
             let others = backend.query_members(&MemberRequest::Problems).await;
-            json(StatusCode::OK, &problems::merge(own, &others))
+            json(StatusCode::OK, &problems::of_tier(backend.facts(), &others))
         }
         _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
     }

@@ -60,7 +60,7 @@ pub(super) fn respond_to_member(
         }
         // `serve` awaits it.
         MemberRequest::Reload(_) => None,
-        MemberRequest::Problems => problems::fitted(backend.problems(), bytes_max),
+        MemberRequest::Problems => problems::fitted(backend.facts(), bytes_max),
         MemberRequest::Closing => closing::fitted(backend.closing(), bytes_max),
         MemberRequest::Clients(query) => clients::fitted(backend.clients(&query), bytes_max),
         MemberRequest::Events(query) => {
@@ -70,6 +70,7 @@ pub(super) fn respond_to_member(
             history::fitted(|query| backend.history(query), query, bytes_max)
         }
         MemberRequest::Kick { selector, rate } => closes(backend.kick(&selector, rate)),
+        MemberRequest::CountBanned(network) => closes(backend.count_banned(network)),
         MemberRequest::Empty { endpoint, pool, rate } => {
             closes(backend.empty(endpoint, pool.as_deref(), rate))
         }

@@ -3,7 +3,8 @@
 use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
 use crate::api::bans::{BanChange, BanError, BanOrder, BannedView};
-use crate::api::orders::{OrderView, OverrideError};
+use crate::api::member_request::MemberRequest;
+use crate::api::orders::{OrderView, OverrideError, sum_counts};
 use crate::api::route::{FORCE, OverrideQuery, query_of};
 use crate::units::format_duration;
 use hyper::StatusCode;
@@ -49,6 +50,13 @@ pub(super) async fn ban(
     peer: SocketAddr,
 ) -> ApiReply {
     let BanOrder { network, on, lasts, reason } = order;
+    // The members begin to close connections as soon as they have the ban.
+    let mut counts = None;
+    if *on {
+        let others = backend.query_members(&MemberRequest::CountBanned(*network));
+        counts =
+            Some(sum_counts(backend.name(), backend.count_banned(*network), vec![others]).await);
+    }
     let stored = backend.save_result();
     let BanChange { ended, within } = match backend.ban(order) {
         Ok(change) => change,
@@ -74,7 +82,9 @@ pub(super) async fn ban(
             lasts,
             ended,
             within: within.as_ref().map(Network::to_string),
-            not_stored
+            not_stored,
+            connections: counts.as_ref().map(|counts| counts.connections),
+            members: counts.map(|counts| counts.members).unwrap_or_default(),
         }),
     )
 }

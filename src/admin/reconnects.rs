@@ -6,14 +6,12 @@ use super::reply::{ApiReply, failure, json};
 use crate::api::clients;
 use crate::api::level::LevelQuery;
 use crate::api::member_request::MemberRequest;
-use crate::api::members::{MemberResponse, PendingResponses};
 use crate::api::name::InstanceLevelQuery;
-use crate::api::orders::{KickView, MemberCountView, OrderView};
+use crate::api::orders::{KickView, OrderView, sum_counts};
 use crate::api::route::{OverrideQuery, query_of};
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use tidegate_tier::closing::level::LevelObstacle;
 use tidegate_tier::orders::EndpointOverride;
@@ -145,23 +143,4 @@ pub(super) fn level_here(
     } else {
         backend.level(pool, query.rate)
     }
-}
-
-/// The number of connections that each member closes for all of the queries, and the sum.
-async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> KickView {
-    let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
-    for responses in queries {
-        for MemberResponse { member, response } in responses.await {
-            let (answered, connections) = others.entry(member).or_insert((true, 0));
-            *answered &= response.is_some();
-            *connections += response.and_then(|body| body["connections"].as_u64()).unwrap_or(0);
-        }
-    }
-    let mut members =
-        vec![MemberCountView { member: name.to_owned(), answered: true, connections: own as u64 }];
-    for (member, (answered, connections)) in others {
-        members.push(MemberCountView { member, answered, connections });
-    }
-    let connections = members.iter().map(|member| member.connections).sum();
-    KickView { pool: None, connections, members }
 }

@@ -1,5 +1,6 @@
 //! `/api/v1/bans`: addresses that no instance of the tier accepts.
 
+use super::orders::MemberCountView;
 use super::url::{parse_query, set_once};
 use crate::units::parse_duration;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,12 @@ pub struct BannedView {
     /// Why it will not outlive a restart of all instances; none if it will.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub not_stored: Option<String>,
+    /// The connections of the tier that a ban closes; none for an unban.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub connections: Option<u64>,
+    /// The same for each member. Earlier releases close theirs without an answer.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub members: Vec<MemberCountView>,
 }
 
 /// An operator's request to ban or unban addresses.

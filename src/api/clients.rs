@@ -200,6 +200,9 @@ pub struct ClientView {
     pub bytes_per_s: u64,
     /// Seconds since the last data from the client or the broker.
     pub quiet_s: u64,
+    /// Data waits for it, and it has read none for 10 s or more. Only in the response for one client id, address or range.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub stalled: bool,
     /// Keep Alive of its CONNECT; 0 for none.
     pub keep_alive_s: u16,
     /// Another client that uses the same client id, so that the broker disconnects each in turn.

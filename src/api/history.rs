@@ -162,6 +162,11 @@ pub(crate) fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value 
 }
 
 impl HistoryView {
+    /// The history of a broker.
+    pub fn endpoint(&self, pool: &str, address: &str) -> Option<&EndpointHistory> {
+        self.endpoints.iter().find(|one| one.pool == pool && one.address == address)
+    }
+
     fn len(&self) -> usize {
         self.instances.first().map_or(0, |instance| instance.connections.len())
     }
@@ -229,6 +234,11 @@ impl InstanceHistory {
 }
 
 impl EndpointHistory {
+    /// The latency that commands and page show: the median of the last step with clients, within the last six.
+    pub fn connack_ms(&self) -> Option<f64> {
+        self.connack_median_ms.iter().rev().take(6).find_map(|ms| ms.map(f64::from))
+    }
+
     fn at(&self, indices: &[Option<usize>]) -> Self {
         Self {
             pool: self.pool.clone(),

@@ -16,6 +16,7 @@ use crate::units::format_duration;
 use hyper::Method;
 use std::fmt::{Display, Write as _};
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_wire::network::Network;
 
 /// A request that a member executes on its own instance only. Rates are connections per second over the tier.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub enum MemberRequest {
         /// `None`: no limit was requested.
         rate: Option<u32>,
     },
+    /// The number of connections that a ban would close.
+    CountBanned(Network),
     /// Close the connections to a broker.
     Empty {
         /// One address of the broker.
@@ -76,6 +79,7 @@ impl MemberRequest {
                 let selector = Some(scope.selector(&segment));
                 Self::Clients(Box::new(ClientQuery { selector, ..query }))
             }
+            Route::Bans => Self::CountBanned(super::bans::parse(query).ok()?.network),
             Route::Events => Self::Events(parse_events(query)?.1),
             Route::History => Self::History(history::parse(query).ok()?.1),
             Route::Kick(segment) => {
@@ -110,6 +114,7 @@ impl MemberRequest {
             Self::History(HistoryQuery { span, points }) => RequestTarget::new("history")
                 .value("span", Some(format_duration(*span)))
                 .value("points", Some(points)),
+            Self::CountBanned(network) => RequestTarget::new("bans").value("cidr", Some(network)),
             Self::Kick { selector, rate } => client_target(selector, "/kick").value("rate", *rate),
             Self::Empty { endpoint, pool, rate } => {
                 RequestTarget::new(&format!("endpoints/{endpoint}/empty"))
@@ -205,6 +210,7 @@ mod tests {
             "/api/v1/status",
             "/api/v1/problems",
             "/api/v1/closing",
+            "/api/v1/bans?cidr=10.1.0.0%2F16",
             "/api/v1/clients?limit=100",
             "/api/v1/clients?sort=connects&limit=5",
             "/api/v1/clients?endpoint=10.0.0.1%3A1883&address=10.1.0.0%2F16&user=a%2Bb&cn=c%20d\

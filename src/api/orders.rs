@@ -1,7 +1,9 @@
 //! Requests that change an instance, their results, and why they fail.
 
 use super::lenient::Lenient;
+use super::members::{MemberResponse, PendingResponses};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::orders::resolve::OrderRefusal;
 
@@ -115,4 +117,23 @@ pub enum OverrideError {
     /// The limit of stored orders is reached.
     #[error("drain limit reached ({0}); `tidegate drains` lists them")]
     TooMany(usize),
+}
+
+/// The number of connections that each member closes for all of the queries, and the sum.
+pub(crate) async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> KickView {
+    let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
+    for responses in queries {
+        for MemberResponse { member, response } in responses.await {
+            let (answered, connections) = others.entry(member).or_insert((true, 0));
+            *answered &= response.is_some();
+            *connections += response.and_then(|body| body["connections"].as_u64()).unwrap_or(0);
+        }
+    }
+    let mut members =
+        vec![MemberCountView { member: name.to_owned(), answered: true, connections: own as u64 }];
+    for (member, (answered, connections)) in others {
+        members.push(MemberCountView { member, answered, connections });
+    }
+    let connections = members.iter().map(|member| member.connections).sum();
+    KickView { pool: None, connections, members }
 }

@@ -4,34 +4,9 @@ use super::lenient::Lenient;
 use super::members::{AnsweredView, MemberResponse};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-/// The severity of a problem. The list is sorted in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(strum::VariantArray))]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Clients are refused or cut.
-    Error,
-    /// Clients are served, but something needs attention.
-    Warn,
-}
-
-/// The section of the status page that shows more, in their order there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(strum::VariantArray))]
-#[serde(rename_all = "lowercase")]
-pub enum ProblemSection {
-    /// The brokers of a pool, and its discovery.
-    Brokers,
-    /// The members of the tier.
-    Instances,
-    /// Who connects most often.
-    Busiest,
-    /// Operators' orders and bans.
-    Orders,
-    /// Listeners and their certificates.
-    Listeners,
-}
+use tidegate_tier::problems::facts::MemberFacts;
+use tidegate_tier::problems::{Problem, ProblemCause, diagnose, released};
+pub use tidegate_tier::problems::{ProblemSection, Severity};
 
 /// `GET /api/v1/problems`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,9 +31,12 @@ pub struct ProblemView {
     pub level: Lenient<Severity>,
     /// "brokers", "instances", "busiest", "orders" or "listeners": where the status page shows more.
     pub section: Lenient<ProblemSection>,
+    /// The kind of cause, such as `broker_down`. Later releases may add others.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub cause: String,
     /// The pool.
     pub pool: Option<String>,
-    /// The broker.
+    /// The broker, or the first of several.
     pub endpoint: Option<String>,
     /// What is wrong.
     pub text: String,
@@ -68,81 +46,121 @@ pub struct ProblemView {
     pub for_s: Option<u64>,
 }
 
-/// Serializes the response to another member. If it is too long, drops the least severe problems.
-pub(crate) fn fitted(mut problems: Vec<ProblemView>, bytes_max: usize) -> Option<String> {
-    let all = problems.len();
+impl From<Problem> for ProblemView {
+    fn from(problem: Problem) -> Self {
+        Self {
+            instance: problem.seen_by.join(", "),
+            level: problem.level.into(),
+            section: problem.section.into(),
+            cause: Lenient::from(problem.cause).to_string(),
+            pool: problem.pool,
+            endpoint: problem.broker,
+            text: problem.text,
+            advice: problem.advice,
+            for_s: problem.for_s,
+        }
+    }
+}
+
+impl ProblemView {
+    /// `None`: it has a level or a section of a later release.
+    fn stated(self) -> Option<Problem> {
+        let problem =
+            Problem::new(ProblemCause::Other, self.level.known()?, self.text, &self.advice);
+        let (pool, broker, for_s) = (self.pool, self.endpoint, self.for_s);
+        Some(Problem { section: self.section.known()?, pool, broker, for_s, ..problem })
+    }
+}
+
+fn views(members: &[MemberFacts]) -> Vec<ProblemView> {
+    diagnose(members).into_iter().map(Into::into).collect()
+}
+
+/// The problems that follow from the facts of one instance.
+pub(crate) fn of_instance(facts: &MemberFacts) -> ProblemsView {
+    ProblemsView { problems: views(std::slice::from_ref(facts)), members: Vec::new() }
+}
+
+/// Serializes the response to another member: the facts, and the problems for a release that reads only those. If it is too long, drops the
+/// facts, and then the least severe problems.
+pub(crate) fn fitted(facts: MemberFacts, bytes_max: usize) -> Option<String> {
+    let mut problems = of_instance(&facts).problems;
+    let (all, mut facts) = (problems.len(), Some(facts));
     loop {
         let is_cut = problems.len() < all;
-        let text = json!({ "problems": problems, "is_cut": is_cut }).to_string();
+        let text = json!({ "problems": problems, "facts": facts, "is_cut": is_cut }).to_string();
         if text.len() <= bytes_max {
             return Some(text);
         }
-        problems.truncate(problems.len().checked_sub(1)? * 3 / 4);
-    }
-}
-
-/// Adds the problems of the other members. Problems with the same text are merged.
-pub(crate) fn merge(mut own: Vec<ProblemView>, others: &[MemberResponse]) -> Value {
-    let mut members = Vec::new();
-    for other in others {
-        let (problems, status) = other.list("problems");
-        members.push(status);
-        // Later releases may have other levels and sections.
-        let is_known =
-            |one: &ProblemView| one.level.known().is_some() && one.section.known().is_some();
-        let problems = problems.iter().filter_map(|one| ProblemView::deserialize(one).ok());
-        for problem in problems.filter(is_known) {
-            match own.iter_mut().find(|own| own.text == problem.text) {
-                Some(own) => {
-                    own.instance = format!("{}, {}", own.instance, problem.instance);
-                    own.for_s = own.for_s.max(problem.for_s);
-                    own.level = problem.level.min(own.level.clone());
-                }
-                None => own.push(problem),
-            }
+        if facts.take().is_none() {
+            problems.truncate(problems.len().checked_sub(1)? * 3 / 4);
         }
     }
-    sort(&mut own);
-    json!({ "problems": own, "members": members })
 }
 
-/// The worst first, then in the order of the page.
-pub fn sort(problems: &mut [ProblemView]) {
-    problems.sort_by_key(|problem| (problem.level.known(), problem.section.known()));
+/// The problems that follow from the facts of all members.
+pub(crate) fn of_tier(own: MemberFacts, others: &[MemberResponse]) -> Value {
+    let (mut facts, mut members) = (vec![own], Vec::new());
+    for other in others {
+        let (problems, status) = other.list("problems");
+        if let Some(response) = other.response.as_ref().filter(|_| status.answered) {
+            facts.push(MemberFacts::deserialize(&response["facts"]).unwrap_or_else(|_| {
+                let problems = problems.iter().filter_map(|one| ProblemView::deserialize(one).ok());
+                released::facts_of(
+                    &other.member,
+                    problems.filter_map(ProblemView::stated).collect(),
+                )
+            }));
+        }
+        members.push(status);
+    }
+    json!({ "problems": views(&facts), "members": members })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn stalled(name: &str, clients: usize) -> MemberFacts {
+        let mut facts = MemberFacts { name: name.into(), ..MemberFacts::default() };
+        facts.clients.stalled = (0..clients).map(|number| format!("{name}-{number}")).collect();
+        facts
+    }
+
+    fn response(member: &str, text: Option<String>) -> MemberResponse {
+        MemberResponse { member: member.into(), response: text.map(|text| text.parse().unwrap()) }
+    }
+
     #[test]
-    fn what_several_members_see_is_one_problem_and_the_worst_comes_first() {
-        let problem = |instance: &str, level: Severity, text: &str, for_s| ProblemView {
-            instance: instance.into(),
-            level: level.into(),
-            section: ProblemSection::Brokers.into(),
-            pool: None,
-            endpoint: None,
-            text: text.into(),
-            advice: String::new(),
-            for_s,
-        };
-        let own = vec![
-            problem("lb-1", Severity::Warn, "a", None),
-            problem("lb-1", Severity::Warn, "b", Some(3)),
-        ];
+    fn members_with_and_without_facts_give_one_list() {
+        let released = json!({ "problems": [
+            { "instance": "lb-3", "level": "warn", "section": "busiest", "text": "client a connects again and again" },
+            { "instance": "lb-3", "level": "error", "section": "listeners", "text": "certificate a has expired", "for_s": 5 },
+            { "instance": "lb-3", "level": "notice", "section": "weather", "text": "rain" },
+        ] });
         let others = [
-            problem("lb-2", Severity::Error, "b", Some(5)),
-            problem("lb-2", Severity::Warn, "c", None),
+            response("lb-2", fitted(stalled("lb-2", 1), 10_000)),
+            response("lb-3", Some(released.to_string())),
+            response("lb-4", None),
         ];
-        let responses = [
-            MemberResponse { member: "lb-2".into(), response: Some(json!({ "problems": others })) },
-            MemberResponse { member: "lb-3".into(), response: None },
-        ];
-        let all = merge(own, &responses);
-        let both = problem("lb-1, lb-2", Severity::Error, "b", Some(5));
-        assert_eq!(all["problems"][0], serde_json::to_value(both).unwrap());
-        assert_eq!(all["problems"].as_array().unwrap().len(), 3);
-        assert_eq!(all["members"][1]["answered"], false);
+        let all = ProblemsView::deserialize(of_tier(stalled("lb-1", 1), &others)).unwrap();
+        let [expired, stalled] = &*all.problems else { panic!("{all:?}") };
+        assert_eq!((&*expired.instance, expired.for_s), ("lb-3", Some(5)));
+        assert_eq!(expired.section, ProblemSection::Listeners);
+        assert_eq!((&*stalled.instance, &*stalled.cause), ("lb-1, lb-2", "stalled_subscriber"));
+        assert!(stalled.text.starts_with("2 subscribers"), "{stalled:?}");
+        assert!(all.members.iter().map(|one| one.answered).eq([true, true, false]));
+    }
+
+    #[test]
+    fn a_member_whose_facts_are_too_long_sends_its_problems() {
+        let others = [response("lb-2", fitted(stalled("lb-2", 40), 500))];
+        assert_eq!(others[0].response.as_ref().unwrap()["facts"], Value::Null);
+        let all = of_tier(stalled("lb-1", 0), &others);
+        assert!(
+            all["problems"][0]["text"].as_str().unwrap().starts_with("40 subscribers"),
+            "{all}"
+        );
+        assert_eq!(fitted(stalled("lb-2", 40), 10), None);
     }
 }

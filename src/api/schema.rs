@@ -19,7 +19,6 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
-use strum::VariantArray as _;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
@@ -88,8 +87,8 @@ lenient! {
     SocketAddr => { "type": "string" },
     EndpointState => { "enum": EndpointState::ALL },
     MemberState => { "enum": MemberState::ALL },
-    Severity => { "type": "string", "enum": Severity::VARIANTS },
-    ProblemSection => { "type": "string", "enum": ProblemSection::VARIANTS },
+    Severity => { "type": "string", "enum": Severity::ALL },
+    ProblemSection => { "type": "string", "enum": ProblemSection::ALL },
 }
 
 /// `SeenByView` is published as `seen_by`.

@@ -332,7 +332,7 @@ impl Control {
             },
             connection_limit: Arc::clone(&self.limits.connection_limit),
             history: Arc::clone(&self.history),
-            problems: Mutex::default(),
+            facts: Mutex::default(),
         })
     }
 

@@ -2,11 +2,12 @@
 
 use super::api_client::{ApiResponse, Client, ClientError};
 use super::output::{
-    TableStyle, Width, drains_table, members_table, pools_table, readiness_table, span,
+    PoolExtras, TableStyle, Width, drains_table, members_table, pools_table, readiness_table, span,
     status_table,
 };
 use super::print_line;
 use super::watch::WatchArgs;
+use crate::api::problems::ProblemsView;
 use crate::api::views::{OutageView, PoolView, ReadinessView, StatusView};
 use crate::config::{Config, differences};
 use crate::secret::Secret;
@@ -265,12 +266,23 @@ fn readiness_obstacle(readiness: &ReadinessView) -> Option<String> {
 
 pub(super) fn pools(args: &PoolsArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let (view, style) = (&args.wide.view, args.wide.style(global));
-    match &args.name {
-        Some(name) => {
-            let table = |pool: &PoolView| pools_table(std::slice::from_ref(pool), style);
-            view.show(global, |client| client.pool(name), table)
-        }
-        None => view.show(global, Client::pools, |all| pools_table(&all.pools, style)),
+    let admin = view.admin.or(global);
+    let client = admin.client()?;
+    let table = |pools: &[PoolView]| pools_table(pools, &pool_extras(&client), style);
+    view.watch.show(|| match &args.name {
+        Some(name) => admin.text(&client.pool(name)?, |pool| table(std::slice::from_ref(pool))),
+        None => admin.text(&client.pools()?, |all| table(&all.pools)),
+    })
+}
+
+/// The table is worth printing without them.
+fn pool_extras(client: &Client) -> PoolExtras {
+    fn fetch<T: DeserializeOwned + Default>(client: &Client, path: &str) -> T {
+        client.get(path).ok().and_then(|json| T::deserialize(json).ok()).unwrap_or_default()
+    }
+    PoolExtras {
+        history: fetch(client, "/api/v1/history?tier&span=1m&points=6"),
+        problems: fetch::<ProblemsView>(client, "/api/v1/problems?tier").problems,
     }
 }
 

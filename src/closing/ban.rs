@@ -3,11 +3,31 @@
 
 use super::closer::{CloseJob, Closer, until_finished};
 use super::selection::Selection;
+use crate::listener::WorkerSlot;
 use crate::relay::ConnectionView;
+use crate::running::listeners::ActiveListener;
 use std::sync::Arc;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
+use tidegate_wire::network::Network;
 
 impl Closer {
+    /// The number of connections that a ban of these addresses would close.
+    pub(crate) fn count_banned(&self, network: Network) -> usize {
+        let (listeners, mut count) = (self.listeners.load_full(), 0);
+        for WorkerSlot { registry, clock } in &*self.worker_slots {
+            registry.scan(clock, 0, |connection| {
+                let client = connection.client().ip();
+                let is_exempt = |active: &ActiveListener| {
+                    active.settings.name == connection.origin().listener
+                        && active.access_list.exempts_any_of(Network::containing(client, 32, 128))
+                };
+                count += usize::from(network.contains(client) && !listeners.iter().any(is_exempt));
+                true
+            });
+        }
+        count
+    }
+
     /// Call this after each change of the operators' bans. Connections whose ban was lifted stay open.
     pub(crate) fn apply_bans(&self) {
         let listeners = Arc::clone(&self.listeners);

@@ -42,6 +42,7 @@ pub(super) struct CoreChannels {
     /// Addresses where members may be.
     pub(super) found: mpsc::Receiver<SocketAddr>,
     pub(super) addr: watch::Receiver<SocketAddr>,
+    pub(super) seeds: watch::Receiver<Arc<Vec<SocketAddr>>>,
     pub(super) gossip_messages: mpsc::Sender<(SocketAddr, Vec<u8>)>,
     /// The published view. Counts alone do not wake its readers.
     pub(super) view: watch::Sender<Arc<ClusterView>>,
@@ -213,8 +214,13 @@ impl Core {
                 self.detector.record(&opened, true, now());
             }
         }
+        let CoreChannels { seeds, view, .. } = &self.channels;
+        let is_expected = |addr| {
+            seeds.borrow().contains(&addr)
+                || view.borrow().members.iter().any(|member| member.addr == addr)
+        };
         for hint in self.reader.inbound.take_hints() {
-            self.detector.handle_hint(hint, now());
+            self.detector.handle_hint(hint, is_expected, now());
         }
     }
 

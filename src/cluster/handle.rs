@@ -126,6 +126,21 @@ impl Cluster {
             && self.inner.seed_addrs.borrow().iter().all(|addr| *addr == own)
     }
 
+    /// Whether its seeds name another instance than this one, or cannot be resolved.
+    pub fn has_other_seeds(&self) -> bool {
+        let (own, bound) = (self.addr(), self.inner.transport.bound);
+        let is_own = |seed: &SocketAddr| {
+            let is_local = bound.ip().is_unspecified() && seed.ip().is_loopback();
+            *seed == own || *seed == bound || is_local && seed.port() == bound.port()
+        };
+        let seeds = Arc::clone(&self.inner.seed_addrs.borrow());
+        if seeds.is_empty() {
+            !self.inner.seeds.borrow().is_empty()
+        } else {
+            !seeds.iter().all(is_own)
+        }
+    }
+
     /// A pool's facts have changed: they are pushed as soon as the gap allows. Returns when they were read. For any thread. Cancel-safe.
     pub async fn notify_change(&self) {
         self.inner.changed.raise_until_read().await;
@@ -274,6 +289,7 @@ impl Startup {
             commands: command_queue,
             found: found_queue,
             addr: own_addr.clone(),
+            seeds: seed_addrs.clone(),
             gossip_messages,
             view,
             counts: pools.counts,

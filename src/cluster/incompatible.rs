@@ -1,4 +1,4 @@
-//! Learns from refused datagrams which instances of the tier have another format or another clock. Instances with different clocks query
+//! Learns from refused datagrams which instances of the tier have another format, clock or key. Instances with different clocks query
 //! each other, and reply despite the difference. [`IncompatibleInstances`] decides.
 
 use super::datagram::DatagramKind;
@@ -32,10 +32,19 @@ impl IncompatibilityDetector {
         }
     }
 
-    pub(super) fn handle_hint(&mut self, hint: SenderHint, now: Instant) {
+    /// `is_expected`: whether a member may be at an address.
+    pub(super) fn handle_hint(
+        &mut self,
+        hint: SenderHint,
+        is_expected: impl Fn(SocketAddr) -> bool,
+        now: Instant,
+    ) {
         let SenderHint { from, session, mismatch } = hint;
         let (kind, ahead_ms, body) = match mismatch {
             SenderMismatch::Format => return self.table.record_datagram(session, from, false, now),
+            SenderMismatch::Key => {
+                return self.table.record_unknown_key(from, is_expected(from), now);
+            }
             SenderMismatch::Clock { kind, ahead_ms, body } => (kind, ahead_ms, body),
         };
         let number = body.first_chunk::<ID_BYTES>();

@@ -95,6 +95,6 @@ fn open(
     }
     match inbound.take_hints().pop()?.mismatch {
         SenderMismatch::Clock { kind, ahead_ms, body } => Some((kind, body, ahead_ms)),
-        SenderMismatch::Format => None,
+        SenderMismatch::Format | SenderMismatch::Key => None,
     }
 }

@@ -152,7 +152,7 @@ pub(super) struct OpenedMessage {
     pub(super) clock_ahead_ms: i64,
 }
 
-/// What a refused datagram reveals about its sender, which holds one of the tier's keys.
+/// What a refused datagram reveals about its sender.
 #[derive(Debug)]
 pub(super) struct SenderHint {
     pub(super) from: SocketAddr,
@@ -164,6 +164,8 @@ pub(super) struct SenderHint {
 pub(super) enum SenderMismatch {
     /// Fresh, but of a format or a kind that this release does not know.
     Format,
+    /// For this cluster, with an unknown key. Unlike the others, anybody can send that.
+    Key,
     /// From a sender whose clock is too far off, or replayed.
     Clock { kind: DatagramKind, ahead_ms: i64, body: Vec<u8> },
 }
@@ -247,6 +249,9 @@ impl ReceiveState {
         if reason == RejectReason::Kind {
             // It was opened before.
             return Some(SenderMismatch::Format);
+        }
+        if reason == RejectReason::Key {
+            return Some(SenderMismatch::Key);
         }
         if !matches!(reason, RejectReason::Stale | RejectReason::Version) {
             return None;

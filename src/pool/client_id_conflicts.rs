@@ -136,6 +136,20 @@ impl ClientIdConflicts {
         }
     }
 
+    /// The ids with a confirmed conflict in which a client was closed within `span`.
+    pub fn since(&self, span: Duration, now: Instant) -> Vec<Box<str>> {
+        let is_ongoing = |history: &CloseHistory| {
+            history.reported.is_some() && now.saturating_duration_since(history.last.at) < span
+        };
+        let state = self.state.lock();
+        state
+            .ids
+            .iter()
+            .filter(|(_, history)| is_ongoing(history))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
     /// The other client with this id, if the conflict was reported and continues.
     pub fn other_client(&self, client_id: &str, now: Instant) -> Option<OtherClient> {
         let state = self.state.lock();

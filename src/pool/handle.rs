@@ -65,6 +65,7 @@ pub struct Pool {
     fallback: Fallback,
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
+    accepted_at: Mutex<Option<Instant>>,
     pub(super) sources: Arc<SourceAddresses>,
     intake: Intake,
     handshakes: Intake,
@@ -97,6 +98,16 @@ impl From<PickRefusal> for PickError {
 }
 
 impl Pool {
+    /// When a broker last accepted a client. For the picker, a refusal is a success as well.
+    pub fn accepted_at(&self) -> Option<Instant> {
+        *self.accepted_at.lock()
+    }
+
+    /// A broker has accepted a client.
+    pub fn record_accepted(&self, at: Instant) {
+        *self.accepted_at.lock() = Some(at);
+    }
+
     /// Since when no client gets through to any endpoint, and the last failure.
     pub fn blocked(&self) -> Option<(Instant, ConnectFailure)> {
         *self.blocked.lock()
@@ -140,6 +151,7 @@ impl Pool {
             conflicts: ClientIdConflicts::default(),
             fallback: Fallback::default(),
             blocked: Mutex::default(),
+            accepted_at: Mutex::default(),
             sources: Arc::default(),
             source_limiter: Arc::default(),
             comparison: Comparison::default(),

@@ -68,6 +68,8 @@ pub(super) struct Connection {
     requests: AtomicU8,
     /// The first [`CHECK`], which enables TCP keepalive, has been requested.
     was_checked: AtomicBool,
+    /// At the last [`CHECK`], data had waited for the client for a long time.
+    pub(super) is_stalled: AtomicBool,
     /// The number of jobs of this process that will close the connection. With any, it does not move to another process.
     pins: AtomicU8,
     /// The worker's tick at which bytes were last forwarded.
@@ -280,6 +282,7 @@ impl Connection {
             broker_readiness: SocketReadiness::default(),
             requests: AtomicU8::new(0),
             was_checked: AtomicBool::new(false),
+            is_stalled: AtomicBool::new(false),
             pins: AtomicU8::new(0),
             active_at: AtomicU32::new(clock.now()),
             from_client: Tally::default(),

@@ -260,6 +260,26 @@ impl ConnectionRegistry {
         }
     }
 
+    /// The same for the clients that do not read, among the few connections that have been slow for longest.
+    pub fn scan_stalled(&self, clock: &WorkerClock, mut visitor: impl FnMut(&ConnectionView<'_>)) {
+        let table = self.table.lock();
+        let (now, tick) = (Instant::now().into_std(), clock.now());
+        let slow = table
+            .slow
+            .keys()
+            .take(VIEW_BATCH)
+            .filter_map(|key| table.connections.get(key as usize));
+        for connection in slow.filter(|connection| connection.is_stalled.load(Relaxed)) {
+            visitor(&ConnectionView {
+                connection,
+                details: &connection.details(),
+                ending: None,
+                now,
+                tick,
+            });
+        }
+    }
+
     /// Marks a connection for closing. `false`: it has ended, belongs to another worker, or was marked before.
     pub fn close_chosen(&self, chosen: &ChosenConnection, reason: CloseReason) -> bool {
         let (table, connection) = (self.table.lock(), &chosen.connection);

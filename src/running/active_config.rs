@@ -3,10 +3,12 @@
 use super::fingerprint::fingerprint;
 use crate::api::orders::ReloadOrder;
 use crate::api::views::ReloadView;
+use crate::clock::now;
 use crate::config::Config;
 use crate::metrics::{self, DescriptorEncoder, Families, Metrics};
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Instant;
 use tokio::sync::{oneshot, watch};
 
 #[derive(Debug)]
@@ -16,13 +18,20 @@ pub(crate) struct ActiveConfig {
     pub(crate) fingerprint: String,
     /// Digest of the file's contents; `None`: there is no file.
     pub(crate) digest: Option<u64>,
+    /// When it was read.
+    pub(crate) since: Instant,
 }
 
 pub(crate) type ConfigReceiver = watch::Receiver<Arc<ActiveConfig>>;
 
 impl ActiveConfig {
     pub(crate) fn new(config: &Config, digest: Option<u64>) -> Arc<Self> {
-        Arc::new(Self { fingerprint: fingerprint(config), config: config.clone(), digest })
+        Arc::new(Self {
+            fingerprint: fingerprint(config),
+            config: config.clone(),
+            digest,
+            since: now(),
+        })
     }
 }
 
@@ -38,9 +47,9 @@ pub(crate) fn refused(mistakes: Vec<String>) -> ReloadView {
     ReloadView { mistakes, ..ReloadView::default() }
 }
 
-/// Whether the file differs from the active configuration. Clones share the value.
+/// Since when the file differs from the active configuration. Clones share the value.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConfigDrift(Arc<AtomicBool>);
+pub(crate) struct ConfigDrift(Arc<Mutex<Option<Instant>>>);
 
 impl ConfigDrift {
     pub(crate) fn register(metrics: &Metrics) -> Self {
@@ -50,11 +59,16 @@ impl ConfigDrift {
     }
 
     pub(crate) fn get(&self) -> bool {
-        self.0.load(Relaxed)
+        self.since().is_some()
+    }
+
+    pub(crate) fn since(&self) -> Option<Instant> {
+        *self.0.lock()
     }
 
     pub(crate) fn set(&self, differs: bool) {
-        self.0.store(differs, Relaxed);
+        let mut since = self.0.lock();
+        *since = differs.then(|| since.unwrap_or_else(now));
     }
 }
 

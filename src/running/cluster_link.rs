@@ -157,8 +157,11 @@ pub(crate) const AWAITS_SEEDS: &str = "cluster.seeds has no address of another i
 
 fn warn_if_alone(cluster: &Cluster) {
     let view = Arc::clone(&cluster.view().borrow());
-    // Duplicate names are logged elsewhere.
-    if view.duplicate.is_some() || !(view.own_generation == 0 || view.is_alone()) {
+    // Duplicate names are logged elsewhere. An instance without seeds is meant to be alone.
+    if view.duplicate.is_some()
+        || !(cluster.has_other_seeds() || cluster.awaits_seeds())
+        || !(view.own_generation == 0 || view.is_alone())
+    {
         return;
     }
     if let Some((addr, obstacle)) = view.incompatible.first() {

@@ -42,7 +42,8 @@ async fn a_ban_applies_on_all_instances_and_closes_existing_connections() {
 
     let args = ["ban", "127.7.0.9/24", "--for", "10m", "--reason", "a scan"];
     let (good, output) = run_cli(&tier, 0, &args);
-    assert!(good && output == "127.7.0.0/24 is banned for 10m\n", "{output}");
+    let expected = "127.7.0.0/24 is banned for 10m\n1 connection is being closed, on lb-1\n";
+    assert!(good && output == expected, "{output}");
     let mut rest = Vec::new();
     let ended =
         wait::within("the existing connection is closed", existing.read_to_end(&mut rest)).await;

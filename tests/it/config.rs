@@ -438,12 +438,7 @@ fn valid_but_doubtful_settings_give_warnings() {
         endpoints = ['10.0.0.12:1883']";
     let warnings = load_text(text).unwrap().warnings;
     let locations = warnings.iter().map(|warning| (warning.line.unwrap(), warning.key.as_str()));
-    let expected = [
-        (3, "drain.timeout"),
-        (4, "cluster.seeds"),
-        (12, "pools.emqx.health.timeout"),
-        (13, "pools.spare"),
-    ];
+    let expected = [(3, "drain.timeout"), (12, "pools.emqx.health.timeout"), (13, "pools.spare")];
     assert_eq!(locations.collect::<Vec<_>>(), expected);
 }
 

@@ -36,9 +36,8 @@ const SIDEWAYS: [(&str, &str); 2] = [("listener", "relay"), ("cli", "app")];
 
 /// Parts of a folder that import each other, because together they implement one type or one parser. No other cycle is allowed, and these
 /// may only shrink.
-const CYCLES: [(&str, &[&str]); 11] = [
+const CYCLES: [(&str, &[&str]); 10] = [
     ("cli::output", &["cell", "clients"]),
-    ("cli::top", &["history", "sections"]),
     ("closing", &["closer", "level", "removed_pool", "selection"]),
     ("config", &["context", "key", "parse", "resolve", "table", "value"]),
     ("config::resolve", &["listener", "passthrough", "rules"]),

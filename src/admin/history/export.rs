@@ -7,7 +7,6 @@ use super::ring::Point;
 use super::{EndpointCounts, EndpointTrack, HistoryState, MetricHistory, PointRing};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use std::collections::VecDeque;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tokio::time::Instant;
@@ -74,7 +73,7 @@ fn decode(bytes: &[u8]) -> Option<HistoryState> {
     }
     let now = Instant::now();
     let at = now.checked_sub(age).unwrap_or(now);
-    Some(HistoryState { steps, at, instance, endpoints, closed: VecDeque::new() })
+    Some(HistoryState { steps, at, instance, endpoints, baselines: None })
 }
 
 fn write(bytes: &mut Vec<u8>, mut number: u64) {

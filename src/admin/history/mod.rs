@@ -5,6 +5,7 @@
 
 mod export;
 mod points;
+mod recent;
 mod ring;
 
 use crate::api::history::{EndpointHistory, HistoryQuery, HistoryView, InstanceHistory, Series};
@@ -15,11 +16,11 @@ use crate::pool::EndpointReport;
 use crate::running::pool_set::PoolSet;
 use parking_lot::Mutex;
 use points::{ConnackLatency, EndpointPoint, InstancePoint, per_second};
+pub(crate) use recent::Baseline;
+use recent::{Baselines, EndpointCounts};
 use ring::{COARSE, FINE, FINE_PER_COARSE, PointRing, STEP, Window};
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_tier::balance::AnswerTimes;
 use tidegate_tier::endpoint::EndpointId;
 use tokio::time::{Instant, sleep_until};
 
@@ -40,8 +41,7 @@ struct HistoryState {
     at: Instant,
     instance: PointRing<InstancePoint>,
     endpoints: Vec<EndpointTrack>,
-    /// Totals of closed connections at the end of each recent step: those of a minute, and one more.
-    closed: VecDeque<ByReason<u64>>,
+    baselines: Baselines,
 }
 
 /// The history of a broker.
@@ -53,14 +53,6 @@ struct EndpointTrack {
     /// The last step in which the pool had it.
     last: usize,
     counted: EndpointCounts,
-}
-
-/// Counters of a broker at the end of a step. They restart if the pool drops the broker and finds it again.
-#[derive(Clone, Copy, Debug, Default)]
-struct EndpointCounts {
-    picks: u64,
-    failures: u64,
-    answer_times: AnswerTimes,
 }
 
 /// Counters of the instance at the end of a step.
@@ -79,7 +71,7 @@ impl Default for MetricHistory {
             at: Instant::now(),
             instance: PointRing::new(),
             endpoints: Vec::new(),
-            closed: VecDeque::new(),
+            baselines: None,
         }))
     }
 }
@@ -88,6 +80,8 @@ impl MetricHistory {
     /// Reads the counters at each step. Never returns.
     pub(crate) async fn record(self: Arc<Self>, metrics: Metrics, pools: PoolSet) {
         let (_, mut before) = read(&metrics);
+        let first = Arc::new(Baseline::at(before.closed.clone()));
+        self.0.lock().baselines = Some([Arc::clone(&first), first]);
         loop {
             let due = self.0.lock().due(Instant::now());
             sleep_until(due).await;
@@ -95,41 +89,24 @@ impl MetricHistory {
             let point = counts.since(&before, point);
             before = counts;
             let pools = pools.now();
-            let reports = pools
-                .configured()
-                .flat_map(|pool| pool.report().into_iter().map(|report| (pool.name(), report)));
-            let mut state = self.0.lock();
-            state.record_step(due, point, reports);
-            if state.closed.len() > FINE_PER_COARSE {
-                state.closed.pop_front();
+            let mut baseline = Baseline::at(before.closed.clone());
+            let mut reports = Vec::new();
+            for pool in pools.configured() {
+                let counts = baseline.pools.entry(pool.name().to_owned()).or_default();
+                for report in pool.report() {
+                    counts.insert(report.view.id(), EndpointCounts::of(&report));
+                    reports.push((pool.name(), report));
+                }
             }
-            state.closed.push_back(before.closed.clone());
+            let mut state = self.0.lock();
+            state.record_step(due, point, reports.into_iter());
+            state.baselines = state.baselines.take().map(|[_, newer]| [newer, Arc::new(baseline)]);
         }
     }
 
-    pub(crate) fn recent(&self) -> RecentActivity {
-        let state = self.0.lock();
-        let rate = |point: &InstancePoint| per_second(point.connects.into(), point.steps);
-        let last = state.instance.last(Window {
-            end: state.steps,
-            count: 1,
-            group: FINE_PER_COARSE,
-            is_fine: true,
-        });
-        let hour =
-            state.instance.last(Window { end: state.steps, count: 60, group: 1, is_fine: false });
-        let mut usual: Vec<_> = hour.iter().filter_map(rate).collect();
-        usual.sort_by(f64::total_cmp);
-        let (first, latest) = (state.closed.front(), state.closed.back());
-        let closed = first.zip(latest).map(|(first, latest)| latest.since(first));
-        let before = state.closed.iter().rev().nth(RECENT_STEPS).or(first);
-        let lately = before.zip(latest).map(|(before, latest)| latest.since(before));
-        RecentActivity {
-            connects_per_s: last.first().and_then(rate).unwrap_or(0.0),
-            usual_connects_per_s: usual.get(usual.len() / 2).copied().unwrap_or(0.0),
-            closed: closed.unwrap_or_default(),
-            closed_lately: lately.unwrap_or_default(),
-        }
+    /// The counters of one to two steps ago. `None`: the instance is just starting.
+    pub(crate) fn baseline(&self) -> Option<Arc<Baseline>> {
+        self.0.lock().baselines.as_ref().map(|[older, _]| Arc::clone(older))
     }
 
     pub(crate) fn view(&self, name: &str, query: HistoryQuery) -> HistoryView {
@@ -156,21 +133,6 @@ impl MetricHistory {
 
 fn saturate_u32(number: impl TryInto<u32>) -> u32 {
     number.try_into().unwrap_or(u32::MAX)
-}
-
-/// A condition that has not occurred for this many steps has ended.
-const RECENT_STEPS: usize = 2;
-
-/// The last minute.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RecentActivity {
-    pub(crate) connects_per_s: f64,
-    /// The median minute of the last hour.
-    pub(crate) usual_connects_per_s: f64,
-    /// Connections that ended.
-    pub(crate) closed: ByReason<u64>,
-    /// Those of the last [`RECENT_STEPS`] steps.
-    pub(crate) closed_lately: ByReason<u64>,
 }
 
 /// Reads the current gauges, and the counters whose differences give the activity since an earlier read.
@@ -305,14 +267,12 @@ impl EndpointTrack {
 
     fn record_step(&mut self, step: usize, report: &EndpointReport) {
         let counts = EndpointCounts::of(report);
-        let is_new = counts.picks < self.counted.picks;
-        let before = if is_new { EndpointCounts::default() } else { self.counted };
-        let times = counts.answer_times.since(&before.answer_times);
+        let EndpointCounts { failures, answer_times: times, .. } = counts.since(&self.counted);
         let point = EndpointPoint {
             steps: 1,
             connections: saturate_u32(report.cluster),
             connects: times.count(),
-            failures: saturate_u32(counts.failures.saturating_sub(before.failures)),
+            failures: saturate_u32(failures),
             latency: ConnackLatency::of(&times),
         };
         self.ring.set(step, point);
@@ -337,17 +297,10 @@ impl EndpointTrack {
     }
 }
 
-impl EndpointCounts {
-    fn of(report: &EndpointReport) -> Self {
-        let traffic = &report.traffic;
-        let failures = traffic.failures_total.iter().sum();
-        Self { picks: traffic.picks_total, failures, answer_times: traffic.answer_times }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tidegate_tier::balance::AnswerTimes;
     use tidegate_tier::endpoint::Target;
     use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 
@@ -436,17 +389,5 @@ mod tests {
         record_step(&history, 1, vec![report(200, 1, &[])]);
         record_step(&history, 1, vec![report(200, 1, &[])]);
         assert_eq!(history.view("lb-1", MINUTE).endpoints.len(), 1);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_usual_rate_is_that_of_the_last_hour() {
-        let history = MetricHistory::default();
-        for _ in 0..60 {
-            tokio::time::advance(STEP).await;
-            record_step(&history, 1, Vec::new());
-        }
-        let recent = history.recent();
-        assert!((recent.usual_connects_per_s - 2.0).abs() < 0.01, "{recent:?}");
-        assert!((recent.connects_per_s - 2.0).abs() < 0.01, "{recent:?}");
     }
 }

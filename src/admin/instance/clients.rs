@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::dual_stack::Aliases;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::problems::facts::NAMES_MAX;
+use tidegate_tier::problems::shortened;
 use tidegate_wire::network::Network;
 use tokio::time::Instant;
 
@@ -53,7 +55,10 @@ impl LiveClients {
                     view.clients.len() < query.limit && bytes_left > 0
                 });
             }
+            let stalled = self.stalled_addresses();
             for client in &mut view.clients {
+                client.stalled = client.ended.is_none()
+                    && stalled.iter().any(|address| client.address == *address);
                 client.rival = self.other_client(client);
             }
         }
@@ -88,6 +93,27 @@ impl LiveClients {
             instances: vec![self.instance.clone()],
         };
         busiest(visits.map(view), limit)
+    }
+
+    fn stalled_addresses(&self) -> Vec<SocketAddr> {
+        let mut addresses = Vec::new();
+        for WorkerSlot { registry, clock } in &*self.worker_slots {
+            registry.scan_stalled(clock, |connection| addresses.push(connection.client()));
+        }
+        addresses
+    }
+
+    /// Some clients that do not read, by client id or else by address.
+    pub(crate) fn stalled(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for WorkerSlot { registry, clock } in &*self.worker_slots {
+            registry.scan_stalled(clock, |connection| {
+                let id = connection.client_id().filter(|id| !id.is_empty());
+                names.push(id.map_or_else(|| connection.client().to_string(), shortened));
+            });
+        }
+        names.truncate(NAMES_MAX);
+        names
     }
 
     /// Clients of a network that any worker refused lately.
@@ -236,6 +262,7 @@ impl LiveClients {
             to_client_bytes,
             bytes_per_s: per_second(from_client_bytes + to_client_bytes, age),
             quiet_s: connection.idle_time().as_secs(),
+            stalled: false,
             keep_alive_s: connection.keep_alive_s(),
             rival: None,
             ended: connection.ending().map(|ending| EndView {

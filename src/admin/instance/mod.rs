@@ -1,8 +1,9 @@
 //! The admin API's backend: collects what it shows from the rest of the instance.
 
 pub(crate) mod clients;
+mod ended;
+mod facts;
 mod name;
-mod problems;
 pub(crate) mod views;
 
 use super::history::MetricHistory;
@@ -17,7 +18,6 @@ use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
-use crate::api::problems::ProblemView;
 use crate::api::views::{
     DrainView, MemberView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
 };
@@ -48,6 +48,8 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::members::view::{ClusterView, MemberState};
 use tidegate_tier::orders::resolve::{Decision, OrderRequest};
 use tidegate_tier::orders::{EndpointOrder, EndpointOverride};
+use tidegate_tier::problems::facts::MemberFacts;
+use tidegate_wire::network::Network;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use views::{ban_view, member_view, pool_view};
@@ -71,16 +73,11 @@ pub(crate) struct InstanceBackend {
     pub(crate) closer: Arc<Closer>,
     pub(crate) connection_limit: Arc<ConnectionLimit>,
     pub(crate) history: Arc<MetricHistory>,
-    /// The cached result of the last request for problems.
-    pub(crate) problems: Mutex<Option<(Instant, Vec<ProblemView>)>>,
+    /// The facts that were collected last.
+    pub(crate) facts: Mutex<Option<(Instant, MemberFacts)>>,
 }
 
 impl InstanceBackend {
-    /// The number of members that count.
-    fn member_count(&self) -> u32 {
-        self.tier.view().borrow().members()
-    }
-
     /// The endpoints that are drained in any pool.
     fn drained(&self) -> BTreeSet<EndpointId> {
         let orders = self.tier.orders.now();
@@ -240,16 +237,16 @@ impl AdminBackend for InstanceBackend {
         self.active_config.borrow().config.redacted_json()
     }
 
-    fn problems(&self) -> Vec<ProblemView> {
+    fn facts(&self) -> MemberFacts {
         /// Ten open pages cost as much as one.
         const CACHE_TTL: Duration = Duration::from_secs(1);
-        let mut last = self.problems.lock();
+        let mut last = self.facts.lock();
         match &*last {
-            Some((at, problems)) if at.elapsed() < CACHE_TTL => problems.clone(),
+            Some((at, facts)) if at.elapsed() < CACHE_TTL => facts.clone(),
             _ => {
-                let problems = self.find_problems();
-                *last = Some((Instant::now(), problems.clone()));
-                problems
+                let facts = self.collect_facts();
+                *last = Some((Instant::now(), facts.clone()));
+                facts
             }
         }
     }
@@ -308,6 +305,10 @@ impl AdminBackend for InstanceBackend {
 
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError> {
         bans::order(&self.tier.orders, order)
+    }
+
+    fn count_banned(&self, network: Network) -> usize {
+        self.closer.count_banned(network)
     }
 
     fn save_result(&self) -> PendingSave {

@@ -1,14 +1,13 @@
 //! The tier's own name and the levelling of instances, as operators see them.
 
 use super::InstanceBackend;
-use super::problems::problem;
 use crate::api::name::{
     InstanceLevelQuery, InstanceLevelView, InstanceLoadView, NameEntryView, NameView,
 };
-use crate::api::problems::{ProblemSection, ProblemView, Severity};
 use hickory_proto::rr::Name;
 use tidegate_tier::closing::instances::InstanceObstacle;
 use tidegate_tier::name::answer::{NameEntry, Standing};
+use tidegate_tier::problems::{Problem, ProblemCause, Severity};
 
 impl InstanceBackend {
     pub(super) fn name_view(&self) -> NameView {
@@ -36,7 +35,8 @@ impl InstanceBackend {
     }
 
     /// Members that stay out of the answer until an operator acts.
-    pub(super) fn check_name(&self, found: &mut Vec<ProblemView>) {
+    pub(super) fn name_problems(&self) -> Vec<Problem> {
+        let mut found = Vec::new();
         for entry in self.pools.name().answer().iter().flat_map(|answer| &answer.0) {
             let advice = match entry.standing {
                 Standing::Unreachable => {
@@ -50,8 +50,13 @@ impl InstanceBackend {
             };
             let address = entry.address.map(|address| format!(" at {address}")).unwrap_or_default();
             let text = format!("{}{address}: {}", entry.member, why(entry).unwrap_or_default());
-            found.push(problem(Severity::Warn, ProblemSection::Instances, text, advice));
+            let cause = match entry.standing {
+                Standing::Unreachable => ProblemCause::Unreachable,
+                _ => ProblemCause::Unlisted,
+            };
+            found.push(Problem::new(cause, Severity::Warn, text, advice));
         }
+        found
     }
 
     pub(super) fn start_levelling(

@@ -1,18 +1,13 @@
 // 2. Do the brokers accept clients?
 
+// States have the names that the commands print. These need more words.
 const STATES = { half_open: "on trial", unproven: "not probed yet", vanished: "gone from DNS" }, BROKERS_SHOWN = 12;
-// [heading, values, summary of the last minute, minimum scale, whether a value above zero is bad]
+// [heading, values, their present value, minimum scale, whether a value above zero is bad]
 const BROKER_PLOTS = [
-  ["connections", broker => [broker.connections], null, 5],
-  ["connects / s", broker => [broker.connects_per_s], ([connects]) => short(mean(connects)), 1],
-  ["failures / s", broker => [broker.failures_per_s], ([failures]) => short(mean(failures)), 1, true],
-  [
-    "CONNACK · p99",
-    broker => [broker.connack_median_ms, broker.connack_p99_ms],
-    ([medians, slowest]) =>
-      last(medians) === null && most(slowest) === null ? "–" : short(last(medians)) + " · " + short(most(slowest)) + " ms",
-    10,
-  ],
+  ["clients", broker => [broker.connections], null, 5],
+  ["connects / s", broker => [broker.connects_per_s], ([connects]) => short(current(connects)), 1],
+  ["failed / s", broker => [broker.failures_per_s], ([failures]) => short(current(failures)), 1, true],
+  ["CONNACK", broker => [broker.connack_median_ms], ([medians]) => milliseconds(last(medians)), 10],
 ];
 const toneOf = endpoint =>
   endpoint.state === "up" && !endpoint.failing ? "ok" : endpoint.healthy || endpoint.eligible || endpoint.drain ? "warn" : "bad";
@@ -36,14 +31,15 @@ const brokerRow = (pool, endpoint, plots) => {
       "div",
       "",
       code(address),
-      pool.endpoints.some(other => other.name !== endpoint.name) && line(foreign(endpoint.name)),
+      endpoint.name && line(foreign(endpoint.name)),
       endpoint.zone && line("zone " + endpoint.zone),
       endpoint.weight !== 1 && line("weight " + endpoint.weight),
     ),
     make(
       "div",
       "",
-      verdict(toneOf(endpoint), STATES[endpoint.state] || endpoint.state),
+      verdict(toneOf(endpoint), endpoint.state),
+      line(STATES[endpoint.state]),
       endpoint.failing && make("div", "bad", "clients fail"),
       endpoint.backup && line("backup"),
     ),
@@ -101,7 +97,7 @@ const showPool = pool => {
       "h3",
       "",
       foreign(pool.name),
-      soft(" " + counted(pool.cluster_connections, "connection") + " · " + pool.policy + " · ", code(pool.discovery.source)),
+      soft(" " + counted(pool.cluster_connections, "client") + " · " + pool.policy + " · ", code(pool.discovery.source)),
     ),
     poolFacts(pool),
     endpoints.length &&

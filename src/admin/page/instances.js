@@ -1,22 +1,23 @@
 // 3. Are the instances healthy?
 
 const HOST_PLOTS = [
-  ["connections", host => [host.connections], null, 5],
-  ["refused / s", host => [host.refused_per_s], ([refused]) => short(mean(refused)), 1, true],
-  ["CPU, % of a core", host => [host.cpu_percent], ([cpu]) => short(mean(cpu)), 10],
+  ["clients", host => [host.connections], null, 5],
+  ["refused / s", host => [host.refused_per_s], ([refused]) => short(current(refused)), 1, true],
+  ["CPU, % of a core", host => [host.cpu_percent], ([cpu]) => short(last(cpu)), 10],
   ["memory, MB", host => [host.memory_mb], ([memory]) => short(last(memory)), 50],
 ];
 const MEMBER_STATES = {
-  alive: ["ok", "serves"],
-  indirect: ["warn", "serves, but does not reach this one"],
-  leaving: ["warn", "shuts down"],
-  gone: ["soft", "has left"],
-  lost: ["bad", "lost: silent"],
+  alive: ["ok"],
+  indirect: ["warn", "reached through others"],
+  leaving: ["soft", "closes its clients"],
+  gone: ["soft"],
+  lost: ["bad"],
 };
+const isInstance = member => ["alive", "indirect"].includes(member.state);
 const showInstances = () => {
   const here = members.find(member => member.self) || {}, plots = plotsOf(HOST_PLOTS, members.map(member => hours.hostOf(member.id)));
   const good = members.filter(member => member.state === "alive").length,
-    present = members.filter(member => member.state !== "gone").length;
+    present = members.filter(member => !["gone", "leaving"].includes(member.state)).length;
   const compared = (name, own, value) => value && value !== own && make("div", "warn", "other " + name + " than " + selfName);
   tell("instances", good + " of " + present + " serve", good < present);
   fill(
@@ -25,11 +26,11 @@ const showInstances = () => {
       "Instances",
       [["instance"], ["state", "verdict"], ...headings(HOST_PLOTS), ["version"]],
       members.map(member => {
-        const [tone, words] = MEMBER_STATES[member.state] || ["warn", member.state];
+        const [tone, words] = MEMBER_STATES[member.state] || ["warn"];
         return [
           member.id,
           make("div", "", make("strong", "", foreign(member.id)), member.self ? line("you are here") : line(code(member.address))),
-          make("div", "", verdict(tone, words), member.state !== "alive" && line("heard " + span(member.record_age_ms / 1000) + " ago")),
+          make("div", "", verdict(tone, member.state), line(words || member.state === "lost" && "silent for " + span(member.record_age_ms / 1000))),
           ...plots(count(member.connections), hours.hostOf(member.id), minute.hostOf(member.id)),
           make(
             "div",

@@ -1,6 +1,7 @@
-// Fetches and shows the data: local state every 2 s, data from all members every 10 s, and nothing while the tab is hidden.
+// Fetches and shows the data: local state every 2 s, problems every 4 s, other data from all members every 10 s,
+// and nothing while the tab is hidden.
 
-const STATE_MS = 2000, TIER_MS = 10000, DAY_MS = 86400000, SKEW_MS = 900000, EVENTS_KEPT = 3000;
+const STATE_MS = 2000, PROBLEMS_MS = 4000, TIER_MS = 10000, DAY_MS = 86400000, SKEW_MS = 900000, EVENTS_KEPT = 3000;
 let pools = [],
   members = [],
   mayWrite = false,
@@ -9,9 +10,8 @@ let pools = [],
   answered = 0,
   trouble = "",
   latest = null,
-  own = [],
   tierJobs = [],
-  tier = { problems: [], members: [] },
+  tier = null,
   busiest = { busiest: [], clients: [] };
 const events = { all: new Map(), groups: [], until: 0 };
 
@@ -19,12 +19,12 @@ const tell = (section, words, isBad) => {
   at("told-" + section).textContent = words;
   at("told-" + section).className = isBad ? "warn" : "";
 };
-const figure = (label, value, ...more) => make("div", "", make("dt", "", label), make("dd", "", value, ...more));
+const figure = (label, value) => make("div", "", make("dt", "", label), make("dd", "", value));
 const showFigures = status => {
   const brokers = [...minute.brokers.values()],
     hosts = [...minute.hosts.values()],
-    sum = (all, valuesOf) => all.length ? all.reduce((sum, one) => sum + (mean(valuesOf(one)) || 0), 0) : null;
-  const slowest = most(brokers.map(broker => most(broker.connack_p99_ms))),
+    sum = (all, valuesOf) => all.length ? all.reduce((sum, one) => sum + (current(valuesOf(one)) || 0), 0) : null;
+  const slowest = most(brokers.map(broker => last(broker.connack_median_ms))),
     traffic = sum(hosts, host => host.bytes_per_s),
     refused = sum(hosts, host => host.refused_per_s);
   fill(
@@ -32,35 +32,29 @@ const showFigures = status => {
     figure("clients", count(members.reduce((sum, member) => sum + member.connections, 0))),
     figure("connects / s", short(sum(brokers, broker => broker.connects_per_s))),
     figure("refused / s", make("span", refused ? "bad" : "", short(refused))),
-    figure("CONNACK p99", short(slowest, " ms")),
+    figure("CONNACK", milliseconds(slowest)),
     figure("traffic", traffic === null ? "–" : bytes(traffic) + " / s"),
-    figure("this instance", span(status.uptime_s), soft(" up")),
+    figure("uptime here", span(status.uptime_s)),
   );
 };
-const showState = () => {
-  if (!latest) return;
-  const { status, listeners, drains, bans } = latest;
-  const problems = merged(own, tier.problems),
+const showVerdict = status => {
+  const { problems } = tier,
     // Members of the first release report no commit, and do not support these queries.
-    isEarlier = name => members.some(member => member.id === name && !member.commit),
-    silent = silentOnes(tier.members).filter(name => !isEarlier(name) && !problems.some(problem => problem.text.includes(name)));
-  if (silent.length) {
-    problems.push(
-      problemOf(
-        "warn",
-        "instances",
-        listed(silent) + (silent.length > 1 ? " do" : " does") + " not answer " + selfName + ": what only they know is missing here.",
-      ),
-    );
-  }
+    silent = silentOnes(tier.members || []).filter(name => members.some(member => member.id === name && member.commit && member.state === "alive"));
   const clients = members.reduce((sum, member) => sum + member.connections, 0);
   showProblems(
     problems,
     "All is well. " + counted(clients, "client") + " on " + counted(pools.reduce((sum, pool) => sum + pool.endpoints.length, 0), "broker") +
-      ", served by " + counted(status.members, "instance") + ".",
+      ", served by " + counted(members.filter(isInstance).length, "instance") + ".",
+    silent.length && listed(silent) + " did not answer, so problems there may be missing.",
   );
   document.title =
     (problems.length ? (problems[0].level === "error" ? "✖ " : "▲ ") + beginning(visible(problems[0].text), 60) + " · " : "") + status.name;
+};
+const showState = () => {
+  if (!latest) return;
+  const { status, listeners, drains, bans } = latest;
+  if (tier) showVerdict(status);
   at("name").textContent = status.name;
   at("about").textContent = "tidegate " + status.version;
   at("ready").className = "pill " + (status.ready ? "ok" : "bad");
@@ -120,31 +114,36 @@ const repeat = (pause, job) => {
 const state = repeat(STATE_MS, async isCurrent => {
   if (isLocked) {
     const ready = await ask("GET", "readyz");
-    showProblems(ownProblems(ready), "This instance is ready.");
+    showProblems(ownProblems(ready), "This instance is " + ready.phase + ". Cluster: " + ready.cluster + ".");
     [trouble, answered] = ["", Date.now()];
     return;
   }
   const status = await get("status");
-  const [listeners, drains, bans, name, problems, ...rest] = await Promise.all([
+  const [listeners, drains, bans, name, ...rest] = await Promise.all([
     get("listeners"),
     get("drains"),
     get("bans"),
     getIfKnown("name"),
-    getIfKnown("problems"),
     get("pools"),
     get("members"),
   ]);
-  const found = problems ? problems.problems : ownProblems(await ask("GET", "readyz"));
   if (!isCurrent()) return;
-  [own, [{ pools }, { members }], trouble, answered] = [found, rest, "", Date.now()];
+  [[{ pools }, { members }], trouble, answered] = [rest, "", Date.now()];
   [selfName, mayWrite] = [status.name, status.may_write ?? token !== null];
   at("main").hidden = at("nav").hidden = at("search").hidden = false;
   at("leave").hidden = !token;
   const isFirst = latest === null;
   latest = { status, name, ...listeners, ...drains, ...bans };
-  if (isFirst) whole.run();
+  if (isFirst) for (const loop of [verdicts, whole]) loop.run();
   showState();
   if (isFirst) follow();
+});
+const verdicts = repeat(PROBLEMS_MS, async isCurrent => {
+  if (isLocked || !latest) return;
+  const answer = await getLater("problems?tier"), found = answer === null ? { problems: ownProblems(await ask("GET", "readyz")) } : answer;
+  if (!found || !isCurrent()) return;
+  tier = found;
+  showState();
 });
 const remember = answer => {
   for (const event of answer.events) events.all.set([event.instance, event.number, event.at_ms].join(), event);
@@ -167,11 +166,11 @@ const whole = repeat(TIER_MS, async isCurrent => {
     for (const show of shows) show();
   };
   await Promise.all([
-    part("problems?tier", answer => tier = answer || tier, showState),
     part("closing?tier", answer => tierJobs = answer ? answer.jobs : [], showState),
     part("history?tier&span=1m&points=6", answer => minute = curves(answer, 0), showState),
     part(
-      "history?tier&" + (day ? "span=24h&points=240" : "span=1h&points=120"),
+      // In the first minutes, coarse steps would give only a few dots.
+      "history?tier&" + (day ? "span=24h&points=240" : "span=1h&points=" + (latest.status.uptime_s < 600 ? 360 : 120)),
       answer => {
         hours = curves(answer, hours.version + 1);
       },
@@ -211,6 +210,9 @@ document.addEventListener("click", press => {
   else if (deed === "now") {
     moment = null;
     showTimeline();
+  } else if (deed === "more") {
+    showsAllProblems = !showsAllProblems;
+    showState();
   } else if (deed === "whole") {
     shownWhole.add(data.pool);
     showBrokers();
@@ -238,7 +240,7 @@ at("tracks").addEventListener("click", press => {
   showTimeline();
 });
 document.addEventListener("visibilitychange", () => {
-  for (const loop of [state, whole]) document.hidden ? loop.stop() : loop.run();
+  for (const loop of [state, verdicts, whole]) document.hidden ? loop.stop() : loop.run();
 });
 setInterval(tick, 1000);
 state.run();

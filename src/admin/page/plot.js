@@ -10,8 +10,9 @@ const roundUp = value => {
 };
 const highest = (lists, least) => roundUp(lists.flat().reduce((most, value) => Math.max(most, value || 0), least));
 const known = values => (values || []).filter(value => value !== null);
-const mean = values => known(values).length ? known(values).reduce((sum, value) => sum + value, 0) / known(values).length : null;
 const last = values => known(values).at(-1) ?? null;
+// Rates are those of the last step, as in the commands.
+const current = values => values?.at(-1) ?? null;
 const most = values => known(values).length ? Math.max(...known(values)) : null;
 
 const SHAPES = {
@@ -120,7 +121,7 @@ const plotsOf = (plots, pasts) => {
   const scales = plots.map(([, valuesOf, , least]) => highest(pasts.flatMap(valuesOf).filter(Boolean), least));
   return (connections, past, now) =>
     plots.map(([, valuesOf, words, , isBad], index) => {
-      const tone = isBad && mean(valuesOf(now)[0]) ? "bad" : "",
+      const tone = isBad && current(valuesOf(now)[0]) ? "bad" : "",
         lines = valuesOf(past).filter(Boolean).map((values, index) => ({
           values,
           colour: tone ? "--bad" : "--tide",

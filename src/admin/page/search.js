@@ -33,6 +33,7 @@ const story = client => {
     ["rule", client.rule && foreign(client.rule)],
     ["pool", client.instead_of && client.pool + " is the fallback of " + client.instead_of + ", which took no clients"],
     ["why", client.why && foreign(client.why)],
+    ["stalled", client.stalled && "messages wait for it, and it does not read them"],
     ["quiet", !ended && "for " + span(client.quiet_s) + (client.keep_alive_s ? ", keep-alive " + client.keep_alive_s + " s" : "")],
     [
       "will",
@@ -112,7 +113,7 @@ const showFound = (name, answers) => {
         make("h2", "", foreign(name, 80)),
         soft(
           counted(live, "connection") + ", " + count(clients.length - live) + " ended lately, " + (refused.length ? "" : "not ") +
-            "refused at the door",
+            "refused before a broker",
         ),
         button("Close", "forget"),
       ),

@@ -8,6 +8,7 @@ const short = (number, unit = "") =>
   number === null
     ? "–"
     : (number === 0 ? "0" : number < .095 ? "<0.1" : number < 9.95 ? String(Math.round(number * 10) / 10) : count(number)) + unit;
+const milliseconds = ms => ms === 0 ? "<1 ms" : short(ms, " ms");
 const bytes = number => {
   const units = ["B", "KB", "MB", "GB", "TB"], size = units.findIndex((_, index) => number < 999.5 * 1000 ** index || index === 4);
   return (size ? short(number / 1000 ** size) : count(number)) + " " + units[size];

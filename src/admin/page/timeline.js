@@ -1,7 +1,7 @@
 // 4. What happened when? All plots share one time axis, and their legends show the values at one selected moment.
 
 const LANES = { brokers: "Brokers", members: "Instances", orders: "Orders", bans: "Bans", other: "Other" };
-const LEGEND = 4, EVENTS_SHOWN = 100, SAME_MS = 15000, POINTS_MIN = 20;
+const LEGEND = 4, EVENTS_SHOWN = 100, SAME_MS = 15000, POINTS_MIN = 6;
 
 // Indexes a response of /history by instance and broker.
 const curves = (answer, number) => {
@@ -33,7 +33,8 @@ const curves = (answer, number) => {
 let hours = curves(null, 0), minute = curves(null, 0), moment = null, pointed = null;
 const chosen = () => pointed ?? moment;
 
-// Turns log lines into sentences. An event gets the same text on all members, so it is shown only once.
+// Turns log lines into sentences. An event gets the same text on all members, so it is shown only once. `top` words them
+// alike, in cli/output/events.rs.
 const kindOf = text =>
   /^(banned|ban |operator changed a ban|network refused)/.test(text)
     ? "bans"
@@ -54,21 +55,21 @@ const told = text => {
   });
   const { endpoint, network, member, what, on } = fields;
   const sentence = {
-    "endpoint state changed": () => endpoint + " " + fields.from + " → " + fields.to + (fields.why ? ": " + fields.why : ""),
+    "endpoint state changed": () => "broker " + endpoint + " is " + fields.to + (fields.why ? ": " + fields.why : ""),
     "operator changed an endpoint": () => "operator: " + what + " " + endpoint,
     "order written": () => "operator: " + (on === "false" ? "un" : "") + what + " " + endpoint,
     "operator changed a ban": () => "operator: " + (on === "false" ? "unban " : "ban ") + network,
     "ban written": () => "operator: " + (on === "false" ? "unban " : "ban ") + network,
     "operator closes connections": () => "operator: disconnect " + fields.whom,
     "operator levels a pool": () => "operator: level " + fields.pool,
-    banned: () => network + " banned automatically",
-    member: () => member + " is " + fields.state,
-    "member lost": () => member + " is lost",
+    banned: () => network + " is banned automatically",
+    member: () => "instance " + member + " is " + fields.state,
+    "member lost": () => "instance " + member + " is lost",
   }[message];
   const rest = Object.entries(fields).filter(([name, value]) => value && !UNTOLD.includes(name)).map(([name, value]) =>
     name.replaceAll("_", " ") + " " + value
   );
-  return sentence ? [sentence(), fields.reason] : [message + (rest.length ? " · " + rest.join(", ") : "")];
+  return sentence ? [sentence(), fields.reason] : [message + (rest.length ? " (" + rest.join(", ") + ")" : "")];
 };
 // `events` are sorted by time.
 const groups = events => {
@@ -81,7 +82,7 @@ const groups = events => {
       group.until = event.at_ms;
       continue;
     }
-    const isBad = event.level !== "info" || /→ (down|ejected)/.test(text);
+    const isBad = event.level !== "info" || /^broker \S+ is (down|ejected)/.test(text);
     const fresh = {
       text,
       reason,

@@ -268,10 +268,12 @@ fn the_client_works_against_the_server() {
     let client = Client::new(&url, Some(Secret::new("s3cret".into()))).unwrap();
     assert!(status_table(&client.status().unwrap().view().unwrap(), &[]).contains("lb-1"));
     let wide = Width::Wide;
-    let pools = pools_table(&client.pools().unwrap().view().unwrap().pools, wide);
+    let pools =
+        pools_table(&client.pools().unwrap().view().unwrap().pools, &PoolExtras::default(), wide);
     assert!(pools.contains("fixed, zone eu-1a\n"), "{pools}");
     assert!(pools.contains("emqx.internal  eu-1a  half_open  yes"), "{pools}");
-    let pool = pools_table(&[client.pool("emqx").unwrap().view().unwrap()], wide);
+    let pool =
+        pools_table(&[client.pool("emqx").unwrap().view().unwrap()], &PoolExtras::default(), wide);
     assert_eq!(pool, pools);
     assert!(members_table(&client.members().unwrap().view().unwrap(), wide).contains("lb-1"));
     let order = OrderRequest {

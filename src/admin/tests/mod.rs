@@ -40,6 +40,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::view::MemberState;
 use tidegate_tier::orders::resolve::{Decision, KnownEndpoint, OrderRequest};
+use tidegate_tier::problems::{Problem, ProblemCause, facts::MemberFacts};
 use tokio::sync::oneshot;
 
 /// Longer than any test takes, so that a blocked test fails instead of hanging.
@@ -153,17 +154,14 @@ impl AdminBackend for FakeBackend {
         }]
     }
 
-    fn problems(&self) -> Vec<ProblemView> {
-        vec![ProblemView {
-            instance: "lb-1".into(),
-            level: Severity::Warn.into(),
-            section: ProblemSection::Brokers.into(),
-            pool: Some("emqx".into()),
-            endpoint: Some(broker().to_string()),
-            text: "broker [::1]:1883 is half open: on trial".into(),
-            advice: "look at it".into(),
-            for_s: Some(12),
-        }]
+    fn facts(&self) -> MemberFacts {
+        let text = "broker [::1]:1883 is half open: on trial".into();
+        let problem = Problem::new(ProblemCause::BrokerFails, Severity::Warn, text, "look at it");
+        MemberFacts { name: "lb-1".into(), stated: vec![problem], ..MemberFacts::default() }
+    }
+
+    fn count_banned(&self, _: tidegate_wire::network::Network) -> usize {
+        2
     }
 
     fn history(&self, query: HistoryQuery) -> HistoryView {
@@ -499,6 +497,7 @@ pub(crate) fn client() -> ClientView {
         to_client_bytes: 1,
         bytes_per_s: 1,
         quiet_s: 0,
+        stalled: false,
         keep_alive_s: 60,
         rival: None,
         ended: Some(EndView {

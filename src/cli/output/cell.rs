@@ -39,6 +39,16 @@ pub(super) fn rounded(value: f64) -> String {
     if value.fract().abs() < 0.05 { format!("{value:.0}") } else { format!("{value:.1}") }
 }
 
+/// Per second, or another small number.
+pub(crate) fn rate(value: f64) -> String {
+    if value >= 9.95 || value == 0.0 { format!("{value:.0}") } else { format!("{value:.1}") }
+}
+
+/// A time that was rounded to milliseconds.
+pub(crate) fn milliseconds(ms: f64) -> String {
+    if ms < 1.0 { "<1 ms".to_owned() } else { format!("{ms:.0} ms") }
+}
+
 /// A duration in its two largest units.
 pub(crate) fn span(seconds: u64) -> String {
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);

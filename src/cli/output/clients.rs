@@ -161,6 +161,9 @@ fn write_report(out: &mut String, client: &ClientView) {
             seconds => format!(", keep-alive {seconds} s"),
         };
         line(out, "quiet", &format!("for {}{keep_alive}", span(client.quiet_s)));
+        if client.stalled {
+            line(out, "stalled", "messages wait for it, and it does not read them");
+        }
     }
     let (from, to) = (client.from_client_bytes, client.to_client_bytes);
     if from > 0 || to > 0 {
@@ -199,8 +202,13 @@ fn write_end(out: &mut String, ended: &EndView, connack: Option<u8>) {
         write!(how, ", {}", plain(error)).ok();
     }
     line(out, "ended", &how);
-    let refusal = CloseReason::of(&ended.reason).filter(|reason| reason.is_refusal());
-    line(out, "remedy", refusal.map_or("", CloseReason::remedy));
+    let has_remedy =
+        |reason: &CloseReason| reason.is_refusal() || *reason == CloseReason::SlowConsumer;
+    line(
+        out,
+        "remedy",
+        CloseReason::of(&ended.reason).filter(has_remedy).map_or("", CloseReason::remedy),
+    );
     if let Some(rest) = ended.will_in_s.map(span) {
         let text = format!("held: its broker publishes it in {rest}, unless the client comes back");
         line(out, "will", &text);

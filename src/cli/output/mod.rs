@@ -3,21 +3,23 @@
 mod cell;
 mod clients;
 mod columns;
+mod events;
 mod levelling;
 mod name;
 mod tables;
 
-pub(crate) use cell::{bytes, listed, plain, span};
+pub(crate) use cell::{bytes, listed, milliseconds, plain, rate, span};
 pub(crate) use clients::{
     PrintedEvents, busiest_table, client_reports, clients_table, clock, event_lines, kick_lines,
     member_notes,
 };
 pub(crate) use columns::{TableStyle, Width};
+pub(crate) use events::{closing_quote, event_sentence, split_event, unescaped};
 pub(crate) use levelling::{level_line, reassigned_line};
 pub(crate) use name::{instance_level_lines, name_lines};
 pub(crate) use tables::{
-    ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table, pools_table,
-    readiness_table, reload_lines, status_table,
+    PoolExtras, ban_lines, bans_table, drain_lines, drains_table, empty_lines, members_table,
+    pools_table, readiness_table, reload_lines, status_table,
 };
 
 /// Reads a response that a test has written as JSON.

@@ -1,21 +1,35 @@
 //! The output of the commands about an instance, its pools and members, and operators' orders.
 
-use super::cell::{by_address, listed, optional, plain, rounded, span, yes_no};
+use super::cell::{by_address, listed, milliseconds, optional, plain, rate, rounded, span, yes_no};
 use super::clients::closed_lines;
 use super::columns::{Columns, TableStyle, Width, labelled};
 use super::levelling::{fallback, uneven};
 use crate::api::bans::{BannedView, BansView};
 use crate::api::closing::JobView;
+use crate::api::history::{EndpointHistory, HistoryView};
 use crate::api::orders::OrderView;
 use crate::api::problems::ProblemView;
 use crate::api::views::{
-    DiscoveryView, DrainsView, MembersView, PoolView, ReadinessView, ReloadView, StatusView,
+    DiscoveryView, DrainsView, EndpointView, MembersView, PoolView, ReadinessView, ReloadView,
+    StatusView,
 };
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// `tidegate pools`: a summary line per pool and a table of its endpoints, sorted by name and address.
-pub(crate) fn pools_table(pools: &[PoolView], style: impl Into<TableStyle>) -> String {
+/// What the whole tier knows about pools. Empty for an instance of the first release.
+#[derive(Debug, Default)]
+pub(crate) struct PoolExtras {
+    /// The last minute.
+    pub(crate) history: HistoryView,
+    pub(crate) problems: Vec<ProblemView>,
+}
+
+/// `tidegate pools`: for each pool a summary line, a table of its brokers and its problems, sorted by name and address.
+pub(crate) fn pools_table(
+    pools: &[PoolView],
+    extras: &PoolExtras,
+    style: impl Into<TableStyle>,
+) -> String {
     let style = style.into();
     let mut pools = Vec::from_iter(pools);
     pools.sort_by_key(|pool| &pool.name);
@@ -35,17 +49,26 @@ pub(crate) fn pools_table(pools: &[PoolView], style: impl Into<TableStyle>) -> S
             discovery(&pool.discovery),
             zone.unwrap_or_default(),
         );
-        out.extend([line, endpoints_table(pool, style), fallback(pool), uneven(pool)]);
+        out.extend([
+            line,
+            endpoints_table(pool, &extras.history, style),
+            fallback(pool),
+            uneven(pool),
+        ]);
+        let problems = extras.problems.iter().filter(|one| one.pool.as_ref() == Some(&pool.name));
+        out.extend(problems.map(problem_lines));
     }
     if out.is_empty() { "no pools\n".to_owned() } else { out }
 }
 
-fn endpoints_table(pool: &PoolView, style: TableStyle) -> String {
+fn endpoints_table(pool: &PoolView, history: &HistoryView, style: TableStyle) -> String {
     let mut endpoints = Vec::from_iter(&pool.endpoints);
     endpoints.sort_by_key(|endpoint| by_address(&endpoint.address));
+    let recent = |one: &EndpointView| history.endpoint(&pool.name, &one.address.to_string());
+    let has_names = style.width == Width::Wide || endpoints.iter().any(|one| !one.name.is_empty());
     let mut table = Columns::new(endpoints, style)
-        .column("ENDPOINT", |one| plain(&one.address))
-        .wide("NAME", |one| plain(&one.name));
+        .column("BROKER", |one| plain(&one.address))
+        .column_if(has_names, "NAME", |one| plain(&one.name));
     if pool.endpoints.iter().any(|endpoint| endpoint.zone.is_some()) {
         table = table.if_different("ZONE", |one| optional(one.zone.as_ref()));
     }
@@ -58,13 +81,19 @@ fn endpoints_table(pool: &PoolView, style: TableStyle) -> String {
         // Different priorities mean that some brokers are a fallback.
         .if_different(">PRIORITY", |one| plain(&one.priority))
         .if_different(">WEIGHT", |one| plain(&one.weight))
+        .column(">CLIENTS", |one| plain(&one.cluster_connections))
         .column(">HERE", |one| plain(&one.own_connections))
         .wide(">PENDING", |one| plain(&one.own_pending))
-        .column(">TIER", |one| plain(&one.cluster_connections))
         .wide(">MAX", |one| optional(one.max_connections))
-        .column(">LATENCY", |one| optional(one.latency_ms.map(|ms| format!("{ms:.1} ms"))))
-        .column(">PICKS", |one| plain(&one.picks_total))
-        .column(">FAILED", |one| plain(&one.failures_total))
+        .wide(">CONNECTS/S", |one| {
+            optional(recent(one).and_then(|past| *past.connects_per_s.last()?).map(rate))
+        })
+        .column(">FAILED/S", |one| {
+            optional(recent(one).and_then(|past| *past.failures_per_s.last()?).map(rate))
+        })
+        .column(">CONNACK", |one| {
+            optional(recent(one).and_then(EndpointHistory::connack_ms).map(milliseconds))
+        })
         .column("WHY", |one| plain(&one.why))
         .print()
 }
@@ -161,7 +190,8 @@ pub(crate) fn ban_lines(response: &BannedView) -> String {
             line + "\n"
         }
     };
-    summary + &not_stored(response.not_stored.as_deref())
+    let closed = response.connections.map(|count| closed_lines(count, &response.members));
+    summary + &closed.unwrap_or_default() + &not_stored(response.not_stored.as_deref())
 }
 
 /// `tidegate status`: one value per line, then the problems.
@@ -317,11 +347,18 @@ mod tests {
     use serde_json::{Value, json};
 
     fn pools_table(response: &Value, style: impl Into<TableStyle>) -> String {
-        super::pools_table(&view::<Vec<_>>(&response["pools"]), style)
+        let history = json!({ "endpoints": [
+            { "pool": "emqx", "address": "10.0.0.9:1883", "failures_per_s": [3.0, 0.5], "connack_median_ms": [7, 1966, null] },
+        ] });
+        let extras = PoolExtras {
+            history: view(&history),
+            problems: view(&json!([{ "pool": "z", "level": "error", "text": "no broker" }])),
+        };
+        super::pools_table(&view::<Vec<_>>(&response["pools"]), &extras, style)
     }
 
     fn endpoint(address: &str, count: u32, why: &str) -> Value {
-        json!({ "address": address, "name": "emqx.test", "state": "up", "eligible": true, "weight": 1, "priority": 0,
+        json!({ "address": address, "state": "up", "eligible": true, "weight": 1, "priority": 0,
                 "own_connections": count, "own_pending": 0, "cluster_connections": 30, "max_connections": null,
                 "latency_ms": 0.4, "picks_total": 12, "failures_total": 0, "why": why })
     }
@@ -341,21 +378,42 @@ mod tests {
         assert_eq!(
             pools_table(&pools(), Width::Narrow),
             "pool emqx: least-connections, 110 here, 60 over the tier, spread 2 (1.4 %), fixed\n\
-             ENDPOINT        STATE  HERE  TIER  LATENCY  PICKS  FAILED  WHY\n\
-             10.0.0.9:1883   up       10    30   0.4 ms     12       0  \u{fffd}[31mred\n\
-             10.0.0.10:1883  up      100    30   0.4 ms     12       0  -\n\
+             BROKER          STATE  CLIENTS  HERE  FAILED/S  CONNACK  WHY\n\
+             10.0.0.9:1883   up          30    10       0.5  1966 ms  \u{fffd}[31mred\n\
+             10.0.0.10:1883  up          30   100         -        -  -\n\
              \npool z: -, 0 here, 0 over the tier, spread -, -\n\
-             ENDPOINT  STATE  HERE  TIER  LATENCY  PICKS  FAILED  WHY\n"
+             BROKER  STATE  CLIENTS  HERE  FAILED/S  CONNACK  WHY\n\
+             error: no broker\n"
         );
         let wide = pools_table(&pools(), Width::Wide);
         let heading = wide.lines().nth(1).unwrap();
         assert_eq!(
             heading.split_whitespace().collect::<Vec<_>>(),
             [
-                "ENDPOINT", "NAME", "STATE", "ELIGIBLE", "PRIORITY", "WEIGHT", "HERE", "PENDING",
-                "TIER", "MAX", "LATENCY", "PICKS", "FAILED", "WHY"
+                "BROKER",
+                "NAME",
+                "STATE",
+                "ELIGIBLE",
+                "PRIORITY",
+                "WEIGHT",
+                "CLIENTS",
+                "HERE",
+                "PENDING",
+                "MAX",
+                "CONNECTS/S",
+                "FAILED/S",
+                "CONNACK",
+                "WHY"
             ]
         );
+    }
+
+    #[test]
+    fn brokers_that_have_names_are_shown_with_them() {
+        let mut response = pools();
+        response["pools"][1]["endpoints"][0]["name"] = "emqx-0".into();
+        let table = pools_table(&response, Width::Narrow);
+        assert!(table.contains("10.0.0.10:1883  emqx-0  up"), "{table}");
     }
 
     #[test]
@@ -381,10 +439,10 @@ mod tests {
         let mut response = pools();
         response["pools"][1]["endpoints"][0]["priority"] = 10.into();
         let table = pools_table(&response, Width::Narrow);
-        assert!(table.contains("STATE  PRIORITY  HERE"), "{table}");
+        assert!(table.contains("STATE  PRIORITY  CLIENTS"), "{table}");
         response["pools"][1]["endpoints"][0]["weight"] = 2.into();
         let table = pools_table(&response, Width::Narrow);
-        assert!(table.contains("PRIORITY  WEIGHT  HERE"), "{table}");
+        assert!(table.contains("PRIORITY  WEIGHT  CLIENTS"), "{table}");
     }
 
     #[test]
@@ -515,7 +573,7 @@ notice: rain, for 5 s
     fn empty_responses_have_a_text() {
         let nothing = json!({});
         assert_eq!(
-            super::pools_table(&[], Width::Narrow),
+            super::pools_table(&[], &PoolExtras::default(), Width::Narrow),
             "no pools
 "
         );

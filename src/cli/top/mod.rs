@@ -15,7 +15,7 @@ use super::remote::{AdminArgs, terminal_safe};
 use anyhow::bail;
 use clap::Args;
 use queries::TopResponses;
-use sections::{TopSection, summary};
+use sections::{PROBLEMS_SHOWN, TopSection, summary};
 use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
@@ -62,19 +62,20 @@ fn text(responses: &TopResponses, colors: bool) -> String {
     for section in TopSection::ALL {
         let (title, nothing, table) = section.parts();
         let table = table(responses);
+        let rows_max = if *section == TopSection::Problems { PROBLEMS_SHOWN } else { ROWS_MAX };
         out.push('\n');
         out.push_str(&painted((title.to_owned(), Tone::Title), colors));
         if table.len() == 0 {
             out.extend([": ", nothing]);
         }
         out.push('\n');
-        for line in table.lines(None, false).into_iter().take(1 + ROWS_MAX) {
+        for line in table.lines(None, 1).into_iter().take(1 + rows_max) {
             let line: String = line.into_iter().map(|piece| painted(piece, colors)).collect();
             out.push_str(line.trim_end());
             out.push('\n');
         }
-        if table.len() > ROWS_MAX {
-            writeln!(out, "and {} more", table.len() - ROWS_MAX).ok();
+        if table.len() > rows_max {
+            writeln!(out, "and {} more", table.len() - rows_max).ok();
         }
     }
     out

@@ -2,7 +2,7 @@
 
 use super::history::plots;
 use super::queries::{PollUpdate, TopQuery, TopResponses};
-use super::sections::{TopSection, summary};
+use super::sections::{PROBLEMS_SHOWN, TopSection, summary};
 use super::table::{StyledText, Tone, TopTable, clip, cut, display_width};
 use crate::cli::api_client::ClientError;
 use crate::cli::output::{clock, plain};
@@ -10,8 +10,10 @@ use crate::clock::wall_ms;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use std::fmt::Write as _;
 
-/// Lines, including the title, that each section gets before any gets more. Together they fit a terminal of 24 lines.
-const MIN_LINES: [usize; 7] = [1, 4, 4, 4, 4, 1, 1];
+/// Lines, including the title, that each section gets before any gets more, in rounds. In a terminal of 24 lines, the first three rounds
+/// fit: three brokers, three instances with an old process, and three problems of two lines.
+const ROUNDS: [[usize; 7]; 4] =
+    [[1; 7], [3, 5, 6, 1, 1, 1, 1], [7, 5, 6, 1, 1, 1, 1], [7, 6, 7, 4, 3, 1, 1]];
 
 /// With fewer lines only the chosen section is shown.
 const HEIGHT_MIN: usize = 12;
@@ -26,7 +28,7 @@ const HELP: [&str; 11] = [
     "?, h               this help",
     "q, Ctrl-C          quit",
     "",
-    "Times are UTC. Rates are those of the last 10 seconds; 10 MIN shows connects per second.",
+    "Times are UTC. Rates are of the last 10 s, and so is CONNACK, the median time of a login.",
     "`tidegate why CLIENT` has the history of a client, `tidegate pools --wide` all of the brokers.",
 ];
 
@@ -218,7 +220,12 @@ impl Screen {
             if let Some(sort) = self.sorts[index] {
                 table.sort(sort);
             }
-            let mut lines = table.lines(Some(width), is_alone);
+            let (left_out, row_lines) = match section {
+                _ if is_alone => (0, usize::MAX),
+                TopSection::Problems => (table.truncate(PROBLEMS_SHOWN), 2),
+                _ => (0, 1),
+            };
+            let mut lines = table.lines(Some(width), row_lines);
             // These sections need no column names, and space is scarce.
             let has_names =
                 is_alone || !matches!(section, TopSection::Problems | TopSection::Timeline);
@@ -229,7 +236,7 @@ impl Screen {
                 TopSection::Timeline => plots(&self.responses.day, width),
                 _ => Vec::new(),
             };
-            parts.push(SectionLayout { index, table, lines, has_names, plots });
+            parts.push(SectionLayout { index, table, left_out, lines, has_names, plots });
         }
         let wanted = parts.iter().map(|part| (part.index, part.height()));
         let shares = shares(height, &wanted.collect::<Vec<_>>(), self.chosen);
@@ -239,7 +246,7 @@ impl Screen {
 
     /// Title, plots if there is room for events as well, column names, and the rows that fit.
     fn part(&mut self, part: SectionLayout, width: usize, share: usize) -> Vec<Vec<StyledText>> {
-        let SectionLayout { index, table, mut lines, has_names, plots } = part;
+        let SectionLayout { index, table, left_out, mut lines, has_names, plots } = part;
         if share == 0 {
             return Vec::new();
         }
@@ -249,7 +256,7 @@ impl Screen {
         let shown = available.saturating_sub(plots.len() + usize::from(names.is_some()));
         let scrolled = &mut self.scrolled[index];
         *scrolled = (*scrolled).min(lines.len().saturating_sub(shown));
-        let hidden = lines.len().saturating_sub(shown);
+        let hidden = lines.len().saturating_sub(shown) + left_out;
         let mut out = vec![self.title(index, &table, hidden, width)];
         out.extend(plots);
         out.extend(names);
@@ -277,12 +284,15 @@ impl Screen {
             title.extend([", by ", sort]);
         }
         if hidden > 0 {
-            write!(title, ", {hidden} more lines").ok();
+            write!(title, ", {hidden} more").ok();
         }
-        let has_problems = section == TopSection::Problems && table.len() > 0;
         let title = cut(&title, width);
         let rest = width.saturating_sub(display_width(&title) + 1);
-        let tone = if has_problems { Tone::Bad } else { Tone::Title };
+        let tone = match section {
+            TopSection::Problems if table.has_bad() => Tone::Bad,
+            TopSection::Problems if table.len() > 0 => Tone::Warning,
+            _ => Tone::Title,
+        };
         vec![(title, tone), (" ".to_owned(), Tone::Plain), ("─".repeat(rest), Tone::Heading)]
     }
 }
@@ -291,6 +301,8 @@ impl Screen {
 struct SectionLayout {
     index: usize,
     table: TopTable,
+    /// Rows that only the section alone shows.
+    left_out: usize,
     lines: Vec<Vec<StyledText>>,
     /// Whether the first line has the names of the columns.
     has_names: bool,
@@ -303,8 +315,8 @@ impl SectionLayout {
     }
 }
 
-/// How many lines each section gets. `wanted`: number and height of each. Problems come first, up to a third of the screen. Then follow the
-/// minimum of each, the chosen one, and one line each in turn, so that a long list leaves room for the next.
+/// How many lines each section gets. `wanted`: number and height of each. After the [`ROUNDS`] follow
+/// the chosen one, and one line each in turn, so that a long list leaves room for the next.
 fn shares(height: usize, wanted: &[(usize, usize)], chosen: usize) -> Vec<usize> {
     let mut left = height;
     let mut take = |wanted: usize| {
@@ -312,11 +324,12 @@ fn shares(height: usize, wanted: &[(usize, usize)], chosen: usize) -> Vec<usize>
         left -= taken;
         taken
     };
-    let least = wanted.iter().map(|(index, wanted)| {
-        let least = if *index == 0 { height / 3 } else { MIN_LINES[*index] };
-        take((*wanted).min(least))
-    });
-    let mut shares: Vec<_> = least.collect();
+    let mut shares = vec![0; wanted.len()];
+    for round in ROUNDS {
+        for (share, (index, wanted)) in shares.iter_mut().zip(wanted) {
+            *share += take((*wanted).min(round[*index]) - *share);
+        }
+    }
     for (share, (index, wanted)) in shares.iter_mut().zip(wanted) {
         if *index == chosen {
             *share += take(wanted - *share);
@@ -439,6 +452,31 @@ mod tests {
     }
 
     #[test]
+    fn many_problems_leave_room_for_a_tier_of_three_and_no_word_is_cut() {
+        let mut screen = screen();
+        let member = |id| json!({ "id": id, "state": "alive" });
+        let members = json!({ "members": (["lb-1", "lb-2", "lb-2.old-d35b", "lb-3"].map(member)) });
+        let problem = |number| json!({ "level": "warn", "text": format!("problem-{number}"), "advice": "unbroken ".repeat(40) });
+        let problems = json!({ "problems": (1..=14).map(problem).collect::<Vec<_>>() });
+        screen.apply(PollUpdate::Response(TopQuery::Members, members)).unwrap();
+        screen.apply(PollUpdate::Response(TopQuery::Problems, problems)).unwrap();
+        let text = texts(&mut screen, 80, 24).join("\n");
+        for part in [
+            "Problems, 11 more",
+            "problem-3",
+            "10.0.0.1:",
+            "10.0.0.2:",
+            "10.0.0.3:",
+            "lb-3",
+            "unbroken…",
+        ] {
+            assert!(text.contains(part), "{part} in\n{text}");
+        }
+        assert!(!text.contains("problem-4"), "{text}");
+        assert_eq!(text.matches(" un").count(), text.matches(" unbroken").count(), "{text}");
+    }
+
+    #[test]
     fn any_size_is_filled_and_never_exceeded() {
         let mut screen = screen();
         for key in ["", "2", "?", "?/x"] {
@@ -515,9 +553,7 @@ mod tests {
         let clients = json!({ "clients": [{ "client_id": "meter-7", "bytes_per_s": 1200, "from_client_bytes": 1, "to_client_bytes": 2 }] });
         screen.apply(PollUpdate::Response(TopQuery::Busiest, clients)).unwrap();
         let text = texts(&mut screen, 80, 30).join("\n");
-        for part in
-            ["broker 10.0.0.2:1883 is down", "member lb-2 does not answer", "0.4 ms", "meter-7"]
-        {
+        for part in ["broker 10.0.0.2:1883 is down", "instance lb-2 is lost", "270", "meter-7"] {
             assert!(text.contains(part), "{part} in\n{text}");
         }
     }
@@ -528,7 +564,7 @@ mod tests {
         let shares = shares(22, &wanted, 0);
         assert_eq!(shares.iter().sum::<usize>(), 22);
         assert_eq!((shares[0], shares[2]), (2, 4));
-        assert!(shares[1] >= 4 && shares[3] >= 4 && shares[4] >= 4);
+        assert!(shares[1] >= 4 && shares[3] >= 4 && shares[4] >= 3);
         assert_eq!(super::shares(0, &wanted, 1), [0; 7]);
     }
 }

@@ -7,12 +7,16 @@ use super::table::{Cell, Tone, TopTable};
 use crate::api::events::EventView;
 use crate::api::history::{EndpointHistory, InstanceHistory};
 use crate::api::problems::{ProblemView, Severity};
-use crate::cli::output::{bytes, clock, listed, plain, span};
+use crate::cli::output::{bytes, clock, event_sentence, listed, milliseconds, plain, rate, span};
 use crate::clock::wall_ms;
+use crate::log::journal::Event;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use strum::VariantArray;
 use tidegate_tier::members::view::MemberState;
+
+/// Problems that stand above the tables.
+pub(super) const PROBLEMS_SHOWN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub(super) enum TopSection {
@@ -61,20 +65,18 @@ fn seconds(value: impl Into<Option<u64>>) -> Cell {
     Cell::whole(value.into(), span)
 }
 
-/// Per second, or another small number.
-pub(super) fn rate(value: f64) -> String {
-    if value >= 9.95 || value == 0.0 { format!("{value:.0}") } else { format!("{value:.1}") }
-}
-
 fn problems(responses: &TopResponses) -> TopTable {
-    let mut table = TopTable::new([("LEVEL", 0), ("INSTANCE", 1), (">FOR", 2), ("PROBLEM", 0)]);
+    let mut table = TopTable::new([("LEVEL", 0), ("INSTANCE", 1), (">FOR", 2), ("PROBLEM", 0)])
+        .with_last_width(60);
     let problems = match &responses.problems {
         Some(reported) => &reported.problems,
         None => &guessed_problems(responses),
     };
     for ProblemView { instance, level, text, advice, for_s, .. } in problems {
         let reporters = instance.split(", ").count();
-        let is_all = reporters > 1 && reporters == responses.members.members.len();
+        let serving =
+            responses.members.members.iter().filter(|one| one.state == MemberState::Alive);
+        let is_all = reporters > 1 && reporters >= serving.count();
         let text =
             if advice.is_empty() { plain(text) } else { format!("{}; {advice}", plain(text)) };
         table.row([
@@ -100,7 +102,7 @@ fn guessed_problems(responses: &TopResponses) -> Vec<ProblemView> {
         found.push(ProblemView { instance, level, text, for_s, ..ProblemView::default() });
     };
     for outage in &status.outages {
-        let text = format!("pool {} has no healthy endpoint", plain(&outage.pool));
+        let text = format!("pool {} has no working broker", plain(&outage.pool));
         add(Severity::Error, Some(outage.for_s), text);
     }
     let endpoints = responses.pools.pools.iter().flat_map(|pool| &pool.endpoints);
@@ -113,7 +115,7 @@ fn guessed_problems(responses: &TopResponses) -> Vec<ProblemView> {
     }
     for member in &responses.members.members {
         if member.state == MemberState::Lost {
-            add(Severity::Error, None, format!("member {} does not answer", plain(&member.id)));
+            add(Severity::Error, None, format!("instance {} is lost", plain(&member.id)));
         }
     }
     for (applies, text) in [
@@ -131,18 +133,18 @@ fn guessed_problems(responses: &TopResponses) -> Vec<ProblemView> {
 /// Those that do not take clients come first.
 fn brokers(responses: &TopResponses) -> TopTable {
     let mut table = TopTable::new([
-        ("POOL", 3),
+        ("POOL", 4),
         ("BROKER", 0),
+        ("NAME", 1),
         ("STATE", 0),
         (">CLIENTS", 0),
-        (">PER S", 2),
-        (">FAILED", 1),
-        (">CONNACK", 3),
-        (">P99", 3),
-        (">PROBE", 4),
-        ("10 MIN", 5),
+        (">CONNECTS/S", 5),
+        (">FAILED/S", 3),
+        (">CONNACK", 2),
+        ("10 MIN", 6),
         ("WHY", 0),
-    ]);
+    ])
+    .with_last_width(26);
     let pools = &responses.pools.pools;
     let mut all: Vec<_> = (pools.iter())
         .flat_map(|pool| pool.endpoints.iter().map(move |endpoint| (&pool.name, endpoint)))
@@ -155,21 +157,17 @@ fn brokers(responses: &TopResponses) -> TopTable {
     let unknown = EndpointHistory::default();
     for (pool, endpoint) in all {
         let address = endpoint.address.to_string();
-        let mut rates = responses.recent.iter().flat_map(|history| &history.endpoints);
-        let rates =
-            rates.find(|one| one.pool == *pool && one.address == address).unwrap_or(&unknown);
-        let ms = |value: Option<f64>| Cell::number(value, |ms| format!("{ms:.0} ms"));
-        let probe = endpoint.latency_ms.filter(|_| responses.recent.is_none());
+        let rates = responses.recent.as_ref().and_then(|history| history.endpoint(pool, &address));
+        let rates = rates.unwrap_or(&unknown);
         table.row([
             Cell::text(if pools.len() < 2 { "-" } else { pool }),
             Cell::text(&address),
+            Cell::text(&endpoint.name),
             Cell::text(&endpoint.state).with(tone(&endpoint.state)),
             Cell::count(endpoint.cluster_connections),
             last(&rates.connects_per_s),
             alarming(last(&rates.failures_per_s)),
-            ms(last_known(&rates.connack_median_ms)),
-            ms(last_known(&rates.connack_p99_ms)),
-            Cell::number(probe, |ms| format!("{ms:.1} ms")),
+            Cell::number(rates.connack_ms(), milliseconds),
             small_plot(&rates.connects_per_s),
             Cell::text(&endpoint.why),
         ]);
@@ -188,8 +186,8 @@ fn instances(responses: &TopResponses) -> TopTable {
         ("INSTANCE", 0),
         ("STATE", 0),
         (">CLIENTS", 0),
-        (">PER S", 1),
-        (">REFUSED", 1),
+        (">CONNECTS/S", 1),
+        (">REFUSED/S", 1),
         (">CPU", 0),
         (">MEMORY", 0),
         ("10 MIN", 5),
@@ -221,20 +219,50 @@ fn instances(responses: &TopResponses) -> TopTable {
     table
 }
 
+/// An event that several instances have logged.
+struct EventGroup<'e> {
+    event: &'e Event,
+    sentence: String,
+    instances: BTreeSet<&'e str>,
+}
+
+/// `events` are sorted by time.
+fn event_groups(events: &[EventView]) -> Vec<EventGroup<'_>> {
+    /// The members' probes find the same thing within this time.
+    const SAME_MS: u64 = 15_000;
+    let mut groups: Vec<EventGroup<'_>> = Vec::new();
+    for EventView { event, instance } in events {
+        let sentence = event_sentence(&event.text);
+        let recent = groups.iter_mut().rev();
+        let mut recent =
+            recent.take_while(|group| event.at_ms.saturating_sub(group.event.at_ms) < SAME_MS);
+        let same = recent.find(|group| group.sentence == sentence);
+        if !same.is_some_and(|group| group.instances.insert(instance)) {
+            groups.push(EventGroup { event, sentence, instances: [instance.as_str()].into() });
+        }
+    }
+    groups
+}
+
 /// The latest first, with times in UTC as in the log.
 fn events(responses: &TopResponses) -> TopTable {
     let mut table = TopTable::new([("UTC", 0), ("INSTANCE", 1), ("LEVEL", 2), ("EVENT", 0)]);
     let today = clock(wall_ms());
-    for EventView { event, instance } in responses.events.events.iter().rev() {
+    for EventGroup { event, sentence, instances } in
+        event_groups(&responses.events.events).iter().rev()
+    {
         let at = clock(event.at_ms);
         let is_today = at.get(..10) == today.get(..10);
         let at = if is_today { at.get(11..19) } else { at.get(5..16) };
         let level = if event.level == "info" { "-" } else { &event.level };
         table.row([
             Cell::text(at.unwrap_or("-")),
-            Cell::text(instance),
+            Cell::text(&match Vec::from_iter(instances)[..] {
+                [instance] => (*instance).to_owned(),
+                _ => format!("{} of them", instances.len()),
+            }),
             Cell::text(level).with(if level == "error" { Tone::Bad } else { Tone::Warning }),
-            Cell::text(&event.text),
+            Cell::text(sentence),
         ]);
     }
     table

@@ -106,12 +106,28 @@ pub(super) type StyledText = (String, Tone);
 pub(super) struct TopTable {
     columns: Vec<Column>,
     rows: Vec<Vec<Cell>>,
+    /// Other columns make room until the last one has this width.
+    last_width: usize,
 }
 
 impl TopTable {
     pub(super) fn new<const N: usize>(columns: [(&'static str, u8); N]) -> Self {
         let columns = columns.map(|(name, drop_priority)| Column { name, drop_priority });
-        Self { columns: columns.into(), rows: Vec::new() }
+        Self { columns: columns.into(), rows: Vec::new(), last_width: LAST_MIN }
+    }
+
+    pub(super) fn with_last_width(self, last_width: usize) -> Self {
+        Self { last_width, ..self }
+    }
+
+    /// Keeps the first rows, and returns the number of the others.
+    pub(super) fn truncate(&mut self, rows: usize) -> usize {
+        self.rows.drain(rows.min(self.rows.len())..).count()
+    }
+
+    /// Whether a value is bad.
+    pub(super) fn has_bad(&self) -> bool {
+        self.rows.iter().flatten().any(|cell| cell.tone == Tone::Bad)
     }
 
     pub(super) fn row<const N: usize>(&mut self, cells: [Cell; N]) {
@@ -153,9 +169,9 @@ impl TopTable {
         self.rows.iter().any(|row| !matches!(row[column].text.as_str(), "-" | ""))
     }
 
-    /// The heading and each row. `width`: of the terminal; none: as wide as the texts. `wraps`: the last column continues on further lines
-    /// instead of being cut.
-    pub(super) fn lines(&self, width: Option<usize>, wraps: bool) -> Vec<Vec<StyledText>> {
+    /// The heading and each row. `width`: of the terminal; none: as wide as the texts. The last column of a row takes up to `row_lines`
+    /// lines before it is cut.
+    pub(super) fn lines(&self, width: Option<usize>, row_lines: usize) -> Vec<Vec<StyledText>> {
         if self.rows.is_empty() {
             return Vec::new();
         }
@@ -166,7 +182,7 @@ impl TopTable {
         });
         let heading: Vec<_> = names.collect();
         let rows = [&heading].into_iter().chain(&self.rows);
-        rows.flat_map(|row| self.row_lines(row, &shown, width, wraps)).collect()
+        rows.flat_map(|row| self.row_lines(row, &shown, width, row_lines)).collect()
     }
 
     fn row_lines(
@@ -174,10 +190,11 @@ impl TopTable {
         row: &[Cell],
         shown: &[(usize, usize)],
         width: Option<usize>,
-        wraps: bool,
+        lines_max: usize,
     ) -> Vec<Vec<StyledText>> {
         let mut lines = vec![self.line(row, shown, width)];
-        let (Some((last, before)), Some(width), true) = (shown.split_last(), width, wraps) else {
+        let (Some((last, before)), Some(width), true) = (shown.split_last(), width, lines_max > 1)
+        else {
             return lines;
         };
         let indent: usize = before.iter().map(|(_, widest)| widest + 2).sum();
@@ -189,7 +206,11 @@ impl TopTable {
         {
             return lines;
         }
-        let parts = wrapped(&cell.text, available);
+        let mut parts = wrapped(&cell.text, available);
+        if parts.len() > lines_max {
+            let rest = parts.split_off(lines_max - 1).join(" ");
+            parts.push(cut(&rest, available));
+        }
         for (position, part) in parts.into_iter().enumerate() {
             if position > 0 {
                 lines.push(vec![(" ".repeat(indent), Tone::Plain)]);
@@ -211,7 +232,8 @@ impl TopTable {
             if self.has_values(index) {
                 let texts = self.rows.iter().map(|row| display_width(&row[index].text));
                 let widest = texts.max().unwrap_or(0);
-                let widest = if width.is_some() { widest.min(WIDTH_MAX) } else { widest };
+                let is_limited = width.is_some() && index != last;
+                let widest = if is_limited { widest.min(WIDTH_MAX) } else { widest };
                 shown.push((index, widest.max(column.title().len())));
             }
         }
@@ -220,7 +242,7 @@ impl TopTable {
         };
         let needed = |shown: &[(usize, usize)]| -> usize {
             let widths = shown.iter().map(|(index, widest)| {
-                2 + if *index == last { (*widest).min(LAST_MIN) } else { *widest }
+                2 + if *index == last { (*widest).min(self.last_width) } else { *widest }
             });
             widths.sum::<usize>().saturating_sub(2)
         };
@@ -276,7 +298,7 @@ pub(super) fn display_width(text: &str) -> usize {
     Span::raw(text).width()
 }
 
-/// Cuts a text that is wider than `width`, and marks it.
+/// Cuts a text that is wider than `width`, and marks it. It cuts between words, unless the first one is too wide.
 pub(super) fn cut(text: &str, width: usize) -> String {
     if display_width(text) <= width {
         return text.to_owned();
@@ -286,6 +308,9 @@ pub(super) fn cut(text: &str, width: usize) -> String {
     for c in text.chars() {
         taken += display_width(c.encode_utf8(&mut [0; 4]));
         if taken + 1 > width {
+            if let Some(end) = out.trim_start().rfind(' ').filter(|_| c != ' ') {
+                out.truncate(out.len() - out.trim_start().len() + end);
+            }
             break;
         }
         out.push(c);
@@ -389,7 +414,7 @@ mod tests {
 
     fn texts(table: &TopTable, width: Option<usize>) -> Vec<String> {
         let line = |pieces: Vec<StyledText>| pieces.into_iter().map(|(text, _)| text).collect();
-        table.lines(width, false).into_iter().map(line).collect()
+        table.lines(width, 1).into_iter().map(line).collect()
     }
 
     #[test]
@@ -413,7 +438,8 @@ mod tests {
     #[test]
     fn a_long_text_continues_below_its_column() {
         let line = |pieces: Vec<StyledText>| pieces.into_iter().map(|(text, _)| text).collect();
-        let lines: Vec<String> = table().lines(Some(30), true).into_iter().map(line).collect();
+        let lines: Vec<String> =
+            table().lines(Some(30), usize::MAX).into_iter().map(line).collect();
         assert_eq!(
             lines[2..],
             ["a        10  a note that is", "             longer than the", "             others"]
@@ -441,6 +467,10 @@ mod tests {
         let cell = Cell::text(&id);
         assert!(cell.text.starts_with("\u{fffd}[2J<b>xxx") && cell.text.chars().count() == 401);
         assert_eq!(cut("日本語", 5), "日本…");
+        assert_eq!(
+            (cut("is down: refused", 14), cut("is down", 3)),
+            ("is down:…".into(), "is…".into())
+        );
         assert_eq!(
             (cut("abc", 3), cut("abc", 2), cut("abc", 0)),
             ("abc".into(), "a…".into(), String::new())

@@ -73,8 +73,6 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
         let message = "missing; with no seeds to find a route to and bind on every address, \
                        write the address that the other members send to";
         table.mistake("advertise", message);
-    } else if !table.has("seeds") {
-        table.warning("seeds", "missing; this instance waits until another one names it as a seed");
     }
     let (keys_file, keys) = keys?;
     Some(Settings { id, bind, advertise, seeds, keys, keys_file, interval })

@@ -198,6 +198,7 @@ fn handle_answer(
             guard.connection.details().connack = None;
             guard.record_join();
             guard.context.tallies.observe_join(took);
+            guard.context.pool.record_accepted((started + took).into_std());
             guard.count_from_client(attempt.first_bytes().len());
             guard.count_to_client(found.answer.reply.len());
             Ok(found)

@@ -140,6 +140,11 @@ impl SlowQueue {
         self.queue.insert(charge.sequence, (key, buffered.bytes));
     }
 
+    /// The connections, beginning with the one that has been without progress for longest.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = u32> {
+        self.queue.values().map(|(key, _)| *key)
+    }
+
     /// The next connections to check, a limited number in turn.
     pub(crate) fn next_to_check(&mut self) -> Vec<u32> {
         let mut keys = Vec::new();

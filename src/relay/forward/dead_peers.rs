@@ -9,7 +9,11 @@ use crate::relay::admission::Admission;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::kernel::{TcpKeepalive, clear_long_user_timeout};
 use crate::relay::settings::Settings;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+
+/// A client that has taken nothing for this long is shown to operators.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// What detects a peer that is gone without closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +75,8 @@ impl Relay {
                 self.watch = DeadPeerWatch::Userspace;
             }
         }
+        let is_stalled = self.client.unsent() > 0 && self.guard.is_slow_for(STALLED_AFTER);
+        self.guard.connection.is_stalled.store(is_stalled, Relaxed);
         self.is_too_slow(admitted).then(|| CloseReason::SlowConsumer.into())
     }
 

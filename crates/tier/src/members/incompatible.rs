@@ -1,7 +1,8 @@
-//! Instances that have a key of the tier but cannot be members here, because their message format or their clock differs.
+//! Instances that cannot be members here, because their message format, their clock or their key differs.
 //!
 //! An attacker may replay recorded datagrams, so one datagram proves nothing. Another format is reported if fresh datagrams arrive and none
-//! of the same start was ever decoded, another clock if the instance has answered a query ([`IncompatibleInstances::start_query`]). No I/O.
+//! of the same start was ever decoded, another clock if the instance has answered a query ([`IncompatibleInstances::start_query`]). Anybody can
+//! send with an unknown key, so that is reported only of an address where a member is expected and none answers. No I/O.
 
 use crate::members::replay::SenderSession;
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ const FORMAT_AFTER: Duration = Duration::from_secs(5);
 const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An instance that is silent for this long was fixed or has ended.
-const EXPIRES_AFTER: Duration = Duration::from_secs(60);
+const EXPIRES_AFTER: Duration = Duration::from_secs(24);
 
 /// Smaller changes of a clock difference are ignored, milliseconds.
 const STEP_MS: u64 = 5000;
@@ -32,6 +33,8 @@ const STEP_MS: u64 = 5000;
 pub enum Incompatibility {
     /// Its messages have the format of another release.
     Format,
+    /// It sends with a key that is not in `cluster.keys_file`.
+    Key,
     /// Its clock and ours differ too much.
     Clock {
         /// How far its clock is ahead of ours.
@@ -45,6 +48,7 @@ impl fmt::Display for Incompatibility {
             Self::Format => f.write_str(
                 "it runs a release whose messages are not understood here: upgrade the older one",
             ),
+            Self::Key => f.write_str("it has another key: give both the same cluster.keys_file"),
             Self::Clock { ahead_ms } => {
                 let seconds = ahead_ms.unsigned_abs() / 1000;
                 let side = if *ahead_ms < 0 { "behind" } else { "ahead of" };
@@ -70,6 +74,8 @@ struct SessionState {
 pub struct IncompatibleInstances {
     sessions: BTreeMap<SenderSession, SessionState>,
     clocks: BTreeMap<SocketAddr, (i64, Instant)>,
+    /// The first and the last datagram with an unknown key from each address.
+    keys: BTreeMap<SocketAddr, (Instant, Instant)>,
     /// Number and time of the last query to each instance.
     queries: BTreeMap<SocketAddr, (u64, Instant)>,
     reported: Vec<(SocketAddr, Incompatibility)>,
@@ -86,6 +92,7 @@ impl IncompatibleInstances {
     ) {
         if is_decoded {
             self.clocks.remove(&from);
+            self.keys.remove(&from);
         }
         if let Some(state) = self.sessions.get_mut(&session) {
             state.last_at = now;
@@ -93,6 +100,15 @@ impl IncompatibleInstances {
         } else if self.sessions.len() < SESSIONS_MAX {
             let state = SessionState { from, since: now, last_at: now, is_decoded };
             self.sessions.insert(session, state);
+        }
+    }
+
+    /// Records a datagram with an unknown key. `is_expected`: it comes from a seed, or from the address of a present or former member.
+    pub fn record_unknown_key(&mut self, from: SocketAddr, is_expected: bool, now: Instant) {
+        if let Some((_, last_at)) = self.keys.get_mut(&from) {
+            *last_at = now;
+        } else if is_expected && self.keys.len() < INSTANCES_MAX {
+            self.keys.insert(from, (now, now));
         }
     }
 
@@ -129,6 +145,7 @@ impl IncompatibleInstances {
         let is_new = |at: Instant| now.saturating_duration_since(at) < EXPIRES_AFTER;
         self.sessions.retain(|_, state| is_new(state.last_at));
         self.clocks.retain(|_, (_, at)| is_new(*at));
+        self.keys.retain(|_, (_, at)| is_new(*at));
         // Measured up to its last datagram, because an instance that ended after its first gossip is not there any more.
         let is_foreign = |state: &&SessionState| {
             !state.is_decoded
@@ -141,7 +158,10 @@ impl IncompatibleInstances {
         });
         let foreign = self.sessions.values().filter(is_foreign);
         let foreign = foreign.map(|state| (state.from, Incompatibility::Format));
-        let certain: Vec<_> = clocks.chain(foreign).take(INSTANCES_MAX).collect();
+        let keys =
+            self.keys.iter().filter(|(_, (since, last_at))| *last_at >= *since + FORMAT_AFTER);
+        let keys = keys.map(|(addr, _)| (*addr, Incompatibility::Key));
+        let certain: Vec<_> = clocks.chain(foreign).chain(keys).take(INSTANCES_MAX).collect();
         if certain == self.reported {
             return None;
         }
@@ -200,6 +220,25 @@ mod tests {
     }
 
     #[test]
+    fn another_key_is_reported_only_where_a_member_is_expected_and_silent() {
+        let start = Instant::now();
+        let mut table = IncompatibleInstances::default();
+        for (now, is_known) in [(start, true), (start + FORMAT_AFTER, false)] {
+            assert_eq!(table.take_if_changed(now), None);
+            // A member that has left is soon forgotten.
+            table.record_unknown_key(addr(1), is_known, now);
+            table.record_unknown_key(addr(2), false, now);
+            // Forged under the address of a member that works.
+            table.record_datagram([3; 16], addr(3), true, now);
+            table.record_unknown_key(addr(3), true, now);
+        }
+        let now = start + FORMAT_AFTER;
+        assert_eq!(table.take_if_changed(now), Some(&[(addr(1), Incompatibility::Key)][..]));
+        table.record_datagram([1; 16], addr(1), true, now);
+        assert_eq!(table.take_if_changed(now), Some(&[][..]), "it has the right key now");
+    }
+
+    #[test]
     fn the_tables_are_bounded() {
         let now = Instant::now();
         let mut table = IncompatibleInstances::default();
@@ -210,10 +249,12 @@ mod tests {
             session[..2].copy_from_slice(&[high, low]);
             table.record_datagram(session, from, false, now);
             table.start_query(from, 0, now);
+            table.record_unknown_key(from, true, now);
             table.record_reply(from, 0, 600_000, now);
         }
         assert_eq!(table.sessions.len(), SESSIONS_MAX);
         assert_eq!(table.queries.len(), INSTANCES_MAX);
         assert_eq!(table.clocks.len(), INSTANCES_MAX);
+        assert_eq!(table.keys.len(), INSTANCES_MAX);
     }
 }

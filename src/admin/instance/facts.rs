@@ -1,0 +1,227 @@
+//! Collects the facts of this instance, from which `tidegate_tier::problems` finds the problems of the tier.
+
+use super::InstanceBackend;
+use super::ended::RecentEnds;
+use crate::admin::history::Baseline;
+use crate::clock::{now, wall_time};
+use crate::close_reason::{ByReason, CloseReason};
+use crate::pool::EndpointReport;
+use crate::running::pools::RunningPool;
+use std::time::{Duration, Instant};
+use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::health::snapshot::FailureStreak;
+use tidegate_tier::members::incompatible::Incompatibility;
+use tidegate_tier::members::view::{Member, MemberState};
+use tidegate_tier::problems::facts::{
+    BrokerCondition, ClientCondition, ClientFailures, InstanceCondition, MemberFacts, NAMES_MAX,
+    PoolCondition, RECENT, RefusalCount, RefusalOrigin, TierCondition,
+};
+use tidegate_tier::problems::{Problem, ProblemCause, Severity, shortened};
+
+fn ms(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn ms_since(at: Instant) -> u64 {
+    ms(now().saturating_duration_since(at))
+}
+
+fn seconds_since(at: Instant) -> u64 {
+    now().saturating_duration_since(at).as_secs()
+}
+
+impl InstanceBackend {
+    pub(super) fn collect_facts(&self) -> MemberFacts {
+        let totals = self.metrics.listeners.totals();
+        let closed = |reason| totals.iter().map(|total| total.closed[reason]).sum();
+        let closed = ByReason(CloseReason::ALL.map(closed));
+        let baseline =
+            self.history.baseline().unwrap_or_else(|| Baseline::at(closed.clone()).into());
+        let closed = closed.since(&baseline.closed);
+        let ends = RecentEnds::read(&self.clients.worker_slots, &closed);
+        let pools = self.pools.now();
+        let conflicts = pools.configured().flat_map(|pool| pool.conflicts().since(RECENT, now()));
+        let conditions = pools.current.iter().map(|pool| pool_condition(pool, &baseline, &ends));
+        let conditions: Vec<_> = conditions.collect();
+        let answers: u64 =
+            conditions.iter().flat_map(|pool| &pool.brokers).map(|one| one.answers).sum();
+        let mut stated = self.file_problems();
+        stated.extend(self.name_problems().into_iter().chain(self.store_problem()));
+        let is_ending = !self.phase.borrow().is_ready();
+        let configured_s = seconds_since(self.active_config.borrow().since);
+        MemberFacts {
+            name: self.name.clone(),
+            is_ending,
+            pools: conditions,
+            instance: InstanceCondition {
+                connections: totals.iter().map(|listener| listener.open).sum(),
+                connections_max: self.connection_limit.max() as u64,
+                is_memory_short: self.connection_limit.is_memory_short(),
+                file_differs_s: self.file_differs.since().map(seconds_since),
+                configured_s,
+            },
+            tier: self.tier_condition().unwrap_or_default(),
+            clients: ClientCondition {
+                accepted: answers.saturating_sub(closed[CloseReason::ConnectRefused]),
+                refusals: self.refusals(&closed),
+                stalled: self.clients.stalled(),
+                shared_ids: conflicts.take(NAMES_MAX).map(|id| shortened(&id)).collect(),
+                dropped: ends.dropped(),
+            },
+            stated,
+        }
+    }
+
+    fn tier_condition(&self) -> Option<TierCondition> {
+        let (cluster, view) = (self.tier.cluster()?, self.view()?);
+        let instances = || view.members.iter().filter(|member| !member.is_old_process());
+        let in_state = |state| instances().filter(move |member| member.state == state);
+        let name = |member: &Member| member.id.to_string();
+        let differs = |member: &&Member| view.differing.iter().any(|(id, _)| *id == member.id);
+        let alone_since =
+            view.alone_since.filter(|_| cluster.has_other_seeds() && !view.all_left());
+        let mut condition = TierCondition {
+            alone_s: alone_since.map(seconds_since),
+            is_name_taken: view.duplicate.is_some(),
+            lost: in_state(MemberState::Lost)
+                .map(|one| (name(one), seconds_since(one.since)))
+                .collect(),
+            indirect: in_state(MemberState::Indirect).map(name).collect(),
+            differing: in_state(MemberState::Alive).filter(differs).map(name).collect(),
+            clock_skew_ms: view.clock_skew_ms,
+            ..TierCondition::default()
+        };
+        for (address, obstacle) in &*view.incompatible {
+            let former = instances().find(|member| member.addr == *address);
+            let name = former.map_or_else(|| address.to_string(), name);
+            match obstacle {
+                Incompatibility::Key => condition.other_keys.push(name),
+                _ => condition.incompatible.push((name, obstacle.to_string())),
+            }
+        }
+        Some(condition)
+    }
+
+    fn refusals(&self, closed: &ByReason<u64>) -> Vec<RefusalCount> {
+        // The state of the pool says whether there is still no broker.
+        let is_counted = |reason: &CloseReason| {
+            reason.is_refusal() && *reason != CloseReason::NoEndpoint && closed[*reason] > 0
+        };
+        let reasons: Vec<_> = CloseReason::ALL.into_iter().filter(is_counted).collect();
+        let mut sources =
+            if reasons.is_empty() { Vec::new() } else { self.clients.busiest(usize::MAX, 1) };
+        sources.retain(|one| one.kind == "address" && one.last_ago_s < RECENT.as_secs());
+        sources.sort_by_key(|one| std::cmp::Reverse(one.refused));
+        let count = |reason: CloseReason| {
+            let sources =
+                sources.iter().filter(|one| one.last_refusal.as_deref() == Some(reason.label()));
+            RefusalCount {
+                reason: reason.label().to_owned(),
+                summary: reason.summary().to_owned(),
+                remedy: reason.remedy().to_owned(),
+                origin: match reason {
+                    CloseReason::Banned | CloseReason::AddressDenied => RefusalOrigin::Order,
+                    _ if reason.is_fault_of_client() => RefusalOrigin::Client,
+                    _ => RefusalOrigin::Tier,
+                },
+                count: closed[reason],
+                addresses: sources.take(NAMES_MAX).map(|one| one.name.clone()).collect(),
+            }
+        };
+        reasons.into_iter().map(count).collect()
+    }
+
+    fn store_problem(&self) -> Option<Problem> {
+        let error = self.store_error.as_ref()?.borrow().clone()?;
+        // "FILE: No space left on device (os error 28); CONSEQUENCE". The file has another name on each instance.
+        let cause = error.split_once(": ").map_or(error.as_str(), |(_, cause)| cause);
+        let cause = cause.split([';', '(']).next().unwrap_or_default().trim_end();
+        let text = format!("operators' orders and bans cannot be saved: {cause}");
+        let advice = format!("they hold until all instances restart at once; {error}");
+        Some(Problem::new(ProblemCause::OrdersUnsaved, Severity::Warn, text, &advice))
+    }
+
+    /// Certificates and address lists.
+    fn file_problems(&self) -> Vec<Problem> {
+        let now = i64::try_from(wall_time().as_secs()).unwrap_or(i64::MAX);
+        let refused =
+            |text, advice| Problem::new(ProblemCause::FilesRefused, Severity::Warn, text, advice);
+        let mut found = Vec::new();
+        for listener in &**self.listeners.load() {
+            let name = &listener.settings.name;
+            for which in listener.access_list.refused() {
+                let text = format!("changed {} of listener {name} cannot be used", which.key());
+                let advice = "the former list stays in force, but no reload or start succeeds; `tidegate check` names the mistakes";
+                found.push(refused(text, advice));
+            }
+            let Some(store) = &listener.store else {
+                continue;
+            };
+            for (which, is_invalid, finding) in store.findings(now) {
+                let cause = if is_invalid {
+                    ProblemCause::CertificateInvalid
+                } else {
+                    ProblemCause::CertificateExpires
+                };
+                let text = format!("{which} of listener {name} {finding}");
+                let advice = "replace the files; they are read again within seconds";
+                found.push(Problem::new(cause, Severity::error_if(is_invalid), text, advice));
+            }
+            if store.mistake_count() > 0 {
+                let text = format!("changed certificate files of listener {name} cannot be used");
+                let advice =
+                    "the former ones stay in use; `tidegate reload --check` names the mistakes";
+                found.push(refused(text, advice));
+            }
+        }
+        found
+    }
+}
+
+fn client_failures(since: Instant, last: ConnectFailure) -> ClientFailures {
+    ClientFailures {
+        last: last.to_string(),
+        hint: last.hint().to_owned(),
+        for_s: seconds_since(since),
+    }
+}
+
+fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds) -> PoolCondition {
+    let (pool, reports) = (&running.pool, running.pool.report());
+    let pool_max = pool.settings().max_connections;
+    let broker = |report: &EndpointReport| {
+        let (view, recent) = (&report.view, baseline.added(pool.name(), report));
+        let failing = view.failing.filter(FailureStreak::is_certain);
+        let max = view.target.max_connections.or(pool_max);
+        BrokerCondition {
+            address: view.id().to_string(),
+            name: view.target.name.clone(),
+            state: Some(view.state),
+            why: view.why.clone(),
+            for_s: seconds_since(view.since),
+            is_drained: view.drain,
+            is_full: max.is_some_and(|max| report.cluster >= max.into()),
+            connections: report.cluster,
+            failing: failing.map(|failing| client_failures(failing.since, failing.last)),
+            answered_ago_ms: report.traffic.last_success.map(ms_since),
+            answers: recent.answer_times.count().into(),
+            connack_ms: recent.answer_times.quantile(0.5).map_or(0, ms),
+            failures: recent.failures,
+            refused: ends.refused_by(pool.name(), view.id()),
+        }
+    };
+    let out_since = *running.outage.borrow();
+    let is_out = !reports.iter().any(|report| report.view.serves());
+    let fallback = pool.fallback().status().filter(|(_, since)| since.is_some());
+    let error = running.discovery.borrow().last_error.clone();
+    PoolCondition {
+        name: pool.name().to_owned(),
+        outage_s: is_out.then(|| out_since.map_or(0, |since| since.elapsed().as_secs())),
+        fallback: fallback.map(|(settings, _)| settings.pool.clone()),
+        blocked: pool.blocked().map(|(since, last)| client_failures(since, last)),
+        discovery_error: error.map(|error| (running.source(), error)),
+        waiting: pool.intake_counts().map_or(0, |(waiting, _)| waiting.into()),
+        accepted_ago_ms: pool.accepted_at().map(ms_since),
+        brokers: reports.iter().map(broker).collect(),
+    }
+}
