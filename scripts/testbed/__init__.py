@@ -14,6 +14,7 @@ The parts:
     guarantees                  finds in a ledger what a planned close must not do
     loadgen                     brokers and clients in Rust, for loads that Python cannot make
     machine                     the files of unpacked packages, and the list of skipped tests
+    browser                     Chromium, for the status page
     runs                        runs a command once for each seed, each in its own network namespace
 
 The commands, with their scripts and the modules that only they use:
@@ -26,6 +27,7 @@ The commands, with their scripts and the modules that only they use:
     kubernetes/  test-kubernetes.sh   a package, with a map of its own
     incidents/   incidents.sh
     test_page    test-page.sh
+    problems/    problems.sh
     nemesis      soak.sh              faults, invariants, resources
     libraries    libraries.sh         programs/ has a client for each library
     held_wills   held-wills.sh

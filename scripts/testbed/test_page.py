@@ -1,15 +1,13 @@
 """The status page in a real browser. Elements are found as a reader finds them, by their roles and texts."""
 
 import asyncio
-import os
 import re
 
 import pytest
-from playwright.async_api import async_playwright, expect
+from playwright.async_api import expect
 
+from .browser import blank_page, status_url
 from .crowd import Crowd
-from .instance import ADMIN_PORT
-from .machine import packaged
 from .process import SETUP_TIMEOUT_S, Process
 from .script import Layout
 from .site import Site
@@ -46,17 +44,10 @@ async def site(tmp_path):
 @pytest.fixture
 async def page(site, tmp_path):
     """The page of the second instance, which knows the clients only from the first one. Fails if its script had an error."""
-    # An unpacked Chromium finds no fonts by itself, and then gives no text a size.
-    fonts = tmp_path / "fonts.conf"
-    fonts.write_text(f"<fontconfig><dir>{packaged('/usr/share/fonts/truetype/dejavu')}</dir><cachedir>{tmp_path}</cachedir></fontconfig>")
-    environment = os.environ | {"FONTCONFIG_FILE": str(fonts), "HOME": str(tmp_path)}
-    async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=packaged("/usr/lib/chromium/chromium-headless-shell"), env=environment)
-        page = await browser.new_page()
+    async with blank_page(tmp_path) as page:
         errors = await watch_for_errors(page)
-        await page.goto(f"http://{site.tier.hosts[1]}:{ADMIN_PORT}/")
+        await page.goto(status_url(site.tier.hosts[1]))
         yield page
-        await browser.close()
     assert errors == []
 
 
@@ -86,8 +77,8 @@ async def test_it_shows_brokers_and_members_and_then_their_failures(site, page):
     await expect(page.get_by_text("All is well. 120 clients on 3 brokers, served by 2 instances.")).to_be_visible()
     for endpoint in site.tier.endpoints:
         await expect(cells(page, "Brokers of pool brokers", endpoint.address)).to_contain_text([endpoint.address, "up", "40"])
-    await expect(cells(page, "Instances", "lb-0")).to_contain_text(["lb-0", "serves", "120"])
-    await expect(cells(page, "Instances", "you are here")).to_contain_text(["lb-1", "serves", "0"])
+    await expect(cells(page, "Instances", "lb-0")).to_contain_text(["lb-0", "alive", "120"])
+    await expect(cells(page, "Instances", "you are here")).to_contain_text(["lb-1", "alive", "0"])
     await expect(page.get_by_text("Asking all instances")).to_have_count(0)
 
     site.brokers[0].kill()
