@@ -190,9 +190,8 @@ def with_status_pages(session):
 
     def poll():
         # Poll at the same intervals as src/admin/page/main.js.
-        state = ("status", "listeners", "drains", "bans", "problems", "pools", "members")
+        state = ("status", "listeners", "drains", "bans", "pools", "members")
         tier = (
-            "problems?tier",
             "history?tier&span=1h&points=120",
             "events?tier&limit=500",
             "clients?sort=connects&tier&limit=100",
@@ -200,7 +199,7 @@ def with_status_pages(session):
         )
         turn = 0
         while not over.wait(2):
-            for path in state if turn % 5 else state + tier:
+            for path in state + (() if turn % 2 else ("problems?tier",)) + (() if turn % 5 else tier):
                 began = time.monotonic()
                 session.contender.api(path)
                 answers.append(time.monotonic() - began)
