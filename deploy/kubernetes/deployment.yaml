@@ -50,10 +50,10 @@ spec:
       initContainers:
         # While it runs, Kubernetes publishes the pod's address. Otherwise the first instances would look up the name of the seeds
         # before it exists, and CoreDNS would repeat that answer for 30 s.
-        - name: check
+        - name: wait-for-dns
           image: tidegate
           imagePullPolicy: IfNotPresent
-          args: [check]
+          args: [version]
           terminationMessagePolicy: FallbackToLogsOnError
           env: &env
             - name: POD_IP

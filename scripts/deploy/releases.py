@@ -120,6 +120,8 @@ def bad_configuration() -> Iterator[str]:
         yield from (f"after the typo {typo}: {path}" for path in lost(serving, cluster))
         if typo not in cluster["Job/tidegate-check"]["spec"]["template"]["metadata"]["annotations"]["tidegate/config"]:
             yield "the Job does not check the new configuration"
+    if of_kind(render({"podAnnotations": {"vault.hashicorp.com/agent-inject": "true"}}, is_upgrade=True), "Job"):
+        yield "the Job runs without the files that an injector writes"
     cluster["Deployment/tidegate"]["status"] = {"replicas": 3, "updatedReplicas": 3}
     if len(of_kind(render_in(cluster, {}), "ConfigMap")) != 2:
         yield "ConfigMaps pile up"

@@ -67,7 +67,7 @@ drainRate: 1000
 #     listeners: {mqtts: {tls: {client_ca: /etc/tidegate/ca/ca.crt}}}
 settings: {}
 # `helm upgrade` first runs `tidegate check` in a Job, and changes nothing if that fails. Turn it off if the same upgrade creates
-# something that extraVolumes or env refer to.
+# something that extraVolumes or env refer to, or if an injector writes files into the pods. With that of Vault, it is skipped.
 checkBeforeUpgrade: true
 # The whole configuration in TOML, instead of the one generated from the values above. ${POD_IP} is set. The probes need
 # [admin] with bind = "0.0.0.0:9090" and token_file = "/etc/tidegate/secrets/admin.token".

@@ -1,5 +1,9 @@
 {{- /* Only for `helm upgrade`: Argo CD would run it before the first installation, too, when its Secrets may not exist yet. */}}
 {{- $isWanted := and .Release.IsUpgrade (ne (toString .Values.checkBeforeUpgrade) "false") }}
+{{- if hasKey (default dict .Values.podAnnotations) "vault.hashicorp.com/agent-inject" }}
+{{- /* The Job would lack the files that the injector writes, or never end beside its agent. */}}
+{{- $isWanted = false }}
+{{- end }}
 {{- if and $isWanted (.Values.certificate).enabled }}
 {{- /* cert-manager makes the Secret only after this upgrade has made the Certificate. */}}
 {{- $isWanted = include "tidegate.lookup" (list . "v1" "Secret" .Values.tls.secretName) | fromJson }}
@@ -17,6 +21,8 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  # A pod without its Secret or image waits for ever. This is less than Helm's timeout.
+  activeDeadlineSeconds: 180
   # A failed Job stays for an hour, with its log.
   ttlSecondsAfterFinished: 3600
   template:

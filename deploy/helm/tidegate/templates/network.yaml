@@ -45,7 +45,11 @@ spec:
               {{- include "tidegate.selector" . | nindent 14 }}
       ports:
         - {port: 7946, protocol: UDP}
-    {{- if include "tidegate.discover" . }}
+    {{- if .Values.brokers.name }}
+    - ports:
+        - {port: {{ .Values.brokers.port }}}
+        - {port: {{ .Values.brokers.httpPort }}}
+    {{- else if .Values.brokers.discover }}
     # Brokers found by DNS have no selector, and with SRV records any port.
     - ports:
         - {protocol: TCP}

@@ -97,9 +97,9 @@ spec:
       {{- end }}
       initContainers:
         # While it runs, Kubernetes publishes the pod's address. Otherwise the first instances would look up the name of the seeds
-        # before it exists, and CoreDNS would repeat that answer for 30 s.
-        - name: check
-          args: [check]
+        # before it exists, and CoreDNS would repeat that answer for 30 s. It reads no file: an injector may not have written it yet.
+        - name: wait-for-dns
+          args: [version]
           {{- include "tidegate.container" . | nindent 10 }}
       containers:
         - name: tidegate
