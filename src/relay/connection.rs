@@ -419,6 +419,12 @@ impl Connection {
         self.details.lock()
     }
 
+    /// Takes the details of a connection that has moved, or has come back because the other process refused it. An order to close ends
+    /// with the move, and its job gives a new one.
+    pub(super) fn restore_details(&self, details: &Details) {
+        *self.details() = Details { order: None, ..details.clone() };
+    }
+
     /// Orders the connection to close. `false`: there was an order already.
     pub(super) fn order_close(&self, reason: CloseReason) -> bool {
         let mut details = self.details();
@@ -467,7 +473,22 @@ fn displayed_id(client_id: &[u8]) -> Box<str> {
 
 #[cfg(test)]
 mod tests {
-    use super::displayed_id;
+    use super::*;
+    use crate::reactor::Reactor;
+
+    #[test]
+    fn a_drained_connection_that_another_process_has_refused_can_be_closed_again() {
+        let reactor = Arc::new(Reactor::new().unwrap());
+        let [before, after] = [0, 1].map(|key| {
+            let waker = Waker { reactor: Arc::clone(&reactor), key };
+            let (peer, now) = (([127, 0, 0, 1], 1883).into(), crate::clock::now());
+            Connection::new(waker, Arc::default(), peer, now, &WorkerClock::default())
+        });
+        assert!(before.order_close(CloseReason::Drained));
+        after.restore_details(&before.details());
+        assert!(after.order_close(CloseReason::Drained));
+        assert_eq!(after.order(), Some(CloseReason::Drained));
+    }
 
     #[test]
     fn a_displayed_client_id_is_valid_utf8_and_truncated() {

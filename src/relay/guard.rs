@@ -79,7 +79,7 @@ impl ConnectionGuard {
                 instead_of: state.instead_of.clone(),
             }));
         }
-        *connection.details() = state.details.clone();
+        connection.restore_details(&state.details);
         let class = state.details.class();
         if guard.context.pool.name() == state.pool {
             guard.count_by_zone();
