@@ -110,7 +110,12 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
             let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
             taken.map(|number| (number, state.table.keys_of(number))).unzip()
         };
-        let connected = members::find_clients(&wills, &clients).await;
+        let mut connected = members::find_clients(&wills, &clients).await;
+        // The replies may be from before a stall. Only once, so that a starved process still publishes wills.
+        if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
+            sleep(BACKLOG_TIME).await;
+            connected.extend(members::find_clients(&wills, &clients).await);
+        }
         let mut published = BTreeMap::new();
         for (number, client) in numbers.into_iter().zip(clients) {
             if client.iter().any(|(key, _)| connected.contains(key)) {
