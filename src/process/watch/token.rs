@@ -1,12 +1,15 @@
 //! Decides whether a changed token file of the admin API replaces the token in force.
 //!
 //! Any part of a token is a valid token, and a short one is easy to guess. So a file only counts as complete if it ends with a line feed,
-//! or if its token is at least as long as the one in force. A reload takes any token.
+//! or if its token is as long as the one in force or too long to guess. A reload takes any token.
 
 use crate::config::{AdminToken, Environment as _, System};
 use crate::encoding;
 use crate::secret::Secret;
 use std::io;
+
+/// In hexadecimal digits, these are 96 bits.
+const UNGUESSABLE_BYTES: usize = 24;
 
 /// Why the token in force stays. No message contains a part of the file.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +45,7 @@ fn parse(content: Vec<u8>, in_force: &Secret) -> Result<Secret, TokenFileError> 
     if token.contains(|letter: char| letter.is_ascii_control() && letter != '\t') {
         return Err(TokenFileError::NotOneLine);
     }
-    if !text.ends_with('\n') && token.len() < in_force.expose().len() {
+    if !text.ends_with('\n') && token.len() < in_force.expose().len().min(UNGUESSABLE_BYTES) {
         return Err(TokenFileError::Incomplete);
     }
     Ok(Secret::new(token.to_owned()))
@@ -51,6 +54,13 @@ fn parse(content: Vec<u8>, in_force: &Secret) -> Result<Secret, TokenFileError> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_token_needs_no_line_feed_to_replace_a_longer_one() {
+        let in_force = Secret::new("0".repeat(64));
+        let is_taken = |length| parse(vec![b'1'; length], &in_force).is_ok();
+        assert_eq!([23, 24, 43].map(is_taken), [false, true, true]);
+    }
 
     #[test]
     fn only_a_complete_token_replaces_the_one_in_force() {
