@@ -86,12 +86,15 @@ struct MemberReload {
     text: String,
 }
 
-/// The queried instance comes first: it is the one whose file the operator is most likely to have just changed.
+/// The queried instance comes first: it is the one whose file the operator is most likely to have just changed. It comes last if its
+/// `[admin]` changes, because it passes on the requests.
 fn reload_all(admin: &AdminArgs, is_check: bool) -> anyhow::Result<Vec<MemberReload>> {
     let client = admin.client()?;
     let mut members = client.members()?.view()?.members;
     members.retain(|member| member.state != MemberState::Gone && !is_old_process(&member.id));
-    members.sort_by_key(|member| (!member.is_self, member.id.clone()));
+    let changes = if is_check { Vec::new() } else { client.reload(true)?.view()?.changes };
+    let is_last = changes.iter().any(|change| change.key.starts_with("admin."));
+    members.sort_by_key(|member| (member.is_self == is_last, member.id.clone()));
     let (mut reloads, mut has_stopped) = (Vec::new(), false);
     for member in &members {
         let reload = if has_stopped {

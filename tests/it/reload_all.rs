@@ -74,3 +74,13 @@ async fn a_member_that_does_not_answer_is_named_and_the_others_reload() {
     tier.wait_members(0, 3).await;
     assert_eq!(taken(&tier).await, [true, false, true]);
 }
+
+#[tokio::test]
+async fn the_queried_instance_comes_last_if_its_api_moves() {
+    let (_broker, tier) = start().await;
+    let path = tier.folder().path().join("lb-0.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, text.replace(":9090", ":9091")).unwrap();
+    let (code, outcomes, _) = reload_all(&tier, 0, &[]).await;
+    assert_eq!((code, outcomes.as_str()), (Some(0), "lb-1=reloaded lb-2=reloaded lb-0=reloaded"));
+}
