@@ -91,7 +91,7 @@ fn other_members(response: KickView) -> impl Iterator<Item = MemberCountView> {
     response.members.into_iter().skip(1)
 }
 
-/// Prints the result. Fails if the order has reached none of the `others`: then it was no levelling of the tier.
+/// Prints the result, and a warning if the order has reached none of the `others`. They may be dead, so that is no failure.
 fn report(
     admin: &AdminArgs,
     responses: &[Value],
@@ -103,9 +103,10 @@ fn report(
     } else {
         lines.trim_end().to_owned()
     })?;
-    anyhow::ensure!(
-        others.is_empty() || others.iter().any(|member| member.answered),
-        "no other member has answered, so only the clients of this instance move; see `tidegate members`"
-    );
+    if !others.is_empty() && !others.iter().any(|member| member.answered) {
+        super::eprint_line(
+            "warning: no other member has answered, so only the clients of this instance move; see `tidegate members`",
+        );
+    }
     Ok(())
 }
