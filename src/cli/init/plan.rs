@@ -4,8 +4,9 @@
 //! on all IPv4 addresses. Each port is the first one from its default that is free for all instances.
 
 use super::host::{BrokerAddress, HostAddress};
+use socket2::{Domain, Socket, Type};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 /// Why these hosts cannot form a tier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -148,9 +149,16 @@ fn check(tier: &[HostAddress]) -> Result<(), PlanError> {
 pub(super) fn is_in_use(purpose: PortUse, addr: SocketAddr) -> bool {
     let error = match purpose {
         PortUse::Gossip => UdpSocket::bind(addr).err(),
-        PortUse::Mqtt | PortUse::Tls | PortUse::Admin => TcpListener::bind(addr).err(),
+        PortUse::Mqtt | PortUse::Tls | PortUse::Admin => bind_without_listening(addr).err(),
     };
     error.is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
+/// Fails if the address has a listener, and is in the way of none that starts meanwhile.
+fn bind_without_listening(addr: SocketAddr) -> io::Result<()> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&addr.into())
 }
 
 #[cfg(test)]
