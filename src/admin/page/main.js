@@ -140,7 +140,10 @@ const state = repeat(STATE_MS, async isCurrent => {
 });
 const verdicts = repeat(PROBLEMS_MS, async isCurrent => {
   if (isLocked || !latest) return;
-  const answer = await getLater("problems?tier"), found = answer === null ? { problems: ownProblems(await ask("GET", "readyz")) } : answer;
+  let answer = await getLater("problems?tier");
+  // An old "All is well" must not stay while the request to the tier fails.
+  if (answer === undefined) answer = await getLater("problems");
+  const found = answer === null ? { problems: ownProblems(await ask("GET", "readyz")) } : answer;
   if (!found || !isCurrent()) return;
   tier = found;
   showState();

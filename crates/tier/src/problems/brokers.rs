@@ -1,10 +1,10 @@
 //! The problems of pools and their brokers.
 //!
 //! What stops a whole pool is its only problem. And one node that hangs makes the others of its cluster slow or busy (EMQX locks client ids
-//! on all nodes), so while one does not answer, nothing weaker is held against the others.
+//! on all nodes), so in its first minutes, nothing weaker is held against the others.
 
 use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
-use super::problem::{Problem, ProblemCause, Severity};
+use super::problem::{Problem, ProblemCause, Severity, is_young};
 use super::wording::{at_least, distinct, examples, sentence};
 use crate::health::snapshot::EndpointState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,13 +104,16 @@ impl<'f> TierPool<'f> {
 
     fn problems_in_service(&self) -> Vec<Problem> {
         let down = self.faults(TierBroker::down);
-        let hangs = down.iter().any(|fault| !fault.why.contains("refused"));
+        let mut silent = down.iter().filter(|fault| !fault.why.contains("refused"));
+        let (is_silent, hangs) =
+            (silent.clone().count() > 0, silent.any(|fault| is_young(fault.for_s)));
         if let Some(blocked) = self.blocked().filter(|_| !hangs || self.is_all_out(&down)) {
             return vec![blocked];
         }
         let others =
             if down.len() < self.brokers.len() { "; new clients go to the others" } else { "" };
-        let remedy = if hangs { "look at its host and at the network between" } else { "start it" };
+        let remedy =
+            if is_silent { "look at its host and at the network between" } else { "start it" };
         let says = if down.iter().all(|fault| fault.broker.has(EndpointState::Down)) {
             ("is down", "are down")
         } else {
@@ -346,8 +349,13 @@ impl<'b> TierBroker<'b> {
             self.fault(|view| (view.state == Some(EndpointState::Down)).then(|| view.why.clone()));
         probes.filter(|fault| 2 * fault.seen_by.len() > self.views.len()).or_else(|| {
             self.fault(|view| {
-                let is_out = view.state == Some(EndpointState::Ejected)
-                    && !self.has_answered_within(view.for_s.saturating_add(1));
+                // Trials interrupt an ejection, and change nothing until one succeeds.
+                let out_s = match (view.state?, &view.failing) {
+                    (EndpointState::Ejected, _) => view.for_s.saturating_add(1),
+                    (EndpointState::HalfOpen, Some(failures)) => failures.for_s,
+                    _ => return None,
+                };
+                let is_out = !self.has_answered_within(out_s);
                 is_out.then(|| view.failing.as_ref().map_or(&view.why, |one| &one.last).clone())
             })
         })

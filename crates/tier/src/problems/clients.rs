@@ -15,7 +15,8 @@ const ADDRESSES_MIN: usize = 5;
 /// Recent disconnects of one client that are a loop.
 const DROPS_MIN: u64 = 4;
 
-pub(super) fn problems(members: &[&MemberFacts]) -> Vec<Problem> {
+/// Leaves out the refusals that follow from `causes`.
+pub(super) fn problems(members: &[&MemberFacts], causes: &[Problem]) -> Vec<Problem> {
     let shared = |name: &str| {
         members.iter().any(|member| member.clients.shared_ids.iter().any(|id| id == name))
     };
@@ -52,7 +53,7 @@ pub(super) fn problems(members: &[&MemberFacts]) -> Vec<Problem> {
         },
     );
     let found = [stalled(members), shared_ids, dropped].into_iter().flatten();
-    found.chain(refusals(members)).collect()
+    found.chain(refusals(members, causes)).collect()
 }
 
 /// The problem of the clients that `list` names. `words` gives its text and its remedy.
@@ -87,13 +88,14 @@ fn stalled(members: &[&MemberFacts]) -> Option<Problem> {
 }
 
 /// One problem for the refusals that the tier causes, and one for those that clients cause, each with its most frequent reason.
-fn refusals(members: &[&MemberFacts]) -> Vec<Problem> {
+fn refusals(members: &[&MemberFacts], causes: &[Problem]) -> Vec<Problem> {
     let mut by_reason: BTreeMap<&str, Vec<(&str, &RefusalCount)>> = BTreeMap::new();
     for member in members {
         for refusal in &member.clients.refusals {
             by_reason.entry(&refusal.reason).or_default().push((&member.name, refusal));
         }
     }
+    by_reason.retain(|reason, _| !causes.iter().any(|cause| cause.explains_refusals(reason)));
     let accepted = members.iter().fold(0, |sum: u64, one| sum.saturating_add(one.clients.accepted));
     let mut found: Vec<_> = by_reason.values().filter_map(|all| refusal(all, accepted)).collect();
     found.sort_by_key(|(count, problem)| (problem.cause, problem.level, Reverse(*count)));

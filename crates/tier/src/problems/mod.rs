@@ -22,11 +22,12 @@ use facts::MemberFacts;
 /// The problems of the tier, the worst first. The facts of the member that asks come first.
 pub fn diagnose(members: &[MemberFacts]) -> Vec<Problem> {
     // A process that ends, in an upgrade or a drain, does what it was told. What it sees of the rest, the others see too.
-    let members: Vec<_> = members.iter().filter(|member| !member.is_ending).collect();
+    let all_end = members.iter().all(|member| member.is_ending);
+    let members: Vec<_> = members.iter().filter(|member| all_end || !member.is_ending).collect();
     let mut found = brokers::problems(&members);
     found.extend(instances::problems(&members));
-    found.extend(clients::problems(&members));
     found.extend(stated(&members));
+    found.extend(clients::problems(&members, &found));
     let is_cause = |problem: &&Problem| !found.iter().any(|other| other.explains(problem));
     let mut causes: Vec<_> = found.iter().filter(is_cause).cloned().collect();
     causes.sort_by_key(|problem| (problem.level, problem.cause));

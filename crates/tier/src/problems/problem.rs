@@ -115,6 +115,12 @@ pub enum ProblemCause {
     Other,
 }
 
+/// Whether the failure of a broker or an instance is so recent that it may still disturb the others. By default, an Erlang cluster drops a
+/// silent node within two and a half minutes.
+pub(super) fn is_young(for_s: Option<u64>) -> bool {
+    for_s.is_none_or(|seconds| seconds < 180)
+}
+
 /// One cause, with all that it affects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
@@ -176,30 +182,51 @@ impl Problem {
         Self { for_s, ..self }
     }
 
+    const fn stops_all(&self) -> bool {
+        use ProblemCause as C;
+        matches!(self.cause, C::NoBroker | C::PoolBlocked | C::LoginsRefused | C::PoolFull)
+    }
+
+    /// Whether refusals with this close reason follow from this problem.
+    pub(super) fn explains_refusals(&self, reason: &str) -> bool {
+        use ProblemCause as C;
+        let follows = match reason {
+            "no_endpoint" | "connect_failed" | "overloaded" => {
+                self.stops_all() || self.cause == C::BrokerDown && is_young(self.for_s)
+            }
+            // Refused clients retry, and so run into the limits for sources.
+            "connect_refused" | "source_rate" | "source_limit" | "address_limit" | "banned" => {
+                self.stops_all()
+            }
+            "connection_limit" | "memory_limit" => self.cause == C::InstanceFull,
+            "tls_failed" => self.cause == C::CertificateInvalid,
+            _ => false,
+        };
+        follows && self.level == Severity::Error
+    }
+
     /// Whether `other` follows from this one, so that an operator has nothing to do about it. `brokers` decides this within a pool.
     pub(super) fn explains(&self, other: &Self) -> bool {
         use ProblemCause as C;
-        let is_error = self.level == Severity::Error;
-        let stops_all =
-            matches!(self.cause, C::NoBroker | C::PoolBlocked | C::LoginsRefused | C::PoolFull);
-        let cuts_clients = matches!(self.cause, C::BrokerDown | C::InstanceLost);
+        let stops_all = self.stops_all();
+        let cuts_clients =
+            matches!(self.cause, C::BrokerDown | C::InstanceLost) && is_young(self.for_s);
         match other.cause {
-            // Refused clients retry, and so run into the limits for sources.
-            C::ClientsRefused => is_error && (stops_all || self.cause == C::CertificateInvalid),
-            C::ClientsUnserved => {
-                is_error && (stops_all || matches!(self.cause, C::BrokerDown | C::InstanceFull))
-            }
             C::Storm => stops_all || cuts_clients || self.cause == C::ClientsUnserved,
-            C::ClientsDropped => stops_all || self.cause == C::BrokerDown,
+            C::ClientsDropped => stops_all || cuts_clients && self.cause == C::BrokerDown,
             C::Alone => {
                 matches!(self.cause, C::InstanceLost | C::WrongKey | C::Incompatible | C::NameTaken)
             }
             C::PoolsDiffer => self.cause == C::FileNotInForce,
             // What an earlier release says of a pool or of refusals, this one has said better.
-            C::Other if other.pool.is_some() => self.cause != C::Other && other.pool == self.pool,
+            C::Other if other.pool.is_some() => {
+                let covers = other.level == Severity::Warn || stops_all;
+                covers && self.cause != C::Other && other.pool == self.pool
+            }
             C::Other if other.text.contains(" clients are refused: ") => {
                 stops_all
-                    || matches!(self.cause, C::ClientsRefused | C::ClientsUnserved | C::BrokerDown)
+                    || cuts_clients && self.cause == C::BrokerDown
+                    || matches!(self.cause, C::ClientsRefused | C::ClientsUnserved)
             }
             _ => false,
         }

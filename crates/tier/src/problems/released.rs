@@ -7,7 +7,7 @@ use super::facts::MemberFacts;
 use super::problem::Problem;
 
 /// Parts of the texts that are dropped.
-const DROPPED: [&str; 9] = [
+const DROPPED: [&str; 8] = [
     " connects again and again",
     " is refused again and again",
     "many more clients connect than usual",
@@ -15,7 +15,6 @@ const DROPPED: [&str; 9] = [
     " is alone: ",
     " arrive only through others",
     " does not count here: ",
-    " are not configured alike ",
     // With one refused device and no other clients, too.
     "most clients are refused: the address is ",
 ];

@@ -295,6 +295,14 @@ const OF_BROKERS: &[Incident] = &[
         &[HUNG],
     ),
     incident(
+        "one hangs, and is on trial",
+        |tier| {
+            brokers(tier, &[0], hung);
+            brokers(tier, &[0], |broker| broker.state = Some(EndpointState::HalfOpen));
+        },
+        &[HUNG],
+    ),
+    incident(
         "an ejection outlasts its cause",
         |tier| {
             brokers(&mut tier[..1], &[1], |broker| {
@@ -531,9 +539,57 @@ const COMBINED: &[Incident] = &[
     ),
 ];
 
+/// A cause hides only what follows from it.
+const UNRELATED: &[Incident] = &[
+    incident(
+        "a dead broker and a full instance",
+        |tier| {
+            brokers(tier, &[0], dead);
+            refusals(tier, "connection_limit", RefusalOrigin::Tier, 50, 9);
+        },
+        &[BROKER_DOWN, (C::ClientsUnserved, Error, "most clients are refused")],
+    ),
+    incident(
+        "a pool without brokers, and clients that fail in TLS",
+        |tier| {
+            outage(tier);
+            refusals(tier, "tls_failed", RefusalOrigin::Client, 50, 9);
+        },
+        &[(C::NoBroker, Error, "pool emqx"), (C::ClientsRefused, Error, "most clients")],
+    ),
+    incident(
+        "one has been off for days, and the others fail all clients",
+        |tier| {
+            brokers(tier, &[0], |broker| out(broker, Down, "connect timed out"));
+            brokers(tier, &[0], |broker| broker.for_s = 200_000);
+            brokers(tier, &[1, 2], failing);
+        },
+        &[(C::PoolBlocked, Error, "no client gets through")],
+    ),
+    incident(
+        "a hint, and an earlier release without brokers",
+        |tier| {
+            brokers(tier, &[0], |broker| out(broker, Vanished, ""));
+            released(tier, &["brokers are all down"]);
+            tier[2].stated[0].level = Error;
+        },
+        &[(C::Other, Error, "brokers are all down"), (C::BrokerVanished, Warn, "broker")],
+    ),
+    incident(
+        "the only instance drains, and has no broker",
+        |tier| {
+            tier.truncate(1);
+            outage(tier);
+            tier[0].is_ending = true;
+        },
+        &[(C::NoBroker, Error, "pool emqx")],
+    ),
+];
+
 #[test]
 fn each_incident_gives_its_causes_in_the_order_of_harm() {
-    for incident in [HARMLESS, OF_BROKERS, OF_INSTANCES_AND_CLIENTS, COMBINED].into_iter().flatten()
+    for incident in
+        [HARMLESS, OF_BROKERS, OF_INSTANCES_AND_CLIENTS, COMBINED, UNRELATED].into_iter().flatten()
     {
         let mut tier = healthy();
         (incident.happen)(&mut tier);
