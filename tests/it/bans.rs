@@ -109,8 +109,7 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
     // yet.
     tier.folder().write("deny.cidr", "127.0.0.0/8\n127.7.0.0/1");
     tier.folder().write("allow.cidr", "127.7.0.3\n");
-    wait::until("it is taken", || tier.log(0).matches("allow_file of").count() > 1).await;
-    assert!(connect(&tier, 0, "127.7.0.3").await.is_some());
+    wait::until_async("it is taken", async || connect(&tier, 0, "127.7.0.3").await.is_some()).await;
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
 }
 

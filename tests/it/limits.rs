@@ -188,7 +188,8 @@ async fn a_source_that_guesses_passwords_is_banned_on_all_instances_and_a_good_o
             output.contains("127.7.0.5") && output.contains("4 refused logins")
         })
         .await;
-        assert!(connect(&tier, index, "127.7.0.5").await.is_none());
+        let is_refused = async || connect(&tier, index, "127.7.0.5").await.is_none();
+        wait::until_async("its listener has the ban", is_refused).await;
         assert!(connect(&tier, index, "127.7.0.6").await.is_some());
     }
 }

@@ -7,6 +7,10 @@ use crate::health::snapshot::EndpointState::{
 };
 use ProblemCause as C;
 use Severity::{Error, Warn};
+use unrelated::UNRELATED;
+
+#[path = "unrelated_tests.rs"]
+mod unrelated;
 
 type Tier = Vec<MemberFacts>;
 
@@ -536,53 +540,6 @@ const COMBINED: &[Incident] = &[
             );
         },
         &[HUNG, (C::Other, Warn, "operators' orders")],
-    ),
-];
-
-/// A cause hides only what follows from it.
-const UNRELATED: &[Incident] = &[
-    incident(
-        "a dead broker and a full instance",
-        |tier| {
-            brokers(tier, &[0], dead);
-            refusals(tier, "connection_limit", RefusalOrigin::Tier, 50, 9);
-        },
-        &[BROKER_DOWN, (C::ClientsUnserved, Error, "most clients are refused")],
-    ),
-    incident(
-        "a pool without brokers, and clients that fail in TLS",
-        |tier| {
-            outage(tier);
-            refusals(tier, "tls_failed", RefusalOrigin::Client, 50, 9);
-        },
-        &[(C::NoBroker, Error, "pool emqx"), (C::ClientsRefused, Error, "most clients")],
-    ),
-    incident(
-        "one has been off for days, and the others fail all clients",
-        |tier| {
-            brokers(tier, &[0], |broker| out(broker, Down, "connect timed out"));
-            brokers(tier, &[0], |broker| broker.for_s = 200_000);
-            brokers(tier, &[1, 2], failing);
-        },
-        &[(C::PoolBlocked, Error, "no client gets through")],
-    ),
-    incident(
-        "a hint, and an earlier release without brokers",
-        |tier| {
-            brokers(tier, &[0], |broker| out(broker, Vanished, ""));
-            released(tier, &["brokers are all down"]);
-            tier[2].stated[0].level = Error;
-        },
-        &[(C::Other, Error, "brokers are all down"), (C::BrokerVanished, Warn, "broker")],
-    ),
-    incident(
-        "the only instance drains, and has no broker",
-        |tier| {
-            tier.truncate(1);
-            outage(tier);
-            tier[0].is_ending = true;
-        },
-        &[(C::NoBroker, Error, "pool emqx")],
     ),
 ];
 
