@@ -18,8 +18,9 @@ pub(crate) fn combine(of_pools: impl Iterator<Item = u64>) -> String {
 
 /// The fingerprint of a pool's endpoints and balancing, without health and host settings, which may differ between instances.
 pub(crate) fn pool_fingerprint(pool: &PoolConfig) -> u64 {
-    // `tls` has paths of the host's files, and `source_addresses` its own addresses. `level` closes connections, and chooses no broker.
-    without(pool.shown.clone(), &["health", "tls", "source_addresses", "level"])
+    // `tls` has paths of the host's files, and `source_addresses` its own addresses. The others close connections, and choose no broker.
+    let own = ["health", "tls", "source_addresses", "level", "empty_vanished_after"];
+    without(pool.shown.clone(), &own)
 }
 
 /// The fingerprint of a pool's listeners, in any order: their ports, and what their clients may do. It includes the tier's zone.
