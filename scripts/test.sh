@@ -141,12 +141,15 @@ run_demo() { linted run --example demo -- --once; }
 run_acceptance() {
     binaries
     RELEASED=${RELEASED:-$(./scripts/build-released.sh)}
-    local selection=()
+    # One test checks that `level` ends within two connections, which needs prompt news between members. So it runs by itself.
+    local alone=test_planned_changes_publish_no_will_and_lose_no_message
+    local selection="not $alone"
     if [ -z "$RELEASED" ]; then
         skip_unavoidably "the mixed tier" "this clone lacks the commit of the last release"
-        selection=(-k 'not mixed_tier')
+        selection+=" and not mixed_tier"
     fi
-    RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick "${selection[@]}"
+    RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick -k "$selection"
+    RELEASED=$RELEASED ./scripts/acceptance/all.sh --quick -k "$alone"
 }
 
 run_page() {

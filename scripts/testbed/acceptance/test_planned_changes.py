@@ -84,17 +84,11 @@ async def empty_each_broker(tier, fleet):
 
 
 async def level_the_brokers(tier, fleet):
-    """Beside other tests, news between members can be late, and a run then leaves a rest. scripts/level.sh checks single runs."""
     lb, count = tier[0], len(fleet.clients)
-    for _ in range(4):
-        print(await lb.command("level", "--rate", "200"))
-        for member in tier:
-            await eventually(lambda member=member: member.get("closing"), lambda closing: not closing["jobs"], 60)
-        await fleet.until_back()
-        pool = await eventually(lambda: lb.get("pools/emqx"), lambda pool: pool["cluster_connections"] == count, 60)
-        if pool["spread"] <= 0.05:
-            break
-    assert pool["spread"] <= 0.05, await lb.command("pools")
+    print(await lb.command("level", "--dry-run"))
+    await lb.command("level", "--rate", "200")
+    await eventually(lambda: lb.get("pools/emqx"), lambda pool: pool["spread"] <= 0.05 and pool["cluster_connections"] >= count, 60)
+    print(await lb.command("pools"))
 
 
 async def until_ended(process):
