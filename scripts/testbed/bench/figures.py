@@ -1,0 +1,112 @@
+"""Which figures the manual shows, and which have a target."""
+
+import dataclasses
+
+from .results import Series
+from .rows import ROWS
+
+# The columns of the manual.
+OTHERS = {"floor": "floor", "haproxy": "HAProxy", "nginx": "NGINX", "envoy": "Envoy"}
+
+
+@dataclasses.dataclass(frozen=True)
+class Line:
+    """A figure of tidegate, and its ratios to those of the others."""
+
+    title: str
+    row: str
+    figure: str
+    unit: str
+    is_in_readme: bool = False
+
+    def of(self, contender: str) -> Series:
+        return Series(self.row, contender, self.figure)
+
+
+@dataclasses.dataclass(frozen=True)
+class Comparison:
+    title: str
+    above: Series
+    below: Series
+
+
+@dataclasses.dataclass(frozen=True)
+class Target:
+    title: str
+    above: Series
+    # None: the figure itself is compared with `most`.
+    below: Series | None
+    most: float
+
+
+LINES = (
+    Line("CPU time of a message, plain", "qos1-plain", "cpu_us", "µs", is_in_readme=True),
+    Line("CPU time of a message, TLS", "qos1-tls", "cpu_us", "µs", is_in_readme=True),
+    Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs"),
+    Line("CPU time of a connect, TLS, P-256", "connect-tls-p256", "cpu_us", "µs", is_in_readme=True),
+    Line("the same, resumed", "connect-tls-resumed", "cpu_us", "µs"),
+    Line("the same, RSA-2048", "connect-tls-rsa", "cpu_us", "µs"),
+    Line("CPU time of a GB to clients, TLS", "bulk-tls-down", "cpu_s_per_gb", "s"),
+    Line("p99 of messages, TLS", "qos1-tls-paced", "p99_us", "µs"),
+    Line("p99 beside a reconnect storm", "storm", "p99_us", "µs"),
+    Line("idle connection, plain, without the kernel", "idle-plain", "bytes", "B"),
+    Line("idle connection, plain, with the kernel", "idle-plain", "bytes_with_kernel", "B"),
+    Line("idle connection, TLS, without the kernel", "idle-tls", "bytes", "B", is_in_readme=True),
+    Line("idle connection, TLS, with the kernel", "idle-tls", "bytes_with_kernel", "B", is_in_readme=True),
+)
+
+
+def between(title: str, row: str, above: str, below: str) -> Comparison:
+    """Compares two contenders by the first figure of a row."""
+    figure = ROWS[row].figures[0]
+    return Comparison(title, Series(row, above, figure), Series(row, below, figure))
+
+
+def _two_workers(title: str, row: str) -> dict[str, Comparison]:
+    return {name: between(f"{title}, two workers / one", row, f"{name}-2", f"{name}-1") for name in ("tidegate", "haproxy")}
+
+
+_WATCHED = Series("looked-at", "tidegate", "p99_us")
+_PAGES = Comparison("p99 with ten open status pages / without", _WATCHED, _WATCHED._replace(figure="unwatched_p99_us"))
+# The lines of the second table, by program. Each compares a program with itself.
+CHANGES = (
+    _two_workers("CPU time of a TLS message", "workers-qos1"),
+    _two_workers("CPU time of a TLS connect", "workers-connect"),
+    {"tidegate": _PAGES},
+)
+CONTROLS = tuple(between(f"{row.title}: control", row.name, "control", "tidegate") for row in ROWS.values() if "control" in row.contenders)
+
+
+def published_ratios() -> list[Comparison]:
+    ratios = [
+        Comparison(f"{line.row}, {line.figure}: tidegate / {name}", line.of("tidegate"), line.of(name)) for line in LINES for name in OTHERS
+    ]
+    return ratios + [dataclasses.replace(one, title=f"{one.title}: {name}") for line in CHANGES for name, one in line.items()]
+
+
+def _at_most(most: float, comparison: Comparison) -> Target:
+    return Target(comparison.title, comparison.above, comparison.below, most)
+
+
+def _calls(title: str, row: str, figure: str, most: float) -> Target:
+    return Target(title, Series(row, "tidegate", figure), None, most)
+
+
+TARGETS = (
+    *(
+        _at_most(1.10, between(f"{ROWS[row].title} / floor", row, "tidegate", "floor"))
+        for row in ("qos1-tls", "connect-tls-p256", "connect-tls-resumed", "bulk-tls-down")
+    ),
+    _at_most(1.05, between("new connection, plain / NGINX", "connect-plain", "tidegate", "nginx")),
+    *(_at_most(1.10, line["tidegate"]) for line in CHANGES),
+    _calls("recv per message, plain", "syscalls-plain", "receive", 2.02),
+    _calls("send per message, plain", "syscalls-plain", "send", 2.02),
+    _calls("other calls per message, plain", "syscalls-plain", "rest", 0.05),
+    _calls("recv per message, TLS", "syscalls-tls", "receive", 2.02),
+    _calls("send per message, TLS", "syscalls-tls", "send", 2.02),
+    _calls("other calls per message, TLS", "syscalls-tls", "rest", 0.05),
+    # ClientHello; Finished and CONNECT; CONNACK; the client's DISCONNECT; the broker's close.
+    _calls("recv per TLS connect", "syscalls-connect-tls", "receive", 5.25),
+    # ServerHello to Finished; CONNECT; ticket and CONNACK; DISCONNECT; and an occasional write that wakes the control thread.
+    _calls("send per TLS connect", "syscalls-connect-tls", "send", 4.25),
+)

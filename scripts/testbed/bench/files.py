@@ -1,0 +1,57 @@
+"""The files that contenders read: certificates, keys, a deny list, and configurations from the templates in scripts/bench."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from ..tidegate import GOSSIP_KEY
+
+TEMPLATES = Path(__file__).parents[2] / "bench"
+# Number of certificates of the listener "many".
+MANY = 200
+# Number of denied address ranges, in addition to the clients' own range.
+DENIED = 10_000
+
+
+def fill(template: str, **values: object) -> str:
+    text = (TEMPLATES / template).read_text()
+    for name, value in values.items():
+        text = text.replace(f"@{name}@", str(value))
+    return text
+
+
+def make_secrets(folder: Path) -> None:
+    """Creates a P-256 and an RSA certificate, in the file formats of all contenders, and a gossip key."""
+    for name, kind in (("p256", ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"]), ("rsa", ["rsa:2048"])):
+        command = ["openssl", "req", "-x509", "-newkey", *kind, "-nodes", "-days", "30", "-subj", "/CN=bench.example"]
+        command += ["-keyout", folder / f"{name}.key", "-out", folder / f"{name}.crt"]
+        subprocess.run(command, check=True, capture_output=True)
+        both = (folder / f"{name}.crt").read_text() + (folder / f"{name}.key").read_text()
+        (folder / f"{name}.pem").write_text(both)
+    keys = folder / "gossip.keys"
+    keys.write_text(GOSSIP_KEY + "\n")
+    keys.chmod(0o600)
+
+
+def make_denied(folder: Path) -> None:
+    """Writes a deny list of non-adjacent ranges, as long as a typical public block list."""
+    ranges = (f"10.{index // 128}.{index % 128 * 2}.0/24" for index in range(DENIED))
+    (folder / "denied.cidr").write_text("\n".join(["127.0.0.0/8", *ranges]) + "\n")
+
+
+def make_edge_secrets(folder: Path) -> None:
+    """Creates signed certificates: one directory with many names that all contenders can read, and one for devices and brokers."""
+    many = folder / "many"
+    if many.exists():
+        return
+    many.mkdir()
+    key = folder / "device.key"
+    subprocess.run(["openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", key], check=True, capture_output=True)
+    sign = ["openssl", "req", "-x509", "-CA", folder / "p256.crt", "-CAkey", folder / "p256.key", "-key", key, "-days", "30"]
+    sign += ["-addext", "basicConstraints=CA:FALSE"]
+    for name in ["bench.example", *(f"site-{number}.example" for number in range(1, MANY))]:
+        names = ["-subj", f"/CN={name}", "-addext", f"subjectAltName=DNS:{name}", "-out", many / f"{name}.pem"]
+        subprocess.run([*sign, *names], check=True, capture_output=True)
+        with open(many / f"{name}.pem", "a", encoding="utf-8") as file:
+            file.write(key.read_text())
+    shutil.copy(many / "bench.example.pem", folder / "device.pem")

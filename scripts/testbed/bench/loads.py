@@ -1,0 +1,224 @@
+"""The loads. Each measures one running contender once, and returns its figures by name. Raises SetupError if it has none."""
+
+import asyncio
+import collections
+import concurrent.futures
+import contextlib
+import dataclasses
+import os
+import random
+import re
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from ..instance import Json
+from ..process import SetupError
+from .contenders import CONTENDER_CORE, Contender, Tidegate, wait_for
+from .lineup import Lineup
+from .pages import Pages
+
+Figures = dict[str, float]
+
+# Long enough for each connection to finish several handshakes or messages, and for the contender before to close its connections.
+WARMUP_S = 0.08
+PACED = 10_000
+IDLE_CLIENTS = 3000
+STORM_CLIENTS = 1000
+WATCHED_CLIENTS = 9000
+SENDERS = 200
+
+
+@dataclasses.dataclass(frozen=True)
+class Slice:
+    """One contender's turn in a row."""
+
+    lineup: Lineup
+    contender: Contender
+    seconds: float
+
+    def request(self, verb: str, listener: str, tls: str = "", **more: object) -> Json:
+        """`tls` is the kind of handshake. By default it is a full one, if the listener has TLS."""
+        parameters = {
+            "target": self.contender.at(listener),
+            "transport": "ws" if listener in ("ws", "wss") else "tcp",
+            "tls": tls or ("off" if listener in ("plain", "ws", "denied", "ruled", "passed", "limited") else "full"),
+            "pids": ",".join(map(str, self.contender.pids())),
+            "seconds": self.seconds,
+            "warmup": WARMUP_S,
+        }
+        return self.lineup.load.request(verb, **parameters | more)
+
+    @contextlib.contextmanager
+    def crowd(self, listener: str, count: int) -> Iterator[None]:
+        """Holds idle connections."""
+        self.request("open", listener, connections=count)
+        try:
+            yield
+        finally:
+            self.lineup.load.request("close")
+
+
+def messages(turn: Slice, listener: str, payload: int = 256, connections: int = SENDERS, rate: int = 0) -> Figures:
+    answer = turn.request("qos1", listener, payload=payload, connections=connections, rate=rate)
+    return _cpu(answer) | _latency(answer["latency_us"])
+
+
+def bulk(turn: Slice, listener: str, direction: str) -> Figures:
+    answer = turn.request("bulk", listener, direction=direction, connections=4)
+    # The latency is that of a small message on another connection.
+    return _cpu(answer) | {"cpu_s_per_gb": answer["cpu_s_per_gb"]} | _latency(answer["latency_us"])
+
+
+def connects(turn: Slice, listener: str, tls: str = "", at_once: int = 16) -> Figures:
+    """Handshakes that are under way at either end of the slice blur the count, so `at_once` has to be small beside it."""
+    identity = {"identity": turn.contender.setup.folder / "device.pem"} if listener == "mutual" else {}
+    answer = turn.request("connects", listener, tls, connections=at_once, **identity)
+    expected = answer["units"] if tls == "resumed" else 0
+    if abs(answer["resumed"] - expected) > answer["units"] * 0.01:
+        raise SetupError(f"{answer['resumed']} of {answer['units']} handshakes were resumed")
+    return _cpu(answer) | _latency(answer["latency_us"])
+
+
+def refused(turn: Slice, listener: str, says: str, reason: str) -> Figures:
+    """Measures refused clients. `reason` is the close reason that tidegate has to report."""
+    answer = turn.request("refused", listener, "off" if says == "old-hello" else "", says=says, connections=32)
+    count = answer["refused"]
+    lines = _log_lines(turn.contender)
+    if isinstance(turn.contender, Tidegate):
+        called = sum(one["closed"].get(reason, 0) for one in turn.contender.api("listeners")["listeners"])
+        if called < 0.99 * count:
+            raise SetupError(f"{called} of {count} were refused by {reason}")
+    return _cpu(answer) | {"sent_bytes": answer["received"] / count, "log_lines": lines / count}
+
+
+def flood(turn: Slice) -> Figures:
+    """Opens 5000 connections a second from a denied address, whether or not the clients see the refusal."""
+    answer = turn.request("flood", "denied", rate=5000)
+    return _cpu(answer) | {"log_lines": _log_lines(turn.contender) / answer["refused"]}
+
+
+def beside_handshakes(turn: Slice) -> Figures:
+    """Measures message latency on an established plain connection while other clients connect with full RSA handshakes and leave."""
+    answer = turn.request("connects", "rsa", connections=400, beside=turn.contender.at("plain"), warmup=1)
+    return _cpu(answer) | _latency(answer["beside_us"])
+
+
+def storm(turn: Slice, listener: str) -> Figures:
+    """Measures how long clients wait when all reconnect at once, and the latency of clients that are already connected."""
+    contender = turn.contender
+    # The other proxies resume their own sessions, as instances with shared keys would. Idle members have no listener with admission.
+    issuer = turn.lineup.members[0] if isinstance(contender, Tidegate) and listener == "p256" else contender
+    answer = turn.request(
+        "storm", listener, "resumed", connections=STORM_CLIENTS, beside=contender.at("plain"), tickets=issuer.at(listener)
+    )
+    if answer["resumed"] < 0.49 * STORM_CLIENTS:
+        raise SetupError(f"{answer['resumed']} handshakes were resumed, {answer['failed']} failed: {answer['first_error']}")
+    return _cpu(answer) | _latency(answer["beside_us"]) | {"all_s": answer["all_s"], "failed": answer["failed"]}
+
+
+def looked_at(turn: Slice) -> Figures:
+    """Measures message latency with and without open status pages, in random order.
+
+    The load generator never sleeps here, so anything else on its core would count as latency. Therefore the pages and the other members run
+    in the idle time of the contender's core. For the figure without pages, they poll an instance outside of the tier, so that their own
+    cost is in both figures.
+    """
+    elsewhere = turn.lineup.start_lone_instance()
+    figures = {}
+    with turn.crowd("plain", WATCHED_CLIENTS - SENDERS), concurrent.futures.ThreadPoolExecutor(1, initializer=_step_back) as browser:
+        for instance in [*turn.lineup.members, elsewhere]:
+            for thread in instance.threads():
+                _step_back(thread)
+        for prefix, polled in random.sample([("", turn.contender), ("unwatched_", elsewhere)], 2):
+            slowest_s = browser.submit(asyncio.run, Pages(polled.address).poll(WARMUP_S, turn.seconds))
+            answer = turn.request("qos1", "plain", payload=256, connections=SENDERS, rate=PACED)
+            found = _cpu(answer) | _latency(answer["latency_us"]) | {"answer_ms": 1000 * slowest_s.result()}
+            figures |= {prefix + name: value for name, value in found.items()}
+    return figures
+
+
+def idle(turn: Slice, listener: str, has_burst: bool = False) -> Figures:
+    """Measures the memory of a connection; with `has_burst`, after 4 KiB in each direction."""
+    # Warm up, so that one-time allocations are part of the baseline.
+    with turn.crowd(listener, 64):
+        turn.lineup.load.request("burst")
+    time.sleep(turn.seconds)
+    own, kernel = turn.contender.rss(), _kernel_bytes()
+    with turn.crowd(listener, IDLE_CLIENTS):
+        if has_burst:
+            turn.lineup.load.request("burst")
+        # Memory is released with a delay.
+        time.sleep(turn.seconds)
+        own = (turn.contender.rss() - own) / IDLE_CLIENTS
+        kernel_after = _kernel_bytes()
+    if kernel is None or kernel_after is None:
+        return {"bytes": own}
+    # Two of a connection's four sockets are the contender's. The others are the client's and the broker's.
+    return {"bytes": own, "bytes_with_kernel": own + (kernel_after - kernel) / IDLE_CLIENTS / 2}
+
+
+CALLS = {
+    "receive": ("recvfrom", "recvmsg", "read", "readv"),
+    "send": ("sendto", "sendmsg", "write", "writev"),
+    "wait": ("epoll_wait", "epoll_pwait"),
+}
+
+
+def syscalls(turn: Slice, verb: str, listener: str, **load: int) -> Figures:
+    """Counts system calls by kind, per message or other unit of the load."""
+    report = turn.contender.log.with_suffix(".strace")
+    # For tidegate, trace only the worker. Its other threads gossip and probe the brokers regardless of the messages.
+    threads = turn.contender.workers()
+    command = ["strace", "-c", "-o", str(report), *(word for thread in threads for word in ("-p", str(thread)))]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as strace:
+        try:
+            wait_for("strace is attached", lambda: all("TracerPid:\t0" not in Path(f"/proc/{one}/status").read_text() for one in threads))
+            units = turn.request(verb, listener, warmup=0, **load)["units"]
+        finally:
+            strace.send_signal(signal.SIGINT)
+    counts = collections.Counter[str]()
+    for count, name in re.findall(r"(?m)^ *[\d.]+ +[\d.]+ +\d+ +(\d+) +(?:\d+ +)?(\w+)$", report.read_text()):
+        counts[name] += int(count)
+    total = counts.pop("total", 0)
+    if not total:
+        raise SetupError("strace has counted nothing")
+    kinds = {kind: sum(counts.pop(name, 0) for name in names) / units for kind, names in CALLS.items()}
+    return {"calls": total / units} | kinds | {"rest": counts.total() / units}
+
+
+def _cpu(answer: Json) -> Figures:
+    if not answer["units"]:
+        raise SetupError("nothing came through")
+    return {"cpu_us": answer["cpu_us_per_unit"]} | {name: answer[name] for name in ("rate", "cpu_share", "load_cpu_share")}
+
+
+def _latency(percentiles: Json) -> Figures:
+    return {f"{name}_us": percentiles[name] for name in ("p50", "p99")}
+
+
+def _log_lines(contender: Contender) -> int:
+    # Wait until the queued lines are written.
+    time.sleep(0.5)
+    return contender.log.read_bytes().count(b"\n")
+
+
+def _step_back(thread: int = 0) -> None:
+    """Lets a thread, by default this one, run only while the contender does not."""
+    with contextlib.suppress(ProcessLookupError):
+        os.sched_setaffinity(thread, {CONTENDER_CORE})
+        os.sched_setscheduler(thread, os.SCHED_IDLE, os.sched_param(0))
+
+
+def _kernel_bytes() -> int | None:
+    """Returns the size of the kernel's objects on the whole machine: sockets, files, dentries and epoll items. Only root may read it.
+
+    "Slab" in /proc/meminfo would not do: it keeps the pages of closed connections, and the next ones then seem to cost nothing.
+    """
+    try:
+        caches = [line.split() for line in Path("/proc/slabinfo").read_text().splitlines()[2:]]
+    except (PermissionError, FileNotFoundError):
+        return None
+    return sum(int(in_use) * int(size) for _, in_use, _, size, *_ in caches)

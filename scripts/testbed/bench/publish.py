@@ -1,0 +1,80 @@
+"""Writes results between the markers of docs/performance.md and README.md."""
+
+from pathlib import Path
+
+from .contradictions import contradictions
+from .figures import CHANGES, CONTROLS, LINES, OTHERS, Line
+from .report import judged, number, table
+from .results import Results
+from .rows import PUBLISHED
+
+END = "<!-- end -->"
+
+
+def publish(results: Results, repository: Path) -> list[Path]:
+    """Returns the pages. Exits without writing if the results contradict themselves."""
+    if found := contradictions(results):
+        raise SystemExit("not published:\n" + "\n".join(f"- {one}" for one in found))
+    pages = {
+        repository / "docs/performance.md": {"figures": _figures(results), "changes": _changes(results), "run": _run(results)},
+        repository / "README.md": {"ratios": _ratios(results)},
+    }
+    texts = {page: _filled(page, parts) for page, parts in pages.items()}
+    for page, text in texts.items():
+        page.write_text(text)
+    return list(pages)
+
+
+def _filled(page: Path, parts: dict[str, str]) -> str:
+    text = page.read_text()
+    for name, part in parts.items():
+        before, marker, rest = text.partition(f"<!-- {name}: written by scripts/bench.sh --publish -->\n")
+        if END not in rest:
+            raise SystemExit(f"not published: {page} lacks the markers of {name}")
+        text = before + marker + part + rest[rest.index(END) :]
+    return text
+
+
+def _others(results: Results) -> list[str]:
+    return [name for name in OTHERS if any(name in results.rows[line.row].binaries for line in LINES)]
+
+
+def _figures(results: Results) -> str:
+    def cells(line: Line) -> list[str]:
+        own = line.of("tidegate")
+        return [line.title, f"{number(results.typical(own))} {line.unit}", *(judged(results.ratio(own, line.of(name))) for name in others)]
+
+    others = _others(results)
+    return table(["one worker", "tidegate", *(f"/ {OTHERS[name]}" for name in others)], map(cells, LINES))
+
+
+def _ratios(results: Results) -> str:
+    def cells(line: Line) -> list[str]:
+        return [line.title, *(judged(results.ratio(line.of("tidegate"), line.of(name)), has_interval=False) for name in others)]
+
+    others = [name for name in _others(results) if name != "floor"]
+    return table(["tidegate", *(f"/ {OTHERS[name]}" for name in others)], [cells(line) for line in LINES if line.is_in_readme])
+
+
+def _changes(results: Results) -> str:
+    lines = []
+    for line in CHANGES:
+        ratios = {name: results.ratio(one.above, one.below) for name, one in line.items()}
+        lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios.get("haproxy"))])
+    return table(["", "tidegate", "HAProxy"], lines)
+
+
+def _run(results: Results) -> str:
+    rows = [results.rows[row.name] for row in PUBLISHED]
+    groups = {row.group.name: results.rows[row.name] for row in PUBLISHED}
+    rounds = [
+        f"{name} {len(one.rounds)}" + (" (capped)" if len(one.rounds) < (one.rounds_wanted or 0) else "") for name, one in groups.items()
+    ]
+    controls = [judged(results.ratio(one.above, one.below)) for one in CONTROLS]
+    failed = sum(len(row.failures) for row in rows)
+    lines = [
+        f"Measured {max(row.run for row in rows)[:10]}: {rows[0].machine}.",
+        f"Rounds: {', '.join(rounds)}." + (f" Failed slices, which are left out: {failed}." if failed else ""),
+        f"tidegate beside itself, for TLS messages, connects and bulk: {', '.join(controls)}.",
+    ]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,134 @@
+import math
+import random
+import re
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from ..bench import agreement, pages, report
+from ..bench.contenders import KINDS
+from ..bench.contradictions import contradictions
+from ..bench.publish import publish
+from ..bench.results import Measured, Results
+from ..bench.rows import BYTES, PUBLISHED
+from ..bench.run import REPOSITORY
+
+PAGES = ("README.md", "docs/performance.md")
+COSTS = {
+    "qos1-plain": 30,
+    "qos1-tls": 36,
+    "connect-plain": 90,
+    "connect-tls-resumed": 400,
+    "connect-tls-p256": 500,
+    "connect-tls-rsa": 1600,
+}
+COSTS |= {"idle-plain": 700, "idle-tls": 4400}
+FACTORS = {"floor": 0.95, "haproxy": 2, "envoy": 1.4}
+
+
+def generated(seed: int = 1) -> Results:
+    """Returns a sound run, in which NGINX equals tidegate."""
+    chance, rows = random.Random(seed), {}
+    for row in PUBLISHED:
+
+        def figures(name: str) -> dict[str, float]:
+            cost, noise = COSTS.get(row.name, 100) * FACTORS.get(name, 1), 0.01 if row.figures == BYTES else 0.1
+            return {one: (cost + 8000 * (one == "bytes_with_kernel")) * math.exp(chance.gauss(0, noise)) for one in row.figures}
+
+        binaries = {name: KINDS[name].source for name in row.contenders if name != "tidegate-b"}
+        rounds = [{name: figures(name) for name in binaries} for _ in range(row.group.rounds or 20)]
+        rows[row.name] = Measured("2026-01-02T03:04:05", "2 cores", binaries, row.group.rounds or 90, rounds)
+    return Results(rows)
+
+
+def scale(results: Results, row: str, contender: str, factor: float) -> None:
+    for one in results.rows[row].rounds:
+        one[contender] = {figure: value * factor for figure, value in one[contender].items()}
+
+
+@pytest.fixture
+def repository(tmp_path: Path) -> Path:
+    (tmp_path / "docs").mkdir()
+    for page in PAGES:
+        shutil.copy(REPOSITORY / page, tmp_path / page)
+    return tmp_path
+
+
+def test_sound_runs_are_rarely_refused() -> None:
+    assert sum(bool(contradictions(generated(seed))) for seed in range(100)) <= 4
+
+
+FAULTS: dict[str, Callable[[Results], object]] = {
+    "tidegate: qos1-tls .* is below qos1-plain": lambda results: scale(results, "qos1-plain", "tidegate", 1.3),
+    "haproxy: connect-tls-p256 .* is below connect-tls-resumed": lambda results: scale(results, "connect-tls-resumed", "haproxy", 2),
+    "nginx: connect-tls-rsa .* is below connect-tls-p256": lambda results: scale(results, "connect-tls-rsa", "nginx", 0.2),
+    "bulk-tls-down: tidegate is below the floor": lambda results: scale(results, "bulk-tls-down", "floor", 1.5),
+    "qos1-tls: the same binary differs from itself": lambda results: scale(results, "qos1-tls", "control", 1.3),
+    "idle-tls: bytes is not positive": lambda results: scale(results, "idle-tls", "envoy", -1),
+    "different binaries of TIDEGATE": lambda results: results.rows["workers-qos1"].binaries.update({"tidegate-2": "other"}),
+    "different machines": lambda results: setattr(results.rows["storm"], "machine", "other"),
+    '"CPU time" are from different runs': lambda results: setattr(results.rows["qos1-tls"], "run", "later"),
+    "storm: no pilot": lambda results: setattr(results.rows["storm"], "rounds_wanted", None),
+    "storm: 2 rounds": lambda results: setattr(results.rows["storm"], "rounds", results.rows["storm"].rounds[:2]),
+    "storm: nginx failed in 3 of 20": lambda results: [one.pop("nginx") for one in results.rows["storm"].rounds[:3]],
+    "qos1-tls: floor was not measured": lambda results: results.rows["qos1-tls"].binaries.pop("floor"),
+    "idle-tls: no figure": lambda results: [one["tidegate"].pop("bytes_with_kernel") for one in results.rows["idle-tls"].rounds],
+    "not measured: storm": lambda results: results.rows.pop("storm"),
+}
+
+
+@pytest.mark.parametrize("reason", FAULTS)
+def test_a_contradiction_is_named_and_nothing_is_written(reason: str, repository: Path) -> None:
+    results = generated()
+    FAULTS[reason](results)
+    with pytest.raises(SystemExit, match=reason):
+        publish(results, repository)
+    assert all((repository / page).read_text() == (REPOSITORY / page).read_text() for page in PAGES)
+
+
+def test_stored_results_fill_both_pages(repository: Path) -> None:
+    generated().save(repository)
+    readme, page = (repository / name for name in PAGES)
+    publish(Results.load(repository), repository)
+    assert re.search(r"\| CPU time of a message, plain \| 0\.\d\d \| equal \| 0\.\d\d \|", readme.read_text())
+    assert "CPU time 20 (capped), latency 20 (capped), memory 3," in page.read_text()
+    once = page.read_text()
+    publish(generated(), repository)
+    assert page.read_text() == once
+
+
+def test_a_run_without_envoy_has_no_column_for_it(repository: Path) -> None:
+    results = generated()
+    for row in results.rows.values():
+        row.binaries.pop("envoy", None)
+    assert all("/ Envoy" not in page.read_text() for page in publish(results, repository))
+
+
+def test_a_target_is_missed_if_it_is_exceeded_or_not_measured() -> None:
+    results = generated()
+    scale(results, "qos1-tls", "tidegate", 0.9)
+    assert report.missed(results, ["qos1-tls"]) == []
+    scale(results, "qos1-tls", "tidegate", 1.5)
+    assert report.missed(results, ["qos1-tls"]) == ["message, TLS / floor"]
+    assert len(report.missed(results, ["syscalls-plain"])) == 3
+
+
+def test_sound_runs_agree() -> None:
+    assert sum(not agreement.compare(generated(seed), generated(100 + seed))[1] for seed in range(30)) <= 3
+
+
+def test_runs_do_not_agree_if_one_ratio_has_moved() -> None:
+    other = generated(2)
+    scale(other, "connect-plain", "nginx", 1.4)
+    text, do_agree = agreement.compare(generated(), other)
+    assert not do_agree
+    assert re.search(r"connect-plain, cpu_us: tidegate / nginx .*differ", text)
+
+
+def test_the_polled_requests_are_those_of_the_page() -> None:
+    script = (REPOSITORY / "src/admin/page/main.js").read_text()
+    asked = set(re.findall(r'\b(?:get|getIfKnown|getLater|part)\((?:\s*//.*)?\s*"(\w+)', script))
+    assert {path.partition("?")[0] for steps in pages.LOOPS.values() for step in steps for path in step} == asked
+    assert set(pages.LOOPS) == {int(ms) // 1000 for ms in re.findall(r"\b(?:STATE|PROBLEMS|TIER)_MS = (\d+)", script)}
