@@ -1,7 +1,7 @@
 //! Thousands of brokers and clients for experiments: `loadgen broker` and `loadgen clients`. `loadgen bench` is both in one lean process,
-//! to measure a proxy between them.
+//! to measure a proxy between them. `loadgen floor` is the cheapest such proxy.
 //!
-//! All read commands from standard input and reply to each with one line, for scripts such as scripts/fairness.sh and bench.sh. The
+//! The others read commands from standard input and reply to each with one line, for scripts such as scripts/fairness.sh and bench.sh. The
 //! reply to an invalid line is `error ...`; the end of the input ends the program. The limit of open files limits the connections of a
 //! process, so larger runs start several.
 //!
@@ -18,6 +18,7 @@
 mod bench;
 mod broker;
 mod clients;
+mod floor;
 mod packet;
 
 use std::net::SocketAddr;
@@ -25,7 +26,8 @@ use tokio::sync::mpsc;
 
 const USAGE: &str = "usage: loadgen broker [--series FILE] ADDRESS...
        loadgen clients [--prefix NAME]
-       loadgen bench ADDRESS...";
+       loadgen bench ADDRESS...
+       loadgen floor [--listen ADDRESS[=CERT,KEY]]... BROKER...";
 
 fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
@@ -37,6 +39,7 @@ fn main() -> anyhow::Result<()> {
             let (series, addrs) = option(&rest, "--series");
             runtime()?.block_on(broker::run(&addresses(addrs)?, series))
         }
+        "floor" => floor::run(&rest),
         "clients" => {
             let (prefix, rest) = option(&rest, "--prefix");
             anyhow::ensure!(rest.is_empty(), USAGE);

@@ -10,11 +10,6 @@ pub(crate) fn seconds(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| process(*pid)).sum()
 }
 
-/// CPU seconds of a thread so far.
-pub(crate) fn thread_seconds(tid: u32) -> f64 {
-    fs::read_to_string(format!("/proc/{tid}/schedstat")).map_or(0.0, |text| nanos(&text) / 1e9)
-}
-
 fn process(pid: u32) -> f64 {
     let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else {
         return 0.0;

@@ -1,7 +1,7 @@
 //! Idle connections, for their memory.
 
 use super::engine::{BURST_BYTES, TOPIC};
-use super::{Args, Bench, Window};
+use super::{Args, Bench};
 use crate::packet;
 use rustix::event::epoll::EventFlags;
 use serde_json::{Value, json};
@@ -43,14 +43,6 @@ pub(super) fn burst(bench: &mut Bench) -> anyhow::Result<Value> {
     }
     anyhow::ensure!(got == wanted, "{got} instead of {wanted} bytes");
     Ok(json!({"bytes": got}))
-}
-
-/// Sends nothing, to measure the cost of idle connections.
-pub(super) fn rest(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
-    let seconds: f64 = args.get("seconds", 3.0)?;
-    let window = Window::begin(args)?;
-    settle(bench, Duration::from_secs_f64(seconds), |_| Ok(()))?;
-    Ok(window.end(seconds.round() as u64, json!({})))
 }
 
 pub(super) fn close(bench: &mut Bench) -> anyhow::Result<Value> {

@@ -10,13 +10,11 @@
 //! | `flood ...` | connects at `rate` per second without waiting for the refusals | per connection |
 //! | `open ...` | opens connections, which stay | |
 //! | `burst` | 4 KiB up and down on each of them | |
-//! | `rest ...` | leaves them idle | per second |
 //! | `close` | closes them | |
 //!
 //! Arguments are `name=value`: `target=ADDRESS:PORT`, `tls=off|full|hybrid|resumed`, `transport=tcp|ws`, `pids=1,2` (measure their CPU
-//! time), `tid=3` (report this thread separately), `connections`, `payload`, `rate`, `seconds`, `warmup`, and `identity=FILE` (client
-//! certificate and key). The reply to an invalid line or a failed load is `{"error": ...}`. Reading order: `engine`, `client`, then the
-//! loads.
+//! time), `connections`, `payload`, `rate`, `seconds`, `warmup`, and `identity=FILE` (client certificate and key). The reply to an
+//! invalid line or a failed load is `{"error": ...}`. Reading order: `engine`, `client`, then the loads.
 
 mod bulk;
 mod client;
@@ -119,7 +117,6 @@ impl Bench {
             "open" => idle::open(self, &args),
             "burst" => idle::burst(self),
             "close" => idle::close(self),
-            "rest" => idle::rest(self, &args),
             _ => anyhow::bail!("unknown command"),
         }
     }
@@ -177,10 +174,8 @@ impl Bench {
 
 struct Window {
     pids: Vec<u32>,
-    tid: u32,
     since: Instant,
     measured: f64,
-    thread: f64,
     own: f64,
 }
 
@@ -192,14 +187,11 @@ impl Window {
             .filter(|pid| !pid.is_empty())
             .map(str::parse)
             .collect::<Result<Vec<u32>, _>>()?;
-        let tid = args.get("tid", 0)?;
         Ok(Self {
             measured: cpu::seconds(&pids),
-            thread: cpu::thread_seconds(tid),
             own: cpu::seconds(&[std::process::id()]),
             since: Instant::now(),
             pids,
-            tid,
         })
     }
 
@@ -207,7 +199,6 @@ impl Window {
     fn end(&self, units: u64, more: Value) -> Value {
         let seconds = self.since.elapsed().as_secs_f64();
         let measured = cpu::seconds(&self.pids) - self.measured;
-        let thread = cpu::thread_seconds(self.tid) - self.thread;
         let own = cpu::seconds(&[std::process::id()]) - self.own;
         let mut reply = json!({
             "units": units,
@@ -216,7 +207,6 @@ impl Window {
             "cpu_seconds": measured,
             "cpu_us_per_unit": measured * 1e6 / (units.max(1) as f64),
             "cpu_share": measured / seconds,
-            "thread_cpu_share": thread / seconds,
             "load_cpu_share": own / seconds,
         });
         if let (Value::Object(reply), Value::Object(more)) = (&mut reply, more) {
