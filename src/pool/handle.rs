@@ -259,7 +259,7 @@ impl Pool {
         self.handshakes.counts().is_some()
     }
 
-    /// Refunds part of the cost of a handshake: resuming a session costs a fifth of a full one.
+    /// Refunds part of the cost of a handshake: a resumed one counts as a fifth in the budget.
     pub fn record_resumption(&self) {
         const CHEAPER: f64 = 0.8;
         self.handshakes.refund(CHEAPER);

@@ -142,8 +142,10 @@ impl Intake {
 
     /// Refunds part of an admitted client's cost, so that another one may be admitted.
     pub(super) fn refund(&self, part: f64) {
-        self.with_queue(|admission_queue, now| admission_queue.refund(part, now));
-        self.work.notify_one();
+        // Without a budget, the wake-up would only cost a tenth of a resumed handshake.
+        if self.with_queue(|admission_queue, now| admission_queue.refund(part, now)).is_some() {
+            self.work.notify_one();
+        }
     }
 
     /// Records how long a broker took to reply to a client; `None`: it was busy, or took too long.
@@ -254,6 +256,16 @@ mod tests {
         max_wait: Duration::from_secs(2),
         is_adaptive: false,
     };
+
+    #[tokio::test]
+    async fn a_refund_wakes_the_task_only_if_there_is_a_budget() {
+        use futures_util::FutureExt as _;
+        for budget in [None, Some(SETTINGS)] {
+            let intake = Intake::new(budget, 1, now());
+            intake.refund(0.8);
+            assert_eq!(intake.work.notified().now_or_never().is_some(), budget.is_some());
+        }
+    }
 
     /// 250 clients connect at once from one network, and 250 from a network each.
     #[tokio::test(start_paused = true)]
