@@ -21,7 +21,6 @@ use arc_swap::ArcSwap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 /// Why a listener cannot start.
@@ -280,11 +279,6 @@ impl ListenerSet {
         let before = self.active.load_full();
         let mut open: Vec<_> = self.open.drain(..).map(Some).collect();
         let mut active = Vec::with_capacity(prepared.0.len());
-        let handshakes: Vec<_> = self
-            .worker_slots
-            .iter()
-            .map(|_| Arc::new(Semaphore::new(config.limits.handshakes())))
-            .collect();
         let pools = pools.now();
         for prepared in prepared.0 {
             let settings = prepared.settings;
@@ -296,7 +290,6 @@ impl ListenerSet {
                 wills: &self.wills,
                 config,
                 pools: &pools,
-                handshakes: &handshakes,
             };
             let contexts = shared.contexts(&settings, store.as_ref());
             let kept = prepared.kept.and_then(|kept| Some((kept, open[kept].take()?)));

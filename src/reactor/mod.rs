@@ -2,10 +2,12 @@
 
 pub mod background;
 pub(crate) mod backlog;
+mod permits;
 pub(crate) mod readiness;
 pub(crate) mod waker;
 
 use parking_lot::{Mutex, MutexGuard};
+use permits::Permits;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::event::{EventfdFlags, Timespec, eventfd};
@@ -31,6 +33,7 @@ pub(crate) struct Reactor {
 struct Wakeups {
     keys: Vec<u32>,
     timers: BTreeSet<(Instant, u32)>,
+    permits: Permits,
     asleep: bool,
 }
 
@@ -136,7 +139,7 @@ impl Reactor {
     #[inline]
     pub(crate) fn park(&self, now: Instant, until: Instant) -> Duration {
         let mut wakeups = self.wakeups.lock();
-        if !wakeups.keys.is_empty() {
+        if !wakeups.keys.is_empty() || wakeups.permits.has_waiting() {
             return Duration::ZERO;
         }
         wakeups.asleep = true;
@@ -165,12 +168,13 @@ impl Reactor {
         }
     }
 
-    /// Call this after the wait. Appends the keys that were scheduled.
+    /// Call this after the wait. Appends the keys that were scheduled, and those that get a permit.
     #[inline]
     pub(crate) fn unpark(&self, keys: &mut Vec<u32>) {
         let mut wakeups = self.wakeups.lock();
         wakeups.asleep = false;
         keys.append(&mut wakeups.keys);
+        wakeups.permits.begin_turn(keys);
     }
 
     #[inline]

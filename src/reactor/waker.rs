@@ -54,6 +54,14 @@ impl Waker {
         Timer::set(self.clone(), until)
     }
 
+    /// Waits for one of the `per_turn` permits for a long computation. Only for the event loop's own thread. Cancel-safe.
+    pub(crate) async fn permit(&self, per_turn: usize) {
+        let wakeups = &self.reactor.wakeups;
+        let ticket = wakeups.lock().permits.request(self.key, per_turn);
+        let is_granted = || wakeups.lock().permits.is_granted(ticket);
+        poll_fn(|_| if is_granted() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
     /// Waits until everything else that is ready has been polled.
     pub(crate) async fn yield_now(&self) {
         let mut has_yielded = false;

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::rules::{ClientFacts, Rule};
 use tidegate_wire::server_names::ServerNames;
-use tokio::sync::Semaphore;
 
 /// What logs, metrics and `tidegate why` show as the rule for clients of `tls.legacy_pool`.
 pub const LEGACY_RULE: &str = "tls.legacy_pool";
@@ -75,8 +74,8 @@ pub struct ListenerContext {
     pub registry: Arc<ConnectionRegistry>,
     /// The worker's clock.
     pub clock: WorkerClock,
-    /// Limits how many TLS handshakes the worker computes at a time.
-    pub handshakes: Arc<Semaphore>,
+    /// How many steps of TLS handshakes the worker computes in one turn.
+    pub handshakes_max: usize,
     /// Counts violations of clients.
     pub abuse_tracker: Arc<AbuseTracker>,
     /// Which connections are logged.

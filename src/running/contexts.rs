@@ -14,7 +14,6 @@ use crate::tls::Store;
 use crate::wills::Wills;
 use std::sync::Arc;
 use tidegate_tier::rules::Rule;
-use tokio::sync::Semaphore;
 
 /// What the contexts of all listeners have in common.
 pub(crate) struct ContextDependencies<'a> {
@@ -24,8 +23,6 @@ pub(crate) struct ContextDependencies<'a> {
     pub(crate) wills: &'a Arc<Wills>,
     pub(crate) config: &'a Config,
     pub(crate) pools: &'a Pools,
-    /// Permits to compute TLS handshakes, for each worker.
-    pub(crate) handshakes: &'a [Arc<Semaphore>],
 }
 
 /// One listener on one worker.
@@ -105,15 +102,8 @@ impl Builder<'_> {
 
     /// The context of one pool, with its fallbacks: the configuration was checked to have no loop of them.
     fn context(&self, name: &str, route: PoolRoute<'_>) -> ListenerContext {
-        let ContextDependencies {
-            worker_slots,
-            metrics,
-            abuse_tracker,
-            wills,
-            config,
-            pools,
-            handshakes,
-        } = self.shared;
+        let ContextDependencies { worker_slots, metrics, abuse_tracker, wills, config, pools } =
+            self.shared;
         let Self { settings, worker, .. } = *self;
         let pool = self.shared.pool(name);
         let of_pool = pools.get(name).map(|running| &running.settings);
@@ -155,7 +145,7 @@ impl Builder<'_> {
             by_zone,
             registry: Arc::clone(&worker_slot.registry),
             clock: worker_slot.clock.clone(),
-            handshakes: Arc::clone(&handshakes[worker]),
+            handshakes_max: config.limits.handshakes(),
             abuse_tracker: Arc::clone(abuse_tracker),
             access: config.log.access,
         };

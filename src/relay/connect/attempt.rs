@@ -338,7 +338,7 @@ impl Attempt<'_> {
         let (waker, timeout) = (&self.connection.waker, self.pool.connack_timeout);
         let handshaking = async {
             let tls = outbound.begin(endpoint.addr())?;
-            handshake::with_broker(stream, tls, &self.context.handshakes, waker, timeout).await
+            handshake::with_broker(stream, tls, self.context.handshakes_max, waker, timeout).await
         };
         let Ok(result) = waker.timeout_at(deadline, handshaking).await else {
             return Err(ConnectFailure::Local.into());

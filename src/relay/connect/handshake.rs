@@ -7,11 +7,9 @@ use crate::relay::forward::stream::{ReadOutcome, Stream};
 use crate::tls::{OpenedRecords, TlsError, TlsState};
 use std::future::poll_fn;
 use std::io;
-use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tidegate_wire::buffers::{ReadBuffers, with_scratch};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 #[derive(Debug, thiserror::Error)]
@@ -27,16 +25,15 @@ pub(crate) enum HandshakeError {
     Closed,
 }
 
-/// Processes the received bytes with one of the permits in `permits`. Appends application bytes to `early`.
+/// Processes the received bytes with one of the `per_turn` permits. Appends application bytes to `early`.
 pub(crate) async fn step(
     stream: &mut Stream,
     tls: &mut TlsState,
     early: &mut Vec<u8>,
-    permits: &Arc<Semaphore>,
+    per_turn: usize,
     waker: &Waker,
 ) -> Result<OpenedRecords, TlsError> {
-    let permit = Arc::clone(permits).acquire_owned().await;
-    let permit = permit.expect("it is never closed");
+    waker.permit(per_turn).await;
     let mut output = Vec::new();
     let opened = with_scratch(|scratch| {
         let opened = tls.open(&mut scratch.inbound, 0, &mut output);
@@ -49,9 +46,6 @@ pub(crate) async fn step(
     if !opened.established {
         poll_fn(|_| Poll::Ready(stream.poll_flush())).await.is_ready();
     }
-    // Keep the permit until all other ready connections have been polled.
-    waker.yield_now().await;
-    drop(permit);
     Ok(opened)
 }
 
@@ -88,13 +82,13 @@ pub(crate) async fn read_flight(
 pub(crate) async fn with_broker(
     stream: &mut Stream,
     mut tls: TlsState,
-    permits: &Arc<Semaphore>,
+    per_turn: usize,
     waker: &Waker,
     timeout: Duration,
 ) -> Result<Vec<u8>, HandshakeError> {
     let mut early = Vec::new();
     loop {
-        let opened = step(stream, &mut tls, &mut early, permits, waker).await?;
+        let opened = step(stream, &mut tls, &mut early, per_turn, waker).await?;
         if opened.established {
             break;
         }

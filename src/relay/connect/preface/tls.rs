@@ -32,9 +32,9 @@ pub(super) async fn complete_handshake(
     let (mut tls, server_name) = store.begin(wire, hello.as_ref()).map_err(tls_failed)?;
     loop {
         let PendingClient { stream, leftover, .. } = &mut *client;
-        let permits = &guard.context.handshakes;
+        let per_turn = guard.context.handshakes_max;
         let opened =
-            handshake::step(stream, &mut tls, leftover, permits, &guard.connection.waker).await;
+            handshake::step(stream, &mut tls, leftover, per_turn, &guard.connection.waker).await;
         let opened = opened.map_err(tls_failed)?;
         if opened.established {
             break;
