@@ -421,6 +421,24 @@ async fn bulk_transfers_side_by_side_lose_and_mix_nothing() {
 }
 
 #[tokio::test]
+async fn a_long_tls_transfer_arrives_whole_after_its_reads_have_become_large() {
+    const LENGTH: usize = 12_000_000;
+    let broker = broker(Script::Echo).await;
+    let rig = Rig::start(&[broker.addr()], "", "");
+    let data = noise(1, LENGTH);
+    let (mut reader, mut writer) = tokio::io::split(rig.tcps().open().await.unwrap());
+    let send = async {
+        writer.write_all(&data).await.unwrap();
+        writer.shutdown().await.unwrap();
+    };
+    let mut got = Vec::with_capacity(LENGTH);
+    let receive =
+        async { while wait::within("more bytes", reader.read_buf(&mut got)).await.unwrap() > 0 {} };
+    tokio::join!(send, receive);
+    assert!(got == data, "{} of {LENGTH} bytes, or others", got.len());
+}
+
+#[tokio::test]
 async fn a_client_that_has_left_is_not_counted_though_its_broker_stays_silent() {
     // The broker never sees the client's end, as behind a broken network.
     let broker = tokio::net::TcpListener::bind(any()).await.unwrap();

@@ -30,8 +30,11 @@ pub struct ReadBuffers {
 }
 
 impl ReadBuffers {
-    /// Size of one read. 8 KiB doubles the CPU time of bulk transfer, 64 KiB costs 65 % more (second-level cache).
+    /// Size of one read, and so the most that is buffered for a slow peer.
     pub const READ_BYTES: usize = 32 * 1024;
+
+    /// Size of one read for a peer that has kept up for long. A byte then costs a fifth less CPU time, mostly in the kernel.
+    pub const LARGE_READ_BYTES: usize = 128 * 1024;
 
     /// Maximum size of an incomplete TLS record or handshake message in front of the next read. A handshake message of 64 KiB fits (RFC
     /// 8446 §4 allows 2^24 - 1, rustls 65535) in records of a third of a kilobyte or more, and one of 20 KiB in records of one byte.
@@ -75,7 +78,7 @@ impl ReadBuffers {
 
 impl Default for ReadBuffers {
     fn default() -> Self {
-        let bytes = Self::READ_BYTES + Self::UNREAD_BYTES_MAX;
+        let bytes = Self::LARGE_READ_BYTES + Self::UNREAD_BYTES_MAX;
         Self {
             wire: vec![0; bytes].into_boxed_slice(),
             plain: vec![0; Self::HEADROOM + bytes].into_boxed_slice(),

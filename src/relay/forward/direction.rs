@@ -3,6 +3,7 @@
 //! A message costs one read and one write: no other system call, timer, allocation or lock. For back-pressure the source is read only when
 //! the sink has taken everything.
 
+use super::bulk::BulkDetector;
 use super::gate::PacketGate;
 use super::packets::PacketLimiter;
 use super::pipe::{self, SpliceOutcome};
@@ -19,9 +20,6 @@ use tidegate_wire::mqtt::guard::Framer;
 /// A poll ends after this many bytes, so that a bulk transfer leaves time for other connections. The last read or pipe may exceed it. A
 /// small read counts as a full one.
 const BYTES_PER_POLL: usize = 8 * ReadBuffers::READ_BYTES;
-
-/// Full reads in a row that make a bulk transfer. From then on the kernel moves the bytes, if both sides are plain.
-const BULK_AFTER: u8 = 4;
 
 pub(crate) struct ForwardEnv<'a> {
     pub(crate) guard: &'a ConnectionGuard,
@@ -57,8 +55,7 @@ pub(crate) enum DirectionEvent {
 #[derive(Debug)]
 pub(crate) struct Direction {
     state: State,
-    /// Full reads in a row, up to [`BULK_AFTER`].
-    full_reads: u8,
+    bulk: BulkDetector,
     /// How the client's last read ended.
     disconnect_hint: DisconnectHint,
     /// There has been a full read.
@@ -87,7 +84,7 @@ impl Direction {
     pub(crate) fn new(disconnect_hint: DisconnectHint, position: Option<Framer>) -> Self {
         Self {
             state: State::Open,
-            full_reads: 0,
+            bulk: BulkDetector::default(),
             disconnect_hint,
             had_full_read: false,
             moved: false,
@@ -324,7 +321,7 @@ impl Direction {
         sink: &mut Stream,
         env: &mut ForwardEnv<'_>,
     ) -> Poll<Step> {
-        if self.full_reads == BULK_AFTER
+        if self.bulk.may_splice()
             && let spliceable = self.spliceable(path, env)
             && spliceable >= ReadBuffers::READ_BYTES
             && let (Some(from), Some(_)) = (source.plain_socket(), sink.plain_socket())
@@ -336,8 +333,7 @@ impl Direction {
                 Poll::Pending => {}
                 Poll::Ready(Ok(SpliceOutcome::Bytes(length)))
                     if *length >= ReadBuffers::READ_BYTES => {}
-                // Little data, or no pipe: the next full read makes it a bulk transfer again.
-                Poll::Ready(_) => self.full_reads = BULK_AFTER - 1,
+                Poll::Ready(_) => self.bulk.record_short_splice(),
             }
             match ready!(spliced) {
                 Ok(SpliceOutcome::Bytes(length)) => {
@@ -354,16 +350,23 @@ impl Direction {
             }
         }
         let step = ready!(with_scratch(|scratch| { self.copy(path, source, sink, env, scratch) }));
-        // A read only counts as full if the sink has taken all of it: a slow one needs no pipe.
         let full = matches!(step, Step::Bytes(length) if length >= ReadBuffers::READ_BYTES);
         if full && !std::mem::replace(&mut self.had_full_read, true) {
             let bytes = env.guard.context.settings.socket_buffer;
             source.bound_kernel_buffers(bytes);
             sink.bound_kernel_buffers(bytes);
         }
-        self.full_reads =
-            if full && sink.unsent() == 0 { (self.full_reads + 1).min(BULK_AFTER) } else { 0 };
+        self.bulk.record_read(full, sink.unsent() > 0);
         Poll::Ready(step)
+    }
+
+    /// The size of the next read. Packet limits, the gate and the limit of unsent WebSocket frames rely on the usual size.
+    fn read_bytes(&self, path: RelayPath, sink: &Stream, env: &ForwardEnv<'_>) -> usize {
+        let is_large = self.bulk.may_read_large()
+            && sink.framing().is_none()
+            && env.gate.is_none()
+            && (path == RelayPath::ToClient || env.packets.is_none());
+        if is_large { ReadBuffers::LARGE_READ_BYTES } else { ReadBuffers::READ_BYTES }
     }
 
     /// Bytes that can be forwarded without inspection.
@@ -385,7 +388,8 @@ impl Direction {
         env: &mut ForwardEnv<'_>,
         scratch: &mut Scratch,
     ) -> Poll<Step> {
-        Poll::Ready(match ready!(source.poll_read(&mut scratch.inbound)) {
+        let bytes_max = self.read_bytes(path, sink, env);
+        Poll::Ready(match ready!(source.poll_read_at_most(&mut scratch.inbound, bytes_max)) {
             Ok(ReadOutcome::Data(mut data)) => {
                 if let Some(packets) = &mut env.packets
                     && path == RelayPath::ToBroker

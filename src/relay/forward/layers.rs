@@ -89,7 +89,7 @@ impl BrokerTransport for TransportLayers {
                 if tls.peer_closed() || tls.take_failure().is_some() {
                     return Err(ended());
                 }
-                let length = socket(tls.read_buffer(inbound))?;
+                let length = socket(&mut tls.read_buffer(inbound)[..ReadBuffers::READ_BYTES])?;
                 tls.open(inbound, length, replies)?.plain
             }
         };

@@ -5,6 +5,7 @@
 //! the kernel send a reset, which can overtake the last bytes. The same applies when tidegate ends the connection, as in a drain.
 
 pub(super) mod buffered;
+mod bulk;
 mod dead_peers;
 pub(super) mod direction;
 pub(super) mod framing;

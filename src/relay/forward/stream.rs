@@ -110,10 +110,19 @@ impl Stream {
         &mut self,
         inbound: &'s mut ReadBuffers,
     ) -> Poll<io::Result<ReadOutcome<'s>>> {
+        self.poll_read_at_most(inbound, ReadBuffers::READ_BYTES)
+    }
+
+    /// `bytes_max` is [`ReadBuffers::LARGE_READ_BYTES`] at most. Frames are always read in the usual size.
+    pub(crate) fn poll_read_at_most<'s>(
+        &mut self,
+        inbound: &'s mut ReadBuffers,
+        bytes_max: usize,
+    ) -> Poll<io::Result<ReadOutcome<'s>>> {
         if self.framing().is_some() {
             return self.poll_read_frames(inbound);
         }
-        Poll::Ready(Ok(match ready!(self.poll_open(inbound))? {
+        Poll::Ready(Ok(match ready!(self.poll_open(inbound, bytes_max))? {
             RawRead::Bytes(length) => ReadOutcome::Data(inbound.payload(0..length)),
             RawRead::Nothing => ReadOutcome::Nothing,
             RawRead::End => ReadOutcome::End,
@@ -131,7 +140,7 @@ impl Stream {
             Some(FramingEnd::Now(end)) => return Poll::Ready(end.map(|()| ReadOutcome::End)),
             // Further input is dropped: otherwise the kernel would answer it with a reset, which could overtake the close frame.
             Some(FramingEnd::Before) => {
-                let read = ready!(self.poll_open(inbound))?;
+                let read = ready!(self.poll_open(inbound, ReadBuffers::READ_BYTES))?;
                 let is_end = matches!(read, RawRead::End);
                 return Poll::Ready(Ok(if is_end {
                     ReadOutcome::End
@@ -143,7 +152,7 @@ impl Stream {
         if self.out.unsent() > UNSENT_BYTES_MAX {
             ready!(self.out.poll_flush(&self.socket))?;
         }
-        let length = match ready!(self.poll_open(inbound))? {
+        let length = match ready!(self.poll_open(inbound, ReadBuffers::READ_BYTES))? {
             RawRead::Bytes(length) => length,
             RawRead::Nothing => return Poll::Ready(Ok(ReadOutcome::Nothing)),
             RawRead::End => return Poll::Ready(Ok(ReadOutcome::End)),
@@ -184,10 +193,14 @@ impl Stream {
     }
 
     /// Reads the socket once and decrypts into [`ReadBuffers::plain`].
-    fn poll_open(&mut self, inbound: &mut ReadBuffers) -> Poll<io::Result<RawRead>> {
+    fn poll_open(
+        &mut self,
+        inbound: &mut ReadBuffers,
+        bytes_max: usize,
+    ) -> Poll<io::Result<RawRead>> {
         let Self { socket, out, transport } = self;
         let Some(tls) = transport.tls() else {
-            let buffer = &mut inbound.plain()[..ReadBuffers::READ_BYTES];
+            let buffer = &mut inbound.plain()[..bytes_max];
             let length = ready!(socket.poll_read(buffer))?;
             return Poll::Ready(Ok(match length {
                 0 => RawRead::End,
@@ -200,7 +213,7 @@ impl Stream {
         if let Some(error) = tls.take_failure() {
             return Poll::Ready(Err(error.into()));
         }
-        let length = ready!(socket.poll_read(tls.read_buffer(inbound)))?;
+        let length = ready!(socket.poll_read(&mut tls.read_buffer(inbound)[..bytes_max]))?;
         if length == 0 {
             // Without `close_notify`: many MQTT clients just close the socket.
             return Poll::Ready(Ok(RawRead::End));

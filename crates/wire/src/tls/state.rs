@@ -148,9 +148,9 @@ impl TlsState {
         })
     }
 
-    /// The buffer for the next read of the socket, behind the bytes that are kept.
+    /// The buffer for the next read of the socket, behind the bytes that are kept. It has room for a large read.
     pub fn read_buffer<'w>(&self, inbound: &'w mut ReadBuffers) -> &'w mut [u8] {
-        &mut inbound.wire()[self.unread.0.len()..][..ReadBuffers::READ_BYTES]
+        &mut inbound.wire()[self.unread.0.len()..][..ReadBuffers::LARGE_READ_BYTES]
     }
 
     /// Stores handshake bytes until there is CPU time for them. Returns `false` if more bytes must arrive first.
