@@ -209,7 +209,8 @@ fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let handshakes_per_second = table.key(
         "handshakes_per_second",
         integer(1..=1_000_000).option("1000"),
-        "TLS handshakes with clients per second, over the whole tier. One that resumes a session counts as a fifth. Default: no limit.",
+        "TLS handshakes with clients per second, over the whole tier. One that resumes a session counts as a fifth, although it \
+         saves much only with an RSA key. Default: no limit.",
     );
     let is_adaptive = table.key(
         "mode",

@@ -50,7 +50,7 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
         "cipher_order",
         word(&[("server", CipherOrder::Server), ("client", CipherOrder::Client)])
             .or(CipherOrder::Server),
-        "Whose order decides on the cipher suite. \"server\": AES-128-GCM with SHA-256 comes first, which makes a handshake a tenth \
+        "Whose order decides on the cipher suite. \"server\": AES-128-GCM with SHA-256 comes first, which makes a handshake \
          cheaper than AES-256 with SHA-384, the first choice of most clients. \"client\": the client's order, for devices without AES \
          instructions that prefer ChaCha20, or where a policy demands AES-256.",
     );
