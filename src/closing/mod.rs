@@ -14,6 +14,7 @@ mod fallback;
 mod instances;
 mod kick;
 mod level;
+mod overdue;
 mod removed_pool;
 mod report;
 mod rules;
