@@ -21,7 +21,8 @@ use tidegate_tier::members::view::ClusterView;
 use tidegate_tier::members::will_filter::WillFilter;
 use tidegate_tier::wills::filter::KeyFilter;
 use tidegate_tier::wills::holders::WillHolder;
-use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, SessionsAway, WillTable};
+use tidegate_tier::wills::sessions::SessionsAway;
+use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, WillTable};
 use tidegate_tier::wills::{
     ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey,
 };

@@ -27,4 +27,4 @@ pub use held::{BoxedPermit, BrokerTransport, HeldConnection, SocketReader};
 pub use link::SuccessorLink;
 pub use sealed::{ExportedWill, SealedWill};
 pub use settings::{HoldException, Settings};
-pub use tidegate_tier::wills::table::SessionsAway;
+pub use tidegate_tier::wills::sessions::SessionsAway;

@@ -14,6 +14,7 @@
 
 pub mod filter;
 pub mod holders;
+pub mod sessions;
 pub mod table;
 
 use serde::{Deserialize, Serialize};

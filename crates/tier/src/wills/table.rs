@@ -3,6 +3,7 @@
 //! During an upgrade, the table also has the keys of the old process's entries, so that members and clients find those here.
 
 use super::filter::{FilterKey, KeyFilter, KeyFilterBuilder};
+use super::sessions::{SessionCounts, SessionsAway};
 use super::{ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey, is_same};
 use crate::endpoint::EndpointId;
 use crate::members::will_filter::{CountedFilter, WillFilter};
@@ -46,15 +47,6 @@ pub struct WillCounts {
     pub published: u64,
     /// See [`HoldOutcome::Lost`].
     pub lost: u64,
-}
-
-/// Clients with kept sessions that were closed on a broker and are not back.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SessionsAway {
-    /// They still have time.
-    pub awaited: usize,
-    /// They have had their time.
-    pub overdue: usize,
 }
 
 /// What a table knew about a comeback.
@@ -135,6 +127,7 @@ pub struct WillTable {
     expiries: BTreeSet<(Instant, EntryNumber)>,
     keys: KeyFilterBuilder,
     logins: CountedFilter,
+    sessions: SessionCounts,
     counts: BTreeMap<Arc<str>, WillCounts>,
     /// `None`: no other process follows this table.
     changes: Option<Vec<KeyChange>>,
@@ -168,6 +161,7 @@ impl WillTable {
         let keys = ClientKeys { id: Some(id), ..ClientKeys::default() };
         let kind = EntryKind::Session { endpoint, due_at };
         let number = self.insert(Entry { keys, connected_at: Some(connected_at), kind });
+        self.sessions.add((due_at, number.0), endpoint);
         self.expiries.insert((due_at + OVERDUE_FOR, number));
     }
 
@@ -205,6 +199,9 @@ impl WillTable {
         }
         if let Some(changes) = &mut self.changes {
             changes.push(KeyChange::Removed(number));
+        }
+        if let EntryKind::Session { endpoint, due_at } = kind {
+            self.sessions.remove((due_at, number.0), endpoint);
         }
         if self.entries.is_empty() {
             self.expiries.clear();
@@ -337,6 +334,7 @@ impl WillTable {
 
     /// Forgets what has been waited for long enough.
     pub fn expire(&mut self, now: Instant) {
+        self.sessions.advance(now);
         while let Some((_, number)) = self.expiries.first().copied().filter(|(at, _)| *at <= now) {
             self.expiries.pop_first();
             self.settle(number, ComebackStage::Accepted);
@@ -391,17 +389,7 @@ impl WillTable {
 
     /// The clients with kept sessions on this broker that are not back.
     pub fn sessions_away(&self, broker: EndpointId, now: Instant) -> SessionsAway {
-        let mut away = SessionsAway::default();
-        for entry in self.entries.values() {
-            match entry.kind {
-                EntryKind::Session { endpoint, due_at } if endpoint == broker && now < due_at => {
-                    away.awaited += 1;
-                }
-                EntryKind::Session { endpoint, .. } if endpoint == broker => away.overdue += 1,
-                _ => {}
-            }
-        }
-        away
+        self.sessions.away(broker, now)
     }
 
     /// The filter for other members.

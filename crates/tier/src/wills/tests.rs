@@ -4,7 +4,8 @@
 
 use super::ComebackStage::{Accepted, Connecting, Refused};
 use super::HoldEnding::{Disconnect, Will};
-use super::table::{HoldOutcome, KeyChange, SessionsAway, WillCounts, WillTable};
+use super::sessions::SessionsAway;
+use super::table::{HoldOutcome, KeyChange, WillCounts, WillTable};
 use super::*;
 use crate::endpoint::EndpointId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,6 +134,41 @@ fn a_session_is_away_until_a_broker_accepts_its_client() {
     assert_eq!(table.sessions_away(other, now), SessionsAway::default());
     table.expire(now + 630 * SECOND);
     assert!(table.is_empty());
+}
+
+#[test]
+fn the_counts_of_sessions_are_those_of_a_walk_over_all_of_them() {
+    let brokers = [1, 2].map(|host| EndpointId(([10, 0, 0, host], 1883).into()));
+    for seed in 0..20 {
+        let (mut rng, mut now) = (fastrand::Rng::with_seed(seed), Instant::now());
+        let (mut table, mut sessions) = (WillTable::default(), Vec::new());
+        for _ in 0..300 {
+            let id = rng.u8(..40).to_string();
+            match rng.u8(..4) {
+                0 => {
+                    let comeback = Comeback { keys: keys(&id, "pw", ""), stage: Accepted };
+                    table.on_comeback(&comeback, now + SECOND, true);
+                    sessions.retain(|(other, _, _)| *other != id);
+                }
+                1 => {
+                    table.expire(now);
+                    sessions.retain(|(_, _, due_at)| now < *due_at + 600 * SECOND);
+                }
+                _ => {
+                    let (broker, due_at) = (brokers[rng.usize(..2)], now + rng.u32(..60) * SECOND);
+                    table.add_session(WillKey::of_id(&id).unwrap(), broker, now, due_at);
+                    sessions.push((id, broker, due_at));
+                }
+            }
+            now += rng.u32(..10) * SECOND;
+            for broker in brokers {
+                let there = || sessions.iter().filter(|(_, on, _)| *on == broker);
+                let awaited = there().filter(|(_, _, due_at)| now < *due_at).count();
+                let expected = SessionsAway { awaited, overdue: there().count() - awaited };
+                assert_eq!(table.sessions_away(broker, now), expected, "{seed}");
+            }
+        }
+    }
 }
 
 /// Few names, so that entries share their keys.
