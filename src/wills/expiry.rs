@@ -5,10 +5,10 @@
 
 use super::{RELEASE_TIMEOUT, Wills, members};
 use crate::clock::now;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::wills::HoldEnding;
+use tidegate_tier::wills::{HoldEnding, WillKey};
 use tokio::time::sleep;
 
 /// The interval of [`watch`] while wills are held, and while there are only other entries.
@@ -102,42 +102,99 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
         while wills.state.lock().doubtful.is_empty() {
             wills.signals.doubted.notified().await;
         }
-        // After a stall, the comebacks that have waited or are repeated come first.
-        let has_stalled = wills.state.lock().stall.has_stalled(now());
-        sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
-        let (numbers, clients): (Vec<_>, Vec<_>) = {
-            let state = &mut *wills.state.lock();
-            let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
-            taken.map(|number| (number, state.table.keys_of(number))).unzip()
-        };
-        let mut connected = members::find_clients(&wills, &clients).await;
-        // The replies may be from before a stall. Only once, so that a starved process still publishes wills.
-        if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
-            sleep(BACKLOG_TIME).await;
-            connected.extend(members::find_clients(&wills, &clients).await);
-        }
-        let mut published = BTreeMap::new();
-        for (number, client) in numbers.into_iter().zip(clients) {
-            if client.iter().any(|(key, _)| connected.contains(key)) {
-                wills.end(number, HoldEnding::Disconnect);
-            } else if let Some(pool) = wills.end(number, HoldEnding::Will) {
-                *published.entry(pool).or_insert(0_u64) += 1;
-            }
-        }
-        for (pool, wills) in published {
-            tracing::info!(
-                pool = &*pool,
-                wills,
-                "clients did not come back, so the brokers publish their wills"
-            );
-        }
+        end_doubtful(&wills, |keys| members::find_clients(&wills, keys)).await;
         sleep(QUERY_PAUSE).await;
+    }
+}
+
+/// Ends as many doubtful holds as fit into one query. `find_clients` asks the members.
+async fn end_doubtful<F: Future<Output = HashSet<WillKey>>>(
+    wills: &Wills,
+    mut find_clients: impl FnMut(Vec<(WillKey, Instant)>) -> F,
+) {
+    // After a stall, the comebacks that have waited or are repeated come first.
+    let has_stalled = wills.state.lock().stall.has_stalled(now());
+    sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
+    let (numbers, clients): (Vec<_>, Vec<_>) = {
+        let state = &mut *wills.state.lock();
+        let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
+        taken.map(|number| (number, state.table.keys_of(number))).unzip()
+    };
+    let mut connected = find_clients(clients.concat()).await;
+    // The replies may be from before a stall. Only once, so that a starved process still publishes wills.
+    if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
+        sleep(BACKLOG_TIME).await;
+        connected.extend(find_clients(clients.concat()).await);
+    }
+    let mut published = BTreeMap::new();
+    for (number, client) in numbers.into_iter().zip(clients) {
+        if client.iter().any(|(key, _)| connected.contains(key)) {
+            wills.end(number, HoldEnding::Disconnect);
+        } else if let Some(pool) = wills.end(number, HoldEnding::Will) {
+            *published.entry(pool).or_insert(0_u64) += 1;
+        }
+    }
+    for (pool, wills) in published {
+        tracing::info!(
+            pool = &*pool,
+            wills,
+            "clients did not come back, so the brokers publish their wills"
+        );
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wills::{Settings, WillHost};
+    use std::task::{Context, Poll, Waker};
+    use tidegate_tier::wills::{ClientKeys, ClosedClient};
+    use tokio::runtime::Handle;
+    use tokio::sync::mpsc;
+    use tokio::time::advance;
+
+    const STALL: Duration = Duration::from_secs(3);
+
+    /// How a doubtful hold ends, and after how many queries. For each query: whether the process stalls during it, and whether a member
+    /// has the client.
+    async fn ending_after(queries: &[(bool, bool)]) -> (Poll<HoldEnding>, usize) {
+        let host =
+            WillHost { has_waiting_client: Box::new(|| false), scan_clients: Box::new(|_| {}) };
+        let wills = Wills::new(Settings::default(), host, Handle::current(), mpsc::channel(1).0);
+        let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
+        let client = ClosedClient { keys, is_retained: false, has_delay: false };
+        let mut ticket = wills.expect("pool", client, Some(now())).unwrap();
+        wills.doubt(ticket.number);
+        let mut asked = 0;
+        let find_clients = |keys: Vec<(WillKey, Instant)>| {
+            let (stalls, is_back) = queries[asked];
+            asked += 1;
+            async move {
+                // Unlike a sleep, this skips the ticks of `watch`.
+                advance(if stalls { STALL } else { Duration::ZERO }).await;
+                keys.into_iter().map(|(key, _)| key).filter(|_| is_back).collect()
+            }
+        };
+        tokio::select! {
+            biased;
+            () = watch(Arc::clone(&wills)) => {}
+            () = end_doubtful(&wills, find_clients) => {}
+        }
+        (ticket.poll_ending(&mut Context::from_waker(Waker::noop())), asked)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_will_is_published_on_replies_from_before_a_stall() {
+        let ending = ending_after(&[(true, false), (false, true)]).await;
+        assert_eq!(ending, (Poll::Ready(HoldEnding::Disconnect), 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn members_are_asked_again_only_after_a_stall_and_only_once() {
+        let will = Poll::Ready(HoldEnding::Will);
+        assert_eq!(ending_after(&[(false, false); 3]).await, (will, 1));
+        assert_eq!(ending_after(&[(true, false); 3]).await, (will, 2));
+    }
 
     #[test]
     fn holds_make_room_only_for_clients_that_keep_waiting_while_none_ends() {

@@ -157,7 +157,24 @@ impl Wills {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
         let (to_members, requests) = mpsc::channel(QUEUED_MAX);
-        let wills = Arc::new(Self {
+        let wills = Self::new(settings, host, runtime.handle().clone(), to_members);
+        runtime.spawn(expiry::watch(Arc::clone(&wills)));
+        runtime.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
+        runtime.spawn(members::publish_filters(Arc::clone(&wills)));
+        runtime.spawn(members::send_comebacks(Arc::clone(&wills), requests));
+        let thread = std::thread::Builder::new().name("tidegate-wills".into());
+        thread.spawn(move || runtime.block_on(stop.cancelled()))?;
+        Ok(wills)
+    }
+
+    /// An empty table, without the tasks that watch it.
+    pub(super) fn new(
+        settings: Settings,
+        host: WillHost,
+        runtime: Handle,
+        to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
             settings: ArcSwap::from_pointee(settings),
             state: Mutex::default(),
             has_own: AtomicBool::new(false),
@@ -167,17 +184,10 @@ impl Wills {
             cluster: ArcSwapOption::empty(),
             host,
             scans: Semaphore::new(members::SCANS_MAX),
-            runtime: runtime.handle().clone(),
+            runtime,
             signals: WillSignals::default(),
             to_members,
-        });
-        runtime.spawn(expiry::watch(Arc::clone(&wills)));
-        runtime.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
-        runtime.spawn(members::publish_filters(Arc::clone(&wills)));
-        runtime.spawn(members::send_comebacks(Arc::clone(&wills), requests));
-        let thread = std::thread::Builder::new().name("tidegate-wills".into());
-        thread.spawn(move || runtime.block_on(stop.cancelled()))?;
-        Ok(wills)
+        })
     }
 
     /// The current settings.

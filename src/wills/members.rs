@@ -178,10 +178,9 @@ async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option
 /// process, all seem lost.
 pub(super) async fn find_clients(
     wills: &Wills,
-    clients: &[Vec<(WillKey, Instant)>],
+    clients: Vec<(WillKey, Instant)>,
 ) -> HashSet<WillKey> {
-    let clients: Vec<_> =
-        clients.iter().flatten().map(|(id, since)| (*id, age_ms(*since))).collect();
+    let clients: Vec<_> = clients.into_iter().map(|(id, since)| (id, age_ms(since))).collect();
     let mut connected = HashSet::new();
     let Some(cluster) = wills.cluster.load_full().filter(|_| !clients.is_empty()) else {
         return connected;
