@@ -36,7 +36,7 @@ pub(super) struct CloseJob {
 pub(super) struct JobRule {
     until: Until,
     /// For jobs that select connections more than once.
-    next_batch: Option<NextBatch>,
+    next_batch: Option<Arc<Mutex<NextBatch>>>,
 }
 
 /// See the module. Jobs may be submitted from any thread.
@@ -46,7 +46,7 @@ pub(crate) struct Closer {
     pub(super) listeners: ActiveListeners,
     pub(super) active_config: ConfigReceiver,
     pub(crate) wills: Arc<Wills>,
-    /// Locked before any registry.
+    /// Locked before any registry. The admin thread reads it, so no connections are visited under it.
     pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
     submitted: Notify,
 }
@@ -100,20 +100,35 @@ impl Closer {
 
     /// Closes what is due. Returns whether there are jobs.
     fn step(&self) -> bool {
+        self.select_again();
         let mut table = self.table.lock();
         let has_jobs = table.iter().next().is_some();
         if has_jobs {
             let (peers, now) = (self.peers(), now());
-            for (_, job) in table.iter_mut() {
-                if let Some(batch) = job.rule.next_batch.as_mut().and_then(|next| next(self)) {
-                    job.connections = batch;
-                }
-            }
             table.review(&peers, now, |rule, progress| (rule.until)(progress));
             table.close_due(&peers, now, |key, connection| self.close(key.cause, &connection));
         }
         self.pools.jobs().publish(table.reports().collect());
         has_jobs
+    }
+
+    /// Gives the jobs their next batches.
+    fn select_again(&self) {
+        let table = self.table.lock();
+        let all: Vec<_> = table.iter().filter_map(|(_, job)| job.rule.next_batch.clone()).collect();
+        drop(table);
+        for next_batch in all {
+            let Some(mut batch) = next_batch.lock()(self) else {
+                continue;
+            };
+            // The job may have been replaced or cancelled since.
+            let is_same = |own: &Arc<_>| Arc::ptr_eq(own, &next_batch);
+            for (_, job) in self.table.lock().iter_mut() {
+                if job.rule.next_batch.as_ref().is_some_and(is_same) {
+                    std::mem::swap(&mut job.connections, &mut batch);
+                }
+            }
+        }
     }
 
     /// Starts a job, or replaces the one with its key. Returns how many connections it has selected on this instance.
@@ -126,6 +141,7 @@ impl Closer {
             }
             Selection::Batches(next_batch) => (VecDeque::new(), Some(next_batch)),
         };
+        let next_batch = next_batch.map(|next_batch| Arc::new(Mutex::new(next_batch)));
         let (count, rule) = (connections.len(), JobRule { until, next_batch });
         let peers = self.peers();
         // The time is read under the lock, so that it is not before the last step.

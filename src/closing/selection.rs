@@ -15,10 +15,10 @@ const INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The pause for each open connection: about a hundred times as long as it takes to visit one.
 const INTERVAL_PER_CONNECTION: Duration = Duration::from_micros(20);
 
-/// Runs under the lock of a registry.
+/// Runs under the lock of a connection.
 pub(super) type Selector = Box<dyn Fn(&ConnectionView<'_>) -> bool + Send>;
 
-/// Runs in each step, under the lock of the table. `None`: the job keeps the connections that it has.
+/// Runs before each step. `None`: the job keeps the connections that it has.
 pub(super) type NextBatch = Box<dyn FnMut(&Closer) -> Option<VecDeque<SelectedConnection>> + Send>;
 
 /// The connections of a job.
