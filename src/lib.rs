@@ -34,13 +34,14 @@ pub mod pool;
 pub mod tls;
 // The types of the admin API.
 pub mod api;
-// Metrics, addresses of this host and of brokers, fault injection.
+// Metrics, addresses of this host and of brokers, fault injection, priority of threads.
 pub mod dual_stack;
 pub mod faults;
 pub mod local_addresses;
 pub mod log;
 pub mod metrics;
 pub mod orders;
+mod priority;
 // Small modules that several layers need.
 pub mod client_class;
 pub mod clock;

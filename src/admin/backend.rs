@@ -48,14 +48,8 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// The active configuration, every default filled in, secrets redacted.
     fn config(&self) -> serde_json::Value;
 
-    /// What this instance knows that may be a problem.
-    fn facts(&self) -> MemberFacts;
-
     /// The last hours of this instance.
     fn history(&self, query: HistoryQuery) -> HistoryView;
-
-    /// A scrape, in the `OpenMetrics` text format.
-    fn metrics(&self) -> String;
 
     /// Operators' active overrides of endpoints: drains, weights, limits.
     fn drains(&self) -> Vec<DrainView>;
@@ -66,37 +60,17 @@ pub trait AdminBackend: Send + Sync + 'static {
     /// Bans addresses, or lifts a ban.
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError>;
 
-    /// The number of this instance's connections that a ban of these addresses would close.
-    fn count_banned(&self, network: Network) -> usize;
-
     /// Reports whether an order was saved. Call it before the order is applied, and await the result afterwards.
     fn save_result(&self) -> PendingSave;
 
     /// Applies an operator's override to an endpoint.
     fn order(&self, order: &OrderRequest<'_>) -> Result<Decision, OverrideError>;
 
-    /// Live connections of this instance. With [`ClientQuery::selector`] also those that ended recently.
-    fn clients(&self, query: &ClientQuery) -> ClientsView;
-
-    /// Closes the matching connections, at most `rate` a second over the whole tier. Returns how many match on this instance.
-    fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize;
-
-    /// Closes this instance's connections to an endpoint, in one pool or in all, at most `rate` a second over the whole tier. Returns how
-    /// many there are.
-    fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize;
-
-    /// Closes this instance's part of the connections that endpoints of a pool have above their shares, at the same rate. The error is the
-    /// reason why that is not possible now.
-    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle>;
-
     /// Begins to level the instances on this one, unless they are level. The error is the reason why that is not possible now.
     fn level_instances(
         &self,
         query: InstanceLevelQuery,
     ) -> Result<InstanceLevelView, InstanceObstacle>;
-
-    /// Closes this instance's connections of a pool whose clients would now go to another one, or only counts them. Returns their number.
-    fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize;
 
     /// The jobs of this instance that close connections.
     fn closing(&self) -> ClosingView;
@@ -118,6 +92,35 @@ pub trait AdminBackend: Send + Sync + 'static {
 
     /// Reads the configuration file again. `None`: there is no file, or the queue is full.
     fn reload(&self, order: ReloadOrder) -> Option<oneshot::Receiver<ReloadView>>;
+}
+
+/// The methods that may visit all connections. Requests reach them only through the thread of [`super::AdminApi`].
+pub trait WalkingBackend: AdminBackend {
+    /// What this instance knows that may be a problem.
+    fn facts(&self) -> MemberFacts;
+
+    /// A scrape, in the `OpenMetrics` text format. Before Linux 6.2, counting the open files lists all of them.
+    fn metrics(&self) -> String;
+
+    /// The number of this instance's connections that a ban of these addresses would close.
+    fn count_banned(&self, network: Network) -> usize;
+
+    /// Live connections of this instance. With [`ClientQuery::selector`] also those that ended recently.
+    fn clients(&self, query: &ClientQuery) -> ClientsView;
+
+    /// Closes the matching connections, at most `rate` a second over the whole tier. Returns how many match on this instance.
+    fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize;
+
+    /// Closes this instance's connections to an endpoint, in one pool or in all, at most `rate` a second over the whole tier. Returns how
+    /// many there are.
+    fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize;
+
+    /// Closes this instance's part of the connections that endpoints of a pool have above their shares, at the same rate. The error is the
+    /// reason why that is not possible now.
+    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle>;
+
+    /// Closes this instance's connections of a pool whose clients would now go to another one, or only counts them. Returns their number.
+    fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize;
 }
 
 /// Why orders could not be saved for the next start; `None` if they were.

@@ -1,10 +1,11 @@
 //! One connection of the admin API, from accept to close.
 
-use super::backend::AdminBackend;
 use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
 use super::handlers;
+use super::walker::AdminApi;
 use crate::config::AdminSettings;
+use crate::priority;
 use arc_swap::ArcSwap;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -51,8 +52,11 @@ impl AdminConnection {
             async move {
                 let reply = self.respond(request).await;
                 deadline.responded();
+                priority::give_way();
                 // Pipelined requests of one client must not delay those of others.
                 tokio::task::yield_now().await;
+                // Otherwise the responses to all open pages would be sent in one go.
+                priority::give_way();
                 Ok::<_, Infallible>(reply)
             }
         });
@@ -88,9 +92,9 @@ impl AdminConnection {
 
     /// Authorizes the head before it reads the body, so that an unauthorized client cannot hold the connection with a slow body.
     async fn respond(&self, request: Request<Incoming>) -> super::reply::ApiReply {
-        let AdminShared { backend, settings, limits } = &*self.shared;
+        let AdminShared { api, settings, limits } = &*self.shared;
         let (parts, body) = request.into_parts();
-        let admitted = match handlers::admit(&**backend, &settings.load(), &parts) {
+        let admitted = match handlers::admit(&*api.backend, &settings.load(), &parts) {
             Ok(admitted) => admitted,
             Err(refusal) => return *refusal,
         };
@@ -108,7 +112,7 @@ impl AdminConnection {
                 }
             }
         }
-        handlers::respond(backend, admitted, &parts, self.peer).await
+        handlers::respond(api, admitted, &parts, self.peer).await
     }
 }
 
@@ -139,7 +143,7 @@ impl Default for AdminLimits {
 }
 
 pub(super) struct AdminShared {
-    pub(super) backend: Arc<dyn AdminBackend>,
+    pub(super) api: AdminApi,
     /// Only the tokens can change: the address is that of the socket.
     pub(super) settings: Arc<ArcSwap<AdminSettings>>,
     pub(super) limits: AdminLimits,

@@ -1,13 +1,14 @@
 //! From a request's head to its response. Does no socket I/O.
 
 use super::authorization::{self, ForeignHeader};
-use super::backend::AdminBackend;
+use super::backend::{AdminBackend, WalkingBackend};
 use super::body::{EventStream, ReplyBody};
 use super::orders::{ban, order};
 use super::page::{PAGE, POLICY};
 use super::reconnects;
 use super::reloads::reload;
 use super::reply::{ApiReply, dense_json, failure, json, set, text};
+use super::walker::AdminApi;
 use crate::api::bans::{self, BanOrder, BansView};
 use crate::api::client_query::ClientQuery;
 use crate::api::closing::{ClosingView, JobView, SessionsView};
@@ -114,12 +115,12 @@ fn refuse_foreign(foreign: ForeignHeader, name: &str) -> ApiReply {
 }
 
 pub(super) async fn respond(
-    shared: &Arc<dyn AdminBackend>,
+    api: &AdminApi,
     admitted: AdmittedRequest<'_>,
     request: &Parts,
     peer: SocketAddr,
 ) -> ApiReply {
-    let backend = &**shared;
+    let backend = &*api.backend;
     match admitted.route {
         Route::Page => page(),
         Route::Health => text(StatusCode::OK, "text/plain; charset=utf-8", "ok\n".into()),
@@ -128,7 +129,7 @@ pub(super) async fn respond(
             let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             json(status, &ready)
         }
-        Route::Metrics => scrape(backend, &request.headers),
+        Route::Metrics => scrape(api, &request.headers).await,
         Route::Status => {
             json(StatusCode::OK, &StatusView { may_write: admitted.may_write, ..backend.status() })
         }
@@ -141,13 +142,13 @@ pub(super) async fn respond(
             json(StatusCode::OK, &json!(ListenersView { listeners: backend.listeners() }))
         }
         Route::Config => json(StatusCode::OK, &backend.config()),
-        Route::Problems => problems(backend, request).await,
+        Route::Problems => problems(api, request).await,
         Route::History => history(backend, request).await,
         Route::Closing => closing(backend, request.uri.query().unwrap_or("")).await,
         Route::Drains => json(StatusCode::OK, &json!(DrainsView { drains: backend.drains() })),
         Route::Bans => json(StatusCode::OK, &json!(BansView { bans: backend.bans() })),
         Route::Ban => match bans::parse(request.uri.query().unwrap_or("")) {
-            Ok(order) => ban(backend, &order, peer).await,
+            Ok(order) => ban(api, &order, peer).await,
             Err(part) => {
                 let error = format!("{part:?} is not understood, or there is no cidr");
                 failure(StatusCode::BAD_REQUEST, &error, &[bans::QUERY])
@@ -156,7 +157,7 @@ pub(super) async fn respond(
         Route::Unban(cidr) => match cidr.parse() {
             Ok(network) => {
                 let (on, lasts, reason) = (false, None, String::new());
-                ban(backend, &BanOrder { network, on, lasts, reason }, peer).await
+                ban(api, &BanOrder { network, on, lasts, reason }, peer).await
             }
             Err(error) => failure(StatusCode::BAD_REQUEST, &InvalidNetwork::to_string(&error), &[]),
         },
@@ -171,22 +172,23 @@ pub(super) async fn respond(
                 Route::Client(selector) => Some(selector),
                 _ => None,
             };
-            clients(backend, selector.as_deref(), request).await
+            clients(api, selector.as_deref(), request).await
         }
-        Route::Kick(selector) => reconnects::kick(backend, &selector, request, peer).await,
-        Route::Empty(address) => reconnects::empty(backend, &address, request, peer).await,
-        Route::Level(name) => reconnects::level(backend, &name, request, peer).await,
-        Route::Events => events(shared, request).await,
+        Route::Kick(selector) => reconnects::kick(api, &selector, request, peer).await,
+        Route::Empty(address) => reconnects::empty(api, &address, request, peer).await,
+        Route::Level(name) => reconnects::level(api, &name, request, peer).await,
+        Route::Events => events(&api.backend, request).await,
         Route::Log(level) => log(backend, &level, request, peer),
     }
 }
 
-async fn problems(backend: &dyn AdminBackend, request: &Parts) -> ApiReply {
+async fn problems(api: &AdminApi, request: &Parts) -> ApiReply {
+    let facts = || api.look(WalkingBackend::facts);
     match request.uri.query().unwrap_or("") {
-        "" => json(StatusCode::OK, &json!(problems::of_instance(&backend.facts()))),
+        "" => json(StatusCode::OK, &json!(problems::of_instance(&facts().await))),
         "tier" => {
-            let others = backend.query_members(&MemberRequest::Problems).await;
-            json(StatusCode::OK, &problems::of_tier(backend.facts(), &others))
+            let others = api.backend.query_members(&MemberRequest::Problems).await;
+            json(StatusCode::OK, &problems::of_tier(facts().await, &others))
         }
         _ => failure(StatusCode::BAD_REQUEST, "the query is not tier", &["?tier"]),
     }
@@ -259,7 +261,7 @@ fn log(backend: &dyn AdminBackend, level: &str, request: &Parts, peer: SocketAdd
     }
 }
 
-async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &Parts) -> ApiReply {
+async fn clients(api: &AdminApi, selector: Option<&str>, request: &Parts) -> ApiReply {
     let query = request.uri.query().unwrap_or("");
     let (scope, query) = match clients::parse(query) {
         Ok((scope, query)) => {
@@ -275,13 +277,18 @@ async fn clients(backend: &dyn AdminBackend, selector: Option<&str>, request: &P
         let error = "a cursor is of one instance; ask each by itself, without \"tier\"";
         return failure(StatusCode::BAD_REQUEST, error, &[clients::QUERY]);
     }
-    let own = backend.clients(&query);
+    let own = api.clients(&query).await;
+    // The response may list ten thousand clients, so the walker encodes it, too.
     if !scope.tier {
-        return json(StatusCode::OK, &own);
+        return api.look(move |_| json(StatusCode::OK, &own)).await;
     }
-    let others = backend.query_members(&MemberRequest::Clients(Box::new(query.clone()))).await;
-    let own = serde_json::to_value(own).unwrap_or_default();
-    json(StatusCode::OK, &clients::merge(own, &others, &query))
+    let request = MemberRequest::Clients(Box::new(query.clone()));
+    let others = api.backend.query_members(&request).await;
+    api.look(move |_| {
+        let own = serde_json::to_value(own).unwrap_or_default();
+        json(StatusCode::OK, &clients::merge(own, &others, &query))
+    })
+    .await
 }
 
 pub(super) fn unreadable(too_large: bool) -> ApiReply {
@@ -302,11 +309,11 @@ fn pool(backend: &dyn AdminBackend, name: &str) -> ApiReply {
 }
 
 /// `OpenMetrics` if the client accepts it, as Prometheus does; otherwise the older text format.
-fn scrape(backend: &dyn AdminBackend, headers: &HeaderMap) -> ApiReply {
+async fn scrape(api: &AdminApi, headers: &HeaderMap) -> ApiReply {
     let mut accepts =
         headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let open = accepts.any(|value| value.contains("application/openmetrics-text"));
-    let scrape = backend.metrics();
+    let scrape = api.look(WalkingBackend::metrics).await;
     let mut reply = if open {
         text(StatusCode::OK, metrics::OPEN_METRICS_TYPE, scrape)
     } else {

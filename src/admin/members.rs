@@ -1,55 +1,67 @@
 //! Responds to the requests of the other members.
 
-use super::backend::AdminBackend;
+use super::backend::WalkingBackend;
 use super::handlers::matching_events;
 use super::reconnects::level_here;
 use super::reloads::{RELOADS, reload_for_member};
+use super::walker::AdminApi;
 use crate::api::member_request::MemberRequest;
 use crate::api::{clients, closing, events, history, problems};
 use crate::cluster::{Cluster, Inquiry, REPLY_BYTES_MAX};
 use crate::tasks::Tasks;
 use serde_json::json;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
-pub(crate) async fn serve_members(
-    cluster: &Cluster,
-    backend: &Arc<dyn AdminBackend>,
-    tasks: &Tasks,
-) {
+/// Requests that are served at a time. Further ones wait in the cluster's queue.
+const SERVED_MAX: usize = 64;
+
+pub(crate) async fn serve_members(cluster: &Cluster, api: &AdminApi, tasks: &Tasks) {
     if let Some(inquiries) = cluster.inquiries().await {
-        tasks.spawn(serve(inquiries, Arc::clone(backend), tasks.clone()));
+        tasks.spawn(serve(inquiries, api.clone(), tasks.clone()));
     }
 }
 
-/// Serves the other members' queries on blocking threads, because visiting all connections takes milliseconds.
-async fn serve(
-    mut inquiries: mpsc::Receiver<Inquiry>,
-    backend: Arc<dyn AdminBackend>,
-    tasks: Tasks,
-) {
-    while let Some(inquiry) = inquiries.recv().await {
+/// Serves each request in a task of its own, so that an order waits neither for looks nor for a reload.
+async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, api: AdminApi, tasks: Tasks) {
+    let places = Arc::new(Semaphore::new(SERVED_MAX));
+    while let Ok(place) = Arc::clone(&places).acquire_owned().await
+        && let Some(inquiry) = inquiries.recv().await
+    {
         let Some(request) = MemberRequest::decode(&inquiry.text) else {
             continue;
         };
-        let backend = Arc::clone(&backend);
-        if let MemberRequest::Reload(order) = request {
-            // It may take seconds, in which other queries are served. The queue of reloads limits these tasks.
-            tasks.spawn(async move {
-                inquiry.reply(reload_for_member(&*backend, order, REPLY_BYTES_MAX).await).await;
-            });
-            continue;
+        let api = api.clone();
+        tasks.spawn(async move {
+            if let Some(text) = respond(&api, request).await {
+                inquiry.reply(text).await;
+            }
+            drop(place);
+        });
+    }
+}
+
+/// Leaves the work to the walker, because this is the control thread.
+pub(super) async fn respond(api: &AdminApi, request: MemberRequest) -> Option<String> {
+    match request {
+        MemberRequest::Reload(order) => {
+            Some(reload_for_member(&*api.backend, order, REPLY_BYTES_MAX).await)
         }
-        let respond = move || respond_to_member(&*backend, request, REPLY_BYTES_MAX);
-        if let Ok(Some(text)) = tokio::task::spawn_blocking(respond).await {
-            inquiry.reply(text).await;
+        MemberRequest::Clients(query) => {
+            let view = api.clients(&query).await;
+            api.look(|_| clients::fitted(view, REPLY_BYTES_MAX)).await
         }
+        MemberRequest::Problems | MemberRequest::Events(_) | MemberRequest::History(_) => {
+            api.look(|backend| respond_to_member(backend, request, REPLY_BYTES_MAX)).await
+        }
+        // Orders, and what the commands that give them wait for.
+        _ => api.order(|backend| respond_to_member(backend, request, REPLY_BYTES_MAX)).await,
     }
 }
 
 /// Executes a request on this instance only. A list longer than `bytes_max` is cut. `None`: the response does not fit even then.
 pub(super) fn respond_to_member(
-    backend: &dyn AdminBackend,
+    backend: &dyn WalkingBackend,
     request: MemberRequest,
     bytes_max: usize,
 ) -> Option<String> {
@@ -58,7 +70,7 @@ pub(super) fn respond_to_member(
         MemberRequest::Status => {
             Some(json!({ "instance": backend.name(), RELOADS: true }).to_string())
         }
-        // `serve` awaits it.
+        // `respond` awaits it.
         MemberRequest::Reload(_) => None,
         MemberRequest::Problems => problems::fitted(backend.facts(), bytes_max),
         MemberRequest::Closing => closing::fitted(backend.closing(), bytes_max),

@@ -3,7 +3,7 @@
 //! Reading order:
 //! - requests: `authorization`, `handlers`, `orders`, `reconnects`, `reloads`, `page`, and `members` for those of other members. Their
 //!   types are in [`crate::api`].
-//! - their data: `backend` is the interface, `instance` implements it, `history` keeps the plots
+//! - their data: `backend` is the interface, `instance` implements it, `walker` runs what visits all connections, `history` keeps the plots
 //! - the server: `server`, `connection`, `deadline`, and `eviction` with `connection_table` (which connection is closed when all are in
 //!   use)
 //!
@@ -28,6 +28,8 @@ mod reply;
 mod server;
 #[cfg(test)]
 pub(crate) mod tests;
+mod walker;
 
-pub use backend::{AdminBackend, PendingSave};
+pub use backend::{AdminBackend, PendingSave, WalkingBackend};
 pub use server::{AdminBindError, AdminHandle, AdminStartError, bind, page_url, start};
+pub use walker::AdminApi;

@@ -2,6 +2,7 @@
 
 use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
+use super::walker::AdminApi;
 use crate::api::bans::{BanChange, BanError, BanOrder, BannedView};
 use crate::api::member_request::MemberRequest;
 use crate::api::orders::{OrderView, OverrideError, sum_counts};
@@ -44,18 +45,15 @@ pub(super) async fn order(
 }
 
 /// Bans an address or a range, or lifts the ban.
-pub(super) async fn ban(
-    backend: &dyn AdminBackend,
-    order: &BanOrder,
-    peer: SocketAddr,
-) -> ApiReply {
-    let BanOrder { network, on, lasts, reason } = order;
+pub(super) async fn ban(api: &AdminApi, order: &BanOrder, peer: SocketAddr) -> ApiReply {
+    let (backend, BanOrder { network, on, lasts, reason }) = (&*api.backend, order);
     // The members begin to close connections as soon as they have the ban.
     let mut counts = None;
     if *on {
-        let others = backend.query_members(&MemberRequest::CountBanned(*network));
-        counts =
-            Some(sum_counts(backend.name(), backend.count_banned(*network), vec![others]).await);
+        let network = *network;
+        let others = backend.query_members(&MemberRequest::CountBanned(network));
+        let own = api.order(move |backend| backend.count_banned(network)).await;
+        counts = Some(sum_counts(backend.name(), own, vec![others]).await);
     }
     let stored = backend.save_result();
     let BanChange { ended, within } = match backend.ban(order) {

@@ -1,8 +1,11 @@
 //! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
+//!
+//! One job of the walker asks the members and acts here, so that a requester who leaves cannot stop an order halfway.
 
-use super::backend::AdminBackend;
+use super::backend::{AdminBackend, WalkingBackend};
 use super::orders::{log_and_describe, refusal_reply};
 use super::reply::{ApiReply, failure, json};
+use super::walker::AdminApi;
 use crate::api::clients;
 use crate::api::level::LevelQuery;
 use crate::api::member_request::MemberRequest;
@@ -18,7 +21,7 @@ use tidegate_tier::orders::EndpointOverride;
 
 /// Closes connections on all instances, because the client may be connected to any of them.
 pub(super) async fn kick(
-    backend: &dyn AdminBackend,
+    api: &AdminApi,
     selector: &str,
     request: &Parts,
     peer: SocketAddr,
@@ -29,14 +32,18 @@ pub(super) async fn kick(
     };
     let selector = scope.selector(selector);
     tracing::info!(%peer, whom = %selector, rate, "operator closes connections");
-    let others = backend.query_members(&MemberRequest::Kick { selector: selector.clone(), rate });
-    let own = backend.kick(&selector, rate);
-    json(StatusCode::OK, &json!(sum_counts(backend.name(), own, vec![others]).await))
+    let kicking = api.order(move |backend| {
+        let others =
+            backend.query_members(&MemberRequest::Kick { selector: selector.clone(), rate });
+        (backend.kick(&selector, rate), others)
+    });
+    let (own, others) = kicking.await;
+    json(StatusCode::OK, &json!(sum_counts(api.backend.name(), own, vec![others]).await))
 }
 
 /// Drains an endpoint and closes its clients.
 pub(super) async fn empty(
-    backend: &dyn AdminBackend,
+    api: &AdminApi,
     address: &str,
     request: &Parts,
     peer: SocketAddr,
@@ -47,30 +54,31 @@ pub(super) async fn empty(
         return failure(StatusCode::BAD_REQUEST, &error, &["?rate=100", "?for=2h30m"]);
     };
     let order = query.order(address, EndpointOverride::Drain, true);
-    let stored = backend.save_result();
-    let decision = match backend.order(&order) {
+    let stored = api.backend.save_result();
+    let decision = match api.backend.order(&order) {
         Ok(decision) => decision,
         Err(error) => return refusal_reply(&error),
     };
     let described = log_and_describe(&order, &decision, stored.await.as_deref(), peer);
-    // One request for each address, because a member may have connections under any of them.
-    let (mut own, mut others) = (0, Vec::new());
-    for address in decision.addresses {
-        let pool = query.pool.as_deref().map(str::to_owned);
-        others.push(backend.query_members(&MemberRequest::Empty {
-            endpoint: address,
-            pool,
-            rate: query.rate,
-        }));
-        own += backend.empty(address, query.pool.as_deref(), query.rate);
-    }
-    let KickView { connections, members, .. } = sum_counts(backend.name(), own, others).await;
+    let (pool, rate) = (query.pool.as_deref().map(str::to_owned), query.rate);
+    let emptying = api.order(move |backend| {
+        // One request for each address, because a member may have connections under any of them.
+        let (mut own, mut others) = (0, Vec::new());
+        for endpoint in decision.addresses {
+            let request = MemberRequest::Empty { endpoint, pool: pool.clone(), rate };
+            others.push(backend.query_members(&request));
+            own += backend.empty(endpoint, pool.as_deref(), rate);
+        }
+        (own, others)
+    });
+    let (own, others) = emptying.await;
+    let KickView { connections, members, .. } = sum_counts(api.backend.name(), own, others).await;
     json(StatusCode::OK, &json!(OrderView { connections: Some(connections), members, ..described }))
 }
 
 /// Closes connections that endpoints have above their shares, or those that belong to another pool.
 pub(super) async fn level(
-    backend: &dyn AdminBackend,
+    api: &AdminApi,
     pool: &str,
     request: &Parts,
     peer: SocketAddr,
@@ -79,7 +87,7 @@ pub(super) async fn level(
         let error = "the query is not rate=N&rules&dry_run";
         return failure(StatusCode::BAD_REQUEST, error, &["?rate=100", "?rules&dry_run"]);
     };
-    let pools = backend.pools();
+    let pools = api.backend.pools();
     if !pools.iter().any(|known| known.name == pool) {
         let known: Vec<&str> = pools.iter().map(|pool| pool.name.as_str()).collect();
         return failure(StatusCode::NOT_FOUND, &format!("there is no pool {pool}"), &known);
@@ -88,15 +96,19 @@ pub(super) async fn level(
     if !is_dry_run {
         tracing::info!(%peer, pool, rate, by_rules, "operator levels a pool");
     }
-    let own = match level_here(backend, pool, query) {
-        Ok(own) => own,
+    let name = pool.to_owned();
+    let levelling = api.order(move |backend| {
+        level_here(backend, &name, query)
+            .map(|own| (own, backend.query_members(&MemberRequest::Level { pool: name, query })))
+    });
+    let (own, others) = match levelling.await {
+        Ok(started) => started,
         Err(why) => {
             let error = format!("pool {pool} cannot be levelled now: {why}");
             return failure(StatusCode::CONFLICT, &error, &["GET /api/v1/pools"]);
         }
     };
-    let others = backend.query_members(&MemberRequest::Level { pool: pool.to_owned(), query });
-    let counts = sum_counts(backend.name(), own, vec![others]).await;
+    let counts = sum_counts(api.backend.name(), own, vec![others]).await;
     json(StatusCode::OK, &json!(KickView { pool: Some(pool.to_owned()), ..counts }))
 }
 
@@ -134,7 +146,7 @@ pub(super) async fn level_instances(
 }
 
 pub(super) fn level_here(
-    backend: &dyn AdminBackend,
+    backend: &dyn WalkingBackend,
     pool: &str,
     query: LevelQuery,
 ) -> Result<usize, LevelObstacle> {

@@ -5,11 +5,11 @@
 //! `request_timeout` from its first byte to its last; the response and the following idle time `idle_timeout`. hyper's header timeout is
 //! not used: it includes the idle time between requests, and would close every scraper's connection.
 
-use super::backend::AdminBackend;
 use super::connection::{AdminConnection, AdminLimits, AdminShared};
 use super::connection_table::ConnectionTable;
+use super::walker::AdminApi;
 use crate::config::AdminSettings;
-use crate::local_addresses;
+use crate::{local_addresses, priority};
 use arc_swap::ArcSwap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -94,16 +94,16 @@ fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
 /// Serves on its own thread until [`AdminHandle::stop`].
 pub fn start(
     settings: AdminSettings,
-    backend: Arc<dyn AdminBackend>,
+    api: AdminApi,
     listener: std::net::TcpListener,
 ) -> Result<AdminHandle, AdminStartError> {
-    start_with(AdminLimits::default(), settings, backend, listener)
+    start_with(AdminLimits::default(), settings, api, listener)
 }
 
 pub(super) fn start_with(
     limits: AdminLimits,
     settings: AdminSettings,
-    backend: Arc<dyn AdminBackend>,
+    api: AdminApi,
     listener: std::net::TcpListener,
 ) -> Result<AdminHandle, AdminStartError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -119,7 +119,7 @@ pub(super) fn start_with(
     let cancel = CancellationToken::new();
     let settings = Arc::new(ArcSwap::from_pointee(settings));
     let server = Server {
-        shared: Arc::new(AdminShared { backend, settings: Arc::clone(&settings), limits }),
+        shared: Arc::new(AdminShared { api, settings: Arc::clone(&settings), limits }),
         cancel: cancel.clone(),
         table: ConnectionTable::new(limits.connections),
         tasks: TaskTracker::new(),
@@ -127,9 +127,7 @@ pub(super) fn start_with(
     let thread = std::thread::Builder::new()
         .name("tidegate-admin".to_owned())
         .spawn(move || {
-            // On Linux this applies to the thread alone. Where it shares a core with a worker, clients' messages go before responses to
-            // operators: with ten open status pages their 99th percentile was three times as long otherwise. If it fails, they share.
-            rustix::process::nice(10).ok();
+            priority::lower();
             runtime.block_on(server.run(listener));
         })
         .map_err(AdminStartError::Thread)?;

@@ -1,7 +1,7 @@
 //! Builds the parts on the control thread: pools, cluster, closer, admin API, reloads and upgrades.
 
 use super::start::StartError;
-use crate::admin::AdminBackend;
+use crate::admin::AdminApi;
 use crate::admin::history::MetricHistory;
 use crate::admin::instance::InstanceBackend;
 use crate::admin::instance::clients::LiveClients;
@@ -150,7 +150,7 @@ impl Control {
         let channels =
             ConfigChannels { active, drift: ConfigDrift::register(&self.metrics), reloads };
         self.start_watches(&pools, &channels, &tasks);
-        let api = self.backend(&joined, &channels, &closer);
+        let api = self.backend(&joined, &channels, &closer).map_err(StartError::Thread)?;
         let lifecycle = self.lifecycle(&tier, &channels, &closer);
         let migration_receiver = |listeners: &ListenerSet| MigrationReceiver {
             adopter: listeners.adopter(),
@@ -309,9 +309,9 @@ impl Control {
         joined: &Joined,
         channels: &ConfigChannels,
         closer: &Arc<Closer>,
-    ) -> Arc<dyn AdminBackend> {
+    ) -> io::Result<AdminApi> {
         let (name, pools) = (&self.config.instance.name, &joined.link.pools);
-        Arc::new(InstanceBackend {
+        AdminApi::start(Arc::new(InstanceBackend {
             name: name.clone(),
             started: tokio::time::Instant::now(),
             phase: self.phase.subscribe(),
@@ -333,7 +333,7 @@ impl Control {
             connection_limit: Arc::clone(&self.limits.connection_limit),
             history: Arc::clone(&self.history),
             facts: Mutex::default(),
-        })
+        }))
     }
 
     fn lifecycle(&self, tier: &Tier, channels: &ConfigChannels, closer: &Arc<Closer>) -> Lifecycle {

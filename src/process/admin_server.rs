@@ -1,16 +1,15 @@
 //! The admin API's server and its socket, across reloads and upgrades.
 
-use crate::admin::{self, AdminBackend, AdminHandle, AdminStartError};
+use crate::admin::{self, AdminApi, AdminHandle, AdminStartError};
 use crate::config::AdminSettings;
 use std::net::TcpListener;
-use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A running server. Dropping it stops the server.
 pub(crate) struct AdminServer {
-    pub(super) backend: Arc<dyn AdminBackend>,
+    pub(super) backend: AdminApi,
     pub(super) handle: AdminHandle,
     /// For a new process; `None` after it was handed over.
     pub(super) socket: Option<TcpListener>,
@@ -19,11 +18,11 @@ pub(crate) struct AdminServer {
 impl AdminServer {
     pub(crate) fn start(
         settings: &AdminSettings,
-        backend: &Arc<dyn AdminBackend>,
+        backend: &AdminApi,
         socket: TcpListener,
     ) -> Result<Self, AdminStartError> {
         let handle = serve(settings, backend, &socket)?;
-        Ok(Self { backend: Arc::clone(backend), handle, socket: Some(socket) })
+        Ok(Self { backend: backend.clone(), handle, socket: Some(socket) })
     }
 
     /// Continues with a server at another address.
@@ -50,9 +49,9 @@ impl AdminServer {
 
 fn serve(
     settings: &AdminSettings,
-    backend: &Arc<dyn AdminBackend>,
+    backend: &AdminApi,
     socket: &TcpListener,
 ) -> Result<AdminHandle, AdminStartError> {
     let socket = socket.try_clone().map_err(AdminStartError::Listener)?;
-    admin::start(settings.clone(), Arc::clone(backend), socket)
+    admin::start(settings.clone(), backend.clone(), socket)
 }

@@ -20,6 +20,9 @@ const ROW_ENTRIES: usize = 8;
 /// Rows for each kind of name. All three take 350 KB for each worker, without the names.
 const ROWS: usize = 128;
 
+/// The table is read in this many pieces, because its worker needs it whenever a connection ends.
+pub(super) const PIECES: usize = 32;
+
 /// What identifies a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BusiestKind {
@@ -231,15 +234,21 @@ impl BusiestClients {
         }
     }
 
-    /// The names that connected at least `connects_min` times within the window, in no particular order.
-    pub(super) fn stats(&self, now: Instant, connects_min: u64) -> Vec<ConnectStats> {
+    /// The names in one of the [`PIECES`] that connected at least `connects_min` times within the window, in no particular order.
+    pub(super) fn stats(
+        &self,
+        piece: usize,
+        now: Instant,
+        connects_min: u64,
+    ) -> impl Iterator<Item = ConnectStats> {
         let half = self.half(now);
         let kinds = [BusiestKind::ClientId, BusiestKind::User, BusiestKind::Address]
             .into_iter()
             .zip(&self.kinds);
-        let entries =
-            kinds.flat_map(|(kind, rows)| rows.iter().flatten().map(move |entry| (kind, entry)));
-        let stats = entries.filter_map(|(kind, entry)| {
+        let entries = kinds.flat_map(move |(kind, rows)| {
+            rows.iter().skip(piece).step_by(PIECES).flatten().map(move |entry| (kind, entry))
+        });
+        entries.filter_map(move |(kind, entry)| {
             let mut counts = HalfCounts::default();
             // A worker may have begun the next half since `now` was read.
             let over = usize::try_from(half.saturating_sub(entry.half)).unwrap_or(usize::MAX);
@@ -256,8 +265,7 @@ impl BusiestClients {
                 last_ago: now.saturating_duration_since(entry.last),
                 last_refusal: entry.last_refusal,
             })
-        });
-        stats.collect()
+        })
     }
 
     fn half(&self, now: Instant) -> u64 {
@@ -280,6 +288,10 @@ mod tests {
         }
     }
 
+    fn stats(busiest: &BusiestClients, now: Instant, connects_min: u64) -> Vec<ConnectStats> {
+        (0..PIECES).flat_map(|piece| busiest.stats(piece, now, connects_min)).collect()
+    }
+
     fn of<'v>(all: &'v [ConnectStats], name: &str) -> Option<&'v ConnectStats> {
         all.iter().find(|stats| stats.name == name)
     }
@@ -295,7 +307,7 @@ mod tests {
                 busiest.record(ended("loop"), at(step));
             }
         }
-        let all = busiest.stats(at(100_000), 0);
+        let all = stats(&busiest, at(100_000), 0);
         let found = of(&all, "loop").unwrap();
         assert!((200..=250).contains(&found.connects), "{found:?}");
         let others =
@@ -313,7 +325,7 @@ mod tests {
             busiest
                 .record(EndedConnection { address: address.parse().unwrap(), ..ended("") }, start);
         }
-        assert_eq!(of(&busiest.stats(start, 2), "2001:db8::/64").unwrap().connects, 2);
+        assert_eq!(of(&stats(&busiest, start, 2), "2001:db8::/64").unwrap().connects, 2);
     }
 
     #[test]
@@ -323,13 +335,13 @@ mod tests {
         let refused = EndedConnection { reason: CloseReason::Banned, ..ended("a") };
         busiest.record(refused, start);
         busiest.record(ended("a"), start + WINDOW);
-        let found = busiest.stats(start + WINDOW, 0);
+        let found = stats(&busiest, start + WINDOW, 0);
         let both = of(&found, "a").unwrap();
         assert_eq!((both.connects, both.refused, both.bytes), (2, 1, 20));
         assert_eq!(both.last_reason, CloseReason::ClientClosed);
         assert_eq!(both.last_refusal, Some(CloseReason::Banned));
-        let found = busiest.stats(start + WINDOW * 3 / 2, 0);
+        let found = stats(&busiest, start + WINDOW * 3 / 2, 0);
         assert_eq!(of(&found, "a").unwrap().connects, 1);
-        assert_eq!(busiest.stats(start + WINDOW * 5 / 2, 0), []);
+        assert_eq!(stats(&busiest, start + WINDOW * 5 / 2, 0), []);
     }
 }

@@ -39,14 +39,38 @@ impl Drop for ChosenConnection {
     }
 }
 
-/// A connection while it is being inspected. This can block its worker, so copy only what you need.
+/// A connection while it is being inspected. Its worker waits if it changes state meanwhile, so copy only what you need.
 #[derive(Debug)]
 pub struct ConnectionView<'a> {
-    pub(super) connection: &'a Arc<Connection>,
-    pub(super) details: &'a Details,
-    pub(super) ending: Option<&'a CloseRecord>,
-    pub(super) now: Instant,
-    pub(super) tick: u32,
+    connection: &'a Arc<Connection>,
+    details: &'a Details,
+    ending: Option<&'a CloseRecord>,
+    now: Instant,
+    tick: u32,
+}
+
+/// The clocks, read once for several views.
+#[derive(Clone, Copy)]
+pub(super) struct ViewTime {
+    now: Instant,
+    tick: u32,
+}
+
+impl ViewTime {
+    pub(super) fn read(clock: &WorkerClock) -> Self {
+        Self { now: crate::clock::now(), tick: clock.now() }
+    }
+
+    /// Shows a connection to `visitor`, under the lock of its details.
+    pub(super) fn view<R>(
+        self,
+        connection: &Arc<Connection>,
+        ending: Option<&CloseRecord>,
+        visitor: impl FnOnce(&ConnectionView<'_>) -> R,
+    ) -> R {
+        let Self { now, tick } = self;
+        visitor(&ConnectionView { connection, details: &connection.details(), ending, now, tick })
+    }
 }
 
 impl ConnectionView<'_> {

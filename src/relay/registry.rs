@@ -1,15 +1,16 @@
 //! The connections of one worker, for the rest of the process to list and close.
 
 use super::connection::{Connection, ConnectionOrigin};
-use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView};
+use super::connection_view::{ChosenConnection, CloseRecord, ConnectionView, ViewTime};
 use super::forward::buffered::{BufferBudget, BufferCharge, BufferedBytes, SlowQueue};
 use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::migration::{MigratedConnection, MigrationGuard};
 use super::worker_clock::WorkerClock;
 use crate::close_reason::CloseReason;
+use crate::priority::give_way;
 use crate::reactor::Reactor;
 use crate::reactor::waker::Waker;
-use crate::relay::busiest::{BusiestClients, ConnectStats, EndedConnection};
+use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection};
 use crate::relay::refusals::{RefusalSummary, RefusalTable};
 use parking_lot::Mutex;
 use slab::Slab;
@@ -52,6 +53,8 @@ struct Table {
     shed: Vec<u32>,
     /// The last connections that ended, oldest first.
     ended: VecDeque<(Arc<Connection>, CloseRecord)>,
+    /// How many have left the front of `ended`.
+    forgotten: usize,
     /// Sends connections to another process.
     migration_tx: Option<mpsc::Sender<MigratedConnection>>,
 }
@@ -68,8 +71,11 @@ pub struct MigrationSink {
 /// Connections per lock: clients of a worker must not wait until a hundred thousand have been visited.
 const BATCH: usize = 1024;
 
-/// The same where something is copied for each connection.
-const VIEW_BATCH: usize = 128;
+/// Connections that a scan visits before it gives way to the worker: some microseconds.
+const PIECE: usize = 64;
+
+/// Slow connections among which stalled clients are looked for.
+const SLOWEST_MAX: usize = 128;
 
 /// Closed connections that are remembered, over all workers.
 const ENDED_MAX: usize = 4096;
@@ -85,6 +91,7 @@ impl ConnectionRegistry {
                 slow: SlowQueue::new(Arc::clone(&buffers)),
                 shed: Vec::new(),
                 ended: VecDeque::new(),
+                forgotten: 0,
                 migration_tx: None,
             }),
             open: Arc::default(),
@@ -153,8 +160,15 @@ impl ConnectionRegistry {
     /// The clients that connected to this worker at least `connects_min` times.
     pub fn connect_stats(&self, connects_min: u64) -> Vec<ConnectStats> {
         let now = Instant::now().into_std();
-        let busiest = self.busiest.lock();
-        busiest.as_ref().map_or_else(Vec::new, |busiest| busiest.stats(now, connects_min))
+        let mut stats = Vec::new();
+        for piece in 0..busiest::PIECES {
+            match &*self.busiest.lock() {
+                Some(busiest) => stats.extend(busiest.stats(piece, now, connects_min)),
+                None => break,
+            }
+            give_way();
+        }
+        stats
     }
 
     /// Clients of a network that were refused lately.
@@ -191,92 +205,74 @@ impl ConnectionRegistry {
         }
     }
 
-    /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. Returns the index to continue from,
-    /// or `None` at the end. `clock` is the worker's.
+    /// Calls `visitor` for the connections from index `from` on, until it returns `false`. Returns the index to continue from, or `None`
+    /// at the end. `clock` is the worker's.
+    ///
+    /// The table is locked only to copy a [`PIECE`] of its pointers, so a connection may have ended just before it is visited.
     pub fn scan(
         &self,
         clock: &WorkerClock,
         from: usize,
         mut visitor: impl FnMut(&ConnectionView<'_>) -> bool,
     ) -> Option<usize> {
-        let mut index = from;
+        let (mut first, mut piece) = (from, Vec::with_capacity(PIECE));
         loop {
-            if index > from {
-                // Let a worker run first that has been waiting for this core.
-                std::thread::yield_now();
-            }
             let table = self.table.lock();
-            let (now, tick) = (Instant::now().into_std(), clock.now());
             let end = table.connections.capacity();
-            for key in index..end.min(index + VIEW_BATCH) {
-                let Some(connection) = table.connections.get(key) else {
-                    continue;
-                };
-                let view = ConnectionView {
-                    connection,
-                    details: &connection.details(),
-                    ending: None,
-                    now,
-                    tick,
-                };
-                if !visitor(&view) {
-                    return Some(key + 1);
+            let keys = first..end.min(first.saturating_add(PIECE));
+            piece.extend(keys.filter_map(|key| table.connections.get(key).cloned()));
+            drop(table);
+            let at = ViewTime::read(clock);
+            for connection in piece.drain(..) {
+                if !at.view(&connection, None, &mut visitor) {
+                    return Some(connection.waker.key as usize + 1);
                 }
             }
-            index += VIEW_BATCH;
-            if index >= end {
+            first = first.saturating_add(PIECE);
+            if first >= end {
                 return None;
             }
+            give_way();
         }
     }
 
-    /// The same for the connections that ended last, newest first.
+    /// The same for the connections that ended last, newest first. Leaves out those that end meanwhile.
     pub fn scan_ended(
         &self,
         clock: &WorkerClock,
         mut visitor: impl FnMut(&ConnectionView<'_>) -> bool,
     ) {
-        let mut from = 0;
+        // Counted from the first connection that ever ended, because the queue moves between two pieces.
+        let (mut before, mut piece) = (usize::MAX, Vec::with_capacity(PIECE));
         loop {
             let table = self.table.lock();
-            let (now, tick) = (Instant::now().into_std(), clock.now());
-            let mut part = table.ended.iter().rev().skip(from).take(VIEW_BATCH).peekable();
-            if part.peek().is_none() {
+            let end = before.saturating_sub(table.forgotten).min(table.ended.len());
+            let first = end.saturating_sub(PIECE);
+            piece.extend(table.ended.range(first..end).rev().cloned());
+            before = table.forgotten + first;
+            drop(table);
+            let at = ViewTime::read(clock);
+            let mut ended = piece.drain(..);
+            if !ended.all(|(connection, ending)| at.view(&connection, Some(&ending), &mut visitor))
+                || first == 0
+            {
                 return;
             }
-            for (connection, ending) in part {
-                let view = ConnectionView {
-                    connection,
-                    details: &connection.details(),
-                    ending: Some(ending),
-                    now,
-                    tick,
-                };
-                if !visitor(&view) {
-                    return;
-                }
-            }
-            from += VIEW_BATCH;
+            give_way();
         }
     }
 
     /// The same for the clients that do not read, among the few connections that have been slow for longest.
     pub fn scan_stalled(&self, clock: &WorkerClock, mut visitor: impl FnMut(&ConnectionView<'_>)) {
         let table = self.table.lock();
-        let (now, tick) = (Instant::now().into_std(), clock.now());
-        let slow = table
-            .slow
-            .keys()
-            .take(VIEW_BATCH)
-            .filter_map(|key| table.connections.get(key as usize));
-        for connection in slow.filter(|connection| connection.is_stalled.load(Relaxed)) {
-            visitor(&ConnectionView {
-                connection,
-                details: &connection.details(),
-                ending: None,
-                now,
-                tick,
-            });
+        let slow = table.slow.keys().take(SLOWEST_MAX);
+        let slow = slow.filter_map(|key| table.connections.get(key as usize));
+        let stalled: Vec<_> =
+            slow.filter(|connection| connection.is_stalled.load(Relaxed)).cloned().collect();
+        drop(table);
+        let at = ViewTime::read(clock);
+        for connection in &stalled {
+            at.view(connection, None, &mut visitor);
         }
     }
 
@@ -359,6 +355,7 @@ impl ConnectionRegistry {
         if let (Some(connection), Some(ending)) = (ended, ending) {
             if table.ended.len() >= ENDED_MAX / self.buffers.workers() {
                 forgotten = table.ended.pop_front();
+                table.forgotten += 1;
             }
             table.ended.push_back((connection, ending));
         }
@@ -477,5 +474,61 @@ impl Table {
             }
         }
         !self.shed.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::now;
+
+    const COUNT: u16 = 200;
+
+    fn registry(workers: usize) -> ConnectionRegistry {
+        ConnectionRegistry::new(Arc::new(BufferBudget::new(usize::MAX, workers))).unwrap()
+    }
+
+    fn enter(registry: &ConnectionRegistry, port: u16) -> u32 {
+        let (peer, clock) = (([127, 0, 0, 1], port).into(), WorkerClock::default());
+        let connection = |waker| Connection::new(waker, Arc::default(), peer, now(), &clock);
+        registry.enter(connection).waker.key
+    }
+
+    fn enter_and_leave(registry: &ConnectionRegistry, port: u16) {
+        let ending = CloseRecord { reason: CloseReason::ClientClosed, cause: None, at: now() };
+        registry.leave(enter(registry, port), &mut BufferCharge::default(), Some(ending));
+    }
+
+    #[test]
+    fn a_scan_visits_each_connection_once_without_the_lock_of_the_table() {
+        let (registry, clock) = (registry(1), WorkerClock::default());
+        for port in 0..COUNT {
+            enter(&registry, port);
+        }
+        let (mut ports, mut from) = (Vec::new(), Some(0));
+        while let Some(position) = from {
+            from = registry.scan(&clock, position, |connection| {
+                assert!(!registry.table.is_locked());
+                ports.push(connection.client().port());
+                ports.len() % 70 != 0
+            });
+        }
+        assert_eq!(ports, (0..COUNT).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn connections_that_end_during_a_scan_of_the_ended_cause_no_repetition() {
+        let (registry, mut ports) = (registry(ENDED_MAX / 256), Vec::new());
+        for port in 0..COUNT {
+            enter_and_leave(&registry, port);
+        }
+        registry.scan_ended(&WorkerClock::default(), |connection| {
+            assert!(!registry.table.is_locked());
+            ports.push(connection.client().port());
+            enter_and_leave(&registry, COUNT);
+            true
+        });
+        // Two pieces are copied before the oldest 72 are forgotten.
+        assert_eq!(ports, (72..COUNT).rev().collect::<Vec<_>>());
     }
 }

@@ -16,7 +16,7 @@ const LAYERS: [&[&str]; 12] = [
     &["wills"],
     &["pool", "cluster", "discovery", "health", "tls"],
     &["api"],
-    &["dual_stack", "faults", "local_addresses", "log", "metrics", "orders"],
+    &["dual_stack", "faults", "local_addresses", "log", "metrics", "orders", "priority"],
     &[
         "client_class",
         "clock",

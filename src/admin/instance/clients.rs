@@ -141,7 +141,7 @@ impl LiveClients {
         refused.into_iter().map(view).collect()
     }
 
-    /// Do not call this while visiting a registry, because its worker may be waiting for that lock.
+    /// Do not call this while visiting a connection, because its worker may be waiting for that lock.
     fn other_client(&self, client: &ClientView) -> Option<String> {
         let now = Instant::now().into_std();
         let pools = self.pools.load();
@@ -185,7 +185,7 @@ impl LiveClients {
                 let rank = rank(sort, connection);
                 let is_full = kept.len() >= query.limit;
                 let is_least = kept.first_key_value().is_some_and(|((least, _), _)| rank <= *least);
-                if matches_query(query, connection, &aliases) && !(is_full && is_least) {
+                if !(is_full && is_least) && matches_query(query, connection, &aliases) {
                     number += 1;
                     kept.insert((rank, Reverse(number)), self.view(connection));
                     if is_full {
@@ -300,17 +300,14 @@ fn matches_query(
     connection: &ConnectionView<'_>,
     aliases: &[Arc<Aliases>],
 ) -> bool {
-    let is = |wanted: &Option<String>, found: Option<&str>| {
-        wanted.as_deref().is_none_or(|wanted| found == Some(wanted))
-    };
-    let ClientQuery { selector, address, idle_over, .. } = query;
+    let ClientQuery { selector, address, user, common_name, listener, pool, idle_over, .. } = query;
     selector.as_ref().is_none_or(|selector| selects(selector, connection, aliases))
         && query.endpoint.is_none_or(|wanted| is_on(wanted, connection, aliases))
         && address.is_none_or(|network| network.contains(connection.client().ip()))
-        && is(&query.user, connection.facts().username)
-        && is(&query.common_name, connection.facts().cn)
-        && is(&query.listener, Some(&connection.origin().listener))
-        && is(&query.pool, Some(&connection.origin().pool))
+        && user.as_deref().is_none_or(|user| connection.facts().username == Some(user))
+        && common_name.as_deref().is_none_or(|name| connection.facts().cn == Some(name))
+        && listener.as_ref().is_none_or(|name| connection.origin().listener == *name)
+        && pool.as_ref().is_none_or(|name| connection.origin().pool == *name)
         && idle_over.is_none_or(|span| connection.idle_time() > span)
 }
 

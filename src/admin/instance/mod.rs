@@ -7,7 +7,7 @@ mod name;
 pub(crate) mod views;
 
 use super::history::MetricHistory;
-use super::{AdminBackend, PendingSave};
+use super::{AdminBackend, PendingSave, WalkingBackend};
 use crate::api::bans::{BanChange, BanError, BanOrder, BanView};
 use crate::api::client_query::{ClientQuery, ClientSelector};
 use crate::api::clients::ClientsView;
@@ -54,7 +54,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use views::{ban_view, member_view, pool_view};
 
-/// What the API reads and changes. Once it is built, it is only reachable as an [`AdminBackend`].
+/// What the API reads and changes. Once it is built, it is only reachable through an [`super::AdminApi`].
 pub(crate) struct InstanceBackend {
     pub(crate) name: String,
     pub(crate) active_config: ConfigReceiver,
@@ -237,26 +237,8 @@ impl AdminBackend for InstanceBackend {
         self.active_config.borrow().config.redacted_json()
     }
 
-    fn facts(&self) -> MemberFacts {
-        /// Ten open pages cost as much as one.
-        const CACHE_TTL: Duration = Duration::from_secs(1);
-        let mut last = self.facts.lock();
-        match &*last {
-            Some((at, facts)) if at.elapsed() < CACHE_TTL => facts.clone(),
-            _ => {
-                let facts = self.collect_facts();
-                *last = Some((Instant::now(), facts.clone()));
-                facts
-            }
-        }
-    }
-
     fn history(&self, query: HistoryQuery) -> HistoryView {
         self.history.view(&self.name, query)
-    }
-
-    fn metrics(&self) -> String {
-        self.metrics.encode()
     }
 
     fn drains(&self) -> Vec<DrainView> {
@@ -307,10 +289,6 @@ impl AdminBackend for InstanceBackend {
         bans::order(&self.tier.orders, order)
     }
 
-    fn count_banned(&self, network: Network) -> usize {
-        self.closer.count_banned(network)
-    }
-
     fn save_result(&self) -> PendingSave {
         /// A request does not wait longer than this for a disk that hangs.
         const TIMEOUT: Duration = Duration::from_secs(1);
@@ -330,40 +308,11 @@ impl AdminBackend for InstanceBackend {
         orders::write(&self.tier.orders, &self.pools, order)
     }
 
-    fn clients(&self, query: &ClientQuery) -> ClientsView {
-        let mut found = self.clients.find(query);
-        let bans = Arc::clone(&self.tier.orders.now().bans);
-        for refusal in &mut found.refused {
-            let mut bans = bans.iter();
-            let ban = bans.find(|ban| {
-                refusal.address.known().is_some_and(|address| ban.network.contains(address))
-            });
-            refusal.ban = ban.map(|ban| ban.network.to_string());
-        }
-        found
-    }
-
-    fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
-        self.clients.kick(selector, rate)
-    }
-
-    fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize {
-        self.closer.empty(endpoint, pool, rate)
-    }
-
-    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
-        self.closer.level(pool, rate)
-    }
-
     fn level_instances(
         &self,
         query: InstanceLevelQuery,
     ) -> Result<InstanceLevelView, InstanceObstacle> {
         self.start_levelling(query)
-    }
-
-    fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
-        self.closer.reassign(pool, rate, is_dry_run)
     }
 
     fn closing(&self) -> ClosingView {
@@ -396,5 +345,58 @@ impl AdminBackend for InstanceBackend {
         let request = ReloadRequest { order, reply };
         self.reloads.as_ref()?.try_send(request).ok()?;
         Some(view)
+    }
+}
+
+impl WalkingBackend for InstanceBackend {
+    fn facts(&self) -> MemberFacts {
+        /// Ten open pages cost as much as one.
+        const CACHE_TTL: Duration = Duration::from_secs(1);
+        let mut last = self.facts.lock();
+        match &*last {
+            Some((at, facts)) if at.elapsed() < CACHE_TTL => facts.clone(),
+            _ => {
+                let facts = self.collect_facts();
+                *last = Some((Instant::now(), facts.clone()));
+                facts
+            }
+        }
+    }
+
+    fn metrics(&self) -> String {
+        self.metrics.encode()
+    }
+
+    fn count_banned(&self, network: Network) -> usize {
+        self.closer.count_banned(network)
+    }
+
+    fn clients(&self, query: &ClientQuery) -> ClientsView {
+        let mut found = self.clients.find(query);
+        let bans = Arc::clone(&self.tier.orders.now().bans);
+        for refusal in &mut found.refused {
+            let mut bans = bans.iter();
+            let ban = bans.find(|ban| {
+                refusal.address.known().is_some_and(|address| ban.network.contains(address))
+            });
+            refusal.ban = ban.map(|ban| ban.network.to_string());
+        }
+        found
+    }
+
+    fn kick(&self, selector: &ClientSelector, rate: Option<u32>) -> usize {
+        self.clients.kick(selector, rate)
+    }
+
+    fn empty(&self, endpoint: EndpointId, pool: Option<&str>, rate: Option<u32>) -> usize {
+        self.closer.empty(endpoint, pool, rate)
+    }
+
+    fn level(&self, pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
+        self.closer.level(pool, rate)
+    }
+
+    fn reassign(&self, pool: &str, rate: Option<u32>, is_dry_run: bool) -> usize {
+        self.closer.reassign(pool, rate, is_dry_run)
     }
 }

@@ -3,6 +3,7 @@
 mod api;
 mod limits;
 mod page;
+mod walker;
 
 use super::connection::AdminLimits;
 use super::members::respond_to_member;
@@ -53,6 +54,17 @@ struct FakeBackend {
     ready: AtomicBool,
     drained: Mutex<Vec<Drained>>,
     metrics: Metrics,
+    /// The calls of `clients` and `kick`, in order.
+    walks: Mutex<Vec<&'static str>>,
+    /// Such a call does not return while a test holds this.
+    gate: Mutex<()>,
+}
+
+impl FakeBackend {
+    fn walk(&self, method: &'static str) {
+        self.walks.lock().unwrap().push(method);
+        drop(self.gate.lock());
+    }
 }
 
 fn broker() -> EndpointId {
@@ -154,16 +166,6 @@ impl AdminBackend for FakeBackend {
         }]
     }
 
-    fn facts(&self) -> MemberFacts {
-        let text = "broker [::1]:1883 is half open: on trial".into();
-        let problem = Problem::new(ProblemCause::BrokerFails, Severity::Warn, text, "look at it");
-        MemberFacts { name: "lb-1".into(), stated: vec![problem], ..MemberFacts::default() }
-    }
-
-    fn count_banned(&self, _: tidegate_wire::network::Network) -> usize {
-        2
-    }
-
     fn history(&self, query: HistoryQuery) -> HistoryView {
         let known = |points| vec![Some(points); query.points];
         HistoryView {
@@ -207,10 +209,6 @@ impl AdminBackend for FakeBackend {
 
     fn config(&self) -> Value {
         json!({ "admin": { "token_file": "[redacted]" } })
-    }
-
-    fn metrics(&self) -> String {
-        self.metrics.encode()
     }
 
     fn drains(&self) -> Vec<DrainView> {
@@ -265,29 +263,6 @@ impl AdminBackend for FakeBackend {
         let decision = order.decide(&[known], &["emqx".to_owned()])?;
         drained.push((decision.endpoint, order.pool.map(str::to_owned), order.on));
         Ok(decision)
-    }
-
-    fn clients(&self, query: &ClientQuery) -> ClientsView {
-        let cursor = query.selector.as_ref().map(|selector| format!("{selector:?}"));
-        ClientsView { cursor, ..ClientsView::default() }
-    }
-
-    fn kick(&self, _selector: &ClientSelector, rate: Option<u32>) -> usize {
-        rate.unwrap_or(1) as usize
-    }
-
-    fn empty(&self, _endpoint: EndpointId, _pool: Option<&str>, rate: Option<u32>) -> usize {
-        rate.unwrap_or(2) as usize
-    }
-
-    fn reassign(&self, _: &str, _: Option<u32>, _: bool) -> usize {
-        0
-    }
-
-    fn level(&self, _pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
-        let endpoint = EndpointId(([10, 0, 0, 1], 1883).into());
-        rate.map(|rate| rate as usize)
-            .ok_or(LevelObstacle::InDoubt(endpoint, EndpointState::Degraded))
     }
 
     fn level_instances(
@@ -376,9 +351,51 @@ impl AdminBackend for FakeBackend {
     }
 }
 
+impl WalkingBackend for FakeBackend {
+    fn facts(&self) -> MemberFacts {
+        let text = "broker [::1]:1883 is half open: on trial".into();
+        let problem = Problem::new(ProblemCause::BrokerFails, Severity::Warn, text, "look at it");
+        MemberFacts { name: "lb-1".into(), stated: vec![problem], ..MemberFacts::default() }
+    }
+
+    fn metrics(&self) -> String {
+        self.metrics.encode()
+    }
+
+    fn count_banned(&self, _: tidegate_wire::network::Network) -> usize {
+        2
+    }
+
+    fn clients(&self, query: &ClientQuery) -> ClientsView {
+        self.walk("clients");
+        let cursor = query.selector.as_ref().map(|selector| format!("{selector:?}"));
+        ClientsView { cursor, ..ClientsView::default() }
+    }
+
+    fn kick(&self, _selector: &ClientSelector, rate: Option<u32>) -> usize {
+        self.walk("kick");
+        rate.unwrap_or(1) as usize
+    }
+
+    fn empty(&self, _endpoint: EndpointId, _pool: Option<&str>, rate: Option<u32>) -> usize {
+        rate.unwrap_or(2) as usize
+    }
+
+    fn level(&self, _pool: &str, rate: Option<u32>) -> Result<usize, LevelObstacle> {
+        let endpoint = EndpointId(([10, 0, 0, 1], 1883).into());
+        rate.map(|rate| rate as usize)
+            .ok_or(LevelObstacle::InDoubt(endpoint, EndpointState::Degraded))
+    }
+
+    fn reassign(&self, _: &str, _: Option<u32>, _: bool) -> usize {
+        0
+    }
+}
+
 struct TestServer {
     addr: SocketAddr,
     backend: Arc<FakeBackend>,
+    api: AdminApi,
     handle: AdminHandle,
 }
 
@@ -391,14 +408,20 @@ fn start_server(token: Option<&str>, change: impl FnOnce(&mut AdminLimits)) -> T
     let addr = listener.local_addr().unwrap();
     let metrics = Metrics::new("0.1.0", "0123456789ab", "lb-1");
     metrics.listeners.for_worker("mqtt", "emqx", 0).accepted.add(5);
-    let backend = FakeBackend { ready: AtomicBool::new(true), drained: Mutex::default(), metrics };
+    let backend = FakeBackend {
+        ready: AtomicBool::new(true),
+        drained: Mutex::default(),
+        metrics,
+        walks: Mutex::default(),
+        gate: Mutex::default(),
+    };
     let backend = Arc::new(backend);
     let mut limits =
         AdminLimits { request_timeout: NEVER, idle_timeout: NEVER, ..AdminLimits::default() };
     change(&mut limits);
-    let handle =
-        start_with(limits, settings, Arc::<FakeBackend>::clone(&backend), listener).unwrap();
-    TestServer { addr, backend, handle }
+    let api = AdminApi::start(Arc::<FakeBackend>::clone(&backend)).unwrap();
+    let handle = start_with(limits, settings, api.clone(), listener).unwrap();
+    TestServer { addr, backend, api, handle }
 }
 
 struct TestResponse {

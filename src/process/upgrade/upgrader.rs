@@ -1,7 +1,7 @@
 //! The steps of an upgrade in the old process. The messages are in [`crate::process::handover`].
 
 use super::migration::MigrationSender;
-use crate::admin::AdminBackend;
+use crate::admin::AdminApi;
 use crate::admin::history::MetricHistory;
 use crate::admin::members::serve_members;
 use crate::cluster::{Cluster, Seed};
@@ -216,7 +216,7 @@ impl Upgrader {
     pub(crate) async fn serve_remaining(
         &self,
         mut sender: MigrationSender,
-        api: &Arc<dyn AdminBackend>,
+        api: &AdminApi,
         lifecycle: &Lifecycle,
         drain_signal: impl Future<Output = ()>,
     ) {
@@ -256,11 +256,7 @@ impl Upgrader {
     }
 
     /// Joins the cluster as a member that leaves, with the new process as a seed.
-    async fn join_as_old_process(
-        &self,
-        api: &Arc<dyn AdminBackend>,
-        tasks: &Tasks,
-    ) -> Option<Cluster> {
+    async fn join_as_old_process(&self, api: &AdminApi, tasks: &Tasks) -> Option<Cluster> {
         let config = self.active_config.borrow().config.clone();
         let mut settings = config.cluster?;
         let new_process = self.cluster.as_ref()?.addr();

@@ -1,0 +1,58 @@
+//! Lets a worker go first where it shares its core with a thread that serves operators or visits connections.
+//!
+//! A low priority is not enough: once such a thread runs, Linux may let it finish its time slice of milliseconds. `SCHED_IDLE` is no
+//! alternative, because a saturated core would leave nothing for `/readyz`, or for a thread that holds a lock which a worker waits for.
+
+use crate::clock::now;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// A thread of this niceness gets a tenth of a saturated core.
+const NICENESS: i32 = 10;
+
+/// A worker with time to spare returns the core sooner.
+const SATURATED_AFTER: Duration = Duration::from_millis(2);
+
+/// On a saturated core, giving way makes work take longer by one part in this many.
+const WORK_PER_WAIT: u32 = 10;
+
+/// A longer wait is a stall of the process, and says nothing about the core.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+
+thread_local! {
+    static PAUSED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
+pub(crate) fn lower() {
+    rustix::process::nice(NICENESS).ok();
+}
+
+/// Runs the threads that wait for this core. Call it between short pieces of work, and without a lock that workers need.
+pub(crate) fn give_way() {
+    let began = now();
+    if PAUSED_UNTIL.get().is_none_or(|until| began >= until) {
+        std::thread::yield_now();
+        PAUSED_UNTIL.set(paused_until(began, now()));
+    }
+}
+
+/// On a saturated core each yield costs a whole time slice, so a walk that yielded after every piece would take seconds.
+fn paused_until(yielded_at: Instant, resumed_at: Instant) -> Option<Instant> {
+    let waited = resumed_at.saturating_duration_since(yielded_at);
+    (waited > SATURATED_AFTER).then(|| resumed_at + waited.min(WAIT_MAX) * WORK_PER_WAIT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_stops_giving_way_for_a_while_when_its_core_is_saturated() {
+        let start = now();
+        let at = |ms| start + Duration::from_millis(ms);
+        assert_eq!(paused_until(start, at(1)), None);
+        assert_eq!(paused_until(start, at(15)), Some(at(165)));
+        assert_eq!(paused_until(start, at(60_000)), Some(at(61_000)));
+    }
+}
