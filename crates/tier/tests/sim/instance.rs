@@ -235,16 +235,15 @@ impl Process {
     }
 
     /// Applies the cluster view: counts for the picker, demands and sources for the limits, the rest as events for the pool.
-    pub(crate) fn read_view(&mut self, own_id: &str, now: Instant) -> Vec<PoolEvent> {
-        let view: ClusterView = self.protocol.view();
-        self.holders = WillHolder::all(&view, &self.holders, now);
-        self.picker.set_peers(own_id, view.peer_counts(POOL));
+    pub(crate) fn read_view(&mut self, view: &ClusterView, now: Instant) -> Vec<PoolEvent> {
+        self.holders = WillHolder::all(view, &self.holders, now);
+        self.picker.set_peers(&view.own_id, view.peer_counts(POOL));
         if let Some(intake) = &mut self.intake {
             intake.admission_queue.apply_reports(&view.demands(POOL, |facts| facts.demand), now);
         }
         self.source_limiter.receive(view.members(), &view.source_usages(POOL), now);
         let orders = self.orders.view();
-        self.peer_reports.update(&view, &orders, &self.snapshot)
+        self.peer_reports.update(view, &orders, &self.snapshot)
     }
 
     /// Whether this instance probes the endpoint itself.

@@ -9,7 +9,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState};
 use tidegate_tier::members::peer::ReportedHealth;
 use tidegate_tier::members::timing::DEAD_ALONE_AFTER;
-use tidegate_tier::members::view::MemberState;
+use tidegate_tier::members::view::{ClusterView, MemberState};
 use tidegate_tier::orders::Ban;
 
 impl World {
@@ -103,25 +103,21 @@ impl World {
     }
 
     /// Counts live, reachable members that are reported dead.
-    pub(crate) fn count_false_deaths(&mut self, index: usize) {
+    pub(crate) fn count_false_deaths(&mut self, index: usize, view: &ClusterView) {
         let calm = self.now.saturating_sub(self.disturbed_at) > 2 * DEAD_ALONE_AFTER;
         if !calm || self.network.loss > 0.3 {
             return;
         }
-        let alive = self.alive();
-        let Some(process) = &self.instances[index].process else {
-            return;
-        };
-        let view = process.protocol.view();
-        let dead = view.members.iter().filter(|member| {
+        let lost = view.members.iter().filter(|member| member.state == MemberState::Lost);
+        let dead = lost.filter(|member| {
             let other = crate::instance::instance_at(member.addr);
             let is_new =
                 self.instances[index].clock.at(self.now).saturating_duration_since(member.since)
                     < Duration::from_millis(1);
             // A member that receives nothing from this one sends only once a second, and losing one datagram is then enough.
             let is_received = self.network.loss == 0.0 || self.network.reaches(index, other);
-            let there = self.network.reaches(other, index) && is_received && alive.contains(&other);
-            member.state == MemberState::Lost && is_new && there
+            let is_alive = self.instances[other].process.is_some();
+            is_new && self.network.reaches(other, index) && is_received && is_alive
         });
         self.false_deaths += u32::try_from(dead.count()).expect("few members");
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidegate_tier::members::codec;
 use tidegate_tier::members::protocol::{AddressedMessage, Message, Receipt};
 use tidegate_tier::members::timing::{pace, prompt_pace};
-use tidegate_tier::members::view::Staleness;
+use tidegate_tier::members::view::{ClusterView, Staleness};
 
 /// Largest accepted difference between wall clocks at the first datagram.
 const SKEW_MAX_MS: i64 = 30_000;
@@ -136,17 +136,14 @@ impl World {
 
     /// The gossip library finds unknown members that are reachable in both directions.
     pub(crate) fn find(&mut self, index: usize) {
-        let alive = self.alive();
-        let unknown = alive.into_iter().filter(|other| {
-            let process = self.instances[index].process.as_ref();
-            let known = process.is_some_and(|process| {
-                let view = process.protocol.view();
-                view.counting().any(|member| member.addr == addr(*other))
-            });
+        let view = self.instances[index].process.as_ref().map(|process| process.protocol.view());
+        let counting = view.iter().flat_map(ClusterView::counting);
+        let known: Vec<usize> = counting.map(|member| instance_at(member.addr)).collect();
+        let mut unknown = self.alive();
+        unknown.retain(|other| {
             let there = self.network.reaches(index, *other) && self.network.reaches(*other, index);
-            *other != index && there && !known
+            *other != index && there && !known.contains(other)
         });
-        let unknown: Vec<usize> = unknown.collect();
         let alone =
             self.instances[index].process.as_ref().is_some_and(|process| process.members() == 1);
         for other in unknown {
@@ -177,16 +174,16 @@ impl World {
     }
 
     pub(crate) fn apply_view(&mut self, index: usize) {
-        let name = std::sync::Arc::clone(&self.instances[index].name);
         let now = self.now;
         let Some((process, at)) = self.process(index) else {
             return;
         };
         process.view_due_at = None;
         process.view_read_at = Some(now);
-        let events = process.read_view(&name, at);
+        let view = process.protocol.view();
+        let events = process.read_view(&view, at);
         process.needs_prompt_news = process.picker.needs_prompt_news();
-        self.count_false_deaths(index);
+        self.count_false_deaths(index, &view);
         for event in events {
             self.apply_event(index, event);
         }
