@@ -10,7 +10,7 @@ use crate::wills::Wills;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, Rank, preferred_endpoint};
+use tidegate_tier::balance::level::{AffinityKey, EndpointLoad, preferred_endpoint};
 use tidegate_tier::closing::brake::{LevelBrake, LevelState, LevelStop};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::closing::level::{
@@ -95,7 +95,7 @@ impl Closer {
 
     /// Levels the pools that have `level`.
     pub(super) fn watch_levels(&self, timer: &mut LevelTimer) {
-        if !timer.is_due(self.rank().members) {
+        if !timer.is_due(self.pools.jobs().view().map_or(1, |view| view.members())) {
             return;
         }
         for pool in self.pools.now().current.iter().map(|running| &running.pool) {
@@ -132,23 +132,14 @@ impl Closer {
             return Err(LevelObstacle::UnderWay);
         }
         let (mut state, zones) = (state_of(pool, &self.wills), settings.preferring_zones());
-        if let Some(zones) = zones {
-            let view = self.pools.jobs().view();
-            let peers = view.map(|view| view.peer_counts(pool.name())).unwrap_or_default();
-            for endpoint in &mut state.endpoints {
-                endpoint.load = by_zone(endpoint.load, endpoint.id, zones, &peers);
-            }
+        let (view, peers) = (self.pools.jobs().view(), pool.peers());
+        let own_id = view.as_ref().map_or("", |view| &view.own_id);
+        for LevelEndpoint { id, load, .. } in &mut state.endpoints {
+            *load = among_members(*load, *id, zones, &peers, own_id);
         }
         let tolerance = LevelTolerance { above, near: zones.map_or(0.0, |zones| zones.above) };
-        let plan = LevelPlan::new(&state.endpoints, tolerance, self.rank())?;
+        let plan = LevelPlan::new(&state.endpoints, tolerance)?;
         Ok(LevelRun { state, plan })
-    }
-
-    fn rank(&self) -> Rank {
-        self.pools.jobs().view().map_or(Rank { position: 0, members: 1 }, |view| {
-            let before = view.counting().filter(|member| member.id < view.own_id).count();
-            Rank { position: u32::try_from(before).unwrap_or(0), members: view.members() }
-        })
     }
 
     fn choose(
@@ -237,17 +228,26 @@ fn state_of(pool: &Pool, wills: &Wills) -> LevelState {
     }
 }
 
-/// Adds which part of the connections crosses zones.
-fn by_zone(
+/// Adds which part of the connections crosses zones, and which part comes before this member's.
+fn among_members(
     load: EndpointLoad,
     endpoint: EndpointId,
-    zones: &Zones,
+    zones: Option<&Zones>,
     peers: &[PeerCounts],
+    own_id: &str,
 ) -> EndpointLoad {
-    let zone = zones.of(endpoint.addr().ip());
-    let is_far = zones.own.as_deref() != zone;
-    let far = peers.iter().filter(|peer| zones.of(peer.address) != zone);
-    let there = far.flat_map(|peer| peer.counts.iter()).filter(|(id, _)| *id == endpoint);
-    let of_peers: u64 = there.map(|(_, count)| u64::from(count)).sum();
-    EndpointLoad { is_far, far: of_peers + if is_far { load.own.into() } else { 0 }, ..load }
+    let zone = zones.and_then(|zones| zones.of(endpoint.addr().ip()));
+    let is_far = zones.is_some_and(|zones| zones.own.as_deref() != zone);
+    let mut load = EndpointLoad { is_far, far: if is_far { load.own.into() } else { 0 }, ..load };
+    for peer in peers {
+        let count = peer.counts.get(endpoint).map_or(0, u64::from);
+        let is_peer_far = zones.is_some_and(|zones| zones.of(peer.address) != zone);
+        if is_peer_far {
+            load.far += count;
+        }
+        if is_peer_far == is_far && *peer.id < *own_id {
+            load.preceding += count;
+        }
+    }
+    load
 }

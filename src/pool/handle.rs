@@ -26,7 +26,7 @@ use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
-use tidegate_tier::members::peer::{PoolFacts, ReportedHealth};
+use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -488,12 +488,17 @@ impl Pool {
     pub fn report(&self) -> Vec<EndpointReport> {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let mut traffic = Vec::with_capacity(snapshot.endpoints.len());
-        let peers = {
+        let peers: Vec<_> = {
             let picker = self.picker.lock();
             picker.traffic(&mut traffic);
-            picker.peers_counts()
+            picker.peers().map(|peer| peer.counts.clone()).collect()
         };
         report::join(&snapshot, &traffic, &peers)
+    }
+
+    /// The other members' records, as the choice of an endpoint uses them.
+    pub fn peers(&self) -> Vec<PeerCounts> {
+        self.picker.lock().peers().cloned().collect()
     }
 
     /// Failures and passed trials that the actor did not receive because its queue was full. The picker's counts include them.

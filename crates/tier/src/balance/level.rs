@@ -29,15 +29,8 @@ pub struct EndpointLoad {
     pub far: u64,
     /// This member is one of those.
     pub is_far: bool,
-}
-
-/// The position of a member among all members that level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rank {
-    /// The number of members with a smaller name.
-    pub position: u32,
-    /// The number of members.
-    pub members: u32,
+    /// The part of `tier` that members with a smaller name have, if they are far or near like this one.
+    pub preceding: u64,
 }
 
 /// For each endpoint, the connections above its share, over the tier. 0 for those that are less than `above` over it: 0.1 for 10 %.
@@ -86,16 +79,12 @@ pub(crate) fn shares(loads: &[EndpointLoad]) -> Vec<f64> {
     loads.iter().map(|load| float(load.tier)).collect()
 }
 
-/// The part of one endpoint's `excess` that this member closes. `index`: of the endpoint.
+/// The part of one endpoint's `excess` that this member closes.
 ///
 /// Connections from other zones go first, since their clients may then get an endpoint in their own.
 ///
-/// Parts are rounded up on some members and down on others, in another order for each endpoint. So fifty members with one connection each
-/// close as many as one with fifty.
-pub fn own_part(load: &EndpointLoad, excess: u64, rank: Rank, index: usize) -> u32 {
-    if load.tier == 0 || excess == 0 {
-        return 0;
-    }
+/// Only running sums over the members are rounded, so the parts add up to the excess exactly.
+pub fn own_part(load: &EndpointLoad, excess: u64) -> u32 {
     // `shared`: the connections of the near or far members, whichever this one belongs to. `excess` of them are closed.
     let far = load.far.min(load.tier);
     let (shared, excess) = if load.is_far {
@@ -106,11 +95,9 @@ pub fn own_part(load: &EndpointLoad, excess: u64, rank: Rank, index: usize) -> u
     if excess == 0 || shared == 0 {
         return 0;
     }
-    let members = rank.members.max(1);
-    let turn = (u64::from(rank.position) + index as u64) % u64::from(members);
-    let rounding = (float(turn) + 0.5) / f64::from(members);
-    let part = float(excess) * f64::from(load.own) / float(shared) + rounding;
-    u32::try_from(whole(part)).unwrap_or(u32::MAX).min(load.own)
+    let closed_of = |connections: u64| connections.min(shared).saturating_mul(excess) / shared;
+    let part = closed_of(load.preceding + u64::from(load.own)) - closed_of(load.preceding);
+    u32::try_from(part).unwrap_or(u32::MAX).min(load.own)
 }
 
 /// The fields of a client that affinity can hash.
@@ -154,35 +141,36 @@ mod tests {
         takes_clients: true,
         far: 0,
         is_far: false,
+        preceding: 0,
     };
 
     /// Closes the parts of all members, and gives their clients to the emptiest endpoints. Returns how many there were.
     fn level(counts: &mut [Vec<u32>], above: f64) -> u32 {
-        let members = u32::try_from(counts.len()).unwrap();
+        let members = counts.len();
         let endpoints = counts[0].len();
         let tier = |counts: &[Vec<u32>], endpoint: usize| -> u64 {
             counts.iter().map(|own| u64::from(own[endpoint])).sum()
         };
         let before = counts.to_vec();
         let mut closed = 0;
-        for (position, own) in (0..).zip(counts.iter_mut()) {
+        for (position, own) in counts.iter_mut().enumerate() {
             let load = |endpoint| EndpointLoad {
                 own: own[endpoint],
                 tier: tier(&before, endpoint),
+                preceding: tier(&before[..position], endpoint),
                 ..OPEN
             };
             let loads: Vec<_> = (0..endpoints).map(load).collect();
             let excess = excess(&loads, above, 0.0);
             for (index, count) in own.iter_mut().enumerate() {
-                let part =
-                    own_part(&loads[index], excess[index], Rank { position, members }, index);
+                let part = own_part(&loads[index], excess[index]);
                 *count -= part;
                 closed += part;
             }
         }
         for client in 0..closed as usize {
             let emptiest = (0..endpoints).min_by_key(|endpoint| tier(counts, *endpoint)).unwrap();
-            counts[client % members as usize][emptiest] += 1;
+            counts[client % members][emptiest] += 1;
         }
         closed
     }
@@ -197,6 +185,12 @@ mod tests {
             assert!((330..=337).contains(&tier), "{counts:?}");
         }
         assert_eq!(level(&mut counts, 0.1), 0, "it is level");
+    }
+
+    #[test]
+    fn members_with_unequal_counts_close_the_whole_excess() {
+        let mut counts = vec![vec![20, 22, 0], vec![19, 19, 0], vec![21, 19, 0]];
+        assert_eq!(level(&mut counts, 0.0), 40);
     }
 
     #[test]
@@ -235,13 +229,12 @@ mod tests {
         assert_eq!(excess(&loads, 0.0, 0.0), [5, 30, 0]);
         assert_eq!(excess(&loads, 0.3, 0.05), [0; 3]);
         // Two members of other zones have 10 each, one of this zone has 110.
-        let part = |own, is_far, position| {
-            let load = EndpointLoad { own, is_far, ..loads[1] };
-            own_part(&load, 25, Rank { position, members: 3 }, 0)
+        let part = |own, is_far, preceding| {
+            own_part(&EndpointLoad { own, is_far, preceding, ..loads[1] }, 25)
         };
-        assert_eq!([part(10, true, 0), part(10, true, 1), part(110, false, 2)], [10, 10, 5]);
+        assert_eq!([part(10, true, 0), part(10, true, 10), part(110, false, 0)], [10, 10, 5]);
         let load = EndpointLoad { own: 110, ..loads[1] };
-        assert_eq!(own_part(&load, 15, Rank { position: 0, members: 3 }, 0), 0, "they suffice");
+        assert_eq!(own_part(&load, 15), 0, "they suffice");
     }
 
     proptest! {
@@ -253,15 +246,14 @@ mod tests {
         ) {
             let mut counts = counts;
             let total: u32 = counts.iter().flatten().sum();
-            let (members, endpoints) = (counts.len() as f64, counts[0].len() as f64);
+            let endpoints = counts[0].len() as f64;
             level(&mut counts, 0.0);
             prop_assert_eq!(counts.iter().flatten().sum::<u32>(), total);
             let mean = f64::from(total) / endpoints;
             for endpoint in 0..counts[0].len() {
                 let tier: u32 = counts.iter().map(|own| own[endpoint]).sum();
-                // Where each member has few connections, rounding decides the parts. The emptiest endpoint lacks what the full ones keep.
                 let above = f64::from(tier) - mean;
-                prop_assert!(above <= 2.0 + members / 2.0, "{above} above {mean}");
+                prop_assert!(above < 1.0, "{above} above {mean}");
             }
         }
     }

@@ -3,7 +3,6 @@
 use super::rate::decay;
 use super::row::Row;
 use crate::members::claims::Claim;
-use crate::members::counts::ConnectionCounts;
 use crate::members::peer::PeerCounts;
 use crate::members::push_schedule;
 
@@ -200,8 +199,8 @@ impl Peers {
         self.waiting_clients
     }
 
-    pub(super) fn counts(&self) -> impl Iterator<Item = &ConnectionCounts> {
-        self.all.iter().map(|peer| &peer.record.counts)
+    pub(super) fn records(&self) -> impl Iterator<Item = &PeerCounts> {
+        self.all.iter().map(|peer| &peer.record)
     }
 
     pub(super) const fn sum(&self) -> f64 {

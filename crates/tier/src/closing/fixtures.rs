@@ -1,7 +1,7 @@
 //! A pool of a single member, for the tests of levelling.
 
 use super::level::{LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance};
-use crate::balance::level::{EndpointLoad, Rank};
+use crate::balance::level::EndpointLoad;
 use crate::fixtures::endpoint as id;
 use crate::health::snapshot::EndpointState;
 
@@ -16,5 +16,5 @@ pub(super) fn pool(endpoints: &[(EndpointState, u32)]) -> Vec<LevelEndpoint> {
 }
 
 pub(super) fn plan(endpoints: &[LevelEndpoint]) -> Result<LevelPlan, LevelObstacle> {
-    LevelPlan::new(endpoints, LevelTolerance::default(), Rank { position: 0, members: 1 })
+    LevelPlan::new(endpoints, LevelTolerance::default())
 }

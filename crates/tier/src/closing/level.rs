@@ -1,6 +1,6 @@
 //! Which connections a member closes to level a pool. The shares are computed in [`crate::balance::level`].
 
-use crate::balance::level::{EndpointLoad, Rank, excess, own_part, shares};
+use crate::balance::level::{EndpointLoad, excess, own_part, shares};
 use crate::endpoint::EndpointId;
 use crate::health::snapshot::EndpointState;
 use std::collections::{BTreeMap, VecDeque};
@@ -100,16 +100,16 @@ impl LevelPlan {
     pub fn new(
         endpoints: &[LevelEndpoint],
         tolerance: LevelTolerance,
-        rank: Rank,
     ) -> Result<Self, LevelObstacle> {
         if let Some(obstacle) = endpoints.iter().find_map(LevelEndpoint::obstacle) {
             return Err(obstacle);
         }
         let loads: Vec<_> = endpoints.iter().map(|endpoint| endpoint.load).collect();
         let excess = excess(&loads, tolerance.above, tolerance.near);
-        let parts = endpoints.iter().zip(&excess).enumerate().map(|(index, (endpoint, excess))| {
-            (endpoint.id, own_part(&endpoint.load, *excess, rank, index) as usize)
-        });
+        let parts = endpoints
+            .iter()
+            .zip(&excess)
+            .map(|(endpoint, excess)| (endpoint.id, own_part(&endpoint.load, *excess) as usize));
         let receivers = endpoints.iter().zip(shares(&loads));
         let receivers =
             receivers.filter(|(endpoint, share)| endpoint.load.tier as f64 + 1.0 <= *share);

@@ -2,7 +2,7 @@
 //!
 //! The table owns the connections that a job has selected, so a job that ends leaves nothing behind.
 
-use super::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
+use super::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
 use super::rate::{JobReport, PeerJobs};
 use super::schedule::CloseSchedule;
 use std::collections::{BTreeMap, VecDeque};
@@ -219,6 +219,10 @@ impl<C, R> JobTable<C, R> {
     ) {
         let rate_max = peers.rate_max(self.reports());
         for (key, job) in &mut self.jobs {
+            // Each member plans its part of a levelling from the counts, so they must not change before all have the request.
+            if key.cause == JobCause::Level && job.is_new(now) {
+                continue;
+            }
             let sharers = peers.sharers(key, job.is_new(now));
             let mut due = job.due(rate_max.min(f64::from(job.rate)) / f64::from(sharers), now);
             while due > 0

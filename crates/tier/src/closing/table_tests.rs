@@ -1,7 +1,6 @@
 //! Tests of the table of jobs, on one member. The simulation has several.
 
 use super::*;
-use crate::closing::job::JobCause;
 use crate::closing::rate::MemberJobs;
 use crate::fixtures::start;
 use std::rc::Rc;

@@ -1,11 +1,11 @@
 //! Tests: jobs that close connections. Each member has a `JobTable`, and learns of the others' jobs from their records.
 
-use crate::instance::endpoint;
+use crate::instance::{endpoint, name};
 use crate::scenarios::{report, spread};
 use crate::world::{Setup, World};
 use std::collections::VecDeque;
 use std::time::Duration;
-use tidegate_tier::balance::level::{EndpointLoad, Rank};
+use tidegate_tier::balance::level::EndpointLoad;
 use tidegate_tier::closing::brake::{LevelBrake, LevelState};
 use tidegate_tier::closing::empty::DrainGate;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase};
@@ -85,34 +85,38 @@ impl ClosingTier {
         let tier = process.known_totals(3);
         let endpoints = process.views().iter().enumerate().map(|(index, view)| {
             let (own, tier) = (own[index], tier[index]);
-            let load = EndpointLoad { own, tier, weight: 1, ..EndpointLoad::default() };
+            let earlier = process.picker.peers().filter(|peer| *peer.id < *name(member));
+            let preceding =
+                earlier.filter_map(|peer| peer.counts.get(view.id())).map(u64::from).sum();
+            let load = EndpointLoad { own, tier, preceding, weight: 1, ..EndpointLoad::default() };
             LevelEndpoint::new(view.id(), view.state, load)
         });
         LevelState { endpoints: endpoints.collect(), held: self.held[member].len() }
     }
 
     fn level(&mut self, rate: u32) {
-        let members = u32::try_from(self.tables.len()).expect("few members");
-        for (member, position) in (0..self.tables.len()).zip(0..) {
-            let (state, rank) = (self.state(member), Rank { position, members });
-            let plan = LevelPlan::new(&state.endpoints, LevelTolerance::default(), rank)
-                .expect("all endpoints are up");
-            let candidates = (0..3).flat_map(|index| {
-                self.on(member, index).into_iter().map(move |connection| LevelCandidate {
-                    connection,
-                    endpoint: endpoint(index),
-                    preferred: None,
-                    will_rank: 0,
-                    age: SECOND,
-                    idle_time: SECOND,
-                })
-            });
-            let connections = plan.choose(candidates.collect(), Duration::ZERO);
-            let (_, now) = self.world.process(member).expect("it runs");
-            let rule = Rule::Level(Box::new(LevelBrake::new(state, plan, rate, HOLD, now)));
-            let key = JobKey::new(JobCause::Level);
-            self.submit(member, JobRequest { key, pace: JobPace::Rate(rate), connections, rule });
-        }
+        (0..self.tables.len()).for_each(|member| self.level_on(member, rate));
+    }
+
+    fn level_on(&mut self, member: usize, rate: u32) {
+        let state = self.state(member);
+        let plan = LevelPlan::new(&state.endpoints, LevelTolerance::default())
+            .expect("all endpoints are up");
+        let candidates = (0..3).flat_map(|index| {
+            self.on(member, index).into_iter().map(move |connection| LevelCandidate {
+                connection,
+                endpoint: endpoint(index),
+                preferred: None,
+                will_rank: 0,
+                age: SECOND,
+                idle_time: SECOND,
+            })
+        });
+        let connections = plan.choose(candidates.collect(), Duration::ZERO);
+        let (_, now) = self.world.process(member).expect("it runs");
+        let rule = Rule::Level(Box::new(LevelBrake::new(state, plan, rate, HOLD, now)));
+        let key = JobKey::new(JobCause::Level);
+        self.submit(member, JobRequest { key, pace: JobPace::Rate(rate), connections, rule });
     }
 
     /// What the closer's task does on one member.
@@ -246,10 +250,23 @@ fn a_silent_member_is_remembered_with_the_brokers_that_it_used() {
 fn levelling_closes_the_excess_once_and_leaves_the_brokers_level() {
     let mut tier = ClosingTier::new(5, &[900, 200, 100], 2, 44);
     tier.level(50);
-    let closed = tier.run(30);
-    assert!(closed.abs_diff(400) <= 3, "{closed}");
+    assert_eq!(tier.run(30), 400);
     assert!(spread(&tier.world.clients.totals) <= 4, "{:?}", tier.world.clients.totals);
     assert!(!tier.has_jobs());
+}
+
+#[test]
+fn members_that_get_the_request_to_level_later_plan_from_the_same_counts() {
+    for seed in 0..8 {
+        let mut tier = ClosingTier::new(3, &[41, 37, 42], 2, seed);
+        for member in 0..3 {
+            tier.level_on(member, 200);
+            tier.step(member);
+            tier.world.run_for(STEP);
+        }
+        tier.run(10);
+        assert_eq!(tier.closed, 40, "seed {seed}");
+    }
 }
 
 #[test]

@@ -430,9 +430,9 @@ impl Picker {
         self.table.all().iter().map(|row| (row.id, row.own)).collect()
     }
 
-    /// The counts of each live peer, including endpoints that are not listed here.
-    pub fn peers_counts(&self) -> Vec<ConnectionCounts> {
-        self.peers.counts().cloned().collect()
+    /// The record of each live peer, including endpoints that are not listed here.
+    pub fn peers(&self) -> impl Iterator<Item = &PeerCounts> {
+        self.peers.records()
     }
 
     /// Own dispatches per second.

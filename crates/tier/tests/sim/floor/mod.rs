@@ -14,7 +14,7 @@ use scenario::{Group, Instances, Scenario, Start, Step};
 use std::fmt;
 use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
-use tidegate_tier::balance::level::{EndpointLoad, Rank, excess, own_part};
+use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
 
 const SEEDS: u64 = 80;
 
@@ -215,10 +215,11 @@ impl<'a> Run<'a> {
         self.pause(NEWS_WAIT);
         let before = self.world.clients.live;
         let totals = self.world.clients.totals.clone();
-        let members = u32::try_from(self.scenario.instances).expect("few instances");
-        for (instance, position) in (0..self.scenario.instances).zip(0..) {
+        let held = self.world.clients.held.clone();
+        for instance in 0..self.scenario.instances {
             let load = |broker: usize| EndpointLoad {
-                own: self.world.clients.held[instance][broker],
+                own: held[instance][broker],
+                preceding: held[..instance].iter().map(|own| u64::from(own[broker])).sum(),
                 tier: totals[broker].into(),
                 weight: self.scenario.weights[broker],
                 takes_clients: true,
@@ -226,7 +227,7 @@ impl<'a> Run<'a> {
             };
             let loads: Vec<_> = (0..totals.len()).map(load).collect();
             for (broker, excess) in excess(&loads, 0.0, 0.0).into_iter().enumerate() {
-                let part = own_part(&loads[broker], excess, Rank { position, members }, broker);
+                let part = own_part(&loads[broker], excess);
                 let there =
                     self.world.clients.among(|it| (it.instance, it.endpoint) == (instance, broker));
                 there.into_iter().take(part as usize).for_each(|it| self.world.close(it));
