@@ -68,6 +68,8 @@ pub(super) struct Claims {
     last_number: u64,
     numbered_at: f64,
     has_new: bool,
+    /// The last number when [`Claims::take_answers`] was last true.
+    taken_number: u64,
     pub(super) served: ClaimedClients,
 }
 
@@ -147,6 +149,16 @@ impl Claims {
             !peer.record.is_indirect && (!is_asked || self.is_answered(self.last_number, peer))
         };
         !is_stalled && peers.responsive().all(has_answered)
+    }
+
+    /// Whether all peers have answered a claim, in time or not, that was made since this was last true.
+    pub(super) fn take_answers(&mut self, peers: &Peers) -> bool {
+        let next = self.taken_number.saturating_add(1);
+        let are_new = peers.responsive().all(|peer| self.is_answered(next, peer));
+        if are_new {
+            self.taken_number = self.last_number;
+        }
+        are_new
     }
 
     /// A higher number than any of ours was meant for an earlier process, or an earlier pool with this name.

@@ -23,6 +23,13 @@ const EXPECT_AFTER_S: f64 = 0.005;
 /// Endpoints with the same load take turns. Otherwise all clients that leave before the next one comes would get the same one.
 const TURN: f64 = 0.002;
 
+/// Clients since the peers' last answers that may take a turn early. Further ones make up for the turns that were passed over.
+const EARLY_MAX: u32 = 6;
+
+/// Turns by which a connection puts its endpoint back, divided among the members because all may do the same. With 1, simulated turnovers
+/// with late news end up to two connections less level.
+const TURNS_PER_CONNECTION: f64 = 2.0;
+
 /// The client for which an endpoint is chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Arrival {
@@ -40,6 +47,8 @@ pub(super) enum Choice {
     Row(usize),
     /// The row fills a share and leaves the round as it is. If it ended the round, the endpoints that were due would stay one behind.
     OutOfTurn(usize),
+    /// The row takes its next turn now. The endpoints that were due keep theirs.
+    Early(usize),
     /// The client has joined a claim.
     Wait,
 }
@@ -47,7 +56,7 @@ pub(super) enum Choice {
 impl Choice {
     pub(super) const fn row(self) -> Option<usize> {
         match self {
-            Self::Row(index) | Self::OutOfTurn(index) => Some(index),
+            Self::Row(index) | Self::OutOfTurn(index) | Self::Early(index) => Some(index),
             Self::Wait => None,
         }
     }
@@ -92,6 +101,8 @@ pub(super) struct LeastConnections {
     zone_bound: Option<f64>,
     last_client_at: f64,
     is_alone: bool,
+    /// Clients that got uneven endpoints without news, since all peers last answered a claim.
+    without_news: u32,
 }
 
 impl LeastConnections {
@@ -104,6 +115,7 @@ impl LeastConnections {
             zone_bound: None,
             last_client_at: f64::NEG_INFINITY,
             is_alone: true,
+            without_news: 0,
         }
     }
 
@@ -144,7 +156,7 @@ impl LeastConnections {
         };
         if let Arrival::Claimed(claim) = client {
             let Entitlement::All { .. } = claim.entitlement else {
-                return choose(self, table, claim.entitlement);
+                return self.choose_without_news(table, peers, candidates, claim.clients, now);
             };
             // The peers compute where these clients go, so only what is in the records may decide.
             self.expect(
@@ -176,17 +188,44 @@ impl LeastConnections {
         if self.claim(client, peers, now) {
             return Some(Choice::Wait);
         }
-        let mut entitlement = Entitlement::Share;
-        if self.is_alone {
-            // It does not wait for its claim, but relies on the last one. So late news costs one connection at most.
-            if self.claims.are_answered(peers, now) {
-                entitlement = Entitlement::All { after: LAST };
-            }
-            if peers.responsive().any(Peer::knows_claims) {
-                self.claims.add(0, now);
-            }
+        // A client that comes alone does not wait for its claim, but relies on the last one.
+        let has_news = self.is_alone && self.claims.are_answered(peers, now);
+        if self.is_alone && peers.responsive().any(Peer::knows_claims) {
+            self.claims.add(0, now);
         }
-        choose(self, table, entitlement)
+        if has_news {
+            return choose(self, table, Entitlement::All { after: LAST });
+        }
+        self.choose_without_news(table, peers, candidates, 1, now)
+    }
+
+    /// Fills the share, and deals further clients in turn. For the first few, the fuller endpoints have their turns later.
+    ///
+    /// Otherwise the fullest one would be due whenever news is late for a moment, because it got none of the clients before. One that has
+    /// just come back loses no clients, so it would keep them all. `clients`: those that get their endpoints now, with this one.
+    fn choose_without_news(
+        &mut self,
+        table: &mut RowTable,
+        peers: &Peers,
+        candidates: Candidates,
+        clients: u32,
+        now: f64,
+    ) -> Option<Choice> {
+        if self.claims.take_answers(peers) && std::mem::take(&mut self.without_news) <= EARLY_MAX {
+            table.forget_turns();
+        }
+        let are_few = self.without_news.saturating_add(clients) <= EARLY_MAX;
+        self.without_news = self.without_news.saturating_add(1);
+        let choice = self.choose_entitled(Entitlement::Share, table, peers, candidates, now)?;
+        let (rows, last_turn) = (table.listed(), table.last_turn());
+        if !are_few || share::own_share(&rows[choice.row()?], self.top) > 0.5 {
+            return Some(choice);
+        }
+        let part = TURNS_PER_CONNECTION / f64::from(peers.members());
+        let turn = |row: &Row| {
+            row.next_turn.max(last_turn) + part * (row.total() + 0.5) * row.weight_inverse
+        };
+        least(rows, peers.first_row(rows.len()), |row| candidates.has(row), turn).map(Choice::Early)
     }
 
     /// Whether several members have a burst, on endpoints that only claims keep level enough.

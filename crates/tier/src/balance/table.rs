@@ -128,6 +128,19 @@ impl RowTable {
         self.last_index = index;
     }
 
+    /// The round does not go on, so the endpoints that are passed over catch up.
+    pub(super) fn take_turn_early(&mut self, index: usize) {
+        let row = &mut self.rows[index];
+        row.next_turn = row.next_turn.max(self.last_turn) + row.weight_inverse;
+    }
+
+    /// Makes all endpoints due.
+    pub(super) fn forget_turns(&mut self) {
+        for row in &mut self.rows {
+            row.next_turn = self.last_turn;
+        }
+    }
+
     /// Forgets whose turn it is, as if the last client had been the first.
     pub(super) fn restart_round(&mut self) {
         for (index, row) in self.rows.iter_mut().enumerate() {

@@ -252,8 +252,10 @@ impl Picker {
         let Some(index) = choice.row() else {
             return Ok(None);
         };
-        if choice == Choice::Row(index) {
-            self.table.take_turn(index);
+        match choice {
+            Choice::Row(_) => self.table.take_turn(index),
+            Choice::Early(_) => self.table.take_turn_early(index),
+            Choice::OutOfTurn(_) | Choice::Wait => {}
         }
         self.rate.count(now);
         self.record_peak();

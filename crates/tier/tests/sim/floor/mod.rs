@@ -101,17 +101,21 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn play(scenario: &'a Scenario) -> Vec<Outcome> {
+    fn new(scenario: &'a Scenario) -> Self {
         let world = start(scenario);
         let references = References::starting_from(&world.clients.held, &scenario.weights);
-        let mut run = Self {
+        Self {
             scenario,
             world,
             references,
             is_prompt: true,
             late_until: Duration::ZERO,
             outcomes: Vec::new(),
-        };
+        }
+    }
+
+    fn play(scenario: &'a Scenario) -> Vec<Outcome> {
+        let mut run = Self::new(scenario);
         for step in &scenario.steps {
             run.step(step);
         }
@@ -202,12 +206,16 @@ impl<'a> Run<'a> {
             if self.world.now >= until {
                 break;
             }
-            let connection = self.world.clients.connections[at].as_ref().expect("it has not left");
-            self.references.close(connection.instance, connection.endpoint);
-            self.world.close(at);
-            self.lot(1, back_at, apart);
+            self.reconnect(at, back_at, apart);
         }
         self.pause(NEWS_WAIT);
+    }
+
+    fn reconnect(&mut self, at: usize, back_at: Instances, then_wait: Duration) {
+        let connection = self.world.clients.connections[at].as_ref().expect("it has not left");
+        self.references.close(connection.instance, connection.endpoint);
+        self.world.close(at);
+        self.lot(1, back_at, then_wait);
     }
 
     /// Each member closes its part of the excess. Returns how many clients that are.
@@ -353,22 +361,49 @@ fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     assert!(count < SEEDS || prompt.pauses.min(late.pauses) > 50, "both kinds were played");
 }
 
-/// No client leaves the empty broker, so it keeps every connection that it ever gets too many.
+/// Three instances with 300 clients, and an empty broker. No client leaves that one, so it keeps every connection that it gets too many.
+fn broker_comes_back(seed: u64, steps: Vec<Step>) -> Scenario {
+    Scenario {
+        seed,
+        instances: 3,
+        weights: vec![1; 3],
+        delay: Duration::from_millis(1),
+        loss_percent: 0,
+        connected: 300,
+        start: Start::WasDown,
+        steps,
+    }
+}
+
+const ALL_THREE: Instances = Instances { first: 0, count: 3 };
+
 #[test]
 fn a_turnover_does_not_overfill_a_broker_that_has_come_back() {
     for (seed, apart_ms) in (0..6).zip([1, 3, 10].into_iter().cycle()) {
-        let (back_at, apart) = (Instances { first: 0, count: 3 }, Duration::from_millis(apart_ms));
-        let scenario = Scenario {
-            seed,
-            instances: 3,
-            weights: vec![1; 3],
-            delay: Duration::from_millis(1),
-            loss_percent: 0,
-            connected: 300,
-            start: Start::WasDown,
-            steps: vec![Step::Turnover { percent: 100, back_at, apart }],
-        };
+        let apart = Duration::from_millis(apart_ms);
+        let turnover = Step::Turnover { percent: 100, back_at: ALL_THREE, apart };
+        let scenario = broker_comes_back(seed, vec![turnover]);
         let outcome = Run::play(&scenario).pop().expect("it ends with a pause");
         assert!(outcome.spread(&outcome.tier) <= 2.0, "{scenario}{outcome}");
+    }
+}
+
+/// As on a busy machine. The bound is that of the containers' scenario `broker_kill`.
+#[test]
+fn short_stalls_in_a_turnover_do_not_overfill_it_either() {
+    for seed in 0..12 {
+        let scenario = broker_comes_back(seed, Vec::new());
+        let mut run = Run::new(&scenario);
+        let mut leaving = run.world.clients.among(|_| true);
+        run.world.rng.shuffle(&mut leaving);
+        for (clients, instance) in leaving.chunks(30).zip(0..) {
+            run.step(&Step::Stall { instance, lasts: Duration::from_millis(30) });
+            for at in clients {
+                run.reconnect(*at, ALL_THREE, Duration::from_millis(10));
+            }
+        }
+        run.pause(NEWS_WAIT);
+        let outcome = run.outcomes.pop().expect("it ends with a pause");
+        assert!(outcome.spread(&outcome.tier) <= 4.0, "{scenario}{outcome}");
     }
 }
