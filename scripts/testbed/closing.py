@@ -112,7 +112,10 @@ class Side:
                 if is_back or (now > last + HOLD_S and (client.broker is not None or client.has_left)):
                     client.is_talking = False
             due = max(at + HOLD_S + (kind.will_delay_s and kind.will_delay_s + BROKER_CLOCK_S) for at, kind in closes)
-            return site.absent() == 0 and now > due + SLACK_S
+            # tidegate first tries the main pool with single clients. If those stay away, the others are closed many seconds later.
+            spare = len(site.tier.endpoints) - 1
+            is_under_way = self._close == "fallback" and any(client.broker == spare for client in site.clients)
+            return site.absent() == 0 and now > due + SLACK_S and not is_under_way
 
         await until(is_over, SETUP_TIMEOUT_S, interval_s=0.25)
 
