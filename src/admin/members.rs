@@ -14,7 +14,10 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 
 /// Requests that are served at a time. Further ones wait in the cluster's queue.
-const SERVED_MAX: usize = 64;
+const SERVED_MAX: usize = 128;
+
+/// Looks among them. Further ones get no reply, so that they never keep an order in that queue.
+const LOOKS_MAX: usize = 64;
 
 pub(crate) async fn serve_members(cluster: &Cluster, api: &AdminApi, tasks: &Tasks) {
     if let Some(inquiries) = cluster.inquiries().await {
@@ -25,10 +28,15 @@ pub(crate) async fn serve_members(cluster: &Cluster, api: &AdminApi, tasks: &Tas
 /// Serves each request in a task of its own, so that an order waits neither for looks nor for a reload.
 async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, api: AdminApi, tasks: Tasks) {
     let places = Arc::new(Semaphore::new(SERVED_MAX));
+    let looks = Arc::new(Semaphore::new(LOOKS_MAX));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await
         && let Some(inquiry) = inquiries.recv().await
     {
         let Some(request) = MemberRequest::decode(&inquiry.text) else {
+            continue;
+        };
+        let look = is_look(&request).then(|| Arc::clone(&looks).try_acquire_owned());
+        let Ok(look) = look.transpose() else {
             continue;
         };
         let api = api.clone();
@@ -36,9 +44,14 @@ async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, api: AdminApi, tasks: Tas
             if let Some(text) = respond(&api, request).await {
                 inquiry.reply(text).await;
             }
-            drop(place);
+            drop((place, look));
         });
     }
+}
+
+const fn is_look(request: &MemberRequest) -> bool {
+    use MemberRequest::{Clients, Events, History, Problems};
+    matches!(request, Clients(_) | Problems | Events(_) | History(_))
 }
 
 /// Leaves the work to the walker, because this is the control thread.
@@ -51,7 +64,7 @@ pub(super) async fn respond(api: &AdminApi, request: MemberRequest) -> Option<St
             let view = api.clients(&query).await;
             api.look(|_| clients::fitted(view, REPLY_BYTES_MAX)).await
         }
-        MemberRequest::Problems | MemberRequest::Events(_) | MemberRequest::History(_) => {
+        _ if is_look(&request) => {
             api.look(|backend| respond_to_member(backend, request, REPLY_BYTES_MAX)).await
         }
         // Orders, and what the commands that give them wait for.

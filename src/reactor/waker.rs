@@ -1,6 +1,7 @@
 //! Lets connections and tasks request another poll by the event loop, now or at a given time.
 
 use super::Reactor;
+use super::permits::PermitTicket;
 use std::borrow::Borrow;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -56,10 +57,13 @@ impl Waker {
 
     /// Waits for one of the `per_turn` permits for a long computation. Only for the event loop's own thread. Cancel-safe.
     pub(crate) async fn permit(&self, per_turn: usize) {
-        let wakeups = &self.reactor.wakeups;
-        let ticket = wakeups.lock().permits.request(self.key, per_turn);
-        let is_granted = || wakeups.lock().permits.is_granted(ticket);
-        poll_fn(|_| if is_granted() { Poll::Ready(()) } else { Poll::Pending }).await;
+        let reactor = &*self.reactor;
+        let Some(ticket) = reactor.wakeups.lock().permits.request(self.key, per_turn) else {
+            return;
+        };
+        let _request = PermitRequest { reactor, ticket };
+        let is_waiting = || reactor.wakeups.lock().permits.is_waiting(ticket);
+        poll_fn(|_| if is_waiting() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
     /// Waits until everything else that is ready has been polled.
@@ -73,6 +77,18 @@ impl Waker {
             Poll::Pending
         })
         .await;
+    }
+}
+
+/// Dropping it leaves the queue.
+struct PermitRequest<'r> {
+    reactor: &'r Reactor,
+    ticket: PermitTicket,
+}
+
+impl Drop for PermitRequest<'_> {
+    fn drop(&mut self) {
+        self.reactor.wakeups.lock().permits.cancel(self.ticket);
     }
 }
 
