@@ -21,6 +21,8 @@ static_resources:
                 # An idle timer would be set again for each message.
                 idle_timeout: 0s
     - address: {socket_address: {address: @ADDRESS@, port_value: 8883}}
+      # One in the storm.
+      max_connections_to_accept_per_socket_event: @ACCEPTS@
       tcp_backlog_size: 4096
       per_connection_buffer_limit_bytes: *buffer
       socket_options: *keepalive

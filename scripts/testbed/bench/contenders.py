@@ -47,8 +47,12 @@ class Setup:
     buffer: str = ""
     # The addresses of all members of tidegate's tier.
     tier: Sequence[str] = ()
+    # The others accept one connection for each wake-up. That costs CPU time, but protects connected clients in a storm.
+    accepts_singly: bool = False
 
     def fill(self, template: str, **more: object) -> str:
+        more |= {"MULTI_ACCEPT": "off", "ACCEPTS": 1} if self.accepts_singly else {"MULTI_ACCEPT": "on", "ACCEPTS": 1024}
+        more |= {"HAPROXY_ACCEPTS": 1 if self.accepts_singly else 4}
         return fill(template, FOLDER=self.folder, ADDRESS=self.address, WORKERS=self.workers, BUFFER=self.buffer, **more)
 
     def write(self, suffix: str, text: str) -> str:

@@ -7,7 +7,7 @@ from .figures import CONTROLS, LINES
 from .plan import ROUNDS_MIN
 from .report import exact, number
 from .results import Results, Series
-from .rows import PUBLISHED, ROWS
+from .rows import BUSY, PUBLISHED, ROWS
 
 # Stricter than the published intervals, so that a good run is rarely refused: in 1.5 % of runs for one of the three controls. The other
 # checks have a real difference on their side, and add next to nothing.
@@ -16,6 +16,8 @@ LEVEL = 0.995
 FLOOR_BEATEN = 0.9
 # Trimming copes with a few missing rounds. More of them may be the slow ones.
 FAILED_SHARE_MAX = 0.1
+# TLS messages keep the contender's core or the load's busy, unless something else runs there.
+BUSY_MIN = 0.8
 
 # Rows and figures of which the second does all the work of the first, and more.
 ORDERS = (
@@ -34,7 +36,7 @@ ORDERS = (
 def contradictions(results: Results) -> list[str]:
     if missing := [row.name for row in PUBLISHED if row.name not in results.rows]:
         return [f"not measured: {', '.join(missing)}"]
-    return [*_mixed(results), *_incomplete(results), *_out_of_order(results), *_biased(results)]
+    return [*_mixed(results), *_incomplete(results), *_out_of_order(results), *_biased(results), *_disturbed(results)]
 
 
 def _mixed(results: Results) -> Iterator[str]:
@@ -64,7 +66,7 @@ def _incomplete(results: Results) -> Iterator[str]:
             failed = sum(name not in one for one in measured.rounds)
             if name not in measured.binaries and name not in OPTIONAL:
                 yield f"{row.name}: {name} was not measured"
-            elif name in measured.binaries and failed > FAILED_SHARE_MAX * count:
+            elif name in measured.binaries and failed > max(FAILED_SHARE_MAX * count, 0 if row.group.rounds else 1):
                 yield f"{row.name}: {name} failed in {failed} of {count} rounds"
 
 
@@ -91,3 +93,9 @@ def _biased(results: Results) -> Iterator[str]:
             yield f"{line.row}: tidegate is below the floor: {exact(ratio)}"
         if any(value is not None and value <= 0 for name in KINDS for value in results.values(line.of(name))):
             yield f"{line.row}: {line.figure} is not positive in each round"
+
+
+def _disturbed(results: Results) -> Iterator[str]:
+    busy = max(results.typical(Series("qos1-tls", "tidegate", figure)) or 0 for figure in BUSY)
+    if busy < BUSY_MIN:
+        yield f"the machine was not idle: TLS messages got {100 * busy:.0f} % of a core"

@@ -48,7 +48,7 @@ LINES = (
     Line("the same, RSA-2048", "connect-tls-rsa", "cpu_us", "µs"),
     Line("CPU time of a GB to clients, TLS", "bulk-tls-down", "cpu_s_per_gb", "s"),
     Line("p99 of messages, TLS", "qos1-tls-paced", "p99_us", "µs"),
-    Line("p99 beside a reconnect storm", "storm", "p99_us", "µs"),
+    Line("slowest message beside a reconnect storm", "storm", "max_us", "µs"),
     Line("idle connection, plain, without the kernel", "idle-plain", "bytes", "B"),
     Line("idle connection, plain, with the kernel", "idle-plain", "bytes_with_kernel", "B"),
     Line("idle connection, TLS, without the kernel", "idle-tls", "bytes", "B", is_in_readme=True),

@@ -22,6 +22,7 @@ class Entry:
     buffer: str
     # The name of the row, if the process is for it alone.
     reserved_for: str
+    accepts_singly: bool
 
 
 class Lineup:
@@ -45,7 +46,7 @@ class Lineup:
         for entry, address in addresses.items():
             kind = KINDS[entry.name]
             setup = Setup(kind.program() or "", folder, address, kind.cores, kind.workers, entry.listeners, entry.buffer, idle + tier)
-            self.contenders[entry] = self._own(kind.start(setup))
+            self.contenders[entry] = self._own(kind.start(dataclasses.replace(setup, accepts_singly=entry.accepts_singly)))
         for contender in [*self.contenders.values(), *self.members]:
             contender.wait()
 

@@ -196,7 +196,7 @@ def _cpu(answer: Json) -> Figures:
 
 
 def _latency(percentiles: Json) -> Figures:
-    return {f"{name}_us": percentiles[name] for name in ("p50", "p99")}
+    return {f"{name}_us": percentiles[name] for name in ("p50", "p99", "max")}
 
 
 def _log_lines(contender: Contender) -> int:

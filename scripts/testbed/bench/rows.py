@@ -27,7 +27,7 @@ BUSY = ("cpu_share", "load_cpu_share")
 CPU = ("cpu_us", "rate", *BUSY)
 PER_GB = ("cpu_s_per_gb", "p50_us", "p99_us", *BUSY)
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
-STORM = ("p99_us", "p50_us", "all_s", "failed", *BUSY)
+STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
 PAGES = ("p99_us", "unwatched_p99_us", "p50_us", "unwatched_p50_us", "answer_ms", *BUSY)
 BYTES = ("bytes", "bytes_with_kernel")
 CALLS = ("calls", "receive", "send", "wait", "rest")
@@ -75,7 +75,7 @@ class Row:
     def entry(self, contender: str) -> Entry:
         # A process that has served other clients has memory to spare.
         reserved_for = self.name if self.figures == BYTES else ""
-        return Entry(contender, self.listeners, self.buffers.get(contender.partition("-")[0], ""), reserved_for)
+        return Entry(contender, self.listeners, self.buffers.get(contender.partition("-")[0], ""), reserved_for, self.figures == STORM)
 
 
 def _load(function: Callable[..., Figures], *args: object, **more: object) -> Callable[[Slice], Figures]:

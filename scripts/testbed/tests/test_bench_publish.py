@@ -75,6 +75,7 @@ FAULTS: dict[str, Callable[[Results], object]] = {
     "storm: nginx failed in 3 of 20": lambda results: [one.pop("nginx") for one in results.rows["storm"].rounds[:3]],
     "qos1-tls: floor was not measured": lambda results: results.rows["qos1-tls"].binaries.pop("floor"),
     "idle-tls: no figure": lambda results: [one["tidegate"].pop("bytes_with_kernel") for one in results.rows["idle-tls"].rounds],
+    "not idle": lambda results: [one["tidegate"].update(cpu_share=0.4, load_cpu_share=0.3) for one in results.rows["qos1-tls"].rounds],
     "not measured: storm": lambda results: results.rows.pop("storm"),
 }
 
