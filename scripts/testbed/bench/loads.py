@@ -9,13 +9,14 @@ import os
 import random
 import re
 import signal
+import statistics
 import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 from ..instance import Json
-from ..process import SetupError
+from ..process import Process, SetupError
 from .contenders import CONTENDER_CORE, Contender, Tidegate, wait_for
 from .lineup import Lineup
 from .pages import Pages
@@ -29,6 +30,8 @@ IDLE_CLIENTS = 3000
 STORM_CLIENTS = 1000
 WATCHED_CLIENTS = 9000
 SENDERS = 200
+# With so many sockets, a virtual machine stood still for 50 ms every three seconds, behind any proxy. The median of three leaves that out.
+WINDOWS = 3
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,7 +65,8 @@ class Slice:
 
 
 def messages(turn: Slice, listener: str, payload: int = 256, connections: int = SENDERS, rate: int = 0) -> Figures:
-    answer = turn.request("qos1", listener, payload=payload, connections=connections, rate=rate)
+    with _awake(turn) if rate else contextlib.nullcontext():
+        answer = turn.request("qos1", listener, payload=payload, connections=connections, rate=rate)
     return _cpu(answer) | _latency(answer["latency_us"])
 
 
@@ -127,17 +131,19 @@ def looked_at(turn: Slice) -> Figures:
     cost is in both figures.
     """
     elsewhere = turn.lineup.start_lone_instance()
-    figures = {}
-    with turn.crowd("plain", WATCHED_CLIENTS - SENDERS), concurrent.futures.ThreadPoolExecutor(1, initializer=_step_back) as browser:
+    figures: dict[str, list[float]] = collections.defaultdict(list)
+    browser = concurrent.futures.ThreadPoolExecutor(1, initializer=_step_back)
+    with turn.crowd("plain", WATCHED_CLIENTS - SENDERS), _awake(turn), browser:
         for instance in [*turn.lineup.members, elsewhere]:
             for thread in instance.threads():
                 _step_back(thread)
-        for prefix, polled in random.sample([("", turn.contender), ("unwatched_", elsewhere)], 2):
+        for prefix, polled in random.sample([("", turn.contender), ("unwatched_", elsewhere)], 2) * WINDOWS:
             slowest_s = browser.submit(asyncio.run, Pages(polled.address).poll(WARMUP_S, turn.seconds))
             answer = turn.request("qos1", "plain", payload=256, connections=SENDERS, rate=PACED)
             found = _cpu(answer) | _latency(answer["latency_us"]) | {"answer_ms": 1000 * slowest_s.result()}
-            figures |= {prefix + name: value for name, value in found.items()}
-    return figures
+            for name, value in found.items():
+                figures[prefix + name].append(value)
+    return {name: statistics.median(values) for name, values in figures.items()}
 
 
 def idle(turn: Slice, listener: str, has_burst: bool = False) -> Figures:
@@ -203,6 +209,17 @@ def _log_lines(contender: Contender) -> int:
     # Wait until the queued lines are written.
     time.sleep(0.5)
     return contender.log.read_bytes().count(b"\n")
+
+
+@contextlib.contextmanager
+def _awake(turn: Slice) -> Iterator[None]:
+    """Fills the idle time of the contender's core. A virtual core that has halted can take milliseconds to wake, which hides the proxy."""
+    spinner = Process(turn.contender.log.with_suffix(".spinner"), "sh", "-c", "while :; do :; done")
+    try:
+        _step_back(spinner.pid)
+        yield
+    finally:
+        spinner.kill()
 
 
 def _step_back(thread: int = 0) -> None:

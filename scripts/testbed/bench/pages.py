@@ -1,6 +1,7 @@
 """The requests of open status pages, as src/admin/page/main.js makes them. Answers are received, but not parsed."""
 
 import asyncio
+import math
 import re
 import time
 
@@ -28,7 +29,7 @@ PATIENCE_S = 5
 
 
 class Pages:
-    """The pages are out of step with each other, evenly. So any two seconds have the same requests."""
+    """The pages are out of step with each other, evenly. So each second has all kinds of request."""
 
     def __init__(self, host: str) -> None:
         self._host = host
@@ -41,7 +42,7 @@ class Pages:
         turns = [
             (after_s + (number + 0.5) * period / PAGES, steps)
             for period, steps in LOOPS.items()
-            for number in range(round(seconds * PAGES / period))
+            for number in range(math.ceil(seconds * PAGES / period))
         ]
         try:
             await asyncio.wait_for(asyncio.gather(*(self._turn(*turn) for turn in turns)), seconds + PATIENCE_S)

@@ -98,7 +98,7 @@ def _published() -> list[Row]:
         Row("storm", "message beside a reconnect storm", _load(loads.storm, "p256"), PROXIES, STORM, WAITING),
         Row("idle-plain", "idle connection, plain", _load(loads.idle, "plain"), PROXIES, BYTES, MEMORY, 0.25, IDLE_BUFFERS),
         Row("idle-tls", "idle connection, TLS", _load(loads.idle, "p256"), PROXIES, BYTES, MEMORY, 0.25, IDLE_BUFFERS),
-        Row("looked-at", "message among 9000 clients, ten open status pages", loads.looked_at, ("tidegate",), PAGES, LOOKING, 2),
+        Row("looked-at", "message among 9000 clients, ten open status pages", loads.looked_at, ("tidegate",), PAGES, LOOKING, 1),
         Row("workers-qos1", "message, TLS, one and two workers", _messages("p256"), WORKERS, CPU, TWO_WORKERS),
         Row("workers-connect", "new connection, TLS, P-256, one and two workers", _connects("p256"), WORKERS, CPU, TWO_WORKERS),
     ]
