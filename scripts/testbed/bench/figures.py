@@ -42,7 +42,7 @@ class Target:
 LINES = (
     Line("CPU time of a message, plain", "qos1-plain", "cpu_us", "µs", is_in_readme=True),
     Line("CPU time of a message, TLS", "qos1-tls", "cpu_us", "µs", is_in_readme=True),
-    Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs"),
+    Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs", is_in_readme=True),
     Line("CPU time of a connect, TLS, P-256", "connect-tls-p256", "cpu_us", "µs", is_in_readme=True),
     Line("the same, resumed", "connect-tls-resumed", "cpu_us", "µs"),
     Line("the same, RSA-2048", "connect-tls-rsa", "cpu_us", "µs"),
