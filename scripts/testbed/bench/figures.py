@@ -107,6 +107,6 @@ TARGETS = (
     _calls("other calls per message, TLS", "syscalls-tls", "rest", 0.05),
     # ClientHello; Finished and CONNECT; CONNACK; the client's DISCONNECT; the broker's close.
     _calls("recv per TLS connect", "syscalls-connect-tls", "receive", 5.25),
-    # ServerHello to Finished; CONNECT; ticket and CONNACK; DISCONNECT; and an occasional write that wakes the control thread.
-    _calls("send per TLS connect", "syscalls-connect-tls", "send", 4.25),
+    # ServerHello to Finished; CONNECT; ticket and CONNACK; close_notify.
+    _calls("send per TLS connect", "syscalls-connect-tls", "sendto", 4.15),
 )

@@ -191,8 +191,10 @@ def syscalls(turn: Slice, verb: str, listener: str, **load: int) -> Figures:
     total = counts.pop("total", 0)
     if not total:
         raise SetupError("strace has counted nothing")
+    # tidegate sends to sockets only with sendto. Its writes wake the control thread, at a rate that follows time and not the load.
+    to_sockets = {"sendto": counts["sendto"] / units}
     kinds = {kind: sum(counts.pop(name, 0) for name in names) / units for kind, names in CALLS.items()}
-    return {"calls": total / units} | kinds | {"rest": counts.total() / units}
+    return {"calls": total / units} | kinds | to_sockets | {"rest": counts.total() / units}
 
 
 def _cpu(answer: Json) -> Figures:

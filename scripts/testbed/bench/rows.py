@@ -30,7 +30,7 @@ LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
 PAGES = ("p99_us", "unwatched_p99_us", "p50_us", "unwatched_p50_us", "answer_ms", *BUSY)
 BYTES = ("bytes", "bytes_with_kernel")
-CALLS = ("calls", "receive", "send", "wait", "rest")
+CALLS = ("calls", "receive", "send", "sendto", "wait", "rest")
 
 
 @dataclasses.dataclass(frozen=True)
