@@ -106,6 +106,9 @@ async fn a_client_tries_the_other_address_before_a_probe_has_noticed() {
     spawn(&mut tier, 0, &dns, |text| text);
     tier.wait_eligible(0, 1).await;
     ipv4.stop().await;
+    // A child process of another test has a copy of the listening socket until its exec.
+    let refuses = async || TcpStream::connect((V4, port)).await.is_err();
+    wait::until_async("the first address refuses", refuses).await;
     let _clients = clients(&tier, 0, 1).await;
     assert_eq!(column(&tier, "picks_total"), [1]);
     assert_eq!(column(&tier, "why"), [format!("reached at [::1]:{port}")]);
