@@ -208,7 +208,7 @@ impl ConnectionRegistry {
     /// Calls `visitor` for the connections from index `from` on, until it returns `false`. Returns the index to continue from, or `None`
     /// at the end. `clock` is the worker's.
     ///
-    /// The table is locked only to copy a [`PIECE`] of its pointers, so a connection may have ended just before it is visited.
+    /// The table is locked only to copy a piece of its pointers, so a connection may have ended just before it is visited.
     pub fn scan(
         &self,
         clock: &WorkerClock,
