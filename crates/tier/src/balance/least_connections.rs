@@ -9,6 +9,7 @@
 use super::EQUAL;
 use super::claims::{Claims, DueClaim, Entitlement};
 use super::peers::{LAST, Peer, Peers};
+use super::placement;
 use super::row::Row;
 use super::share;
 use super::table::RowTable;
@@ -292,8 +293,8 @@ impl LeastConnections {
         if let Entitlement::All { after } = entitlement {
             let limit = self
                 .zone_bound
-                .map(|bound| bound * share::final_level(rows, group, peers, clients));
-            share::expect_claims(rows, group, peers, after, limit);
+                .map(|bound| bound * placement::final_level(rows, group, peers, clients));
+            placement::expect_claims(rows, group, peers, after, limit);
         } else {
             self.top = share::expect_shares(rows, group, peers, &mut self.buffers);
         }

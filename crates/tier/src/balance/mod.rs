@@ -3,9 +3,9 @@
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
 //! Reading order: `row`, `table` and `queue` (eligibility and capacity for unanswered CONNECTs); `peers` (their records);
-//! `least_connections`, the default policy, with `share`, `unevenness` and `claims`; `zone`, which prefers near endpoints; `join_cap` with `rate`; the
-//! policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections that exist, `answer_times`
-//! for operators. Locks are in `pool`, verdicts in `health`.
+//! `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
+//! `join_cap` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
+//! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
 mod claims;
@@ -18,6 +18,7 @@ mod least_connections;
 pub mod level;
 mod peers;
 mod picker;
+mod placement;
 mod queue;
 mod random_two;
 mod rate;

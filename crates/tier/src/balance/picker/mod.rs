@@ -1,7 +1,7 @@
 //! The picker of one pool: own counts, the peers' records, one decision at a time.
 //!
 //! It is not thread safe and never blocks: `pool` holds it in a mutex for one pick. A pick allocates only to grow buffers that it reuses,
-//! unless it has to place the waiting clients of other members first (`share::expect_claims`).
+//! unless it has to place the waiting clients of other members first (`placement::expect_claims`).
 
 mod choice;
 
