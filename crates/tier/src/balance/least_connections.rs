@@ -9,7 +9,7 @@
 use super::EQUAL;
 use super::claims::{Claims, DueClaim, Entitlement};
 use super::peers::{LAST, Peer, Peers};
-use super::placement;
+use super::placement::{self, OwnClaim};
 use super::row::Row;
 use super::share;
 use super::table::RowTable;
@@ -294,7 +294,9 @@ impl LeastConnections {
             let limit = self
                 .zone_bound
                 .map(|bound| bound * placement::final_level(rows, group, peers, clients));
-            placement::expect_claims(rows, group, peers, after, limit);
+            // A client that comes alone is in no claim.
+            let own = OwnClaim { number: after, clients: if after == LAST { 0 } else { clients } };
+            placement::expect_claims(rows, group, peers, own, limit, &mut self.buffers);
         } else {
             self.top = share::expect_shares(rows, group, peers, &mut self.buffers);
         }

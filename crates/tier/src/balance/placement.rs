@@ -1,28 +1,51 @@
 //! Computes where the clients of the peers' claims go, so that this member can place its own after them.
+//!
+//! No member knows whether another one gets its answers in time. So every claim leaves the later ones what they would fill without answers:
+//! their members' shares, as far as they have clients. Otherwise a share would be filled twice when only the earlier claim is answered, and
+//! not at all when only the later one is.
 
-use super::peers::Peers;
+use super::EQUAL;
+use super::peers::{Peer, Peers};
 use super::row::Row;
-use super::share::water_level;
+use super::share::{self, water_level};
 use std::collections::BTreeMap;
 
-/// Sets [`Row::expected`] to where the peers put the clients of the claims before `number`: the same choice that each of them makes.
-/// `zone_limit`: they fill their own zones first, up to this many connections per weight. All other zones count as one.
+/// This member's clients that get their endpoints now.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnClaim {
+    pub(super) number: u64,
+    /// Those that the peers know of.
+    pub(super) clients: u32,
+}
+
+/// Sets [`Row::expected`] to where the peers put the clients of earlier claims, which is the choice that each of them makes, and to what is
+/// reserved for later ones. `zone_limit`: they fill their own zones first, up to this many connections per weight. All other zones count as
+/// one.
 pub(super) fn expect_claims(
     rows: &mut [Row],
     group: u32,
     peers: &Peers,
-    number: u64,
+    own: OwnClaim,
     zone_limit: Option<f64>,
+    buffers: &mut share::Buffers,
 ) {
     for row in rows.iter_mut() {
         row.expected = 0.0;
     }
+    if !peers.have_waiting_clients() {
+        return;
+    }
+    // With zones, a share may be on endpoints that its member's clients avoid.
+    let shares =
+        if zone_limit.is_none() { share::by_member(rows, group, peers, buffers) } else { vec![] };
+    let mut reserves = Reserves::make(rows, &shares, peers, own);
     let mut claims: Vec<_> =
-        peers.claims_before(number).filter(|(_, claim)| claim.clients > 0).collect();
+        peers.claims_before(own.number).filter(|(_, claim)| claim.clients > 0).collect();
     // Stable, so equal numbers stay in the order of the members.
     claims.sort_by_key(|(_, claim)| claim.number);
     let mut counts = BTreeMap::<&str, Vec<f64>>::new();
     for (peer, claim) in claims {
+        reserves.release(rows, Some(peer), claim.number);
         let own = counts
             .entry(&peer.record.id)
             .or_insert_with(|| peer.by_row.iter().copied().map(f64::from).collect());
@@ -36,6 +59,54 @@ pub(super) fn expect_claims(
             clients -= staying;
         }
         place(rows, |row| row.group() == group, own, clients, claim.evens_member);
+    }
+    reserves.release(rows, None, own.number);
+}
+
+/// Whole connections by row, for each claim: by its peer, which is `None` for this member, and its number.
+struct Reserves<'p>(BTreeMap<(Option<&'p str>, u64), Vec<f64>>);
+
+impl<'p> Reserves<'p> {
+    /// Divides each member's shares among its claims, oldest first, and adds them to [`Row::expected`].
+    fn make(rows: &mut [Row], shares: &[Vec<f64>], peers: &'p Peers, own: OwnClaim) -> Self {
+        let mut reserves = BTreeMap::<_, Vec<f64>>::new();
+        let members = [None].into_iter().chain(peers.responsive().map(Some));
+        for (peer, shares) in members.zip(shares) {
+            let published = peer.into_iter().flat_map(Peer::claims);
+            let claims = published.map(|claim| (claim.number, claim.clients));
+            let sum: f64 = shares.iter().sum();
+            let mut left = sum;
+            for (number, clients) in
+                claims.chain(peer.is_none().then_some((own.number, own.clients)))
+            {
+                let filled = left.min(clients.into());
+                left -= filled;
+                if filled >= 1.0 {
+                    let part = |share: &f64| (share * filled / sum + EQUAL).floor();
+                    reserves.insert((id(peer), number), shares.iter().map(part).collect());
+                }
+            }
+        }
+        for by_row in reserves.values() {
+            add(rows, by_row, 1.0);
+        }
+        Self(reserves)
+    }
+
+    fn release(&mut self, rows: &mut [Row], peer: Option<&'p Peer>, number: u64) {
+        if let Some(by_row) = self.0.remove(&(id(peer), number)) {
+            add(rows, &by_row, -1.0);
+        }
+    }
+}
+
+fn id(peer: Option<&Peer>) -> Option<&str> {
+    peer.map(|peer| &*peer.record.id)
+}
+
+fn add(rows: &mut [Row], by_row: &[f64], sign: f64) {
+    for (row, connections) in rows.iter_mut().zip(by_row) {
+        row.expected += sign * connections;
     }
 }
 

@@ -19,6 +19,36 @@ pub(super) fn expect_shares(
     peers: &Peers,
     buffers: &mut Buffers,
 ) -> f64 {
+    divide(rows, group, peers, buffers, |row, gap, shares| {
+        row.expected = gap - shares.first().unwrap_or(&0.0);
+    })
+}
+
+/// Each member's shares by row: this member's first, then those of the responsive peers.
+pub(super) fn by_member(
+    rows: &mut [Row],
+    group: u32,
+    peers: &Peers,
+    buffers: &mut Buffers,
+) -> Vec<Vec<f64>> {
+    let mut all = vec![Vec::with_capacity(rows.len()); peers.responsive().count() + 1];
+    divide(rows, group, peers, buffers, |_, _, shares| {
+        for (member, by_row) in all.iter_mut().enumerate() {
+            by_row.push(shares.get(member).copied().unwrap_or(0.0));
+        }
+    });
+    all
+}
+
+/// Calls `each` with every row, its gap and the members' shares of it. An endpoint outside the group has a gap, because it may be back for
+/// the next client, but no shares.
+fn divide(
+    rows: &mut [Row],
+    group: u32,
+    peers: &Peers,
+    buffers: &mut Buffers,
+    mut each: impl FnMut(&mut Row, f64, &[f64]),
+) -> f64 {
     let Buffers { tops, deficits } = buffers;
     let tier_top = top(rows, group, |_, row| row.total());
     tops.clear();
@@ -28,16 +58,18 @@ pub(super) fn expect_shares(
     );
     for (index, row) in rows.iter_mut().enumerate() {
         let gap = lack(tier_top, row, row.total());
-        // An endpoint outside the group may be back in it for the next client.
-        row.expected = gap.max(0.0);
         if row.group() != group || gap <= 0.0 {
+            each(row, gap.max(0.0), &[]);
             continue;
         }
         let counts = [row.own].into_iter().chain(peers.responsive().map(|peer| peer.by_row[index]));
         deficits.clear();
         deficits.extend(counts.zip(&*tops).map(|(count, top)| lack(*top, row, count.into())));
         let remains = -water_level(&deficits.iter().map(|deficit| (-deficit, 1.0)), gap);
-        row.expected = gap - (deficits[0] - remains).max(0.0);
+        for deficit in deficits.iter_mut() {
+            *deficit = (*deficit - remains).max(0.0);
+        }
+        each(row, gap, deficits);
     }
     tier_top
 }

@@ -113,13 +113,57 @@ fn without_all_answers_a_burst_fills_its_share_and_goes_on_in_turn() {
 
 #[test]
 fn claims_with_the_same_number_are_served_in_the_order_of_the_members() {
-    let mut gap = Gap::new();
-    gap.arrive(251);
-    let number = gap.publish();
-    gap.answer(0, number, &[Claim { number, clients: 199, evens_member: true }]);
-    gap.answer(1, number, &[Claim { number, clients: 1000, evens_member: true }]);
-    gap.after(MS);
-    assert_eq!(own(&gap.picker), [150, 150, 151], "a takes 199 of the gap, b the rest");
+    // Of the gap of 300, a takes 150 before b. For c, b leaves only its share of 100.
+    for (first, expected) in [(0, [133, 133, 183]), (1, [117, 117, 217])] {
+        let mut gap = Gap::new();
+        gap.arrive(250);
+        let number = gap.publish();
+        gap.answer(first, number, &[Claim { number, clients: 150, evens_member: true }]);
+        gap.answer(1 - first, number, &[]);
+        gap.after(MS);
+        gap.assert_about(expected);
+    }
+}
+
+/// Members a and b have bursts at the same time, and c has none. Returns the connections of all three afterwards.
+fn two_bursts(held: &[[u32; 4]; 3], clients: [u32; 2], is_answered: [bool; 2]) -> [u32; 4] {
+    let (now, ids) = (Instant::now(), ["a", "b", "c"]);
+    let mut records: Vec<_> = (0..3).map(|at| holding(ids[at], now, &held[at])).collect();
+    let mut pickers = [0, 1].map(|at| {
+        let mut picker = uncapped(4, now);
+        adopt(&mut picker, &held[at]);
+        picker.set_peers(ids[at], records.clone());
+        let mut picks = (0..clients[at]).map(|_| picker.pick_or_claim(now, &from(1)).unwrap());
+        assert!(picks.next().unwrap().is_some() && picks.all(|pick| pick.is_none()));
+        picker
+    });
+    for (at, picker) in pickers.iter_mut().enumerate() {
+        let claims = Some(picker.publish_claims(now));
+        records[at] = PeerCounts { claims, ..holding(ids[at], now, &own(picker)) };
+    }
+    let mut totals = held[2];
+    for (at, picker) in pickers.iter_mut().enumerate() {
+        let answered = is_answered[at].into();
+        let answers = records.iter().map(|record| PeerCounts { answered, ..record.clone() });
+        picker.set_peers(ids[at], answers.collect());
+        picker.serve_claims(now + CLAIM_WAIT, &mut Vec::new());
+        totals.iter_mut().zip(own(picker)).for_each(|(total, own)| *total += own);
+    }
+    totals
+}
+
+proptest! {
+    /// Proxies would leave only the third member's part of the gap.
+    #[test]
+    fn a_share_is_filled_once_whichever_of_two_claims_is_answered_in_time(
+        full in prop::array::uniform3(20_u32..200),
+        clients in prop::array::uniform2(200_u32..2000),
+        is_answered: [bool; 2],
+    ) {
+        let totals = two_bursts(&full.map(|full| [0, full, full, full]), clients, is_answered);
+        let (least, most) = (totals[1..].iter().min().unwrap(), totals[1..].iter().max().unwrap());
+        prop_assert!(totals[0] <= least + 3 && totals[0] + full[2] + 3 >= *most, "{totals:?}");
+    }
 }
 
 #[test]
@@ -127,12 +171,12 @@ fn a_claim_comes_after_all_that_its_member_knows() {
     let mut gap = Gap::new();
     gap.answer(1, 0, &[Claim { number: 41, clients: 300, evens_member: true }]);
     gap.after(MS);
-    gap.arrive(30);
+    gap.arrive(130);
     assert_eq!(gap.publish(), 42);
     gap.answer(0, 42, &[]);
     gap.answer(1, 42, &[Claim { number: 41, clients: 300, evens_member: true }]);
     gap.after(MS);
-    gap.assert_about([110, 110, 10]);
+    gap.assert_about([110; 3]);
 }
 
 #[test]

@@ -407,3 +407,19 @@ fn short_stalls_in_a_turnover_do_not_overfill_it_either() {
         assert!(outcome.spread(&outcome.tier) <= 4.0, "{scenario}{outcome}");
     }
 }
+
+fn assert_holds_the_bound(scenario: &Scenario) {
+    for outcome in Run::play(scenario) {
+        assert!(!outcome.fails(), "{scenario}{outcome}");
+    }
+}
+
+/// Some members get their answers in time, and others do not.
+#[test]
+fn bursts_at_all_instances_hold_the_bound_when_answers_come_around_the_deadline() {
+    for (seed, delay_ms) in (0..60).zip((10..16).cycle()) {
+        let lot = Step::Lot { clients: 900, at: ALL_THREE, over: Duration::ZERO };
+        let delay = Duration::from_millis(delay_ms);
+        assert_holds_the_bound(&Scenario { delay, ..broker_comes_back(seed, vec![lot]) });
+    }
+}
