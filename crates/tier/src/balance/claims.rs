@@ -29,6 +29,8 @@ pub struct ClaimedClients {
 pub(super) enum Entitlement {
     /// None, because a peer's claim may have taken all.
     Nothing,
+    /// Its share, as far as the peers' claims leave it.
+    Unclaimed,
     /// Its share.
     Share,
     /// All that the claims before this number leave.
@@ -131,6 +133,8 @@ impl Claims {
         let entitlement = match answered {
             Some(after) => Entitlement::All { after },
             None if !is_over => return None,
+            // This member stalls. It has answered the claims that it knows, and they have probably taken its share.
+            None if oldest.number.is_none() => Entitlement::Unclaimed,
             None => Entitlement::Share,
         };
         self.open.pop_front();

@@ -157,7 +157,7 @@ impl LeastConnections {
         };
         if let Arrival::Claimed(claim) = client {
             let Entitlement::All { .. } = claim.entitlement else {
-                return self.choose_without_news(table, peers, candidates, claim.clients, now);
+                return self.choose_without_news(table, peers, candidates, claim, now);
             };
             // The peers compute where these clients go, so only what is in the records may decide.
             self.expect(
@@ -197,19 +197,20 @@ impl LeastConnections {
         if has_news {
             return choose(self, table, Entitlement::All { after: LAST });
         }
-        self.choose_without_news(table, peers, candidates, 1, now)
+        let single = DueClaim { clients: 1, entitlement: Entitlement::Share, evens_member: false };
+        self.choose_without_news(table, peers, candidates, single, now)
     }
 
     /// Fills the share, and deals further clients in turn. For the first few, the fuller endpoints have their turns later.
     ///
     /// Otherwise the fullest one would be due whenever news is late for a moment, because it got none of the clients before. One that has
-    /// just come back loses no clients, so it would keep them all. `clients`: those that get their endpoints now, with this one.
+    /// just come back loses no clients, so it would keep them all.
     fn choose_without_news(
         &mut self,
         table: &mut RowTable,
         peers: &Peers,
         candidates: Candidates,
-        clients: u32,
+        DueClaim { clients, entitlement, .. }: DueClaim,
         now: f64,
     ) -> Option<Choice> {
         if self.claims.take_answers(peers) && std::mem::take(&mut self.without_news) <= EARLY_MAX {
@@ -217,7 +218,7 @@ impl LeastConnections {
         }
         let are_few = self.without_news.saturating_add(clients) <= EARLY_MAX;
         self.without_news = self.without_news.saturating_add(1);
-        let choice = self.choose_entitled(Entitlement::Share, table, peers, candidates, now)?;
+        let choice = self.choose_entitled(entitlement, table, peers, candidates, now)?;
         let (rows, last_turn) = (table.listed(), table.last_turn());
         if !are_few || share::own_share(&rows[choice.row()?], self.top) > 0.5 {
             return Some(choice);
@@ -264,7 +265,7 @@ impl LeastConnections {
         let load = |row: &Row| {
             row.shaped_load(row.own.into(), part) + tie(row, last_turn) * row.weight_inverse
         };
-        if entitlement != Entitlement::Share {
+        if let Entitlement::All { .. } = entitlement {
             return least(rows, first, |row| candidates.has(row), load).map(Choice::Row);
         }
         let due = in_turn(table, peers, candidates)?;
@@ -299,6 +300,9 @@ impl LeastConnections {
             placement::expect_claims(rows, group, peers, own, limit, &mut self.buffers);
         } else {
             self.top = share::expect_shares(rows, group, peers, &mut self.buffers);
+            if entitlement == Entitlement::Unclaimed {
+                placement::expect_at_least_claims(rows, group, peers, &mut self.buffers);
+            }
         }
     }
 }

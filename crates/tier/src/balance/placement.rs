@@ -5,7 +5,7 @@
 //! not at all when only the later one is.
 
 use super::EQUAL;
-use super::peers::{Peer, Peers};
+use super::peers::{LAST, Peer, Peers};
 use super::row::Row;
 use super::share::{self, water_level};
 use std::collections::BTreeMap;
@@ -61,6 +61,20 @@ pub(super) fn expect_claims(
         place(rows, |row| row.group() == group, own, clients, claim.evens_member);
     }
     reserves.release(rows, None, own.number);
+}
+
+/// Raises [`Row::expected`] to what the peers add if all their claims are answered, and none knows of this member's clients.
+pub(super) fn expect_at_least_claims(
+    rows: &mut [Row],
+    group: u32,
+    peers: &Peers,
+    buffers: &mut share::Buffers,
+) {
+    let before: Vec<_> = rows.iter().map(|row| row.expected).collect();
+    expect_claims(rows, group, peers, OwnClaim { number: LAST, clients: 0 }, None, buffers);
+    for (row, before) in rows.iter_mut().zip(before) {
+        row.expected = row.expected.max(before);
+    }
 }
 
 /// Whole connections by row, for each claim: by its peer, which is `None` for this member, and its number.

@@ -190,6 +190,16 @@ fn a_member_that_is_too_busy_to_publish_its_claim_still_fills_its_share() {
 }
 
 #[test]
+fn a_member_that_stalls_leaves_its_share_to_a_claim_that_it_has_answered() {
+    let mut gap = Gap::new();
+    gap.answer(0, 0, &[Claim { number: 1, clients: 270, evens_member: true }]);
+    gap.after(MS);
+    gap.arrive(120);
+    gap.after(CLAIM_WAIT);
+    gap.assert_about([130, 130, 60]);
+}
+
+#[test]
 fn clients_that_come_alone_never_wait_and_fill_the_gap_while_news_is_prompt() {
     for (answers, expected) in [(true, [100, 100, 250]), (false, [150, 150, 150])] {
         let mut gap = Gap::new();
