@@ -300,7 +300,8 @@ impl LeastConnections {
             placement::expect_claims(rows, group, peers, own, limit, &mut self.buffers);
         } else {
             self.top = share::expect_shares(rows, group, peers, &mut self.buffers);
-            if entitlement == Entitlement::Unclaimed {
+            // The claims of other zones mostly go to other endpoints.
+            if entitlement == Entitlement::Unclaimed && self.zone_bound.is_none() {
                 placement::expect_at_least_claims(rows, group, peers, &mut self.buffers);
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! No member knows whether another one gets its answers in time. So every claim leaves the later ones what they would fill without answers:
 //! their members' shares, as far as they have clients. Otherwise a share would be filled twice when only the earlier claim is answered, and
-//! not at all when only the later one is.
+//! not at all when only the later one is. Nothing is reserved with zones, where a share may be on endpoints that its member's clients avoid.
 
 use super::EQUAL;
 use super::peers::{LAST, Peer, Peers};
@@ -18,9 +18,9 @@ pub(super) struct OwnClaim {
     pub(super) clients: u32,
 }
 
-/// Sets [`Row::expected`] to where the peers put the clients of earlier claims, which is the choice that each of them makes, and to what is
-/// reserved for later ones. `zone_limit`: they fill their own zones first, up to this many connections per weight. All other zones count as
-/// one.
+/// Sets [`Row::expected`] to where the peers put the clients of earlier claims, and to what is reserved for later ones. A peer may reserve for
+/// other claims than this member knows; the last one served fills what is left. `zone_limit`: peers fill their own zones first, up to this
+/// many connections per weight. All other zones count as one.
 pub(super) fn expect_claims(
     rows: &mut [Row],
     group: u32,
@@ -35,7 +35,6 @@ pub(super) fn expect_claims(
     if !peers.have_waiting_clients() {
         return;
     }
-    // With zones, a share may be on endpoints that its member's clients avoid.
     let shares =
         if zone_limit.is_none() { share::by_member(rows, group, peers, buffers) } else { vec![] };
     let mut reserves = Reserves::make(rows, &shares, peers, own);
