@@ -134,19 +134,20 @@ impl RowTable {
         row.next_turn = row.next_turn.max(self.last_turn) + row.weight_inverse;
     }
 
-    /// Makes all endpoints due.
+    /// Begins a round. A lighter endpoint has its turn in the middle: at the beginning, every member would give it one client too many.
     pub(super) fn forget_turns(&mut self) {
+        let shortest = self.rows.iter().map(|row| row.weight_inverse).fold(f64::INFINITY, f64::min);
         for row in &mut self.rows {
-            row.next_turn = self.last_turn;
+            row.next_turn = self.last_turn + (row.weight_inverse - shortest) / 2.0;
         }
     }
 
     /// Forgets whose turn it is, as if the last client had been the first.
     pub(super) fn restart_round(&mut self) {
-        for (index, row) in self.rows.iter_mut().enumerate() {
-            if index != self.last_index {
-                row.next_turn = self.last_turn;
-            }
+        let last = self.rows.get(self.last_index).map(|row| row.next_turn);
+        self.forget_turns();
+        if let Some(next_turn) = last {
+            self.rows[self.last_index].next_turn = next_turn;
         }
     }
 

@@ -423,3 +423,18 @@ fn bursts_at_all_instances_hold_the_bound_when_answers_come_around_the_deadline(
         assert_holds_the_bound(&Scenario { delay, ..broker_comes_back(seed, vec![lot]) });
     }
 }
+
+#[test]
+fn light_brokers_get_no_extra_client_from_each_distant_member() {
+    for seed in 0..60 {
+        let clients = 690 + u32::try_from(seed).expect("small");
+        let lot = Step::Lot { clients, at: ALL_THREE, over: Duration::ZERO };
+        let scenario = Scenario {
+            weights: vec![5, 5, 1, 5, 1, 1],
+            delay: Duration::from_millis(40),
+            start: Start::Served,
+            ..broker_comes_back(seed, vec![lot])
+        };
+        assert_holds_the_bound(&scenario);
+    }
+}
