@@ -98,6 +98,9 @@ pub(super) struct Details {
     /// An earlier release accepted it, and recorded neither its will's topic nor its subscriptions.
     #[serde(default = "is_from_earlier_release")]
     pub(super) is_will_unknown: bool,
+    /// It may have subscribed to a share group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_sharing: bool,
     #[serde(skip)]
     pub(super) tls: Option<TlsVersion>,
     pub(super) identity: ClientNames,

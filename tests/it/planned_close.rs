@@ -134,6 +134,25 @@ async fn a_member_of_a_share_group_is_not_held() {
     }
 }
 
+/// While its broker has the connection, the next message for the group may go there. Others may still send: see the test of a partial packet.
+#[tokio::test]
+async fn a_member_of_a_share_group_that_is_slow_to_close_is_not_waited_for() {
+    let broker = broker().await;
+    let rig = Rig::start(&[broker.addr()], "", "");
+    rig.wait_eligible(1).await;
+    for version in [Version::V311, Version::V5] {
+        let connect = Connect::new(version, "worker");
+        let mut client = Client::connect(&rig.plain(), &connect).await.unwrap();
+        client.subscribe("$share/workers/jobs", 0).await.unwrap();
+        kick(rig.admin(), "worker").await;
+        client.closed().await.unwrap();
+        let _may_be_reset = client.stream().write_all(&publish(version, "t", b"late", 0, 0)).await;
+        broker.wait_open(0).await;
+        let received = broker.received(broker.accepted() - 1);
+        assert!(!received.windows(4).any(|four| four == b"late"), "{version:?}: {received:02x?}");
+    }
+}
+
 #[tokio::test]
 async fn no_will_is_held_after_a_disconnect_or_a_packet_that_never_ends() {
     let broker = broker().await;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tidegate_tier::event::ClientKey;
 use tidegate_tier::health::unserved::{REJECTION_DELAY, UnservedCause, is_rejected};
 use tidegate_wire::buffers::with_scratch;
-use tidegate_wire::mqtt;
+use tidegate_wire::mqtt::{self, Framer};
 use tokio::time::Instant;
 
 /// Time between searches for a client without a broker, in a pool that has a fallback.
@@ -255,11 +255,12 @@ pub(crate) async fn establish(
             details.keep_alive_s = seconds;
         }
         boundaries = Boundaries::of(&details);
-    }
-    if let Boundaries { client: Some(client), broker: Some(broker) } = &mut boundaries {
-        if client.pass_from_client(&leftover) {
-            guard.connection.details().never_hold();
+        let mut untracked = Framer::untracked();
+        if boundaries.client.as_mut().unwrap_or(&mut untracked).pass_from_client(&leftover) {
+            details.join_share_group();
         }
+    }
+    if let Some(broker) = &mut boundaries.broker {
         broker.pass(&reply);
     }
     guard.count_from_client(leftover.len());

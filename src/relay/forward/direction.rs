@@ -429,8 +429,8 @@ impl Direction {
         if path == RelayPath::ToClient {
             return self.position.pass(bytes);
         }
-        if self.position.pass_from_client(bytes) {
-            guard.connection.details().never_hold();
+        if guard.context.parse_mqtt && self.position.pass_from_client(bytes) {
+            guard.connection.details().join_share_group();
         }
         self.disconnect_hint = DisconnectHint::of(bytes);
     }

@@ -4,7 +4,8 @@
 //!    to its end.
 //! 2. The broker's last packet is forwarded to its end. Then the client sees the end of the stream.
 //! 3. What the client still sends reaches its broker, until it closes, is back, or a second has passed. Unless the connection is held, this
-//!    also ends when the broker sends more, which is lost, and at once if there is a will, which must come before the client is back.
+//!    also ends when the broker sends more, which is lost. It ends at once for a member of a share group, and if there is a will, which
+//!    must come before the client is back.
 //! 4. The broker gets a DISCONNECT if the client has no will, so that it sees no failure. Otherwise its connection is held
 //!    ([`crate::wills`]), or just ends.
 //!
@@ -87,9 +88,11 @@ impl Leaving {
 }
 
 impl Details {
-    /// A held member of a share group would get messages that another member could have had.
-    pub(crate) fn never_hold(&mut self) {
-        self.will = None;
+    /// A member of a share group is neither held nor waited for: it would get messages that another member could have had.
+    pub(crate) fn join_share_group(&mut self) {
+        self.is_sharing = true;
+        // The record of a client without a will may still end the hold of one.
+        self.will.take_if(|record| record.topic.is_some());
     }
 
     pub(crate) fn is_mqtt_5(&self) -> bool {
@@ -229,7 +232,10 @@ impl Relay {
             self.down.cut_off();
             self.drive(RelayPath::ToClient);
         }
-        let is_harmful = self.down.has_ended() && (has_will || self.down.has_discarded());
+        let is_harmful = self.down.has_ended()
+            && (has_will
+                || self.down.has_discarded()
+                || self.guard.connection.details().is_sharing);
         if is_plain && is_harmful && self.is_mqtt() && !self.up.has_ended() {
             self.up.cut_off();
             self.drive(RelayPath::ToBroker);

@@ -6,6 +6,9 @@ pub(super) const SUBSCRIBE: u8 = 8;
 /// The beginnings of topic filters whose messages go to one subscriber of several: MQTT 5.0 §4.8.2, and two forms of EMQX.
 const SHARING_PREFIXES: [&[u8]; 3] = [b"$share/", b"$queue/", b"$exclusive/"];
 
+/// A read that only looks like a SUBSCRIBE may be the middle of a long transfer, so only this much of it is searched.
+const GUESSED_BYTES_MAX: usize = 512;
+
 /// A part of one packet.
 #[derive(Clone, Copy, Debug)]
 pub struct PacketPart<'a> {
@@ -16,9 +19,16 @@ pub struct PacketPart<'a> {
     pub(super) is_last: bool,
 }
 
-impl PacketPart<'_> {
-    /// Whether the packet may subscribe to a share group. It never misses one. It errs the other way if a prefix stands in the middle of a
-    /// filter, or if a read ends inside something that begins like one.
+impl<'a> PacketPart<'a> {
+    /// The beginning of a read that looks like a SUBSCRIBE.
+    #[inline]
+    pub(super) fn guess_subscribe(read: &'a [u8]) -> Option<Self> {
+        let first = *read.first().filter(|first| **first == SUBSCRIBE << 4 | 0b10)?;
+        Some(Self { first, body: read.get(..GUESSED_BYTES_MAX).unwrap_or(read), is_last: true })
+    }
+
+    /// Whether the packet may subscribe to a share group. It misses none in this part. It errs the other way if a prefix stands in the
+    /// middle of a filter, or if a read ends inside something that begins like one.
     pub fn may_join_share_group(&self) -> bool {
         let begins_prefix = |rest: &[u8]| {
             let is_begun = |prefix: &[u8]| !self.is_last && prefix.starts_with(rest);
@@ -73,6 +83,15 @@ mod tests {
         assert!(!may_share(&packet(0x82, &["$SYS/#", "share/t", "$shared"]), 100));
         for other in [packet(0x30, &["$share/g/t"]), packet(0x82, &["a/b"])] {
             assert!((1..=other.len()).all(|piece| !may_share(&other, piece)));
+        }
+    }
+
+    #[test]
+    fn in_a_stream_that_is_not_followed_a_read_has_to_begin_with_the_subscription() {
+        let may_share = |read: &[u8]| Framer::untracked().pass_from_client(read);
+        assert!(may_share(&[packet(0x82, &["a"]), packet(0x82, &["$share/g/t"])].concat()));
+        for other in [packet(0x30, &["$share/g/t"]), packet(0x82, &["a/$"]), Vec::new()] {
+            assert!(!may_share(&other));
         }
     }
 

@@ -112,10 +112,15 @@ impl Framer {
         }
     }
 
-    /// Processes the next bytes of a client. Returns whether they may subscribe it to a share group.
+    /// Processes the next bytes of a client. Returns whether they may subscribe it to a share group. Where the stream is not followed, only
+    /// a SUBSCRIBE at the beginning of a read is found.
     #[inline]
     pub fn pass_from_client(&mut self, bytes: &[u8]) -> bool {
-        if self.is_lost() || self.pass_whole(bytes) && !self.is_subscribe() {
+        if self.is_lost() {
+            return PacketPart::guess_subscribe(bytes)
+                .is_some_and(|part| part.may_join_share_group());
+        }
+        if self.pass_whole(bytes) && !self.is_subscribe() {
             return false;
         }
         let mut may_share = false;
