@@ -55,7 +55,7 @@ impl AcceptLoop {
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
         let mut random = fastrand::Rng::new();
         let mut shortage = ResourceShortage::default();
-        let mut stopped = pin!(stop.cancelled());
+        let mut stopped = pin!(cancelled(&stop));
         let background = Arc::clone(&self.queue.background);
         // Clients wait in the kernel's queue meanwhile.
         self.limits.access_list().filled().await;
@@ -212,6 +212,18 @@ fn accept(socket: &TcpListener) -> rustix::io::Result<(TcpStream, SocketAddr)> {
     let (socket, client) = rustix::net::acceptfrom_with(socket, flags)?;
     let client = client.ok_or(Errno::CONNABORTED)?;
     Ok((socket.into(), client.try_into()?))
+}
+
+/// Waits for `stop`, in a task that is polled for every connection. Its waker never changes, so it is registered only once.
+async fn cancelled(stop: &CancellationToken) {
+    let (mut cancelled, mut is_registered) = (pin!(stop.cancelled()), false);
+    poll_fn(|task| {
+        if std::mem::replace(&mut is_registered, true) && !stop.is_cancelled() {
+            return Poll::Pending;
+        }
+        cancelled.as_mut().poll(task)
+    })
+    .await;
 }
 
 fn is_readable(socket: &TcpListener) -> bool {

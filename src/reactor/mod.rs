@@ -151,9 +151,11 @@ impl Reactor {
     pub(crate) fn wait(&self, events: &mut Vec<Event>, timeout: Duration) -> io::Result<()> {
         events.clear();
         // Round up to whole milliseconds: waking too early would cost another turn.
-        let millis = timeout.as_nanos().div_ceil(1_000_000).min(1 << 30);
-        let timeout = Duration::from_millis(u64::try_from(millis).unwrap_or_default());
-        let timeout = Timespec::try_from(timeout).unwrap_or_default();
+        let millis = timeout.subsec_nanos().div_ceil(1_000_000);
+        let timeout = Timespec {
+            tv_sec: timeout.as_secs().min(1 << 20).cast_signed() + i64::from(millis / 1000),
+            tv_nsec: (millis % 1000 * 1_000_000).into(),
+        };
         match epoll::wait(&self.epoll, spare_capacity(events), Some(&timeout)) {
             Err(Errno::INTR) => {}
             waited => {
@@ -173,7 +175,9 @@ impl Reactor {
     pub(crate) fn unpark(&self, keys: &mut Vec<u32>) {
         let mut wakeups = self.wakeups.lock();
         wakeups.asleep = false;
-        keys.append(&mut wakeups.keys);
+        if !wakeups.keys.is_empty() {
+            keys.append(&mut wakeups.keys);
+        }
         wakeups.permits.begin_turn(keys);
     }
 

@@ -47,6 +47,15 @@ impl Permits {
     /// Appends the keys that get a permit in the new turn.
     #[inline]
     pub(super) fn begin_turn(&mut self, keys: &mut Vec<u32>) {
+        self.granted_in_turn = 0;
+        if self.has_waiting() {
+            self.grant_waiting(keys);
+        }
+    }
+
+    // Not inlined, because most turns have nothing to grant.
+    #[inline(never)]
+    fn grant_waiting(&mut self, keys: &mut Vec<u32>) {
         self.granted_in_turn = self.per_turn.min(self.waiting.len());
         for _ in 0..self.granted_in_turn {
             keys.extend(self.waiting.pop_first().map(|(_, key)| key));

@@ -192,7 +192,11 @@ impl<P: Admission + 'static> EventLoop<P> {
     }
 
     fn poll_deferred(&mut self) {
-        if self.deferred.is_empty() {
+        if self.deferred.len() <= 1 {
+            // The first is polled whatever the budget, so the clock is not read for it.
+            if let Some(key) = self.deferred.pop() {
+                self.poll_woken(key);
+            }
             return;
         }
         let mut deferred = std::mem::take(&mut self.deferred);
