@@ -8,6 +8,7 @@ mod support;
 mod balancer;
 mod bans;
 mod certificates;
+mod cgroup;
 mod closing;
 mod cluster;
 mod command_line;
