@@ -19,7 +19,10 @@ use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
 const SEEDS: u64 = 80;
 
 /// With late news, no rule holds the bound for every seed: docs/design.md, "The floor". One of so many may miss it.
-const SEEDS_PER_LATE_MISS: u64 = 250;
+const SEEDS_PER_LATE_MISS: u64 = 400;
+
+/// One of so many may miss it by more than [`References::head_start`].
+const SEEDS_PER_PLAIN_MISS: u64 = 1000;
 
 /// A client waits this long for news at most, so after such a pause all have a broker.
 const NEWS_WAIT: Duration = Duration::from_millis(20);
@@ -38,13 +41,18 @@ struct Outcome {
     tier: Vec<u32>,
     independent: Vec<u32>,
     all_knowing: Vec<u32>,
+    head_start: f64,
     is_prompt: bool,
 }
 
 impl Outcome {
+    fn lightest(&self) -> f64 {
+        self.weights.iter().copied().min().unwrap_or(1).into()
+    }
+
     /// Each broker's connections, as if it had the smallest weight.
     fn levels(&self, counts: &[u32]) -> Vec<f64> {
-        let lightest = f64::from(self.weights.iter().copied().min().unwrap_or(1));
+        let lightest = self.lightest();
         let level =
             |(count, weight): (&u32, &u16)| f64::from(*count) * lightest / f64::from(*weight);
         counts.iter().zip(&self.weights).map(level).collect()
@@ -72,6 +80,10 @@ impl Outcome {
 
     fn fails(&self) -> bool {
         self.excess() > 1.0 + 1e-9
+    }
+
+    fn fails_beyond_head_start(&self) -> bool {
+        self.excess() - self.head_start * self.lightest() / self.tolerance() > 1.0 + 1e-9
     }
 }
 
@@ -170,6 +182,7 @@ impl<'a> Run<'a> {
             tier: self.world.clients.totals.clone(),
             independent: self.references.independent(),
             all_knowing: self.references.all_knowing(),
+            head_start: self.references.head_start(),
             is_prompt: self.is_prompt,
         };
         let all: u32 = outcome.all_knowing.iter().sum();
@@ -311,6 +324,7 @@ fn explain(failed: &[u64], misses: fn(&Outcome) -> bool) -> String {
 struct Tally {
     pauses: u32,
     failed: Vec<u64>,
+    beyond_head_start: Vec<u64>,
     worst: Option<(u64, Outcome)>,
 }
 
@@ -319,6 +333,9 @@ impl Tally {
         self.pauses += 1;
         if outcome.fails() && self.failed.last() != Some(&seed) {
             self.failed.push(seed);
+        }
+        if outcome.fails_beyond_head_start() && self.beyond_head_start.last() != Some(&seed) {
+            self.beyond_head_start.push(seed);
         }
         if self.worst.as_ref().is_none_or(|(_, worst)| outcome.excess() > worst.excess()) {
             self.worst = Some((seed, outcome));
@@ -331,10 +348,11 @@ impl fmt::Display for Tally {
         let failed = &self.failed;
         writeln!(
             f,
-            "{} pauses, {} seeds miss the bound: {:?}",
+            "{} pauses, {} seeds miss the bound: {:?}, {} of them beyond the proxies' head start",
             self.pauses,
             failed.len(),
-            &failed[..failed.len().min(30)]
+            &failed[..failed.len().min(30)],
+            self.beyond_head_start.len(),
         )?;
         match &self.worst {
             Some((seed, worst)) => write!(f, "  the worst, of seed {seed}:\n{worst}"),
@@ -358,6 +376,8 @@ fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     let count = seeds.end - seeds.start;
     let is_rare = late.failed.len() as u64 <= count / SEEDS_PER_LATE_MISS;
     assert!(is_rare, "{}", explain(&late.failed, Outcome::fails));
+    let is_rare = late.beyond_head_start.len() as u64 <= count / SEEDS_PER_PLAIN_MISS;
+    assert!(is_rare, "{}", explain(&late.beyond_head_start, Outcome::fails_beyond_head_start));
     assert!(count < SEEDS || prompt.pauses.min(late.pauses) > 50, "both kinds were played");
 }
 

@@ -16,6 +16,12 @@ impl Proxy {
         self.counts[least] += 1;
         self.next = (least + 1) % weights.len();
     }
+
+    /// The connections per weight that a broker has less than the fullest.
+    fn lack(&self, weights: &[u16], broker: usize) -> f64 {
+        let level = |broker: usize| f64::from(self.counts[broker]) / f64::from(weights[broker]);
+        (0..weights.len()).map(level).fold(0.0, f64::max) - level(broker)
+    }
 }
 
 /// One proxy per instance that knows nothing of the others, and one dispatcher that knows every connection at once.
@@ -24,6 +30,7 @@ pub(super) struct References {
     weights: Vec<u16>,
     proxies: Vec<Proxy>,
     dispatcher: Proxy,
+    head_start: f64,
 }
 
 impl References {
@@ -32,7 +39,18 @@ impl References {
         let proxies: Vec<_> =
             held.iter().map(|counts| Proxy { counts: counts.clone(), next: 0 }).collect();
         let dispatcher = Proxy { counts: totals(&proxies), next: 0 };
-        Self { weights: weights.to_vec(), proxies, dispatcher }
+        let beyond_gap = |broker| {
+            let deficits: f64 = proxies.iter().map(|proxy| proxy.lack(weights, broker)).sum();
+            deficits - dispatcher.lack(weights, broker)
+        };
+        let head_start = (0..weights.len()).map(beyond_gap).fold(0.0, f64::max);
+        Self { weights: weights.to_vec(), proxies, dispatcher, head_start }
+    }
+
+    /// By how much the proxies together saw a broker emptier than it was when they started, per weight. They may send it that much too many.
+    /// If only some of them get clients, they come that much closer to level than members that never overfill.
+    pub(super) const fn head_start(&self) -> f64 {
+        self.head_start
     }
 
     pub(super) fn connect(&mut self, instance: usize) {
