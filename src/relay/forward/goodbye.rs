@@ -236,17 +236,20 @@ impl Relay {
             && (has_will
                 || self.down.has_discarded()
                 || self.guard.connection.details().is_sharing);
-        if is_plain && is_harmful && self.is_mqtt() && !self.up.has_ended() {
+        let is_cut = is_plain && is_harmful && self.is_mqtt();
+        if is_cut && !self.up.has_ended() {
             self.up.cut_off();
             self.drive(RelayPath::ToBroker);
         }
+        // Its broker has closed. As after a plain close, the client's sends must fail instead of being discarded.
+        let is_unheard = is_cut && self.down.is_over() && self.client.unsent() == 0;
         // The hold of a kept session has to see a message with QoS 0 before more of them are lost.
         let is_urgent = !is_plain
             && self.down.has_ended()
             && self.broker.unsent() == 0
             && self.guard.connection.details().session_and_will.has_session()
             && self.broker.has_input();
-        if is_back || is_urgent {
+        if is_back || is_urgent || is_unheard {
             self.send_close();
             return true;
         }
