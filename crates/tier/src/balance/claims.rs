@@ -5,15 +5,24 @@
 //! Lamport's bakery with a deadline: without all answers, the member only fills its share. Silence proves nothing, because it may be a lost
 //! datagram, a stall or a slow network.
 //!
+//! Members that are far apart never answer in time, and a wait would only delay their clients. So after a few late claims no client waits.
+//! The member goes on making claims without clients, and the first one that is answered in time lets clients wait again.
+//!
 //! Waiting clients are only counted here. The caller keeps them in the order of their arrival.
 
 use super::peers::{Peer, Peers};
 use crate::members::claims::{CLAIMS_MAX, Claim};
-use crate::members::timing::CLAIM_WAIT;
+use crate::members::timing::{CLAIM_GAP_MAX, CLAIM_WAIT};
 use std::collections::VecDeque;
 
 /// Seconds between claims that are open at the same time. Every answer is a record, and would otherwise begin a new one.
 const NUMBERED_APART_S: f64 = 0.003;
+
+/// Late claims in a row after which no client waits. One or two may be a lost datagram.
+const LATE_MAX: u32 = 3;
+
+/// Seconds between the claims without clients that find out whether news is prompt again. Each costs several datagrams to each member.
+const TRIALS_APART_S: f64 = 0.25;
 
 /// Clients that have waited for a claim, by its result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +81,10 @@ pub(super) struct Claims {
     has_new: bool,
     /// The last number when [`Claims::take_answers`] was last true.
     taken_number: u64,
+    /// Claims that were late since the last one that was answered in time.
+    late_in_row: u32,
+    /// When the next claim without clients may be made, while no client waits.
+    next_trial_at: f64,
     pub(super) served: ClaimedClients,
 }
 
@@ -85,7 +98,24 @@ impl Claims {
         std::mem::take(&mut self.has_new)
     }
 
-    pub(super) fn add(&mut self, clients: u32, now: f64) {
+    /// Adds a client to a claim, unless the last claims were late. Returns whether the client waits.
+    pub(super) fn join(&mut self, now: f64) -> bool {
+        let waits = self.late_in_row < LATE_MAX;
+        if waits {
+            self.add(1, now);
+        } else if now >= self.next_trial_at {
+            self.next_trial_at = now + TRIALS_APART_S;
+            self.ask(now);
+        }
+        waits
+    }
+
+    /// Makes a claim without clients, whose answers show how prompt the news is.
+    pub(super) fn ask(&mut self, now: f64) {
+        self.add(0, now);
+    }
+
+    fn add(&mut self, clients: u32, now: f64) {
         if let Some(OpenClaim { number: None, clients: waiting, .. }) = self.open.back_mut() {
             *waiting += clients;
             return;
@@ -97,7 +127,12 @@ impl Claims {
     /// The claims for a record.
     pub(super) fn publish(&mut self, peers: &Peers, now: f64) -> Vec<Claim> {
         // No client would ask for the end of these.
-        self.open.retain(|claim| claim.clients > 0 || !claim.is_over(now));
+        let is_expired = |claim: &OpenClaim| claim.clients == 0 && claim.is_over(now);
+        while let Some(expired) =
+            self.open.iter().position(is_expired).and_then(|index| self.open.remove(index))
+        {
+            self.judge(expired, peers, now);
+        }
         // One at a time, because each can cost a connection when the peers compute it from other counts.
         let may_even = !self.open.iter().any(|claim| claim.evens_member);
         if (self.open.len() == 1 || now - self.numbered_at >= NUMBERED_APART_S)
@@ -124,12 +159,7 @@ impl Claims {
     pub(super) fn take_due(&mut self, peers: &Peers, now: f64) -> Option<DueClaim> {
         let oldest = *self.open.front()?;
         let is_over = oldest.is_over(now);
-        let has_answered = |peer: &Peer, number| {
-            self.is_answered(number, peer) || (is_over && peer.is_silently_idle(now))
-        };
-        let answered = oldest
-            .number
-            .filter(|number| peers.responsive().all(|peer| has_answered(peer, *number)));
+        let answered = oldest.number.filter(|_| self.has_all_answers(oldest, peers, now));
         let entitlement = match answered {
             Some(after) => Entitlement::All { after },
             None if !is_over => return None,
@@ -138,10 +168,26 @@ impl Claims {
             None => Entitlement::Share,
         };
         self.open.pop_front();
+        self.judge(oldest, peers, now);
         let served =
             if answered.is_some() { &mut self.served.answered } else { &mut self.served.late };
         *served += u64::from(oldest.clients);
         Some(DueClaim { clients: oldest.clients, entitlement, evens_member: oldest.evens_member })
+    }
+
+    fn has_all_answers(&self, claim: OpenClaim, peers: &Peers, now: f64) -> bool {
+        claim.number.is_some_and(|number| {
+            peers.responsive().all(|peer| {
+                self.is_answered(number, peer) || (claim.is_over(now) && peer.is_silently_idle(now))
+            })
+        })
+    }
+
+    /// Counts a claim that has ended as prompt or as late. The end of one without clients is noticed with the next record, not by a timer.
+    fn judge(&mut self, claim: OpenClaim, peers: &Peers, now: f64) {
+        let is_prompt = now - claim.since <= (CLAIM_WAIT + CLAIM_GAP_MAX).as_secs_f64()
+            && self.has_all_answers(claim, peers, now);
+        self.late_in_row = if is_prompt { 0 } else { self.late_in_row.saturating_add(1) };
     }
 
     /// Whether the news is prompt: the peers have answered all claims so far, as far as they know claims.

@@ -192,7 +192,7 @@ impl LeastConnections {
         // A client that comes alone does not wait for its claim, but relies on the last one.
         let has_news = self.is_alone && self.claims.are_answered(peers, now);
         if self.is_alone && peers.responsive().any(Peer::knows_claims) {
-            self.claims.add(0, now);
+            self.claims.ask(now);
         }
         if has_news {
             return choose(self, table, Entitlement::All { after: LAST });
@@ -238,13 +238,9 @@ impl LeastConnections {
             && peers.responsive().all(Peer::knows_claims)
     }
 
-    /// Lets the client wait for a claim, if it can, has not come alone, and all peers may answer.
+    /// Lets the client wait for a claim, if it can, has not come alone, and all peers may answer in time.
     pub(super) fn claim(&mut self, client: Arrival, peers: &Peers, now: f64) -> bool {
-        let waits = client == Arrival::New && !self.is_alone && peers.can_answer(now);
-        if waits {
-            self.claims.add(1, now);
-        }
-        waits
+        client == Arrival::New && !self.is_alone && peers.can_answer(now) && self.claims.join(now)
     }
 
     /// The emptiest endpoint, counting what the others are expected to add. When the shares are used up: the one whose turn it is.

@@ -112,6 +112,43 @@ fn without_all_answers_a_burst_fills_its_share_and_goes_on_in_turn() {
 }
 
 #[test]
+fn after_three_late_claims_no_client_waits_until_one_without_clients_is_answered_in_time() {
+    let mut gap = Gap::new();
+    gap.arrive(1);
+    for _ in 0..3 {
+        assert_eq!(gap.arrive(2), 2);
+        gap.publish();
+        assert_eq!(gap.after(CLAIM_WAIT), 2);
+    }
+    for (answers_after, waiting) in [(80 * MS, 0), (80 * MS, 0), (MS, 2)] {
+        assert_eq!(gap.arrive(2), 0);
+        let number = gap.publish();
+        gap.answer(0, number, &[]);
+        gap.answer(1, number, &[]);
+        gap.after(answers_after);
+        // This one may come alone, and would then not wait in any case.
+        gap.arrive(1);
+        assert_eq!(gap.arrive(2), waiting, "{answers_after:?}");
+    }
+}
+
+#[test]
+fn a_steady_load_makes_four_claims_a_second_while_all_are_late() {
+    let mut gap = Gap::new();
+    let mut claims_in_a_second = || {
+        let has_claimed = |_: &u32| {
+            gap.arrive(1);
+            gap.picker.publish_claims(gap.now);
+            gap.after(10 * MS);
+            gap.picker.take_new_claim()
+        };
+        (0..100).filter(has_claimed).count()
+    };
+    claims_in_a_second();
+    assert_eq!(claims_in_a_second(), 4);
+}
+
+#[test]
 fn claims_with_the_same_number_are_served_in_the_order_of_the_members() {
     // Of the gap of 300, a takes 150 before b. For c, b leaves only its share of 100.
     for (first, expected) in [(0, [133, 133, 183]), (1, [117, 117, 217])] {
