@@ -68,9 +68,7 @@ impl PickerFixture {
             policy: Policy::LeastConnections,
             affinity,
             max_connections: None,
-            pending_max: 64,
-            pending_grows: true,
-            connack_timeout: Duration::from_secs(5),
+            pending_max: None,
             join_rate: 1_000_000,
             zone: None,
         };

@@ -144,7 +144,7 @@ pub enum CloseReason {
     #[strum(message = "no broker answered as it should")]
     #[strum(props(remedy = "`tried` in the log names them, with what failed."))]
     ConnectFailed,
-    /// The broker refused the client, which got the broker's CONNACK.
+    /// The broker refused the client, which got the broker's CONNACK. Or brokers that serve others closed after its CONNECT.
     #[strum(message = "the broker refused, often for a wrong password")]
     #[strum(props(remedy = "Check credentials and bans at the broker."))]
     ConnectRefused,

@@ -11,11 +11,11 @@ use tidegate_tier::closing::empty::DrainGate;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::endpoint::EndpointId;
 
-/// Selects the connections of one broker in one pool.
+/// Selects the connections of one broker in one pool, also those that wait for its CONNACK.
 pub(super) fn on_endpoint(pool: &Pool, endpoint: EndpointId) -> Selection {
     let pool = pool.name().to_owned();
     Selection::Repeated(Box::new(move |connection: &ConnectionView<'_>| {
-        connection.endpoint() == Some(endpoint) && connection.origin().pool == pool
+        connection.is_at(&pool, endpoint)
     }))
 }
 

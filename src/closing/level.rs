@@ -220,7 +220,11 @@ fn state_of(pool: &Pool, wills: &Wills) -> LevelState {
             max: report.view.target.max_connections.or(max),
             ..EndpointLoad::default()
         };
-        LevelEndpoint::new(report.view.id(), report.view.state, load)
+        let view = &report.view;
+        LevelEndpoint {
+            is_silent: view.is_silent,
+            ..LevelEndpoint::new(view.id(), view.state, load)
+        }
     };
     LevelState {
         endpoints: pool.report().iter().map(endpoint).collect(),

@@ -49,7 +49,7 @@ impl Actor {
                 biased;
                 () = cancel.cancelled() => return,
                 () = at(timer) => self.tick(),
-                () = self.pool.emptied.notified() => self.tick(),
+                () = self.pool.traffic_changed.notified() => self.tick(),
                 // The handle holds the senders, so both channels outlive the task.
                 Ok(()) = self.settings_rx.changed() => {
                     let settings = self.settings_rx.borrow_and_update().clone();

@@ -8,19 +8,17 @@ use super::late_answers::LateAnswers;
 use super::report::{self, EndpointReport};
 use super::source_limiter::SourceLimiter;
 use super::sources::{Lease, SourceAddresses};
-use super::turns::{PickOutcome, Turns};
-use super::{
-    ClientIdConflicts, Fallback, PickContext, PickReason, PickRequest, Settings, Slot, Zones,
-};
+use super::turns::Turns;
+use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot, Zones};
 use crate::dual_stack::DualStack;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tidegate_tier::balance::{PickRefusal, Picker, PickerSettings, Turn};
+use tidegate_tier::balance::{Picker, PickerSettings};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
@@ -35,11 +33,8 @@ use tokio_util::task::TaskTracker;
 /// Events in the actor's queue. Probes and look-ups wait for capacity; relays drop events and count them.
 const EVENTS_MAX: usize = 1024;
 
-/// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
-const GRACE: Duration = Duration::from_secs(1);
-
-/// How often a client without an endpoint retries at least: the client that was woken may not have been able to use the free capacity.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// For so long after it has accepted a client, a pool without connections counts as serving.
+const SERVES_FOR: Duration = Duration::from_secs(60);
 
 /// A pool, shared by all threads.
 pub struct Pool {
@@ -52,49 +47,29 @@ pub struct Pool {
     events: mpsc::Sender<PoolEvent>,
     events_dropped: AtomicU64,
     snapshot: watch::Receiver<Arc<PoolSnapshot>>,
-    changed: Notify,
+    pub(super) changed: Notify,
     /// Clients that wait for capacity at the endpoint chosen for them.
     pub(super) turns: Turns,
     pub(super) claims: ClaimQueue,
     pub(super) late_answers: LateAnswers,
     /// Notified when there may be an eligible endpoint, for clients without one.
-    capacity_freed: Notify,
-    waiting: AtomicUsize,
-    pub(super) emptied: Notify,
+    pub(super) capacity_freed: Notify,
+    pub(super) waiting: AtomicUsize,
+    /// Notified when the picker has news for the actor: a vanished endpoint is empty, or one is silent.
+    pub(super) traffic_changed: Notify,
     conflicts: ClientIdConflicts,
     fallback: Fallback,
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
     accepted_at: Mutex<Option<Instant>>,
+    /// A reload has changed what brokers are sent, and none has accepted a client since.
+    is_untried: AtomicBool,
     pub(super) sources: Arc<SourceAddresses>,
     intake: Intake,
     handshakes: Intake,
     source_limiter: Arc<SourceLimiter>,
     pub(crate) comparison: Comparison,
     pub(crate) dual_stack: DualStack,
-}
-
-/// Why a client got no endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PickError {
-    /// No endpoint is eligible, or the request excludes those that are.
-    #[error("no endpoint takes new connections")]
-    NoEndpoint,
-    /// All eligible endpoints are at their limit of pending or of all connections.
-    #[error("every endpoint is at its connection limit")]
-    Saturated,
-    /// No endpoint had capacity in time.
-    #[error("no endpoint became free before the deadline")]
-    Deadline,
-}
-
-impl From<PickRefusal> for PickError {
-    fn from(refusal: PickRefusal) -> Self {
-        match refusal {
-            PickRefusal::NoEndpoint | PickRefusal::Excluded => Self::NoEndpoint,
-            PickRefusal::Full | PickRefusal::Pending => Self::Saturated,
-        }
-    }
 }
 
 impl Pool {
@@ -106,6 +81,15 @@ impl Pool {
     /// A broker has accepted a client.
     pub fn record_accepted(&self, at: Instant) {
         *self.accepted_at.lock() = Some(at);
+        self.is_untried.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the brokers serve other clients with the present settings. If they then close a connection after its CONNECT, they refuse
+    /// that client, as some do for a wrong password. Otherwise `proxy_protocol` may be wrong for all.
+    pub fn serves_clients(&self) -> bool {
+        let is_recent = |at| crate::clock::now().saturating_duration_since(at) < SERVES_FOR;
+        !self.is_untried.load(Ordering::Relaxed)
+            && (self.source_limiter.has_clients() || self.accepted_at().is_some_and(is_recent))
     }
 
     /// Since when no client gets through to any endpoint, and the last failure.
@@ -147,11 +131,12 @@ impl Pool {
             late_answers: LateAnswers::default(),
             capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
-            emptied: Notify::new(),
+            traffic_changed: Notify::new(),
             conflicts: ClientIdConflicts::default(),
             fallback: Fallback::default(),
             blocked: Mutex::default(),
             accepted_at: Mutex::default(),
+            is_untried: AtomicBool::new(false),
             sources: Arc::default(),
             source_limiter: Arc::default(),
             comparison: Comparison::default(),
@@ -204,12 +189,12 @@ impl Pool {
             admission,
             ref fallback,
             ref outlier,
+            proxy_protocol,
+            ref transport,
             // In `picker_settings` or `state_settings`, or read at each use.
             name: _,
             policy: _,
             affinity: _,
-            proxy_protocol: _,
-            transport: _,
             connect_timeout: _,
             connack_timeout: _,
             attempts_max: _,
@@ -230,6 +215,10 @@ impl Pool {
         self.handshakes.configure(admission.and_then(|all| all.handshakes()), now);
         self.comparison.set_enabled(outlier.degrade);
         self.fallback.configure(fallback.as_ref());
+        let before = self.settings();
+        if before.proxy_protocol != proxy_protocol || before.transport != *transport {
+            self.is_untried.store(true, Ordering::Relaxed);
+        }
         self.settings.store(Arc::new(settings));
         self.wake_all_waiting();
     }
@@ -304,126 +293,6 @@ impl Pool {
     /// The published snapshot.
     pub fn snapshot(&self) -> watch::Receiver<Arc<PoolSnapshot>> {
         self.snapshot.clone()
-    }
-
-    /// Chooses an endpoint that has capacity now; fails with [`PickError::Saturated`] if the client would have to wait. `now` is the
-    /// caller's clock reading.
-    pub fn pick(
-        self: &Arc<Self>,
-        now: Instant,
-        request: &PickRequest<'_>,
-    ) -> Result<(Slot, EndpointId), PickError> {
-        match self.try_pick(now, request, false)? {
-            PickOutcome::Now(slot, endpoint) => Ok((slot, endpoint)),
-            PickOutcome::Queued(_) | PickOutcome::Claimed(_) => Err(PickError::Saturated),
-        }
-    }
-
-    fn try_pick(
-        self: &Arc<Self>,
-        now: Instant,
-        request: &PickRequest<'_>,
-        may_claim: bool,
-    ) -> Result<PickOutcome, PickRefusal> {
-        let mut picker = self.picker.lock();
-        let pick = if may_claim {
-            picker.pick_or_claim(now, request)?
-        } else {
-            Some(picker.pick(now, request)?)
-        };
-        let chosen = match pick {
-            Some(pick) => PickOutcome::new(self, pick),
-            None => PickOutcome::Claimed(self.claims.join()),
-        };
-        let has_new_claim = picker.take_new_claim();
-        drop(picker);
-        if has_new_claim {
-            self.claims.made.notify_one();
-        }
-        self.changed.notify_one();
-        Ok(chosen)
-    }
-
-    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, until `deadline` for capacity at the chosen
-    /// one, and at most a second for any endpoint to become eligible or to fall below its `max_connections`. After that second it takes a
-    /// last resort, if there is one. It does not wait when all eligible endpoints are excluded.
-    ///
-    /// Cancel-safe: the counts are corrected. `sleep_until` is the caller's timer, because relays have no runtime.
-    pub async fn pick_until<S>(
-        self: &Arc<Self>,
-        request: &PickRequest<'_>,
-        deadline: tokio::time::Instant,
-        sleep_until: impl Fn(tokio::time::Instant) -> S,
-    ) -> Result<(Slot, EndpointId), PickError>
-    where
-        S: Future<Output = ()>,
-    {
-        let mut may_claim = true;
-        loop {
-            let mut chosen = self.choose_until(request, may_claim, deadline, &sleep_until).await?;
-            if let PickOutcome::Claimed(claimed) = chosen {
-                may_claim = false;
-                // After a refusal, the endpoints have changed meanwhile. The next choice finds out how.
-                let Ok(outcome) = claimed.result(self, &sleep_until).await else { continue };
-                chosen = outcome;
-            }
-            match chosen {
-                PickOutcome::Claimed(_) => {}
-                PickOutcome::Now(slot, endpoint) => return Ok((slot, endpoint)),
-                PickOutcome::Queued(queued) => {
-                    // The turn first, because the connection already counts at the endpoint.
-                    let turn = tokio::select! {
-                        biased;
-                        turn = queued.turn() => turn,
-                        () = sleep_until(deadline) => return Err(PickError::Deadline),
-                    };
-                    if turn == Turn::Connect {
-                        return Ok(queued.into_slot());
-                    }
-                }
-            }
-        }
-    }
-
-    async fn choose_until<S>(
-        self: &Arc<Self>,
-        request: &PickRequest<'_>,
-        may_claim: bool,
-        deadline: tokio::time::Instant,
-        sleep_until: &impl Fn(tokio::time::Instant) -> S,
-    ) -> Result<PickOutcome, PickError>
-    where
-        S: Future<Output = ()>,
-    {
-        let start = tokio::time::Instant::now();
-        match self.try_pick(start.into_std(), request, may_claim) {
-            Ok(chosen) => return Ok(chosen),
-            Err(PickRefusal::Excluded) => return Err(PickError::NoEndpoint),
-            Err(PickRefusal::NoEndpoint | PickRefusal::Full | PickRefusal::Pending) => {}
-        }
-        let _waiting = WaitGuard::enter(&self.waiting);
-        // A request that allows a last resort has waited before.
-        let grace = if request.allows_last_resort { start } else { deadline.min(start + GRACE) };
-        loop {
-            let mut capacity_freed = std::pin::pin!(self.capacity_freed.notified());
-            capacity_freed.as_mut().enable();
-            let now = tokio::time::Instant::now();
-            let request = PickRequest { allows_last_resort: now >= grace, ..*request };
-            let (until, error) = match self.try_pick(now.into_std(), &request, may_claim) {
-                Ok(chosen) => return Ok(chosen),
-                Err(PickRefusal::Pending) => (deadline, PickError::Deadline),
-                Err(refusal @ PickRefusal::Excluded) => (now, refusal.into()),
-                Err(refusal) => (grace, refusal.into()),
-            };
-            if now >= until {
-                return Err(error);
-            }
-            // Both branches repeat the loop, which ends when the time is over.
-            tokio::select! {
-                () = capacity_freed => {}
-                () = sleep_until(until.min(now + RETRY_INTERVAL)) => {}
-            }
-        }
     }
 
     /// Counts a connection that another process opened to `endpoint`. `None`: the pool does not have that endpoint.
@@ -528,47 +397,11 @@ impl Pool {
             self.events_dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
-
-    /// Wakes waiting clients after a change that may free capacity. `emptied`: a vanished endpoint has lost its last connection.
-    pub(super) fn freed(&self, emptied: bool) {
-        self.changed.notify_one();
-        if emptied {
-            self.emptied.notify_one();
-        }
-        self.wake_next();
-        // A waiter increments `waiting` before it tries under the mutex of this change, so either it sees the change or it is woken.
-        if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.capacity_freed.notify_one();
-        }
-    }
-
-    pub(super) fn wake_all_waiting(&self) {
-        self.wake_next();
-        if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.capacity_freed.notify_waiters();
-        }
-    }
 }
 
 impl fmt::Debug for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pool").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-/// Counts a waiting client until it is dropped.
-struct WaitGuard<'a>(&'a AtomicUsize);
-
-impl<'a> WaitGuard<'a> {
-    fn enter(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::SeqCst);
-        Self(count)
-    }
-}
-
-impl Drop for WaitGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -578,9 +411,7 @@ fn picker_settings(settings: &Settings) -> PickerSettings {
         policy: settings.policy,
         affinity: settings.affinity,
         max_connections: settings.max_connections,
-        pending_max: settings.pending_max.unwrap_or(Settings::PENDING_MAX).max(1),
-        pending_grows: settings.pending_max.is_none(),
-        connack_timeout: settings.connack_timeout,
+        pending_max: settings.pending_max,
         join_rate: settings.join_rate,
     }
 }

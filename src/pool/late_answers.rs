@@ -1,67 +1,102 @@
-//! Shows when a broker that hung answers again, which a TCP probe cannot see: the kernel of a hung broker still accepts connections.
+//! Watches a CONNECT that its client has left unanswered. It shows that a broker hangs although no client is patient enough to find out, and
+//! when the broker answers again. A TCP probe sees neither: the kernel of a hung broker still accepts connections.
 //!
-//! One connection for each endpoint is kept, of those that clients have left for lack of a CONNACK. It carries a DISCONNECT and is closed
-//! for sending, so the broker ends it as soon as it has replied.
+//! One connection for each endpoint is kept. It carries a DISCONNECT and is closed for sending, so the broker ends it as soon as it has
+//! replied.
 
 use super::Pool;
+use crate::clock::now;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+use tidegate_tier::balance::{SILENT_AFTER, WAIT_MAX};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::PoolEvent;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// How often a watch checks whether the endpoint has answered another client. The watch is then free for a later CONNECT.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct LateAnswers {
-    watched: Mutex<BTreeSet<EndpointId>>,
-    /// Connections of `watched` that the pool's task has not taken yet.
-    new: Mutex<Vec<(EndpointId, OwnedFd)>>,
+    /// Those that the pool's task has not taken yet.
+    new: Mutex<Vec<LeftConnect>>,
     work: Notify,
 }
 
-impl Pool {
-    /// A client has left an attempt whose CONNECT is unanswered. `duplicate` copies its non-blocking socket, if that is needed.
-    pub fn watch_for_late_answer(
-        &self,
-        endpoint: EndpointId,
-        duplicate: impl FnOnce() -> io::Result<OwnedFd>,
-    ) {
-        let late = &self.late_answers;
-        let mut watched = late.watched.lock();
-        // Without a descriptor, an ejection lasts its time.
-        if !watched.contains(&endpoint)
-            && let Ok(socket) = duplicate()
-        {
-            watched.insert(endpoint);
-            late.new.lock().push((endpoint, socket));
-            late.work.notify_one();
-        }
-    }
+pub(super) struct LeftConnect {
+    pub(super) endpoint: EndpointId,
+    pub(super) sent_at: Instant,
+    /// Non-blocking.
+    pub(super) socket: OwnedFd,
+}
 
-    /// Waits on the kept connections, for ever. Each is given up after the longest ejection.
-    pub(super) async fn run_late_answers(&self) {
+impl LateAnswers {
+    /// Call this only if the picker has begun a watch for the endpoint.
+    pub(super) fn watch(&self, connect: LeftConnect) {
+        self.new.lock().push(connect);
+        self.work.notify_one();
+    }
+}
+
+impl Pool {
+    /// Waits on the kept connections, for ever.
+    pub(super) async fn run_late_answers(self: &Arc<Self>) {
         let late = &self.late_answers;
         let mut watches = JoinSet::new();
         loop {
             tokio::select! {
                 () = late.work.notified() => {
-                    let limit = self.settings().outlier.ejection_max;
-                    for (endpoint, socket) in late.new.lock().drain(..) {
-                        let answer = tokio::time::timeout(limit, is_answered(socket));
-                        watches.spawn(async move { (endpoint, answer.await == Ok(true)) });
+                    for connect in late.new.lock().drain(..) {
+                        watches.spawn(Arc::clone(self).watch(connect));
                     }
                 }
-                Some(Ok((endpoint, is_answered))) = watches.join_next() => {
-                    late.watched.lock().remove(&endpoint);
-                    if is_answered {
-                        self.send_event(PoolEvent::AnsweredLate(endpoint));
-                    }
-                }
+                Some(_ended) = watches.join_next() => {}
             }
         }
+    }
+
+    async fn watch(self: Arc<Self>, connect: LeftConnect) {
+        let LeftConnect { endpoint, sent_at, socket } = connect;
+        let is_answered = tokio::select! {
+            biased;
+            is_answered = is_answered(socket) => is_answered,
+            () = self.follow_silence(endpoint, sent_at) => false,
+        };
+        self.picker.lock().end_watch(endpoint, is_answered.then(now));
+        self.wake_all_waiting();
+        if is_answered {
+            self.send_event(PoolEvent::AnsweredLate(endpoint));
+        }
+    }
+
+    /// Returns when the endpoint has answered another client, or no client would have waited any longer.
+    async fn follow_silence(&self, endpoint: EndpointId, sent_at: Instant) {
+        let mut is_checked = false;
+        while sent_at.elapsed() < WAIT_MAX
+            && !self.picker.lock().has_answered_since(endpoint, sent_at.into_std())
+        {
+            if !is_checked && sent_at.elapsed() >= SILENT_AFTER {
+                is_checked = true;
+                self.check_silence(endpoint, sent_at);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// See [`tidegate_tier::balance::Picker::check_silence`].
+    pub(super) fn check_silence(&self, endpoint: EndpointId, sent_at: Instant) -> bool {
+        let is_silent = self.picker.lock().check_silence(endpoint, sent_at.into_std());
+        if is_silent {
+            self.traffic_changed.notify_one();
+            self.wake_all_waiting();
+        }
+        is_silent
     }
 }
 

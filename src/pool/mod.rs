@@ -4,7 +4,7 @@
 //! what [`Pool::events`] receives, and is the only writer of the snapshot. The rules are in `tidegate_tier::balance` and
 //! `tidegate_tier::health::pool_state`.
 //!
-//! Reading order: `settings`, `handle`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
+//! Reading order: `settings`, `handle`, `picking`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
 //! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
@@ -16,6 +16,7 @@ pub mod fallback;
 mod handle;
 mod intake;
 mod late_answers;
+mod picking;
 mod report;
 mod settings;
 mod slot;
@@ -29,8 +30,9 @@ mod zones;
 pub use client_id_conflicts::ClientIdConflicts;
 pub use collector::PoolCollector;
 pub use fallback::{Fallback, FallbackSettings};
-pub use handle::{PickError, Pool};
+pub use handle::Pool;
 pub use intake::Overloaded;
+pub use picking::PickError;
 pub use report::{EndpointReport, comparable};
 pub use settings::{
     AdmissionSettings, Affinity, LevelSettings, OnDown, OutlierSettings, Policy, ProxyProtocol,
@@ -39,5 +41,5 @@ pub use settings::{
 pub use slot::{Slot, Suspicion};
 pub use source_limiter::SourceLimiter;
 pub use sources::Lease;
-pub use tidegate_tier::balance::{PickContext, PickReason, PickRequest};
+pub use tidegate_tier::balance::{ClientNumber, Pick, PickContext, PickReason, PickRequest};
 pub use zones::Zones;

@@ -33,16 +33,17 @@ pub struct Settings {
     pub transport: Transport,
     /// `connect_timeout`: one TCP connect, 10ms to 60s, default 2s.
     pub connect_timeout: Duration,
-    /// `connack_timeout`: from the CONNECT sent to the CONNACK, 10ms to 60s, default 5s.
+    /// `connack_timeout`: from the CONNECT sent to the CONNACK, 10ms to 60s, default 5s; see [`Settings::retry_after`].
     pub connack_timeout: Duration,
     /// `attempts_max`: endpoints tried for one client, 1 to 16, default 5; the listener's deadline applies too.
     pub attempts_max: u32,
     /// `max_connections`: per endpoint over the whole tier, default none.
     pub max_connections: Option<u32>,
-    /// `pending_max`: unanswered CONNECTs of this instance on one endpoint, 1 to 65535. Default: as many as the endpoint keeps up with, and
-    /// [`Settings::PENDING_MAX`] when it falls behind.
+    /// `pending_max`: unanswered CONNECTs of this instance on one endpoint, 1 to 65535. Default: no limit, unless the endpoint's answers
+    /// show a queue.
     pub pending_max: Option<u32>,
-    /// `join_rate`: new connections per second and endpoint over the whole tier, 1 to 1000000, default 1000; 0 = no limit.
+    /// `join_rate`: new connections per second over the whole tier for an endpoint that is clearly emptier than its share, 1 to 1000000,
+    /// default 1000; 0 = no limit.
     pub join_rate: u32,
     /// `on_down`: what happens to the connections of an endpoint that is down, default close.
     pub on_down: OnDown,
@@ -65,8 +66,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The limit for an endpoint that falls behind, if `pending_max` is not set.
-    pub const PENDING_MAX: u32 = 64;
+    const CONNACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// After how long a client leaves a broker that has its CONNECT. `None`: it stays. Only the value shows that an operator wants retries,
+    /// because the Debian package installs a file in which all defaults are written.
+    pub fn retry_after(&self) -> Option<Duration> {
+        (self.connack_timeout != Self::CONNACK_TIMEOUT).then_some(self.connack_timeout)
+    }
 
     /// The zones, if they affect the choice of an endpoint.
     pub fn preferring_zones(&self) -> Option<&Zones> {
@@ -83,7 +89,7 @@ impl Settings {
             proxy_protocol: ProxyProtocol::Off,
             transport: Transport::Tcp,
             connect_timeout: Duration::from_secs(2),
-            connack_timeout: Duration::from_secs(5),
+            connack_timeout: Self::CONNACK_TIMEOUT,
             attempts_max: 5,
             max_connections: None,
             pending_max: None,

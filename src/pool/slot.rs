@@ -1,12 +1,15 @@
 //! A connection's slot on an endpoint, which counts until it is dropped.
 
+use super::late_answers::LeftConnect;
 use super::sources::{self, Lease};
 use super::{PickReason, Pool};
 use crate::clock::now;
 use parking_lot::MutexGuard;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
+use tidegate_tier::balance::{ClientNumber, Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
 
@@ -68,12 +71,12 @@ impl Slot {
         self.pick_context
     }
 
-    /// The broker accepted the client after this time. A second call changes nothing.
-    pub fn answered(&mut self, latency: Duration) {
+    /// The broker accepted the client after this time. `number` is that of its [`Pick`]. A second call changes nothing.
+    pub fn answered(&mut self, number: ClientNumber, latency: Duration) {
         let is_new = self.mark_established();
         let now = now();
         let mut picker = self.pool.picker.lock();
-        picker.record_latency(self.key, latency);
+        picker.record_latency(self.key, number, latency, now);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
         if is_new {
             self.count(picker, now);
@@ -112,40 +115,46 @@ impl Slot {
         self.pool.freed(false);
     }
 
-    /// How long a client waits for a reply before it may be sent to another endpoint.
-    pub const BUSY_TIMEOUT: Duration = Picker::BUSY_TIMEOUT;
-
-    /// Interval between calls of [`Slot::leave_if_stranded`].
-    pub const STRANDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-    /// Whether to send the client to another endpoint, because this one answers no client while others do. If so, the slot is released.
-    pub fn leave_if_stranded(&mut self) -> bool {
-        let now = now();
-        let mut picker = self.pool.picker.lock();
-        let released = picker.release_stranded(self.key, now);
-        drop(picker);
-        let Some(emptied) = released else {
-            return false;
-        };
-        self.stage = Stage::Over;
-        self.pool.freed(emptied);
-        true
+    /// Call this when the request from `sent_at` is 5 s old. Returns whether the endpoint has answered nobody since, so that later clients
+    /// go elsewhere.
+    pub fn check_silence(&self, sent_at: tokio::time::Instant) -> bool {
+        self.pool.check_silence(self.endpoint(), sent_at)
     }
 
-    /// Whether another endpoint than this one and the `excluded` ones would take the client now, and is not stalled itself.
-    pub fn has_alternative(&self, excluded: &[EndpointId]) -> bool {
-        self.pool.picker.lock().has_alternative(self.key, excluded, now())
+    /// The client leaves its unanswered CONNECT from `sent_at`. `duplicate` copies the non-blocking socket, if that is needed.
+    pub fn watch_for_late_answer(
+        &self,
+        sent_at: tokio::time::Instant,
+        duplicate: impl FnOnce() -> io::Result<OwnedFd>,
+    ) {
+        if !self.pool.picker.lock().begin_watch(self.key) {
+            return;
+        }
+        let endpoint = self.endpoint();
+        match duplicate() {
+            Ok(socket) => self.pool.late_answers.watch(LeftConnect { endpoint, sent_at, socket }),
+            // Without a descriptor, the next clients have to find out.
+            Err(_) => self.pool.picker.lock().end_watch(endpoint, None),
+        }
     }
 
-    /// `connack_timeout` has passed, and the client waits on. It is reported as a failure, but does not count against the endpoint.
+    /// Whether another endpoint than this one and the `excluded` ones would take the client now, and has not stalled for `stalled_after`.
+    pub fn has_alternative(&self, excluded: &[EndpointId], stalled_after: Duration) -> bool {
+        self.pool.picker.lock().has_alternative(self.key, excluded, stalled_after, now())
+    }
+
+    /// Counts a missing CONNACK in the metrics, although the client waits on.
+    pub fn count_overdue(&self) {
+        let endpoint = self.endpoint();
+        self.pool.picker.lock().count_failure(endpoint, ConnectFailure::ConnackTimeout);
+        self.pool.record_overload(endpoint, ConnectFailure::ConnackTimeout);
+    }
+
+    /// The same for a wait that takes the place of a retry. It is reported as a failure, but does not count against the endpoint.
     pub fn record_overdue(&self) {
-        let failure = ConnectFailure::ConnackTimeout;
-        let mut picker = self.pool.picker.lock();
-        picker.count_overdue(self.key);
-        let endpoint = picker.endpoint(self.key);
-        drop(picker);
-        self.pool.record_overload(endpoint, failure);
-        self.pool.send_event(PoolEvent::ConnectSuspected(endpoint, failure));
+        self.count_overdue();
+        let event = PoolEvent::ConnectSuspected(self.endpoint(), ConnectFailure::ConnackTimeout);
+        self.pool.send_event(event);
     }
 
     /// Keeps the leased port of the connection.
@@ -168,7 +177,14 @@ impl Slot {
 
     /// The attempt failed, possibly because of the client. The slot is released at once, but only [`Suspicion::confirm`] counts the failure
     /// against the endpoint.
-    pub fn suspected(mut self, failure: ConnectFailure) -> Option<Suspicion> {
+    pub fn suspected(self, failure: ConnectFailure) -> Option<Suspicion> {
+        let mut suspicion = self.refused(failure)?;
+        suspicion.report();
+        Some(suspicion)
+    }
+
+    /// The broker has probably refused this one client. Unless [`Suspicion::confirm`] is called, that is no failure of the endpoint at all.
+    pub fn refused(mut self, failure: ConnectFailure) -> Option<Suspicion> {
         if self.stage != Stage::Pending {
             return None;
         }
@@ -178,7 +194,7 @@ impl Slot {
         // One failure on trial ejects for twice as long. An attempt from before the ejection, which a hung broker has delayed until now,
         // says nothing about the trial.
         let outdated = picker.is_on_trial(self.key) && self.why != PickReason::HalfOpen;
-        let emptied = picker.suspected(self.key, failure);
+        let emptied = picker.suspected(self.key, failure, now());
         drop(picker);
         self.pool.freed(emptied);
         Some(Suspicion {
@@ -188,12 +204,13 @@ impl Slot {
             client: None,
             outdated,
             confirmed: false,
+            is_reported: false,
         })
     }
 }
 
-/// A failed attempt that does not count against its endpoint yet. Dropped without a confirmation it never does, but it counts in the streak
-/// of failures that is reported to operators.
+/// A failed attempt that does not count against its endpoint yet. Dropped without a confirmation it never does, but it may count in the
+/// streak of failures that is reported to operators.
 pub struct Suspicion {
     pool: Arc<Pool>,
     endpoint: EndpointId,
@@ -201,6 +218,8 @@ pub struct Suspicion {
     client: Option<ClientKey>,
     outdated: bool,
     confirmed: bool,
+    /// Operators see it even without a confirmation.
+    is_reported: bool,
 }
 
 impl Suspicion {
@@ -211,8 +230,25 @@ impl Suspicion {
         self
     }
 
+    /// The kind of failure.
+    pub const fn failure(&self) -> ConnectFailure {
+        self.failure
+    }
+
+    fn report(&mut self) {
+        if !std::mem::replace(&mut self.is_reported, true) {
+            self.pool.picker.lock().count_failure(self.endpoint, self.failure);
+        }
+    }
+
+    /// The cause was not the endpoint's own, and is over.
+    pub fn dismiss(mut self) {
+        self.is_reported = false;
+    }
+
     /// The endpoint caused the failure.
     pub fn confirm(mut self) {
+        self.report();
         self.confirmed = true;
         if self.failure != ConnectFailure::Local {
             self.pool.picker.lock().blame(self.endpoint);
@@ -223,7 +259,7 @@ impl Suspicion {
 impl Drop for Suspicion {
     fn drop(&mut self) {
         let (endpoint, failure) = (self.endpoint, self.failure);
-        if failure == ConnectFailure::Local {
+        if failure == ConnectFailure::Local || !self.is_reported {
             return;
         }
         self.pool.send_event(match (self.confirmed, self.outdated) {

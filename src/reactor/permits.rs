@@ -70,6 +70,19 @@ mod tests {
     use futures_util::FutureExt as _;
     use proptest::prelude::*;
     use std::sync::Arc;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_permit_reports_the_time_in_the_queue() {
+        let reactor = Arc::new(Reactor::new().unwrap());
+        let waker = Waker { reactor: Arc::clone(&reactor), key: 0 };
+        assert_eq!(waker.permit(1).await, Duration::ZERO);
+        let mut second = Box::pin(waker.permit(1));
+        assert_eq!((&mut second).now_or_never(), None);
+        tokio::time::advance(Duration::from_secs(20)).await;
+        reactor.unpark(&mut Vec::new());
+        assert_eq!(second.await, Duration::from_secs(20));
+    }
 
     proptest! {
         #[test]

@@ -7,6 +7,7 @@ use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Wakes one connection or task.
@@ -55,15 +56,18 @@ impl Waker {
         Timer::set(self.clone(), until)
     }
 
-    /// Waits for one of the `per_turn` permits for a long computation. Only for the event loop's own thread. Cancel-safe.
-    pub(crate) async fn permit(&self, per_turn: usize) {
+    /// Waits for one of the `per_turn` permits for a long computation. Returns how long that took, which no timeout of a peer should count.
+    /// Only for the event loop's own thread. Cancel-safe.
+    pub(crate) async fn permit(&self, per_turn: usize) -> Duration {
         let reactor = &*self.reactor;
         let Some(ticket) = reactor.wakeups.lock().permits.request(self.key, per_turn) else {
-            return;
+            return Duration::ZERO;
         };
+        let queued_at = Instant::now();
         let _request = PermitRequest { reactor, ticket };
         let is_waiting = || reactor.wakeups.lock().permits.is_waiting(ticket);
         poll_fn(|_| if is_waiting() { Poll::Pending } else { Poll::Ready(()) }).await;
+        queued_at.elapsed()
     }
 
     /// Waits until everything else that is ready has been polled.

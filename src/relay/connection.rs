@@ -105,11 +105,18 @@ pub(super) struct Details {
     pub(super) tls: Option<TlsVersion>,
     pub(super) identity: ClientNames,
     pub(super) endpoint: Option<EndpointId>,
+    /// Before that, the broker for whose answer it has been waiting for a while.
+    #[serde(skip)]
+    pub(super) awaited: Option<Box<AwaitedBroker>>,
     pub(super) why: Option<PickReason>,
     /// The load of the endpoints at that time.
     pub(super) scene: PickContext,
     /// Endpoints that failed the client before. Only the last ones if there were many.
-    pub(super) tried: Option<Box<[FailedAttempt]>>,
+    #[expect(
+        clippy::box_collection,
+        reason = "half the size of a boxed slice, in every connection"
+    )]
+    pub(super) tried: Option<Box<Vec<FailedAttempt>>>,
     /// From the CONNECT to the CONNACK, in milliseconds.
     pub(super) join_ms: u32,
     pub(super) keep_alive_s: u16,
@@ -126,6 +133,14 @@ pub(super) struct Details {
 
 const fn is_from_earlier_release() -> bool {
     true
+}
+
+/// A broker that has not answered a client yet.
+#[derive(Clone, Debug)]
+pub(super) struct AwaitedBroker {
+    pub(super) endpoint: EndpointId,
+    /// The pool is not final: the client may still go to a fallback.
+    pub(super) origin: Arc<ConnectionOrigin>,
 }
 
 /// What a hold needs to know about a client.

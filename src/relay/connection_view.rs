@@ -152,6 +152,14 @@ impl ConnectionView<'_> {
         self.details.endpoint
     }
 
+    /// Whether this broker of this pool serves it, or has left it waiting for an answer.
+    pub fn is_at(&self, pool: &str, endpoint: EndpointId) -> bool {
+        match &self.details.awaited {
+            Some(awaited) => awaited.endpoint == endpoint && awaited.origin.pool == pool,
+            None => self.endpoint() == Some(endpoint) && self.origin().pool == pool,
+        }
+    }
+
     /// Whether this is an MQTT client that a broker has accepted.
     pub const fn is_accepted(&self) -> bool {
         self.details.level.is_some()
@@ -177,7 +185,7 @@ impl ConnectionView<'_> {
 
     /// Brokers that failed the client before.
     pub fn tried(&self) -> &[FailedAttempt] {
-        self.details.tried.as_deref().unwrap_or_default()
+        self.details.tried.as_deref().map_or(&[], Vec::as_slice)
     }
 
     /// The code of the CONNACK that refused it.

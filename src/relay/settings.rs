@@ -53,7 +53,7 @@ impl MqttRules {
 /// Keys of `[[listeners]]` that apply to its connections.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// `preface_timeout`: from accept, or from the end of the TLS handshake, to the end of the CONNECT; 100ms to 5m, default 10s.
+    /// `preface_timeout`: from accept, or from the end of the TLS handshake, to the end of the CONNECT; 100ms to 5m, default 30s.
     pub preface_timeout: Duration,
     /// `mqtt`: the operator's rules for CONNECTs.
     pub mqtt: MqttRules,
@@ -61,13 +61,13 @@ pub struct Settings {
     pub accept_proxy: Vec<Network>,
     /// `protocol = "mqtt-ws"`: `ws`, `trust_forwarded`, `ping_interval`.
     pub ws: Option<WebSocketSettings>,
-    /// `tls.handshake_timeout`: from accept to the end of the TLS handshake, without the time in the queue; 100ms to 5m, default 15s, or
-    /// `preface_timeout` if that was changed.
+    /// `tls.handshake_timeout`: from accept to the end of the TLS handshake, without the time in our queues; 100ms to 5m, default 15s, or
+    /// `preface_timeout` if that is set and is not 10s.
     pub handshake_timeout: Duration,
     /// `preface_bytes_max`: largest CONNECT and CONNACK, 64 B to 1 MiB, default 256KiB: a will, a user name and a password may have 64 KiB
     /// each.
     pub preface_bytes_max: usize,
-    /// `join_timeout`: from the CONNECT to a broker's CONNACK, over all attempts; 100ms to 5m, default 20s.
+    /// `join_timeout`: for the search for a broker, over all attempts; 100ms to 5m, default 20s.
     pub join_timeout: Duration,
     /// `keep_alive_factor`: an MQTT connection is idle after this times its keep-alive; 1.0 to 10.0, default 1.5, as for brokers (MQTT 5.0
     /// §3.1.2.10).
@@ -124,7 +124,7 @@ impl Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            preface_timeout: Duration::from_secs(10),
+            preface_timeout: Duration::from_secs(30),
             mqtt: MqttRules::default(),
             accept_proxy: Vec::new(),
             ws: None,

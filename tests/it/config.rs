@@ -249,6 +249,20 @@ fn the_reference_names_every_key_that_the_code_knows() {
 }
 
 #[test]
+fn a_written_preface_timeout_applies_to_the_handshake_unless_it_is_the_former_default() {
+    for (written, expected) in [(None, [30, 15]), (Some(10), [10, 15]), (Some(30), [30, 30])] {
+        let key =
+            written.map(|seconds| format!("preface_timeout = \"{seconds}s\"")).unwrap_or_default();
+        let text = format!(
+            "[[listeners]]\nbind = \"127.0.0.1:1883\"\n{key}\n[pools.p]\nendpoints = [\"10.0.0.1:1883\"]"
+        );
+        let relay = load_text(&text).unwrap().config.listeners.remove(0).relay;
+        let timeouts = [relay.preface_timeout, relay.handshake_timeout];
+        assert_eq!(timeouts.map(|timeout| timeout.as_secs()), expected, "{key}");
+    }
+}
+
+#[test]
 fn every_line_of_the_reference_that_is_not_commented_out_is_a_default() {
     let reference = load_file(Path::new("config/tidegate.toml")).unwrap().config;
     let minimal = load_file(Path::new("config/minimal.toml")).unwrap().config;

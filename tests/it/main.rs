@@ -48,6 +48,7 @@ mod running;
 mod schema;
 mod service;
 mod signals;
+mod slow_brokers;
 mod sources;
 mod stalled_brokers;
 mod storm;

@@ -1,4 +1,4 @@
-//! Brokers that leave a CONNECT unanswered for a while. A second CONNECT of the same client would be a takeover and publish its will.
+//! Retries after a changed `connack_timeout`. A second CONNECT at the same broker would be a takeover and publish the will.
 
 use crate::manual_broker::{CONNACK, ManualBroker, any};
 use crate::rig::Rig;
@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 
 const MANY_SHORT_ATTEMPTS: &str = "connack_timeout = \"200ms\"\nattempts_max = 16";
 const DISCONNECT: &[u8] = &[0xe0, 0];
-const RETRIES: &str = "tidegate_connect_retries_total{listener=\"mqtt\"}";
+pub(crate) const RETRIES: &str = "tidegate_connect_retries_total{listener=\"mqtt\"}";
 
-async fn send_connect(rig: &Rig, client_id: &str) -> TcpStream {
+pub(crate) async fn send_connect(rig: &Rig, client_id: &str) -> TcpStream {
     let mut client = TcpStream::connect(rig.addr("mqtt")).await.unwrap();
     client.write_all(&Connect::new(Version::V311, client_id).bytes()).await.unwrap();
     client
@@ -31,7 +31,7 @@ async fn wait_timeouts(rig: &Rig, endpoint: SocketAddr, count: f64) {
 }
 
 /// The broker answers, and the next packet that it gets is the client's own.
-async fn assert_served(client: &mut TcpStream, socket: &mut TcpStream) {
+pub(crate) async fn assert_served(client: &mut TcpStream, socket: &mut TcpStream) {
     socket.write_all(CONNACK).await.unwrap();
     client.write_all(&[0xc0, 0]).await.unwrap();
     let (mut packet, mut connack) = ([0; 2], [0; 4]);
@@ -41,7 +41,7 @@ async fn assert_served(client: &mut TcpStream, socket: &mut TcpStream) {
     assert_eq!(connack, CONNACK);
 }
 
-async fn assert_abandoned(socket: &mut TcpStream) {
+pub(crate) async fn assert_abandoned(socket: &mut TcpStream) {
     let mut rest = Vec::new();
     within("the end", socket.read_to_end(&mut rest)).await.unwrap();
     assert_eq!(rest, DISCONNECT);

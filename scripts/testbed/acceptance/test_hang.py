@@ -1,12 +1,13 @@
 """A broker hangs. Its kernel still accepts connections, so only the missing CONNACK shows the failure."""
 
+import asyncio
 import statistics
 
 import pytest
 
 from ..crowd import Crowd
 from ..stream import Target
-from .bed import LB, A, B, C, endpoint, eventually, until_endpoint, until_up
+from .bed import LB, REPOSITORY, A, B, C, endpoint, eventually, start, until_endpoint, until_up
 
 CONNACK_TIMEOUT_S = 2
 THREE = """
@@ -29,10 +30,50 @@ connack_timeout = "500ms"
 health = { probe = "tcp", interval = "1s", timeout = "500ms" }
 outlier = { failures = 2 }
 """
+ENDPOINTS = 'endpoints = ["127.0.0.21:1883", "127.0.0.22:1883", "127.0.0.23:1883"]'
+DEFAULTS = f'[[listeners]]\nbind = "$host:1883"\n[pools.brokers]\n{ENDPOINTS}\n'
+
+
+async def with_defaults(bed):
+    return await bed.tidegate(DEFAULTS)
+
+
+async def with_the_debian_file(bed):
+    """The package installs the reference, in which the defaults are written out."""
+    text = (REPOSITORY / "config/tidegate.toml").read_text()
+    assert '\nconnack_timeout = "5s"\n' in text
+    text = text.replace('\nbind = "0.0.0.0:1883"', f'\nbind = "{LB}:1883"').replace('\nbind = "127.0.0.1:9090"', f'\nbind = "{LB}:9090"')
+    lb = bed.instance()
+    lb.config.write_text(text.replace('\ndiscover = "dns+a://emqx.internal:1883"', f"\n{ENDPOINTS}"))
+    await start(lb)
+    return lb
 
 
 @pytest.mark.long
-async def test_a_client_waits_for_one_timeout_at_most(bed, quick):
+@pytest.mark.parametrize("started", [with_defaults, with_the_debian_file])
+async def test_clients_wait_for_their_broker_and_later_ones_go_elsewhere(bed, started):
+    *_, victim = await bed.mosquittos(A, B, C)
+    lb = await started(bed)
+    await until_up(lb, 3)
+
+    victim.stall()
+    first = Crowd(Target(LB), timeout_s=120)
+    joining = asyncio.create_task(first.join(30))
+    silent = await until_endpoint(lb, C, lambda view: not view["eligible"])
+    print(silent["why"])
+    later = Crowd(Target(LB))
+    await later.join(30)
+    assert not later.failures and not joining.done()
+
+    victim.resume()
+    await joining
+    assert not first.failures
+    view = await until_endpoint(lb, C, lambda view: view["state"] == "up")
+    assert (view["picks_total"], view["own_connections"], view["ejections_total"]) == (10, 10, 0)
+
+
+@pytest.mark.long
+async def test_with_a_changed_connack_timeout_a_client_waits_for_one_timeout_at_most(bed, quick):
     *_, victim = await bed.mosquittos(A, B, C)
     lb = await bed.tidegate(THREE)
     await until_up(lb, 3)

@@ -18,6 +18,9 @@ use tidegate_tier::problems::facts::{
 };
 use tidegate_tier::problems::{Problem, ProblemCause, Severity, shortened};
 
+/// A broker that stays silent for so long fails its clients, and is not merely slow: with the 5 s before, few clients wait that long.
+const HANGS_AFTER_S: u64 = 10;
+
 fn ms(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
@@ -192,6 +195,8 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
     let broker = |report: &EndpointReport| {
         let (view, recent) = (&report.view, baseline.added(pool.name(), report));
         let failing = view.failing.filter(FailureStreak::is_certain);
+        let failing = failing.map(|failing| client_failures(failing.since, failing.last));
+        let hangs = view.is_silent && seconds_since(view.since) >= HANGS_AFTER_S;
         let max = view.target.max_connections.or(pool_max);
         BrokerCondition {
             address: view.id().to_string(),
@@ -201,8 +206,11 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
             for_s: seconds_since(view.since),
             is_drained: view.drain,
             is_full: max.is_some_and(|max| report.cluster >= max.into()),
+            is_silent: view.is_silent,
             connections: report.cluster,
-            failing: failing.map(|failing| client_failures(failing.since, failing.last)),
+            failing: failing.or_else(|| {
+                hangs.then(|| client_failures(view.since, ConnectFailure::ConnackTimeout))
+            }),
             answered_ago_ms: report.traffic.last_success.map(ms_since),
             answers: recent.answer_times.count().into(),
             connack_ms: recent.answer_times.quantile(0.5).map_or(0, ms),

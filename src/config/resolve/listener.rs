@@ -20,6 +20,10 @@ use std::path::PathBuf;
 use tidegate_tier::admission::Prefixes;
 use tidegate_wire::network::Network;
 
+/// A `preface_timeout` in the file also applies to the TLS handshake, except for this value: the Debian packages of earlier releases wrote it
+/// as the default.
+const FORMER_PREFACE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// Default of `backlog`; the kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
 
@@ -46,8 +50,7 @@ pub(super) fn listener(
     let pool = pool(table, pool_names, default);
     table.show("pool", &pool);
     let mut relay = relay(table);
-    // A configured preface_timeout also applies to the handshake.
-    if relay.preface_timeout != relay::Settings::default().preface_timeout {
+    if table.has("preface_timeout") && relay.preface_timeout != FORMER_PREFACE_TIMEOUT {
         relay.handshake_timeout = relay.preface_timeout;
     }
     if let Some(routes) = &passthrough {
@@ -339,8 +342,8 @@ fn tls_termination(
         let timeout = table.key(
             "handshake_timeout",
             duration(ms(100)..=s(5 * MINUTE)).option("\"15s\""),
-            "Time from accept to the end of the TLS handshake, without the wait that handshakes_per_second of a pool causes. Default: \
-             15s, because small devices compute for several seconds, or preface_timeout if that was changed.",
+            "Time from accept to the end of the TLS handshake, without the time that the client waits for tidegate. Default: 15s, \
+             because small devices compute for several seconds, or preface_timeout if that is set and is not 10s.",
         );
         relay.handshake_timeout = timeout.unwrap_or(relay.handshake_timeout);
         table.show_default("handshake_timeout", format_duration(relay.handshake_timeout));
@@ -478,15 +481,15 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
         ),
         preface_timeout: table.key(
             "preface_timeout",
-            duration(ms(100)..=s(5 * MINUTE)).or(default.preface_timeout),
-            "Time from accept, or from the end of the TLS handshake, to the end of the CONNECT. Raise it for clients on links with \
-             long round trips; lower it against clients that send slowly to occupy connections.",
+            duration(ms(100)..=s(5 * MINUTE)).or_implied(default.preface_timeout, "\"30s\""),
+            "Time from accept, or from the end of the TLS handshake, to the end of the CONNECT. Default: 30s, because a modem may take \
+             many seconds. Lower it against clients that send slowly to occupy connections.",
         ),
         join_timeout: table.key(
             "join_timeout",
             duration(ms(100)..=s(5 * MINUTE)).or(default.join_timeout),
-            "Time from the CONNECT to a broker's CONNACK, over all attempts. Keep it below the connect timeout of the clients, and \
-             above connect_timeout plus connack_timeout of the pool, so that there is time for a second broker.",
+            "Time in which a client has to find a broker, over all attempts. Time in tidegate's queues does not count. Neither does the \
+             wait for a CONNACK, unless connack_timeout of the pool is changed; keep it above connect_timeout plus connack_timeout then.",
         ),
         keep_alive_slack: table.key(
             "keep_alive_slack",

@@ -11,6 +11,7 @@ use crate::pool::{
     ProxyProtocol, Settings,
 };
 use std::net::IpAddr;
+use tidegate_tier::balance::PENDING_FLOOR;
 use tidegate_tier::health::fallback::FallbackTimes;
 
 const POLICIES: [(&str, Policy); 4] = [
@@ -164,14 +165,17 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.connack_timeout = table.key(
         "connack_timeout",
         duration(ms(10)..=s(60)).or(pool.connack_timeout),
-        "Time from the CONNECT that is sent to a broker to its CONNACK. After it, another broker is tried. If there is none, the client \
-         waits on for the same broker, which counts as its next attempt. Raise it for brokers with slow authentication.",
+        "With 5s, a client waits for the broker that has its CONNECT, for five minutes at most, and later clients avoid a broker that \
+         answers nobody for 5s. Any other value sends the CONNECT to another broker after that time. Change it only for brokers that \
+         share no sessions: in a cluster, the first CONNECT can later take over the client's session. It also limits each step of a TLS \
+         handshake with a broker.",
     );
     pool.attempts_max = table.key(
         "attempts_max",
         integer(1..=16).or(pool.attempts_max),
         "Maximum number of attempts to connect one client to a broker. The first refused TCP connect of each broker does not count, and \
-         neither does a busy broker (CONNACK 0x89, or code 3 in MQTT 3.x). The listener's join_timeout limits all attempts together.",
+         neither does a busy broker (CONNACK 0x89, or code 3 in MQTT 3.x). After a broker has read the CONNECT and closed \
+         without a CONNACK, one more is tried at most. The listener's join_timeout limits all attempts together.",
     );
 }
 
@@ -186,16 +190,16 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
         "pending_max",
         integer(1..=65_535).option("64"),
         "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait for their turn. Default: \
-         as many as the broker keeps up with, and 64 when it falls behind. Set it for brokers that fail when many clients authenticate at \
-         once.",
+         no limit, unless a broker has hundreds and its answers show a queue; then as many as it answers in a second, and 64 at least. Set \
+         it for brokers that fail when many clients authenticate at once.",
     );
-    table.show_default("pending_max", Settings::PENDING_MAX);
+    table.show_default("pending_max", PENDING_FLOOR);
     pool.join_rate = table.key(
         "join_rate",
         integer(0..=1_000_000).or(pool.join_rate),
-        "New connections per second for one broker, over all members. 0: no limit. It slows the start of a broker that has just joined, \
-         and never changes which broker a client gets. A client waits for it 1s at most, and not at all when every broker is beyond it. \
-         For a hard limit, use `admission`.",
+        "New connections per second, over all members, for a broker that has less than 80% of its share of the connections. 0: no limit. \
+         It slows the start of a broker that has just joined, and never changes which broker a client gets. A client waits for it 1s at \
+         most. For a hard limit, use `admission`.",
     );
 }
 

@@ -2,47 +2,55 @@
 
 use super::*;
 
-/// 500 clients per second for 30 s on three endpoints, of which the first fails. Returns the number of failed attempts, and the longest
-/// time that a client has waited for an endpoint to connect to.
-async fn run_with_one_failing(failure: ConnectFailure, fails_after: Duration) -> (u64, Duration) {
-    let fixture = Fixture::up(3, settings()).await;
+/// 500 clients per second for 30 s on three endpoints. Those that are sent to the first one go through `at_first`.
+async fn run<F>(fixture: &Fixture, at_first: fn(Slot) -> F)
+where
+    F: Future<Output = Option<Slot>> + Send + 'static,
+{
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..15_000 {
         tokio::time::sleep(Duration::from_millis(2)).await;
         let pool = Arc::clone(&fixture.pool);
         clients.spawn(async move {
-            let start = Instant::now();
-            let deadline = start + Duration::from_secs(20);
-            let picked = pool.pick_until(&request(), deadline, sleep_until).await;
-            let ((mut slot, endpoint), waited) = (picked.unwrap(), start.elapsed());
-            if endpoint == id(1) {
-                tokio::time::sleep(fails_after).await;
-                slot.failed(failure);
-                return (None, waited);
+            let deadline = Instant::now() + Duration::from_secs(20);
+            let (mut slot, picked) =
+                pool.pick_until(&request(), deadline, sleep_until).await.unwrap();
+            if picked.endpoint == id(1) {
+                return at_first(slot).await;
             }
             slot.established();
-            (Some(slot), waited)
+            Some(slot)
         });
     }
-    let joined = clients.join_all().await;
-    assert!(fixture.pool.report()[0].traffic.ejections_total >= 2, "tried again, ejected again");
-    let waited = joined.iter().map(|(_, waited)| *waited).max().unwrap();
-    (fixture.pool.report()[0].traffic.failures_total.iter().sum(), waited)
+    clients.join_all().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_endpoint_that_never_answers_costs_few_attempts() {
-    let fails_after = Duration::from_secs(5);
-    let (failures, waited) =
-        run_with_one_failing(ConnectFailure::ConnackTimeout, fails_after).await;
-    assert!(failures <= 80, "{failures}");
-    assert!(waited <= fails_after, "no longer than for its answer, but {waited:?}");
+async fn an_endpoint_that_never_answers_gets_the_clients_of_five_seconds_and_is_not_ejected() {
+    let fixture = Fixture::up(3, settings()).await;
+    let wait = |slot: Slot| async move {
+        let sent_at = Instant::now();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(slot.check_silence(sent_at));
+        Some(slot)
+    };
+    run(&fixture, wait).await;
+    let traffic = fixture.pool.report().remove(0).traffic;
+    assert!(traffic.picks_total.abs_diff(2500 / 3) <= 2, "{}", traffic.picks_total);
+    assert_eq!(traffic.ejections_total, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_endpoint_that_accepts_and_closes_costs_few_attempts() {
-    let fails_after = Duration::from_millis(3);
-    let (failures, _) =
-        run_with_one_failing(ConnectFailure::ClosedBeforeConnack, fails_after).await;
+    let fixture = Fixture::up(3, settings()).await;
+    let fail = |slot: Slot| async move {
+        tokio::time::sleep(Duration::from_millis(3)).await;
+        slot.failed(ConnectFailure::ClosedBeforeConnack);
+        None
+    };
+    run(&fixture, fail).await;
+    let traffic = fixture.pool.report().remove(0).traffic;
+    assert!(traffic.ejections_total >= 2, "tried again, ejected again");
+    let failures: u64 = traffic.failures_total.iter().sum();
     assert!(failures <= 20, "{failures}");
 }

@@ -84,7 +84,8 @@ impl Fixture {
         request: &PickRequest<'_>,
     ) -> Result<(Slot, EndpointId), PickError> {
         let deadline = Instant::now() + Duration::from_secs(seconds);
-        self.pool.pick_until(request, deadline, sleep_until).await
+        let (slot, picked) = self.pool.pick_until(request, deadline, sleep_until).await?;
+        Ok((slot, picked.endpoint))
     }
 
     /// Fails once on the given endpoint, whatever the policy would pick.
@@ -179,6 +180,11 @@ async fn a_client_waits_at_the_limit_of_pending_connections() {
     assert_eq!(start.elapsed(), Duration::from_secs(3), "woken, not polled");
     let error = fixture.pick_within(2, &waiting).await.unwrap_err();
     assert_eq!(error, PickError::Deadline);
+    assert_eq!(
+        start.elapsed(),
+        Duration::from_secs(303),
+        "the queue is ours, so no timeout counts it"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -233,19 +239,22 @@ async fn failures_eject_and_a_trial_readmits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_takes_a_last_resort_after_a_second_at_a_busy_endpoint() {
-    let settings = Settings { pending_max: Some(1), ..settings() };
-    let fixture = Fixture::up(2, settings).await;
+async fn an_ejection_ends_when_the_only_other_endpoint_is_silent() {
+    let outlier = OutlierSettings { ejection: Duration::from_secs(60), ..settings().outlier };
+    let fixture = Fixture::up(2, Settings { outlier, ..settings() }).await;
     for _ in 0..5 {
         fixture.fail(2, ConnectFailure::Refused);
     }
     settle().await;
     assert_eq!(fixture.states(), ["up", "ejected"]);
-    let _pending = fixture.pick().unwrap();
-    let start = Instant::now();
+    let pending = fixture.pick().unwrap();
+    let sent_at = Instant::now();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(pending.check_silence(sent_at));
+    settle().await;
+    assert_eq!(fixture.states(), ["half_open", "half_open"]);
     let (slot, endpoint) = fixture.pick_within(20, &request()).await.unwrap();
-    assert_eq!((endpoint, slot.why()), (id(2), PickReason::LastResort));
-    assert_eq!(start.elapsed(), Duration::from_secs(1));
+    assert_eq!((endpoint, slot.why()), (id(2), PickReason::HalfOpen));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,8 +2,9 @@
 
 use super::comeback::ComebackState;
 use super::handshake::{self, HandshakeError};
-use super::pending_client::ConnectInfo;
+use super::pending_client::{ConnectInfo, Progress};
 use super::retries::Retries;
+use super::wait::{BrokerWait, OpenConnect, Request, Unanswered};
 use crate::dual_stack::ATTEMPT_DELAY;
 use crate::error_chain::Chain;
 use crate::local_addresses;
@@ -16,14 +17,12 @@ use crate::relay::socket::Socket;
 use crate::tls::{OutboundTls, TlsFacts};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
-use tidegate_wire::buffers::with_scratch;
-use tidegate_wire::mqtt::{DISCONNECT, Decoded, FirstReply, decode_first_reply};
+use tidegate_wire::mqtt::{Decoded, FirstReply, decode_first_reply};
 use tidegate_wire::proxy_protocol::{Header, TlsInfo, Tlvs, encode_v1, encode_v2};
 use tidegate_wire::websocket::{
     DEFAULT_PATH, Upgrade, UpgradeRequest, UpgradeResponseError, read_response,
@@ -58,18 +57,17 @@ pub(crate) struct AttemptFailure {
     pub(crate) reply: Vec<u8>,
     /// The broker closed at once and would do so again.
     pub(crate) is_final: bool,
-    /// It had read the CONNECT and closed without a reply, as brokers do with a malformed one (3.1.1 [MQTT-3.1.4-1]).
+    /// It had read the CONNECT and closed without a reply, as brokers do with a malformed one (3.1.1 [MQTT-3.1.4-1]), and some with a wrong
+    /// password.
     pub(crate) is_refusal: bool,
-    /// The attempt was abandoned because the endpoint answers no client while others do.
-    pub(crate) is_stranded: bool,
 }
 
-/// A broker that closes within this time has rejected the CONNECT and not crashed: reading one takes microseconds.
+/// A broker that closes within this time has not crashed: reading a CONNECT takes microseconds.
 const REJECTION_TIME_MAX: Duration = Duration::from_millis(100);
 
 impl From<ConnectFailure> for AttemptFailure {
     fn from(kind: ConnectFailure) -> Self {
-        Self { kind, reply: Vec::new(), is_final: false, is_refusal: false, is_stranded: false }
+        Self { kind, reply: Vec::new(), is_final: false, is_refusal: false }
     }
 }
 
@@ -86,33 +84,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) proxy_tlvs: &'a [u8],
     pub(crate) tls: Option<&'a TlsFacts>,
     pub(crate) upgrade: Option<&'a Upgrade>,
-    /// The client has closed its sending side.
-    pub(crate) client_ended: &'a AtomicBool,
+    pub(crate) progress: &'a Progress,
     pub(crate) comeback: &'a ComebackState,
-}
-
-/// Why a client stopped waiting for a broker's answer.
-enum Unanswered {
-    TimedOut,
-    /// The endpoint answers no client while others do.
-    Stranded,
-}
-
-/// Sends a DISCONNECT on drop if the broker has not answered the CONNECT. Otherwise a broker that is only slow would accept the client
-/// later, and publish its will when the connection ends.
-struct DisconnectGuard<'a> {
-    stream: &'a mut Stream,
-    is_armed: bool,
-}
-
-impl Drop for DisconnectGuard<'_> {
-    fn drop(&mut self) {
-        // A broker that has not taken the whole CONNECT knows no will.
-        if self.is_armed && self.stream.unsent() == 0 {
-            let _gone =
-                with_scratch(|scratch| self.stream.poll_send_copy(DISCONNECT, &mut scratch.sealed));
-        }
-    }
 }
 
 impl Attempt<'_> {
@@ -122,7 +95,7 @@ impl Attempt<'_> {
     }
 
     pub(crate) fn has_client_ended(&self) -> bool {
-        self.client_ended.load(Relaxed)
+        self.progress.has_ended.load(Relaxed)
     }
 
     /// Connects from the least used source address of the pool, and from the next one if its ports are used up.
@@ -197,120 +170,89 @@ impl Attempt<'_> {
     }
 
     /// Returns the broker's answer, the stream, and the source port if addresses are leased. `slot` is the client's slot at the endpoint,
-    /// `started` is the start of this attempt, and `deadline` applies to all attempts.
+    /// and `started` is the start of this attempt.
     pub(crate) async fn run(
         &self,
         endpoint: EndpointId,
-        slot: &mut Slot,
+        slot: &Slot,
         started: Instant,
-        deadline: Instant,
         retries: &mut Retries,
     ) -> Result<(Stream, BrokerAnswer, Option<Lease>), AttemptFailure> {
         let pool = self.pool;
-        let waker = &self.connection.waker;
         let mut lease = None;
-        let mut stream = self.connect(endpoint, started, deadline, &mut lease).await?;
+        let mut stream = self.connect(endpoint, started, retries.deadline, &mut lease).await?;
         let round_trip = started.elapsed();
         let mut early = Vec::new();
         if let Some(outbound) = &self.context.outbound {
             // Boxed because connections to brokers without TLS would be as large.
+            let deadline = &mut retries.deadline;
             early = Box::pin(self.tls_handshake(&mut stream, endpoint, outbound, deadline)).await?;
         }
+        let Self { connection, context, progress, .. } = *self;
+        let wait = BrokerWait { connection, context, pool, progress, slot };
         if let Transport::Ws(upstream) = &pool.transport {
-            let upgrading =
-                Box::pin(self.upgrade_to_websocket(&mut stream, endpoint, upstream, early));
-            let by = deadline.min(Instant::now() + pool.connack_timeout);
-            early = match waker.timeout_at(by, upgrading).await {
-                Ok(upgraded) => upgraded?,
-                Err(_elapsed) => return Err(ConnectFailure::ConnackTimeout.into()),
-            };
+            let upgrading = self.upgrade_to_websocket(&mut stream, endpoint, upstream, early);
+            let waiting = wait.for_answer(Request::Upgrade, upgrading, Instant::now(), retries);
+            early =
+                Box::pin(waiting).await.map_err(|Unanswered| ConnectFailure::ConnackTimeout)??;
         }
         let waited = self.comeback.release(&self.context.wills, self.connection).await;
-        let dialled_at = Instant::now();
-        let waiting_since = self.context.outbound.as_ref().map_or(started, |_| dialled_at);
-        let exchange = async {
-            // With TLS or WebSocket it has been sent already.
-            let header = match (&self.context.outbound, &pool.transport) {
-                (None, Transport::Tcp) => self.proxy_header(),
-                _ => Vec::new(),
-            };
-            let is_armed = self.connect_info.is_some();
-            let mut unanswered = DisconnectGuard { stream: &mut stream, is_armed };
-            let sent = send(unanswered.stream, &header, self.first_bytes()).await;
-            let Some(connect_info) = self.connect_info else {
-                sent.map_err(|_error| ConnectFailure::Refused)?;
-                let answer = BrokerAnswer {
-                    verdict: BrokerVerdict::Accepted,
-                    reply: early,
-                    keep_alive: KeepAlive::Unknown,
-                    waited,
-                };
-                return Result::<_, AttemptFailure>::Ok(answer);
-            };
-            sent.map_err(|_error| ConnectFailure::ClosedBeforeConnack)?;
-            let answer = read_reply(unanswered.stream, connect_info, early, self).await;
-            unanswered.is_armed = false;
-            let answer = answer?;
-            Ok(BrokerAnswer { waited, ..answer })
-        };
-        let answer = self.wait_for_answer(exchange, slot, dialled_at, deadline, retries).await;
-        match answer {
-            Ok(Ok(answer)) => Ok((stream, answer, lease)),
+        let sent_at = Instant::now();
+        let exchange = self.exchange(&mut stream, early, slot, sent_at);
+        match wait.for_answer(Request::Connect, exchange, sent_at, retries).await {
+            Ok(Ok(answer)) => Ok((stream, BrokerAnswer { waited, ..answer }, lease)),
+            Ok(Err(failure)) if failure.kind != ConnectFailure::ClosedBeforeConnack => Err(failure),
             Ok(Err(failure)) => {
-                let is_final = failure.kind == ConnectFailure::ClosedBeforeConnack
-                    && dialled_at.elapsed() < REJECTION_TIME_MAX;
-                let is_refusal = is_final
-                    && failure.is_refusal
-                    && self.was_read(&stream, dialled_at, round_trip).await;
+                let took = sent_at.elapsed();
+                if pool.retry_after().is_none() {
+                    // A broker that hung and was killed has not used up the time for the search.
+                    retries.deadline += took;
+                }
+                let is_final = took < REJECTION_TIME_MAX;
+                // A broker that closes later may have read the CONNECT, whichever way it closes.
+                let is_refusal = !is_final
+                    || failure.is_refusal && self.was_read(&stream, sent_at, round_trip).await;
                 Err(AttemptFailure { is_final, is_refusal, ..failure })
             }
-            Err(unanswered) => {
-                self.context.pool.watch_for_late_answer(endpoint, || stream.socket().duplicate());
+            Err(Unanswered) => {
                 retries.abandon(endpoint, stream, lease);
+                let since = self.context.outbound.as_ref().map_or(started, |_| sent_at);
                 let late = ConnectFailure::ConnackTimeout;
-                Err(match unanswered {
-                    Unanswered::TimedOut => {
-                        timeout_failure(late, pool.connack_timeout, waiting_since).into()
-                    }
-                    Unanswered::Stranded => AttemptFailure { is_stranded: true, ..late.into() },
-                })
+                Err(timeout_failure(late, pool.connack_timeout, since).into())
             }
         }
     }
 
-    /// Waits for `connack_timeout`, or until the endpoint turns out to answer no client while others do. With no other endpoint to try, the
-    /// client spends its further attempts on waiting here: see [`super::retries`].
-    async fn wait_for_answer<T>(
+    /// Sends the client's first bytes and, for MQTT, reads the answer. `early` is what the broker has sent so far.
+    async fn exchange(
         &self,
-        exchange: impl Future<Output = T>,
-        slot: &mut Slot,
+        stream: &mut Stream,
+        early: Vec<u8>,
+        slot: &Slot,
         sent_at: Instant,
-        deadline: Instant,
-        retries: &mut Retries,
-    ) -> Result<T, Unanswered> {
-        let mut exchange = pin!(exchange);
-        let mut answer_by = deadline.min(sent_at + self.pool.connack_timeout);
-        let mut check_at = sent_at + Slot::BUSY_TIMEOUT;
-        loop {
-            let by = check_at.min(answer_by);
-            if let Ok(answer) = self.connection.waker.timeout_at(by, exchange.as_mut()).await {
-                return Ok(answer);
-            }
-            let has_alternative = slot.has_alternative(&retries.round.excluded);
-            if by < answer_by {
-                if has_alternative && slot.leave_if_stranded() {
-                    return Err(Unanswered::Stranded);
-                }
-                check_at = Instant::now() + Slot::STRANDED_POLL_INTERVAL;
-                continue;
-            }
-            if has_alternative || by == deadline || self.has_client_ended() {
-                return Err(Unanswered::TimedOut);
-            }
-            let pause = retries.wait_again().ok_or(Unanswered::TimedOut)?;
-            slot.record_overdue();
-            answer_by = deadline.min(Instant::now() + pause + self.pool.connack_timeout);
-        }
+    ) -> Result<BrokerAnswer, AttemptFailure> {
+        // With TLS or WebSocket it has been sent already.
+        let header = match (&self.context.outbound, &self.pool.transport) {
+            (None, Transport::Tcp) => self.proxy_header(),
+            _ => Vec::new(),
+        };
+        let Some(connect_info) = self.connect_info else {
+            send(stream, &header, self.early).await.map_err(|_error| ConnectFailure::Refused)?;
+            return Ok(BrokerAnswer {
+                verdict: BrokerVerdict::Accepted,
+                reply: early,
+                keep_alive: KeepAlive::Unknown,
+                waited: Duration::ZERO,
+            });
+        };
+        let open = OpenConnect::new(stream, self.progress, slot, sent_at);
+        let sent = send(open.stream, &header, &connect_info.bytes).await;
+        let answer = match sent {
+            Ok(()) => read_reply(open.stream, connect_info, early, self).await,
+            Err(_) => Err(ConnectFailure::ClosedBeforeConnack.into()),
+        };
+        open.answered();
+        answer
     }
 
     /// Whether a broker that closed in order had read the CONNECT. A full one closes without reading, and its kernel answers the CONNECT
@@ -326,26 +268,27 @@ impl Attempt<'_> {
     }
 
     /// The TLS handshake with the broker. The PROXY header is for whatever accepts the connection, so it goes first, unencrypted. The
-    /// broker has `connack_timeout` for each flight, without the time that tidegate waits for a permit.
+    /// broker has `connack_timeout` for each flight. No CONNECT has been sent, so another broker can be tried after that.
     async fn tls_handshake(
         &self,
         stream: &mut Stream,
         endpoint: EndpointId,
         outbound: &OutboundTls,
-        deadline: Instant,
+        deadline: &mut Instant,
     ) -> Result<Vec<u8>, AttemptFailure> {
         stream.enqueue(self.proxy_header());
         let (waker, timeout) = (&self.connection.waker, self.pool.connack_timeout);
+        let per_turn = self.context.handshakes_max;
+        let begun = Instant::now();
         let handshaking = async {
             let tls = outbound.begin(endpoint.addr())?;
-            handshake::with_broker(stream, tls, self.context.handshakes_max, waker, timeout).await
+            handshake::with_broker(stream, tls, per_turn, waker, timeout, deadline).await
         };
-        let Ok(result) = waker.timeout_at(deadline, handshaking).await else {
-            return Err(ConnectFailure::Local.into());
-        };
-        result.map_err(|error| {
+        handshaking.await.map_err(|error| {
             let kind = match error {
-                HandshakeError::Silent => ConnectFailure::ConnackTimeout,
+                HandshakeError::Silent => {
+                    timeout_failure(ConnectFailure::ConnackTimeout, timeout, begun)
+                }
                 _ => ConnectFailure::TlsFailed,
             };
             let error = Chain(&error);

@@ -25,15 +25,12 @@ pub(crate) enum HandshakeError {
     Closed,
 }
 
-/// Processes the received bytes with one of the `per_turn` permits. Appends application bytes to `early`.
-pub(crate) async fn step(
+/// Processes the received bytes. Call it with a permit. Appends application bytes to `early`.
+pub(crate) fn step(
     stream: &mut Stream,
     tls: &mut TlsState,
     early: &mut Vec<u8>,
-    per_turn: usize,
-    waker: &Waker,
 ) -> Result<OpenedRecords, TlsError> {
-    waker.permit(per_turn).await;
     let mut output = Vec::new();
     let opened = with_scratch(|scratch| {
         let opened = tls.open(&mut scratch.inbound, 0, &mut output);
@@ -44,7 +41,8 @@ pub(crate) async fn step(
     stream.enqueue(output);
     let opened = opened?;
     if !opened.established {
-        poll_fn(|_| Poll::Ready(stream.poll_flush())).await.is_ready();
+        // The caller flushes what is left, and finds a failure then.
+        let _begun = stream.poll_flush();
     }
     Ok(opened)
 }
@@ -77,18 +75,21 @@ pub(crate) async fn read_flight(
     }
 }
 
-/// A whole handshake with a broker, which has `timeout` for each flight. Afterwards the stream is encrypted. Our last flight goes out with
-/// the first application bytes. Returns what the broker sent after its own.
+/// A whole handshake with a broker, which has `timeout` for each flight and must end by `deadline`, which the waits for permits move.
+/// Afterwards the stream is encrypted. Our last flight goes out with the first application bytes. Returns what the broker sent after
+/// its own.
 pub(crate) async fn with_broker(
     stream: &mut Stream,
     mut tls: TlsState,
     per_turn: usize,
     waker: &Waker,
     timeout: Duration,
+    deadline: &mut Instant,
 ) -> Result<Vec<u8>, HandshakeError> {
     let mut early = Vec::new();
     loop {
-        let opened = step(stream, &mut tls, &mut early, per_turn, waker).await?;
+        *deadline += waker.permit(per_turn).await;
+        let opened = step(stream, &mut tls, &mut early)?;
         if opened.established {
             break;
         }
@@ -99,7 +100,7 @@ pub(crate) async fn with_broker(
             stream.flush().await?;
             read_flight(stream, &mut tls, |_held| {}).await
         };
-        let replied = waker.timeout_at(Instant::now() + timeout, reply).await;
+        let replied = waker.timeout_at((Instant::now() + timeout).min(*deadline), reply).await;
         replied.map_err(|_elapsed| HandshakeError::Silent)??;
     }
     stream.set_tls(Box::new(tls));

@@ -2,7 +2,8 @@
 
 use super::attempt::{Attempt, BrokerAnswer, BrokerVerdict, KeepAlive};
 use super::comeback::ComebackState;
-use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient};
+use super::departure::client_gone;
+use super::pending_client::{ConnectInfo, JoinRefusal, PendingClient, Progress};
 use super::search::{BrokerSearch, FoundBroker};
 use crate::close_reason::CloseReason;
 use crate::pool::fallback::BrokerRequest;
@@ -11,12 +12,11 @@ use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::direction::DisconnectHint;
 use crate::relay::forward::packets::PacketLimiter;
 use crate::relay::forward::position::Boundaries;
-use crate::relay::forward::stream::Stream;
 use crate::relay::forward::{JoinedStreams, idle};
 use crate::relay::guard::ConnectionGuard;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 use tidegate_tier::event::ClientKey;
@@ -43,9 +43,9 @@ pub(crate) async fn join(
     if connect_info.is_none() {
         std::mem::swap(&mut early, leftover);
     }
-    let (ended, is_queued) = (AtomicBool::new(false), AtomicBool::new(true));
+    let progress = Progress::default();
     let attempt = Attempt {
-        client_ended: &ended,
+        progress: &progress,
         comeback,
         connection: &connection,
         context: &context,
@@ -58,23 +58,25 @@ pub(crate) async fn join(
         tls: tls.as_ref(),
         upgrade: upgrade.as_deref(),
     };
-    let connect_bytes = connect_info.as_ref().map(|info| info.bytes.capacity());
     let request = begin_request(&attempt);
     let sleep = |span| connection.waker.sleep_until(Instant::now() + span);
-    let mut search = BrokerSearch::new(&context, &attempt);
+    let mut search = BrokerSearch::new(&context, &attempt, started);
     let served = async {
         let client_id = || connection.details().client_id.clone();
         let admitted = context.pool.admit(peer.ip(), client_id, sleep).await;
         admitted.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?;
-        is_queued.store(false, Relaxed);
-        serve(&mut search, &attempt, request.as_ref(), started).await
+        progress.is_admitted.store(true, Relaxed);
+        if attempt.pool.admission.is_some() {
+            search.record_queued(started.elapsed());
+        }
+        serve(&mut search, &attempt, request.as_ref()).await
     };
     let outcome = tokio::select! {
         // The broker's answer first: a client that sent CONNECT and DISCONNECT at once and closed is served.
         biased;
         outcome = served => outcome,
-        () = client_gone(stream, leftover, connect_bytes, guard, &ended, &is_queued) => {
-            ended.store(true, Relaxed);
+        () = client_gone(stream, leftover, guard, &attempt, started) => {
+            progress.has_ended.store(true, Relaxed);
             search.abandon();
             Err(CloseReason::ClientGone.into())
         }
@@ -86,22 +88,36 @@ pub(crate) async fn join(
     if let Some(request) = &request {
         end_request(request, &outcome, &search);
     }
-    let code = search.last_code();
-    // If all brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
-    let reply_to = attempt.connect_info.filter(|_| !search.all_closed_without_reply());
     search.record_attempts();
     if outcome.is_err() && attempt.connect_info.is_none() && context.fallback.is_some() {
         // For a broker of the other pool.
         leftover.extend_from_slice(&early);
     }
-    let found = outcome.map_err(|refusal| {
-        guard.connection.details().connack = code;
-        match reply_to {
-            Some(connect_info) => with_reply(refusal, connect_info),
-            None => refusal,
-        }
-    })?;
+    let found = outcome.map_err(|refusal| conclude(refusal, &search, &attempt))?;
     handle_answer(found, &attempt, guard, started)
+}
+
+/// Completes the refusal of a client that no broker has answered.
+fn conclude(
+    mut refusal: JoinRefusal,
+    search: &BrokerSearch<'_>,
+    attempt: &Attempt<'_>,
+) -> JoinRefusal {
+    attempt.connection.details().connack = search.last_code();
+    if let Some(connect_info) = attempt.connect_info.filter(|_| !search.all_closed_without_reply())
+    {
+        return with_reply(refusal, connect_info);
+    }
+    // If the brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
+    let pool = &attempt.context.pool;
+    if search.all_closed_without_reply()
+        && refusal.end.reason == CloseReason::ConnectFailed
+        && pool.serves_clients()
+        && !pool.fallback().is_on()
+    {
+        refusal.end.reason = CloseReason::ConnectRefused;
+    }
+    refusal
 }
 
 /// Searches for a broker. In a pool with a fallback, retries until a broker is back or the fallback takes over.
@@ -109,7 +125,6 @@ async fn serve(
     search: &mut BrokerSearch<'_>,
     attempt: &Attempt<'_>,
     request: Option<&BrokerRequest<'_>>,
-    started: Instant,
 ) -> Result<FoundBroker, JoinRefusal> {
     let sleep = |span| attempt.connection.waker.sleep_until(Instant::now() + span);
     let ListenerContext { wills, pool, .. } = attempt.context;
@@ -130,7 +145,7 @@ async fn serve(
         request.unserved(UnservedCause::of(search.failures()));
         let should_retry = (!is_rejected || request.expects_fallback())
             && !attempt.has_client_ended()
-            && started.elapsed() < attempt.context.settings.join_timeout;
+            && search.has_time();
         if !should_retry {
             return outcome;
         }
@@ -143,7 +158,11 @@ async fn serve(
 fn begin_request<'a>(attempt: &Attempt<'a>) -> Option<BrokerRequest<'a>> {
     attempt.context.fallback.as_ref()?;
     let id = attempt.connection.details().client_id.as_deref().and_then(ClientKey::of);
-    Some(attempt.context.pool.fallback().begin_request(attempt.peer, id, attempt.client_ended))
+    Some(attempt.context.pool.fallback().begin_request(
+        attempt.peer,
+        id,
+        &attempt.progress.has_ended,
+    ))
 }
 
 /// Never returns in a pool without a fallback.
@@ -289,38 +308,6 @@ pub(crate) async fn establish(
         packets,
         boundaries,
     })
-}
-
-/// Limit of what a client may send between its CONNECT and the CONNACK. Beyond that it is not read, so its end is not detected.
-const LEFTOVER_BYTES_MAX: usize = 64 * 1024;
-
-/// Reads what the client sends after its CONNECT, in order to detect its end. Returns when the socket has failed. An orderly end is only
-/// recorded: it closes one direction, and the client may still want the answer (RFC 9293 §3.6). But a client that closes while it is queued
-/// for admission, and has sent nothing after its CONNECT, has given up and must not use up another client's turn. Cancel-safe.
-///
-/// A `tcp` client is not read: in a protocol in which the server sends first, it may have closed its sending side for good.
-async fn client_gone(
-    stream: &mut Stream,
-    leftover: &mut Vec<u8>,
-    connect_bytes: Option<usize>,
-    guard: &mut ConnectionGuard,
-    ended: &AtomicBool,
-    is_queued: &AtomicBool,
-) {
-    while let Some(connect_bytes) = connect_bytes
-        && leftover.len() < LEFTOVER_BYTES_MAX
-    {
-        match stream.read_into(leftover).await {
-            Ok(0) if leftover.is_empty() && is_queued.load(Relaxed) => return,
-            Ok(0) => {
-                ended.store(true, Relaxed);
-                break;
-            }
-            Ok(_) => guard.charge_setup(connect_bytes + leftover.capacity()),
-            Err(_) => return,
-        }
-    }
-    std::future::pending::<()>().await;
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::relay::socket::Socket;
 use crate::tls::TlsFacts;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::websocket::Upgrade;
 
@@ -49,6 +50,17 @@ pub(crate) struct ConnectInfo {
     pub(crate) packet_bytes_max: Option<u32>,
     /// What affinity hashes, if the pool needs it.
     pub(crate) route_key: Option<Vec<u8>>,
+}
+
+/// What the search for a broker and the reader of the client know of each other. Both run in one task.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// The pool's `admission` has let the client in.
+    pub(crate) is_admitted: AtomicBool,
+    /// A broker has not answered its CONNECT.
+    pub(crate) is_sent: AtomicBool,
+    /// The client has closed its sending side.
+    pub(crate) has_ended: AtomicBool,
 }
 
 /// Why a client is not joined to a broker, and the reply for it.

@@ -1,16 +1,21 @@
-//! How many attempts a client has left, and at which endpoints.
+//! How many attempts and how much time a client has left, and at which endpoints.
 //!
 //! No broker gets a second CONNECT while it may still hold the first one. It would take that for a takeover and publish the will, because
-//! it may read the second CONNECT before the DISCONNECT that follows the first. So a client leaves an unanswered attempt only for another
-//! endpoint, and does not return until the broker has closed that connection.
+//! it may read the second CONNECT before the DISCONNECT that follows the first. So where `connack_timeout` asks for retries, a client leaves
+//! an unanswered attempt only for another endpoint, and does not return until the broker has closed that connection.
 
 use crate::pool::{Lease, Suspicion};
 use crate::relay::forward::stream::Stream;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
+use tokio::time::Instant;
 
 pub(crate) struct Retries {
+    /// The end of the search. It moves by the time that the client spends in a queue of ours.
+    pub(super) deadline: Instant,
+    /// The client gets no further attempt, even in a new search.
+    is_over: bool,
     attempts_max: u32,
     /// Attempts that count towards the limit, see [`Self::count`].
     counted: u32,
@@ -43,8 +48,10 @@ struct AbandonedAttempt {
 }
 
 impl Retries {
-    pub(super) fn new(attempts_max: u32) -> Self {
+    pub(super) fn new(attempts_max: u32, deadline: Instant) -> Self {
         Self {
+            deadline,
+            is_over: false,
             attempts_max,
             counted: 0,
             backoffs: 0,
@@ -55,7 +62,16 @@ impl Retries {
     }
 
     pub(super) const fn has_attempts(&self) -> bool {
-        self.counted < self.attempts_max
+        !self.is_over && self.counted < self.attempts_max
+    }
+
+    pub(super) fn has_time(&self) -> bool {
+        Instant::now() < self.deadline
+    }
+
+    /// No broker may get the CONNECT again.
+    pub(super) const fn end(&mut self) {
+        self.is_over = true;
     }
 
     pub(super) const fn has_paused(&self) -> bool {
@@ -112,9 +128,6 @@ impl Retries {
 
     /// The client leaves an attempt whose CONNECT the broker has not answered.
     pub(super) fn abandon(&mut self, endpoint: EndpointId, stream: Stream, lease: Option<Lease>) {
-        stream.socket().unwatch();
-        // If the socket has failed, the next round detects it.
-        let _failed = stream.socket().shut_down();
         self.abandoned.push(AbandonedAttempt { endpoint, stream, _source_port: lease });
     }
 }

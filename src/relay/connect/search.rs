@@ -4,15 +4,21 @@ use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
 use super::pending_client::JoinRefusal;
 use super::retries::Retries;
 use crate::close_reason::CloseReason;
-use crate::pool::{PickError, PickRequest, Slot};
+use crate::pool::{Pick, PickError, PickRequest, Slot, Suspicion};
 use crate::relay::connection::FailedAttempt;
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};
 use tidegate_tier::health::outlier::CONNACK_TIMEOUT_DIVISOR;
 use tokio::time::Instant;
+
+/// An endpoint that was busy or slow for a client is only to blame if the next one accepts the client within this time. After a longer wait,
+/// the cause may have been common to both, such as a hung node that holds the locks of their cluster.
+const PROMPT: Duration = Duration::from_secs(1);
 
 pub(crate) struct FoundBroker {
     pub(crate) slot: Slot,
@@ -40,13 +46,18 @@ pub(crate) struct BrokerSearch<'a> {
 }
 
 impl<'a> BrokerSearch<'a> {
-    pub(crate) fn new(context: &'a ListenerContext, attempt: &'a Attempt<'a>) -> Self {
+    pub(crate) fn new(
+        context: &'a ListenerContext,
+        attempt: &'a Attempt<'a>,
+        started: Instant,
+    ) -> Self {
+        let deadline = started + context.settings.join_timeout;
         Self {
             context,
             attempt,
             attempts: 0,
             refusals: 0,
-            retries: Retries::new(attempt.pool.attempts_max),
+            retries: Retries::new(attempt.pool.attempts_max, deadline),
             may_have_arrived: false,
             tried: Vec::new(),
             last_reply: Vec::new(),
@@ -70,7 +81,8 @@ impl<'a> BrokerSearch<'a> {
         let attempts = u16::try_from(self.attempts).unwrap_or(u16::MAX);
         details.attempts = details.attempts.saturating_add(attempts);
         if !self.tried.is_empty() {
-            details.tried = Some(self.tried[self.tried.len().saturating_sub(KEPT_MAX)..].into());
+            let kept = &self.tried[self.tried.len().saturating_sub(KEPT_MAX)..];
+            details.tried = Some(Box::new(kept.into()));
         }
     }
 
@@ -84,18 +96,32 @@ impl<'a> BrokerSearch<'a> {
         self.retries.start_over();
     }
 
-    /// Whether every broker refused the CONNECT by closing without a reply.
+    /// Whether the brokers refused the CONNECT by closing without a reply: two of them, or each that was tried.
     pub(crate) const fn all_closed_without_reply(&self) -> bool {
-        self.attempts > 0 && self.refusals == self.attempts
+        self.refusals > 1 || self.refusals > 0 && self.refusals == self.attempts
+    }
+
+    /// Whether `join_timeout` leaves time for another search.
+    pub(crate) fn has_time(&self) -> bool {
+        self.retries.has_time()
+    }
+
+    /// The client has spent this time in a queue of ours, which `join_timeout` does not count.
+    pub(crate) fn record_queued(&mut self, time: Duration) {
+        self.retries.deadline += time;
     }
 
     /// Tries endpoints until one answers. A client that has closed its sending side gets the result of one attempt and no second one,
     /// because it may be gone. A refused TCP connection does not count as an attempt here.
     pub(crate) async fn run(&mut self) -> Result<FoundBroker, JoinRefusal> {
-        let deadline = Instant::now() + self.context.settings.join_timeout;
         let route_key =
             self.attempt.connect_info.and_then(|connect_info| connect_info.route_key.as_deref());
-        while self.retries.has_attempts() && Instant::now() < deadline {
+        while self.retries.has_attempts() {
+            let now = Instant::now();
+            let deadline = self.retries.deadline;
+            if now >= deadline {
+                break;
+            }
             if self.attempt.has_client_ended()
                 && (self.may_have_arrived || self.retries.has_paused())
             {
@@ -116,7 +142,7 @@ impl<'a> BrokerSearch<'a> {
             let waker = &self.attempt.connection.waker;
             let sleep_until = |at| waker.sleep_until(at);
             let pool = &self.context.pool;
-            let (slot, endpoint) = match pool.pick_until(&request, deadline, sleep_until).await {
+            let (slot, picked) = match pool.pick_until(&request, deadline, sleep_until).await {
                 Ok(picked) => picked,
                 Err(_) if !round.allows_last_resort && !round.excluded.is_empty() => {
                     self.retries.round.allows_last_resort = true;
@@ -134,7 +160,9 @@ impl<'a> BrokerSearch<'a> {
                     continue;
                 }
             };
-            if let Some(found) = self.try_one(slot, endpoint, deadline).await {
+            let started = Instant::now();
+            self.record_queued(started - now);
+            if let Some(found) = self.try_one(slot, picked, started).await {
                 return Ok(found);
             }
         }
@@ -149,19 +177,15 @@ impl<'a> BrokerSearch<'a> {
         }))
     }
 
-    async fn try_one(
-        &mut self,
-        slot: Slot,
-        endpoint: EndpointId,
-        deadline: Instant,
-    ) -> Option<FoundBroker> {
+    async fn try_one(&mut self, slot: Slot, picked: Pick, started: Instant) -> Option<FoundBroker> {
+        let Pick { endpoint, number, .. } = picked;
         self.attempts += 1;
         if self.attempts > 1 {
             self.context.tallies.retries.add(1);
         }
-        let (slot, started) = self.current.insert((slot, Instant::now()));
-        let answer = self.attempt.run(endpoint, slot, *started, deadline, &mut self.retries).await;
-        let Some((mut slot, since)) = self.current.take() else {
+        let (slot, _) = self.current.insert((slot, started));
+        let answer = self.attempt.run(endpoint, slot, started, &mut self.retries).await;
+        let Some((mut slot, _)) = self.current.take() else {
             unreachable!("only this function takes it");
         };
         match answer {
@@ -169,50 +193,82 @@ impl<'a> BrokerSearch<'a> {
                 if let Some(lease) = lease {
                     slot.keep(lease);
                 }
-                slot.answered(since.elapsed().saturating_sub(answer.waited));
-                for (suspicion, _) in self.retries.round.suspicions.drain(..) {
-                    suspicion.confirm();
-                }
+                let latency = started.elapsed().saturating_sub(answer.waited);
+                slot.answered(number, latency);
+                self.judge_suspicions(latency);
                 Some(FoundBroker { slot, endpoint, stream, answer })
             }
-            Err(AttemptFailure { kind, reply, is_final, is_refusal, is_stranded }) => {
-                self.refusals += u32::from(is_refusal);
-                // A client that is moved off an unresponsive endpoint keeps its attempts and its second chance.
-                self.may_have_arrived |= !is_stranded && kind != ConnectFailure::Refused;
-                if !is_stranded {
-                    self.retries.count(kind);
-                    self.context.pool.record_overload(endpoint, kind);
-                }
-                let is_silent = kind == ConnectFailure::ConnackTimeout
-                    && !slot.has_accepted_since(since.into_std());
-                self.blame(slot, kind, is_silent);
-                let (pool, attempt) = (self.context.pool.name(), self.attempts);
-                tracing::debug!(pool, %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
-                self.retries.round.excluded.push(endpoint);
-                if is_final {
-                    self.retries.excluded_for_good.push(endpoint);
-                }
-                if !reply.is_empty() {
-                    self.last_reply = reply;
-                }
+            Err(failure) => {
+                self.record_failure(failure, slot, endpoint, started);
                 None
             }
         }
     }
 
-    fn refusal(&mut self, reason: CloseReason) -> JoinRefusal {
+    /// Another endpoint has answered the client after `latency`.
+    fn judge_suspicions(&mut self, latency: Duration) {
+        for (suspicion, _) in self.retries.round.suspicions.drain(..) {
+            let failure = suspicion.failure();
+            if latency > PROMPT && (failure.is_busy() || failure.is_slowness()) {
+                suspicion.dismiss();
+            } else {
+                suspicion.confirm();
+            }
+        }
+    }
+
+    fn record_failure(
+        &mut self,
+        failure: AttemptFailure,
+        slot: Slot,
+        endpoint: EndpointId,
+        started: Instant,
+    ) {
+        let AttemptFailure { kind, reply, is_final, is_refusal } = failure;
+        let pool = &self.context.pool;
+        self.attempt.progress.is_sent.store(false, Relaxed);
+        self.may_have_arrived |= kind != ConnectFailure::Refused;
+        self.retries.count(kind);
+        pool.record_overload(endpoint, kind);
+        let is_silent =
+            kind == ConnectFailure::ConnackTimeout && !slot.has_accepted_since(started.into_std());
+        self.tried.push(FailedAttempt { endpoint, failure: kind });
+        let is_of_client = is_refusal && pool.serves_clients();
+        let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
+        self.blame(suspicion, is_silent);
+        let attempt = self.attempts;
+        tracing::debug!(pool = pool.name(), %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
+        let round = &mut self.retries.round;
+        round.excluded.push(endpoint);
+        // After a refusal, one more broker shows whether the first was at fault. Each further one would only check the same password again.
+        let was_read = is_refusal || !reply.is_empty() || kind == ConnectFailure::ConnackTimeout;
+        if self.refusals > 0 && was_read {
+            self.retries.end();
+        } else if is_refusal {
+            round.excluded.extend(pool.closing_endpoints(&round.excluded));
+        }
+        self.refusals += u32::from(is_refusal);
+        if is_final {
+            self.retries.excluded_for_good.push(endpoint);
+        }
+        if !reply.is_empty() {
+            self.last_reply = reply;
+        }
+    }
+
+    fn refusal(&self, reason: CloseReason) -> JoinRefusal {
         let end = match self.tried.last() {
             Some(FailedAttempt { endpoint, failure }) if reason == CloseReason::ConnectFailed => {
                 ConnectionEnd::with(reason, format!("{endpoint}: {}", failure.label()))
             }
-            _ => match self.pick_error.take() {
+            _ => match self.pick_error {
                 Some(error) if reason == CloseReason::NoEndpoint => {
                     ConnectionEnd::with(reason, error)
                 }
                 _ => reason.into(),
             },
         };
-        JoinRefusal { end, reply: std::mem::take(&mut self.last_reply) }
+        JoinRefusal { end, reply: self.last_reply.clone() }
     }
 
     async fn backoff(&mut self, deadline: Instant) {
@@ -221,29 +277,35 @@ impl<'a> BrokerSearch<'a> {
         waker.sleep_until(again.min(deadline)).await;
     }
 
-    fn blame(&mut self, slot: Slot, kind: ConnectFailure, is_silent: bool) {
-        self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure: kind });
-        let Some(suspicion) = slot.suspected(kind) else {
+    fn blame(&mut self, suspicion: Option<Suspicion>, is_silent: bool) {
+        let Some(suspicion) = suspicion else {
             return;
         };
         let details = self.attempt.connection.details();
         let client = details.client_id.as_deref().and_then(ClientKey::of);
         drop(details);
         let suspicion = suspicion.of(client);
-        if kind.may_be_the_clients_fault() {
+        if suspicion.failure().may_be_the_clients_fault() {
             self.retries.round.suspicions.push((suspicion, is_silent));
         } else {
             suspicion.confirm();
         }
     }
 
-    /// The client closed during an attempt. Clients with shorter timeouts than tidegate's must not hide a broker that hangs.
+    /// The client closed during an attempt. Where tidegate would have left the broker, clients with shorter timeouts must not hide that it
+    /// hangs. A CONNECT that would have stayed is no failure of the broker: the pool watches for its answer.
     pub(crate) fn abandon(&mut self) {
+        let pool = self.attempt.pool;
         if let Some((slot, since)) = self.current.take()
-            && since.elapsed() * CONNACK_TIMEOUT_DIVISOR >= self.attempt.pool.connack_timeout
-            && !slot.has_accepted_since(since.into_std())
+            && since.elapsed() * CONNACK_TIMEOUT_DIVISOR >= pool.connack_timeout
         {
-            self.blame(slot, ConnectFailure::ConnackTimeout, true);
+            let failure = ConnectFailure::ConnackTimeout;
+            self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure });
+            let would_stay =
+                pool.retry_after().is_none() && self.attempt.progress.is_sent.load(Relaxed);
+            if !would_stay && !slot.has_accepted_since(since.into_std()) {
+                self.blame(slot.suspected(failure), true);
+            }
         }
         self.give_up();
     }

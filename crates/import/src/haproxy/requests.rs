@@ -11,9 +11,6 @@ use crate::ranges::IpRangeSet;
 use crate::time;
 use crate::value::TomlTable;
 
-/// Default of `preface_timeout` in milliseconds.
-const PREFACE_TIMEOUT: u64 = 10_000;
-
 /// Actions after which no broker gets the request.
 const REFUSALS: &str = "auth deny redirect reject return silent-drop tarpit use-service";
 
@@ -80,7 +77,7 @@ impl<'a> RequestRules<'a> {
             line.carry(0..3);
             Some(delay).filter(|delay| *delay > 0)
         });
-        self.settings.set_time("preface_timeout", delay.filter(|delay| *delay != PREFACE_TIMEOUT));
+        self.settings.set_time("preface_timeout", delay);
         let lines = ledger.all(&["tcp-request", "http-request", "redirect"]);
         for stage in
             [Stage::Connection, Stage::Session, Stage::Content, Stage::Http, Stage::Redirect]

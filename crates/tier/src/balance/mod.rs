@@ -2,9 +2,9 @@
 //!
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row`, `table` and `queue` (eligibility and capacity for unanswered CONNECTs); `peers` (their records);
+//! Reading order: `row` and `table` (eligibility), `queue` and `window` (capacity for unanswered CONNECTs); `peers` (their records);
 //! `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
-//! `join_cap` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
+//! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
 //! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
@@ -13,7 +13,7 @@ mod claims;
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 #[expect(clippy::similar_names, reason = "what a picker picked")]
 mod degraded;
-mod join_cap;
+mod join_pace;
 mod least_connections;
 pub mod level;
 mod peers;
@@ -41,6 +41,10 @@ mod unevenness;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 mod waiting_tests;
+mod window;
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
+mod window_tests;
 mod zone;
 
 pub use answer_times::AnswerTimes;
@@ -49,12 +53,20 @@ pub use picker::{Pick, PickContext, Picker};
 pub use queue::{Ticket, Turn};
 pub use row::SlotKey;
 pub use table::EndpointTraffic;
+pub use window::{ClientNumber, PENDING_FLOOR};
 pub use zone::ZoneSettings;
 
 use crate::endpoint::EndpointId;
 use crate::health::slowness::ShareFactor;
 use std::net::IpAddr;
 use std::time::Duration;
+
+/// An endpoint that has answered nobody since a CONNECT of this age is *silent*: a last resort until it answers. Shorter stalls change
+/// nothing, because clients that miss a broker leave it emptier than the others for weeks.
+pub const SILENT_AFTER: Duration = Duration::from_secs(5);
+
+/// The longest wait of a client for its turn at an endpoint, and for the answer. It frees the connections of clients that have vanished.
+pub const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Values closer than this are equal. Sums of fractions leave noise in the last digits, which must not decide.
 const EQUAL: f64 = 1e-9;
@@ -97,14 +109,9 @@ pub struct PickerSettings {
     /// Connections per endpoint over the whole tier, unless the endpoint has its own limit. Peers can exceed it by what they dispatch
     /// before their records arrive: their rate times the push gap (10 to 100 ms) plus the network delay.
     pub max_connections: Option<u32>,
-    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. At most 16 if the last attempt failed or the endpoint has not
-    /// answered for a moment. Further clients queue for the endpoint.
-    pub pending_max: u32,
-    /// The limit rises with each answer while clients wait.
-    pub pending_grows: bool,
-    /// How long an endpoint may take to send a CONNACK.
-    pub connack_timeout: Duration,
-    /// New connections per second and endpoint over the whole tier; 0 = no cap.
+    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: see `window`.
+    pub pending_max: Option<u32>,
+    /// New connections per second over the whole tier for an endpoint that is clearly emptier than its share; 0 = no limit.
     pub join_rate: u32,
     /// The zone whose endpoints come first. Only for least connections without affinity.
     pub zone: Option<ZoneSettings>,
@@ -121,7 +128,7 @@ pub enum Eligibility {
     Unproven,
     /// On trial: gets one client at a time, and more if no other endpoint takes any.
     Trial,
-    /// On trial, with good reason to expect that it works: its share of the clients waits for the first one as long as anywhere else.
+    /// On trial, with good reason to expect that it works: its share of the clients waits for the first one for a second.
     Expected,
     /// Yes, for a part of its share of new connections.
     Degraded(ShareFactor),
@@ -188,8 +195,6 @@ pub enum PickRefusal {
     Excluded,
     /// The endpoints that take connections have reached `max_connections`.
     Full,
-    /// The endpoints that take connections do not answer at present.
-    Pending,
 }
 
 /// Why an endpoint was picked, for the access log.
@@ -211,13 +216,13 @@ pub enum PickReason {
     Affinity,
     /// The only eligible endpoint.
     OnlyOne,
-    /// All were beyond `join_rate`, so the client did not wait for it.
+    /// All were beyond `join_rate`. Only connections that were taken over from an earlier release have this reason.
     JoinCapped,
     /// No proven endpoint of its priority or a better one was eligible.
     Unproven,
     /// On trial, after an ejection or before its first probe has ended.
     HalfOpen,
-    /// Ejected, or reported bad by other members, and no better endpoint was available.
+    /// Ejected, silent, or reported bad by other members, and no better endpoint was available.
     LastResort,
 }
 

@@ -78,6 +78,15 @@ impl Peer {
         }
     }
 
+    /// Counts the connections that it has gained since its `earlier` record, for the division of `join_rate`.
+    fn count_joins(&self, earlier: &Self, rows: &mut [Row]) {
+        for ((row, count), before) in rows.iter_mut().zip(&self.by_row).zip(&earlier.by_row) {
+            if count > before {
+                row.pace.count_peers((count - before).into(), self.taken_at);
+            }
+        }
+    }
+
     /// Adds its counts to the rows, or subtracts them: whole numbers, so no rounding error is left.
     fn add_to(&self, rows: &mut [Row], sign: f64) {
         for (row, count) in rows.iter_mut().zip(&self.by_row) {
@@ -91,10 +100,6 @@ impl Peer {
 /// How busy some of the peers are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Activity {
-    /// Including this one.
-    pub(super) members: u32,
-    /// Their dispatches per second.
-    pub(super) rate: f64,
     /// Their dispatches that no record can show yet, estimated from their rates.
     pub(super) unseen: f64,
 }
@@ -136,10 +141,12 @@ impl Peers {
             if has_changed {
                 old.add_to(rows, -1.0);
             }
-            new.by_row = old.by_row;
             if has_changed {
                 new.arrange(rows);
                 new.add_to(rows, 1.0);
+                new.count_joins(&old, rows);
+            } else {
+                new.by_row = old.by_row;
             }
         }
         self.settle(rows);
@@ -223,7 +230,7 @@ impl Peers {
 
     /// The activity of the peers that `is_included` selects.
     pub(super) fn activity(&self, now: f64, is_included: impl Fn(&Peer) -> bool) -> Activity {
-        let mut activity = Activity { members: 1, ..Activity::default() };
+        let mut activity = Activity::default();
         for peer in self.all.iter().filter(|peer| is_included(peer)) {
             // Peers push changes: silence for longer than the push gap means that nothing changed.
             let silence = if peer.record.is_indirect {
@@ -234,8 +241,6 @@ impl Peers {
             let known_until = peer.taken_at.max(now - silence - PUSH_SLACK_S).min(now);
             // The peer's rate decays during a long silence.
             let rate = peer.record.rate * decay(known_until - peer.taken_at);
-            activity.members += 1;
-            activity.rate += rate;
             activity.unseen += rate * (now - known_until);
         }
         activity

@@ -1,4 +1,4 @@
-//! Own dispatches per second, exponentially averaged with a time constant of one second.
+//! Dispatches per second, exponentially averaged with a time constant of one second.
 //!
 //! Time is in seconds since the picker was created: one conversion per pick instead of one per use.
 
@@ -20,8 +20,8 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    pub(super) fn count(&mut self, now: f64) {
-        self.value = self.at(now) + 1.0;
+    pub(super) fn add(&mut self, dispatches: f64, now: f64) {
+        self.value = self.at(now) + dispatches;
         self.updated_at = self.updated_at.max(now);
     }
 
@@ -39,7 +39,7 @@ mod tests {
     fn steady_dispatches_average_to_their_rate() {
         let mut rate = Rate::default();
         for step in 0..20_000 {
-            rate.count(f64::from(step) / 2000.0);
+            rate.add(1.0, f64::from(step) / 2000.0);
         }
         assert!((rate.at(10.0) - 2000.0).abs() < 2.0, "{}", rate.at(10.0));
     }
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn silence_decays_with_a_second() {
         let mut rate = Rate::default();
-        rate.count(5.0);
+        rate.add(1.0, 5.0);
         assert!((rate.at(6.0) - (-1.0_f64).exp()).abs() < 1e-9);
     }
 

@@ -3,8 +3,9 @@
 //! The two are separate on purpose. Lack of capacity delays a client but never changes its endpoint: connections live for weeks, so an
 //! imbalance left by a storm would last.
 
-use super::join_cap::WAIT_MAX_S;
+use super::join_pace::{JoinPace, JoinRate};
 use super::queue::TicketQueue;
+use super::window::{OpenClients, PendingWindow};
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 
@@ -12,51 +13,28 @@ use crate::endpoint::EndpointId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotKey(pub(super) u32);
 
-/// Unanswered CONNECTs on an endpoint whose last attempt failed, or that has not answered for a moment. The latter limits how many clients
-/// a hung broker holds before its first timeout: it accepts connections, so nothing fails for seconds.
-const PENDING_MAX_CAUTIOUS: u32 = 16;
+/// Up to so many clients wait for an endpoint outside a burst.
+const FEW_WAITING: u32 = 16;
 
-/// Limits of that moment in seconds, for the fastest and the slowest endpoints.
-const MOMENT_S: std::ops::RangeInclusive<f64> = 0.1..=2.5;
+/// An endpoint on trial gets one client at a time only while a proven one answers within this many seconds. If all are slow, its first
+/// answer will be slow too, and the clients that wait for it would be delayed in vain.
+const QUICK_S: f64 = 0.5;
 
-/// Unanswered CONNECTs beyond `pending_max` that an endpoint gets at the start of a storm, from all members together. A healthy endpoint
-/// need not wait for its first answer to get more, and a slow one still answers them all before clients time out.
-const HEAD_START: u32 = 384;
-
-/// A wait is unusual if it is this many times the longest recent pause. The factor is large because in a storm all are slow.
-const UNUSUAL_PAUSES: f64 = 4.0;
-
-/// Seconds after which an endpoint on trial is silent: at least, and if it has never answered. Other clients wait for the one that tries it.
-const SILENT_ON_TRIAL_MIN_S: f64 = 0.1;
-const SILENT_ON_TRIAL_S: f64 = 0.5;
-
-/// The same at least, if it is expected to work. A broker that has just started, or works off a stall, is slow with its first client.
-const SILENT_EXPECTED_MIN_S: f64 = 1.0;
-
-/// An endpoint keeps up while its latency is at most twice its best one plus this many seconds.
-const KEEPS_UP_S: f64 = 0.1;
-
-/// Clients leave a silent endpoint one at a time, this many seconds apart, until another endpoint is known to answer.
-const LEAVE_INTERVAL_S: f64 = 0.2;
-
-/// Further unanswered CONNECTs allowed with each answer while the endpoint keeps up: a storm reaches the brokers within two response times.
-const GROWS_BY: u32 = 3;
-
-/// Seconds without an answer from any good endpoint after which a last resort is tried.
-const LAST_RESORT_AFTER_S: f64 = 1.0;
-
-/// Time constant in seconds by which the longest pause fades. Only time with an unanswered CONNECT counts: an idle broker gets no faster.
-const PAUSE_FADES_S: f64 = 10.0;
+/// Clients wait for the one that tries an endpoint this many times as long as the quickest proven endpoint takes, within these seconds.
+/// Those of an endpoint that is expected to work, or has never answered, wait longest: a broker is slow with its first client.
+const TRIAL_WAIT_FACTOR: f64 = 4.0;
+const TRIAL_WAIT_S: std::ops::RangeInclusive<f64> = 0.1..=1.0;
 
 /// The precedence of an endpoint that is not eligible.
 pub(super) const INELIGIBLE: u32 = u32::MAX;
 
 /// The precedence, lowest first, is four times the priority plus these offsets. An endpoint that has had its part comes after the others of its
 /// priority, because they share what it does not get. Unproven ones follow, still before the next priority: clients that
-/// go to a backup stay there. Last resorts come after all priorities.
+/// go to a backup stay there. Last resorts come after all priorities, and silent endpoints are the first of them: they may only be slow.
 const CREDIT_SPENT: u32 = 1;
 const UNPROVEN: u32 = 2;
-pub(super) const LAST_RESORT: u32 = 1 << 18;
+pub(super) const SILENT: u32 = 1 << 18;
+const LAST_RESORT: u32 = 1 << 19;
 
 /// Most times its share that a recovered endpoint gets until it has caught up. As the emptiest one it would otherwise get every client.
 const CATCHING_UP: f64 = 2.0;
@@ -67,34 +45,13 @@ const CREDIT_MAX: f64 = 2.0;
 /// those of the tier, and its death leaves no gap. Less than half a connection.
 const SHAPE_MAX: f64 = 0.45;
 
-/// Join cap tokens by which evenly used endpoints differ: no reason to wait.
-const UNEVEN: f64 = 2.0;
-
-/// Seconds after which a client no longer waits for its token. Queues are served every few milliseconds.
-const OVERDUE_S: f64 = WAIT_MAX_S - 0.01;
-
-/// Limits on unanswered CONNECTs that do not depend on the endpoint itself.
+/// Limits on sending clients that do not depend on the endpoint itself.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PendingLimits {
-    pub(super) pending_max: u32,
-    /// `pending_max` is only the start: the limit rises with each answer while clients wait.
-    pub(super) grows: bool,
-    pub(super) head_start: u32,
-    pub(super) connack_timeout_s: f64,
-    /// An open or degraded endpoint exists.
-    pub(super) has_proven: bool,
-    /// A last resort exists that can be tried when no good endpoint answers.
-    pub(super) has_last_resort: bool,
-}
-
-/// The endpoints of the best priority, with which an endpoint is compared to see whether it alone is silent.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ComparisonGroup {
-    pub(super) answered_at: f64,
-    /// One of them has no unanswered CONNECT.
-    pub(super) has_idle: bool,
-    /// The longest recent time, in seconds, that clients of one of them waited without any answer.
-    pub(super) pause: f64,
+pub(super) struct Limits {
+    pub(super) pending_max: Option<u32>,
+    pub(super) join_rate: JoinRate,
+    /// The least [`Row::answer_time`] of the proven endpoints. Only kept current while an endpoint is on trial.
+    pub(super) quickest: f64,
 }
 
 #[derive(Clone, Debug)]
@@ -116,15 +73,16 @@ pub(super) struct Row {
     pub(super) queue: TicketQueue,
     /// When the current wait for an answer began, on the picker's clock.
     waiting_since: f64,
-    answered_at: f64,
-    /// The longest time, in seconds, that clients waited here without any answer. It fades; 0 before the first answer.
-    pub(super) pause: f64,
-    /// It does not answer while others do: clients are sent to those.
+    /// When it last answered a client, if only with a refusal.
+    pub(super) answered_at: f64,
+    /// Seconds that its last accepted client waited for the CONNACK, where measured.
+    pub(super) latency: f64,
+    /// It is a last resort until it answers; see [`super::SILENT_AFTER`].
     silent: bool,
-    /// It was silent and has not answered since.
-    was_silent: bool,
-    /// When a client last left it to find out whether an idle endpoint answers.
-    last_left_at: f64,
+    /// A CONNECT that its client has left is kept, so the endpoint can still answer without any that is `pending`.
+    pub(super) is_watched: bool,
+    pub(super) window: PendingWindow,
+    pub(super) pace: JoinPace,
     /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
     base_precedence: u32,
     /// Its next turn among endpoints that are level; see [`super::table::RowTable::last_turn`].
@@ -135,19 +93,11 @@ pub(super) struct Row {
     pub(super) unresponsive: f64,
     /// What the peers are expected to add beyond their records; see `share`.
     pub(super) expected: f64,
-    /// Join cap tokens; negative while clients wait for theirs.
-    pub(super) tokens: f64,
     /// Current value of smooth weighted round robin.
     pub(super) turn: f64,
     pub(super) hash: u64,
     /// Failed attempts since the last success.
     pub(super) failure_streak: u32,
-    /// Unanswered CONNECTs allowed beyond `pending_max`. Each answer raises it while clients wait and the endpoint keeps up, and lowers it
-    /// when the endpoint falls behind. `None`: no client waits, and the next storm begins with the head start.
-    more: Option<u32>,
-    /// Seconds from CONNECT to CONNACK, where measured: the last value and the best one.
-    latency: f64,
-    quickest: f64,
     /// The part of its share that it gets, if not all.
     pub(super) part: Option<f64>,
     /// Dispatches it may get under `part`; every dispatch of the pool adds to it.
@@ -197,7 +147,7 @@ impl Row {
         } else if self.total_reported() >= self.max_connections {
             Err(PickRefusal::Full)
         } else if self.silent {
-            Err(PickRefusal::Pending)
+            Ok(SILENT | self.base_precedence)
         } else if self.part.is_some() && self.credit < 1.0 {
             Ok(CREDIT_SPENT | self.base_precedence)
         } else {
@@ -205,35 +155,46 @@ impl Row {
         }
     }
 
-    fn window(&self, now: f64, limits: &PendingLimits) -> u32 {
-        let moment = (UNUSUAL_PAUSES * self.pause).clamp(*MOMENT_S.start(), *MOMENT_S.end());
-        let is_quiet = match self.eligibility {
-            // A last resort has to have answered recently, even if it is idle.
-            Eligibility::LastResort => now - self.answered_at > moment,
-            _ => self.pending > 0 && now - self.waiting_since > moment,
-        };
-        if self.eligibility.is_on_trial() && limits.has_proven {
-            1
-        } else if self.eligibility.is_on_trial()
-            || self.failure_streak > 0
-            || self.was_silent
-            || is_quiet
-        {
-            limits.pending_max.min(PENDING_MAX_CAUTIOUS)
-        } else if limits.grows {
-            let more = self.more.unwrap_or(limits.head_start);
-            limits.pending_max.saturating_add(more)
-        } else {
-            limits.pending_max
+    pub(super) fn unanswered(&self, limits: &Limits) -> OpenClients {
+        OpenClients {
+            pending: self.pending,
+            queued: self.queue.len(),
+            members: limits.join_rate.members,
         }
     }
 
-    /// Whether the first of the waiting clients, or else the one that has just been dispatched, may be sent to it now. Each paid its token
-    /// when the endpoint was chosen.
-    pub(super) fn has_capacity(&self, now: f64, limits: &PendingLimits) -> bool {
-        let is_paid = self.tokens + f64::from(self.queue.len().max(1)) >= 1.0 - UNEVEN;
-        let is_overdue = || self.queue.since().is_some_and(|since| now - since >= OVERDUE_S);
-        self.pending < self.window(now, limits) && (is_paid || is_overdue())
+    /// Whether the first of the waiting clients, or else the one that has just been dispatched, may be sent to it now.
+    pub(super) fn has_capacity(&mut self, now: f64, limits: &Limits) -> bool {
+        let waited = self.queue.since().map_or(0.0, |since| now - since);
+        if self.awaits_trial(limits) || !self.pace.admits(self.queue.len().max(1), waited) {
+            return false;
+        }
+        match limits.pending_max {
+            Some(pending_max) => self.pending < pending_max,
+            None => self.window.admits(self.unanswered(limits), now),
+        }
+    }
+
+    /// Whether its clients wait for the result of the one that tries it.
+    fn awaits_trial(&self, limits: &Limits) -> bool {
+        self.eligibility.is_on_trial()
+            && self.pending > 0
+            && !self.silent
+            && limits.quickest < QUICK_S
+    }
+
+    /// Whether they have waited for so long that the other endpoints should serve them.
+    pub(super) fn is_trial_overdue(&self, now: f64, limits: &Limits) -> bool {
+        let is_known = self.eligibility == Eligibility::Trial && self.answered_at.is_finite();
+        let usual = if is_known { TRIAL_WAIT_FACTOR * limits.quickest } else { f64::INFINITY };
+        let patience = usual.clamp(*TRIAL_WAIT_S.start(), *TRIAL_WAIT_S.end());
+        self.awaits_trial(limits) && self.stalled_for(now) >= patience
+    }
+
+    /// Seconds that a client has to expect here, at least. `None`: the endpoint is not proven, or takes no clients now.
+    pub(super) fn answer_time(&self, now: f64) -> Option<f64> {
+        let is_proven = matches!(self.eligibility, Eligibility::Open | Eligibility::Degraded(_));
+        (is_proven && self.precedence < SILENT).then(|| self.latency.max(self.stalled_for(now)))
     }
 
     pub(super) fn add_pending(&mut self, now: f64) {
@@ -243,39 +204,26 @@ impl Row {
         self.pending += 1;
     }
 
-    pub(super) fn record_answer(&mut self, now: f64, limits: &PendingLimits) {
-        let pause = (now - self.waiting_since).max(0.0);
-        self.pause = pause.max(self.pause * (-pause / PAUSE_FADES_S).exp());
+    /// It has accepted or refused a client. Returns whether that ends its silence.
+    pub(super) fn record_answer(&mut self, now: f64) -> bool {
         (self.waiting_since, self.answered_at) = (now, now);
-        let more = self.more.unwrap_or(limits.head_start);
-        self.more = if self.latency > 2.0 * self.quickest + KEEPS_UP_S {
-            let has_more = self.pending.saturating_sub(limits.pending_max);
-            Some(more.min(has_more).saturating_sub(1))
-        } else if self.queue.is_empty() {
-            None
-        } else {
-            Some(more.saturating_add(GROWS_BY))
-        };
-        self.failure_streak = 0;
-        (self.silent, self.was_silent) = (false, false);
-        self.remove_pending();
-    }
-
-    /// Latency of the answer that is recorded next. An endpoint that slows down under load gets no more clients at once.
-    pub(super) fn record_latency(&mut self, latency: f64) {
-        self.latency = latency;
-        self.quickest = self.quickest.min(latency);
+        std::mem::take(&mut self.silent)
     }
 
     pub(super) fn remove_pending(&mut self) {
         self.pending = self.pending.saturating_sub(1);
-        // When no client waits for an answer, the next one tries the endpoint again.
-        self.silent &= self.pending > 0;
+        self.silent &= self.can_answer();
     }
 
-    /// The configured priority, lowest first. `None`: closed, or a last resort.
-    pub(super) const fn priority(&self) -> Option<u32> {
-        if self.base_precedence < LAST_RESORT { Some(self.base_precedence >> 2) } else { None }
+    pub(super) fn end_watch(&mut self) {
+        self.is_watched = false;
+        self.silent &= self.can_answer();
+        self.update_precedence();
+    }
+
+    /// Without a CONNECT to answer, a silent endpoint would stay silent for ever. So the next clients try it again.
+    const fn can_answer(&self) -> bool {
+        self.pending > 0 || self.is_watched
     }
 
     /// Endpoints of the same group share new clients. The lowest one gets them.
@@ -283,81 +231,24 @@ impl Row {
         self.precedence >> 1
     }
 
-    pub(super) fn add_to(&self, others: &mut ComparisonGroup) {
-        others.pause = others.pause.max(self.pause);
-        if self.precedence < LAST_RESORT {
-            others.answered_at = others.answered_at.max(self.answered_at);
-            others.has_idle |= self.pending == 0 && self.precedence & UNPROVEN == 0;
-        }
+    /// Seconds for which it has had clients that wait, and has answered none.
+    pub(super) fn stalled_for(&self, now: f64) -> f64 {
+        if self.pending > 0 { now - self.waiting_since } else { 0.0 }
     }
 
-    /// Whether it has stopped answering. If no other endpoint answers or is idle, all brokers are slow and clients wait, unless a last
-    /// resort is left to try.
-    pub(super) fn falls_silent(
-        &self,
-        now: f64,
-        others: &ComparisonGroup,
-        limits: &PendingLimits,
-    ) -> bool {
-        if others.answered_at > self.waiting_since || others.has_idle {
-            self.is_stalled(now, self.patience(others, limits))
-        } else {
-            limits.has_last_resort
-                && self.pending >= self.window(now, limits)
-                && self.is_stalled(now, LAST_RESORT_AFTER_S)
-        }
-    }
-
-    /// Seconds for which its clients wait without any answer while other endpoints would serve them. A broker that has worked keeps them
-    /// for all of `connack_timeout`: if they left during a shorter stall, it would stay emptier than the others for weeks.
-    fn patience(&self, others: &ComparisonGroup, limits: &PendingLimits) -> f64 {
-        let (least, unknown) = match self.eligibility {
-            Eligibility::Trial => (SILENT_ON_TRIAL_MIN_S, SILENT_ON_TRIAL_S),
-            Eligibility::Expected => (SILENT_EXPECTED_MIN_S, SILENT_EXPECTED_MIN_S),
-            _ => return limits.connack_timeout_s,
-        };
-        let usual = if self.pause > 0.0 { UNUSUAL_PAUSES * others.pause } else { unknown };
-        usual.min(limits.connack_timeout_s / 2.0).max(least)
-    }
-
-    /// Whether it has clients that wait, and has answered none for `span` seconds.
-    pub(super) fn is_stalled(&self, now: f64, span: f64) -> bool {
-        self.pending > 0 && now - self.waiting_since >= span
-    }
-
-    /// More unanswered CONNECTs than a hung endpoint may keep.
-    pub(super) const fn has_many_pending(&self) -> bool {
-        self.pending > PENDING_MAX_CAUTIOUS
-    }
-
-    /// Whether a client with an unanswered CONNECT may leave this silent endpoint. If another endpoint has answered since, all may.
-    /// Otherwise one at a time leaves to find out whether an idle one answers.
-    pub(super) fn may_release(&mut self, now: f64, others: &ComparisonGroup) -> bool {
-        if others.answered_at > self.waiting_since {
-            return true;
-        }
-        let is_due = others.has_idle && now - self.last_left_at >= LEAVE_INTERVAL_S;
-        if is_due {
-            self.last_left_at = now;
-        }
-        is_due
-    }
-
-    /// It serves clients, and has no more unanswered CONNECTs than a hung endpoint may keep.
+    /// It serves clients, and few wait for it.
     pub(super) fn is_calm(&self) -> bool {
-        self.precedence < LAST_RESORT
-            && self.queue.is_empty()
-            && self.pending <= PENDING_MAX_CAUTIOUS
+        self.precedence < SILENT && self.queue.is_empty() && self.pending <= FEW_WAITING
     }
 
-    pub(super) const fn head_start(members: u32) -> u32 {
-        HEAD_START / members
-    }
-
-    /// Sends clients to other endpoints until this one answers.
-    pub(super) fn mark_silent(&mut self) {
-        (self.silent, self.was_silent) = (true, true);
-        self.update_precedence();
+    /// Sends later clients, and those that wait here, to other endpoints until this one answers. Returns whether it is silent now.
+    pub(super) fn mark_silent(&mut self) -> bool {
+        if !self.silent && self.can_answer() {
+            self.silent = true;
+            self.queue.abandon();
+            self.update_precedence();
+        }
+        self.silent
     }
 
     pub(super) const fn is_silent(&self) -> bool {
@@ -372,7 +263,7 @@ impl Row {
         };
         // A slow endpoint has more clients waiting than the others. If they have more, or many, a burst has begun, and its past says nothing
         // about this load.
-        let own = f64::from(self.waiting().min(PENDING_MAX_CAUTIOUS)) * self.weight_inverse;
+        let own = f64::from(self.waiting().min(FEW_WAITING)) * self.weight_inverse;
         let is_burst = backlog > own;
         let earned =
             if is_burst { 1.0 - self.credit.min(1.0) } else { part * self.weight / weights };
@@ -399,16 +290,10 @@ impl Row {
         self.credit = (self.credit - 1.0).max(0.0);
     }
 
-    /// Open, degraded or unproven, and excluded for this client only.
+    /// Open, degraded or unproven, not silent, and excluded for this client only.
     pub(super) fn is_only_excluded(&self, excluded: &[EndpointId]) -> bool {
-        let is_good = self.eligibility.is_good() && !self.eligibility.is_on_trial();
+        let is_good = self.eligibility.is_good() && !self.eligibility.is_on_trial() && !self.silent;
         is_good && self.evaluate(excluded) == Err(PickRefusal::Excluded)
-    }
-
-    #[cfg(test)]
-    pub(super) fn for_test() -> Self {
-        let id = EndpointId(std::net::SocketAddr::from(([127, 0, 0, 1], 1883)));
-        Self::new(id, SlotKey(0))
     }
 
     pub(super) fn new(id: EndpointId, key: SlotKey) -> Self {
@@ -425,22 +310,19 @@ impl Row {
             queue: TicketQueue::default(),
             waiting_since: 0.0,
             answered_at: f64::NEG_INFINITY,
-            pause: 0.0,
+            latency: 0.0,
             silent: false,
-            was_silent: false,
-            last_left_at: f64::NEG_INFINITY,
+            is_watched: false,
+            window: PendingWindow::default(),
+            pace: JoinPace::new(),
             base_precedence: INELIGIBLE,
             next_turn: 0.0,
             peers: 0.0,
             unresponsive: 0.0,
             expected: 0.0,
-            tokens: f64::INFINITY,
             turn: 0.0,
             hash: super::rendezvous::hash_endpoint(id),
             failure_streak: 0,
-            more: None,
-            latency: 0.0,
-            quickest: f64::INFINITY,
             part: None,
             credit: 0.0,
             precedence: INELIGIBLE,
@@ -470,6 +352,8 @@ impl Row {
             (Eligibility::Open, Some(_)) => Some(CATCHING_UP),
             _ => None,
         };
+        // A broker that was down has lost the CONNECTs that it could answer.
+        self.silent &= self.eligibility != Eligibility::Closed;
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.queue.abandon();
         }

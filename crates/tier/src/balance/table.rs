@@ -1,7 +1,9 @@
 //! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections.
 
+use super::join_pace;
 use super::queue::{Ticket, Turn};
-use super::row::{ComparisonGroup, INELIGIBLE, LAST_RESORT, PendingLimits, Row, SlotKey};
+use super::row::{INELIGIBLE, Limits, Row, SILENT, SlotKey};
+use super::window::{ClientNumber, TimedAnswer};
 use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
@@ -15,6 +17,8 @@ pub(super) struct Ledger {
     pub(super) failures_total: [u64; ConnectFailure::LABELS.len()],
     pub(super) last_success: Option<Instant>,
     pub(super) answer_times: AnswerTimes,
+    /// It has closed a connection without a CONNACK, and has accepted no client since.
+    pub(super) has_closed: bool,
 }
 
 /// What the picker counted on one endpoint.
@@ -30,6 +34,8 @@ pub struct EndpointTraffic {
     pub pending: u32,
     /// The part of `pending` that waits for capacity and has not been sent to the endpoint yet.
     pub queued: u32,
+    /// It has left its CONNECTs unanswered, and is a last resort until it answers.
+    pub is_silent: bool,
     /// The peers' connections, by their last records.
     pub peers: u64,
     /// Clients sent to it since it was first listed.
@@ -55,6 +61,7 @@ impl EndpointTraffic {
             own: 0,
             pending: 0,
             queued: 0,
+            is_silent: false,
             peers: 0,
             picks_total: 0,
             ejections_total: 0,
@@ -75,7 +82,7 @@ pub(super) struct Survey {
 
 #[derive(Debug, Default)]
 pub(super) struct RowTable {
-    limits: PendingLimits,
+    limits: Limits,
     /// The turn that the last client took, in clients per weight.
     last_turn: f64,
     /// The row that took that turn.
@@ -90,26 +97,27 @@ pub(super) struct RowTable {
     own_sum: u64,
     /// Whether any endpoint gets only a part of its share.
     has_parts: bool,
+    /// Whether any endpoint is on trial.
+    has_trials: bool,
     next_ticket: u64,
     queued: u32,
 }
 
 impl RowTable {
     pub(super) fn new(settings: &PickerSettings) -> Self {
-        let limits = PendingLimits { head_start: Row::head_start(1), ..PendingLimits::default() };
-        let mut table = Self { limits, ..Self::default() };
+        let mut table = Self::default();
+        table.share_between(1);
         table.configure(settings);
         table
     }
 
     pub(super) fn configure(&mut self, settings: &PickerSettings) {
         self.limits.pending_max = settings.pending_max;
-        self.limits.grows = settings.pending_grows;
-        self.limits.connack_timeout_s = settings.connack_timeout.as_secs_f64();
+        self.limits.join_rate.per_second = settings.join_rate.into();
     }
 
     pub(super) const fn share_between(&mut self, members: u32) {
-        self.limits.head_start = Row::head_start(members);
+        self.limits.join_rate.members = members;
     }
 
     pub(super) const fn queued(&self) -> u32 {
@@ -163,14 +171,9 @@ impl RowTable {
         self.own_sum
     }
 
-    /// Applies a new list, and calls `on_new` for each row that was not listed before. Returns false if the endpoints are the same as before:
-    /// rows keep their positions, which is the common case (a verdict changed) and cheap.
-    pub(super) fn list(
-        &mut self,
-        listings: &[Listing],
-        settings: &PickerSettings,
-        on_new: impl Fn(&mut Row),
-    ) -> bool {
+    /// Applies a new list. Returns false if the endpoints are the same as before: rows keep their positions, which is the common case (a
+    /// verdict changed) and cheap.
+    pub(super) fn list(&mut self, listings: &[Listing], settings: &PickerSettings) -> bool {
         let mut sorted: Vec<&Listing> = listings.iter().collect();
         sorted.sort_by_key(|listing| listing.id);
         sorted.dedup_by_key(|listing| listing.id);
@@ -198,7 +201,7 @@ impl RowTable {
             let mut row = known.unwrap_or_else(|| Row::new(listing.id, self.new_key()));
             row.list(listing, settings);
             if origin.is_none() {
-                on_new(&mut row);
+                row.turn = 0.0;
             }
             rows.push(row);
         }
@@ -218,11 +221,7 @@ impl RowTable {
 
     fn update_flags(&mut self) {
         self.has_parts = self.listed().iter().any(|row| row.part.is_some());
-        let proven =
-            |row: &Row| matches!(row.eligibility, Eligibility::Open | Eligibility::Degraded(_));
-        self.limits.has_proven = self.listed().iter().any(proven);
-        let last_resort = |row: &Row| row.eligibility == Eligibility::LastResort;
-        self.limits.has_last_resort = self.listed().iter().any(last_resort);
+        self.has_trials = self.listed().iter().any(|row| row.eligibility.is_on_trial());
     }
 
     /// Keeps a row that is no longer listed while it holds connections.
@@ -261,7 +260,7 @@ impl RowTable {
         }
         // A client that all good endpoints have failed tries them again before a last resort.
         let mut rows = self.listed().iter();
-        if survey.precedence >= LAST_RESORT
+        if survey.precedence >= SILENT
             && !allows_last_resort
             && rows.any(|row| row.is_only_excluded(excluded))
         {
@@ -284,17 +283,8 @@ impl RowTable {
     }
 
     fn refusal(&self, excluded: &[EndpointId]) -> PickRefusal {
-        let refusals = || self.listed().iter().map(|row| row.evaluate(excluded));
-        let soonest = refusals().filter_map(Result::err).max();
-        match soonest.unwrap_or(PickRefusal::NoEndpoint) {
-            // The excluded endpoint does answer: try it again before waiting for a silent one.
-            PickRefusal::Pending
-                if refusals().any(|refusal| refusal == Err(PickRefusal::Excluded)) =>
-            {
-                PickRefusal::Excluded
-            }
-            refusal => refusal,
-        }
+        let refusals = self.listed().iter().filter_map(|row| row.evaluate(excluded).err());
+        refusals.max().unwrap_or(PickRefusal::NoEndpoint)
     }
 
     pub(super) fn record_failure(&mut self, key: SlotKey) {
@@ -302,21 +292,52 @@ impl RowTable {
         row.failure_streak = row.failure_streak.saturating_add(1);
     }
 
-    /// An attempt succeeded. Returns the eligibility of its endpoint.
-    pub(super) fn succeeded(&mut self, key: SlotKey, now: f64) -> Eligibility {
+    /// An endpoint has accepted or refused a client.
+    pub(super) fn record_answer(&mut self, key: SlotKey, now: f64) {
+        if self.row_mut(key).record_answer(now) {
+            // Clients that queue for another silent endpoint have a better choice now.
+            self.rows.iter_mut().filter(|row| row.is_silent()).for_each(|row| row.queue.abandon());
+        }
+    }
+
+    /// Takes the latency of the client that is accepted next.
+    pub(super) fn record_latency(
+        &mut self,
+        key: SlotKey,
+        number: ClientNumber,
+        latency: f64,
+        now: f64,
+    ) {
         let limits = self.limits;
         let row = self.row_mut(key);
+        row.latency = latency;
+        let answer = TimedAnswer { number, sent_at: now - latency, at: now };
+        row.window.record(answer, row.unanswered(&limits));
+    }
+
+    /// An attempt succeeded. Returns the eligibility of its endpoint.
+    pub(super) fn succeeded(&mut self, key: SlotKey, now: f64) -> Eligibility {
+        self.record_answer(key, now);
+        self.ledger_mut(key).has_closed = false;
+        let row = self.row_mut(key);
         debug_assert!(row.pending > 0, "a connection is established once");
-        row.record_answer(now, &limits);
+        row.failure_streak = 0;
+        row.remove_pending();
         row.update_precedence();
         row.eligibility
     }
 
     /// Counts a client on the chosen row. It queues there if the endpoint has no capacity or other clients wait.
-    pub(super) fn dispatch(&mut self, index: usize, now: f64) -> (&Row, Option<Ticket>) {
+    pub(super) fn dispatch(
+        &mut self,
+        index: usize,
+        now: f64,
+    ) -> (&Row, ClientNumber, Option<Ticket>) {
+        self.find_quickest(now);
+        self.pay_join_rate(index, now);
         let row = &mut self.rows[index];
+        let number = row.window.number(row.unanswered(&self.limits), now);
         row.own += 1;
-        row.tokens -= 1.0;
         row.spend();
         self.own_sum += 1;
         let ticket = if row.queue.is_empty() && row.has_capacity(now, &self.limits) {
@@ -331,16 +352,37 @@ impl RowTable {
             Some(ticket)
         };
         row.update_precedence();
-        (row, ticket)
+        (row, number, ticket)
+    }
+
+    /// Only a client that finds no token needs the other rows, so a pick at ordinary rates does not visit them again.
+    fn pay_join_rate(&mut self, index: usize, now: f64) {
+        if self.rows[index].pace.take(self.limits.join_rate, now) {
+            return;
+        }
+        let is_emptier = join_pace::is_emptier(&self.rows[index], self.listed());
+        let row = &mut self.rows[index];
+        row.pace.borrow(is_emptier, !row.queue.is_empty(), now);
+    }
+
+    fn find_quickest(&mut self, now: f64) {
+        if self.has_trials {
+            let times = self.listed().iter().filter_map(|row| row.answer_time(now));
+            self.limits.quickest = times.fold(f64::INFINITY, f64::min);
+        }
     }
 
     pub(super) fn serve(&mut self, now: f64, ready: &mut Vec<(Ticket, Turn)>) {
         if self.queued == 0 {
             return;
         }
-        self.mark_silent_rows(now);
+        self.find_quickest(now);
         for row in self.rows.iter_mut().filter(|row| !row.queue.is_empty()) {
-            let leaves = row.queue.take_abandoned() || row.is_silent();
+            if row.is_trial_overdue(now, &self.limits) {
+                row.mark_silent();
+            }
+            row.pace.refill(self.limits.join_rate, now);
+            let leaves = row.queue.take_abandoned();
             while leaves || row.has_capacity(now, &self.limits) {
                 let Some(ticket) = row.queue.pop() else {
                     break;
@@ -356,49 +398,10 @@ impl RowTable {
         }
     }
 
-    /// Marks endpoints that do not answer while others do, so that their queued clients choose again.
-    fn mark_silent_rows(&mut self, now: f64) {
-        let (others, limits) = (self.others(), self.limits);
-        for row in self.listed_mut() {
-            let is_candidate = !row.queue.is_empty() && !row.is_silent();
-            if is_candidate && row.falls_silent(now, &others, &limits) {
-                row.mark_silent();
-            }
-        }
-    }
-
-    fn others(&self) -> ComparisonGroup {
-        let priorities = self.listed().iter().filter_map(Row::priority);
-        let best = priorities.min();
-        let mut others =
-            ComparisonGroup { answered_at: f64::NEG_INFINITY, has_idle: false, pause: 0.0 };
-        let rows = self.listed().iter();
-        for row in rows.filter(|row| row.priority() == best) {
-            row.add_to(&mut others);
-        }
-        others
-    }
-
-    /// Takes a client from an endpoint that has not answered it, if that answers no client while others do. Some clients stay, to detect
-    /// when it recovers. Returns what [`RowTable::release`] does; `None`: the client keeps waiting.
-    pub(super) fn release_stranded(&mut self, key: SlotKey, now: f64) -> Option<bool> {
-        let index = self.row_of[key.0 as usize];
-        if index >= self.listed || !self.rows[index].has_many_pending() {
-            return None;
-        }
-        let (others, limits) = (self.others(), self.limits);
-        let row = &mut self.rows[index];
-        if !row.is_silent() && row.falls_silent(now, &others, &limits) {
-            row.mark_silent();
-        }
-        let leaves = row.is_silent() && row.may_release(now, &others);
-        leaves.then(|| self.release(key, true))
-    }
-
     /// Removes a client that waits for capacity or has to choose again. True if it was the last one of a vanished endpoint.
     pub(super) fn leave(&mut self, key: SlotKey, ticket: Ticket) -> bool {
         let row = self.row_mut(key);
-        row.tokens += 1.0;
+        row.pace.refund();
         let was_queued = row.queue.remove(ticket);
         self.queued -= u32::from(was_queued);
         self.release(key, false)
@@ -445,6 +448,10 @@ impl RowTable {
         row.update_precedence();
         self.own_sum += u64::from(index < self.listed);
         Some(row.key)
+    }
+
+    pub(super) fn ledger(&self, key: SlotKey) -> &Ledger {
+        &self.ledgers[key.0 as usize]
     }
 
     pub(super) fn ledger_mut(&mut self, key: SlotKey) -> &mut Ledger {
@@ -498,6 +505,7 @@ impl RowTable {
                 own: row.own,
                 pending: row.pending + row.queue.len(),
                 queued: row.queue.len(),
+                is_silent: row.is_silent(),
                 peers: super::whole(row.peers + row.unresponsive),
                 picks_total: ledger.picks_total,
                 ejections_total: ledger.ejections_total,

@@ -29,9 +29,7 @@ pub(super) fn settings() -> PickerSettings {
         policy: Policy::LeastConnections,
         affinity: Affinity::None,
         max_connections: None,
-        pending_max: 64,
-        pending_grows: true,
-        connack_timeout: Duration::from_secs(5),
+        pending_max: None,
         join_rate: 1000,
         zone: None,
     }
@@ -203,7 +201,7 @@ fn an_unproven_endpoint_comes_after_the_proven_ones_and_before_a_backup() {
 #[test]
 fn a_last_resort_serves_when_no_better_endpoint_exists_and_not_while_one_is_busy() {
     let now = Instant::now();
-    let settings = PickerSettings { pending_max: 2, pending_grows: false, ..settings() };
+    let settings = PickerSettings { pending_max: Some(2), ..settings() };
     let mut picker = picker_of(0, settings, now);
     let bad = Listing { eligibility: Eligibility::LastResort, ..listing(0) };
     let set_other = |picker: &mut Picker, eligibility| {
@@ -241,7 +239,7 @@ fn refusals_name_what_ends_soonest() {
     assert_eq!(picker.pick(now, &excluding).unwrap_err(), PickRefusal::Excluded);
     let first = picker.pick(now, &from(1)).unwrap();
     assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::Full);
-    picker.failed(first.key, ConnectFailure::Refused);
+    picker.failed(first.key, ConnectFailure::Refused, now);
     picker.set_endpoints(&[Listing { eligibility: Eligibility::Closed, ..listing(0) }]);
     assert_eq!(picker.pick(now, &from(1)).unwrap_err(), PickRefusal::NoEndpoint);
 }
@@ -256,36 +254,17 @@ fn limits_are_over_the_tier() {
 }
 
 #[test]
-fn pending_is_bounded_more_tightly_in_silence_after_a_failure_and_as_a_last_resort() {
+fn an_endpoint_without_a_better_one_gets_a_burst_at_once_whatever_its_past_is() {
     let now = Instant::now();
-    let (at_once, later) = (Duration::ZERO, Duration::from_millis(150));
-    for (eligibility, failures, answers, after, expected) in [
-        (Eligibility::Open, 0, true, later, 448),
-        (Eligibility::Open, 0, false, at_once, 448),
-        (Eligibility::Open, 0, false, later, 16),
-        (Eligibility::Open, 1, false, at_once, 16),
-        // The first is on trial, the others are last resorts.
-        (Eligibility::Trial, 0, false, at_once, 16),
-        (Eligibility::LastResort, 0, false, at_once, 16),
-    ] {
+    for eligibility in [Eligibility::Open, Eligibility::Trial, Eligibility::LastResort] {
         let mut picker = picker_of(0, settings(), now);
         picker.set_endpoints(&[Listing { eligibility, ..listing(0) }]);
-        for _ in 0..failures {
-            let picked = picker.pick(now, &from(1)).unwrap();
-            picker.failed(picked.key, ConnectFailure::Refused);
-        }
-        let begun = now;
-        let pending = (0..1000)
-            .take_while(|client| {
-                let now = if *client == 0 { begun } else { begun + after };
-                if answers && let Ok(picked) = picker.pick(now, &from(1)) {
-                    picker.established(picked.key, now);
-                }
-                picker.pick(now, &from(1)).unwrap().ticket.is_none()
-            })
-            .count();
-        let what = format!("{eligibility:?}, answers: {answers}, {after:?}");
-        assert_eq!(pending, expected, "{what}");
+        let picked = picker.pick(now, &from(1)).unwrap();
+        picker.failed(picked.key, ConnectFailure::Refused, now);
+        picker.pick(now, &from(1)).unwrap();
+        let later = now + Duration::from_secs(1);
+        let mut picks = (0..400).map(|_| picker.pick(later, &from(1)).unwrap());
+        assert!(picks.all(|picked| picked.ticket.is_none()), "{eligibility:?}");
     }
 }
 
@@ -347,7 +326,7 @@ fn source_hash_is_stable_and_a_lost_endpoint_moves_only_its_own() {
     let settings = PickerSettings {
         policy: Policy::SourceHash,
         join_rate: 0,
-        pending_max: 60_000,
+        pending_max: Some(60_000),
         ..settings()
     };
     let homes = |endpoints: &[usize]| {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const MS: Duration = Duration::from_millis(1);
 
 fn uncapped(endpoints: usize, now: Instant) -> Picker {
-    let settings = PickerSettings { join_rate: 0, pending_max: 60_000, ..settings() };
+    let settings = PickerSettings { join_rate: 0, pending_max: Some(60_000), ..settings() };
     picker_of(endpoints, settings, now)
 }
 

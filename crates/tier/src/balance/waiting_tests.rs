@@ -1,10 +1,11 @@
-//! Tests: clients that wait for capacity at the endpoint chosen for them.
+//! Tests: clients that wait for capacity at the endpoint chosen for them, or for its answer.
 
 use super::tests::{
     endpoint, from, index_of, listing, own, picker_of, set_first_eligibility, settings, spread,
 };
 use super::{
-    Affinity, Eligibility, Listing, Pick, PickRequest, Picker, PickerSettings, Ticket, Turn,
+    Affinity, Eligibility, Listing, Pick, PickReason, PickRequest, Picker, PickerSettings,
+    SILENT_AFTER, Ticket, Turn, ZoneSettings,
 };
 use crate::event::ConnectFailure;
 use std::time::{Duration, Instant};
@@ -23,8 +24,6 @@ struct Storm {
     pending: Vec<Pending>,
     waiting: Vec<Pick>,
     chose_again: u32,
-    /// Clients taken from an endpoint after they had sent their CONNECT.
-    stranded: u32,
     joined: Vec<Pick>,
 }
 
@@ -38,7 +37,6 @@ impl Storm {
             pending: Vec::new(),
             waiting: Vec::new(),
             chose_again: 0,
-            stranded: 0,
             joined: Vec::new(),
         }
     }
@@ -72,29 +70,16 @@ impl Storm {
             self.now += Duration::from_millis(1);
             let now = self.now;
             let answered = |one: &mut Pending| one.answers_at.is_some_and(|at| at <= now);
-            for Pending { picked, .. } in self.pending.extract_if(.., answered) {
+            for Pending { picked, since, .. } in self.pending.extract_if(.., answered) {
+                self.picker.record_latency(picked.key, picked.number, now - since, now);
                 self.picker.established(picked.key, now);
                 self.joined.push(picked);
             }
+            for one in self.pending.iter().filter(|one| now - one.since == SILENT_AFTER) {
+                self.picker.check_silence(one.picked.endpoint, one.since);
+            }
             self.serve();
-            self.move_stranded();
             self.picker.check_invariants();
-        }
-    }
-
-    /// Like `pool::Slot::leave_if_stranded`, but at every step.
-    fn move_stranded(&mut self) {
-        let (now, picker) = (self.now, &mut self.picker);
-        let is_stranded = |one: &mut Pending| {
-            let may_check = now - one.since >= Picker::BUSY_TIMEOUT;
-            may_check && picker.release_stranded(one.picked.key, now).is_some()
-        };
-        let stranded: Vec<_> = self.pending.extract_if(.., is_stranded).collect();
-        for Pending { picked, .. } in stranded {
-            self.stranded += 1;
-            let request = PickRequest { excluded: &[picked.endpoint], ..from(1) };
-            let again = self.picker.pick(self.now, &request).unwrap();
-            self.track(again);
         }
     }
 
@@ -121,104 +106,121 @@ fn a_storm_leaves_the_endpoints_level_whatever_their_latencies_are() {
     for latencies in
         [[50, 50, 50], [10, 50, 200], [1, 1, 2000], [1, 2000, 2000], [2000, 2000, 2000]]
     {
-        for pending_max in [1, 4, 64] {
-            let settings =
-                PickerSettings { pending_max, pending_grows: pending_max == 64, ..settings() };
+        for pending_max in [Some(1), Some(4), None] {
+            let settings = PickerSettings { pending_max, ..settings() };
             let mut storm = Storm::new(&latencies.map(Some), settings);
-            let clients = if pending_max == 64 { 1500 } else { 60 };
+            let clients = if pending_max.is_none() { 1500 } else { 60 };
             storm.arrive(clients);
             assert!(spread(&own(&storm.picker)) <= 1, "{latencies:?}");
             storm.pass(Duration::from_secs(60));
             assert_eq!(storm.joined.len(), clients as usize, "all are in");
-            assert_eq!((storm.chose_again, storm.stranded), (0, 0), "{latencies:?}");
+            assert_eq!(storm.chose_again, 0, "{latencies:?}");
             assert!(spread(&own(&storm.picker)) <= 1, "{latencies:?}");
         }
     }
 }
 
 #[test]
-fn the_pending_limit_does_not_grow_for_an_endpoint_that_slows_down_under_load() {
-    for (latency_ms, grows) in [(2, true), (1000, false)] {
-        let mut storm = Storm::new(&[Some(10)], settings());
-        let now = storm.now;
-        let first = storm.picker.pick(now, &from(1)).unwrap();
-        storm.picker.record_latency(first.key, Duration::from_millis(2));
-        storm.picker.established(first.key, now);
-        storm.arrive(1500);
-        for _ in 0..400 {
-            let Pending { picked, .. } = storm.pending.swap_remove(0);
-            let latency = Duration::from_millis(latency_ms);
-            storm.picker.record_latency(picked.key, latency);
-            storm.picker.established(picked.key, now);
-            storm.serve();
+fn later_clients_avoid_an_endpoint_that_has_answered_nobody_for_five_seconds_until_it_answers() {
+    let mut storm = Storm::new(&[Some(8000), Some(10), Some(10)], settings());
+    storm.arrive(30);
+    storm.pass(SILENT_AFTER.saturating_sub(Duration::from_millis(1)));
+    storm.arrive(30);
+    assert_eq!(own(&storm.picker), [20; 3], "a shorter stall leaves the endpoints level");
+    storm.pass(Duration::from_millis(1));
+    storm.arrive(30);
+    assert_eq!(own(&storm.picker), [20, 35, 35], "its own clients stay");
+    storm.pass(Duration::from_secs(3));
+    storm.arrive(15);
+    assert_eq!(own(&storm.picker), [35; 3]);
+}
+
+#[test]
+fn a_slow_login_does_not_make_an_endpoint_silent_that_answers_or_refuses_others() {
+    for is_accepted in [true, false] {
+        let now = Instant::now();
+        let mut picker = picker_of(1, settings(), now);
+        picker.pick(now, &from(1)).unwrap();
+        let other = picker.pick(now, &from(1)).unwrap();
+        let later = now + Duration::from_secs(1);
+        if is_accepted {
+            picker.established(other.key, later);
+        } else {
+            picker.suspected(other.key, ConnectFailure::ClosedBeforeConnack, later);
         }
-        let pending = storm.pending.len();
-        assert_eq!(pending > 64, grows, "{pending}");
+        assert!(!picker.check_silence(endpoint(0), now), "{is_accepted}");
     }
 }
 
 #[test]
-fn clients_leave_a_silent_endpoint_after_the_connack_timeout_while_others_answer() {
-    let mut storm = Storm::new(&[Some(10), Some(10), Some(10)], settings());
-    storm.arrive(30);
-    storm.pass(Duration::from_secs(1));
-    storm.latencies[0] = None;
-    storm.arrive(600);
-    storm.pass(settings().connack_timeout.saturating_sub(Duration::from_millis(10)));
-    assert_eq!(own(&storm.picker), [210; 3], "a shorter stall leaves the endpoints level");
-    storm.pass(Duration::from_millis(200));
-    assert!(storm.waiting.is_empty());
-    let counts = own(&storm.picker);
-    assert_eq!(counts[0], 10 + 16, "no more than it may have unanswered");
-    assert!(counts[1].abs_diff(counts[2]) <= 1, "{counts:?}");
-    // No other client is sent there until it has answered.
-    storm.arrive(30);
-    assert_eq!(own(&storm.picker)[0], 26);
+fn an_endpoint_stays_silent_only_while_it_has_a_connect_to_answer() {
+    let now = Instant::now();
+    let mut picker = picker_of(2, settings(), now);
+    let left = picker.pick(now, &from(1)).unwrap();
+    let is_avoided = |picker: &mut Picker| {
+        let next = [0; 2].map(|_| picker.pick(now, &from(1)).unwrap());
+        for one in &next {
+            picker.release(one.key, true);
+        }
+        next.iter().all(|picked| picked.endpoint != left.endpoint)
+    };
+    assert!(picker.begin_watch(left.key) && !picker.begin_watch(left.key));
+    picker.release(left.key, true);
+    assert!(!is_avoided(&mut picker));
+    assert!(picker.check_silence(left.endpoint, now), "although its client has given up");
+    assert!(is_avoided(&mut picker));
+    picker.end_watch(left.endpoint, None);
+    assert!(!is_avoided(&mut picker));
+    assert!(!picker.check_silence(left.endpoint, now));
 }
 
 #[test]
-fn an_empty_endpoint_that_hangs_keeps_clients_from_the_others_for_one_connack_timeout() {
-    let mut storm = Storm::new(&[Some(10), Some(10), Some(10)], settings());
-    storm.arrive(900);
-    storm.pass(Duration::from_secs(1));
-    let at_first = |picked: &Pick| picked.endpoint == endpoint(0);
-    for picked in storm.joined.extract_if(.., |picked| at_first(picked)) {
-        storm.picker.release(picked.key, false);
+fn a_silent_endpoint_comes_before_the_other_last_resorts() {
+    let mut storm = Storm::new(&[None, None, None], settings());
+    set_first_eligibility(&mut storm.picker, Eligibility::LastResort);
+    storm.arrive(2);
+    storm.pass(SILENT_AFTER);
+    storm.arrive(10);
+    assert_eq!(own(&storm.picker), [0, 6, 6]);
+    assert_eq!(storm.pending.last().unwrap().picked.why, PickReason::LastResort);
+}
+
+#[test]
+fn a_last_attempt_passes_over_endpoints_that_have_closed_unless_all_have() {
+    let now = Instant::now();
+    let mut picker = picker_of(3, settings(), now);
+    let picks = [0; 3].map(|_| picker.pick(now, &from(1)).unwrap());
+    for picked in &picks[..2] {
+        picker.suspected(picked.key, ConnectFailure::ClosedBeforeConnack, now);
     }
-    // It is by far the emptiest, so the others have no CONNECT to answer.
-    storm.latencies[0] = None;
-    storm.arrive(50);
-    assert_eq!(own(&storm.picker)[0], 50);
-    storm.pass(settings().connack_timeout + Duration::from_millis(100));
-    assert!(storm.waiting.is_empty());
-    assert_eq!(own(&storm.picker)[0], 16);
+    assert_eq!(picker.closing_endpoints(&[picks[0].endpoint]), [picks[1].endpoint]);
+    picker.suspected(picks[2].key, ConnectFailure::ClosedBeforeConnack, now);
+    assert_eq!(picker.closing_endpoints(&[picks[0].endpoint]), []);
 }
 
 #[test]
-fn a_client_that_times_out_does_not_make_room_for_a_queued_one() {
-    let settings = PickerSettings { pending_max: 4, pending_grows: false, ..settings() };
-    let timeout = settings.connack_timeout;
+fn clients_that_queue_for_a_silent_endpoint_choose_again() {
+    let settings = PickerSettings { pending_max: Some(4), ..settings() };
     let mut storm = Storm::new(&[None, Some(10)], settings);
     storm.arrive(20);
-    storm.pass(timeout.saturating_sub(Duration::from_millis(1)));
-    let first = storm.pending.swap_remove(0).picked;
-    storm.picker.suspected(first.key, ConnectFailure::ConnackTimeout);
-    storm.pass(Duration::from_millis(1));
-    assert_eq!(own(&storm.picker), [3, 16]);
+    storm.pass(SILENT_AFTER);
+    assert_eq!(own(&storm.picker), [4, 16]);
 }
 
 #[test]
-fn all_clients_wait_when_no_endpoint_answers() {
+fn all_clients_are_sent_and_stay_when_no_endpoint_answers() {
     let mut storm = Storm::new(&[None, None, None], settings());
-    storm.arrive(300);
-    storm.pass(Duration::from_secs(10));
-    assert_eq!(storm.chose_again, 0);
-    assert_eq!(own(&storm.picker), [100, 100, 100]);
+    for _ in 0..2 {
+        storm.arrive(1500);
+        storm.pass(Duration::from_secs(6));
+    }
+    assert_eq!((storm.chose_again, storm.pending.len()), (0, 3000));
+    assert_eq!(own(&storm.picker), [1000; 3]);
 }
 
 #[test]
 fn clients_queued_for_a_closed_endpoint_choose_again() {
-    let settings = PickerSettings { pending_max: 16, pending_grows: false, ..settings() };
+    let settings = PickerSettings { pending_max: Some(16), ..settings() };
     let mut storm = Storm::new(&[Some(50), Some(50), Some(50)], settings);
     storm.arrive(300);
     set_first_eligibility(&mut storm.picker, Eligibility::LastResort);
@@ -262,13 +264,32 @@ fn an_endpoint_that_is_expected_to_work_keeps_its_share_while_its_first_answer_i
 }
 
 #[test]
-fn an_endpoint_on_trial_that_hangs_holds_one_client() {
-    for (eligibility, wait_ms) in [(Eligibility::Trial, 500), (Eligibility::Expected, 1000)] {
-        let mut storm = Storm::new(&[None, Some(5), Some(5)], settings());
+fn an_endpoint_on_trial_gets_its_share_when_all_logins_are_slow() {
+    for eligibility in [Eligibility::Trial, Eligibility::Expected] {
+        let mut storm = Storm::new(&[Some(4000); 3], settings());
         set_first_eligibility(&mut storm.picker, eligibility);
         storm.arrive(300);
+        storm.pass(Duration::from_millis(4510));
+        assert_eq!(
+            (own(&storm.picker), storm.joined.len()),
+            (vec![100; 3], 300),
+            "{eligibility:?}"
+        );
+    }
+}
+
+#[test]
+fn an_endpoint_on_trial_that_hangs_holds_one_client() {
+    for (has_answered, wait_ms) in [(true, 100), (false, 1000)] {
+        let mut storm = Storm::new(&[Some(5); 3], settings());
+        storm.arrive(if has_answered { 3 } else { 0 });
+        storm.pass(Duration::from_millis(10));
+        storm.joined.clear();
+        storm.latencies[0] = None;
+        set_first_eligibility(&mut storm.picker, Eligibility::Trial);
+        storm.arrive(300);
         storm.pass(Duration::from_millis(wait_ms + 50));
-        assert_eq!(storm.joined.len(), 299, "{eligibility:?}");
+        assert_eq!(storm.joined.len(), 299, "{has_answered}");
     }
 }
 
@@ -277,7 +298,7 @@ fn with_a_newcomer(join_rate: u32) -> Storm {
     let mut storm = Storm::new(&[Some(1), Some(1)], PickerSettings { join_rate, ..settings() });
     storm.arrive(1000);
     storm.pass(Duration::from_millis(50));
-    assert_eq!(storm.joined.len(), 1000, "no client waits when all endpoints are beyond the cap");
+    assert_eq!(storm.joined.len(), 1000, "no client waits while the endpoints are level");
     storm.latencies.push(Some(Duration::from_millis(1)));
     let listings: Vec<Listing> = (0..3).map(listing).collect();
     storm.picker.set_endpoints(&listings);
@@ -306,10 +327,48 @@ fn the_join_rate_gives_way_after_a_second_and_changes_no_choice() {
     }
 }
 
+fn first_is_near() -> ZoneSettings {
+    let network = endpoint(0).addr().ip().to_string().parse().unwrap();
+    ZoneSettings { networks: vec![network], above: 0.05 }
+}
+
+#[test]
+fn the_join_rate_delays_no_storm_on_level_endpoints_with_weights_or_zones() {
+    for weights in [[1, 1, 1], [1, 1, 2], [1, 2, 5], [1, 1, 18]] {
+        for zone in [None, Some(first_is_near())] {
+            let what = format!("{weights:?}, {zone:?}");
+            let settings = PickerSettings { join_rate: 10, zone, ..settings() };
+            let mut storm = Storm::new(&[Some(1); 3], settings);
+            let listings =
+                [0, 1, 2].map(|index| Listing { weight: weights[index], ..listing(index) });
+            storm.picker.set_endpoints(&listings);
+            for _ in 0..200 {
+                storm.arrive(10);
+                assert!(storm.waiting.is_empty(), "{what}: {:?}", own(&storm.picker));
+                storm.pass(Duration::from_millis(1));
+            }
+        }
+    }
+}
+
+#[test]
+fn an_empty_endpoint_has_the_whole_join_rate_in_any_zone() {
+    for empty in [0, 2] {
+        let settings = PickerSettings { zone: Some(first_is_near()), ..settings() };
+        let mut storm = Storm::new(&[Some(1); 3], settings);
+        for index in (0..3).filter(|index| *index != empty) {
+            assert!((0..5000).all(|_| storm.picker.adopt(endpoint(index)).is_some()));
+        }
+        storm.arrive(600);
+        storm.pass(Duration::from_millis(250));
+        assert!(storm.waiting.len().abs_diff(250) <= 2, "{empty}: {}", storm.waiting.len());
+    }
+}
+
 #[test]
 fn a_client_that_gives_up_waiting_leaves_no_count() {
     let now = Instant::now();
-    let settings = PickerSettings { pending_max: 1, pending_grows: false, ..settings() };
+    let settings = PickerSettings { pending_max: Some(1), ..settings() };
     let mut picker = picker_of(1, settings, now);
     let picks: Vec<Pick> = (0..4).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
     let ticket = |at: usize| picks[at].ticket.unwrap();
@@ -317,7 +376,7 @@ fn a_client_that_gives_up_waiting_leaves_no_count() {
     let mut ready = Vec::new();
     picker.serve(now, &mut ready);
     assert!(ready.is_empty());
-    picker.failed(picks[0].key, ConnectFailure::Refused);
+    picker.failed(picks[0].key, ConnectFailure::Refused, now);
     picker.serve(now, &mut ready);
     assert_eq!(ready, [(ticket(1), Turn::Connect)], "first come, first served");
     picker.release(picks[1].key, true);
@@ -371,24 +430,7 @@ fn clients_do_not_go_to_a_backup_when_all_endpoints_are_briefly_slow() {
             storm.arrive(600);
             storm.pass(Duration::from_secs(3));
         }
-        assert_eq!((storm.chose_again, storm.stranded), (0, 0), "{eligibility:?}");
+        assert_eq!(storm.chose_again, 0, "{eligibility:?}");
         assert_eq!(own(&storm.picker)[3], 0, "{eligibility:?}");
     }
-}
-
-#[test]
-fn an_endpoint_that_becomes_slow_falls_back_to_pending_max() {
-    let mut storm = Storm::new(&[Some(10)], settings());
-    let now = storm.now;
-    for latency_ms in [2, 1000] {
-        for _ in 0..200 {
-            storm.arrive(if latency_ms > 2 { 3 } else { 1 });
-            let Pending { picked, .. } = storm.pending.swap_remove(0);
-            let latency = Duration::from_millis(latency_ms);
-            storm.picker.record_latency(picked.key, latency);
-            storm.picker.established(picked.key, now);
-            storm.serve();
-        }
-    }
-    assert_eq!(storm.pending.len(), 64);
 }

@@ -3,7 +3,6 @@
 //! A client gets the best endpoint of this instance's zone, unless that already has its share of the tier's connections plus `above`. Then
 //! least connections chooses among all. So the tier stays level within this bound, wherever the clients are.
 
-use super::join_cap::JoinCap;
 use super::peers::{Activity, Peers};
 use super::row::Row;
 use std::net::IpAddr;
@@ -25,50 +24,22 @@ impl ZoneSettings {
     }
 }
 
-/// The part of `join_rate` for members of other zones, which only send the clients that overflow from theirs.
-const PART_OF_OTHERS: f64 = 0.25;
-
 /// The state of the choice by zone.
 #[derive(Debug)]
 pub(super) struct OwnZone {
     above: f64,
-    /// `join_rate` is divided between fewer members where only those of the zone send clients.
-    near: JoinCap,
-    far: JoinCap,
     /// That of the peers in this zone.
     activity: Activity,
 }
 
 impl OwnZone {
-    pub(super) fn new(above: f64, join_rate: u32) -> Self {
-        let rate = f64::from(join_rate);
-        Self {
-            above,
-            near: JoinCap::new(rate * (1.0 - PART_OF_OTHERS)),
-            far: JoinCap::new(rate * PART_OF_OTHERS),
-            activity: Activity::default(),
-        }
+    pub(super) fn new(above: f64) -> Self {
+        Self { above, activity: Activity::default() }
     }
 
-    pub(super) fn fill(&self, row: &mut Row) {
-        if row.is_near { self.near.fill(row) } else { self.far.fill(row) }
-    }
-
-    /// Divides the caps by the rates. `own`: dispatches per second; `all`: the activity of all peers.
-    pub(super) fn observe(&mut self, now: f64, own: f64, all: Activity, peers: &Peers) {
+    /// Estimates the activity of the peers in this zone.
+    pub(super) fn observe(&mut self, now: f64, peers: &Peers) {
         self.activity = peers.activity(now, |peer| peer.is_near);
-        self.near.share_by_rate(own, self.activity.rate, self.activity.members);
-        self.far.share_by_rate(own, all.rate, all.members);
-    }
-
-    pub(super) fn refill(&mut self, now: f64, rows: &mut [Row]) {
-        self.near.refill_rows(now, rows.iter_mut().filter(|row| row.is_near));
-        self.far.refill_rows(now, rows.iter_mut().filter(|row| !row.is_near));
-    }
-
-    /// Cancels the common debt of far endpoints. They have to take the zone's overflow.
-    pub(super) fn cancel_far_debt(rows: &mut [Row], precedence: u32) {
-        JoinCap::cancel_debt_of(rows, |row| !row.is_near && row.belongs(precedence));
     }
 
     /// Whether the near endpoint at `index` may get another client. `coming`: clients that are in no counts yet, this one included.
@@ -105,7 +76,7 @@ mod tests {
     fn with_zone() -> PickerSettings {
         let networks = [0, 1].map(|index| endpoint(index).addr().ip().to_string().parse().unwrap());
         let zone = ZoneSettings { networks: networks.to_vec(), above: 0.1 };
-        PickerSettings { zone: Some(zone), join_rate: 0, pending_max: 60_000, ..settings() }
+        PickerSettings { zone: Some(zone), join_rate: 0, pending_max: Some(60_000), ..settings() }
     }
 
     /// Why each of `count` clients got its endpoint, and which.

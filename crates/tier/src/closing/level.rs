@@ -21,6 +21,9 @@ pub enum LevelObstacle {
     /// The share of this endpoint is about to change.
     #[error("{} is {}", .0, .1.label())]
     InDoubt(EndpointId, EndpointState),
+    /// Clients would avoid the endpoint, and come back to where they were.
+    #[error("{0} answers no client")]
+    Silent(EndpointId),
     /// The counts lack the clients that are reconnecting.
     #[error("it is being levelled, until the clients are back")]
     UnderWay,
@@ -36,6 +39,8 @@ pub struct LevelEndpoint {
     pub id: EndpointId,
     /// Its state on this member.
     pub state: EndpointState,
+    /// It is half-open because it answers no client.
+    pub is_silent: bool,
     /// Its connections.
     pub load: EndpointLoad,
 }
@@ -44,7 +49,7 @@ impl LevelEndpoint {
     /// Sets `takes_clients` of the load. A half-open endpoint has a share: if all clients stay connected, only levelling sends it one.
     pub const fn new(id: EndpointId, state: EndpointState, load: EndpointLoad) -> Self {
         let takes_clients = matches!(state, EndpointState::Up | EndpointState::HalfOpen);
-        Self { id, state, load: EndpointLoad { takes_clients, ..load } }
+        Self { id, state, is_silent: false, load: EndpointLoad { takes_clients, ..load } }
     }
 
     /// The obstacle that this endpoint is.
@@ -53,6 +58,7 @@ impl LevelEndpoint {
             EndpointState::Unproven | EndpointState::Degraded | EndpointState::Ejected => {
                 Some(LevelObstacle::InDoubt(self.id, self.state))
             }
+            _ if self.is_silent => Some(LevelObstacle::Silent(self.id)),
             _ => None,
         }
     }
@@ -157,6 +163,9 @@ mod tests {
         for state in [Unproven, Degraded, Ejected] {
             assert_eq!(with(state), Err(LevelObstacle::InDoubt(id(0), state)));
         }
+        let mut silent = pool(&[(HalfOpen, 0), (Up, 30)]);
+        silent[0].is_silent = true;
+        assert_eq!(plan(&silent), Err(LevelObstacle::Silent(id(0))));
     }
 
     #[test]

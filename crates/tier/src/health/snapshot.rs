@@ -41,8 +41,10 @@ pub struct EndpointSnapshot {
     /// Since when this instance's own probes have clearly shown it as down.
     pub dead_since: Option<Instant>,
     /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, does not reply to
-    /// probes or has only its port open. It is therefore tried when no better endpoint is available.
+    /// probes or clients, or has only its port open. It is therefore tried when no better endpoint is available.
     pub last_resort: bool,
+    /// It is in this state because it answers no client; see [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
+    pub is_silent: bool,
     /// How the picker uses it, where that does not follow from the state: on trial, and before its first probe has ended.
     pub used_as: Option<Eligibility>,
     /// Response time of the last successful probe.
@@ -65,6 +67,7 @@ impl EndpointSnapshot {
             reported_health: ReportedHealth::Unproven,
             dead_since: None,
             last_resort: false,
+            is_silent: false,
             used_as: None,
             latency: None,
             share: ShareFactor::WHOLE,
@@ -162,7 +165,8 @@ pub enum EndpointState {
     /// Healthy, but slower, busier or more loaded than the others, so it gets fewer new connections; or a last resort with only its port
     /// open.
     Degraded,
-    /// On trial after an ejection, or reported as down by most other members: one pending connection at a time.
+    /// On trial after an ejection, or reported as down by most other members: one pending connection at a time. Or silent: its unanswered
+    /// CONNECTs are the trial.
     HalfOpen,
     /// Takes no new connections and keeps the existing ones, because of an operator or an evacuation.
     Draining,

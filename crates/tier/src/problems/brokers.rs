@@ -372,7 +372,7 @@ impl<'b> TierBroker<'b> {
         })
     }
 
-    /// Most of its recent answers were slow, or it answers clients with a reduced share.
+    /// Most of its recent answers were slow, it answers clients with a reduced share, or it has just stopped answering.
     fn slow(&'b self) -> Option<BrokerFault<'b>> {
         let answers = |ms_min| {
             let views = self.views.iter().filter(|(_, view)| view.connack_ms >= ms_min);
@@ -384,7 +384,7 @@ impl<'b> TierBroker<'b> {
                 return Some(format!("CONNACK after {} ms", view.connack_ms));
             }
             let is_degraded = view.state == Some(EndpointState::Degraded) && view.answers > 0;
-            is_degraded.then(|| view.why.clone())
+            (is_degraded || view.is_silent).then(|| view.why.clone())
         })
     }
 

@@ -71,6 +71,8 @@ pub struct BrokerCondition {
     pub is_drained: bool,
     /// It is at `max_connections`.
     pub is_full: bool,
+    /// It has left its CONNECTs unanswered, and is a last resort until it answers.
+    pub is_silent: bool,
     /// Its connections over the tier.
     pub connections: u64,
     /// The last clients have all failed on it.

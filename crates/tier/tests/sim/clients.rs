@@ -5,16 +5,14 @@ use crate::world::{Behaviour, Event, Task, World};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tidegate_tier::balance::{
-    Pick, PickReason, PickRefusal, PickRequest, Picker, SlotKey, Ticket, Turn,
+    ClientNumber, Pick, PickReason, PickRefusal, PickRequest, SILENT_AFTER, SlotKey, Ticket, Turn,
+    WAIT_MAX,
 };
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent};
 use tidegate_tier::members::timing::CLAIM_WAIT;
 
 const ATTEMPTS_MAX: usize = 5;
-
-/// Longest wait for capacity at an endpoint.
-const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Interval at which an instance serves the clients that wait for capacity.
 const TICK: Duration = Duration::from_millis(5);
@@ -25,8 +23,8 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Waiting clients try again at least this often.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a client without a CONNACK checks whether its endpoint answers other clients.
-const STRANDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a CONNECT at an endpoint that hangs is looked at.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A client that wants to connect.
 #[derive(Clone, Debug, Default)]
@@ -45,14 +43,15 @@ pub(crate) struct Connection {
     pub(crate) instance: usize,
     pub(crate) endpoint: usize,
     key: SlotKey,
+    number: ClientNumber,
     why: PickReason,
     /// Set while it waits for capacity there.
     ticket: Option<Ticket>,
     pending: bool,
     serial: u64,
     picked_at: Duration,
-    /// When the endpoint answers, or the attempt times out.
-    answers_at: Duration,
+    /// It has waited for [`SILENT_AFTER`].
+    is_overdue: bool,
     attempt: Attempt,
 }
 
@@ -68,6 +67,8 @@ pub(crate) struct Clients {
     pub(crate) live: usize,
     pub(crate) failed: u64,
     pub(crate) refused: u64,
+    /// Clients that have waited for an answer for [`SILENT_AFTER`].
+    pub(crate) overdue: u64,
     /// The longest wait for capacity or for an eligible endpoint.
     pub(crate) waited_max: Duration,
     /// Clients that are about to return, or wait for admission or an endpoint.
@@ -234,12 +235,13 @@ impl World {
             instance: via,
             endpoint: index,
             key: picked.key,
+            number: picked.number,
             why: picked.why,
             ticket: picked.ticket,
             pending: true,
             serial,
             picked_at: self.now,
-            answers_at: self.now,
+            is_overdue: false,
             attempt,
         });
         if let Some(ticket) = picked.ticket {
@@ -271,7 +273,7 @@ impl World {
             self.clients.trace.push(now);
         }
         let wait = match (self.behaviour(via, index), self.latencies.get(&index)) {
-            (Behaviour::Silent, _) => self.setup.connack_timeout,
+            (Behaviour::Silent, _) => HANG_POLL_INTERVAL,
             (Behaviour::Healthy, Some(latency)) => {
                 let latency = u64::try_from(latency.as_micros()).expect("seconds");
                 self.random_us(latency * 9 / 10..latency * 11 / 10 + 1)
@@ -279,12 +281,7 @@ impl World {
             (Behaviour::Slow, _) => self.random_us(900_000..1_100_000),
             _ => self.random_us(200..2000),
         };
-        if let Some(connection) = &mut self.clients.connections[at] {
-            connection.answers_at = now + wait;
-        }
-        let connection = at;
-        let wait = wait.min(Picker::BUSY_TIMEOUT);
-        self.after(wait, Event::Answer { connection, serial });
+        self.after(wait, Event::Answer { connection: at, serial });
     }
 
     /// Serves the clients that wait for capacity: they connect or choose again.
@@ -317,7 +314,7 @@ impl World {
         {
             let (ticket, at) = (*ticket, *at);
             let since = self.clients.connections[at].as_ref().and_then(|one| one.attempt.since);
-            if self.now.saturating_sub(since.unwrap_or(self.now)) < DEADLINE {
+            if self.now.saturating_sub(since.unwrap_or(self.now)) < WAIT_MAX {
                 return self.schedule(instance, TICK, Task::ServeQueue);
             }
             if let Some((process, _)) = self.process(instance) {
@@ -355,7 +352,6 @@ impl World {
         let timeout = match refusal {
             PickRefusal::Excluded => Duration::ZERO,
             PickRefusal::NoEndpoint | PickRefusal::Full => GRACE,
-            PickRefusal::Pending => DEADLINE,
         };
         if waited >= timeout {
             return self.reject(attempt);
@@ -424,14 +420,11 @@ impl World {
         let (index, instance) = (connection.endpoint, connection.instance);
         let (key, why) = (connection.key, connection.why);
         let picked_at = connection.picked_at;
-        let is_due = self.now >= connection.answers_at;
-        if !is_due && self.behaviour(instance, index) != Behaviour::Dead {
-            return self.check_stranded(at, serial);
-        }
+        let number = connection.number;
         let failure = match self.behaviour(instance, index) {
             Behaviour::Healthy | Behaviour::Slow | Behaviour::Evacuating => None,
             Behaviour::Dead => Some(ConnectFailure::Refused),
-            Behaviour::Silent => Some(ConnectFailure::ConnackTimeout),
+            Behaviour::Silent => return self.wait_for_answer(at, serial),
             Behaviour::Full => Some(ConnectFailure::ClosedBeforeConnack),
         };
         if let Some(failure) = failure {
@@ -447,6 +440,7 @@ impl World {
         if let Some(slowness) = &mut process.slowness {
             slowness.record_answer(endpoint(index), latency, false);
         }
+        process.picker.record_latency(key, number, latency, now);
         if process.picker.established(key, now).is_passed_by(why) {
             self.apply_event(instance, PoolEvent::TrialPassed(endpoint(index)));
         }
@@ -454,23 +448,28 @@ impl World {
         self.retry_waiting(instance);
     }
 
-    /// Like `pool::Slot::leave_if_stranded`, for a client whose endpoint has not answered.
-    fn check_stranded(&mut self, at: usize, serial: u64) {
+    /// Like `relay::connect::wait`, for a client whose endpoint hangs.
+    fn wait_for_answer(&mut self, at: usize, serial: u64) {
+        let timeout = self.setup.connack_timeout;
         let Some(connection) = self.clients.get(at, serial) else {
             return;
         };
-        let (instance, key) = (connection.instance, connection.key);
-        let answers_at = connection.answers_at;
-        let released = self
-            .process(instance)
-            .and_then(|(process, now)| process.picker.release_stranded(key, now));
-        if released.is_some() {
-            self.try_elsewhere(at);
-        } else {
-            let (connection, left) = (at, answers_at.saturating_sub(self.now));
-            let wait = left.min(STRANDED_POLL_INTERVAL);
-            self.after(wait, Event::Answer { connection, serial });
+        let waited = self.now.saturating_sub(connection.picked_at);
+        if timeout != SILENT_AFTER && waited >= timeout {
+            return self.fail(at, ConnectFailure::ConnackTimeout);
         }
+        if waited >= SILENT_AFTER && !std::mem::replace(&mut connection.is_overdue, true) {
+            let instance = connection.instance;
+            let id = endpoint(connection.endpoint);
+            self.clients.overdue += 1;
+            if let Some((process, now)) = self.process(instance)
+                && process.picker.check_silence(id, now.checked_sub(waited).unwrap_or(now))
+            {
+                process.tick(now);
+                self.retry_waiting(instance);
+            }
+        }
+        self.after(HANG_POLL_INTERVAL, Event::Answer { connection: at, serial });
     }
 
     /// A pending connection failed: tries another endpoint.
@@ -481,14 +480,9 @@ impl World {
         let event = PoolEvent::ConnectFailed(endpoint(connection.endpoint), failure, None);
         let (instance, key) = (connection.instance, connection.key);
         self.apply_event(instance, event);
-        if let Some((process, _)) = self.process(instance) {
-            process.picker.failed(key, failure);
+        if let Some((process, now)) = self.process(instance) {
+            process.picker.failed(key, failure, now);
         }
-        self.try_elsewhere(at);
-    }
-
-    /// Removes a connection and tries another endpoint for its client.
-    fn try_elsewhere(&mut self, at: usize) {
         let Some(connection) = self.clients.remove(at) else {
             return;
         };

@@ -165,10 +165,9 @@ fn setup(seed: u64) -> Setup {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x7469_6465);
     let mut setup = Setup::new(rng.usize(1..=5), rng.usize(1..=6), seed);
     setup.strict = true;
-    setup.connack_timeout = Duration::from_secs(rng.u64(1..=5));
+    setup.connack_timeout = Duration::from_secs([1, 3, 5, 5][rng.usize(..4)]);
     setup.picker.join_rate = [0, 20, 1000][rng.usize(..3)];
-    setup.picker.pending_max = [1, 8, 64, 64][rng.usize(..4)];
-    setup.picker.pending_grows = setup.picker.pending_max == 64 && rng.bool();
+    setup.picker.pending_max = [Some(1), Some(8), Some(64), None, None][rng.usize(..5)];
     setup.probers = [None, None, Some(1), Some(2)][rng.usize(..4)];
     setup.evaluate_every = rng.bool().then(|| Duration::from_secs(1));
     setup.budget = [None, None, Some(60), Some(200)][rng.usize(..4)]

@@ -81,7 +81,7 @@ impl World {
                     views().find(|view| offered(view) && self.has_capacity(process, view.id()));
                 assert!(view.is_none(), "{view:?} is not excluded and the client was refused");
             }
-            Err(PickRefusal::Full | PickRefusal::Pending) => {
+            Err(PickRefusal::Full) => {
                 let up =
                     |view: &&EndpointSnapshot| offered(view) && view.state == EndpointState::Up;
                 let view = views().find(|view| up(view) && self.has_capacity(process, view.id()));

@@ -491,24 +491,24 @@ fn the_join_rate_gives_way_before_a_client_waits_longer_than_a_second() {
 }
 
 #[test]
-fn a_silent_endpoint_costs_few_clients_their_first_attempt() {
-    let run = |outlier: bool| {
-        let mut setup = Setup::new(5, 10, 9);
-        setup.outlier.enabled = outlier;
-        let mut world = World::new(setup);
-        world.ramp(5000, Duration::from_secs(10));
-        world.set_behaviour(3, Behaviour::Silent);
-        world.ramp(500 * 30, Duration::from_secs(30));
-        world.clients.failed
-    };
-    let (with, without) = (run(true), run(false));
+fn only_the_clients_of_five_seconds_wait_for_an_endpoint_that_hangs_and_none_is_moved() {
+    let mut world = World::new(Setup::new(5, 10, 9));
+    world.ramp(5000, Duration::from_secs(10));
+    world.set_behaviour(3, Behaviour::Silent);
+    world.ramp(500 * 30, Duration::from_secs(30));
+    // It gets 50 clients a second. Independent proxies would send it 1500.
+    let overdue = world.clients.overdue;
     report(
         "8",
-        &format!("silent endpoint, 500/s for 30 s: failed connects (no ejection: {without})"),
-        with as f64,
-        200.0,
+        "an endpoint hangs, 500/s for 30 s: clients that wait for it",
+        overdue as f64,
+        300.0,
     );
-    assert!(with <= 200, "{with}");
+    assert!((200..=300).contains(&overdue), "{overdue}");
+    world.set_behaviour(3, Behaviour::Healthy);
+    world.ramp(3000, Duration::from_secs(6));
+    assert_eq!(world.clients.failed, 0);
+    assert!(spread(&world.clients.totals) <= 23, "{:?}", world.clients.totals);
 }
 
 #[test]

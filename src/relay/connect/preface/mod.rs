@@ -36,11 +36,10 @@ pub(crate) async fn read(
     }
     if let Some(store) = &context.tls {
         let waker = &connection.waker;
-        let no_end = || timed_out("timed out in the TLS handshake");
         let mut by = accepted + settings.handshake_timeout;
         let reading = Box::pin(hello::read(client, guard, accepted));
         let received = waker.timeout_at(by, reading).await;
-        let mut received = received.unwrap_or_else(|_elapsed| Err(no_end()))?;
+        let mut received = received.unwrap_or_else(|_elapsed| Err(handshake_timed_out()))?;
         if passthrough::divert_legacy(client, guard, store, &mut received)? {
             return Ok(());
         }
@@ -51,9 +50,7 @@ pub(crate) async fn read(
             // The time in the queue does not count against the client.
             by += queued_at.elapsed();
         }
-        let handshaking = Box::pin(tls::complete_handshake(client, guard, store, received));
-        let result = waker.timeout_at(by, handshaking).await;
-        result.unwrap_or_else(|_elapsed| Err(no_end()))?;
+        Box::pin(tls::complete_handshake(client, guard, store, received, by)).await?;
         begun = Instant::now();
     }
     if context.routes.is_some() {
@@ -84,6 +81,10 @@ pub(crate) async fn read(
 /// The end of a client that gave up in the kernel's queue, because the instance was full, short of descriptors or busy.
 fn closed_in_backlog() -> ConnectionEnd {
     ConnectionEnd::with(CloseReason::ClientGone, "closed before it was accepted")
+}
+
+fn handshake_timed_out() -> JoinRefusal {
+    timed_out("timed out in the TLS handshake")
 }
 
 fn timed_out(message: &'static str) -> JoinRefusal {

@@ -1,5 +1,6 @@
 //! The TLS handshake of a client.
 
+use super::handshake_timed_out;
 use super::hello::ReceivedHello;
 use crate::close_reason::CloseReason;
 use crate::metrics::tls_index;
@@ -12,6 +13,7 @@ use crate::relay::identity::NameField;
 use crate::tls::{LEGACY_ADVICE, Store, TlsError, TlsFacts, describe, subject};
 use std::future::{pending, poll_fn};
 use std::io;
+use std::sync::Arc;
 use std::task::Poll;
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::mqtt::rewrite::TemplateField;
@@ -19,22 +21,28 @@ use tidegate_wire::proxy_protocol::Tlvs;
 use tokio::time::Instant;
 
 /// Completes the handshake; afterwards the stream is encrypted. Application bytes from the client's last flight are in
-/// [`PendingClient::leftover`].
+/// [`PendingClient::leftover`]. The client has until `deadline`, plus the time that it waits for permits.
 pub(super) async fn complete_handshake(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
     store: &Store,
     received: ReceivedHello,
+    mut deadline: Instant,
 ) -> Result<(), JoinRefusal> {
     let ReceivedHello { wire, hello } = received;
     let hello = hello.map(check_version).transpose()?;
     let tls_failed = |error| tls_failed(error, hello.as_ref());
     let (mut tls, server_name) = store.begin(wire, hello.as_ref()).map_err(tls_failed)?;
+    let connection = Arc::clone(&guard.connection);
+    let per_turn = guard.context.handshakes_max;
+    let waited = connection.waker.permit(per_turn).await;
+    // No timeout ends the wait, so in a long storm the signatures would go to clients that have given up.
+    if !waited.is_zero() && client.stream.peer_has_closed() {
+        return Err(ConnectionEnd::with(CloseReason::ClientGone, "closed before its turn").into());
+    }
+    deadline += waited;
     loop {
-        let PendingClient { stream, leftover, .. } = &mut *client;
-        let per_turn = guard.context.handshakes_max;
-        let opened =
-            handshake::step(stream, &mut tls, leftover, per_turn, &guard.connection.waker).await;
+        let opened = handshake::step(&mut client.stream, &mut tls, &mut client.leftover);
         let opened = opened.map_err(tls_failed)?;
         if opened.established {
             break;
@@ -42,11 +50,16 @@ pub(super) async fn complete_handshake(
         if opened.closed {
             return Err(closed_inside().into());
         }
-        client.stream.flush().await.map_err(socket_failed)?;
-        let charge = |held| guard.charge_setup(held);
-        handshake::read_flight(&mut client.stream, &mut tls, charge)
-            .await
-            .map_err(|error| ConnectionEnd::with(CloseReason::TlsFailed, error))?;
+        let reply = async {
+            client.stream.flush().await.map_err(socket_failed)?;
+            let charge = |held| guard.charge_setup(held);
+            handshake::read_flight(&mut client.stream, &mut tls, charge)
+                .await
+                .map_err(|error| ConnectionEnd::with(CloseReason::TlsFailed, error))
+        };
+        let replied = connection.waker.timeout_at(deadline, reply).await;
+        replied.map_err(|_elapsed| handshake_timed_out())??;
+        deadline += connection.waker.permit(per_turn).await;
     }
     // With TLS 1.3 only a ticket is left to send. It goes out with the first bytes for the client, which saves a write and a segment. With
     // TLS 1.2 the client waits for our Finished. Waiting until that has been sent would cost a wake-up.

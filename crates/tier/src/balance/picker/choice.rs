@@ -2,10 +2,8 @@
 
 use super::Picker;
 use crate::balance::claims::{DueClaim, Entitlement};
-use crate::balance::join_cap::JoinCap;
 use crate::balance::least_connections::{Arrival, Candidates, Choice};
 use crate::balance::table::Survey;
-use crate::balance::zone::OwnZone;
 use crate::balance::{
     Affinity, PickReason, PickRequest, PickerSettings, Policy, random_two, rendezvous, round_robin,
 };
@@ -43,14 +41,10 @@ impl Picker {
     ) -> Option<(Choice, PickReason)> {
         let precedence = survey.precedence;
         if survey.eligible == 1 {
-            JoinCap::cancel_debt(self.table.listed_mut(), precedence);
             let index = self.table.listed().iter().position(|row| row.belongs(precedence))?;
             return Some((Choice::Row(index), PickReason::OnlyOne));
         }
-        let (choice, why) = self.choose_by_policy(client, now, request, precedence)?;
-        let is_beyond = choice.row().is_some_and(|index| self.table.listed()[index].tokens < 1.0)
-            && JoinCap::cancel_debt(self.table.listed_mut(), precedence);
-        Some((choice, if is_beyond { PickReason::JoinCapped } else { why }))
+        self.choose_by_policy(client, now, request, precedence)
     }
 
     fn choose_by_policy(
@@ -111,7 +105,6 @@ impl Picker {
                 return Some((Choice::Wait, PickReason::OwnZone));
             }
         }
-        OwnZone::cancel_far_debt(self.table.listed_mut(), all.precedence);
         self.choose_least(client, now, all)
     }
 

@@ -6,7 +6,6 @@
 mod choice;
 
 use super::claims::{ClaimedClients, DueClaim};
-use super::join_cap::JoinCap;
 use super::least_connections::{Arrival, Candidates, Choice, LeastConnections};
 use super::peers::{Activity, Peer, Peers};
 use super::queue::{Ticket, Turn};
@@ -14,6 +13,7 @@ use super::rate::Rate;
 use super::row::{INELIGIBLE, Row, SlotKey};
 use super::table::{EndpointTraffic, RowTable};
 use super::unevenness::Unevenness;
+use super::window::ClientNumber;
 use super::zone::OwnZone;
 use super::{
     Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
@@ -44,8 +44,7 @@ pub struct Picker {
     observed_at: Option<f64>,
     least: LeastConnections,
     rate: Rate,
-    join_cap: JoinCap,
-    /// For [`Strategy::OwnZone`], whose caps replace `join_cap`.
+    /// For [`Strategy::OwnZone`].
     zone: Option<OwnZone>,
     peak: rendezvous::Peak,
     rng: fastrand::Rng,
@@ -58,6 +57,8 @@ pub struct Pick {
     pub key: SlotKey,
     /// Where to connect.
     pub endpoint: EndpointId,
+    /// For [`Picker::record_latency`].
+    pub number: ClientNumber,
     /// Why this endpoint.
     pub why: PickReason,
     /// The load when it was picked.
@@ -76,16 +77,12 @@ pub struct PickContext {
 }
 
 impl Picker {
-    /// A client waits at least this long for a CONNACK before [`Picker::release_stranded`] is tried.
-    pub const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
-
     /// A picker without endpoints. `now` is the origin of its clock; `seed` feeds the random policies.
     pub fn new(settings: PickerSettings, seed: u64, now: Instant) -> Self {
         let mut picker = Self {
             epoch: now,
             table: RowTable::new(&settings),
             strategy: Strategy::of(&settings),
-            join_cap: JoinCap::new(0.0),
             zone: None,
             settings,
             peers: Peers::default(),
@@ -96,46 +93,28 @@ impl Picker {
             peak: rendezvous::Peak::default(),
             rng: fastrand::Rng::with_seed(seed),
         };
-        picker.configure_caps();
+        picker.configure_zone();
         picker
     }
 
     /// Applies new settings. The endpoints' own limits follow with the next [`Picker::set_endpoints`].
     pub fn configure(&mut self, settings: PickerSettings) {
-        let strategy = Strategy::of(&settings);
-        let has_other_caps = settings.join_rate != self.settings.join_rate
-            || settings.zone != self.settings.zone
-            || strategy != self.strategy;
         self.table.configure(&settings);
-        (self.settings, self.strategy) = (settings, strategy);
-        if has_other_caps {
-            self.configure_caps();
-        }
+        self.strategy = Strategy::of(&settings);
+        self.settings = settings;
+        self.configure_zone();
     }
 
-    fn configure_caps(&mut self) {
+    fn configure_zone(&mut self) {
         self.observed_at = None;
-        let join_rate = self.settings.join_rate;
         let zone = self.settings.zone.as_ref().filter(|_| self.strategy == Strategy::OwnZone);
         self.least.set_zone_bound(zone.map(|zone| 1.0 + zone.above));
-        self.zone = zone.map(|zone| OwnZone::new(zone.above, join_rate));
-        let join_rate = if self.zone.is_some() { 0 } else { join_rate };
-        self.join_cap.configure(join_rate, self.table.listed_mut());
-        if let Some(zone) = &self.zone {
-            self.table.listed_mut().iter_mut().for_each(|row| zone.fill(row));
-        }
+        self.zone = zone.map(|zone| OwnZone::new(zone.above));
     }
 
     /// Applies discovery's answer with the verdicts. Missing endpoints take no new connections and are counted until their last one ends.
     pub fn set_endpoints(&mut self, listings: &[Listing]) {
-        let on_new = |row: &mut Row| {
-            self.join_cap.fill(row);
-            if let Some(zone) = &self.zone {
-                zone.fill(row);
-            }
-            row.turn = 0.0;
-        };
-        if self.table.list(listings, &self.settings, on_new) {
+        if self.table.list(listings, &self.settings) {
             self.peers.arrange(self.table.listed_mut());
         }
         self.least.invalidate();
@@ -241,7 +220,6 @@ impl Picker {
         request: &PickRequest<'_>,
     ) -> Result<Option<Pick>, PickRefusal> {
         self.observe(now);
-        self.refill(now);
         self.peak.turn(now);
         let chosen = self
             .table
@@ -257,39 +235,31 @@ impl Picker {
             Choice::Early(_) => self.table.take_turn_early(index),
             Choice::OutOfTurn(_) | Choice::Wait => {}
         }
-        self.rate.count(now);
+        self.rate.add(1.0, now);
         self.record_peak();
         let context = self.context(index);
-        let (row, ticket) = self.table.dispatch(index, now);
+        let (row, number, ticket) = self.table.dispatch(index, now);
         let (key, endpoint) = (row.key, row.id);
         let why = match row.eligibility {
-            Eligibility::Unproven => PickReason::Unproven,
             Eligibility::Trial | Eligibility::Expected => PickReason::HalfOpen,
+            _ if row.is_silent() => PickReason::LastResort,
+            Eligibility::Unproven => PickReason::Unproven,
             Eligibility::LastResort => PickReason::LastResort,
             Eligibility::Open | Eligibility::Degraded(_) | Eligibility::Closed => why,
         };
         self.table.earn();
-        Ok(Some(Pick { key, endpoint, why, context, ticket }))
+        Ok(Some(Pick { key, endpoint, number, why, context, ticket }))
     }
 
-    /// Estimates the peers' activity, and divides `join_rate` by it.
+    /// Estimates the peers' activity.
     fn observe(&mut self, now: f64) {
         if self.observed_at.is_some_and(|at| self.peers.is_empty() || now - at <= OBSERVE_AFTER_S) {
             return;
         }
         self.observed_at = Some(now);
         self.activity = self.peers.activity(now, |_| true);
-        let own = self.rate.at(now);
-        self.join_cap.share_by_rate(own, self.activity.rate, self.activity.members);
         if let Some(zone) = &mut self.zone {
-            zone.observe(now, own, self.activity, &self.peers);
-        }
-    }
-
-    fn refill(&mut self, now: f64) {
-        match &mut self.zone {
-            Some(zone) => zone.refill(now, self.table.listed_mut()),
-            None => self.join_cap.refill(now, self.table.listed_mut()),
+            zone.observe(now, &self.peers);
         }
     }
 
@@ -301,7 +271,6 @@ impl Picker {
     /// Appends clients whose turn has come to `ready`. Call it when capacity may be free, and every few milliseconds while clients wait.
     pub fn serve(&mut self, now: Instant, ready: &mut Vec<(Ticket, Turn)>) {
         let now = self.seconds(now);
-        self.refill(now);
         self.table.serve(now, ready);
     }
 
@@ -310,27 +279,73 @@ impl Picker {
         self.table.leave(key, ticket)
     }
 
-    /// Removes a client that has waited for at least [`Picker::BUSY_TIMEOUT`], if its endpoint answers no client while others do. Try
-    /// another endpoint; this one is not blamed yet. Returns whether it was the last one of a vanished endpoint; `None`: it keeps waiting.
-    pub fn release_stranded(&mut self, key: SlotKey, now: Instant) -> Option<bool> {
-        let now = self.seconds(now);
-        let released = self.table.release_stranded(key, now)?;
-        self.count_overdue(key);
-        Some(released)
+    /// Whether the endpoint has answered a client since then, if only with a refusal. One that is no longer known counts as answering.
+    pub fn has_answered_since(&self, id: EndpointId, since: Instant) -> bool {
+        self.table
+            .key_of(id)
+            .is_none_or(|key| self.table.row(key).answered_at >= self.seconds(since))
     }
 
-    /// Counts a CONNECT that the endpoint has not answered in time.
-    pub fn count_overdue(&mut self, key: SlotKey) {
-        self.table.ledger_mut(key).failures_total[ConnectFailure::ConnackTimeout.index()] += 1;
+    /// Call this when a CONNECT from `sent_at` has had no answer for [`SILENT_AFTER`](super::SILENT_AFTER). Returns whether the endpoint has
+    /// answered nobody since. It is then silent until it answers, or until no CONNECT is left that it could answer.
+    pub fn check_silence(&mut self, id: EndpointId, sent_at: Instant) -> bool {
+        let key = self.table.key_of(id).filter(|_| !self.has_answered_since(id, sent_at));
+        key.is_some_and(|key| self.table.row_mut(key).mark_silent())
+    }
+
+    /// A client is about to leave its unanswered CONNECT. `true`: keep the connection, and report its end with [`Picker::end_watch`].
+    /// Otherwise impatient clients would hide a broker that hangs. One connection for each endpoint is enough.
+    pub fn begin_watch(&mut self, key: SlotKey) -> bool {
+        !std::mem::replace(&mut self.table.row_mut(key).is_watched, true)
+    }
+
+    /// The kept connection has ended. `answered_at`: when the broker answered there, if it did.
+    pub fn end_watch(&mut self, id: EndpointId, answered_at: Option<Instant>) {
+        let Some(key) = self.table.key_of(id) else {
+            return;
+        };
+        if let Some(at) = answered_at {
+            let at = self.seconds(at);
+            self.table.record_answer(key, at);
+        }
+        self.table.row_mut(key).end_watch();
+    }
+
+    /// Counts a failure for [`EndpointTraffic::failures_total`].
+    pub fn count_failure(&mut self, id: EndpointId, failure: ConnectFailure) {
+        if let Some(key) = self.table.key_of(id) {
+            self.table.ledger_mut(key).failures_total[failure.index()] += 1;
+        }
+    }
+
+    /// The endpoints that a client with a single attempt left should pass over, because they have closed their last connection without a
+    /// CONNACK. Two such endpoints are the emptiest ones, and would otherwise get both attempts of every client. Empty if no other endpoint
+    /// is as good.
+    pub fn closing_endpoints(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
+        let open = || self.table.listed().iter().filter(|row| row.evaluate(excluded).is_ok());
+        let best = open().map(Row::group).min();
+        if !open().any(|row| !self.table.ledger(row.key).has_closed && Some(row.group()) == best) {
+            return Vec::new();
+        }
+        open().filter(|row| self.table.ledger(row.key).has_closed).map(|row| row.id).collect()
     }
 
     /// Whether another endpoint than that of `key` and the `excluded` ones can be picked, if only as a last resort. One that has left its
-    /// own clients unanswered for half of `connack_timeout` does not count: when a whole cluster stalls, a CONNECT at a second node gains
-    /// nothing, and is a takeover.
-    pub fn has_alternative(&self, key: SlotKey, excluded: &[EndpointId], now: Instant) -> bool {
-        let (now, span) = (self.seconds(now), self.settings.connack_timeout.as_secs_f64() / 2.0);
+    /// own clients unanswered for `stalled_after` does not count: when a whole cluster stalls, a second node gains nothing.
+    pub fn has_alternative(
+        &self,
+        key: SlotKey,
+        excluded: &[EndpointId],
+        stalled_after: Duration,
+        now: Instant,
+    ) -> bool {
+        let now = self.seconds(now);
         let mut others = self.table.listed().iter().filter(|row| row.key != key);
-        others.any(|row| row.evaluate(excluded).is_ok() && !row.is_stalled(now, span))
+        others.any(|row| {
+            row.evaluate(excluded).is_ok()
+                && !row.is_silent()
+                && row.stalled_for(now) < stalled_after.as_secs_f64()
+        })
     }
 
     fn record_peak(&mut self) {
@@ -361,8 +376,15 @@ impl Picker {
     }
 
     /// Records the latency of the client that is established next.
-    pub fn record_latency(&mut self, key: SlotKey, latency: Duration) {
-        self.table.row_mut(key).record_latency(latency.as_secs_f64());
+    pub fn record_latency(
+        &mut self,
+        key: SlotKey,
+        number: ClientNumber,
+        latency: Duration,
+        now: Instant,
+    ) {
+        let now = self.seconds(now);
+        self.table.record_latency(key, number, latency.as_secs_f64(), now);
         self.table.ledger_mut(key).answer_times.record(latency);
     }
 
@@ -377,18 +399,22 @@ impl Picker {
     }
 
     /// A pending connection failed. True if it was the last one of a vanished endpoint.
-    pub fn failed(&mut self, key: SlotKey, failure: ConnectFailure) -> bool {
-        self.table.ledger_mut(key).failures_total[failure.index()] += 1;
+    pub fn failed(&mut self, key: SlotKey, failure: ConnectFailure, now: Instant) -> bool {
         if failure != ConnectFailure::Local {
             self.table.record_failure(key);
         }
-        self.table.release(key, true)
+        self.table.ledger_mut(key).failures_total[failure.index()] += 1;
+        self.suspected(key, failure, now)
     }
 
-    /// An attempt failed in a way that the client may have caused: it is counted, but not held against the endpoint until
-    /// [`Picker::blame`]. Returns the same as [`Picker::failed`].
-    pub fn suspected(&mut self, key: SlotKey, failure: ConnectFailure) -> bool {
-        self.table.ledger_mut(key).failures_total[failure.index()] += 1;
+    /// An attempt failed in a way that the client may have caused: it is neither counted until [`Picker::count_failure`], nor held
+    /// against the endpoint until [`Picker::blame`]. Returns the same as [`Picker::failed`].
+    pub fn suspected(&mut self, key: SlotKey, failure: ConnectFailure, now: Instant) -> bool {
+        self.table.ledger_mut(key).has_closed |= failure == ConnectFailure::ClosedBeforeConnack;
+        if failure != ConnectFailure::Local && !failure.is_slowness() {
+            let now = self.seconds(now);
+            self.table.record_answer(key, now);
+        }
         self.table.release(key, true)
     }
 

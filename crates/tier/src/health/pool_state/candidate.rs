@@ -5,7 +5,7 @@ use super::good_probes::GoodProbes;
 use super::newcomer::Newcomer;
 use super::streak::Streak;
 use super::{Effects, Transition, takes_connections};
-use crate::balance::{Eligibility, Listing};
+use crate::balance::{Eligibility, Listing, SILENT_AFTER};
 use crate::endpoint::{EndpointId, Target};
 use crate::event::{PeerVerdict, ProbeResult};
 use crate::health::outlier::{Outlier, OutlierPhase};
@@ -29,6 +29,8 @@ pub(super) struct Candidate {
     rechecked_at: Option<Instant>,
     /// Its share of new connections, and why it is reduced.
     pub(super) slowness: (ShareFactor, String),
+    /// As the picker has found it.
+    pub(super) is_silent: bool,
     /// Failures of clients since the last success.
     pub(super) streak: Streak,
     pub(super) good_probes: GoodProbes,
@@ -51,6 +53,7 @@ impl Candidate {
             peers: PeerVerdict::none(target.id),
             rechecked_at: None,
             slowness: <(ShareFactor, String)>::default(),
+            is_silent: false,
             streak: Streak::default(),
             good_probes: GoodProbes::default(),
             newcomer: Newcomer::default(),
@@ -217,6 +220,14 @@ impl Candidate {
     }
 
     fn cause(&self, drained: bool) -> Cause {
+        match self.verdict(drained) {
+            Cause::Healthy | Cause::Slowness if self.is_silent => Cause::Silent,
+            cause => cause,
+        }
+    }
+
+    /// The cause apart from silence, which the picker applies by itself.
+    fn verdict(&self, drained: bool) -> Cause {
         let verdict = self.health.verdict();
         if self.vanished {
             Cause::Vanished
@@ -267,6 +278,10 @@ impl Candidate {
                 peers.down,
                 u32::from(peers.seen) + 1
             ),
+            Cause::Silent => format!(
+                "has answered no client for {} s or more, and is a last resort until it does",
+                SILENT_AFTER.as_secs()
+            ),
             Cause::Slowness => {
                 let percent = self.slowness.0.share() * 100.0;
                 format!("{percent:.0} % of its share: {}", self.slowness.1)
@@ -303,7 +318,11 @@ impl Candidate {
             Cause::Evacuating => self.relayed,
             // A full broker may have capacity again before the next probe. One with only its port open may be healthy or evacuating, which
             // only its API could report.
-            Cause::Full | Cause::EvacuatingElsewhere | Cause::Failures | Cause::PortOnly => true,
+            Cause::Full
+            | Cause::EvacuatingElsewhere
+            | Cause::Failures
+            | Cause::PortOnly
+            | Cause::Silent => true,
             _ => false,
         }
     }
@@ -311,7 +330,7 @@ impl Candidate {
     /// Whether it takes new connections now, regardless of the published view.
     pub(super) fn is_usable(&self, drains: &BTreeSet<EndpointId>) -> bool {
         let cause = self.cause(drains.contains(&self.view.target.id));
-        cause != Cause::PortOnly && takes_connections(cause.state())
+        !matches!(cause, Cause::PortOnly | Cause::Silent) && takes_connections(cause.state())
     }
 
     /// Whether only its ejection keeps it from taking new connections.
@@ -372,6 +391,7 @@ impl Candidate {
         view.reported_health = reported_health;
         view.last_resort = last_resort;
         view.used_as = used_as;
+        view.is_silent = cause == Cause::Silent;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
         view.failing = self.streak.published;
         view.latency = latency;
@@ -404,7 +424,12 @@ impl Candidate {
     }
 
     pub(super) fn listing(&self) -> Listing {
-        let eligibility = self.view.eligibility();
+        // The picker ends a silence with the first answer, and does not wait for the next list.
+        let eligibility = match self.cause {
+            Cause::Silent if self.slowness.0 == ShareFactor::WHOLE => Eligibility::Open,
+            Cause::Silent => Eligibility::Degraded(self.slowness.0),
+            _ => self.view.eligibility(),
+        };
         let Target { id, weight, priority, max_connections, .. } = self.view.target;
         Listing { id, weight, priority, max_connections, eligibility }
     }

@@ -24,6 +24,8 @@ pub(super) enum Cause {
     NoProbe,
     /// Most of the other members report it as down.
     DownElsewhere,
+    /// It leaves its CONNECTs unanswered. They are its trial.
+    Silent,
     /// It is slower, busier or more loaded than the others.
     Slowness,
     Healthy,
@@ -39,7 +41,7 @@ impl Cause {
             }
             Self::Full => EndpointState::Full,
             Self::Failures => EndpointState::Ejected,
-            Self::Trial | Self::DownElsewhere => EndpointState::HalfOpen,
+            Self::Trial | Self::DownElsewhere | Self::Silent => EndpointState::HalfOpen,
             Self::NoProbe => EndpointState::Unproven,
             Self::PortOnly | Self::Slowness => EndpointState::Degraded,
             Self::Healthy => EndpointState::Up,
@@ -60,6 +62,7 @@ impl Cause {
             Self::PortOnly => "its probe is answered again",
             Self::NoProbe => "its first probe answered",
             Self::DownElsewhere => "most members no longer call it down",
+            Self::Silent => "it answers again, or no CONNECT is left for it to answer",
             Self::Slowness => "as good as the others again",
             Self::Healthy => "",
         }

@@ -259,9 +259,13 @@ impl PoolState {
                 OutlierPhase::Ejected { until } => Some(until),
                 OutlierPhase::In | OutlierPhase::Trial | OutlierPhase::Untried => None,
             });
-        // The last connection of a vanished endpoint may have ended as it vanished, which causes no event. Nor do good probes.
+        // The last connection of a vanished endpoint may have ended as it vanished, which causes no event. Nor do good probes, or the
+        // answer that ends a silence.
         let is_watched = |candidate: &Candidate| {
-            candidate.vanished || candidate.streak.is_reported() || candidate.is_suspect()
+            candidate.vanished
+                || candidate.is_silent
+                || candidate.streak.is_reported()
+                || candidate.is_suspect()
         };
         let waits =
             self.notice_state.blocked_at.is_some() || self.candidates.values().any(is_watched);
@@ -416,6 +420,12 @@ impl PoolState {
     fn settle(&mut self, traffic: &[EndpointTraffic], now: Instant, effects: &mut Effects) {
         for candidate in self.candidates.values_mut() {
             candidate.outlier.tick(now);
+            candidate.is_silent = false;
+        }
+        for silent in traffic.iter().filter(|endpoint| endpoint.is_silent) {
+            if let Some(candidate) = self.candidates.get_mut(&silent.id) {
+                candidate.is_silent = true;
+            }
         }
         self.keep_one_usable();
         self.rank_newcomers();
@@ -443,7 +453,7 @@ impl PoolState {
         self.check_invariants();
     }
 
-    /// Ends the ejections when no other endpoint is left, because of failed probes or an operator.
+    /// Ends the ejections when no other endpoint is left, because of failed probes, silence or an operator.
     fn keep_one_usable(&mut self) {
         if self.candidates.values().any(|candidate| candidate.is_usable(&self.drains)) {
             return;

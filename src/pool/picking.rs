@@ -1,0 +1,200 @@
+//! Gets a client its endpoint, and waits where the picker has none yet.
+
+use super::turns::PickOutcome;
+use super::{Pick, PickRequest, Pool, Slot};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tidegate_tier::balance::{PickRefusal, Turn, WAIT_MAX};
+use tidegate_tier::endpoint::EndpointId;
+
+/// How long a client waits when nothing is eligible, because a first probe may be about to succeed. Then it takes a last resort.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// How often a client without an endpoint retries at least: the client that was woken may not have been able to use the free capacity.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why a client got no endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PickError {
+    /// No endpoint is eligible, or the request excludes those that are.
+    #[error("no endpoint takes new connections")]
+    NoEndpoint,
+    /// All eligible endpoints are at their limit of pending or of all connections.
+    #[error("every endpoint is at its connection limit")]
+    Saturated,
+    /// No endpoint had capacity in time.
+    #[error("no endpoint became free before the deadline")]
+    Deadline,
+}
+
+impl From<PickRefusal> for PickError {
+    fn from(refusal: PickRefusal) -> Self {
+        match refusal {
+            PickRefusal::NoEndpoint | PickRefusal::Excluded => Self::NoEndpoint,
+            PickRefusal::Full => Self::Saturated,
+        }
+    }
+}
+
+impl Pool {
+    /// Chooses an endpoint that has capacity now; fails with [`PickError::Saturated`] if the client would have to wait. `now` is the
+    /// caller's clock reading.
+    pub fn pick(
+        self: &Arc<Self>,
+        now: Instant,
+        request: &PickRequest<'_>,
+    ) -> Result<(Slot, EndpointId), PickError> {
+        match self.try_pick(now, request, false)? {
+            PickOutcome::Now(slot, picked) => Ok((slot, picked.endpoint)),
+            PickOutcome::Queued(_) | PickOutcome::Claimed(_) => Err(PickError::Saturated),
+        }
+    }
+
+    fn try_pick(
+        self: &Arc<Self>,
+        now: Instant,
+        request: &PickRequest<'_>,
+        may_claim: bool,
+    ) -> Result<PickOutcome, PickRefusal> {
+        let mut picker = self.picker.lock();
+        let pick = if may_claim {
+            picker.pick_or_claim(now, request)?
+        } else {
+            Some(picker.pick(now, request)?)
+        };
+        let chosen = match pick {
+            Some(pick) => PickOutcome::new(self, pick),
+            None => PickOutcome::Claimed(self.claims.join()),
+        };
+        let has_new_claim = picker.take_new_claim();
+        drop(picker);
+        if has_new_claim {
+            self.claims.made.notify_one();
+        }
+        self.changed.notify_one();
+        Ok(chosen)
+    }
+
+    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, five minutes for capacity at the chosen
+    /// one, and until `deadline`, but at most a second, for any endpoint to become eligible or to fall below its `max_connections`. After that second it takes a
+    /// last resort, if there is one. It does not wait when all eligible endpoints are excluded.
+    ///
+    /// Cancel-safe: the counts are corrected. `sleep_until` is the caller's timer, because relays have no runtime.
+    pub async fn pick_until<S>(
+        self: &Arc<Self>,
+        request: &PickRequest<'_>,
+        deadline: tokio::time::Instant,
+        sleep_until: impl Fn(tokio::time::Instant) -> S,
+    ) -> Result<(Slot, Pick), PickError>
+    where
+        S: Future<Output = ()>,
+    {
+        let mut may_claim = true;
+        loop {
+            let mut chosen = self.choose_until(request, may_claim, deadline, &sleep_until).await?;
+            if let PickOutcome::Claimed(claimed) = chosen {
+                may_claim = false;
+                // After a refusal, the endpoints have changed meanwhile. The next choice finds out how.
+                let Ok(outcome) = claimed.result(self, &sleep_until).await else { continue };
+                chosen = outcome;
+            }
+            match chosen {
+                PickOutcome::Claimed(_) => {}
+                PickOutcome::Now(slot, picked) => return Ok((slot, picked)),
+                PickOutcome::Queued(queued) => {
+                    // The turn first, because the connection already counts at the endpoint.
+                    let turn = tokio::select! {
+                        biased;
+                        turn = queued.turn() => turn,
+                        () = sleep_until(tokio::time::Instant::now() + WAIT_MAX) => return Err(PickError::Deadline),
+                    };
+                    if turn == Turn::Connect {
+                        return Ok(queued.into_slot());
+                    }
+                }
+            }
+        }
+    }
+
+    async fn choose_until<S>(
+        self: &Arc<Self>,
+        request: &PickRequest<'_>,
+        may_claim: bool,
+        deadline: tokio::time::Instant,
+        sleep_until: &impl Fn(tokio::time::Instant) -> S,
+    ) -> Result<PickOutcome, PickError>
+    where
+        S: Future<Output = ()>,
+    {
+        let start = tokio::time::Instant::now();
+        match self.try_pick(start.into_std(), request, may_claim) {
+            Ok(chosen) => return Ok(chosen),
+            Err(PickRefusal::Excluded) => return Err(PickError::NoEndpoint),
+            Err(PickRefusal::NoEndpoint | PickRefusal::Full) => {}
+        }
+        let _waiting = WaitGuard::enter(&self.waiting);
+        // A request that allows a last resort has waited before.
+        let grace = if request.allows_last_resort { start } else { deadline.min(start + GRACE) };
+        loop {
+            let mut capacity_freed = std::pin::pin!(self.capacity_freed.notified());
+            capacity_freed.as_mut().enable();
+            let now = tokio::time::Instant::now();
+            let request = PickRequest { allows_last_resort: now >= grace, ..*request };
+            let (until, error) = match self.try_pick(now.into_std(), &request, may_claim) {
+                Ok(chosen) => return Ok(chosen),
+                Err(refusal @ PickRefusal::Excluded) => (now, refusal.into()),
+                Err(refusal) => (grace, refusal.into()),
+            };
+            if now >= until {
+                return Err(error);
+            }
+            // Both branches repeat the loop, which ends when the time is over.
+            tokio::select! {
+                () = capacity_freed => {}
+                () = sleep_until(until.min(now + RETRY_INTERVAL)) => {}
+            }
+        }
+    }
+
+    /// See [`tidegate_tier::balance::Picker::closing_endpoints`].
+    pub fn closing_endpoints(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
+        self.picker.lock().closing_endpoints(excluded)
+    }
+
+    /// Wakes waiting clients after a change that may free capacity. `emptied`: a vanished endpoint has lost its last connection.
+    pub(super) fn freed(&self, emptied: bool) {
+        self.changed.notify_one();
+        if emptied {
+            self.traffic_changed.notify_one();
+        }
+        self.wake_next();
+        // A waiter increments `waiting` before it tries under the mutex of this change, so either it sees the change or it is woken.
+        if self.waiting.load(Ordering::SeqCst) > 0 {
+            self.capacity_freed.notify_one();
+        }
+    }
+
+    pub(super) fn wake_all_waiting(&self) {
+        self.wake_next();
+        if self.waiting.load(Ordering::SeqCst) > 0 {
+            self.capacity_freed.notify_waiters();
+        }
+    }
+}
+
+/// Counts a waiting client until it is dropped.
+struct WaitGuard<'a>(&'a AtomicUsize);
+
+impl<'a> WaitGuard<'a> {
+    fn enter(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::SeqCst);
+        Self(count)
+    }
+}
+
+impl Drop for WaitGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}

@@ -1,0 +1,236 @@
+//! Default settings, and brokers that are slow, hang, or close at a wrong password. Whoever a plain proxy would get in gets in, with one login.
+
+use crate::manual_broker::{CONNACK, ManualBroker, any};
+use crate::rig::Rig;
+use crate::stalled_brokers::{RETRIES, assert_abandoned, assert_served, send_connect};
+use crate::support::client::Client;
+use crate::support::fake::{FakeBroker, Script};
+use crate::support::packet::{Connect, Version};
+use crate::support::wait::{self, within};
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+async fn json(rig: &Rig, path: &str) -> Value {
+    let (_, body) = rig.get(path).await;
+    serde_json::from_str(&body[body.find('{').unwrap()..=body.rfind('}').unwrap()]).unwrap()
+}
+
+async fn endpoint(rig: &Rig, addr: SocketAddr) -> Value {
+    let pools = json(rig, "/api/v1/pools").await;
+    let mut endpoints = pools["pools"][0]["endpoints"].as_array().unwrap().iter();
+    endpoints.find(|endpoint| endpoint["address"] == addr.to_string()).unwrap().clone()
+}
+
+async fn wait_state(rig: &Rig, addr: SocketAddr, state: &str) {
+    wait::until_async(state, async || endpoint(rig, addr).await["state"] == state).await;
+}
+
+async fn errors(rig: &Rig) -> Vec<Value> {
+    let mut problems = json(rig, "/api/v1/problems").await["problems"].as_array().unwrap().clone();
+    problems.retain(|problem| problem["level"] == "error");
+    problems
+}
+
+async fn connect_each(rig: &Rig, prefix: &str, count: usize) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for index in 0..count {
+        let connect = Connect::new(Version::V311, &format!("{prefix}{index}"));
+        clients.push(Client::connect(&rig.plain(), &connect).await.unwrap());
+    }
+    clients
+}
+
+/// A client whose CONNECT a broker has read and not answered, beside a broker that serves all.
+struct Waiting {
+    rig: Rig,
+    slow: ManualBroker,
+    quick: FakeBroker,
+    client: TcpStream,
+    socket: TcpStream,
+}
+
+impl Waiting {
+    async fn start(listener: &str, pool: &str) -> Self {
+        let slow = ManualBroker::start().await;
+        let quick = FakeBroker::start(any(), Script::Serve).await.unwrap();
+        let rig = Rig::start(&[slow.addr(), quick.addr()], listener, pool);
+        Self::behind(rig, slow, quick).await
+    }
+
+    async fn behind(rig: Rig, slow: ManualBroker, quick: FakeBroker) -> Self {
+        rig.wait_eligible(2).await;
+        rig.post(&format!("/api/v1/endpoints/{}/drain", quick.addr())).await;
+        rig.wait_eligible(1).await;
+        let client = send_connect(&rig, "slow").await;
+        let socket = slow.accept().await;
+        rig.post(&format!("/api/v1/endpoints/{}/undrain", quick.addr())).await;
+        rig.wait_eligible(2).await;
+        Self { rig, slow, quick, client, socket }
+    }
+}
+
+/// The Debian package installs a file in which `connack_timeout` is written.
+#[tokio::test]
+async fn a_connect_stays_with_its_broker_and_later_clients_go_elsewhere_until_that_answers() {
+    let play = async |pool| {
+        let Waiting { rig, slow, quick: _quick, mut client, mut socket } =
+            Waiting::start("join_timeout = \"3s\"", pool).await;
+        wait_state(&rig, slow.addr(), "half_open").await;
+        let _later = connect_each(&rig, "later", 6).await;
+        assert_eq!(errors(&rig).await, [] as [Value; 0]);
+        assert_served(&mut client, &mut socket).await;
+        wait_state(&rig, slow.addr(), "up").await;
+        let shown = endpoint(&rig, slow.addr()).await;
+        assert!(shown["own_connections"] == 1 && shown["ejections_total"] == 0, "{shown}");
+        assert!(rig.metric(RETRIES).await < 0.5);
+    };
+    tokio::join!(play(""), play("connack_timeout = \"5s\""));
+}
+
+#[tokio::test]
+async fn a_client_that_gives_up_leaves_a_disconnect_and_still_shows_that_its_broker_hangs() {
+    let Waiting { rig, slow, quick: _quick, client, mut socket } = Waiting::start("", "").await;
+    crate::manual_broker::reset(client);
+    assert_abandoned(&mut socket).await;
+    wait_state(&rig, slow.addr(), "half_open").await;
+    let _later = connect_each(&rig, "later", 4).await;
+    socket.write_all(CONNACK).await.unwrap();
+    wait_state(&rig, slow.addr(), "up").await;
+}
+
+#[tokio::test]
+async fn a_client_that_has_closed_its_sending_side_waits_longer_if_it_has_sent_more() {
+    let mut silent = Waiting::start("", "").await;
+    let mut sensor = Waiting::start("", "").await;
+    sensor.client.write_all(&[0xc0, 0]).await.unwrap();
+    sensor.client.shutdown().await.unwrap();
+    silent.client.shutdown().await.unwrap();
+    assert_abandoned(&mut silent.socket).await;
+    sensor.socket.write_all(CONNACK).await.unwrap();
+    let mut rest = Vec::new();
+    within("the end", sensor.socket.read_to_end(&mut rest)).await.unwrap();
+    assert_eq!(rest, [0xc0, 0]);
+}
+
+#[tokio::test]
+async fn empty_kick_and_a_stop_close_a_client_that_waits_for_its_connack() {
+    for cause in ["empty", "kick", "stop"] {
+        let Waiting { rig, slow, quick: _quick, mut client, mut socket } =
+            Waiting::start("", "").await;
+        match cause {
+            "empty" => drop(rig.post(&format!("/api/v1/endpoints/{}/empty", slow.addr())).await),
+            "kick" => drop(rig.post("/api/v1/clients/slow/kick").await),
+            _ => rig.drain(),
+        }
+        assert_abandoned(&mut socket).await;
+        assert_eq!(within(cause, client.read(&mut [0])).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test]
+async fn on_down_closes_a_client_that_waits_for_its_connack() {
+    let slow = ManualBroker::start().await;
+    let quick = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let pool =
+        "on_down_grace = \"0s\"\nhealth = { interval = \"100ms\", fast_interval = \"100ms\" }";
+    let rig = Rig::start_bare(&[slow.addr(), quick.addr()], pool);
+    let Waiting { rig, slow, quick: _quick, client: _client, mut socket } =
+        Waiting::behind(rig, slow, quick).await;
+    drop(slow);
+    assert_abandoned(&mut socket).await;
+    rig.wait_closed("mqtt", "endpoint_down", 1.0).await;
+}
+
+#[tokio::test]
+async fn a_client_gets_another_broker_when_its_own_closes_after_join_timeout() {
+    let Waiting { rig: _rig, slow: _slow, quick, mut client, socket } =
+        Waiting::start("join_timeout = \"3s\"", "").await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    drop(socket);
+    let mut connack = [0; 4];
+    within("CONNACK", client.read_exact(&mut connack)).await.unwrap();
+    assert_eq!((&connack[..], logins(&quick)), (CONNACK, 1));
+}
+
+/// Connections that have sent something, which probes do not.
+fn logins(broker: &FakeBroker) -> usize {
+    (0..broker.accepted()).filter(|connection| !broker.received(*connection).is_empty()).count()
+}
+
+#[tokio::test]
+async fn a_broker_whose_logins_are_all_slow_gets_every_connect_at_once() {
+    let broker = FakeBroker::start(any(), Script::Mute).await.unwrap();
+    let rig = Rig::start(&[broker.addr()], "", "");
+    rig.wait_eligible(1).await;
+    let mut clients = vec![send_connect(&rig, "first").await];
+    wait_state(&rig, broker.addr(), "half_open").await;
+    for index in 1..100 {
+        clients.push(send_connect(&rig, &format!("c{index}")).await);
+    }
+    wait::until("all logins", || logins(&broker) == 100).await;
+}
+
+async fn brokers(scripts: &[Script]) -> (Vec<FakeBroker>, Rig) {
+    let mut brokers = Vec::new();
+    for script in scripts {
+        brokers.push(FakeBroker::start(any(), script.clone()).await.unwrap());
+    }
+    let rig = Rig::start(&brokers.iter().map(FakeBroker::addr).collect::<Vec<_>>(), "", "");
+    rig.wait_eligible(scripts.len()).await;
+    (brokers, rig)
+}
+
+#[tokio::test]
+async fn wrong_passwords_are_tried_at_two_brokers_and_are_no_fault_of_the_pool() {
+    let (brokers, rig) = brokers(&[const { Script::Serve }; 4]).await;
+    let _good = connect_each(&rig, "good", 30).await;
+    for broker in &brokers {
+        broker.set(Script::CloseAfterConnect);
+    }
+    for attempt in 0..25 {
+        let mut client = send_connect(&rig, &format!("bad{}", attempt % 10)).await;
+        assert_eq!(within("the end", client.read(&mut [0])).await.unwrap(), 0);
+    }
+    rig.wait_closed("mqtt", "connect_refused", 25.0).await;
+    assert_eq!(brokers.iter().map(logins).sum::<usize>(), 30 + 2 * 25);
+    assert_eq!(errors(&rig).await, [] as [Value; 0]);
+    for broker in &brokers {
+        let shown = endpoint(&rig, broker.addr()).await;
+        assert!(shown["state"] == "up" && shown["failures_total"] == 0, "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn two_brokers_that_read_and_close_do_not_keep_clients_from_a_third() {
+    let closes = Script::CloseAfterConnect;
+    let (_brokers, rig) = brokers(&[closes.clone(), closes, Script::Serve]).await;
+    let mut served = Vec::new();
+    for index in 0..12 {
+        let connect = Connect::new(Version::V311, &format!("c{index}"));
+        served.extend(Client::connect(&rig.plain(), &connect).await);
+    }
+    assert!(served.len() >= 11, "only the first to meet both is lost, but {} got in", served.len());
+}
+
+/// A hung node holds locks of its cluster, so the healthy ones are busy until it wakes.
+#[tokio::test]
+async fn a_broker_that_was_busy_while_another_one_stalled_is_not_blamed() {
+    let stalled = ManualBroker::start().await;
+    let healthy = FakeBroker::start(any(), Script::Connack(3)).await.unwrap();
+    let rig = Rig::start(&[stalled.addr(), healthy.addr()], "", "");
+    rig.wait_eligible(2).await;
+    let mut waiting = Vec::new();
+    for index in 0..10 {
+        waiting.push((send_connect(&rig, &format!("c{index}")).await, stalled.accept().await));
+    }
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    for (client, socket) in &mut waiting {
+        assert_served(client, socket).await;
+    }
+    healthy.set(Script::Serve);
+    let _later = connect_each(&rig, "later", 4).await;
+    assert_eq!(endpoint(&rig, healthy.addr()).await["ejections_total"], 0);
+}
