@@ -8,8 +8,9 @@ The parts:
     fake_broker, proxy_header   a broker with faults, and the headers that it reads
     instance, certificates      one tidegate with its API and commands; a certificate authority
     tier, closes                what a tier of balancers can do, which tidegate and haproxy implement; the kinds of planned close
-    ledger                      the record of connections, messages and wills
+    ledger                      the record of connections, logins, messages and wills
     site                        brokers, a tier and clients together
+    cluster, node               a site whose brokers share their sessions; one of them, which can stall and be slow to log in
     script, generator           sites, clients and what happens to them, as data; made from a seed
     guarantees                  finds in a ledger what a planned close must not do
     loadgen                     brokers and clients in Rust, for loads that Python cannot make
@@ -19,7 +20,8 @@ The parts:
 
 The commands, with their scripts and the modules that only they use:
     acceptance/  acceptance/*.sh      the acceptance tests, for pytest
-    compare      compare.sh           player plays a script and measures; outcomes compares two sites
+    compare      compare.sh           player plays a script; measure and contention turn its ledger into figures;
+                                      outcomes and balance compare two sites
     closing      compare.sh closes
     bench/       bench.sh, bench/instructions.py
     experiments/ fairness.sh, storm.sh, cluster-cost.sh

@@ -34,6 +34,10 @@ class Backend:
         for _ in filters:
             await subscribed.acquire()
 
+    def serve_nodes(self, broker: int, nodes: range) -> None:
+        """Sends the messages for the clients of a cluster's nodes through the one broker behind them."""
+        self._connections |= dict.fromkeys(nodes, self._connections[broker])
+
     def record_closes(self) -> None:
         """Has the ledger record when the brokers see the end of connections."""
         if LOG_TOPIC not in self._filters:
@@ -42,7 +46,7 @@ class Backend:
     def subscribe(self, topic_filter: str) -> None:
         """Subscribes on all brokers, also on those that start later."""
         self._filters.append(topic_filter)
-        for connection in self._connections.values():
+        for connection in set(self._connections.values()):
             connection.subscribe(topic_filter, qos=0)
 
     def send_message(self, attempt: Attempt, size: int = 0, qos: int = 1) -> None:

@@ -26,7 +26,10 @@ class Broker:
         self.hosts, self._settings = hosts, settings
         self._process: Process | None = None
         self._config, self._log = folder / f"mosquitto-{hosts[0]}.conf", folder / f"mosquitto-{hosts[0]}.log"
-        self._log_size_at_stall = 0
+
+    @property
+    def processes(self) -> list[Process]:
+        return [self._process] if self._process else []
 
     async def start(self) -> None:
         # "user root" keeps the user, whichever it is: a change would undo `bound_to_parent`. Without limits for its queues, the broker
@@ -58,7 +61,6 @@ class Broker:
         """Stops the process for a while, or until `resume`. Its kernel still accepts connections and data."""
         assert self._process, "only a running broker can stall"
         self._process.send_signal(signal.SIGSTOP)
-        self._log_size_at_stall = self._log.stat().st_size
         if seconds is not None:
             asyncio.get_running_loop().call_later(seconds, self._process.send_signal, signal.SIGCONT)
 
@@ -66,13 +68,9 @@ class Broker:
         assert self._process, "only a stalled broker can resume"
         self._process.send_signal(signal.SIGCONT)
 
-    def clients_since_stall(self) -> set[str]:
-        """Returns the ids in the CONNECTs that it has read since its last stall began, even if their connections were given up."""
-        return set(self.connects(self._log_size_at_stall))
-
-    def connects(self, log_offset: int = 0) -> list[str]:
+    def connects(self) -> list[str]:
         """Returns the client id of each CONNECT that it has accepted."""
-        return re.findall(r"New client connected from \S+ as (\S+)", self._log.read_bytes()[log_offset:].decode(errors="replace"))
+        return re.findall(r"New client connected from \S+ as (\S+)", self._log.read_text(errors="replace"))
 
     async def _is_running(self) -> bool:
         """It logs this when all listeners are open."""

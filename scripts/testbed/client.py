@@ -9,11 +9,9 @@ from typing import Protocol
 from .connection import Connection
 from .ledger import BIRTH, WILL, Attempt, Ledger, presence_payload
 from .mqtt import Connect, Message
-from .script import ClientKind
+from .script import USUAL_PATIENCE_S, ClientKind
 from .stream import Transport, open_stream
 
-# Above tidegate's `join_timeout`, as its manual requires.
-CONNACK_TIMEOUT_S = 30.0
 SLOW_READ_PAUSE_S = 0.5
 
 
@@ -39,7 +37,7 @@ class Client:
         # The latest one that was accepted.
         self.attempt: Attempt | None = None
         self._connection: Connection | None = None
-        self._attempts: list[Attempt] = []
+        self.attempts: list[Attempt] = []
         self.instance, self._tier, self._ledger = instance, tier, ledger
 
     @property
@@ -51,8 +49,8 @@ class Client:
 
     async def run(self, due: float) -> None:
         """Connects at a time of the monotonic clock, and again whenever the connection ends."""
-        while True:
-            connection, attempt = await self._connect(due)
+        while accepted := await self._connect(due):
+            connection, attempt = accepted
             try:
                 await self._serve(connection, attempt)
             finally:
@@ -95,29 +93,32 @@ class Client:
             self.true_presence = WILL
             self._connection.close()
 
-    async def _connect(self, due: float) -> tuple[Connection, Attempt]:
+    async def _connect(self, due: float) -> tuple[Connection, Attempt] | None:
+        """Returns None if it has left after its last attempt."""
         began = due
         while True:
             await asyncio.sleep(due - time.monotonic())
             self.instance = await self.choose_instance()
             attempt = self._ledger.begin_attempt(self.id, self.instance)
             attempt.connect_id = f"{self.id}-{attempt.number}" if self.kind.changes_id else self.id
-            self._attempts.append(attempt)
-            opened = time.monotonic()
+            self.attempts.append(attempt)
             try:
-                async with asyncio.timeout(CONNACK_TIMEOUT_S):
+                async with asyncio.timeout(USUAL_PATIENCE_S if self.attempt else self.kind.patience_s):
                     stream = await open_stream(self._tier.hosts[self.instance], self._tier.serves(self.kind.transport), self.kind.source)
+                    attempt.sent_at = time.monotonic()
                     connection = await Connection.open(stream, self._connect_fields(attempt))
-            except OSError:
-                attempt.ended_at = time.monotonic()
+            except OSError as error:
+                attempt.ended_at, attempt.is_given_up = time.monotonic(), isinstance(error, TimeoutError)
+                if len(self.attempts) == self.kind.attempts_max:
+                    self.has_left = True
+                    return None
                 due = time.monotonic() + self.kind.retry_s
                 # Chance decides whether a kill hits a client just before its CONNACK or just after. Its wait begins anew in both cases.
                 if attempt.is_cut:
                     began = due
             else:
-                attempt.accepted_at, attempt.wait_s = time.monotonic(), time.monotonic() - opened
-                attempt.whole_wait_s = time.monotonic() - began
-                self._ledger.waits_s.append(attempt.whole_wait_s)
+                attempt.accepted_at = time.monotonic()
+                attempt.whole_wait_s = attempt.accepted_at - began
                 return connection, attempt
 
     def _connect_fields(self, attempt: Attempt) -> Connect:
@@ -135,7 +136,7 @@ class Client:
     async def _serve(self, connection: Connection, attempt: Attempt) -> None:
         self._connection, self.attempt = connection, attempt
         # An attempt that ended before its birth message may have left a session without the subscription.
-        is_subscribed = connection.is_session_present and all(each.born_at for each in self._attempts[:-1])
+        is_subscribed = connection.is_session_present and all(each.born_at for each in self.attempts[:-1])
         # In this order, the birth message proves that the broker has the subscription.
         if (self.kind.talks or self.kind.reads_slowly) and not is_subscribed:
             attempt.has_joined_group = self.kind.shares

@@ -15,7 +15,6 @@ from .closes import CLOSES, NEED_FIREWALL, PLAIN
 from .generator import TARGETS, generate_device
 from .guarantees import BROKER_CLOCK_S, Finding, Harm, Judge, worse
 from .haproxy import HAProxy
-from .outcomes import WAIT_TOLERANCE_S
 from .process import SETUP_TIMEOUT_S, LagMeter, SetupError, until
 from .runs import add_jobs_option, has_own_namespace, namespace_command, run_all, seed_range
 from .script import ClientKind, Layout
@@ -32,6 +31,8 @@ SLACK_S = 1.5
 # How long a site that has something missing gets to catch up.
 CATCH_UP_S = 5.0
 EXAMPLES = 3
+# What tidegate may make a client wait for `join_rate`. It is also what one lost SYN costs.
+WAIT_TOLERANCE_S = 1.0
 
 
 @dataclass(frozen=True)

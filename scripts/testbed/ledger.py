@@ -1,11 +1,38 @@
 """The record of a site's connections, messages and wills, from which its outcomes are computed. No I/O."""
 
+import bisect
 import datetime
+import enum
+import math
 import time
 from dataclasses import dataclass, field
 
 # The values of a presence topic.
 BIRTH, WILL = "online", "offline"
+
+
+class Answer(enum.Enum):
+    """How a broker ends a login."""
+
+    ACCEPTED = enum.auto()
+    REFUSED = enum.auto()
+    # Without a CONNACK.
+    CLOSED = enum.auto()
+
+
+@dataclass(eq=False)
+class Login:
+    """A CONNECT that has reached a node of a `cluster`. Times are those of the monotonic clock."""
+
+    broker: int
+    # Also if the node was stalled, and read it later.
+    received_at: float
+    # When the script lets the node answer: after its stall, and after the time of a login.
+    due_at: float | None = None
+    answered_at: float | None = None
+    answer: Answer | None = None
+    # The cluster ended the connection while the balancer still had it open.
+    is_closed_by_cluster: bool = False
 
 
 @dataclass(eq=False)
@@ -19,15 +46,21 @@ class Attempt:
     broker: int | None = None
     # The client id in its CONNECT, which some clients change.
     connect_id: str = ""
+    opened_at: float = 0.0
+    # When the client sent its CONNECT.
+    sent_at: float | None = None
     accepted_at: float | None = None
     # When the backend received its birth message.
     born_at: float | None = None
     ended_at: float | None = None
     # When its broker saw the end, if that is recorded. A will delay counts from here.
     closed_at: float | None = None
-    # To the CONNACK: from its own start, and from that of the failed attempts before it.
-    wait_s: float = 0.0
+    # To the CONNACK, from the start of the failed attempts before it.
     whole_wait_s: float = 0.0
+    # Only the nodes of a `cluster` record them.
+    logins: list[Login] = field(default_factory=list)
+    # The client's patience ended before the CONNACK.
+    is_given_up: bool = False
     has_joined_group: bool = False
     has_received_disconnect: bool = False
     client_has_left: bool = False
@@ -46,6 +79,16 @@ class Attempt:
     def is_dropped(self) -> bool:
         """Whether the connection has ended although its client, its instance and its broker were there."""
         return self.is_accepted and self.has_ended and not self.is_cut
+
+    @property
+    def is_taken_over(self) -> bool:
+        """Whether the cluster has closed it. Unless its client has left, a takeover is the only reason for that."""
+        return any(login.is_closed_by_cluster and login.broker == self.accepted_by for login in self.logins)
+
+    @property
+    def accepted_by(self) -> int | None:
+        """The node that serves it. A balancer that sends a CONNECT twice has left the first node."""
+        return next((login.broker for login in reversed(self.logins) if login.answer == Answer.ACCEPTED), None)
 
     @property
     def is_cut(self) -> bool:
@@ -94,22 +137,24 @@ class Ledger:
         self.wills: list[Will] = []
         # By client id: the last retained value of its will topic on any broker, and the attempt that it stems from.
         self.presence: dict[str, tuple[str, Attempt]] = {}
-        # For each connection, the seconds from the client's first try to the CONNACK.
-        self.waits_s: list[float] = []
 
     def __str__(self) -> str:
         """Lists the connections and wills in the order of time, with the clock of the logs."""
         events = [(will.at, will.attempt, f"will on broker {will.broker}") for will in self.wills]
         for each in self.attempts:
             events += [(each.accepted_at, each, "accepted"), (each.born_at, each, f"birth on broker {each.broker}")]
-            events.append((each.ended_at, each, "ended" if each.is_accepted else "failed"))
+            events.append((each.ended_at, each, "ended" if each.is_accepted else "given up" if each.is_given_up else "failed"))
+            for login in each.logins:
+                events.append((login.received_at, each, f"CONNECT at broker {login.broker}"))
+                if login.answer:
+                    events.append((login.answered_at, each, f"{login.answer.name.lower()} by broker {login.broker}"))
         return "".join(
             f"{log_time(at)} {attempt.client_id}, attempt {attempt.number} at instance {attempt.instance}: {what}\n"
             for at, attempt, what in sorted((event for event in events if event[0]), key=lambda event: event[0])
         )
 
     def begin_attempt(self, client_id: str, instance: int) -> Attempt:
-        self.attempts.append(Attempt(len(self.attempts), client_id, instance))
+        self.attempts.append(Attempt(len(self.attempts), client_id, instance, opened_at=time.monotonic()))
         return self.attempts[-1]
 
     def begin_delivery(self, attempt: Attempt, size: int = 0, is_to_client: bool = True) -> tuple[Delivery, bytes]:
@@ -130,6 +175,8 @@ class Ledger:
         """Records a payload of `presence_payload`, as if the brokers were one cluster with one retained value for each topic."""
         value, number = payload.decode().split()
         attempt = self.attempts[int(number)]
+        if attempt.accepted_by is not None:
+            broker = attempt.accepted_by
         if value == WILL:
             self.wills.append(Will(attempt, broker, time.monotonic()))
             if attempt.born_at is None:
@@ -160,6 +207,16 @@ class Ledger:
                 attempt.killed_brokers.add(broker)
         # It reports no end of these. Otherwise the end of the client's next connection would be taken for theirs.
         self._open = {key: attempt for key, attempt in self._open.items() if key[0] != broker}
+
+    def silences(self, broker: int, after_s: float) -> list[tuple[float, float]]:
+        """Returns the periods in which a node had answered nobody since a CONNECT that was at least `after_s` old."""
+        logins = [login for attempt in self.attempts for login in attempt.logins if login.broker == broker]
+        answers = [*sorted(login.answered_at for login in logins if login.answered_at is not None), math.inf]
+        # By the time of an answer: the first CONNECT since the answer before it.
+        oldest: dict[float, float] = {}
+        for received_at in sorted(login.received_at for login in logins):
+            oldest.setdefault(answers[bisect.bisect_left(answers, received_at)], received_at)
+        return [(received_at + after_s, end) for end, received_at in oldest.items() if received_at + after_s < end]
 
     def dropped(self) -> int:
         return sum(attempt.is_dropped for attempt in self.attempts)

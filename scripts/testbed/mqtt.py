@@ -78,6 +78,22 @@ def connect_version(body: bytes) -> Version:
     return Version(body[2 + int.from_bytes(body[:2])])
 
 
+def with_longest_keep_alive(body: bytes) -> bytes:
+    """Changes the keep-alive of a CONNECT, which follows its version and its flags."""
+    start = 4 + int.from_bytes(body[:2])
+    return body[:start] + b"\xff\xff" + body[start + 2 :]
+
+
+def first_body(data: bytes) -> slice | None:
+    """Returns where the body of the first packet is, if all of it is there."""
+    length = 0
+    for index, byte in enumerate(data[1:5]):
+        length |= (byte & 127) << 7 * index
+        if byte < 128:
+            return slice(index + 2, index + 2 + length) if index + 2 + length <= len(data) else None
+    return None
+
+
 def connack(version: Version, code: int = 0) -> bytes:
     return _packet(PacketType.CONNACK, 0, bytes([0, code]) + _properties(version))
 

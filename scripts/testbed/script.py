@@ -5,6 +5,22 @@ from dataclasses import dataclass
 from .mqtt import Version
 from .stream import Transport
 
+# Above tidegate's `join_timeout`, as its manual requires.
+USUAL_PATIENCE_S = 30.0
+
+
+@dataclass(frozen=True)
+class Zones:
+    """The number of the zone of each instance and of each broker. Only tidegate knows of them."""
+
+    instances: tuple[int, ...]
+    brokers: tuple[int, ...]
+    # tidegate's `zones.above`, which is 5 % by default.
+    above_percent: int = 5
+
+    def __str__(self) -> str:
+        return f"zones of the instances: {'/'.join(map(str, self.instances))}, of the brokers: {'/'.join(map(str, self.brokers))}"
+
 
 @dataclass(frozen=True)
 class Layout:
@@ -18,10 +34,12 @@ class Layout:
     # For planned closes: tidegate's `goodbye.hold`, with short times for all that precedes a close, and listeners for all transports.
     # Without it, the settings are the defaults.
     hold_s: int | None = None
+    zones: Zones | None = None
 
     def __str__(self) -> str:
         brokers = f"{len(self.weights)}{' and a spare' if self.has_spare else ''}{' in one cluster' if self.is_cluster else ''}"
-        return f"instances: {self.instances}, brokers: {brokers}, weights: {'/'.join(map(str, self.weights))}"
+        text = f"instances: {self.instances}, brokers: {brokers}, weights: {'/'.join(map(str, self.weights))}"
+        return f"{text}, {self.zones}" if self.zones else text
 
 
 @dataclass(frozen=True)
@@ -53,6 +71,14 @@ class ClientKind:
     away_s: float | None = None
     # How long it leaves its socket open after that.
     lingers_s: float = 0.0
+    # How long it waits for a CONNACK before it closes the connection and tries again. Once it has been in, it has the usual patience:
+    # a kill brings so many clients back at once that a busy machine would outlast a short one.
+    patience_s: float = USUAL_PATIENCE_S
+    # See `SetLogins`.
+    is_slow_user: bool = False
+    has_wrong_password: bool = False
+    # It leaves for good after so many attempts.
+    attempts_max: int | None = None
 
     def __str__(self) -> str:
         words = [
@@ -69,6 +95,10 @@ class ClientKind:
             f"keep-alive {self.keep_alive_s} s",
             f"retry after {self.retry_s} s" if self.away_s is None else f"away for {self.away_s} s",
             self.lingers_s and f"closes {self.lingers_s} s late",
+            self.patience_s != USUAL_PATIENCE_S and f"waits {self.patience_s:g} s for a CONNACK",
+            self.is_slow_user and "slow user",
+            self.has_wrong_password and "wrong password",
+            self.attempts_max and f"leaves after {self.attempts_max} attempts",
         ]
         return ", ".join(word for word in words if word)
 
@@ -139,6 +169,28 @@ class StallBroker:
 
 
 @dataclass(frozen=True)
+class SetLogins:
+    """How the brokers treat the CONNECTs that they read from now on. The defaults are in force at the start."""
+
+    # How long a login takes.
+    seconds: float = 0.0
+    # Otherwise only the logins of slow users take that long.
+    is_for_all: bool = True
+    # The whole cluster does one of these logins at a time. Otherwise their time does not depend on the load.
+    is_queue: bool = False
+    # Otherwise a wrong password gets a CONNACK with an error.
+    closes_at_wrong_password: bool = False
+
+    def __str__(self) -> str:
+        text = f"logins{'' if self.is_for_all else ' of slow users'} take {f'{self.seconds:g} s' if self.seconds else 'no time'}"
+        if self.is_queue:
+            text += " each, in one queue"
+        if self.closes_at_wrong_password:
+            text += ", and brokers close without a CONNACK at a wrong password"
+        return text
+
+
+@dataclass(frozen=True)
 class KillInstance:
     instance: int
 
@@ -191,7 +243,19 @@ class Check:
 
 
 Step = (
-    Arrive | Leave | Pause | KillBroker | StartBroker | StallBroker | KillInstance | StartInstance | SetDrained | SetWeight | Reload | Check
+    Arrive
+    | Leave
+    | Pause
+    | KillBroker
+    | StartBroker
+    | StallBroker
+    | SetLogins
+    | KillInstance
+    | StartInstance
+    | SetDrained
+    | SetWeight
+    | Reload
+    | Check
 )
 
 

@@ -24,15 +24,16 @@ T_co = TypeVar("T_co", bound=Tier, covariant=True)
 
 class Site(Generic[T_co]):
     def __init__(self, number: int, tier_type: type[T_co], layout: Layout, folder: Path) -> None:
-        folder = folder / f"site-{number}"
+        self.folder = folder = folder / f"site-{number}"
         folder.mkdir()
-        network = f"127.{40 + number}"
+        self.network = network = f"127.{40 + number}"
         endpoints = [Endpoint(f"{network}.2.{10 + index}", weight) for index, weight in enumerate(layout.weights)]
         if layout.has_spare:
             endpoints.append(Endpoint(f"{network}.2.{10 + len(endpoints)}", 1, SPARE_POOL))
         hosts = [endpoint.host for endpoint in endpoints]
         self.brokers = [Broker(hosts, folder)] if layout.is_cluster else [Broker([host], folder) for host in hosts]
         self.tier = tier_type([f"{network}.1.{10 + index}" for index in range(layout.instances)], endpoints, folder, layout.hold_s)
+        self.tier.zones = layout.zones
         self.ledger = Ledger()
         self.clients: list[Client] = []
         self.running_brokers: set[int] = set()
@@ -45,7 +46,7 @@ class Site(Generic[T_co]):
         """Starts brokers and instances. Ends all processes and clients afterwards."""
         try:
             async with self._group:
-                await asyncio.gather(*map(self.start_broker, range(len(self.brokers))))
+                await self._start_brokers()
                 if self.tier.hold_s is not None:
                     await self.tier.renew_certificate()
                 await asyncio.gather(*map(self.tier.start, range(len(self.tier.hosts))))
@@ -120,6 +121,9 @@ class Site(Generic[T_co]):
             and (client.has_left or client.broker is not None)
             and self.ledger.presence[client.id][0] != client.true_presence
         }
+
+    async def _start_brokers(self) -> None:
+        await asyncio.gather(*map(self.start_broker, range(len(self.brokers))))
 
     async def _send_messages(self) -> None:
         has_backlog: set[Attempt] = set()

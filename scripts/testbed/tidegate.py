@@ -9,6 +9,7 @@ from pathlib import Path
 
 from .instance import ADMIN_PORT, GOSSIP_PORT, Instance, Json
 from .process import until_ready
+from .script import Zones
 from .stream import Transport
 from .tier import SPARE_POOL, Endpoint, Tier
 
@@ -168,7 +169,17 @@ workers = {self.workers}
             text += BRISK_POOL
         if name != self.pools[-1]:
             text += f'fallback = "{self.pools[-1]}"\n{BRISK_FALLBACK}'
+        if self.zones:
+            text += self._zones(name, self.zones)
         return text
+
+    def _zones(self, pool: str, zones: Zones) -> str:
+        networks: dict[int, list[str]] = {}
+        hosts = [*self.hosts, *(endpoint.host for endpoint in self.endpoints)]
+        for host, zone in zip(hosts, zones.instances + zones.brokers, strict=True):
+            networks.setdefault(zone, []).append(f"{host}/32")
+        table = ", ".join(f"zone-{zone} = {json.dumps(addresses)}" for zone, addresses in networks.items())
+        return f'[pools.{pool}.zones]\nnetworks = {{ {table} }}\nabove = "{zones.above_percent}%"\n'
 
     def _start_process(self, instance: int) -> None:
         keys = self._file(instance, "gossip.keys")

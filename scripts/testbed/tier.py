@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from .process import Process, run
+from .script import Zones
 from .stream import Transport
 
 MAIN_POOL, SPARE_POOL = "brokers", "spare"
@@ -42,6 +43,8 @@ class Tier(abc.ABC):
         self.processes: dict[int, list[Process]] = {instance: [] for instance in range(len(hosts))}
         # The range of addresses that a rule sends to the spare pool. Like the endpoints, it takes effect at a reload.
         self.range_on_spare: str | None = None
+        # Takes effect at a start or a reload, in a tier that knows zones.
+        self.zones: Zones | None = None
         self._folder = folder
         self.certificate = folder / "listener.pem"
         self._reloading: set[int] = set()
