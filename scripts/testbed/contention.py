@@ -35,10 +35,17 @@ class ContentionMeter:
         self._sample(time.monotonic())
 
     def lag_s(self, begin: float, end: float) -> float:
-        """Returns the lag between the last sample before a period and the first one after it."""
-        first = max(0, bisect.bisect_right(self._times, begin) - 1)
-        last = min(len(self._times) - 1, bisect.bisect_left(self._times, end))
-        return self._totals_s[last] - self._totals_s[first]
+        """Returns the lag in a period. Processes can wait at the same time, so their sum is cut to its length."""
+        first, last = self._samples_around(begin, end)
+        return min(self._totals_s[last] - self._totals_s[first], self._times[last] - self._times[first])
+
+    def longest_pause_s(self, begin: float, end: float) -> float:
+        """Returns the most lag between two samples of a period. Unlike `lag_s`, it does not grow with a long period."""
+        first, last = self._samples_around(begin, end)
+        return max((self._totals_s[index + 1] - self._totals_s[index] for index in range(first, last)), default=0.0)
+
+    def _samples_around(self, begin: float, end: float) -> tuple[int, int]:
+        return max(0, bisect.bisect_right(self._times, begin) - 1), min(len(self._times) - 1, bisect.bisect_left(self._times, end))
 
     def _sample(self, due: float) -> None:
         now, cpu_s = time.monotonic(), time.thread_time()

@@ -11,7 +11,7 @@ from .outcomes import BURST_S, SILENT_AFTER_S, Logins, Wait
 from .script import ClientKind
 
 Period = tuple[float, float]
-# `ContentionMeter.lag_s`.
+# A measure of `ContentionMeter`.
 Lag = Callable[[float, float], float]
 
 
@@ -56,7 +56,7 @@ def diversion(attempts: Sequence[Attempt], silences: Mapping[int, Sequence[Perio
     return Diverted(frozenset(silent), latest.broker) if silent else None
 
 
-def wait_of(attempts: Sequence[Attempt], kind: ClientKind, lag_s: Lag) -> Wait:
+def wait_of(attempts: Sequence[Attempt], kind: ClientKind, lag_s: Lag, longest_pause_s: Lag) -> Wait:
     """Returns the wait of a client, given its attempts up to the accepted one.
 
     The machine adds nothing to the times that the script dictates: a stall, a login, the client's patience and its pause.
@@ -70,11 +70,14 @@ def wait_of(attempts: Sequence[Attempt], kind: ClientKind, lag_s: Lag) -> Wait:
         dictated += [(login.received_at, min(login.due_at or math.inf, end)) for login in attempt.logins[-1:]]
         if attempt is not accepted and attempt.ended_at is not None:
             dictated.append((attempt.ended_at, attempt.ended_at + kind.retry_s))
-    total_s, since = 0.0, began_at
+    exposed, since = [], began_at
     for begin, end in dictated:
         if since <= begin < end <= accepted.accepted_at:
-            total_s, since = total_s + lag_s(since, begin), end
-    return Wait(accepted.whole_wait_s, total_s + lag_s(since, accepted.accepted_at), kind.is_slow_user)
+            exposed.append((since, begin))
+            since = end
+    exposed.append((since, accepted.accepted_at))
+    pause_s = max(longest_pause_s(*period) for period in exposed)
+    return Wait(accepted.whole_wait_s, sum(lag_s(*period) for period in exposed), pause_s, kind.is_slow_user)
 
 
 def largest_burst(attempts: Iterable[Attempt]) -> int:

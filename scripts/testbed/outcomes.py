@@ -80,8 +80,9 @@ class Wait:
     """The time from a client's first attempt to its CONNACK."""
 
     seconds: float
-    # What the machine can have added to it.
+    # What the machine can have added to it: in all, and in one piece.
     lag_s: float = 0.0
+    pause_s: float = 0.0
     is_slow_user: bool = False
 
 
@@ -243,12 +244,14 @@ class Comparison:
         return allowances
 
     def _wait(self, what: str, percent: int, waits: Sequence[Wait], reference_waits: Sequence[Wait]) -> Limit:
-        """Each wait counts without its own lag, so a client that was kept waiting for long widens no bound for the others.
+        """The reference's longest lag is allowed for all waits, because in a queue the lag of one client delays all that follow.
 
-        In a queue, the lag of one client delays all that follow. So the reference's longest lag counts where that is more.
+        A wait with more lag of its own gets only its longest pause on top. On a busy machine, a tier that keeps a client waiting would
+        otherwise collect enough lag to excuse that.
         """
         value_s = percentile([wait.seconds for wait in waits], percent)
-        own_lag_s = value_s - percentile([max(0.0, wait.seconds - wait.lag_s) for wait in waits], percent)
+        net_waits_s = [wait.seconds - min(wait.lag_s, self.reference.lag_s + wait.pause_s) for wait in waits]
+        own_lag_s = value_s - percentile(net_waits_s, percent)
         reference_waits_s = [wait.seconds for wait in reference_waits]
         reference_s = bound_s = percentile(reference_waits_s, percent)
         allowances = {Allowance.LAG: max(own_lag_s, self.reference.lag_s), Allowance.OUTAGE: self.reference.outage_s - reference_s}

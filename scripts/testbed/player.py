@@ -162,7 +162,8 @@ class Player:
         }
 
     def _wait(self, client: Client, accepted: Attempt) -> Wait:
-        return wait_of(client.attempts[: client.attempts.index(accepted) + 1], client.kind, self._meter.lag_s)
+        attempts = client.attempts[: client.attempts.index(accepted) + 1]
+        return wait_of(attempts, client.kind, self._meter.lag_s, self._meter.longest_pause_s)
 
     def _balance(self) -> Balance:
         site = self._site

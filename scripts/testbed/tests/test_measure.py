@@ -75,7 +75,7 @@ def test_a_busy_machine_adds_nothing_to_a_login_or_to_the_patience_and_the_pause
     given_up = attempt(1.0, login(0, 1.25))
     given_up.is_given_up, given_up.ended_at = True, 5.25
     accepted = attempt(6.25, login(1, 6.5, 12.5), accepted_at=12.75, began_at=1.0)
-    wait = wait_of([given_up, accepted], ClientKind(patience_s=4.0, retry_s=1.0), lambda begin, end: end - begin)
+    wait = wait_of([given_up, accepted], ClientKind(patience_s=4.0, retry_s=1.0), lambda begin, end: end - begin, no_lag)
     assert (wait.seconds, wait.lag_s) == (11.75, 1.0)
 
 

@@ -22,7 +22,7 @@ def is_less_even(candidate: list[int], reference: list[int], kept: list[int], we
 
 def waited(*lots: tuple[int, float], lag_s: float = 0.0, outcomes: Outcomes = LEVEL) -> Outcomes:
     """Each lot is a number of clients and their wait."""
-    return replace(outcomes, waits=[Wait(seconds, lag_s) for count, seconds in lots for _ in range(count)])
+    return replace(outcomes, waits=[Wait(seconds, lag_s, lag_s) for count, seconds in lots for _ in range(count)])
 
 
 def test_a_gap_that_the_reference_fills_has_to_be_filled() -> None:
@@ -170,8 +170,14 @@ def test_the_lag_of_the_machine_is_not_the_fault_of_the_tier() -> None:
 
 
 def test_the_lag_of_one_client_excuses_no_other() -> None:
-    candidate = replace(LEVEL, waits=[Wait(0.5)] * 9 + [Wait(5.0, lag_s=2.0)])
+    candidate = replace(LEVEL, waits=[Wait(0.5)] * 9 + [Wait(5.0, lag_s=2.0, pause_s=2.0)])
     assert findings(candidate, waited((9, 0.0), (1, 5.0))) == ["wait in s: p50"]
+
+
+def test_a_client_that_is_kept_waiting_does_not_collect_lag() -> None:
+    reference = waited((1, 5.0), lag_s=0.5)
+    assert findings(replace(LEVEL, waits=[Wait(5.7, lag_s=5.0, pause_s=0.2)]), reference) == []
+    assert findings(replace(LEVEL, waits=[Wait(10.0, lag_s=5.0, pause_s=0.2)]), reference) != []
 
 
 def test_quick_users_do_not_hide_behind_slow_ones() -> None:
