@@ -159,7 +159,7 @@ run_page() {
 
 run_compare() {
     binaries
-    ./scripts/compare.sh 1 8 20
+    ./scripts/compare.sh 3 19 26
     ./scripts/compare.sh closes 1
 }
 

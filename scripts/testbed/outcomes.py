@@ -19,7 +19,7 @@ SILENT_AFTER_S = 5.0
 # The rate of a burst is measured over this time. Over a shorter one, any few clients that come together would exceed `join_rate`.
 BURST_S = 0.05
 # A broker is clearly emptier if it lacks this fraction of its share.
-CLEARLY_EMPTIER = 0.05
+CLEARLY_EMPTIER = 0.2
 # Chance exceeds so many standard deviations once in 700 times.
 DEVIATIONS = 3
 
