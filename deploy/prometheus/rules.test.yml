@@ -50,6 +50,21 @@ tests:
         eval_time: 2m
         exp_samples: [{labels: '{alertname="TidegateNoEndpoint"}', value: 1}]
 
+  # The only broker of pool x hangs. That of pool y is on trial, and takes clients.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x20'}
+      - {series: 'tidegate_endpoint_state{instance="a:9090",pool="x",endpoint="b1",state="up"}', values: '0x20'}
+      - {series: 'tidegate_endpoint_state{instance="a:9090",pool="x",endpoint="b1",state="half_open"}', values: '1x20'}
+      - {series: 'tidegate_endpoint_last_resort{instance="a:9090",pool="x",endpoint="b1"}', values: '1x20'}
+      - {series: 'tidegate_endpoint_state{instance="a:9090",pool="y",endpoint="b1",state="up"}', values: '0x20'}
+      - {series: 'tidegate_endpoint_state{instance="a:9090",pool="y",endpoint="b1",state="half_open"}', values: '1x20'}
+      - {series: 'tidegate_endpoint_last_resort{instance="a:9090",pool="y",endpoint="b1"}', values: '0x20'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, pool) (ALERTS{alertstate="firing"})'
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="TidegateNoEndpoint",pool="x"}', value: 1}]
+
   # Local ports: x is near the end, and y has a wider range.
   - interval: 15s
     input_series:

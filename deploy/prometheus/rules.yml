@@ -43,11 +43,15 @@ groups:
           manual: docs/tier.md#clients-that-take-one-address
 
       - alert: TidegateNoEndpoint
-        # The second part: DNS has never returned a broker, so there is no endpoint state. With a fallback, clients are served.
+        # A half_open last resort answers no client. The second part: DNS has never returned a broker, so there is no endpoint state. With a
+        # fallback, clients are served.
         expr: |
           count by (namespace, pool) (
             (
-              sum by (namespace, instance, pool) (tidegate_endpoint_state{state=~"up|degraded|half_open"}) == 0
+              sum by (namespace, instance, pool) (
+                tidegate_endpoint_state{state=~"up|degraded|half_open"}
+                unless (tidegate_endpoint_state{state="half_open"} and ignoring (state) tidegate_endpoint_last_resort == 1)
+              ) == 0
               or
               max by (namespace, instance, pool) (tidegate_discovery_endpoints) == 0
             )
@@ -226,7 +230,8 @@ groups:
           manual: docs/clusters.md#spare-cluster
 
       - alert: TidegateEndpointOut
-        # half_open is the trial between two ejections. Without any other broker, TidegateNoEndpoint fires instead.
+        # half_open is the trial between two ejections, or a broker that answers no client. Without any other broker, TidegateNoEndpoint
+        # fires instead.
         expr: |
           count by (namespace, pool, endpoint) (
             max by (namespace, instance, pool, endpoint) (tidegate_endpoint_state{state=~"down|ejected|half_open"}) == 1
@@ -238,7 +243,7 @@ groups:
           summary: "broker {{ $labels.endpoint }} of pool {{ $labels.pool }} is out of use, as {{ $value }} instance(s) see it"
           description: >-
             The other brokers have its clients. WHY on the page has the cause: health checks fail (down), or clients could not connect
-            although the health checks succeed (ejected). If only some instances see it, check their network.
+            (ejected) or get no answer (half_open) although the health checks succeed. If only some instances see it, check their network.
           page: *brokers
           manual: docs/troubleshooting.md#endpoint-states
 
@@ -261,7 +266,7 @@ groups:
         annotations:
           summary: "most clients of {{ $value }} instance(s) cannot connect to broker {{ $labels.endpoint }} of pool {{ $labels.pool }}"
           description: >-
-            They get another broker after a while. The health checks succeed all the same; WHY on the page has the last error. Common causes:
+            They get another broker, or wait for an answer. The health checks succeed all the same; WHY on the page has the last error. Common causes:
             the broker is full, or proxy_protocol does not match its listener.
           page: *brokers
           manual: docs/troubleshooting.md#failed-attempts

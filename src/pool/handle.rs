@@ -16,13 +16,14 @@ use parking_lot::Mutex;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tidegate_tier::balance::{Picker, PickerSettings};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
+use tidegate_tier::health::service::PoolService;
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
@@ -32,9 +33,6 @@ use tokio_util::task::TaskTracker;
 
 /// Events in the actor's queue. Probes and look-ups wait for capacity; relays drop events and count them.
 const EVENTS_MAX: usize = 1024;
-
-/// For so long after it has accepted a client, a pool without connections counts as serving.
-const SERVES_FOR: Duration = Duration::from_secs(60);
 
 /// A pool, shared by all threads.
 pub struct Pool {
@@ -61,9 +59,7 @@ pub struct Pool {
     fallback: Fallback,
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
-    accepted_at: Mutex<Option<Instant>>,
-    /// A reload has changed what brokers are sent, and none has accepted a client since.
-    is_untried: AtomicBool,
+    service: Mutex<PoolService>,
     pub(super) sources: Arc<SourceAddresses>,
     intake: Intake,
     handshakes: Intake,
@@ -75,21 +71,18 @@ pub struct Pool {
 impl Pool {
     /// When a broker last accepted a client. For the picker, a refusal is a success as well.
     pub fn accepted_at(&self) -> Option<Instant> {
-        *self.accepted_at.lock()
+        self.service.lock().accepted_at()
     }
 
     /// A broker has accepted a client.
     pub fn record_accepted(&self, at: Instant) {
-        *self.accepted_at.lock() = Some(at);
-        self.is_untried.store(false, Ordering::Relaxed);
+        self.service.lock().record_accepted(at);
     }
 
-    /// Whether the brokers serve other clients with the present settings. If they then close a connection after its CONNECT, they refuse
-    /// that client, as some do for a wrong password. Otherwise `proxy_protocol` may be wrong for all.
-    pub fn serves_clients(&self) -> bool {
-        let is_recent = |at| crate::clock::now().saturating_duration_since(at) < SERVES_FOR;
-        !self.is_untried.load(Ordering::Relaxed)
-            && (self.source_limiter.has_clients() || self.accepted_at().is_some_and(is_recent))
+    /// A broker has read a CONNECT and closed. Returns whether it has refused only this client: see [`PoolService::judge_close`].
+    pub fn judge_close(&self, address: IpAddr, login: &str) -> bool {
+        let has_clients = self.source_limiter.has_clients();
+        self.service.lock().judge_close(address, login, has_clients, crate::clock::now())
     }
 
     /// Since when no client gets through to any endpoint, and the last failure.
@@ -135,8 +128,7 @@ impl Pool {
             conflicts: ClientIdConflicts::default(),
             fallback: Fallback::default(),
             blocked: Mutex::default(),
-            accepted_at: Mutex::default(),
-            is_untried: AtomicBool::new(false),
+            service: Mutex::default(),
             sources: Arc::default(),
             source_limiter: Arc::default(),
             comparison: Comparison::default(),
@@ -217,7 +209,7 @@ impl Pool {
         self.fallback.configure(fallback.as_ref());
         let before = self.settings();
         if before.proxy_protocol != proxy_protocol || before.transport != *transport {
-            self.is_untried.store(true, Ordering::Relaxed);
+            self.service.lock().record_change();
         }
         self.settings.store(Arc::new(settings));
         self.wake_all_waiting();
@@ -303,6 +295,7 @@ impl Pool {
         pick_context: PickContext,
     ) -> Option<Slot> {
         let key = self.picker.lock().adopt(endpoint)?;
+        self.service.lock().record_adopted();
         self.changed.notify_one();
         Some(Slot::adopted(Arc::clone(self), key, why, pick_context))
     }

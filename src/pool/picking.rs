@@ -76,9 +76,9 @@ impl Pool {
         Ok(chosen)
     }
 
-    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, five minutes for capacity at the chosen
-    /// one, and until `deadline`, but at most a second, for any endpoint to become eligible or to fall below its `max_connections`. After that second it takes a
-    /// last resort, if there is one. It does not wait when all eligible endpoints are excluded.
+    /// Chooses an endpoint, and waits if necessary: 20 ms at most for the other members' news, and five minutes at most for capacity at the
+    /// chosen one. It waits for a second, or until `deadline`, for any endpoint to become eligible or to fall below its `max_connections`,
+    /// and then takes a last resort, if there is one. It does not wait when all eligible endpoints are excluded.
     ///
     /// Cancel-safe: the counts are corrected. `sleep_until` is the caller's timer, because relays have no runtime.
     pub async fn pick_until<S>(

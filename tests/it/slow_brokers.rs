@@ -155,6 +155,36 @@ async fn a_client_gets_another_broker_when_its_own_closes_after_join_timeout() {
     assert_eq!((&connack[..], logins(&quick)), (CONNACK, 1));
 }
 
+#[tokio::test]
+async fn a_waiting_client_that_has_gone_to_the_fallback_is_emptied_with_its_new_broker() {
+    let slow = ManualBroker::start().await;
+    let spare = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let other = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let pool = "fallback = \"spare\"\nfallback_after = \"1s\"";
+    let more = format!("[pools.spare]\nendpoints = [\"{}\", \"{}\"]", spare.addr(), other.addr());
+    let rig = Rig::start_with(&[slow.addr()], "", pool, &more);
+    let mut clients = [send_connect(&rig, "one").await, send_connect(&rig, "two").await];
+    let mut socket = slow.accept().await;
+    assert_abandoned(&mut socket).await;
+    for client in &mut clients {
+        within("CONNACK", client.read_exact(&mut [0; 4])).await.unwrap();
+    }
+    let used = if logins(&spare) > 0 { &spare } else { &other };
+    rig.post(&format!("/api/v1/endpoints/{}/empty", used.addr())).await;
+    rig.wait_closed("mqtt", "emptied", 1.0).await;
+}
+
+#[tokio::test]
+async fn a_client_leaves_a_broker_that_does_not_answer_the_request_for_a_websocket() {
+    let hung = ManualBroker::start().await;
+    let other = ManualBroker::start().await;
+    let rig = Rig::start(&[hung.addr(), other.addr()], "", "transport = \"ws\"");
+    rig.wait_eligible(2).await;
+    let _client = send_connect(&rig, "moved").await;
+    let _requests = tokio::join!(hung.accept(), other.accept());
+    assert!(rig.metric(RETRIES).await > 0.5);
+}
+
 /// Connections that have sent something, which probes do not.
 fn logins(broker: &FakeBroker) -> usize {
     (0..broker.accepted()).filter(|connection| !broker.received(*connection).is_empty()).count()

@@ -105,7 +105,7 @@ async def test_with_a_changed_connack_timeout_a_client_waits_for_one_timeout_at_
 async def test_the_last_endpoint_is_never_ejected(bed):
     async def failures():
         view = await endpoint(lb, A)
-        assert view["eligible"] and view["state"] == "up", view
+        assert view["ejections_total"] == 0 and (view["eligible"] or view["last_resort"]), view
         return view["failures_total"]
 
     broker = await bed.mosquitto(A)

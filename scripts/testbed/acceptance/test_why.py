@@ -17,6 +17,7 @@ LISTENERS = """
 [[listeners]]
 bind = "$host:1883"
 max_connections_per_address = 20
+preface_timeout = "10s"
 [[listeners]]
 bind = "$host:8883"
 tls = { cert = "listener.pem", key = "listener.key" }

@@ -488,8 +488,8 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
         join_timeout: table.key(
             "join_timeout",
             duration(ms(100)..=s(5 * MINUTE)).or(default.join_timeout),
-            "Time in which a client has to find a broker, over all attempts. Time in tidegate's queues does not count. Neither does the \
-             wait for a CONNACK, unless connack_timeout of the pool is changed; keep it above connect_timeout plus connack_timeout then.",
+            "Time in which a client has to find a broker, over all attempts. Time in tidegate's queues does not count. It ends no wait for \
+             a CONNACK, unless connack_timeout of the pool is changed; keep it above connect_timeout plus connack_timeout then.",
         ),
         keep_alive_slack: table.key(
             "keep_alive_slack",

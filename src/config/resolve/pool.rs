@@ -175,7 +175,7 @@ fn connect_settings(table: &ConfigTable<'_>, pool: &mut Settings) {
         integer(1..=16).or(pool.attempts_max),
         "Maximum number of attempts to connect one client to a broker. The first refused TCP connect of each broker does not count, and \
          neither does a busy broker (CONNACK 0x89, or code 3 in MQTT 3.x). After a broker has read the CONNECT and closed \
-         without a CONNACK, one more is tried at most. The listener's join_timeout limits all attempts together.",
+         without a CONNACK, one more is tried at most. The listener's join_timeout limits the search, too.",
     );
 }
 
@@ -190,8 +190,9 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
         "pending_max",
         integer(1..=65_535).option("64"),
         "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait for their turn. Default: \
-         no limit, unless a broker has hundreds and its answers show a queue; then as many as it answers in a second, and 64 at least. Set \
-         it for brokers that fail when many clients authenticate at once.",
+         no limit, unless a broker has hundreds and its answers show a queue; then as many as it answers in a second, and 64 at least \
+         over all members. Set it for brokers that fail when many clients authenticate at once. Logins that are slow, or never answered, \
+         then keep other clients waiting.",
     );
     table.show_default("pending_max", PENDING_FLOOR);
     pool.join_rate = table.key(
@@ -347,8 +348,8 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         failures: table.key(
             "failures",
             integer(1..=1000).or(default.failures),
-            "Failures in a row that eject a broker: refused connects, timeouts, connections closed before the CONNACK, and CONNACKs that \
-             say \"busy\".",
+            "Failures in a row that eject a broker: refused connects, timeouts before the CONNECT or with a changed connack_timeout, \
+             connections closed before the CONNACK, and CONNACKs that say \"busy\".",
         ),
         ejected_share_max: table.key(
             "ejected_share_max",

@@ -60,6 +60,8 @@ pub(crate) struct AttemptFailure {
     /// It had read the CONNECT and closed without a reply, as brokers do with a malformed one (3.1.1 [MQTT-3.1.4-1]), and some with a wrong
     /// password.
     pub(crate) is_refusal: bool,
+    /// It closed, and may have read the CONNECT.
+    pub(crate) was_read: bool,
 }
 
 /// A broker that closes within this time has not crashed: reading a CONNECT takes microseconds.
@@ -67,7 +69,7 @@ const REJECTION_TIME_MAX: Duration = Duration::from_millis(100);
 
 impl From<ConnectFailure> for AttemptFailure {
     fn from(kind: ConnectFailure) -> Self {
-        Self { kind, reply: Vec::new(), is_final: false, is_refusal: false }
+        Self { kind, reply: Vec::new(), is_final: false, is_refusal: false, was_read: false }
     }
 }
 
@@ -203,16 +205,12 @@ impl Attempt<'_> {
             Ok(Ok(answer)) => Ok((stream, BrokerAnswer { waited, ..answer }, lease)),
             Ok(Err(failure)) if failure.kind != ConnectFailure::ClosedBeforeConnack => Err(failure),
             Ok(Err(failure)) => {
-                let took = sent_at.elapsed();
-                if pool.retry_after().is_none() {
-                    // A broker that hung and was killed has not used up the time for the search.
-                    retries.deadline += took;
-                }
-                let is_final = took < REJECTION_TIME_MAX;
-                // A broker that closes later may have read the CONNECT, whichever way it closes.
-                let is_refusal = !is_final
+                let is_final = sent_at.elapsed() < REJECTION_TIME_MAX;
+                // A broker that closes later may have read the CONNECT, even if it resets.
+                let was_read = !is_final
                     || failure.is_refusal && self.was_read(&stream, sent_at, round_trip).await;
-                Err(AttemptFailure { is_final, is_refusal, ..failure })
+                let is_refusal = failure.is_refusal && was_read;
+                Err(AttemptFailure { is_final, is_refusal, was_read, ..failure })
             }
             Err(Unanswered) => {
                 retries.abandon(endpoint, stream, lease);

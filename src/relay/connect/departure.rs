@@ -37,8 +37,7 @@ pub(super) async fn client_gone(
         match stream.read_into(leftover).await {
             Ok(0) => {
                 attempt.progress.has_ended.store(true, Relaxed);
-                let until = Instant::now() + wait_after_end(leftover, attempt, started);
-                return attempt.connection.waker.sleep_until(until).await;
+                return wait_after_end(leftover, attempt, started).await;
             }
             Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
             Err(_) => return,
@@ -47,14 +46,25 @@ pub(super) async fn client_gone(
     pending::<()>().await;
 }
 
-fn wait_after_end(leftover: &[u8], attempt: &Attempt<'_>, started: Instant) -> Duration {
-    if !leftover.is_empty() {
-        // A sensor may send CONNECT, PUBLISH and DISCONNECT at once, and its message is lost if the wait ends.
-        return attempt.context.settings.join_timeout;
-    }
-    // A client that gives up in a queue of ours may soon be connected elsewhere, and its old CONNECT would take over that session.
+async fn wait_after_end(leftover: &[u8], attempt: &Attempt<'_>, started: Instant) {
     let progress = attempt.progress;
+    let sent_at = || *progress.sent_at.lock();
+    let ended_at = Instant::now();
+    // A client that gives up in a queue of ours may soon be connected elsewhere, and its old CONNECT would take over that session.
     let has_given_up = !progress.is_admitted.load(Relaxed)
-        || !progress.is_sent.load(Relaxed) && started.elapsed() > HALF_CLOSED_WITHIN;
-    if has_given_up { Duration::ZERO } else { HALF_CLOSED_WAIT }
+        || sent_at().is_none() && ended_at - started > HALF_CLOSED_WITHIN;
+    if leftover.is_empty() && has_given_up {
+        return;
+    }
+    // A sensor may send CONNECT, PUBLISH and DISCONNECT at once, and its message is lost if the wait ends.
+    let join_timeout = attempt.context.settings.join_timeout;
+    let span = if leftover.is_empty() { HALF_CLOSED_WAIT } else { join_timeout };
+    loop {
+        // Time in a queue of ours does not count.
+        let until = sent_at().map_or_else(Instant::now, |at| at.max(ended_at)) + span;
+        if until <= Instant::now() {
+            return;
+        }
+        attempt.connection.waker.sleep_until(until).await;
+    }
 }

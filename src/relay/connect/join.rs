@@ -109,11 +109,9 @@ fn conclude(
         return with_reply(refusal, connect_info);
     }
     // If the brokers refused by closing, the client gets a close, too. After a CONNACK it would retry with the same CONNECT.
-    let pool = &attempt.context.pool;
-    if search.all_closed_without_reply()
+    if search.is_refused()
         && refusal.end.reason == CloseReason::ConnectFailed
-        && pool.serves_clients()
-        && !pool.fallback().is_on()
+        && !attempt.context.pool.fallback().is_on()
     {
         refusal.end.reason = CloseReason::ConnectRefused;
     }

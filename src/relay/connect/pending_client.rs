@@ -7,11 +7,13 @@ use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::socket::Socket;
 use crate::tls::TlsFacts;
+use parking_lot::Mutex;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::websocket::Upgrade;
+use tokio::time::Instant;
 
 #[derive(Debug)]
 pub(crate) struct PendingClient {
@@ -57,8 +59,8 @@ pub(crate) struct ConnectInfo {
 pub(crate) struct Progress {
     /// The pool's `admission` has let the client in.
     pub(crate) is_admitted: AtomicBool,
-    /// A broker has not answered its CONNECT.
-    pub(crate) is_sent: AtomicBool,
+    /// When the CONNECT of the current attempt was sent. `None` before that, and after the broker's answer.
+    pub(crate) sent_at: Mutex<Option<Instant>>,
     /// The client has closed its sending side.
     pub(crate) has_ended: AtomicBool,
 }

@@ -16,6 +16,8 @@ pub(crate) struct Retries {
     pub(super) deadline: Instant,
     /// The client gets no further attempt, even in a new search.
     is_over: bool,
+    /// A wait for a broker has moved the deadline.
+    has_waited: bool,
     attempts_max: u32,
     /// Attempts that count towards the limit, see [`Self::count`].
     counted: u32,
@@ -35,9 +37,16 @@ pub(super) struct Round {
     pub(super) allows_last_resort: bool,
     /// Busy brokers since the last pause.
     busy: u32,
-    /// Failures that count against their endpoint only if another one accepts the client. With `true` the endpoint had answered no client
-    /// at all: then the failure also counts if the client leaves.
-    pub(super) suspicions: Vec<(Suspicion, bool)>,
+    /// Failures that count against their endpoint only if another one accepts the client.
+    pub(super) suspects: Vec<Suspect>,
+}
+
+pub(super) struct Suspect {
+    pub(super) suspicion: Suspicion,
+    /// The endpoint had answered no client at all, so the failure also counts if the client leaves.
+    pub(super) is_silent: bool,
+    /// The endpoint was busy or slow with the CONNECT, which another node of its cluster may have caused.
+    pub(super) may_be_shared: bool,
 }
 
 /// A connection with an unanswered CONNECT. It stays open during the search, to show when the broker has closed it.
@@ -52,6 +61,7 @@ impl Retries {
         Self {
             deadline,
             is_over: false,
+            has_waited: false,
             attempts_max,
             counted: 0,
             backoffs: 0,
@@ -67,6 +77,14 @@ impl Retries {
 
     pub(super) fn has_time(&self) -> bool {
         Instant::now() < self.deadline
+    }
+
+    /// A broker has failed the client after a long wait, which does not use up the time for the search. Further waits do: brokers that all
+    /// answer "busy" after a slow login would otherwise be tried for minutes.
+    pub(super) fn record_wait(&mut self, time: Duration) {
+        if !std::mem::replace(&mut self.has_waited, true) {
+            self.deadline += time;
+        }
     }
 
     /// No broker may get the CONNECT again.

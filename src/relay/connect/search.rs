@@ -2,14 +2,13 @@
 
 use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
 use super::pending_client::JoinRefusal;
-use super::retries::Retries;
+use super::retries::{Retries, Suspect};
 use crate::close_reason::CloseReason;
-use crate::pool::{Pick, PickError, PickRequest, Slot, Suspicion};
+use crate::pool::{Pick, PickError, PickRequest, Slot};
 use crate::relay::connection::FailedAttempt;
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::forward::stream::Stream;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure};
@@ -33,6 +32,10 @@ pub(crate) struct BrokerSearch<'a> {
     attempts: u32,
     /// Attempts that the broker refused by closing after the CONNECT.
     refusals: u32,
+    /// The last of them refused only this client, as far as the pool can tell.
+    is_refused: bool,
+    /// A broker has closed, and may have read the CONNECT.
+    was_read: bool,
     retries: Retries,
     /// A broker may have received the CONNECT, or was so slow that the client may have reconnected elsewhere.
     may_have_arrived: bool,
@@ -57,6 +60,8 @@ impl<'a> BrokerSearch<'a> {
             attempt,
             attempts: 0,
             refusals: 0,
+            is_refused: false,
+            was_read: false,
             retries: Retries::new(attempt.pool.attempts_max, deadline),
             may_have_arrived: false,
             tried: Vec::new(),
@@ -99,6 +104,11 @@ impl<'a> BrokerSearch<'a> {
     /// Whether the brokers refused the CONNECT by closing without a reply: two of them, or each that was tried.
     pub(crate) const fn all_closed_without_reply(&self) -> bool {
         self.refusals > 1 || self.refusals > 0 && self.refusals == self.attempts
+    }
+
+    /// Whether they refuse this one client, and do not fail all.
+    pub(crate) const fn is_refused(&self) -> bool {
+        self.is_refused && self.all_closed_without_reply()
     }
 
     /// Whether `join_timeout` leaves time for another search.
@@ -154,7 +164,7 @@ impl<'a> BrokerSearch<'a> {
                 }
                 Err(_) => {
                     // Every endpoint has failed this client once, so none of them is to blame, even if it leaves during the pause.
-                    self.retries.round.suspicions.clear();
+                    self.retries.round.suspects.clear();
                     self.backoff(deadline).await;
                     self.retries.next_round();
                     continue;
@@ -207,9 +217,8 @@ impl<'a> BrokerSearch<'a> {
 
     /// Another endpoint has answered the client after `latency`.
     fn judge_suspicions(&mut self, latency: Duration) {
-        for (suspicion, _) in self.retries.round.suspicions.drain(..) {
-            let failure = suspicion.failure();
-            if latency > PROMPT && (failure.is_busy() || failure.is_slowness()) {
+        for Suspect { suspicion, may_be_shared, .. } in self.retries.round.suspects.drain(..) {
+            if may_be_shared && latency > PROMPT {
                 suspicion.dismiss();
             } else {
                 suspicion.confirm();
@@ -224,29 +233,40 @@ impl<'a> BrokerSearch<'a> {
         endpoint: EndpointId,
         started: Instant,
     ) {
-        let AttemptFailure { kind, reply, is_final, is_refusal } = failure;
+        let AttemptFailure { kind, reply, is_final, is_refusal, was_read } = failure;
         let pool = &self.context.pool;
-        self.attempt.progress.is_sent.store(false, Relaxed);
+        let is_unanswered = self.attempt.progress.sent_at.lock().take().is_some();
         self.may_have_arrived |= kind != ConnectFailure::Refused;
         self.retries.count(kind);
+        let took = started.elapsed();
+        if took > PROMPT && !kind.is_slowness() && self.attempt.pool.retry_after().is_none() {
+            self.retries.record_wait(took);
+        }
         pool.record_overload(endpoint, kind);
         let is_silent =
             kind == ConnectFailure::ConnackTimeout && !slot.has_accepted_since(started.into_std());
         self.tried.push(FailedAttempt { endpoint, failure: kind });
-        let is_of_client = is_refusal && pool.serves_clients();
-        let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
-        self.blame(suspicion, is_silent);
+        if is_refusal {
+            self.is_refused = self.judge_close();
+        }
+        let is_of_client = is_refusal && self.is_refused;
+        if let Some(suspicion) =
+            if is_of_client { slot.refused(kind) } else { slot.suspected(kind) }
+        {
+            let may_be_shared = kind.is_busy() || is_unanswered;
+            self.blame(Suspect { suspicion, is_silent, may_be_shared });
+        }
         let attempt = self.attempts;
         tracing::debug!(pool = pool.name(), %endpoint, failure = kind.label(), attempt, "attempt to join a client failed");
         let round = &mut self.retries.round;
         round.excluded.push(endpoint);
-        // After a refusal, one more broker shows whether the first was at fault. Each further one would only check the same password again.
-        let was_read = is_refusal || !reply.is_empty() || kind == ConnectFailure::ConnackTimeout;
-        if self.refusals > 0 && was_read {
+        // One more broker shows whether the first was at fault. Each further one would only check the same password again.
+        if self.was_read && (was_read || is_unanswered || !reply.is_empty()) {
             self.retries.end();
-        } else if is_refusal {
+        } else if was_read {
             round.excluded.extend(pool.closing_endpoints(&round.excluded));
         }
+        self.was_read |= was_read;
         self.refusals += u32::from(is_refusal);
         if is_final {
             self.retries.excluded_for_good.push(endpoint);
@@ -277,18 +297,22 @@ impl<'a> BrokerSearch<'a> {
         waker.sleep_until(again.min(deadline)).await;
     }
 
-    fn blame(&mut self, suspicion: Option<Suspicion>, is_silent: bool) {
-        let Some(suspicion) = suspicion else {
-            return;
-        };
+    fn judge_close(&self) -> bool {
+        let details = self.attempt.connection.details();
+        let facts = details.facts(self.attempt.peer);
+        let login = facts.username.or(facts.client_id).unwrap_or_default();
+        self.context.pool.judge_close(facts.address.ip(), login)
+    }
+
+    fn blame(&mut self, mut suspect: Suspect) {
         let details = self.attempt.connection.details();
         let client = details.client_id.as_deref().and_then(ClientKey::of);
         drop(details);
-        let suspicion = suspicion.of(client);
-        if suspicion.failure().may_be_the_clients_fault() {
-            self.retries.round.suspicions.push((suspicion, is_silent));
+        suspect.suspicion = suspect.suspicion.of(client);
+        if suspect.suspicion.failure().may_be_the_clients_fault() {
+            self.retries.round.suspects.push(suspect);
         } else {
-            suspicion.confirm();
+            suspect.suspicion.confirm();
         }
     }
 
@@ -302,9 +326,12 @@ impl<'a> BrokerSearch<'a> {
             let failure = ConnectFailure::ConnackTimeout;
             self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure });
             let would_stay =
-                pool.retry_after().is_none() && self.attempt.progress.is_sent.load(Relaxed);
-            if !would_stay && !slot.has_accepted_since(since.into_std()) {
-                self.blame(slot.suspected(failure), true);
+                pool.retry_after().is_none() && self.attempt.progress.sent_at.lock().is_some();
+            if !would_stay
+                && !slot.has_accepted_since(since.into_std())
+                && let Some(suspicion) = slot.suspected(failure)
+            {
+                self.blame(Suspect { suspicion, is_silent: true, may_be_shared: false });
             }
         }
         self.give_up();
@@ -312,7 +339,7 @@ impl<'a> BrokerSearch<'a> {
 
     /// The client has left, so no other endpoint can accept it. Endpoints that answered no client at all are blamed anyway.
     fn give_up(&mut self) {
-        for (suspicion, is_silent) in self.retries.round.suspicions.drain(..) {
+        for Suspect { suspicion, is_silent, .. } in self.retries.round.suspects.drain(..) {
             if is_silent {
                 suspicion.confirm();
             }

@@ -50,14 +50,14 @@ impl<'a> OpenConnect<'a> {
         slot: &'a Slot,
         sent_at: Instant,
     ) -> Self {
-        progress.is_sent.store(true, Relaxed);
+        *progress.sent_at.lock() = Some(sent_at);
         Self { stream, progress, slot, sent_at, is_answered: false }
     }
 
     /// The broker has answered, or closed.
     pub(super) fn answered(mut self) {
         self.is_answered = true;
-        self.progress.is_sent.store(false, Relaxed);
+        *self.progress.sent_at.lock() = None;
     }
 }
 
@@ -76,6 +76,15 @@ impl Drop for OpenConnect<'_> {
         socket.unwatch();
         let _failed = socket.shut_down();
         self.slot.watch_for_late_answer(self.sent_at, || socket.duplicate());
+    }
+}
+
+/// A connection that shows which broker it waits for. The wait also ends by cancellation, when the client goes to a fallback.
+struct Shown<'a>(&'a Connection);
+
+impl Drop for Shown<'_> {
+    fn drop(&mut self) {
+        self.0.details().awaited = None;
     }
 }
 
@@ -103,7 +112,8 @@ impl BrokerWait<'_> {
             Some(timeout) => retries.deadline.min(sent_at + timeout),
             None => sent_at + WAIT_MAX,
         };
-        let outcome = loop {
+        let mut shown = None;
+        loop {
             let mark = marks.first().copied().filter(|after| sent_at + *after <= answer_by);
             let by = mark.map_or(answer_by, |after| sent_at + after);
             if let Ok(answer) = self.connection.waker.timeout_at(by, exchange.as_mut()).await {
@@ -118,24 +128,21 @@ impl BrokerWait<'_> {
             };
             marks = &marks[1..];
             if mark == SHOWN_AFTER {
-                self.show_waiting();
+                shown.get_or_insert_with(|| self.show_waiting());
             } else if self.slot.check_silence(sent_at) && self.pool.retry_after().is_none() {
                 if request == Request::Upgrade && self.has_alternative(retries) {
                     break Err(Unanswered);
                 }
                 self.slot.count_overdue();
             }
-        };
-        if marks.first() != Some(&SHOWN_AFTER) {
-            self.connection.details().awaited = None;
         }
-        outcome
     }
 
-    fn show_waiting(&self) {
+    fn show_waiting(&self) -> Shown<'_> {
         let origin = Arc::clone(&self.context.origin);
         let awaited = AwaitedBroker { endpoint: self.slot.endpoint(), origin };
         self.connection.details().awaited = Some(Box::new(awaited));
+        Shown(self.connection)
     }
 
     fn has_alternative(&self, retries: &Retries) -> bool {

@@ -77,8 +77,8 @@ pub(super) struct Row {
     pub(super) answered_at: f64,
     /// Seconds that its last accepted client waited for the CONNACK, where measured.
     pub(super) latency: f64,
-    /// It is a last resort until it answers; see [`super::SILENT_AFTER`].
-    silent: bool,
+    /// It has not answered since it was found silent; see [`Row::is_silent`].
+    was_silent: bool,
     /// A CONNECT that its client has left is kept, so the endpoint can still answer without any that is `pending`.
     pub(super) is_watched: bool,
     pub(super) window: PendingWindow,
@@ -146,7 +146,7 @@ impl Row {
             Err(PickRefusal::Excluded)
         } else if self.total_reported() >= self.max_connections {
             Err(PickRefusal::Full)
-        } else if self.silent {
+        } else if self.is_silent() {
             Ok(SILENT | self.base_precedence)
         } else if self.part.is_some() && self.credit < 1.0 {
             Ok(CREDIT_SPENT | self.base_precedence)
@@ -179,7 +179,7 @@ impl Row {
     fn awaits_trial(&self, limits: &Limits) -> bool {
         self.eligibility.is_on_trial()
             && self.pending > 0
-            && !self.silent
+            && !self.is_silent()
             && limits.quickest < QUICK_S
     }
 
@@ -207,21 +207,18 @@ impl Row {
     /// It has accepted or refused a client. Returns whether that ends its silence.
     pub(super) fn record_answer(&mut self, now: f64) -> bool {
         (self.waiting_since, self.answered_at) = (now, now);
-        std::mem::take(&mut self.silent)
+        std::mem::take(&mut self.was_silent)
     }
 
     pub(super) fn remove_pending(&mut self) {
         self.pending = self.pending.saturating_sub(1);
-        self.silent &= self.can_answer();
     }
 
     pub(super) fn end_watch(&mut self) {
         self.is_watched = false;
-        self.silent &= self.can_answer();
         self.update_precedence();
     }
 
-    /// Without a CONNECT to answer, a silent endpoint would stay silent for ever. So the next clients try it again.
     const fn can_answer(&self) -> bool {
         self.pending > 0 || self.is_watched
     }
@@ -243,16 +240,18 @@ impl Row {
 
     /// Sends later clients, and those that wait here, to other endpoints until this one answers. Returns whether it is silent now.
     pub(super) fn mark_silent(&mut self) -> bool {
-        if !self.silent && self.can_answer() {
-            self.silent = true;
+        if !self.was_silent && self.can_answer() {
+            self.was_silent = true;
             self.queue.abandon();
             self.update_precedence();
         }
-        self.silent
+        self.is_silent()
     }
 
+    /// Whether it is a last resort until it answers; see [`super::SILENT_AFTER`]. Without a CONNECT to answer it would stay one for ever. So
+    /// it then gets one client, whose CONNECT is its next trial. As the emptiest endpoint it would otherwise get all clients for seconds.
     pub(super) const fn is_silent(&self) -> bool {
-        self.silent
+        self.was_silent && self.can_answer()
     }
 
     /// The pool dispatched a client, to this endpoint or another. `weights`: sum over the eligible; `mean`: connections per weight;
@@ -292,7 +291,8 @@ impl Row {
 
     /// Open, degraded or unproven, not silent, and excluded for this client only.
     pub(super) fn is_only_excluded(&self, excluded: &[EndpointId]) -> bool {
-        let is_good = self.eligibility.is_good() && !self.eligibility.is_on_trial() && !self.silent;
+        let is_good =
+            self.eligibility.is_good() && !self.eligibility.is_on_trial() && !self.is_silent();
         is_good && self.evaluate(excluded) == Err(PickRefusal::Excluded)
     }
 
@@ -311,7 +311,7 @@ impl Row {
             waiting_since: 0.0,
             answered_at: f64::NEG_INFINITY,
             latency: 0.0,
-            silent: false,
+            was_silent: false,
             is_watched: false,
             window: PendingWindow::default(),
             pace: JoinPace::new(),
@@ -353,7 +353,7 @@ impl Row {
             _ => None,
         };
         // A broker that was down has lost the CONNECTs that it could answer.
-        self.silent &= self.eligibility != Eligibility::Closed;
+        self.was_silent &= self.eligibility != Eligibility::Closed;
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.queue.abandon();
         }

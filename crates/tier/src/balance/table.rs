@@ -395,6 +395,7 @@ impl RowTable {
                 let turn = if leaves { Turn::ChooseAgain } else { Turn::Connect };
                 ready.push((ticket, turn));
             }
+            row.update_precedence();
         }
     }
 

@@ -153,7 +153,7 @@ fn a_slow_login_does_not_make_an_endpoint_silent_that_answers_or_refuses_others(
 }
 
 #[test]
-fn an_endpoint_stays_silent_only_while_it_has_a_connect_to_answer() {
+fn a_silent_endpoint_without_a_connect_to_answer_gets_one_client() {
     let now = Instant::now();
     let mut picker = picker_of(2, settings(), now);
     let left = picker.pick(now, &from(1)).unwrap();
@@ -170,8 +170,11 @@ fn an_endpoint_stays_silent_only_while_it_has_a_connect_to_answer() {
     assert!(picker.check_silence(left.endpoint, now), "although its client has given up");
     assert!(is_avoided(&mut picker));
     picker.end_watch(left.endpoint, None);
+    let mut next: Vec<_> = (0..10).map(|_| picker.pick(now, &from(1)).unwrap()).collect();
+    next.retain(|one| one.endpoint == left.endpoint);
+    assert_eq!(next.len(), 1);
+    picker.established(next[0].key, now);
     assert!(!is_avoided(&mut picker));
-    assert!(!picker.check_silence(left.endpoint, now));
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub struct LevelEndpoint {
     pub id: EndpointId,
     /// Its state on this member.
     pub state: EndpointState,
-    /// It is half-open because it answers no client.
+    /// It is half-open, and answers no client.
     pub is_silent: bool,
     /// Its connections.
     pub load: EndpointLoad,

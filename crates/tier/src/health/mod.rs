@@ -2,7 +2,8 @@
 //!
 //! Reading order: `probe_verdict` (an endpoint's own probes), `outlier`, `latency` and `slowness` (results of clients), `peer_reports`
 //! (reports of other members), `pool_state` (the state of each endpoint, from all of these), `snapshot` (the result), `probe_sharing`
-//! (which member probes which endpoint), `unserved` and `fallback` (pools without a broker that takes clients).
+//! (which member probes which endpoint), `unserved` and `fallback` (pools without a broker that takes clients), `service` (whose fault
+//! a close after the CONNECT is).
 
 pub mod fallback;
 mod latency;
@@ -11,6 +12,7 @@ pub mod peer_reports;
 pub mod pool_state;
 pub mod probe_sharing;
 pub mod probe_verdict;
+pub mod service;
 pub mod slowness;
 pub mod snapshot;
 pub mod unserved;

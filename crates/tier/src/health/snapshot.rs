@@ -43,7 +43,7 @@ pub struct EndpointSnapshot {
     /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, does not reply to
     /// probes or clients, or has only its port open. It is therefore tried when no better endpoint is available.
     pub last_resort: bool,
-    /// It is in this state because it answers no client; see [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
+    /// It is half-open, and answers no client; see [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
     pub is_silent: bool,
     /// How the picker uses it, where that does not follow from the state: on trial, and before its first probe has ended.
     pub used_as: Option<Eligibility>,

@@ -238,11 +238,12 @@ impl Picker {
         self.rate.add(1.0, now);
         self.record_peak();
         let context = self.context(index);
+        let is_silent = self.table.listed()[index].is_silent();
         let (row, number, ticket) = self.table.dispatch(index, now);
         let (key, endpoint) = (row.key, row.id);
         let why = match row.eligibility {
             Eligibility::Trial | Eligibility::Expected => PickReason::HalfOpen,
-            _ if row.is_silent() => PickReason::LastResort,
+            _ if is_silent => PickReason::LastResort,
             Eligibility::Unproven => PickReason::Unproven,
             Eligibility::LastResort => PickReason::LastResort,
             Eligibility::Open | Eligibility::Degraded(_) | Eligibility::Closed => why,
@@ -287,7 +288,7 @@ impl Picker {
     }
 
     /// Call this when a CONNECT from `sent_at` has had no answer for [`SILENT_AFTER`](super::SILENT_AFTER). Returns whether the endpoint has
-    /// answered nobody since. It is then silent until it answers, or until no CONNECT is left that it could answer.
+    /// answered nobody since. It is then silent until it answers.
     pub fn check_silence(&mut self, id: EndpointId, sent_at: Instant) -> bool {
         let key = self.table.key_of(id).filter(|_| !self.has_answered_since(id, sent_at));
         key.is_some_and(|key| self.table.row_mut(key).mark_silent())

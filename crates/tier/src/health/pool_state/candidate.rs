@@ -345,6 +345,7 @@ impl Candidate {
             || self.why(cause) != view.why
             || self.until(cause) != view.until
             || drained != view.drain
+            || self.shows_silence(cause) != view.is_silent
             || self.used_as(cause) != view.used_as
             || self.reported_health() != view.reported_health
             || self.is_last_resort(cause, drained) != view.last_resort
@@ -364,6 +365,10 @@ impl Candidate {
         }
     }
 
+    fn shows_silence(&self, cause: Cause) -> bool {
+        self.is_silent && cause.state() == EndpointState::HalfOpen
+    }
+
     fn is_dead(&self, cause: Cause) -> bool {
         cause == Cause::Probes && !self.relayed && !self.health.is_silent()
     }
@@ -378,6 +383,7 @@ impl Candidate {
         let (why, until) = (self.why(cause), self.until(cause));
         let (reported_health, latency) = (self.reported_health(), self.health.latency());
         let last_resort = self.is_last_resort(cause, drained);
+        let is_silent = self.shows_silence(cause);
         let (is_dead, used_as) = (self.is_dead(cause), self.used_as(cause));
         let view = &mut self.view;
         self.cause = cause;
@@ -391,7 +397,7 @@ impl Candidate {
         view.reported_health = reported_health;
         view.last_resort = last_resort;
         view.used_as = used_as;
-        view.is_silent = cause == Cause::Silent;
+        view.is_silent = is_silent;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
         view.failing = self.streak.published;
         view.latency = latency;

@@ -62,7 +62,7 @@ impl Cause {
             Self::PortOnly => "its probe is answered again",
             Self::NoProbe => "its first probe answered",
             Self::DownElsewhere => "most members no longer call it down",
-            Self::Silent => "it answers again, or no CONNECT is left for it to answer",
+            Self::Silent => "it answers again, or the next client is to try it",
             Self::Slowness => "as good as the others again",
             Self::Healthy => "",
         }
