@@ -87,7 +87,7 @@ fn connect(
         PickRequest { excluded: &[], source: client, route_key: None, allows_last_resort: false };
     let picked = pool.pick(Instant::now(), &request).expect("all are eligible");
     let (mut slot, _) = std::hint::black_box(picked);
-    slot.answered(tidegate::pool::ClientNumber::default(), Duration::from_millis(1));
+    slot.answered(Duration::from_millis(1));
     (slot, admitted.expect("all may come"))
 }
 

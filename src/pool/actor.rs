@@ -99,8 +99,11 @@ impl Actor {
 
     fn read_traffic(&mut self) -> Instant {
         self.traffic.clear();
-        self.pool.picker.lock().traffic(&mut self.traffic);
-        tokio::time::Instant::now().into_std()
+        let now = tokio::time::Instant::now().into_std();
+        let mut picker = self.pool.picker.lock();
+        picker.review_silence(now);
+        picker.traffic(&mut self.traffic);
+        now
     }
 
     fn apply_effects(&mut self, effects: Effects) {

@@ -4,8 +4,8 @@
 //! what [`Pool::events`] receives, and is the only writer of the snapshot. The rules are in `tidegate_tier::balance` and
 //! `tidegate_tier::health::pool_state`.
 //!
-//! Reading order: `settings`, `handle`, `picking`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter` (limits), `fallback`,
-//! `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
+//! Reading order: `settings`, `handle`, `picking`, `slot`, `claims` and `turns` (one connection), `actor`, `intake` and `source_limiter`
+//! (limits), `fallback`, `late_answers`, `comparison`, `client_id_conflicts`, `sources`, `zones`, `report`, `collector`.
 
 mod actor;
 mod claims;
@@ -41,5 +41,5 @@ pub use settings::{
 pub use slot::{Slot, Suspicion};
 pub use source_limiter::SourceLimiter;
 pub use sources::Lease;
-pub use tidegate_tier::balance::{ClientNumber, Pick, PickContext, PickReason, PickRequest};
+pub use tidegate_tier::balance::{PickContext, PickReason, PickRequest};
 pub use zones::Zones;

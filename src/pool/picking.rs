@@ -1,7 +1,7 @@
 //! Gets a client its endpoint, and waits where the picker has none yet.
 
 use super::turns::PickOutcome;
-use super::{Pick, PickRequest, Pool, Slot};
+use super::{PickRequest, Pool, Slot};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -46,7 +46,7 @@ impl Pool {
         request: &PickRequest<'_>,
     ) -> Result<(Slot, EndpointId), PickError> {
         match self.try_pick(now, request, false)? {
-            PickOutcome::Now(slot, picked) => Ok((slot, picked.endpoint)),
+            PickOutcome::Now(slot, endpoint) => Ok((slot, endpoint)),
             PickOutcome::Queued(_) | PickOutcome::Claimed(_) => Err(PickError::Saturated),
         }
     }
@@ -86,7 +86,7 @@ impl Pool {
         request: &PickRequest<'_>,
         deadline: tokio::time::Instant,
         sleep_until: impl Fn(tokio::time::Instant) -> S,
-    ) -> Result<(Slot, Pick), PickError>
+    ) -> Result<(Slot, EndpointId), PickError>
     where
         S: Future<Output = ()>,
     {
@@ -101,7 +101,7 @@ impl Pool {
             }
             match chosen {
                 PickOutcome::Claimed(_) => {}
-                PickOutcome::Now(slot, picked) => return Ok((slot, picked)),
+                PickOutcome::Now(slot, endpoint) => return Ok((slot, endpoint)),
                 PickOutcome::Queued(queued) => {
                     // The turn first, because the connection already counts at the endpoint.
                     let turn = tokio::select! {
@@ -160,6 +160,11 @@ impl Pool {
     /// See [`tidegate_tier::balance::Picker::closing_endpoints`].
     pub fn closing_endpoints(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
         self.picker.lock().closing_endpoints(excluded)
+    }
+
+    /// See [`tidegate_tier::balance::Picker::silent_endpoints`].
+    pub fn silent_endpoints(&self) -> Vec<EndpointId> {
+        self.picker.lock().silent_endpoints()
     }
 
     /// Wakes waiting clients after a change that may free capacity. `emptied`: a vanished endpoint has lost its last connection.

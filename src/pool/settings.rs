@@ -39,8 +39,7 @@ pub struct Settings {
     pub attempts_max: u32,
     /// `max_connections`: per endpoint over the whole tier, default none.
     pub max_connections: Option<u32>,
-    /// `pending_max`: unanswered CONNECTs of this instance on one endpoint, 1 to 65535. Default: no limit, unless the endpoint's answers
-    /// show a queue.
+    /// `pending_max`: unanswered CONNECTs of this instance on one endpoint, 1 to 65535. Default: no limit.
     pub pending_max: Option<u32>,
     /// `join_rate`: new connections per second over the whole tier for an endpoint that is clearly emptier than its share, 1 to 1000000,
     /// default 1000; 0 = no limit.

@@ -9,7 +9,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::balance::{ClientNumber, Pick, PickContext, Picker, SlotKey};
+use tidegate_tier::balance::{Pick, PickContext, Picker, SlotKey};
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ClientKey, ConnectFailure, PoolEvent};
 
@@ -71,12 +71,12 @@ impl Slot {
         self.pick_context
     }
 
-    /// The broker accepted the client after this time. `number` is that of its [`Pick`]. A second call changes nothing.
-    pub fn answered(&mut self, number: ClientNumber, latency: Duration) {
+    /// The broker accepted the client after this time. A second call changes nothing.
+    pub fn answered(&mut self, latency: Duration) {
         let is_new = self.mark_established();
         let now = now();
         let mut picker = self.pool.picker.lock();
-        picker.record_latency(self.key, number, latency, now);
+        picker.record_latency(self.key, latency);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
         if is_new {
             self.count(picker, now);

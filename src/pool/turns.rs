@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tidegate_tier::balance::{Pick, Ticket, Turn};
+use tidegate_tier::endpoint::EndpointId;
 use tokio::sync::Notify;
 
-/// How often the queues are checked for changes by time alone: tokens of `join_rate`, and endpoints that stop answering.
+/// How often the queues are checked for changes by time alone: tokens of `join_rate`, and trials that get no answer.
 const TICK: Duration = Duration::from_millis(5);
 
 pub(super) enum PickOutcome {
-    Now(Slot, Pick),
+    Now(Slot, EndpointId),
     Queued(QueuedPick),
     /// It has no endpoint yet.
     Claimed(ClaimedPick),
@@ -51,7 +52,7 @@ impl PickOutcome {
     pub(super) fn new(pool: &Arc<Pool>, picked: Pick) -> Self {
         let pool = Arc::clone(pool);
         let Some(ticket) = picked.ticket else {
-            return Self::Now(Slot::new(pool, &picked), picked);
+            return Self::Now(Slot::new(pool, &picked), picked.endpoint);
         };
         let signal = Arc::<TurnSignal>::default();
         let turns = &pool.turns;
@@ -73,9 +74,9 @@ impl QueuedPick {
         }
     }
 
-    pub(super) fn into_slot(mut self) -> (Slot, Pick) {
+    pub(super) fn into_slot(mut self) -> (Slot, EndpointId) {
         self.is_over = true;
-        (Slot::new(Arc::clone(&self.pool), &self.picked), self.picked)
+        (Slot::new(Arc::clone(&self.pool), &self.picked), self.picked.endpoint)
     }
 }
 

@@ -102,6 +102,15 @@ async fn a_client_that_gives_up_leaves_a_disconnect_and_still_shows_that_its_bro
 }
 
 #[tokio::test]
+async fn a_client_tries_a_busy_broker_again_instead_of_waiting_for_one_that_hangs() {
+    let waiting = Waiting::start("", "").await;
+    wait_state(&waiting.rig, waiting.slow.addr(), "half_open").await;
+    waiting.quick.next(1, &Script::Connack(3));
+    connect_each(&waiting.rig, "later", 1).await;
+    assert_eq!(logins(&waiting.quick), 2);
+}
+
+#[tokio::test]
 async fn a_client_that_has_closed_its_sending_side_waits_longer_if_it_has_sent_more() {
     let mut silent = Waiting::start("", "").await;
     let mut sensor = Waiting::start("", "").await;

@@ -18,8 +18,8 @@ use tidegate_tier::problems::facts::{
 };
 use tidegate_tier::problems::{Problem, ProblemCause, Severity, shortened};
 
-/// A broker that stays silent for so long fails its clients, and is not merely slow: with the 5 s before, few clients wait that long.
-const HANGS_AFTER_S: u64 = 10;
+/// A broker that stays silent for so long fails its clients, and is not merely slow. One unanswered login is over sooner.
+const HANGS_AFTER_S: u64 = 15;
 
 fn ms(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)

@@ -11,7 +11,6 @@ use crate::pool::{
     ProxyProtocol, Settings,
 };
 use std::net::IpAddr;
-use tidegate_tier::balance::PENDING_FLOOR;
 use tidegate_tier::health::fallback::FallbackTimes;
 
 const POLICIES: [(&str, Policy); 4] = [
@@ -190,11 +189,9 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
         "pending_max",
         integer(1..=65_535).option("64"),
         "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait for their turn. Default: \
-         no limit, unless a broker has hundreds and its answers show a queue; then as many as it answers in a second, and 64 at least \
-         over all members. Set it for brokers that fail when many clients authenticate at once. Logins that are slow, or never answered, \
-         then keep other clients waiting.",
+         no limit. Set it for brokers that fail when many clients authenticate at once, or that check logins in one queue. Logins that are \
+         slow, or never answered, then keep other clients waiting.",
     );
-    table.show_default("pending_max", PENDING_FLOOR);
     pool.join_rate = table.key(
         "join_rate",
         integer(0..=1_000_000).or(pool.join_rate),

@@ -13,9 +13,9 @@ where
         let pool = Arc::clone(&fixture.pool);
         clients.spawn(async move {
             let deadline = Instant::now() + Duration::from_secs(20);
-            let (mut slot, picked) =
+            let (mut slot, endpoint) =
                 pool.pick_until(&request(), deadline, sleep_until).await.unwrap();
-            if picked.endpoint == id(1) {
+            if endpoint == id(1) {
                 return at_first(slot).await;
             }
             slot.established();

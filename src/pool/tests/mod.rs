@@ -84,8 +84,7 @@ impl Fixture {
         request: &PickRequest<'_>,
     ) -> Result<(Slot, EndpointId), PickError> {
         let deadline = Instant::now() + Duration::from_secs(seconds);
-        let (slot, picked) = self.pool.pick_until(request, deadline, sleep_until).await?;
-        Ok((slot, picked.endpoint))
+        self.pool.pick_until(request, deadline, sleep_until).await
     }
 
     /// Fails once on the given endpoint, whatever the policy would pick.

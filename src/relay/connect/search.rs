@@ -4,7 +4,7 @@ use super::attempt::{Attempt, AttemptFailure, BrokerAnswer};
 use super::pending_client::JoinRefusal;
 use super::retries::{Retries, Suspect};
 use crate::close_reason::CloseReason;
-use crate::pool::{Pick, PickError, PickRequest, Slot};
+use crate::pool::{PickError, PickRequest, Slot};
 use crate::relay::connection::FailedAttempt;
 use crate::relay::context::ListenerContext;
 use crate::relay::end::ConnectionEnd;
@@ -152,7 +152,7 @@ impl<'a> BrokerSearch<'a> {
             let waker = &self.attempt.connection.waker;
             let sleep_until = |at| waker.sleep_until(at);
             let pool = &self.context.pool;
-            let (slot, picked) = match pool.pick_until(&request, deadline, sleep_until).await {
+            let (slot, endpoint) = match pool.pick_until(&request, deadline, sleep_until).await {
                 Ok(picked) => picked,
                 Err(_) if !round.allows_last_resort && !round.excluded.is_empty() => {
                     self.retries.round.allows_last_resort = true;
@@ -172,7 +172,7 @@ impl<'a> BrokerSearch<'a> {
             };
             let started = Instant::now();
             self.record_queued(started - now);
-            if let Some(found) = self.try_one(slot, picked, started).await {
+            if let Some(found) = self.try_one(slot, endpoint, started).await {
                 return Ok(found);
             }
         }
@@ -187,8 +187,12 @@ impl<'a> BrokerSearch<'a> {
         }))
     }
 
-    async fn try_one(&mut self, slot: Slot, picked: Pick, started: Instant) -> Option<FoundBroker> {
-        let Pick { endpoint, number, .. } = picked;
+    async fn try_one(
+        &mut self,
+        slot: Slot,
+        endpoint: EndpointId,
+        started: Instant,
+    ) -> Option<FoundBroker> {
         self.attempts += 1;
         if self.attempts > 1 {
             self.context.tallies.retries.add(1);
@@ -204,7 +208,7 @@ impl<'a> BrokerSearch<'a> {
                     slot.keep(lease);
                 }
                 let latency = started.elapsed().saturating_sub(answer.waited);
-                slot.answered(number, latency);
+                slot.answered(latency);
                 self.judge_suspicions(latency);
                 Some(FoundBroker { slot, endpoint, stream, answer })
             }
@@ -250,9 +254,8 @@ impl<'a> BrokerSearch<'a> {
             self.is_refused = self.judge_close();
         }
         let is_of_client = is_refusal && self.is_refused;
-        if let Some(suspicion) =
-            if is_of_client { slot.refused(kind) } else { slot.suspected(kind) }
-        {
+        let suspicion = if is_of_client { slot.refused(kind) } else { slot.suspected(kind) };
+        if let Some(suspicion) = suspicion {
             let may_be_shared = kind.is_busy() || is_unanswered;
             self.blame(Suspect { suspicion, is_silent, may_be_shared });
         }
@@ -265,6 +268,9 @@ impl<'a> BrokerSearch<'a> {
             self.retries.end();
         } else if was_read {
             round.excluded.extend(pool.closing_endpoints(&round.excluded));
+        } else if kind.is_busy() {
+            // A busy broker may accept the client after a pause. At a silent one, the CONNECT would stay for as long as that hangs.
+            round.excluded.extend(pool.silent_endpoints());
         }
         self.was_read |= was_read;
         self.refusals += u32::from(is_refusal);

@@ -2,7 +2,7 @@
 //!
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row` and `table` (eligibility), `queue` and `window` (capacity for unanswered CONNECTs); `peers` (their records);
+//! Reading order: `row`, `table` and `silence` (eligibility); `queue` (clients that wait for their turn); `peers` (their records);
 //! `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
 //! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
 //! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
@@ -29,6 +29,7 @@ mod row;
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 mod shadow;
 mod share;
+mod silence;
 mod table;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
@@ -41,10 +42,6 @@ mod unevenness;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
 mod waiting_tests;
-mod window;
-#[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
-mod window_tests;
 mod zone;
 
 pub use answer_times::AnswerTimes;
@@ -52,18 +49,14 @@ pub use claims::ClaimedClients;
 pub use picker::{Pick, PickContext, Picker};
 pub use queue::{Ticket, Turn};
 pub use row::SlotKey;
+pub use silence::SILENT_AFTER;
 pub use table::EndpointTraffic;
-pub use window::{ClientNumber, PENDING_FLOOR};
 pub use zone::ZoneSettings;
 
 use crate::endpoint::EndpointId;
 use crate::health::slowness::ShareFactor;
 use std::net::IpAddr;
 use std::time::Duration;
-
-/// An endpoint that has answered nobody since a CONNECT of this age is *silent*: a last resort until it answers. Shorter stalls change
-/// nothing, because clients that miss a broker leave it emptier than the others for weeks.
-pub const SILENT_AFTER: Duration = Duration::from_secs(5);
 
 /// The longest wait of a client for its turn at an endpoint, and for the answer. It frees the connections of clients that have vanished.
 pub const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -109,7 +102,8 @@ pub struct PickerSettings {
     /// Connections per endpoint over the whole tier, unless the endpoint has its own limit. Peers can exceed it by what they dispatch
     /// before their records arrive: their rate times the push gap (10 to 100 ms) plus the network delay.
     pub max_connections: Option<u32>,
-    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: see `window`.
+    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: no limit, because
+    /// each one lets fewer clients in when logins merely take long.
     pub pending_max: Option<u32>,
     /// New connections per second over the whole tier for an endpoint that is clearly emptier than its share; 0 = no limit.
     pub join_rate: u32,

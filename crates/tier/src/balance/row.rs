@@ -5,7 +5,7 @@
 
 use super::join_pace::{JoinPace, JoinRate};
 use super::queue::TicketQueue;
-use super::window::{OpenClients, PendingWindow};
+use super::silence::Silence;
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 
@@ -77,11 +77,7 @@ pub(super) struct Row {
     pub(super) answered_at: f64,
     /// Seconds that its last accepted client waited for the CONNACK, where measured.
     pub(super) latency: f64,
-    /// It has not answered since it was found silent; see [`Row::is_silent`].
-    was_silent: bool,
-    /// A CONNECT that its client has left is kept, so the endpoint can still answer without any that is `pending`.
-    pub(super) is_watched: bool,
-    pub(super) window: PendingWindow,
+    pub(super) silence: Silence,
     pub(super) pace: JoinPace,
     /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
     base_precedence: u32,
@@ -155,24 +151,12 @@ impl Row {
         }
     }
 
-    pub(super) fn unanswered(&self, limits: &Limits) -> OpenClients {
-        OpenClients {
-            pending: self.pending,
-            queued: self.queue.len(),
-            members: limits.join_rate.members,
-        }
-    }
-
     /// Whether the first of the waiting clients, or else the one that has just been dispatched, may be sent to it now.
-    pub(super) fn has_capacity(&mut self, now: f64, limits: &Limits) -> bool {
+    pub(super) fn has_capacity(&self, now: f64, limits: &Limits) -> bool {
         let waited = self.queue.since().map_or(0.0, |since| now - since);
-        if self.awaits_trial(limits) || !self.pace.admits(self.queue.len().max(1), waited) {
-            return false;
-        }
-        match limits.pending_max {
-            Some(pending_max) => self.pending < pending_max,
-            None => self.window.admits(self.unanswered(limits), now),
-        }
+        !self.awaits_trial(limits)
+            && self.pace.admits(self.queue.len().max(1), waited)
+            && limits.pending_max.is_none_or(|pending_max| self.pending < pending_max)
     }
 
     /// Whether its clients wait for the result of the one that tries it.
@@ -202,25 +186,18 @@ impl Row {
             self.waiting_since = now;
         }
         self.pending += 1;
+        self.silence.record_sent(now);
     }
 
     /// It has accepted or refused a client. Returns whether that ends its silence.
     pub(super) fn record_answer(&mut self, now: f64) -> bool {
         (self.waiting_since, self.answered_at) = (now, now);
-        std::mem::take(&mut self.was_silent)
+        self.silence.end()
     }
 
     pub(super) fn remove_pending(&mut self) {
         self.pending = self.pending.saturating_sub(1);
-    }
-
-    pub(super) fn end_watch(&mut self) {
-        self.is_watched = false;
-        self.update_precedence();
-    }
-
-    const fn can_answer(&self) -> bool {
-        self.pending > 0 || self.is_watched
+        self.silence.record_left(self.pending);
     }
 
     /// Endpoints of the same group share new clients. The lowest one gets them.
@@ -240,18 +217,15 @@ impl Row {
 
     /// Sends later clients, and those that wait here, to other endpoints until this one answers. Returns whether it is silent now.
     pub(super) fn mark_silent(&mut self) -> bool {
-        if !self.was_silent && self.can_answer() {
-            self.was_silent = true;
+        if self.silence.begin(self.pending) {
             self.queue.abandon();
             self.update_precedence();
         }
         self.is_silent()
     }
 
-    /// Whether it is a last resort until it answers; see [`super::SILENT_AFTER`]. Without a CONNECT to answer it would stay one for ever. So
-    /// it then gets one client, whose CONNECT is its next trial. As the emptiest endpoint it would otherwise get all clients for seconds.
-    pub(super) const fn is_silent(&self) -> bool {
-        self.was_silent && self.can_answer()
+    pub(super) fn is_silent(&self) -> bool {
+        self.silence.is_avoided()
     }
 
     /// The pool dispatched a client, to this endpoint or another. `weights`: sum over the eligible; `mean`: connections per weight;
@@ -311,9 +285,7 @@ impl Row {
             waiting_since: 0.0,
             answered_at: f64::NEG_INFINITY,
             latency: 0.0,
-            was_silent: false,
-            is_watched: false,
-            window: PendingWindow::default(),
+            silence: Silence::default(),
             pace: JoinPace::new(),
             base_precedence: INELIGIBLE,
             next_turn: 0.0,
@@ -352,8 +324,10 @@ impl Row {
             (Eligibility::Open, Some(_)) => Some(CATCHING_UP),
             _ => None,
         };
-        // A broker that was down has lost the CONNECTs that it could answer.
-        self.was_silent &= self.eligibility != Eligibility::Closed;
+        if self.eligibility == Eligibility::Closed {
+            // A broker that was down has lost the CONNECTs that it could answer.
+            self.silence.end();
+        }
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.queue.abandon();
         }

@@ -3,7 +3,6 @@
 use super::join_pace;
 use super::queue::{Ticket, Turn};
 use super::row::{INELIGIBLE, Limits, Row, SILENT, SlotKey};
-use super::window::{ClientNumber, TimedAnswer};
 use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
@@ -17,8 +16,8 @@ pub(super) struct Ledger {
     pub(super) failures_total: [u64; ConnectFailure::LABELS.len()],
     pub(super) last_success: Option<Instant>,
     pub(super) answer_times: AnswerTimes,
-    /// It has closed a connection without a CONNACK, and has accepted no client since.
-    pub(super) has_closed: bool,
+    /// When it last closed a connection without a CONNACK, unless it has accepted a client since.
+    pub(super) closed_at: Option<Instant>,
 }
 
 /// What the picker counted on one endpoint.
@@ -300,25 +299,10 @@ impl RowTable {
         }
     }
 
-    /// Takes the latency of the client that is accepted next.
-    pub(super) fn record_latency(
-        &mut self,
-        key: SlotKey,
-        number: ClientNumber,
-        latency: f64,
-        now: f64,
-    ) {
-        let limits = self.limits;
-        let row = self.row_mut(key);
-        row.latency = latency;
-        let answer = TimedAnswer { number, sent_at: now - latency, at: now };
-        row.window.record(answer, row.unanswered(&limits));
-    }
-
     /// An attempt succeeded. Returns the eligibility of its endpoint.
     pub(super) fn succeeded(&mut self, key: SlotKey, now: f64) -> Eligibility {
         self.record_answer(key, now);
-        self.ledger_mut(key).has_closed = false;
+        self.ledger_mut(key).closed_at = None;
         let row = self.row_mut(key);
         debug_assert!(row.pending > 0, "a connection is established once");
         row.failure_streak = 0;
@@ -328,15 +312,10 @@ impl RowTable {
     }
 
     /// Counts a client on the chosen row. It queues there if the endpoint has no capacity or other clients wait.
-    pub(super) fn dispatch(
-        &mut self,
-        index: usize,
-        now: f64,
-    ) -> (&Row, ClientNumber, Option<Ticket>) {
+    pub(super) fn dispatch(&mut self, index: usize, now: f64) -> (&Row, Option<Ticket>) {
         self.find_quickest(now);
         self.pay_join_rate(index, now);
         let row = &mut self.rows[index];
-        let number = row.window.number(row.unanswered(&self.limits), now);
         row.own += 1;
         row.spend();
         self.own_sum += 1;
@@ -352,7 +331,7 @@ impl RowTable {
             Some(ticket)
         };
         row.update_precedence();
-        (row, number, ticket)
+        (row, ticket)
     }
 
     /// Only a client that finds no token needs the other rows, so a pick at ordinary rates does not visit them again.
@@ -506,7 +485,7 @@ impl RowTable {
                 own: row.own,
                 pending: row.pending + row.queue.len(),
                 queued: row.queue.len(),
-                is_silent: row.is_silent(),
+                is_silent: row.silence.is_shown(row.pending),
                 peers: super::whole(row.peers + row.unresponsive),
                 picks_total: ledger.picks_total,
                 ejections_total: ledger.ejections_total,

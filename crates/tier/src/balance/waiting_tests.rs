@@ -71,7 +71,7 @@ impl Storm {
             let now = self.now;
             let answered = |one: &mut Pending| one.answers_at.is_some_and(|at| at <= now);
             for Pending { picked, since, .. } in self.pending.extract_if(.., answered) {
-                self.picker.record_latency(picked.key, picked.number, now - since, now);
+                self.picker.record_latency(picked.key, now - since);
                 self.picker.established(picked.key, now);
                 self.joined.push(picked);
             }
@@ -189,16 +189,42 @@ fn a_silent_endpoint_comes_before_the_other_last_resorts() {
 }
 
 #[test]
-fn a_last_attempt_passes_over_endpoints_that_have_closed_unless_all_have() {
-    let now = Instant::now();
-    let mut picker = picker_of(3, settings(), now);
-    let picks = [0; 3].map(|_| picker.pick(now, &from(1)).unwrap());
-    for picked in &picks[..2] {
-        picker.suspected(picked.key, ConnectFailure::ClosedBeforeConnack, now);
+fn last_attempts_go_round_the_endpoints_that_close_and_reach_a_backup() {
+    let mut now = Instant::now();
+    let mut picker = picker_of(0, settings(), now);
+    picker.set_endpoints(&[
+        listing(0),
+        listing(1),
+        listing(2),
+        Listing { priority: 1, ..listing(3) },
+    ]);
+    let mut tried = Vec::new();
+    for _ in 0..6 {
+        let mut excluded = picker.closing_endpoints(&[endpoint(0)]);
+        excluded.push(endpoint(0));
+        let next = picker.pick(now, &PickRequest { excluded: &excluded, ..from(1) }).unwrap();
+        now += Duration::from_millis(1);
+        picker.suspected(next.key, ConnectFailure::ClosedBeforeConnack, now);
+        tried.push(index_of(next.endpoint));
     }
-    assert_eq!(picker.closing_endpoints(&[picks[0].endpoint]), [picks[1].endpoint]);
-    picker.suspected(picks[2].key, ConnectFailure::ClosedBeforeConnack, now);
-    assert_eq!(picker.closing_endpoints(&[picks[0].endpoint]), []);
+    assert_eq!(tried, [1, 2, 3, 1, 2, 3]);
+}
+
+#[test]
+fn a_login_that_is_never_answered_costs_a_healthy_endpoint_ten_seconds_and_a_hang_few_clients() {
+    // Clients that wait at the first endpoint, whether it answers others, and how many of 100 later ones it gets.
+    for (waiting, answers, expected) in [(1, true, 50), (1, false, 1), (5, false, 0)] {
+        let mut storm = Storm::new(&[None, Some(1)], settings());
+        storm.arrive(2 * waiting);
+        storm.pass(Duration::from_secs(15));
+        storm.picker.review_silence(storm.now);
+        storm.latencies[0] = answers.then_some(Duration::from_millis(1));
+        for _ in 0..100 {
+            storm.arrive(1);
+            storm.pass(Duration::from_millis(10));
+        }
+        assert_eq!(own(&storm.picker)[0] - waiting, expected, "{waiting}, {answers}");
+    }
 }
 
 #[test]

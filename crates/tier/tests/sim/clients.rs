@@ -5,8 +5,7 @@ use crate::world::{Behaviour, Event, Task, World};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tidegate_tier::balance::{
-    ClientNumber, Pick, PickReason, PickRefusal, PickRequest, SILENT_AFTER, SlotKey, Ticket, Turn,
-    WAIT_MAX,
+    Pick, PickReason, PickRefusal, PickRequest, SILENT_AFTER, SlotKey, Ticket, Turn, WAIT_MAX,
 };
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent};
@@ -43,7 +42,6 @@ pub(crate) struct Connection {
     pub(crate) instance: usize,
     pub(crate) endpoint: usize,
     key: SlotKey,
-    number: ClientNumber,
     why: PickReason,
     /// Set while it waits for capacity there.
     ticket: Option<Ticket>,
@@ -235,7 +233,6 @@ impl World {
             instance: via,
             endpoint: index,
             key: picked.key,
-            number: picked.number,
             why: picked.why,
             ticket: picked.ticket,
             pending: true,
@@ -420,7 +417,6 @@ impl World {
         let (index, instance) = (connection.endpoint, connection.instance);
         let (key, why) = (connection.key, connection.why);
         let picked_at = connection.picked_at;
-        let number = connection.number;
         let failure = match self.behaviour(instance, index) {
             Behaviour::Healthy | Behaviour::Slow | Behaviour::Evacuating => None,
             Behaviour::Dead => Some(ConnectFailure::Refused),
@@ -440,7 +436,7 @@ impl World {
         if let Some(slowness) = &mut process.slowness {
             slowness.record_answer(endpoint(index), latency, false);
         }
-        process.picker.record_latency(key, number, latency, now);
+        process.picker.record_latency(key, latency);
         if process.picker.established(key, now).is_passed_by(why) {
             self.apply_event(instance, PoolEvent::TrialPassed(endpoint(index)));
         }

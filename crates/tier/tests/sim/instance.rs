@@ -178,6 +178,7 @@ impl Process {
     /// Lets the pool handle its timers.
     pub(crate) fn tick(&mut self, now: Instant) {
         self.traffic.clear();
+        self.picker.review_silence(now);
         self.picker.traffic(&mut self.traffic);
         let effects = self.state.tick(&self.traffic, now);
         self.publish_if_changed(effects.changed, now);

@@ -10,10 +10,9 @@ use super::least_connections::{Arrival, Candidates, Choice, LeastConnections};
 use super::peers::{Activity, Peer, Peers};
 use super::queue::{Ticket, Turn};
 use super::rate::Rate;
-use super::row::{INELIGIBLE, Row, SlotKey};
+use super::row::{INELIGIBLE, Row, SILENT, SlotKey};
 use super::table::{EndpointTraffic, RowTable};
 use super::unevenness::Unevenness;
-use super::window::ClientNumber;
 use super::zone::OwnZone;
 use super::{
     Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
@@ -57,8 +56,6 @@ pub struct Pick {
     pub key: SlotKey,
     /// Where to connect.
     pub endpoint: EndpointId,
-    /// For [`Picker::record_latency`].
-    pub number: ClientNumber,
     /// Why this endpoint.
     pub why: PickReason,
     /// The load when it was picked.
@@ -239,7 +236,7 @@ impl Picker {
         self.record_peak();
         let context = self.context(index);
         let is_silent = self.table.listed()[index].is_silent();
-        let (row, number, ticket) = self.table.dispatch(index, now);
+        let (row, ticket) = self.table.dispatch(index, now);
         let (key, endpoint) = (row.key, row.id);
         let why = match row.eligibility {
             Eligibility::Trial | Eligibility::Expected => PickReason::HalfOpen,
@@ -249,7 +246,7 @@ impl Picker {
             Eligibility::Open | Eligibility::Degraded(_) | Eligibility::Closed => why,
         };
         self.table.earn();
-        Ok(Some(Pick { key, endpoint, number, why, context, ticket }))
+        Ok(Some(Pick { key, endpoint, why, context, ticket }))
     }
 
     /// Estimates the peers' activity.
@@ -297,7 +294,7 @@ impl Picker {
     /// A client is about to leave its unanswered CONNECT. `true`: keep the connection, and report its end with [`Picker::end_watch`].
     /// Otherwise impatient clients would hide a broker that hangs. One connection for each endpoint is enough.
     pub fn begin_watch(&mut self, key: SlotKey) -> bool {
-        !std::mem::replace(&mut self.table.row_mut(key).is_watched, true)
+        self.table.row_mut(key).silence.begin_watch()
     }
 
     /// The kept connection has ended. `answered_at`: when the broker answered there, if it did.
@@ -309,7 +306,23 @@ impl Picker {
             let at = self.seconds(at);
             self.table.record_answer(key, at);
         }
-        self.table.row_mut(key).end_watch();
+        let row = self.table.row_mut(key);
+        row.silence.end_watch(row.pending);
+        row.update_precedence();
+    }
+
+    /// The endpoints that clients avoid because they do not answer.
+    pub fn silent_endpoints(&self) -> Vec<EndpointId> {
+        self.table.listed().iter().filter(|row| row.is_silent()).map(|row| row.id).collect()
+    }
+
+    /// Gives silent endpoints their next trial when that is due. Call it every second while one is silent.
+    pub fn review_silence(&mut self, now: Instant) {
+        let now = self.seconds(now);
+        for row in self.table.listed_mut().iter_mut().filter(|row| row.is_silent()) {
+            row.silence.review(row.pending, now);
+            row.update_precedence();
+        }
     }
 
     /// Counts a failure for [`EndpointTraffic::failures_total`].
@@ -319,16 +332,15 @@ impl Picker {
         }
     }
 
-    /// The endpoints that a client with a single attempt left should pass over, because they have closed their last connection without a
-    /// CONNACK. Two such endpoints are the emptiest ones, and would otherwise get both attempts of every client. Empty if no other endpoint
-    /// is as good.
+    /// The endpoints that a client with a single attempt left should pass over: all that have closed a connection without a CONNACK more
+    /// recently than another one, which may be a backup. Two such endpoints are the emptiest, and would get both attempts of every client.
     pub fn closing_endpoints(&self, excluded: &[EndpointId]) -> Vec<EndpointId> {
-        let open = || self.table.listed().iter().filter(|row| row.evaluate(excluded).is_ok());
-        let best = open().map(Row::group).min();
-        if !open().any(|row| !self.table.ledger(row.key).has_closed && Some(row.group()) == best) {
-            return Vec::new();
-        }
-        open().filter(|row| self.table.ledger(row.key).has_closed).map(|row| row.id).collect()
+        let is_good =
+            |row: &&Row| row.evaluate(excluded).is_ok_and(|precedence| precedence < SILENT);
+        let good = self.table.listed().iter().filter(is_good);
+        let closes = good.map(|row| (row.id, self.table.ledger(row.key).closed_at));
+        let earliest = closes.clone().map(|(_, at)| at).min().flatten();
+        closes.filter(|(_, at)| *at > earliest).map(|(id, _)| id).collect()
     }
 
     /// Whether another endpoint than that of `key` and the `excluded` ones can be picked, if only as a last resort. One that has left its
@@ -377,15 +389,8 @@ impl Picker {
     }
 
     /// Records the latency of the client that is established next.
-    pub fn record_latency(
-        &mut self,
-        key: SlotKey,
-        number: ClientNumber,
-        latency: Duration,
-        now: Instant,
-    ) {
-        let now = self.seconds(now);
-        self.table.record_latency(key, number, latency.as_secs_f64(), now);
+    pub fn record_latency(&mut self, key: SlotKey, latency: Duration) {
+        self.table.row_mut(key).latency = latency.as_secs_f64();
         self.table.ledger_mut(key).answer_times.record(latency);
     }
 
@@ -411,7 +416,9 @@ impl Picker {
     /// An attempt failed in a way that the client may have caused: it is neither counted until [`Picker::count_failure`], nor held
     /// against the endpoint until [`Picker::blame`]. Returns the same as [`Picker::failed`].
     pub fn suspected(&mut self, key: SlotKey, failure: ConnectFailure, now: Instant) -> bool {
-        self.table.ledger_mut(key).has_closed |= failure == ConnectFailure::ClosedBeforeConnack;
+        if failure == ConnectFailure::ClosedBeforeConnack {
+            self.table.ledger_mut(key).closed_at = Some(now);
+        }
         if failure != ConnectFailure::Local && !failure.is_slowness() {
             let now = self.seconds(now);
             self.table.record_answer(key, now);
