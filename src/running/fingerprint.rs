@@ -20,7 +20,12 @@ pub(crate) fn combine(of_pools: impl Iterator<Item = u64>) -> String {
 pub(crate) fn pool_fingerprint(pool: &PoolConfig) -> u64 {
     // `tls` has paths of the host's files, and `source_addresses` its own addresses. The others close connections, and choose no broker.
     let own = ["health", "tls", "source_addresses", "level", "empty_vanished_after"];
-    without(pool.shown.clone(), &own)
+    let mut shown = pool.shown.clone();
+    if let Some(unset) = shown.get_mut("pending_max").filter(|value| value.is_null()) {
+        // Earlier releases showed this as the default, and a file keeps its fingerprint.
+        *unset = 64.into();
+    }
+    without(shown, &own)
 }
 
 /// The fingerprint of a pool's listeners, in any order: their ports, and what their clients may do. It includes the tier's zone.
