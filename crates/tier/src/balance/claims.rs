@@ -98,9 +98,14 @@ impl Claims {
         std::mem::take(&mut self.has_new)
     }
 
+    /// Whether the last claims were late, so that no client waits for one.
+    pub(super) const fn are_late(&self) -> bool {
+        self.late_in_row >= LATE_MAX
+    }
+
     /// Adds a client to a claim, unless the last claims were late. Returns whether the client waits.
     pub(super) fn join(&mut self, now: f64) -> bool {
-        let waits = self.late_in_row < LATE_MAX;
+        let waits = !self.are_late();
         if waits {
             self.add(1, now);
         } else if now >= self.next_trial_at {

@@ -205,6 +205,8 @@ impl LeastConnections {
     ///
     /// Otherwise the fullest one would be due whenever news is late for a moment, because it got none of the clients before. One that has
     /// just come back loses no clients, so it would keep them all.
+    ///
+    /// Where news is always late, further clients go by the own connections, as behind an independent proxy.
     fn choose_without_news(
         &mut self,
         table: &mut RowTable,
@@ -220,14 +222,23 @@ impl LeastConnections {
         self.without_news = self.without_news.saturating_add(1);
         let choice = self.choose_entitled(entitlement, table, peers, candidates, now)?;
         let (rows, last_turn) = (table.listed(), table.last_turn());
-        if !are_few || share::own_share(&rows[choice.row()?], self.top) > 0.5 {
+        if share::own_share(&rows[choice.row()?], self.top) > 0.5 {
+            return Some(choice);
+        }
+        let first = peers.first_row(rows.len());
+        if self.claims.are_late() {
+            let own =
+                |row: &Row| (f64::from(row.own) + 0.5 + tie(row, last_turn)) * row.weight_inverse;
+            return least(rows, first, |row| candidates.has(row), own).map(Choice::Row);
+        }
+        if !are_few {
             return Some(choice);
         }
         let part = TURNS_PER_CONNECTION / f64::from(peers.members());
         let turn = |row: &Row| {
             row.next_turn.max(last_turn) + part * (row.total() + 0.5) * row.weight_inverse
         };
-        least(rows, peers.first_row(rows.len()), |row| candidates.has(row), turn).map(Choice::Early)
+        least(rows, first, |row| candidates.has(row), turn).map(Choice::Early)
     }
 
     /// Whether several members have a burst, on endpoints that only claims keep level enough.

@@ -408,6 +408,21 @@ fn a_turnover_does_not_overfill_a_broker_that_has_come_back() {
     }
 }
 
+#[test]
+fn distant_members_overfill_it_no_more_than_independent_proxies() {
+    for (seed, delay_ms) in (0..24).zip([17, 22, 35].into_iter().cycle()) {
+        let (both, apart) = (Instances { first: 0, count: 2 }, Duration::from_millis(1));
+        let turnover = Step::Turnover { percent: 100, back_at: both, apart };
+        assert_holds_the_bound(&Scenario {
+            instances: 2,
+            weights: vec![1; 2],
+            delay: Duration::from_millis(delay_ms),
+            connected: 200,
+            ..broker_comes_back(seed, vec![turnover])
+        });
+    }
+}
+
 /// As on a busy machine. The bound is that of the containers' scenario `broker_kill`.
 #[test]
 fn short_stalls_in_a_turnover_do_not_overfill_it_either() {
