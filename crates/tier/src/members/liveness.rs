@@ -56,6 +56,11 @@ pub fn liveness(silence: Duration, votes: Votes) -> Liveness {
     }
 }
 
+/// Whether a member that is lost here is alive by the reports of others. A tie changes nothing, here or in [`liveness`].
+pub const fn is_back(votes: Votes) -> bool {
+    votes.received > votes.missed
+}
+
 /// How long this process was stalled since the last check. It received nothing then, which does not mean that the others are dead.
 pub fn stalled_for(since_last_check: Duration) -> Duration {
     // Checks are at most one and a half heartbeats apart. A slightly late one is not a stall.

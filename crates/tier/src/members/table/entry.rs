@@ -127,6 +127,13 @@ impl MemberEntry {
         self.drop_records();
     }
 
+    /// Others receive it again. After a partition its own messages follow in a moment, so it is not shown as indirect at once.
+    pub(super) fn mark_back(&mut self, now: Instant) {
+        self.is_lost = false;
+        self.since = now;
+        self.direct_at += self.silence(now).saturating_sub(INDIRECT_AFTER / 2);
+    }
+
     /// Remembers which brokers it used, because it may still serve their clients.
     fn drop_records(&mut self) {
         self.received_us = 0;

@@ -15,7 +15,7 @@ use crate::members::record::{Heartbeat, MemberPhase, MemberTag, MemberUpdate, Si
 use crate::members::timing::{
     DEAD_AFTER, DOUBTED_AFTER, HEARTBEAT_INTERVAL, LOST_RETRY_INTERVAL, RECORD_QUERY_INTERVAL,
 };
-use crate::members::view::{ClusterView, Staleness};
+use crate::members::view::{ClusterView, MemberState, Staleness};
 use entry::MemberEntry;
 pub use entry::{GONE_KEPT, LOST_KEPT};
 use std::collections::BTreeMap;
@@ -283,6 +283,7 @@ impl MemberTable {
                 entry.direct_at = now.min(entry.direct_at + stalled_for);
             }
         }
+        changed |= self.revive_lost(now);
         for (id, liveness) in self.liveness_of_silent(now) {
             let Some(entry) = self.members.get_mut(&id) else {
                 continue;
@@ -301,6 +302,19 @@ impl MemberTable {
         self.members.retain(|_, entry| entry.counts() || now < entry.since + entry.retention());
         self.update_alone_since(now);
         changed || self.members.len() != before
+    }
+
+    /// Lets lost members count again that most of the others receive. Their records are then requested from those. `true` if there is one.
+    fn revive_lost(&mut self, now: Instant) -> bool {
+        let lost = self.members.values().filter(|entry| entry.state() == MemberState::Lost);
+        let back: Vec<MemberTag> = lost
+            .map(|entry| entry.tag)
+            .filter(|tag| liveness::is_back(self.votes_on(*tag, now)))
+            .collect();
+        for entry in self.members.values_mut().filter(|entry| back.contains(&entry.tag)) {
+            entry.mark_back(now);
+        }
+        !back.is_empty()
     }
 
     /// Marks the members that answer no query and that no other member receives. `true` if a mark has changed.

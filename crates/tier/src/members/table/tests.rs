@@ -165,6 +165,28 @@ fn a_member_that_others_receive_is_not_dead_and_its_counts_are_relayed() {
     assert_eq!(state(&table, "c"), MemberState::Lost);
 }
 
+#[test]
+fn a_lost_member_is_back_when_most_others_receive_it_and_indirect_if_that_lasts() {
+    let (mut table, mut now) = table();
+    table.set_checked_at(now);
+    table.apply(update("c", 1, 10, 7), Itself, now, 0);
+    let mut play = |of_a: &[&str], of_b: &[&str], heartbeats: u32| {
+        for _ in 0..heartbeats {
+            now += HEARTBEAT_INTERVAL;
+            table.apply(heartbeat_of("a", of_a), Itself, now, 0);
+            table.apply(heartbeat_of("b", of_b), Itself, now, 0);
+            table.expire(now);
+        }
+        let of_c = Outgoing::Query(addr(1), MemberQuery::Record(MemberTag::of("c")));
+        (state(&table, "c"), table.take_outgoing().contains(&of_c))
+    };
+    assert_eq!(play(&["me"], &["me"], 40), (MemberState::Lost, false));
+    assert_eq!(play(&["me", "c"], &["me"], 8), (MemberState::Lost, false));
+    assert_eq!(play(&["me", "c"], &["me", "c"], 2), (MemberState::Alive, true));
+    assert_eq!(play(&["me", "c"], &["me"], 8), (MemberState::Indirect, true));
+    assert_eq!(play(&["me"], &["me"], 1).0, MemberState::Lost);
+}
+
 /// The ids of the unresponsive members, joined.
 fn unresponsive(table: &MemberTable) -> String {
     let peers = table.view(1).peer_counts("emqx");
