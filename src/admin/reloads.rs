@@ -100,7 +100,7 @@ async fn reload_there(
     if let Some(error) = response["error"].as_str() {
         return Err(NoResult::OfMember(error.to_owned()));
     }
-    ReloadView::deserialize(response).map_err(|_| NoResult::Unconfirmed)
+    ReloadView::deserialize(&response).map_err(|_| NoResult::Unconfirmed)
 }
 
 /// Reloads for another member. The response has at most `bytes_max`.

@@ -149,8 +149,7 @@ pub(crate) fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value 
     let mut median_of: Vec<_> = own.endpoints.iter().map(rate).collect();
     for MemberResponse { member, response } in others {
         let is_cut = response.as_ref().is_some_and(|response| response["is_cut"] == true);
-        let view =
-            response.and_then(|response| serde_json::from_value::<HistoryView>(response).ok());
+        let view = response.and_then(|response| HistoryView::deserialize(&response).ok());
         members.push(AnsweredView { member, answered: view.is_some(), is_cut });
         if let Some(view) = view {
             own.add(view, &mut median_of);

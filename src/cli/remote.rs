@@ -278,7 +278,7 @@ pub(super) fn pools(args: &PoolsArgs, global: &AdminArgs) -> anyhow::Result<()> 
 /// The table is worth printing without them.
 fn pool_extras(client: &Client) -> PoolExtras {
     fn fetch<T: DeserializeOwned + Default>(client: &Client, path: &str) -> T {
-        client.get(path).ok().and_then(|json| T::deserialize(json).ok()).unwrap_or_default()
+        client.get(path).ok().and_then(|json| T::deserialize(&json).ok()).unwrap_or_default()
     }
     PoolExtras {
         history: fetch(client, "/api/v1/history?tier&span=1m&points=6"),

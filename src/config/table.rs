@@ -72,17 +72,22 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         read: impl FnOnce(&ConfigValue<'a>) -> Option<T>,
     ) -> Option<T> {
+        read(&self.look_up(key)?)
+    }
+
+    /// Apart from `get`, which is compiled again for each reader.
+    fn look_up(&self, key: &'static str) -> Option<ConfigValue<'a>> {
         let pattern = join(&self.pattern, key);
         self.context.record_known(&pattern);
         if !self.known_keys.borrow().contains(&key) {
             self.known_keys.borrow_mut().push(key);
         }
         if self.context.is_describing() && !self.has(key) {
-            return read(&ConfigValue::placeholder(self.context, self.path_of(key), pattern));
+            return Some(ConfigValue::placeholder(self.context, self.path_of(key), pattern));
         }
         let (name, value) = self.entries?.get_key_value(key)?;
         let value = (name.span().start, value.get_ref());
-        read(&ConfigValue::new(self.context, self.path_of(key), pattern, value))
+        Some(ConfigValue::new(self.context, self.path_of(key), pattern, value))
     }
 
     /// Reads a key, declares it with this text, and shows the effective value.

@@ -71,14 +71,16 @@ impl<'r, T> Columns<'r, T> {
     }
 
     pub(super) fn column_if(
-        mut self,
+        self,
         is_shown: bool,
         heading: &str,
         cell: impl Fn(&T) -> String,
     ) -> Self {
-        if !is_shown {
-            return self;
-        }
+        if is_shown { self.with_column(heading, &cell) } else { self }
+    }
+
+    /// `dyn`, so that this is not compiled again for each column.
+    fn with_column(mut self, heading: &str, cell: &dyn Fn(&T) -> String) -> Self {
         let name = heading.trim_start_matches('>');
         let cells = self.rows.iter().map(|row| cell(row));
         let cells: Vec<_> = [name.to_owned()].into_iter().chain(cells).collect();

@@ -51,7 +51,7 @@ pub(super) fn top(args: &TopArgs, global: &AdminArgs) -> anyhow::Result<()> {
     }
     let mut responses = TopResponses::default();
     for (query, response) in fetched {
-        responses.insert(query, response)?;
+        responses.insert(query, &response)?;
     }
     print_line(text(&responses, admin.colors()).trim_end())
 }

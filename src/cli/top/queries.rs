@@ -10,6 +10,7 @@ use crate::api::listeners::ListenersView;
 use crate::api::problems::ProblemsView;
 use crate::api::views::{DrainsView, MembersView, PoolsView, StatusView};
 use crate::cli::api_client::{Client, ClientError};
+use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -83,10 +84,9 @@ pub(super) struct TopResponses {
 }
 
 impl TopResponses {
-    pub(super) fn insert(&mut self, query: TopQuery, response: Value) -> Result<(), ClientError> {
-        fn read<T: DeserializeOwned + Default>(response: Value) -> Result<T, ClientError> {
-            let view: Option<T> =
-                serde_json::from_value(response).map_err(ClientError::Unexpected)?;
+    pub(super) fn insert(&mut self, query: TopQuery, response: &Value) -> Result<(), ClientError> {
+        fn read<T: DeserializeOwned + Default>(response: &Value) -> Result<T, ClientError> {
+            let view = Option::<T>::deserialize(response).map_err(ClientError::Unexpected)?;
             Ok(view.unwrap_or_default())
         }
         match query {

@@ -74,7 +74,7 @@ impl Screen {
                 if self.failure.as_ref().is_some_and(|(failed, _)| *failed == query) {
                     self.failure = None;
                 }
-                if let Err(error) = self.responses.insert(query, response) {
+                if let Err(error) = self.responses.insert(query, &response) {
                     self.failure = Some((query, format!("{:#}", anyhow::Error::from(error))));
                 }
             }
