@@ -16,6 +16,13 @@ pub fn system_clock() -> WallClock {
     Arc::new(wall_time)
 }
 
+/// A wall clock that follows the paused clock of a test.
+#[cfg(test)]
+pub(crate) fn paused_clock() -> WallClock {
+    let (wall, begun) = (wall_time(), now());
+    Arc::new(move || wall + (now() - begun))
+}
+
 /// The system's time since the Unix epoch.
 pub fn wall_time() -> Duration {
     #[expect(clippy::disallowed_methods, reason = "the one place that reads wall time")]

@@ -130,13 +130,13 @@ fn log(entry: &OrderEntry) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::system_clock;
     use tidegate_tier::endpoint::EndpointId;
     use tidegate_tier::orders::EndpointOverride;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_drain_ends_when_its_time_is_over_and_the_others_outlive_a_restart() {
-        let orders = Orders::new("a", Vec::new(), system_clock());
+        let clock = crate::clock::paused_clock();
+        let orders = Orders::new("a", Vec::new(), Arc::clone(&clock));
         let drain = |lasts| OrderEntry {
             subject: OrderSubject::Endpoint {
                 pool: "emqx".into(),
@@ -161,7 +161,7 @@ mod tests {
         }
         orders.write(&[drain(None)]).unwrap();
         let former = Vec::clone(&orders.now().all);
-        let again = Orders::new("a", former, system_clock());
+        let again = Orders::new("a", former, clock);
         assert_eq!(again.now().of_endpoints.len(), 1);
     }
 }

@@ -42,7 +42,7 @@ const CONNECTIONS: usize = 500;
 /// Heap that other threads may take meanwhile.
 const STRAY_BYTES_MAX: usize = 8192;
 /// Only reached on a failure.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = support::wait::DEADLINE;
 /// rustls 0.23 allocates for each record that it seals, and copies each that it opens into a `Vec`; a round trip is two
 /// records at the client, which is in this process, and two at the instance. tidegate itself allocates nothing, with TLS too.
 const TLS_ALLOCATIONS_PER_MESSAGE: usize = 4;
@@ -127,16 +127,8 @@ impl Fixture {
     }
 
     fn wait_for_connections(&self, count: u64) {
-        let counted = self.runtime.block_on(async {
-            for _ in 0..500 {
-                if self.rig.connections().await == [count] {
-                    return true;
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            false
-        });
-        assert!(counted, "the instance does not come to {count} connections");
+        let read = async || self.rig.connections().await;
+        self.runtime.block_on(support::wait::for_value("connections", read, |now| *now == [count]));
     }
 }
 

@@ -223,7 +223,13 @@ mod tests {
             assert!(!reactor.park(now, late).is_zero());
             std::thread::scope(|scope| {
                 scope.spawn(|| reactor.schedule(round));
-                reactor.wait(&mut events, Duration::from_secs(60)).unwrap();
+                // A signal, such as SIGCONT, ends a wait without an event.
+                for _ in 0..3 {
+                    reactor.wait(&mut events, Duration::from_secs(20)).unwrap();
+                    if !events.is_empty() {
+                        break;
+                    }
+                }
             });
             assert!(events.iter().all(|event| decode_event(event).is_none()) && events.len() == 1);
             reactor.unpark(&mut keys);

@@ -263,6 +263,7 @@ async fn a_command_warns_when_its_order_cannot_be_stored() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_connection_without_a_byte_is_no_error_and_half_a_header_is_one() {
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));

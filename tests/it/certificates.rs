@@ -5,8 +5,8 @@ use crate::support::brokers::Broker;
 use crate::support::certs::{Authority, Folder, Identity};
 use crate::support::client::{Client, Dialer};
 use crate::support::packet::{Connect, Version};
+use crate::support::wait;
 use std::sync::Arc;
-use std::time::Duration;
 
 fn broker() -> Broker {
     Broker::start("127.0.0.1:0".parse().unwrap()).unwrap()
@@ -28,17 +28,9 @@ async fn connects(dialer: &Dialer) -> Result<(), String> {
     client.ping().await.map_err(|error| error.to_string())
 }
 
-/// Reconnects until the result is as expected, for ten seconds at most.
+/// Reconnects until the result is as expected.
 async fn wait_for(dialer: &Dialer, is: impl Fn(&Result<(), String>) -> bool) -> Result<(), String> {
-    let mut last = connects(dialer).await;
-    for _ in 0..200 {
-        if is(&last) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        last = connects(dialer).await;
-    }
-    last
+    wait::for_value("the result of a connect", async || connects(dialer).await, is).await
 }
 
 #[tokio::test]

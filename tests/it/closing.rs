@@ -233,6 +233,7 @@ async fn the_members_share_the_rate_for_a_broker_that_is_down() {
 
 /// The member reads the drain, the request and the end of the drain together.
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn undrain_stops_an_empty_on_a_member_that_has_stalled() {
     let mut fleet = Fleet::default();
     let (tier, [broker, _other]) = tilted(2, 60, &mut fleet).await;

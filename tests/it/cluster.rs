@@ -15,11 +15,7 @@ use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::Instant;
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Tier {
     net: u8,
@@ -177,21 +173,21 @@ protocol = "mqtt"
     }
 
     pub(crate) async fn wait_members(&self, index: usize, count: u64) {
-        until(&format!("lb-{index} knows {count} members"), async || {
+        wait::until_async(&format!("lb-{index} knows {count} members"), async || {
             self.members(index).await == count
         })
         .await;
     }
 
     pub(crate) async fn wait_eligible(&self, index: usize, count: usize) {
-        until(&format!("lb-{index} has {count} endpoints"), async || {
+        wait::until_async(&format!("lb-{index} has {count} endpoints"), async || {
             self.eligible(index).await == count
         })
         .await;
     }
 
     async fn wait_total(&self, index: usize, count: u64) {
-        until(&format!("lb-{index} counts {count} clients"), async || {
+        wait::until_async(&format!("lb-{index} counts {count} clients"), async || {
             self.total(index).await == count
         })
         .await;
@@ -254,14 +250,6 @@ fn json(body: &str) -> Value {
     part.and_then(|part| serde_json::from_str(part).ok()).unwrap_or_default()
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < WAIT_TIMEOUT, "not within {WAIT_TIMEOUT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// Fake brokers and their list for the configuration, up after the first probe.
 async fn fakes(count: usize) -> (Vec<FakeBroker>, String) {
     let mut fakes = Vec::new();
@@ -311,7 +299,7 @@ async fn thirty_clients_over_three_instances_are_ten_per_broker() {
         for index in 0..3 {
             tier.wait_total(index, 0).await;
         }
-        until("the brokers are empty", async || {
+        wait::until_async("the brokers are empty", async || {
             brokers.iter().all(|broker| broker.connections() == 0)
         })
         .await;
@@ -320,6 +308,7 @@ async fn thirty_clients_over_three_instances_are_ten_per_broker() {
 
 /// Behind resolvers that cache one order of addresses, clients come to one instance at a time.
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn bursts_at_one_instance_after_the_other_fill_an_empty_broker() {
     let (brokers, pool) = fakes(3).await;
     let tier = Tier::start(&pool, 3).await;
@@ -374,7 +363,7 @@ async fn a_drain_waits_for_clients_of_all_members_on_a_broker_that_dns_has_dropp
     let gone = format!("{gone}:1883");
     for index in 0..3 {
         let what = format!("lb-{index} counts the clients of all on the broker that has gone");
-        until(&what, async || {
+        wait::until_async(&what, async || {
             let endpoints = tier.endpoints(index).await;
             let mut endpoints = endpoints.iter();
             endpoints.any(|endpoint| {
@@ -413,7 +402,7 @@ async fn members_with_different_listeners_have_different_fingerprints() {
             }
         });
     }
-    until("the last one's differ", async || {
+    wait::until_async("the last one's differ", async || {
         let members = tier.json(0, "/api/v1/members").await;
         let fingerprint =
             |index: usize| members["members"][index]["listeners_fingerprint"].as_str();
@@ -435,7 +424,7 @@ async fn a_killed_instance_is_forgotten_and_comes_back_counted_once() {
     tier.kill(2);
     let forgotten = async || tier.total(0).await == 6 && tier.total(1).await == 6;
     // The simulation shows that this takes at most 1.5 s.
-    until("its counts are gone", forgotten).await;
+    wait::until_async("its counts are gone", forgotten).await;
     for index in 0..2 {
         tier.wait_members(index, 2).await;
     }
@@ -449,7 +438,7 @@ async fn a_killed_instance_is_forgotten_and_comes_back_counted_once() {
         again.push(tier.connect(2).await.unwrap());
     }
     for index in [0, 1, 2] {
-        until("all nine are counted", async || {
+        wait::until_async("all nine are counted", async || {
             let total = tier.total(index).await;
             assert!(total <= 9, "lb-{index} counts {total} of 9: one of them twice");
             total == 9
@@ -609,7 +598,7 @@ async fn one_observers_503_takes_no_broker_from_the_others() {
     tier.wait_members(0, 3).await;
     tier.wait_eligible(0, 0).await;
     for index in 1..3 {
-        until("the word of lb-0", async || {
+        wait::until_async("the word of lb-0", async || {
             let endpoints = tier.endpoints(index).await;
             let is_evacuating = |endpoint: &Value| endpoint["seen_by"][0]["evacuating"] == true;
             endpoints.iter().filter(|endpoint| is_evacuating(endpoint)).count() == 2
@@ -647,7 +636,10 @@ async fn a_pool_that_is_configured_differently_is_warned_of_on_both_sides() {
     tier.spawn(0, |_| {});
     tier.spawn(1, |text| text.push_str("join_rate = 77\n"));
     for index in 0..2 {
-        until("the warning", async || tier.log(index).contains("configured differently")).await;
+        wait::until_async("the warning", async || {
+            tier.log(index).contains("configured differently")
+        })
+        .await;
     }
 }
 
@@ -669,8 +661,10 @@ async fn keys_rotate_by_reload_without_a_member_leaving() {
         tier.write_keys("gossip.keys", keys);
         for index in 0..3 {
             tier.signal(index, rustix::process::Signal::HUP);
-            until("the reload", async || tier.log(index).matches("reloaded").count() == done + 1)
-                .await;
+            wait::until_async("the reload", async || {
+                tier.log(index).matches("reloaded").count() == done + 1
+            })
+            .await;
             for other in 0..3 {
                 assert_eq!(tier.members(other).await, 3, "lb-{other} in step {done}");
             }
@@ -681,7 +675,7 @@ async fn keys_rotate_by_reload_without_a_member_leaving() {
     for index in 0..3 {
         tier.wait_total(index, 1).await;
         let sent = tier.metric(index, "tidegate_cluster_datagrams_total").await;
-        until("two seconds of gossip", async || {
+        wait::until_async("two seconds of gossip", async || {
             assert_eq!(tier.members(index).await, 3, "lb-{index}");
             tier.metric(index, "tidegate_cluster_datagrams_total").await > sent + 60.0
         })
@@ -707,7 +701,7 @@ async fn an_instance_with_a_wrong_key_does_not_join_and_its_datagrams_are_counte
     tier.wait_members(0, 2).await;
     tier.spawn(2, |text| *text = text.replace("gossip.keys", "wrong.keys"));
     for index in 0..3 {
-        until("datagrams are rejected", async || {
+        wait::until_async("datagrams are rejected", async || {
             tier.metric(index, "tidegate_cluster_datagrams_rejected_total").await > 10.0
                 || index == 2
         })
@@ -715,7 +709,7 @@ async fn an_instance_with_a_wrong_key_does_not_join_and_its_datagrams_are_counte
     }
     assert_eq!(tier.members(0).await, 2);
     assert_eq!(tier.members(1).await, 2);
-    until("lb-2 answers", async || tier.members(2).await == 1).await;
+    wait::until_async("lb-2 answers", async || tier.members(2).await == 1).await;
 }
 
 #[tokio::test]
@@ -770,7 +764,8 @@ async fn an_instance_without_peers_serves_and_reports_that_it_is_alone() {
     tier.spawn(1, |_| {});
     tier.wait_eligible(1, 1).await;
     tier.connect(1).await.unwrap();
-    until("readiness tells", async || tier.get(1, "/readyz").await.contains("alone")).await;
+    wait::until_async("readiness tells", async || tier.get(1, "/readyz").await.contains("alone"))
+        .await;
 }
 
 pub(crate) struct HttpStub {

@@ -7,7 +7,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
@@ -284,7 +283,7 @@ fn the_service_manager_is_notified_of_ready_watchdog_and_stopping() {
     let config = folder.write("tidegate.toml", text);
     let socket = config.with_file_name("notify");
     let manager = UnixDatagram::bind(&socket).unwrap();
-    manager.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    manager.set_read_timeout(Some(crate::support::wait::DEADLINE)).unwrap();
     let mut child = Command::new(env!("CARGO_BIN_EXE_tidegate"))
         .args(["run", "-c"])
         .arg(&config)

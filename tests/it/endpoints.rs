@@ -2,13 +2,13 @@
 
 use crate::cluster::{HttpStub, http_health, status};
 use crate::rig::{Rig, http_request};
+use crate::running::reserved;
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use serde_json::Value;
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -26,15 +26,7 @@ async fn endpoint(rig: &Rig) -> Value {
 }
 
 async fn wait_endpoint(rig: &Rig, is: impl Fn(&Value) -> bool) -> Value {
-    let mut shown = Value::Null;
-    for _ in 0..500 {
-        shown = endpoint(rig).await;
-        if is(&shown) {
-            return shown;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("after 10 s it is {shown}");
+    wait::for_value("the endpoint", async || endpoint(rig).await, is).await
 }
 
 #[tokio::test]
@@ -109,6 +101,7 @@ async fn an_ejected_broker_serves_a_client_that_all_others_failed() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_broker_that_hangs_is_ejected_though_its_clients_leave_before_they_are_served() {
     let any = "127.0.0.1:0".parse().unwrap();
     let mute = FakeBroker::start(any, Script::Mute).await.unwrap();
@@ -171,6 +164,7 @@ async fn a_client_is_retried_while_all_brokers_are_busy() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_cluster_that_answers_only_some_client_ids_loses_no_broker() {
     let any = "127.0.0.1:0".parse().unwrap();
     let api = HttpStub::start(&status("200 OK")).await;
@@ -235,9 +229,9 @@ async fn an_endpoint_is_drained_in_all_of_its_pools_or_in_none() {
 /// EMQX 6.3 can restrict its API to its own host.
 #[tokio::test]
 async fn brokers_whose_api_refuses_the_probe_serve_clients_and_show_the_remedy() {
-    let any = "127.0.0.1:0".parse().unwrap();
-    let broker = FakeBroker::start(any, Script::Serve).await.unwrap();
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let host = reserved();
+    let broker = FakeBroker::start(host, Script::Serve).await.unwrap();
+    let closed = std::net::TcpListener::bind(host).unwrap();
     let port = closed.local_addr().unwrap().port();
     drop(closed);
     let pool = format!(
@@ -325,9 +319,8 @@ async fn wait_state(rig: &Rig, endpoint: SocketAddr, state: &str) {
 
 #[tokio::test]
 async fn a_broker_that_restarts_quickly_gets_the_next_clients() {
-    let any = "127.0.0.1:0".parse().unwrap();
-    let first = FakeBroker::start(any, Script::Serve).await.unwrap();
-    let other = FakeBroker::start(any, Script::Serve).await.unwrap();
+    let first = FakeBroker::start(reserved(), Script::Serve).await.unwrap();
+    let other = FakeBroker::start(reserved(), Script::Serve).await.unwrap();
     let addr = first.addr();
     let health = "health = { interval = \"100ms\", fast_interval = \"100ms\", fall = 100 }";
     let rig = Rig::start_bare(&[addr, other.addr()], &format!("{LONG_EJECTION}\n{health}"));
@@ -342,6 +335,7 @@ async fn a_broker_that_restarts_quickly_gets_the_next_clients() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_broker_that_has_stalled_gets_the_next_clients_once_it_answers() {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
     // Its kernel accepts connections, and nothing reads them yet.

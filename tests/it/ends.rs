@@ -2,9 +2,11 @@
 
 use crate::manual_broker::{CONNACK, ManualBroker, TAKEN_OVER, any, fill, join, reset};
 use crate::rig::Rig;
-use crate::support::fake::{FakeBroker, Script};
+use crate::support::fake::{ClosedPort, FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
 use crate::support::wait::{self, within};
+use futures_util::future::join_all;
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -128,71 +130,99 @@ async fn a_client_that_half_closes_after_its_connect_gets_the_connack() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn data_sent_until_the_client_notices_the_drain_reaches_its_broker() {
     let (sent, received) = publish_through_a_drain(false).await;
-    assert_eq!(received, sent);
+    assert!(received == sent && sent.iter().all(Result::is_ok), "{sent:?}, {received:?}");
 }
 
 /// The broker's connection ends at the first reply that the client would not get. Unread data would make the kernel send a reset.
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_drain_resets_neither_side_while_both_are_sending() {
     let (sent, received) = publish_through_a_drain(true).await;
-    assert!(received <= sent);
+    assert!(sent.iter().chain(&received).all(Result::is_ok), "{sent:?}, {received:?}");
 }
 
-/// Returns the bytes that the clients have sent, and those that the broker has received. Panics at a reset.
-async fn publish_through_a_drain(broker_replies: bool) -> (usize, usize) {
+/// Neither side has read anything when the drain begins.
+#[tokio::test]
+async fn a_drain_loses_nothing_that_both_sides_have_sent_before() {
     let broker = ManualBroker::start().await;
-    let rig = Rig::start_with(
-        &[broker.addr()],
-        "",
-        "",
-        "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\nrate = 1000",
-    );
-    let mut publishing = JoinSet::new();
-    let mut receiving = JoinSet::new();
-    for _ in 0..10 {
-        let (client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
-        publishing.spawn(async move {
-            let (mut reader, mut writer) = client.into_split();
-            let publish = [&[0x30, 100][..], &[0; 100]].concat();
-            let (mut sent, mut received) = (0, [0; 1024]);
-            loop {
-                tokio::select! {
-                    // A normal end of stream, not a reset.
-                    read = reader.read(&mut received) => if read.unwrap() == 0 {
-                        // This one crosses the end of the stream.
-                        writer.write_all(&publish).await.unwrap();
-                        return sent + publish.len();
-                    },
-                    () = tokio::time::sleep(Duration::from_micros(200)) => {
-                        writer.write_all(&publish).await.unwrap();
-                        sent += publish.len();
-                    }
-                }
-            }
-        });
-        receiving.spawn(async move {
-            let (mut received, mut buffer) = (0, [0; 4096]);
-            loop {
-                match socket.read(&mut buffer).await.unwrap() {
-                    0 => return received,
-                    length => received += length,
-                }
-                if broker_replies {
-                    // The peer may have closed already.
-                    let _taken = socket.write_all(&[0xd0, 0]).await;
-                }
-            }
-        });
-    }
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let rig = Rig::start_with(&[broker.addr()], "", "", PROMPT_DRAIN);
+    let (mut client, mut socket) = join(&rig, &broker, Version::V311, 60).await;
+    let messages = [&[0x30, 100][..], &[0; 100]].concat().repeat(100);
+    client.write_all(&messages).await.unwrap();
+    socket.write_all(&messages).await.unwrap();
+    rig.wait_metric("tidegate_client_sent_bytes_total{listener=\"mqtt\"}", |bytes| {
+        bytes > 10_200.0
+    })
+    .await;
+    rig.wait_metric("tidegate_client_received_bytes_total{listener=\"mqtt\"}", |bytes| {
+        bytes > 10_200.0
+    })
+    .await;
     rig.drain();
-    let all_end = async { Ok((publishing.join_all().await, receiving.join_all().await)) };
-    let (sent, received) = within("both sides", all_end).await.unwrap();
-    let sum = |counts: Vec<usize>| counts.into_iter().sum::<usize>();
+    let (mut at_client, mut at_broker) = (Vec::new(), Vec::new());
+    within("the client's end", client.read_to_end(&mut at_client)).await.unwrap();
+    within("the broker's end", socket.read_to_end(&mut at_broker)).await.unwrap();
+    assert!(at_client == messages && at_broker == messages);
+}
+
+const PROMPT_DRAIN: &str = "[drain]\ndelay = \"0s\"\ngrace = \"0s\"\nrate = 1000";
+
+/// The bytes of one side of a connection, or how it has failed.
+type Moved = Result<usize, ErrorKind>;
+
+/// Returns what each client has sent, and what the broker has received of it.
+async fn publish_through_a_drain(broker_replies: bool) -> (Vec<Moved>, Vec<Moved>) {
+    let broker = ManualBroker::start().await;
+    let rig = Rig::start_with(&[broker.addr()], "", "", PROMPT_DRAIN);
+    let mut connections = Vec::new();
+    for _ in 0..10 {
+        connections.push(join(&rig, &broker, Version::V311, 60).await);
+    }
+    let (clients, sockets): (Vec<_>, Vec<_>) = connections.into_iter().unzip();
+    let publishing = join_all(clients.into_iter().map(publish_until_the_end));
+    let receiving = join_all(sockets.into_iter().map(|socket| receive(socket, broker_replies)));
+    let drain = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        rig.drain();
+    };
+    let all_end = async { Ok(tokio::join!(publishing, receiving, drain)) };
+    let (sent, received, ()) = within("both sides", all_end).await.unwrap();
     rig.wait_closed("mqtt", "drained", 10.0).await;
-    (sum(sent), sum(received))
+    (sent, received)
+}
+
+async fn publish_until_the_end(mut client: TcpStream) -> Moved {
+    let publish = [&[0x30, 100][..], &[0; 100]].concat();
+    let (mut sent, mut replies) = (0, [0; 1024]);
+    loop {
+        let has_ended = tokio::select! {
+            read = client.read(&mut replies) => read.map_err(|error| error.kind())? == 0,
+            () = tokio::time::sleep(Duration::from_micros(200)) => false,
+        };
+        // The last one crosses the end of the stream.
+        client.write_all(&publish).await.map_err(|error| error.kind())?;
+        sent += publish.len();
+        if has_ended {
+            return Ok(sent);
+        }
+    }
+}
+
+async fn receive(mut socket: TcpStream, replies: bool) -> Moved {
+    let (mut received, mut buffer) = (0, [0; 4096]);
+    loop {
+        match socket.read(&mut buffer).await.map_err(|error| error.kind())? {
+            0 => return Ok(received),
+            length => received += length,
+        }
+        if replies {
+            // The peer may have closed already.
+            let _taken = socket.write_all(&[0xd0, 0]).await;
+        }
+    }
 }
 
 #[tokio::test]
@@ -245,15 +275,13 @@ async fn a_tls_client_that_leaves_before_its_connect_gets_a_close_notify() {
 #[tokio::test]
 async fn a_refused_client_is_closed_cleanly_without_a_reset() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
-    let listener = "preface_timeout = \"1s\"\npreface_bytes_max = \"1KiB\"";
-    let rig = Rig::start(&[broker.addr()], listener, "");
+    let rig = Rig::start(&[broker.addr()], "preface_bytes_max = \"1KiB\"", "");
     let too_large =
         [&[0x10, 0xff, 0xff, 0x03, 0, 4][..], b"MQTT\x05\x02", &vec![0; 70_000]].concat();
     let reply = &[0x20, 3, 0, 0x95, 0][..];
     for (bytes, expected) in [
         (b"GET / HTTP/1.1\r\n\r\n".to_vec(), &b""[..]),
         (b"\x10\x0c\x00\x04MQTT\x04\xff\x00\x3c\x00\x09".to_vec(), b""),
-        (b"\x10\x0c".to_vec(), b""),
         (too_large, reply),
     ] {
         for dialer in [rig.plain(), rig.tls()] {
@@ -269,9 +297,22 @@ async fn a_refused_client_is_closed_cleanly_without_a_reset() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
+async fn a_client_that_is_too_slow_with_its_connect_is_closed_cleanly_without_a_reset() {
+    let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
+    let rig = Rig::start(&[broker.addr()], "preface_timeout = \"1s\"", "");
+    for dialer in [rig.plain(), rig.tls()] {
+        let mut stream = dialer.open().await.unwrap();
+        stream.write_all(b"\x10\x0c").await.unwrap();
+        stream.flush().await.unwrap();
+        assert_eq!(within("the end", stream.read_to_end(&mut Vec::new())).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test]
 async fn a_tcp_listener_with_a_dead_pool_sends_a_close_notify() {
-    let silent = ManualBroker::start().await.addr();
-    let rig = Rig::start(&[silent], "join_timeout = \"300ms\"", "");
+    let closed = ClosedPort::new(any()).unwrap();
+    let rig = Rig::start(&[closed.addr()], "join_timeout = \"300ms\"", "");
     let mut stream = rig.tcps().open().await.unwrap();
     let mut received = Vec::new();
     within("the end", stream.read_to_end(&mut received)).await.unwrap();

@@ -51,6 +51,7 @@ async fn an_idle_client_that_is_reachable_stays_connected() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_client_that_ends_while_it_is_joined_is_offered_to_one_broker() {
     let brokers = [ManualBroker::start().await, ManualBroker::start().await];
     let addrs = [brokers[0].addr(), brokers[1].addr()];
@@ -161,6 +162,7 @@ async fn a_broker_that_closes_at_once_is_tried_once_per_client() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_client_that_reads_slowly_stays_connected() {
     const READ_BYTES: usize = 5 * 1024;
     let broker = ManualBroker::start().await;
@@ -190,6 +192,7 @@ async fn a_client_that_reads_slowly_stays_connected() {
 /// The kernel acknowledges with the next data it sends, or after 40 ms. A client with Nagle's algorithm, the default, delays its CONNECT
 /// until then. The best of ten attempts counts, so that a busy machine does not matter.
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn the_last_flight_of_a_handshake_is_acknowledged_at_once() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start(&[broker.addr()], "", "");

@@ -6,7 +6,6 @@ use crate::support::certs::Folder;
 use crate::support::wait;
 use rustix::process::Signal;
 use std::net::{SocketAddr, UdpSocket};
-use std::time::Duration;
 
 struct Member {
     running: RunningBinary,
@@ -77,15 +76,8 @@ health = {{ probe = "tcp", interval = "1h", fast_interval = "1h", fall = 100 }}
 
     async fn wait_members(&self, state: &str, count: f64) {
         let sample = format!("tidegate_cluster_members{{state=\"{state}\"}}");
-        let mut value = f64::NAN;
-        for _ in 0..500 {
-            value = rig::metric(self.admin, &sample).await;
-            if (value - count).abs() < 0.5 {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("{sample} is {value} after 10 s\n{}", self.log());
+        let read = async || rig::metric(self.admin, &sample).await;
+        wait::for_value(&sample, read, |value| (value - count).abs() < 0.5).await;
     }
 }
 
@@ -94,7 +86,7 @@ async fn a_member_that_leaves_gracefully_is_gone_and_never_lost() {
     let folder = Folder::new();
     folder.write("gossip.keys", &format!("{}=\n", "A".repeat(43)));
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let seed = UdpSocket::bind(any).unwrap().local_addr().unwrap();
+    let seed = UdpSocket::bind(crate::running::reserved()).unwrap().local_addr().unwrap();
     let stays = Member::start(&folder, "stays", seed, seed, "0s").await;
     let mut leaves = Member::start(&folder, "leaves", seed, any, "0s").await;
     let mut hurried = Member::start(&folder, "hurried", seed, any, "10m").await;
@@ -136,7 +128,7 @@ async fn the_last_member_logs_that_it_is_alone_without_a_warning() {
     let folder = Folder::new();
     folder.write("gossip.keys", &format!("{}=\n", "A".repeat(43)));
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let seed = UdpSocket::bind(any).unwrap().local_addr().unwrap();
+    let seed = UdpSocket::bind(crate::running::reserved()).unwrap().local_addr().unwrap();
     let stays = Member::start(&folder, "stays", seed, seed, "0s").await;
     let mut leaves = Member::start(&folder, "leaves", seed, any, "0s").await;
     stays.wait_members("alive", 1.0).await;

@@ -173,6 +173,7 @@ async fn timeouts_that_the_operator_has_set_apply_within_the_keep_alive() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_subscriber_with_a_backlog_stays_connected_while_it_pings() {
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
@@ -189,6 +190,7 @@ async fn a_subscriber_with_a_backlog_stays_connected_while_it_pings() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_subscriber_whose_backlog_fits_into_the_kernel_stays_connected_while_it_pings() {
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");

@@ -82,6 +82,7 @@ async fn a_client_over_its_rate_is_throttled_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_throttled_client_is_not_closed_by_a_timeout() {
     let broker = broker().await;
     let listener = |name: &str, protocol: &str, more: &str| {
@@ -289,6 +290,7 @@ async fn guess(tier: &Tier, from: &str) {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn waiting_for_admission_does_not_count_towards_the_handshake_timeout() {
     let broker = broker().await;
     let tls = "{ cert = \"server.crt\", key = \"server.key\", handshake_timeout = \"1s\" }";

@@ -12,7 +12,6 @@ use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -66,20 +65,10 @@ fn instances(tier: &Tier, reply: &Message) -> Vec<usize> {
     (0..3).filter(|index| addresses.contains(&IpAddr::V4(tier.ip(*index)))).collect()
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
-    };
-    wait::within(what, polling).await.unwrap();
-}
-
 async fn wait_answer(tier: &Tier, index: usize, expected: &[usize]) {
     let is_expected =
         async || ask(tier, index).await.is_some_and(|reply| instances(tier, &reply) == expected);
-    eventually(&format!("lb-{index} answers with {expected:?}"), is_expected).await;
+    wait::until_async(&format!("lb-{index} answers with {expected:?}"), is_expected).await;
 }
 
 async fn get(tier: &Tier, index: usize, resource: &str) -> Value {
@@ -125,13 +114,15 @@ async fn members_that_cannot_be_listed_are_problems_and_fail_the_check() {
     let wrong = table(&tier, 2, "").replacen(&tier.ip(2).to_string(), &tier.ip(8).to_string(), 1);
     tier.spawn(2, |text| text.insert_str(0, &wrong));
     let problems = ["lb-1: it has no [name_server]", "other members cannot connect to port 1883"];
-    eventually("both are problems", async || {
+    wait::until_async("both are problems", async || {
         let found = get(&tier, 0, "problems").await.to_string();
         problems.iter().all(|problem| found.contains(problem))
     })
     .await;
-    eventually("one address is left", async || ask(&tier, 0).await.unwrap().answers.len() == 1)
-        .await;
+    wait::until_async("one address is left", async || {
+        ask(&tier, 0).await.unwrap().answers.len() == 1
+    })
+    .await;
     let resolver = DnsServer::start((tier.ip(9), PORT).into()).await.unwrap();
     resolver.set_a("mqtt.example", vec![tier.ip(7)], 5);
     let (is_ok, output) =
@@ -155,8 +146,10 @@ async fn a_reload_starts_limits_and_ends_the_name_server_and_tcp_has_no_limit() 
     edit(&tier, |text| format!("{table}{text}"));
     assert!(run(&tier, &["reload"]).await.0);
     wait_answer(&tier, 0, &[0]).await;
-    eventually("a reply is truncated", async || ask(&tier, 0).await.unwrap().metadata.truncation)
-        .await;
+    wait::until_async("a reply is truncated", async || {
+        ask(&tier, 0).await.unwrap().metadata.truncation
+    })
+    .await;
 
     let mut idle = Vec::new();
     for _ in 0..70 {
@@ -174,9 +167,12 @@ async fn a_reload_starts_limits_and_ends_the_name_server_and_tcp_has_no_limit() 
 
     edit(&tier, |text| text.replace(&table, ""));
     assert!(run(&tier, &["reload"]).await.0);
-    eventually("the port is free", async || UdpSocket::bind((tier.ip(0), PORT)).await.is_ok())
+    wait::until_async("the port is free", async || {
+        UdpSocket::bind((tier.ip(0), PORT)).await.is_ok()
+    })
+    .await;
+    wait::until_async("the name is gone", async || get(&tier, 0, "name").await["zone"].is_null())
         .await;
-    eventually("the name is gone", async || get(&tier, 0, "name").await["zone"].is_null()).await;
 }
 
 #[tokio::test]
@@ -195,7 +191,7 @@ async fn the_process_that_takes_over_answers_on_the_same_sockets() {
         &folder.join("lb-0.toml"),
         &folder.join("new.log"),
     );
-    eventually("the old process ends", async || {
+    wait::until_async("the old process ends", async || {
         assert!(instances(&tier, &ask(&tier, 0).await.unwrap()).contains(&0));
         tier.has_ended(0)
     })
@@ -215,7 +211,7 @@ async fn level(named: usize, choose: impl AsyncFn(&Tier) -> usize) -> ([u64; 2],
         add(&mut clients, 0, number).await;
     }
     for index in [0, 1] {
-        eventually("both members count the clients and each other", async || {
+        wait::until_async("both members count the clients and each other", async || {
             let output = tier.output(index, &["level", "--instances", "--dry-run"]).await;
             String::from_utf8_lossy(&output.stdout).contains("15 connections would move")
         })
@@ -226,7 +222,7 @@ async fn level(named: usize, choose: impl AsyncFn(&Tier) -> usize) -> ([u64; 2],
         is_ok && output.contains("15 connections move") && !output.contains("not take part"),
         "{output}"
     );
-    eventually("the job ends", async || {
+    wait::until_async("the job ends", async || {
         while let Some(closed) = clients.try_join_next() {
             add(&mut clients, choose(&tier).await, closed.unwrap()).await;
         }

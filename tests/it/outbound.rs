@@ -56,14 +56,8 @@ async fn a_broker_with_an_untrusted_certificate_is_refused_and_its_probe_shows_w
         ca.display()
     );
     let rig = Rig::start_bare(&[terminator.addr], &tls);
-    let mut pools = String::new();
-    for _ in 0..100 {
-        (_, pools) = rig.get("/api/v1/pools").await;
-        if pools.contains("TLS:") {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    let read = async || rig.get("/api/v1/pools").await.1;
+    let pools = wait::for_value("a failure", read, |pools| pools.contains("TLS:")).await;
     assert!(pools.contains("TLS: invalid peer certificate"), "{pools}");
     let refused = Client::connect(&rig.plain(), &Connect::new(Version::V5, "sealed")).await;
     assert!(refused.is_err());

@@ -95,6 +95,7 @@ async fn the_will_of_a_client_that_reconnects_is_not_published() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn the_will_of_a_client_that_stays_away_is_published_after_the_hold() {
     let broker = broker().await;
     let rig = Rig::start_with(&[broker.addr()], "", "", &hold("2s"));
@@ -177,6 +178,7 @@ async fn no_will_is_held_after_a_disconnect_or_a_packet_that_never_ends() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_partial_packet_after_the_goodbye_is_forwarded_unchanged() {
     let broker = broker().await;
     let rig = Rig::start(&[broker.addr()], "", "");

@@ -1,6 +1,7 @@
 //! Clients that go to a pool other than the listener's: by a rule, or because their own pool accepts no clients.
 
 use crate::rig::Rig;
+use crate::running::reserved;
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{ClosedPort, FakeBroker, Script};
 use crate::support::packet::{Connect, Version};
@@ -124,7 +125,7 @@ async fn names_of_certificates_and_servers_choose_the_pool() {
 #[tokio::test]
 async fn clients_of_a_pool_without_brokers_go_to_its_fallback_and_come_back_without_a_false_will() {
     let own = broker().await;
-    let port = ClosedPort::new("127.0.0.1:0".parse().unwrap()).unwrap();
+    let port = ClosedPort::new(reserved()).unwrap();
     let addr = port.addr();
     let fallback = "fallback = \"brokers\"\nfallback_after = \"1500ms\"\nfallback_return = \"500ms\"\n\
                     fallback_rate = 100";
@@ -265,8 +266,7 @@ async fn join(dialer: &Dialer, id: &str) -> Client {
 #[tokio::test]
 async fn clients_at_the_end_of_a_chain_of_fallbacks_return_to_the_pool_in_the_middle() {
     let last = broker().await;
-    let [first, middle] =
-        [(); 2].map(|()| ClosedPort::new("127.0.0.1:0".parse().unwrap()).unwrap());
+    let [first, middle] = [(); 2].map(|()| ClosedPort::new(reserved()).unwrap());
     let times = "fallback_after = \"100ms\"\nfallback_return = \"200ms\"\nfallback_rate = 100";
     let more = listener("first", "first", "")
         + &new_pool(first.addr(), &format!("fallback = \"new\"\n{times}"))

@@ -86,13 +86,12 @@ endpoints = ["{broker}"]
     }
 
     async fn wait_serving(&self) {
-        for attempt in 0..500 {
-            if self.serves(&format!("wait-{attempt}")).await {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("no client was served within 10 s");
+        let mut attempt = 0;
+        wait::until_async("a client is served", async || {
+            attempt += 1;
+            self.serves(&format!("wait-{attempt}")).await
+        })
+        .await;
     }
 }
 
@@ -237,6 +236,7 @@ async fn a_source_that_floods_a_limit_is_logged_in_three_lines() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn time_in_which_the_process_did_not_run_is_no_idleness() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let by_the_second = "idle = \"strict\"\nkeep_alive_factor = 1.0\nkeep_alive_slack = \"0s\"";

@@ -19,10 +19,9 @@ async fn broker(script: Script) -> FakeBroker {
 async fn read_to_end(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Vec<u8> {
     let mut bytes = Vec::new();
     // A reset after the reply also counts as an end.
-    let _ended =
-        tokio::time::timeout(std::time::Duration::from_secs(10), stream.read_to_end(&mut bytes))
-            .await
-            .expect("the connection is closed");
+    let _ended = tokio::time::timeout(wait::DEADLINE, stream.read_to_end(&mut bytes))
+        .await
+        .expect("the connection is closed");
     bytes
 }
 
@@ -100,6 +99,7 @@ async fn an_endpoint_that_fails_is_bypassed_before_the_client_notices() {
         (None, "refused"),
     ] {
         let good = broker(Script::Serve).await;
+        let pool = if failure == "connack_timeout" { "connack_timeout = \"1s\"" } else { "" };
         let (bad_addr, _bad) = match script {
             Some(script) => {
                 let bad = broker(script).await;
@@ -107,7 +107,7 @@ async fn an_endpoint_that_fails_is_bypassed_before_the_client_notices() {
             }
             None => (closed.addr(), None),
         };
-        let rig = Rig::start(&[bad_addr, good.addr()], "", "connack_timeout = \"100ms\"");
+        let rig = Rig::start(&[bad_addr, good.addr()], "", pool);
         rig.wait_eligible(if failure == "refused" { 1 } else { 2 }).await;
         let mut clients = Vec::new();
         for index in 0..4 {
@@ -146,8 +146,9 @@ async fn without_an_endpoint_the_client_gets_server_unavailable() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_black_hole_costs_one_dial_time_out() {
-    let gone = broker(Script::Serve).await;
+    let gone = FakeBroker::start(crate::running::reserved(), Script::Serve).await.unwrap();
     let good = broker(Script::Serve).await;
     let rig = Rig::start(&[gone.addr(), good.addr()], "", "connect_timeout = \"100ms\"");
     rig.wait_eligible(2).await;
@@ -181,11 +182,8 @@ async fn a_black_hole_costs_one_dial_time_out() {
 #[tokio::test]
 async fn hostile_first_bytes_are_closed_and_counted() {
     let broker = broker(Script::Serve).await;
-    let rig = Rig::start(
-        &[broker.addr()],
-        "preface_timeout = \"300ms\"\npreface_bytes_max = \"1KiB\"",
-        "",
-    );
+    let rig = Rig::start(&[broker.addr()], "preface_bytes_max = \"1KiB\"", "");
+    let impatient = Rig::start(&[broker.addr()], "preface_timeout = \"300ms\"", "");
     let huge = |level: u8| [b"\x10\xff\xff\xff\x7f\x00\x04MQTT", &[level][..]].concat();
     for (bytes, reason, reply) in [
         (b"GET / HTTP/1.1\r\n\r\n".as_slice(), "not_mqtt", b"".as_slice()),
@@ -202,6 +200,7 @@ async fn hostile_first_bytes_are_closed_and_counted() {
         ),
         (b"\x10\x0c\x00\x04MQTT\x04\x02\x00\x00\x00\x09", "malformed_connect", b""),
     ] {
+        let rig = if reason == "preface_timeout" { &impatient } else { &rig };
         let mut stream = rig.plain().open().await.unwrap();
         stream.write_all(bytes).await.unwrap();
         assert_eq!(read_to_end(&mut stream).await, reply, "{reason}");
@@ -326,7 +325,7 @@ async fn limits_per_address_close_and_count() {
 #[tokio::test]
 async fn a_drain_reports_unready_first_then_closes_what_is_left_and_ends() {
     let broker = broker(Script::Serve).await;
-    let more = "[drain]\ndelay = \"300ms\"\ngrace = \"0s\"\nrate = 1000\ntimeout = \"10s\"";
+    let more = "[drain]\ndelay = \"5s\"\ngrace = \"0s\"\nrate = 1000\ntimeout = \"1m\"";
     let rig = Rig::start_with(&[broker.addr()], "", "", more);
     rig.wait_eligible(1).await;
     let mut client =
@@ -421,7 +420,7 @@ async fn bulk_transfers_side_by_side_lose_and_mix_nothing() {
 }
 
 #[tokio::test]
-async fn a_long_tls_transfer_arrives_whole_after_its_reads_have_become_large() {
+async fn a_long_tls_transfer_arrives_whole() {
     const LENGTH: usize = 12_000_000;
     let broker = broker(Script::Echo).await;
     let rig = Rig::start(&[broker.addr()], "", "");

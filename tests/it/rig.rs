@@ -211,15 +211,7 @@ endpoints = [{endpoints}]
     }
 
     pub(crate) async fn wait_metric(&self, sample: &str, is: impl Fn(f64) -> bool) {
-        let mut value = f64::NAN;
-        for _ in 0..500 {
-            value = self.metric(sample).await;
-            if is(value) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("{sample} is {value} after 10 s");
+        wait::for_value(sample, async || self.metric(sample).await, |value| is(*value)).await;
     }
 }
 

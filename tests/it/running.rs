@@ -6,7 +6,7 @@ use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_tidegate");
 
@@ -27,6 +27,12 @@ pub(crate) fn free_port() -> SocketAddr {
             return addr;
         }
     }
+}
+
+/// Any port of an address that no other test uses, so that nobody takes the port while its test has closed it.
+pub(crate) fn reserved() -> SocketAddr {
+    static TAKEN: AtomicU8 = AtomicU8::new(1);
+    SocketAddr::from(([127, 1, 149, TAKEN.fetch_add(1, Ordering::Relaxed)], 0))
 }
 
 impl RunningBinary {

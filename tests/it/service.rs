@@ -120,7 +120,7 @@ impl Systemd {
         loop {
             let earlier = self.earlier.borrow_mut().pop_front();
             let (message, fds) = earlier.unwrap_or_else(|| {
-                let received = self.receive(RecvFlags::empty());
+                let received = rustix::io::retry_on_intr(|| self.receive(RecvFlags::empty()));
                 received.unwrap_or_else(|error| panic!("{text}: {error}"))
             });
             if message.contains(text) {

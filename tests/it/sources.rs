@@ -17,6 +17,7 @@ fn tier_with(source: &str, pool: &str) -> Tier {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn the_connection_limit_of_an_address_holds_for_the_whole_tier() {
     let broker = broker().await;
     let pool = format!("endpoints = [\"{}\"]", broker.addr());

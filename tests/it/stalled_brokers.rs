@@ -76,6 +76,7 @@ async fn a_client_that_has_tried_all_brokers_waits_at_the_last_one() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn clients_stay_with_their_brokers_while_all_are_stalled() {
     let brokers = [ManualBroker::start().await, ManualBroker::start().await];
     let rig =

@@ -48,17 +48,17 @@ async fn a_client_that_gives_up_in_the_queue_uses_no_turn() {
     let rig = Rig::start(&[broker.addr()], "", pool);
     rig.wait_eligible(1).await;
     let mut waiting = Vec::new();
-    for number in 0..12 {
+    for number in 0..60 {
         let mut stream = rig.plain().open().await.unwrap();
         let connect = Connect::new(Version::V5, &format!("patient-{number}"));
         stream.write_all(&connect.bytes()).await.unwrap();
         waiting.push(stream);
     }
     let sample = "tidegate_pool_admission_waiting{pool=\"brokers\"}";
-    rig.wait_metric(sample, |waiting| waiting >= 8.0).await;
+    rig.wait_metric(sample, |waiting| waiting >= 40.0).await;
     drop(waiting);
     rig.wait_metric(sample, |waiting| waiting < 1.0).await;
-    assert!(broker.accepted() < 8, "{} of 12", broker.accepted());
+    assert!(broker.accepted() < 30, "{} of 60", broker.accepted());
 }
 
 /// Its CONNECT would close the session that it has elsewhere by now.

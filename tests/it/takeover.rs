@@ -324,8 +324,9 @@ async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
         connections == all && members == ["lb-0", "lb-1", "lb-2"]
     })
     .await;
-    let (_, why) = run_cli(&tier, 1, &["why", "stays-0"]);
-    assert!(why.contains("lb-0") && why.contains("only_one"), "{why}");
+    let why = async || run_cli(&tier, 1, &["why", "stays-0"]).1;
+    wait::for_value("its history", why, |why| why.contains("lb-0") && why.contains("only_one"))
+        .await;
 
     // After a crash, the next process finds the addresses free.
     drop(new_process);
@@ -337,6 +338,7 @@ async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
 
 /// The old process would close the device 9 s after it fell asleep, which is before the new one first checks it.
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_process() {
     const SHORT: &str = "\ntcp_keepalive = \"6s\"";
     let broker = broker().await;

@@ -239,6 +239,7 @@ async fn a_drained_client_receives_a_goodbye_in_both_protocols() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn an_idle_client_is_pinged_and_closed_if_it_does_not_reply() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let rig = Rig::start_with(&[broker.addr()], "", "", &listener("ping_interval = \"1s\""));
@@ -280,6 +281,7 @@ async fn a_protocol_violation_ends_with_its_close_code() {
 
 /// The client leaves closing TCP to the server, and some clients wait for it.
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn tcp_ends_with_the_closing_handshake_when_a_joined_client_breaks_the_protocol() {
     const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();

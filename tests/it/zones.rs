@@ -10,7 +10,6 @@ use crate::support::wait;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::net::TcpStream;
 
 async fn json(rig: &Rig, path: &str) -> Value {
@@ -108,20 +107,13 @@ zones = {{ networks = {{ a = ["127.0.74.0/24"], b = ["127.0.75.0/24"] }}, above 
     let running = RunningBinary::start(&write(false, "b"));
     // Waits until the instance is in this zone, and its second broker is up with this value of `backup`.
     let wait_for = async |zone: &str, backup: bool| {
-        let mut shown = String::new();
-        for _ in 0..500 {
-            if TcpStream::connect(admin).await.is_ok() {
-                shown = get(admin, "/api/v1/pools").await.1;
-                let pools = parsed(&shown);
-                let pool = &pools["pools"][0];
-                let last = &pool["endpoints"][1];
-                if pool["zone"] == zone && last["backup"] == backup && last["state"] == "up" {
-                    return;
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("after 10 s it is {shown}");
+        wait::until_async("the API", async || TcpStream::connect(admin).await.is_ok()).await;
+        let read = async || parsed(&get(admin, "/api/v1/pools").await.1)["pools"][0].take();
+        wait::for_value("the pool", read, |pool| {
+            let last = &pool["endpoints"][1];
+            pool["zone"] == zone && last["backup"] == backup && last["state"] == "up"
+        })
+        .await;
     };
     wait_for("b", false).await;
     let dialer = Dialer::plain(mqtt);
@@ -147,13 +139,7 @@ async fn spare(rig: &Rig) -> [(u64, String, bool); 2] {
 }
 
 async fn wait_spare(rig: &Rig, is: impl Fn(&[(u64, String, bool); 2]) -> bool) {
-    for _ in 0..500 {
-        if is(&spare(rig).await) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("after 10 s it is {:?}", spare(rig).await);
+    wait::for_value("the pool", async || spare(rig).await, is).await;
 }
 
 #[tokio::test]

@@ -1,25 +1,45 @@
 //! Waits for conditions instead of fixed times.
 
+use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 
-/// Longest wait for anything on loopback. It is only reached on a failure, so it does not slow down passing tests.
+/// Longest wait for anything on loopback. It is only reached on a failure, so it does not slow down passing tests. It must not exceed
+/// the default timeouts, which begin at 10 s: a test that something does not wait for one of them could not fail.
 pub const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Checks `condition` every 2 ms until it holds. Panics with `what` after [`DEADLINE`].
+/// Checks `condition` until it holds. Panics with `what` after [`DEADLINE`].
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     until_async(what, async || condition()).await;
 }
 
 /// Like [`until`], for a condition that needs I/O.
 pub async fn until_async(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    for_value(what, async || condition().await, |holds| *holds).await;
+}
+
+/// Reads a value until it is as expected, and returns it. Panics with the last one after [`DEADLINE`].
+pub async fn for_value<T: Debug>(
+    what: &str,
+    mut read: impl AsyncFnMut() -> T,
+    is: impl Fn(&T) -> bool,
+) -> T {
+    let (mut last, mut pause) = (None, Duration::from_millis(2));
     let waiting = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+        loop {
+            let value = read().await;
+            if is(&value) {
+                return value;
+            }
+            last = Some(value);
+            tokio::time::sleep(pause).await;
+            // Long waits must not take the processor from what they wait for.
+            pause = (pause * 2).min(Duration::from_millis(20));
         }
     };
     let waited = tokio::time::timeout(DEADLINE, waiting).await;
-    assert!(waited.is_ok(), "not within {DEADLINE:?}: {what}");
+    assert!(waited.is_ok(), "not within {DEADLINE:?}: {what}; last: {last:?}");
+    waited.expect("checked above")
 }
 
 /// Limits an operation to [`DEADLINE`]; the error names it.

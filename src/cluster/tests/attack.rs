@@ -14,8 +14,9 @@ use tidegate_tier::members::view::ClusterView;
 use tokio::net::UdpSocket;
 
 /// A socket with the keys of some cluster.
-fn transport_with_keys(cluster: &str, keys: &[Secret]) -> ClusterTransport {
-    ClusterTransport::bind(([127, 0, 0, 1], 0).into(), cluster, keys, system_clock(), None).unwrap()
+fn transport_with_keys(cluster: &str, keys: &[Secret], clock: &WallClock) -> ClusterTransport {
+    ClusterTransport::bind(([127, 0, 0, 1], 0).into(), cluster, keys, Arc::clone(clock), None)
+        .unwrap()
 }
 
 /// Waits for a counter, which has no watch, by polling with a timeout.
@@ -35,7 +36,7 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 /// Networks drop IP fragments, and IPv6 promises 1280 bytes (RFC 8200 §5) with 48 of headers.
 #[test]
 fn no_message_needs_ip_fragments_however_long_it_is() {
-    let transport = transport_with_keys(CLUSTER_ID, &[generate_key().unwrap()]);
+    let transport = transport_with_keys(CLUSTER_ID, &[generate_key().unwrap()], &system_clock());
     for (kind, _) in DatagramKind::ALL {
         for length in [0, 1, 1168, 1169, 60_000] {
             let datagrams = transport.seal(kind, &vec![7; length]);
@@ -84,7 +85,7 @@ fn bomb() -> Vec<u8> {
     message
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_that_is_not_sealed_for_this_cluster_changes_anything() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -106,10 +107,10 @@ async fn nothing_that_is_not_sealed_for_this_cluster_changes_anything() {
     plain.send_to(&[0x7D; OVERHEAD_BYTES - 1], target).await.unwrap();
     wait_for_rejected(&a, RejectReason::Short, 2).await;
 
-    let foreign_key = transport_with_keys(CLUSTER_ID, &[generate_key().unwrap()]);
+    let foreign_key = transport_with_keys(CLUSTER_ID, &[generate_key().unwrap()], &tier.clock);
     foreign_key.send(target, DatagramKind::Push, &foreign_key.seal(DatagramKind::Push, b"facts"));
     wait_for_rejected(&a, RejectReason::Key, 1).await;
-    let foreign_cluster = transport_with_keys("another", tier.keys());
+    let foreign_cluster = transport_with_keys("another", tier.keys(), &tier.clock);
     foreign_cluster.send(
         target,
         DatagramKind::Push,
@@ -135,13 +136,12 @@ async fn nothing_that_is_not_sealed_for_this_cluster_changes_anything() {
     assert_eq!(a.restarts(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recorded_datagrams_name_no_member() {
     let tier = TestCluster::new();
     let [a, b, _c] = tier.start_three().await;
     // From a member that sent it an hour ago.
-    let hour_ago: WallClock =
-        Arc::new(|| system_clock()().saturating_sub(Duration::from_secs(3600)));
+    let hour_ago = tier.clock_behind(Duration::from_secs(3600));
     let bind = ([127, 0, 0, 1], 0).into();
     let former = ClusterTransport::bind(bind, CLUSTER_ID, tier.keys(), hour_ago, None);
     let recorded = former.unwrap().seal(DatagramKind::Heartbeat, b"\x01 whatever");
@@ -159,7 +159,7 @@ async fn recorded_datagrams_name_no_member() {
     assert!(!is_named(&a.view()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_noise_does_not_silence_the_tier() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -188,7 +188,7 @@ async fn a_flood_of_noise_does_not_silence_the_tier() {
     assert!(a.cluster.stats().rejected(RejectReason::Version) > 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gossip_task_that_a_member_kills_is_restarted_without_affecting_the_tier() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -196,8 +196,8 @@ async fn a_gossip_task_that_a_member_kills_is_restarted_without_affecting_the_ti
     wait_for_totals(&a, &[("b", 0), ("c", 4)]).await;
     let first = b.member("a").generation;
     // Authentic and decodable, but chitchat slices the key within a character and panics.
-    let insider = transport_with_keys(CLUSTER_ID, tier.keys());
-    let start = gossip::generation(&system_clock());
+    let insider = transport_with_keys(CLUSTER_ID, tier.keys(), &tier.clock);
+    let start = gossip::generation(&tier.clock);
     // A minute may have ended in the meantime.
     for number in [start - 1, start] {
         let killer = forged_ack("c", number, c.cluster.addr(), "é");
@@ -214,12 +214,12 @@ async fn a_gossip_task_that_a_member_kills_is_restarted_without_affecting_the_ti
     wait_for_totals(&d, &[("a", 6), ("b", 0), ("c", 4)]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn authentic_nonsense_is_counted_and_dropped() {
     let tier = TestCluster::new();
     let [a, _b, _c] = tier.start_three().await;
     let before = peer_totals(&a);
-    let insider = transport_with_keys(CLUSTER_ID, tier.keys());
+    let insider = transport_with_keys(CLUSTER_ID, tier.keys(), &tier.clock);
     for (kind, message, reason) in [
         (DatagramKind::Gossip, &b"nonsense"[..], RejectReason::Decode),
         (DatagramKind::Push, b"\x01nonsense", RejectReason::Decode),
@@ -236,7 +236,7 @@ async fn authentic_nonsense_is_counted_and_dropped() {
     assert_eq!(a.restarts(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_instances_of_one_name_know_of_each_other_and_one_is_counted() {
     let tier = TestCluster::new();
     let a = tier.start("a").await;
@@ -256,7 +256,7 @@ async fn two_instances_of_one_name_know_of_each_other_and_one_is_counted() {
     wait_for_totals(&b, &[("a", 5)]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_instance_detects_that_all_have_the_same_name() {
     let tier = TestCluster::new();
     // The seeds are there from the start, as in a file.

@@ -1,4 +1,4 @@
-//! Whole clusters in one process, over real UDP on loopback. The tests wait for the published views, with a timeout.
+//! Whole clusters in one process, over real UDP on loopback and on a paused clock: a pause of the machine is no silence of a member.
 
 mod attack;
 mod released;
@@ -28,7 +28,7 @@ async fn wait_for_totals(instance: &TestMember, expected: &[(&str, u32)]) {
     instance.until("counts of the peers", |_| peer_totals(instance) == expected).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn three_instances_find_each_other_and_see_each_others_counts() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -47,7 +47,7 @@ async fn three_instances_find_each_other_and_see_each_others_counts() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_instance_without_peers_serves_alone_and_reports_it() {
     let tier = TestCluster::new();
     let a = tier.start("a").await;
@@ -62,7 +62,7 @@ async fn an_instance_without_peers_serves_alone_and_reports_it() {
     a.until("being alone again", ClusterView::is_alone).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_killed_instance_is_dropped_and_its_restart_is_counted_once() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -79,7 +79,7 @@ async fn a_killed_instance_is_dropped_and_its_restart_is_counted_once() {
     assert_eq!(a.view().members.len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restart_before_the_death_is_seen_never_adds_two_generations() {
     let tier = TestCluster::new();
     let [a, _b, c] = tier.start_three().await;
@@ -100,7 +100,7 @@ async fn a_restart_before_the_death_is_seen_never_adds_two_generations() {
     let (_c, ()) = tokio::join!(restart, watch);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_goodbye_drops_the_counts_at_once_and_leaving_does_not() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -125,7 +125,7 @@ async fn a_goodbye_drops_the_counts_at_once_and_leaving_does_not() {
     a.until_state("c", MemberState::Gone).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_partition_halves_the_tier_and_heals_without_a_restart() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -149,7 +149,7 @@ async fn a_partition_halves_the_tier_and_heals_without_a_restart() {
     assert_eq!(c.restarts(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_members_connected_only_through_a_third_are_indirect_and_count_each_other() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -166,7 +166,7 @@ async fn two_members_connected_only_through_a_third_are_indirect_and_count_each_
     b.until_state("a", MemberState::Alive).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drain_survives_the_instance_where_it_was_ordered() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -183,7 +183,7 @@ async fn a_drain_survives_the_instance_where_it_was_ordered() {
     assert_eq!(d.orders.now().of_endpoints[0].word.by, "a");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_rotated_without_a_member_leaving() {
     let tier = TestCluster::new();
     let instances = tier.start_three().await;
@@ -208,7 +208,7 @@ async fn keys_are_rotated_without_a_member_leaving() {
     assert!(a.cluster.set_keys(&[]).is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hundreds_of_endpoints_arrive_in_parts() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -225,7 +225,7 @@ async fn hundreds_of_endpoints_arrive_in_parts() {
     assert_eq!(b.rejected(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn health_evacuation_and_differing_configuration_are_seen() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -251,7 +251,7 @@ async fn health_evacuation_and_differing_configuration_are_seen() {
     a.until("one that differs", |view| view.differing.len() == 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_third_member_relays_facts_when_there_is_no_direct_path() {
     let tier = TestCluster::new();
     let [a, b, c] = tier.start_three().await;
@@ -263,7 +263,20 @@ async fn a_third_member_relays_facts_when_there_is_no_direct_path() {
     a.until("c's counts by way of b", |_| peer_totals(&a).contains(&("c".to_owned(), 9))).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
+async fn a_lost_member_is_counted_again_when_only_a_third_one_receives_it() {
+    let tier = TestCluster::new();
+    let [a, b, c] = tier.start_three().await;
+    a.cut_off(&c);
+    b.cut_off(&c);
+    a.until_state("c", MemberState::Lost).await;
+    b.until_state("c", MemberState::Lost).await;
+    c.hold(9);
+    b.heal();
+    wait_for_totals(&a, &[("b", 0), ("c", 9)]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn tasks_end_with_the_token() {
     let tier = TestCluster::new();
     let a = tier.start("a").await;
@@ -273,7 +286,7 @@ async fn tasks_end_with_the_token() {
     assert!(a.cluster.announce_leaving().is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restart_with_a_clock_that_was_set_back_is_accepted() {
     let tier = TestCluster::new();
     let [a, _b, c] = tier.start_three().await;
@@ -285,7 +298,7 @@ async fn a_restart_with_a_clock_that_was_set_back_is_accepted() {
     assert!(a.member("c").generation > first);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_instance_whose_clock_is_wrong_stays_alone_and_both_sides_report_why() {
     let tier = TestCluster::new();
     let [a, _b, _c] = tier.start_three().await;

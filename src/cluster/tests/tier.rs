@@ -1,6 +1,6 @@
 //! A tier of instances in this process.
 
-use crate::clock::{WallClock, system_clock};
+use crate::clock::{WallClock, paused_clock};
 use crate::cluster::{
     Cluster, OwnInfo, PoolSide, RejectReason, Seed, SeedResolver, Settings, generate_key,
 };
@@ -32,11 +32,12 @@ pub(super) fn endpoint(last: u8) -> EndpointId {
 pub(super) struct TestCluster {
     keys: Vec<Secret>,
     addrs: Arc<Mutex<Vec<SocketAddr>>>,
+    pub(super) clock: WallClock,
 }
 
 impl TestCluster {
     pub(super) fn new() -> Self {
-        Self { keys: vec![generate_key().unwrap()], addrs: Arc::default() }
+        Self { keys: vec![generate_key().unwrap()], addrs: Arc::default(), clock: paused_clock() }
     }
 
     pub(super) fn keys(&self) -> &[Secret] {
@@ -44,20 +45,25 @@ impl TestCluster {
     }
 
     pub(super) async fn start(&self, name: &str) -> TestMember {
-        self.start_with(name, system_clock(), FINGERPRINT).await
+        self.start_with(name, Arc::clone(&self.clock), FINGERPRINT).await
     }
 
     pub(super) async fn start_configured(&self, name: &str, fingerprint: u64) -> TestMember {
-        self.start_with(name, system_clock(), fingerprint).await
+        self.start_with(name, Arc::clone(&self.clock), fingerprint).await
     }
 
     pub(super) async fn start_behind(&self, name: &str, behind: Duration) -> TestMember {
-        let right = system_clock();
-        let clock: WallClock = Arc::new(move || right().saturating_sub(behind));
-        self.start_with(name, clock, FINGERPRINT).await
+        self.start_with(name, self.clock_behind(behind), FINGERPRINT).await
+    }
+
+    pub(super) fn clock_behind(&self, behind: Duration) -> WallClock {
+        let right = Arc::clone(&self.clock);
+        Arc::new(move || right().saturating_sub(behind))
     }
 
     async fn start_with(&self, name: &str, clock: WallClock, fingerprint: u64) -> TestMember {
+        // The time of the start tells two instances of one name apart.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         let settings = Settings {
             id: CLUSTER_ID.into(),
             bind: ([127, 0, 0, 1], 0).into(),

@@ -185,7 +185,8 @@ async fn silent_family_does_not_hold_back_the_other() {
 
 #[tokio::test]
 async fn dns_may_come_up_later() {
-    let down = server().await;
+    // On an address of its own, or another test could take the port while it is free.
+    let down = DnsServer::start("127.0.53.1:0".parse().unwrap()).await.unwrap();
     let addr = down.addr();
     down.stop().await;
     let mut pool = FakePool::discovering(addresses(NAME), &Resolver::new(&settings(vec![addr])));
