@@ -18,12 +18,7 @@ while [ $# -gt 0 ]; do
     esac
 done
 
-if [ -z "$binary" ]; then
-    host=$(rustc -vV | sed -n 's/^host: //p')
-    # Build scripts and procedural macros cannot be static. With --target, the flag does not apply to them.
-    RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --bin tidegate --target "$host"
-    binary=${CARGO_TARGET_DIR:-target}/$host/dist/tidegate
-fi
+binary=${binary:-$(build_shipped)}
 
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT

@@ -16,6 +16,8 @@ if [ ! -x "$binary" ]; then
     mkdir -p "$work/target/debug"
     trap 'rm -rf "$work"' EXIT
     git archive "$release" | tar --extract --directory "$work"
+    # Optimising single libraries, as its profile does, would build them again.
+    sed -i '/^opt-level = 1$/d' "$work/Cargo.toml"
     # A copy of the debug build has most dependencies. In the same folder, cargo would take one release's crates for the other's.
     if [ -d "$target/debug/deps" ]; then
         (cd "$target/debug" && flock .cargo-lock cp --archive --parents .fingerprint build deps/*.{rlib,rmeta,so,d} "$work/target/debug")
@@ -23,7 +25,7 @@ if [ ! -x "$binary" ]; then
     fi
     # An example gives the dependencies the features that they have in that build.
     (cd "$work" && TIDEGATE_COMMIT=$release CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 cargo build --quiet --locked \
-        --no-default-features --config=profile.dev.package.tidegate-{wire,tier}.opt-level=0 --bin tidegate --example demo)
+        --no-default-features --bin tidegate --example demo)
     mv "$work/target/debug/tidegate" "$binary"
 fi
 printf '%s\n' "$binary"

@@ -15,8 +15,7 @@ seconds=60
 case "${1-}" in
     --check)
         # Nothing is linked, so libFuzzer need not be built.
-        CUSTOM_LIBFUZZER_PATH=$PWD/libfuzzer.a CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ RUSTC_WORKSPACE_WRAPPER=clippy-driver \
-            exec cargo check --locked --manifest-path fuzz/Cargo.toml
+        CUSTOM_LIBFUZZER_PATH=$PWD/libfuzzer.a exec cargo clippy --locked --manifest-path fuzz/Cargo.toml -- -D warnings
         ;;
     [0-9]*) seconds=$1; shift ;;
 esac

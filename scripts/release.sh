@@ -19,12 +19,7 @@ while [ $# -gt 0 ]; do
 done
 need python3=python3 dpkg-deb=dpkg objdump=binutils
 
-if [ -z "$binary" ]; then
-    host=$(rustc -vV | sed -n 's/^host: //p')
-    # With --target, the flag applies to the program but not to build scripts and procedural macros, which cannot be static.
-    RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --bin tidegate --target "$host"
-    binary=${CARGO_TARGET_DIR:-target}/$host/dist/tidegate
-fi
+binary=${binary:-$(build_shipped)}
 version=$("$binary" version | cut -d ' ' -f 2)
 name=tidegate-$version-$(uname -m)-linux
 

@@ -75,26 +75,29 @@ certificate() {
     docker cp --quiet "$state/server.crt" "$box:/etc/tidegate/server.crt"
     within chgrp tidegate-keys /etc/tidegate/server.key /etc/tidegate/server.crt
 }
-# clients CONTAINER WHAT COMMAND...: runs the command while fifty clients a second connect. They begin 0.8 s before it and
+# clients CONTAINER WHAT COMMAND...: runs the command while fifty clients a second connect. They begin 0.5 s before it and
 # end 0.5 s after it. None may be refused or time out. A killed process may lose some of its accepted connections.
 clients() {
     local where=$1 what=$2 log=$state/clients client
     shift 2
+    : >"$log"
     docker exec "$where" "${visitors[@]}" 1884 --rate 50 >"$log" &
     client=$!
-    sleep 0.8
+    wait_until "clients that come and go" grep -q arriving "$log"
+    sleep 0.5
     "$@"
     sleep 0.5
     docker exec "$where" pkill -TERM -f 'visitors 1884 --rate'
     wait "$client"
-    printf '  %s: %s\n' "$what" "$(head -n 1 "$log")"
+    printf '  %s: %s\n' "$what" "$(sed -n 2p "$log")"
     if grep -qE 'Refused|Timeout|connack|nobody' "$log"; then fail "clients were refused: $what"; fi
 }
 nobody_failed() { grep -qxF 'harm: {}' "$state/clients" || fail "clients were cut: $(cat "$state/clients")"; }
 # message: sends a message with QoS 1 over TLS through tidegate to mosquitto and receives it again.
 message() {
-    within timeout 10 sh -c 'mosquitto_sub -h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1 -C 1 >/tmp/got & sleep 0.3
-        mosquitto_pub -h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1 -m hello && wait && grep -q hello /tmp/got'
+    # Retained, so that it does not matter when the subscription is there.
+    local options=(-h localhost -p 8883 --cafile /etc/tidegate/server.crt -t t -q 1) text=hello-$RANDOM
+    within timeout 10 mosquitto_pub "${options[@]}" -r -m "$text" && [ "$(within timeout 10 mosquitto_sub "${options[@]}" -C 1)" = "$text" ]
 }
 # resolves: whether port 53 answers the tier's name.
 resolves() {

@@ -18,23 +18,18 @@ The parts:
     browser                     Chromium, for the status page
     runs                        runs a command once for each seed, each in its own network namespace
 
-The commands, with their scripts and the modules that only they use:
-    acceptance/  acceptance/*.sh      the acceptance tests, for pytest
-    compare      compare.sh           player plays a script; measure and contention turn its ledger into figures;
+scripts/testbed.sh lists and runs the commands. Their modules, and those that only they use:
+    acceptance/  acceptance           the acceptance tests, for pytest
+    compare      compare              player plays a script; measure and contention turn its ledger into figures;
                                       outcomes and balance compare two sites
-    closing      compare.sh closes
-    bench/       bench.sh, bench/instructions.py
-    experiments/ fairness.sh, storm.sh, cluster-cost.sh
-    containers/  test-cluster.sh, test-deb.sh
-    kubernetes/  test-kubernetes.sh   a package, with a map of its own
-    incidents/   incidents.sh
-    test_page    test-page.sh
-    problems/    problems.sh
-    nemesis      soak.sh              faults, invariants, resources
-    libraries    libraries.sh         programs/ has a client for each library
-    held_wills   held-wills.sh
-    level        level.sh
-    names        names.sh             a package, with a map of its own
+    closing      compare closes
+    bench/       bench, instructions
+    experiments/ fairness, storm, cluster-cost
+    containers/  cluster              also for test-deb.sh
+    test_page    page
+    nemesis      soak                 faults, invariants, resources
+    libraries    libraries            programs/ has a client for each library
+The others have the name of their command.
 
 In the comparisons, harm is measured at the clients and at the brokers, never by asking the balancer.
 """

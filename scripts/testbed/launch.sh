@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by the commands of this package after `set -euo pipefail`.
+# Sourced by scripts/testbed.sh after `set -euo pipefail`.
 
 # shellcheck source=scripts/lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"

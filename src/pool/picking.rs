@@ -51,6 +51,8 @@ impl Pool {
         }
     }
 
+    // scripts/bench/instructions.py counts its calls.
+    #[inline(never)]
     fn try_pick(
         self: &Arc<Self>,
         now: Instant,

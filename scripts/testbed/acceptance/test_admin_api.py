@@ -225,6 +225,7 @@ async def test_a_web_page_cannot_use_an_instance_without_tokens(api):
     await api.assert_unharmed()
 
 
+@pytest.mark.timed
 async def test_invalid_and_smuggled_requests_have_no_effect(api):
     # A proxy that goes by Content-Length sees one request. tidegate must not read a second one after the last chunk.
     body = b"0\r\n\r\n" + request("POST", DRAIN, WRITER)
@@ -298,6 +299,7 @@ def never_reading(data):
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_crowds_use_up_neither_connections_nor_memory(api, quick):
     before_kib = api.rss_kib()
     for head in (b"GET /healthz HTTP/1.1\r\nX: ", get("/healthz", "Content-Length: 60000")):
@@ -319,6 +321,7 @@ async def test_crowds_use_up_neither_connections_nor_memory(api, quick):
     assert api.rss_kib() - before_kib <= GROWTH_KIB_MAX
 
 
+@pytest.mark.timed
 async def test_response_times_do_not_show_how_much_of_a_token_is_right(api, quick):
     """They may show its length. A guess of another length skips the comparison, so its time is the scale for a difference."""
     guesses = {"first": "x" + WRITE_TOKEN[1:], "last": WRITE_TOKEN[:-1] + "x", "longer": WRITE_TOKEN + "x"}

@@ -85,6 +85,7 @@ async def move(percent, tier, fleet):
     return planned
 
 
+@pytest.mark.timed
 async def test_a_migration_moves_each_client_once_and_the_same_ones_back(tier, fleet, quick):
     moved_at, before = {0: set()}, 0
     for percent in (10, 50, 10) if quick else (10, 50, 100, 10):
@@ -100,6 +101,7 @@ async def test_a_migration_moves_each_client_once_and_the_same_ones_back(tier, f
         moved_at[percent], before = moved, percent
 
 
+@pytest.mark.timed
 async def test_the_clients_of_a_failed_cluster_are_served_by_the_other_and_go_back(new_cluster, tier, fleet):
     await move(50, tier, fleet)
     half, reconnects = await clients_of("new", tier), fleet.reconnects

@@ -32,6 +32,7 @@ def set_addresses(bed, dnsmasq, *hosts):
         dnsmasq.send_signal(signal.SIGHUP)
 
 
+@pytest.mark.timed
 async def test_brokers_come_and_go_and_clients_stay(bed):
     await bed.mosquittos(A, B, C)
     lb = await bed.tidegate(CONFIG)
@@ -62,6 +63,7 @@ async def test_brokers_come_and_go_and_clients_stay(bed):
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_failures_of_dns_change_nothing(bed, quick):
     async def nothing_changes():
         await throughout(TTL_S * (2 if quick else 3), lb.endpoints, lambda views: [view["eligible"] for view in views] == [True] * 3)

@@ -1,5 +1,6 @@
 """TLS and PROXY headers at the edge, with OpenSSL, HAProxy, NGINX and mosquitto."""
 
+import os
 import random
 import re
 import shutil
@@ -95,7 +96,9 @@ async def test_a_ticket_lasts_for_one_hour_but_not_for_three(tier, s_client):
     for hours, expected in ((1, "Reused"), (3, "New")):
         tier[2].kill()
         # The command `faketime` would be the parent of the process, and signals would not reach tidegate.
-        await start(tier[2], wrapper=("env", f"LD_PRELOAD={library}", f"FAKETIME=+{hours}h", "FAKETIME_DONT_FAKE_MONOTONIC=1"))
+        wrapper = ("env", f"LD_PRELOAD={library}", f"FAKETIME=+{hours}h", "FAKETIME_DONT_FAKE_MONOTONIC=1")
+        # A static binary preloads no library.
+        await start(tier[2], os.environ.get("TIDEGATE_DYNAMIC"), wrapper)
         await eventually(tier[2].is_ready)
         assert handshake(await s_client(TIER[2], MQTTS, resume="session")) == expected
 

@@ -85,6 +85,7 @@ class Visitor:
 
 
 @pytest.mark.parametrize(("fault", "gap_s_max"), [("SIGKILL", 2.0), ("SIGSTOP", 2.5), ("SIGTERM", None)])
+@pytest.mark.timed
 async def test_another_instance_takes_the_address(bed, has_namespace, fault, gap_s_max):
     async def holders():
         return [machine for machine in machines if await machine.has_address()]

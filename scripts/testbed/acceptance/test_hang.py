@@ -51,6 +51,7 @@ async def with_the_debian_file(bed):
 
 @pytest.mark.long
 @pytest.mark.parametrize("started", [with_defaults, with_the_debian_file])
+@pytest.mark.timed
 async def test_clients_wait_for_their_broker_and_later_ones_go_elsewhere(bed, started):
     *_, victim = await bed.mosquittos(A, B, C)
     lb = await started(bed)
@@ -73,6 +74,7 @@ async def test_clients_wait_for_their_broker_and_later_ones_go_elsewhere(bed, st
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_with_a_changed_connack_timeout_a_client_waits_for_one_timeout_at_most(bed, quick):
     *_, victim = await bed.mosquittos(A, B, C)
     lb = await bed.tidegate(THREE)
@@ -102,6 +104,7 @@ async def test_with_a_changed_connack_timeout_a_client_waits_for_one_timeout_at_
     await until_endpoint(lb, C, lambda view: view["state"] == "up" and view["own_connections"] > 0)
 
 
+@pytest.mark.timed
 async def test_the_last_endpoint_is_never_ejected(bed):
     async def failures():
         view = await endpoint(lb, A)

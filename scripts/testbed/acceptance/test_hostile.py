@@ -3,6 +3,8 @@
 import asyncio
 import os
 
+import pytest
+
 from .. import mqtt
 from ..mqtt import Connect, Message, Version
 from ..process import run
@@ -44,6 +46,7 @@ async def attack(payloads):
     return await asyncio.gather(*(provoke(Target(LB), data) for data in payloads))
 
 
+@pytest.mark.timed
 async def test_invalid_clients_are_closed_counted_and_forgotten(bed, quick):
     await bed.mosquitto(A)
     lb = await bed.tidegate(CONFIG)

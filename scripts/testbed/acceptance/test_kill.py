@@ -19,6 +19,7 @@ outlier = { ejection = "2s", ejection_max = "4s" }
 QUOTA_EXCEEDED = 0x97
 
 
+@pytest.mark.timed
 async def test_a_killed_broker_costs_no_client_its_connect(bed, quick):
     *_, victim = await bed.mosquittos(A, B, C)
     lb = await bed.tidegate(CONFIG)
@@ -46,6 +47,7 @@ async def test_a_killed_broker_costs_no_client_its_connect(bed, quick):
         pytest.param(QUOTA_EXCEEDED, Version.V3_1_1, id="return code 3", marks=pytest.mark.full),
     ],
 )
+@pytest.mark.timed
 async def test_a_broker_that_refuses_is_ejected_until_it_accepts_again(bed, refusal, version):
     await bed.mosquittos(A, B)
     fake = await bed.fake(FakeBroker(C))

@@ -66,6 +66,7 @@ async def assert_agree_and_balance(tier, bans):
     print((await eventually(pictures, agree))[0])
 
 
+@pytest.mark.timed
 async def test_a_mixed_tier_agrees_after_each_restart(bed, released):
     for host in (A, B, C):
         await bed.fake(FakeBroker(host))
@@ -175,6 +176,7 @@ def assert_fate(ledger, group, clients, gets_plain_close):
 
 
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+@pytest.mark.timed
 async def test_a_mixed_tier_keeps_held_wills_through_takeovers(bed, released, direction):
     """The brokers share no sessions. So a will that is not cancelled is published, wherever its client returns."""
     site = Site(0, Tidegate, Layout(INSTANCES, (1, 1, 1), hold_s=HOLD_S), bed.folder)

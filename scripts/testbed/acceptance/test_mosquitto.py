@@ -21,7 +21,7 @@ bind = "$host:8883"
 tls = { cert = "listener.pem", key = "listener.key" }
 [pools.brokers]
 endpoints = ["127.0.0.21:1883", "127.0.0.22:1883", "127.0.0.23:1883"]
-health = { probe = "tcp", interval = "500ms", timeout = "500ms" }
+health = { probe = "tcp", interval = "2s", timeout = "2s" }
 """
 MEGABYTE = 1 << 20
 

@@ -96,6 +96,9 @@ async def until_ended(process):
 
 
 @pytest.mark.long
+@pytest.mark.timed
+# `level` ends within two connections only with prompt news between members.
+@pytest.mark.alone
 async def test_planned_changes_publish_no_will_and_lose_no_message(bed, tier, away_s, quick):
     """In one row, so that connections which were taken over are closed as well."""
     fleet = await connected(bed, TIER, 120 if quick else 1000, away_s)
@@ -109,6 +112,7 @@ async def test_planned_changes_publish_no_will_and_lose_no_message(bed, tier, aw
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_the_will_of_a_device_that_stays_away_is_published_once(bed, tier, away_s, hold_s, quick):
     fleet = await connected(bed, TIER, 40 if quick else 200, away_s)
     with_will = sorted(client.id for client in fleet.clients if client.kind.has_will)
@@ -143,6 +147,7 @@ stream {{
 
 
 @pytest.mark.parametrize("name", ["haproxy", "nginx"])
+@pytest.mark.timed
 async def test_for_comparison_a_restart_of_another_proxy_publishes_every_will(bed, away_s, quick, name):
     def start_proxy():
         return bed.haproxy(HAPROXY, 8883) if name == "haproxy" else bed.nginx(NGINX, 8883)

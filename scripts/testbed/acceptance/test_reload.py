@@ -91,6 +91,7 @@ async def test_an_invalid_file_is_refused_and_changes_nothing(lb, traffic):
     assert not await traffic.harm()
 
 
+@pytest.mark.timed
 async def test_a_reload_waits_until_the_file_is_written(lb, traffic):
     configure(lb, config(7))
     first, *rest = lb.config.read_text().splitlines(keepends=True)

@@ -62,6 +62,7 @@ async def enters(source, host=LB):
     return (await call("mosquitto_pub", "-A", source, "-h", host, "-t", "tt", "-m", "x")).returncode == 0
 
 
+@pytest.mark.timed
 async def test_known_clients_are_served_in_a_flood_from_many_addresses(bed, quick):
     async def known_clients_return():
         known = Crowd(*spread("127.9.0.0/16", 300), version=Version.V3_1_1, ids=itertools.cycle(f"known-{n}" for n in range(300)))
@@ -92,6 +93,7 @@ async def test_known_clients_are_served_in_a_flood_from_many_addresses(bed, quic
     assert not connected.harm
 
 
+@pytest.mark.timed
 async def test_a_flood_from_one_network_is_banned_everywhere_and_its_connected_clients_stay(bed):
     async def banned_at(member):
         await eventually(lambda: member.get("bans"), lambda found: any(ban["cidr"] == "127.20.7.0/24" for ban in found["bans"]))
@@ -118,6 +120,7 @@ async def test_a_flood_from_one_network_is_banned_everywhere_and_its_connected_c
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_the_limit_of_a_source_holds_for_the_tier(bed, quick):
     """It makes three times as many connections as it may, and moves them between the members. One of these is killed and returns."""
     limit, seconds = 60, 8 if quick else 24
@@ -157,6 +160,7 @@ preface_timeout = "{deadline_s}s"
 {POOL}"""
 
 
+@pytest.mark.timed
 async def test_slow_connections_cost_little_and_are_closed_at_their_deadline(bed, ca, quick):
     # Few connections each have a larger part of the fixed cost.
     count, deadline_s, margin_s, bytes_max = (250, 3, 7, 8192) if quick else (1800, 6, 3, 4096)
@@ -233,6 +237,7 @@ async def test_a_client_that_breaks_a_packet_limit_gets_its_reason_code(bed):
                 await stream.read(1)
 
 
+@pytest.mark.timed
 async def test_a_client_that_publishes_too_fast_is_slowed_down(bed):
     await ready_instance(bed, LISTENER + LIMITS + POOL)
     stream, begin = await enter(), time.monotonic()
@@ -297,6 +302,7 @@ async def assert_gets_a_quarter_of_its_share(lb, host):
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_a_late_broker_gets_fewer_clients(bed):
     await bed.fake(FakeBroker(C, connack_delay_s=2))
     await assert_gets_a_quarter_of_its_share(await sandboxed(bed, THREE), C)
@@ -316,6 +322,7 @@ async def test_a_broker_that_reports_a_high_load_gets_fewer_clients(bed):
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_adaptive_admission_follows_a_broker_that_becomes_slow(bed):
     samples = collections.deque()
 
@@ -350,6 +357,7 @@ async def test_above_the_memory_limit_new_clients_are_refused_and_connected_ones
     assert not connected.harm
 
 
+@pytest.mark.timed
 async def test_no_client_is_lost_when_the_process_is_stopped(bed, quick):
     """As in the migration of its virtual machine."""
     lb = await ready_instance(bed, LISTENER + POOL)

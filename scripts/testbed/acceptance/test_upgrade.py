@@ -110,6 +110,7 @@ async def test_ten_upgrades_harm_nobody(bed, lb, traffic):
     assert not await traffic.harm()
 
 
+@pytest.mark.timed
 async def test_a_failed_upgrade_harms_nobody(lb, traffic):
     good = lb.config.read_text()
     for old, new, message in (('pool = "emqx"', 'pool = "emq"', "no such pool"), ('"lb-0"', '"other"', "with the same name")):

@@ -192,6 +192,7 @@ INVALID = (
 )
 
 
+@pytest.mark.timed
 async def test_invalid_requests_are_closed_counted_and_forgotten(lb, quick):
     async def send(request):
         async with turns:

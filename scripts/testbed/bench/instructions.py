@@ -1,14 +1,13 @@
 """Counts the user-space instructions for a message, a connection and the work of a cluster member.
 
-Timings vary by a third on a shared machine. These counts vary by less than one percent, because the binary runs under valgrind and clients
-connect one at a time. Kernel work is not included: `scripts/bench.sh --only 'syscalls-*'` counts the system calls.
+Timings vary by a third on a shared machine. These counts vary much less, because the binary runs under valgrind and clients connect one at
+a time. Kernel work is not included: `scripts/testbed.sh bench --only 'syscalls-*'` counts the system calls.
 
-scripts/bench/instructions.py OLD NEW   compares binaries
-scripts/bench/instructions.py --check   fails if a figure is more than 2 % above instructions.json. With a different compiler, C library
-                                        or processor type, it only prints the differences. It skips the count if the stored figures
-                                        belong to the current code.
-scripts/bench/instructions.py --write   updates instructions.json; commit it together with the change that caused the new figures
-The last two use a release build, whose figures differ from those of the build that ships.
+OLD NEW   compares binaries
+--check   fails if a figure is above that in instructions.json by more than its tolerance. With a different compiler, C library or
+          processor type, it prints the differences and reports a skip.
+--write   updates instructions.json; commit it together with the change that caused the new figures
+The last two take one binary, by default the one that ships. In a build of several units, what is inlined changes with unrelated code.
 """
 
 import argparse
@@ -16,7 +15,6 @@ import base64
 import concurrent.futures
 import contextlib
 import dataclasses
-import hashlib
 import json
 import os
 import pathlib
@@ -38,7 +36,9 @@ from ..mqtt import DISCONNECT, Connect, Message, PacketType, Version
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 FIGURES = ROOT / "scripts/bench/instructions.json"
-GROWTH_MAX = 0.02
+# Counts of one binary differ by up to 1.5 %. Those of a plain connection differ by up to 4 %, with the order in which its sides close.
+GROWTH_MAX = 0.03
+GROWTH_MAX_BY_FIGURE = {"connection": 0.05}
 
 CONNECT = mqtt.connect(Connect("meter", keep_alive_s=60))
 PUBLISH = mqtt.publish(Version.V3_1_1, Message("topic", bytes(253), qos=1), packet_id=1)
@@ -348,20 +348,9 @@ def circumstances() -> str:
     return ", ".join([compiler, "".join(platform.libc_ver()), *sorted(flags)])
 
 
-def code() -> str:
-    """Returns a hash of the binary's sources."""
-    folders = [ROOT / "src", *ROOT.glob("crates/*/src")]
-    files = [ROOT / "build.rs", ROOT / "Cargo.lock", ROOT / "Cargo.toml", *ROOT.glob("crates/*/Cargo.toml")]
-    files += [path for folder in folders for path in folder.rglob("*") if path.is_file()]
-    whole = hashlib.sha256()
-    for path in sorted(files):
-        whole.update(f"{path.relative_to(ROOT)} {hashlib.sha256(path.read_bytes()).hexdigest()}\n".encode())
-    return whole.hexdigest()[:16]
-
-
 def build() -> str:
-    subprocess.run(["cargo", "build", "--release", "--locked", "--quiet", "--bin", "tidegate"], cwd=ROOT, check=True)
-    return str(ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / "tidegate")
+    command = ["bash", "-c", ". scripts/lib.sh && build_shipped"]
+    return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def main() -> None:
@@ -370,27 +359,24 @@ def main() -> None:
     parser.add_argument("--check", action="store_true")
     parser.add_argument("--write", action="store_true")
     args = parser.parse_args()
-    if bool(args.binaries) == (args.check or args.write):
-        parser.error("either binaries, or --check or --write")
+    if len(args.binaries) > 1 if args.check or args.write else not args.binaries:
+        parser.error("either binaries, or --check or --write with one at most")
     known = json.loads(FIGURES.read_text()) if args.check else {"figures": {}}
-    if known.get("code") == code():
-        print(f"{FIGURES.name} has the figures of this code")
-        return
     binaries = args.binaries or [build()]
     found = [measure(binary) for binary in binaries]
     print("| instructions |" + "".join(f" {binary[-30:]} |" for binary in binaries) + "\n|---" + "|---" * len(found) + "|")
     for name in found[0]:
         print(f"| {name} |" + "".join(f" {figures[name]} |" for figures in found))
     if args.write:
-        FIGURES.write_text(json.dumps({"code": code(), "taken with": circumstances(), "figures": found[0]}, indent=4) + "\n")
+        FIGURES.write_text(json.dumps({"taken with": circumstances(), "figures": found[0]}, indent=4) + "\n")
     grown = 0
     for name, figure in known["figures"].items():
-        growth = found[0][name] / figure - 1
-        if abs(growth) > GROWTH_MAX:
+        growth, growth_max = found[0][name] / figure - 1, GROWTH_MAX_BY_FIGURE.get(name, GROWTH_MAX)
+        if abs(growth) > growth_max:
             print(f"{name}: {found[0][name]} instructions instead of {figure}, {100 * growth:+.1f} %")
-        grown += growth > GROWTH_MAX
+        grown += growth > growth_max
     if grown and known["taken with"] != circumstances():
         reason = f"the figures were taken with {known['taken with']}, and this is {circumstances()}"
         skip("the limit on instructions", reason, is_avoidable=False)
     elif grown:
-        sys.exit("A change made these dearer. If it is worth that, commit the new figures with it: scripts/bench/instructions.py --write")
+        sys.exit("A change made these dearer. If it is worth that, commit the new figures with it: scripts/testbed.sh instructions --write")

@@ -194,6 +194,8 @@ def syscalls(turn: Slice, verb: str, listener: str, **load: int) -> Figures:
     # tidegate sends to sockets only with sendto. Its writes wake the control thread, at a rate that follows time and not the load.
     to_sockets = {"sendto": counts["sendto"] / units}
     kinds = {kind: sum(counts.pop(name, 0) for name in names) / units for kind, names in CALLS.items()}
+    if verb == "qos1" and min(kinds["receive"], kinds["send"]) < 2:
+        raise SetupError(f"messages have shared system calls, so a limit on those proves nothing: {kinds}")
     return {"calls": total / units} | kinds | to_sockets | {"rest": counts.total() / units}
 
 

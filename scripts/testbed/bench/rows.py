@@ -107,8 +107,8 @@ def _published() -> list[Row]:
 def _for_developers() -> list[Row]:
     rows = []
     for kind, word, listener in (("plain", "plain", "plain"), ("tls", "TLS", "p256")):
-        # At this rate, each message arrives on its own. Opening the connections adds less than 0.05 system calls per message.
-        alone = _load(loads.syscalls, "qos1", listener, payload=64, connections=10, rate=1000)
+        # One message is under way at a time, so none shares a call with another, however busy the machine is.
+        alone = _load(loads.syscalls, "qos1", listener, payload=64, connections=1)
         burst = _load(loads.idle, listener, has_burst=True)
         rows += [
             Row(f"syscalls-{kind}", f"system calls of a message, {word}", alone, WITH_FLOOR, CALLS, seconds=4),

@@ -33,6 +33,7 @@ async def main() -> None:
         print(crowd.harm or "ready", flush=True)
     else:
         crowd.arrive(options.rate, VISIT_S)
+        print("arriving", flush=True)
     await has_to_end.wait()
     await crowd.leave()
     print(crowd)

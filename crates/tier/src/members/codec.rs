@@ -161,6 +161,8 @@ pub fn encode(update: &MemberUpdate, with_endpoints: bool) -> Option<Vec<u8>> {
 }
 
 /// Decodes an update. Its lists of endpoints are stored in `lists`. If it has only their hashes, they are looked up there.
+// scripts/bench/instructions.py counts its calls.
+#[inline(never)]
 pub fn decode(bytes: &[u8], lists: &mut KnownLists) -> Result<DecodedUpdate, DecodeError> {
     let wire: WireUpdate = unpack(bytes)?;
     if wire.id.is_empty() {

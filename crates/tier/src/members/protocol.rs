@@ -206,6 +206,8 @@ impl MemberProtocol {
         self.send_outgoing(now.at);
     }
 
+    // scripts/bench/instructions.py counts its calls.
+    #[inline(never)]
     fn receive_update(
         &mut self,
         mut update: MemberUpdate,

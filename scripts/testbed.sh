@@ -1,0 +1,273 @@
+#!/usr/bin/env bash
+# Runs a command of scripts/testbed: [TIDEGATE=path] scripts/testbed.sh COMMAND [ARGUMENT]...
+#
+# Without a command it lists them, and `help COMMAND` describes one. Without TIDEGATE, they build the binary.
+# The links to this file, such as compare.sh, run the command of their name.
+set -euo pipefail
+# shellcheck source=scripts/testbed/launch.sh
+. "$(dirname "$0")/testbed/launch.sh"
+
+# The comment above each command is its help, and the first line of that is in the list.
+
+# Runs the acceptance tests, with real brokers and proxies.
+#
+#   testbed.sh acceptance [--quick] [OPTION OF PYTEST]...     for example -k dns
+#
+# RELEASED is the binary of an earlier release, for the mixed tier.
+command_acceptance() {
+    exec "$scripts_dir/acceptance/all.sh" "$@"
+}
+
+# Measures the cost of a connection, a message and a byte, beside HAProxy, NGINX, a minimal forwarder and Envoy.
+#   testbed.sh bench                       the published rows: 14 minutes. docs/performance.md has the method
+#   testbed.sh bench --only 'qos1-tls*'    selected rows; --list prints their names, also of those that are not published
+#   testbed.sh bench --quick               one round, as a smoke test
+#   testbed.sh bench --agree ONE OTHER     compares the results in two folders
+#   testbed.sh bench --publish             writes the results into docs/performance.md and README.md, unless they contradict themselves
+# Envoy takes part if it is on the PATH.
+# TIDEGATE is the binary to measure, by default this checkout built as it ships (profile `dist`). TIDEGATE_B is a second binary to compare
+# it with: --contenders tidegate,tidegate-b. Results are stored per row in --out (target/bench). A run replaces only the rows that it
+# measures; table.md and results.json contain all rows.
+command_bench() {
+    # These options measure nothing, so they need no build.
+    case " $* " in *" --publish "* | *" --list "* | *" --agree "* | *" --help "*) exec python3 -m testbed.bench.run "$@" ;; esac
+    need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" strace=strace
+    if [ -z "${TIDEGATE:-}" ]; then
+        (cd "$scripts_dir/.." && cargo build --profile dist --locked --quiet --bin tidegate)
+        export TIDEGATE=$target_dir/dist/tidegate
+    fi
+    if [ -z "${LOADGEN:-}" ]; then
+        # It contains the floor, which has to be optimised as tidegate is.
+        (cd "$scripts_dir/.." && cargo build --profile dist --locked --quiet --example loadgen)
+        export LOADGEN=$target_dir/dist/examples/loadgen
+    fi
+    # Tens of thousands of short connections leave as many sockets in TIME_WAIT, and the search for a free port would then dominate the cost of
+    # a connect. The kernel keeps no more than this many.
+    SYSCTLS=net.ipv4.tcp_max_tw_buckets=4096 launch_under_load bench.run "$@"
+}
+
+# Fails if the machine is too busy now for checks of balance and latency in real time.
+command_busy() {
+    need python3=python3
+    exec python3 -m testbed.busy "$@"
+}
+
+# Plays failures against three instances and three brokers in containers.
+#
+#   testbed.sh cluster [--binary FILE] [--keep] [--list | SCENARIO...]
+command_cluster() {
+    exec "$scripts_dir/test-cluster.sh" "$@"
+}
+
+# Measures the cost of clustering: CPU and bytes per instance, and the age of records.
+#   testbed.sh cluster-cost [--quick] [--members N]... [--changes N]...
+command_cluster-cost() {
+    launch_under_load experiments.cluster_cost "$@"
+}
+
+# Plays seeded scripts of clients, faults and actions behind tidegate and behind HAProxy, and compares the outcomes.
+#
+#   testbed.sh compare [SEED | FIRST-LAST | hang]... [--seconds N] [--jobs N] [--print] [--control]
+#   testbed.sh compare closes [SEED | FIRST-LAST]... [--only KIND]... [--kinds N] [--jobs N] [--print]
+#
+# `hang` is a fixed script: one of three brokers hangs for 30 s under 50 new clients a second.
+# The second form closes generated clients in each planned way, and checks the guarantees of docs/operations.md.
+#
+# Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result. docs/why.md has the method.
+command_compare() {
+    if [ "${1-}" = closes ]; then
+        launch closing "${@:2}"
+    fi
+    launch compare "$@"
+}
+
+# Measures how evenly connections are balanced, with real instances, fake brokers and clients. Draws a chart of each run.
+#
+#   testbed.sh fairness [--quick] [--local] [--haproxy] [--out FOLDER] [RUN...]
+#
+# --local and --haproxy add the same runs with instances without a cluster, and with HAProxy (leastconn). RUN is a number
+# from the list that --help prints. Runs in its own network namespace if permitted.
+command_fairness() {
+    launch_under_load experiments.fairness "$@"
+}
+
+# Measures what held wills cost other clients, against as many idle connections.
+#
+#   testbed.sh held-wills [--wills N] [--rounds N] [--control]
+command_held-wills() {
+    launch held_wills "$@"
+}
+
+# Sends the same clients to generated configurations in HAProxy and NGINX, and to tidegate after `tidegate import`.
+#
+#   testbed.sh imports [SEED | FIRST-LAST]... [--only haproxy | nginx | emqx] [--jobs N] [--print]
+#
+# Exits with 1 if tidegate serves a client that the original refuses, or differs without a TODO, and with 2 if there is no result.
+command_imports() {
+    need nginx=nginx "$NGINX_STREAM=libnginx-mod-stream" || exit 2
+    launch imports.compare "$@"
+}
+
+# Records incidents on real tiers, and turns the recordings into tests of the alert rules.
+#
+#   testbed.sh incidents record FOLDER [--minutes 16] [--only NAME]...
+#   testbed.sh incidents generate FOLDER/recorded.json...                writes deploy/prometheus/incidents.test.yml
+command_incidents() {
+    case ${1-} in
+    record)
+        find_programs
+        need prometheus=prometheus dnsmasq=dnsmasq-base "$FAKETIME=libfaketime"
+        TESTBED_NAMESPACE=yes exec unshare --map-root-user --net --mount \
+            sh -c 'ip link set lo up && exec python3 -u -m testbed.incidents.record "$@"' sh "${@:2}"
+        ;;
+    generate) exec python3 -m testbed.incidents.promtool "${@:2}" ;;
+    *) describe incidents >&2 && exit 64 ;;
+    esac
+}
+
+# Counts the instructions of a message, a connection and a pick.
+#
+#   testbed.sh instructions [--check | --write] [BINARY]...
+command_instructions() {
+    need valgrind=valgrind python3=python3 openssl=openssl
+    exec "$scripts_dir/bench/instructions.py" "$@"
+}
+
+# Tests the chart on a real Kubernetes; needs root.
+#
+# The head of scripts/test-kubernetes.sh has the options.
+command_kubernetes() {
+    exec "$scripts_dir/test-kubernetes.sh" "$@"
+}
+
+# Runs `tidegate level` on brokers at 150/150/0, again and again.
+#
+#   testbed.sh level [RUNS] [--jobs N]
+#
+# Exits with 0 if all runs end within 5 %, with 1 if one does not, and with 2 if a run has no result.
+command_level() {
+    launch level "$@"
+}
+
+# Closes the connections of real client libraries in each planned way, and fails if one does not come back by itself.
+#
+#   testbed.sh libraries [KIND]... [--jobs N]
+#
+# The libraries for C and Node.js are Debian's. Those for Python are from PyPI.
+command_libraries() {
+    # Debian's Node.js only runs where it is installed.
+    command -v node >/dev/null || { printf 'missing, install it first: nodejs\n' >&2 && exit 2; }
+    need /usr/include/mosquitto.h=libmosquitto-dev /usr/include/MQTTAsync.h=libpaho-mqtt-dev /usr/share/nodejs/mqtt=node-mqtt
+    need_python
+    need_python "$scripts_dir/testbed/programs/requirements.txt"
+
+    export LIBRARIES=$target_dir/libraries CPATH=$TIDEGATE_TOOLS_ROOT/usr/include LIBRARY_PATH=$LD_LIBRARY_PATH
+    export NODE_PATH=/usr/share/nodejs:/usr/lib/nodejs:$TIDEGATE_TOOLS_ROOT/usr/share/nodejs
+    mkdir -p "$LIBRARIES"
+    cc -o "$LIBRARIES/with_libmosquitto" "$scripts_dir/testbed/programs/with_libmosquitto.c" -lmosquitto
+    cc -o "$LIBRARIES/with_paho" "$scripts_dir/testbed/programs/with_paho.c" -lpaho-mqtt3as
+
+    launch libraries "$@"
+}
+
+# Tests the tier's own name with Debian's resolvers and real clients.
+#
+#   testbed.sh names [SCENARIO]... [--jobs N]
+#
+# Exits with 0 if all scenarios pass, with 1 if one does not, and with 2 if one has no result. `--help` lists them.
+command_names() {
+    need nsd=nsd unbound=unbound named=bind9 kresd=knot-resolver dnsmasq=dnsmasq-base dig=bind9-dnsutils dnsperf=dnsperf \
+        zonemaster-cli=zonemaster-cli cc=gcc javac=default-jdk-headless /usr/include/MQTTAsync.h=libpaho-mqtt-dev || exit 2
+
+    export NAME_PROGRAMS=$TIDEGATE_TOOLS/names
+    mkdir -p "$NAME_PROGRAMS" "$TIDEGATE_TOOLS_ROOT/usr"
+    LIBRARY_PATH=$LD_LIBRARY_PATH cc -I "$(dirname "$(packaged /usr/include/MQTTAsync.h)")" -o "$NAME_PROGRAMS/with_paho" \
+        "$scripts_dir/testbed/programs/with_paho.c" -lpaho-mqtt3as
+    javac -d "$NAME_PROGRAMS" "$scripts_dir/testbed/programs/OneAddress.java"
+    find_programs
+    # Knot Resolver and Zonemaster only find their modules in /usr. This run alone sees the unpacked ones there.
+    # shellcheck disable=SC2016 # The inner shell expands it.
+    exec unshare --mount sh -ec 'mount -t overlay -o "lowerdir=/usr:$0/usr" unpacked /usr; exec "$@"' "$TIDEGATE_TOOLS_ROOT" \
+        python3 -u -m testbed.names "$@"
+}
+
+# Opens the status page of a running tier in Chromium, and tests what it shows.
+#
+#   testbed.sh page [PYTEST OPTION]...
+command_page() {
+    find_programs
+    need "${BROWSER_PACKAGES[@]}"
+    need_python
+    in_namespace python3 -m pytest "$scripts_dir/testbed/test_page.py" "$@"
+}
+
+# Tests what the status page and `tidegate top` say about a tier of three with mosquitto.
+#
+#   testbed.sh problems COMMAND
+#
+#   healthy [SECONDS]     upgrades, reloads, `empty` and `level` for an hour; fails on any problem
+#   incidents [NAME]...   fifteen incidents; fails unless the worst cause comes first, and is gone within 30 s of its repair
+#   screenshot [FILE]     writes docs/status-page.png
+command_problems() {
+    case ${1:-} in
+        healthy) ;;
+        incidents | screenshot)
+            need "${BROWSER_PACKAGES[@]}" mosquitto_sub=mosquitto-clients
+            need_python
+            ;;
+        *) describe problems >&2 && exit 2 ;;
+    esac
+    launch "problems.$1" "${@:2}"
+}
+
+# Plays seeded faults and planned closes against a tier with many kinds of clients, for an hour or for SECONDS.
+#
+#   testbed.sh soak [SECONDS] [--seed N] [--clients N] [--only FAULT]...
+#
+# After each round of faults, the invariants in testbed/invariants.py have to hold. At the end, memory, descriptors and threads have to be
+# what they were. Exits with 0 if there was no violation, with 1 if there was one, and with 2 if the run has no result.
+command_soak() {
+    launch nemesis "$@"
+}
+
+# Connects all clients at once, with `admission`, without it, and behind HAProxy.
+#
+# Measures new connections per second on the brokers, or with --level the balance afterwards. Runs in its own network namespace if permitted.
+#
+#   testbed.sh storm [--clients N] [--budget N]
+#   testbed.sh storm --level [--over tls|websocket] [--clients N] [--rounds N]
+command_storm() {
+    launch_under_load experiments.storm "$@"
+}
+
+# describe COMMAND: prints the comment above its function.
+describe() {
+    awk -v name="command_$1() {" '$0 == name { printf "%s", text } /^#/ { text = text substr($0, 3) "\n"; next } { text = "" }' "$0"
+}
+
+list() {
+    local name
+    sed -n '2,/^set /s/^# \?//p' "$0"
+    printf '\n'
+    compgen -A function command_ | while read -r name; do
+        printf '  %-13s %s\n' "${name#command_}" "$(describe "${name#command_}" | sed -n 1p)"
+    done
+}
+
+case $(basename "$0" .sh) in
+testbed) ;;
+test-page) set -- page "$@" ;;
+*) set -- "$(basename "$0" .sh)" "$@" ;;
+esac
+action=run
+case ${1-} in help | --help | -h | --list) action=describe && shift ;; esac
+if [ $# -eq 0 ]; then
+    list
+elif ! declare -F -- "command_$1" >/dev/null; then
+    printf 'no command "%s"; scripts/testbed.sh lists them\n' "$1" >&2
+    exit 64
+elif [ "$action" = describe ]; then
+    describe "$1"
+else
+    "command_$1" "${@:2}"
+fi
