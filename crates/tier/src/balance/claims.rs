@@ -12,7 +12,7 @@
 
 use super::peers::{Peer, Peers};
 use crate::members::claims::{CLAIMS_MAX, Claim};
-use crate::members::timing::{CLAIM_GAP_MAX, CLAIM_WAIT};
+use crate::members::timing::{CLAIM_GAP_MAX, CLAIM_WAIT, DEAD_AFTER};
 use std::collections::VecDeque;
 
 /// Seconds between claims that are open at the same time. Every answer is a record, and would otherwise begin a new one.
@@ -83,6 +83,11 @@ pub(super) struct Claims {
     taken_number: u64,
     /// Claims that were late since the last one that was answered in time.
     late_in_row: u32,
+    /// When the first of those was made, and how much later the last one.
+    late_since: f64,
+    late_for_s: f64,
+    /// Some claim was answered in time.
+    was_prompt: bool,
     /// When the next claim without clients may be made, while no client waits.
     next_trial_at: f64,
     pub(super) served: ClaimedClients,
@@ -98,14 +103,15 @@ impl Claims {
         std::mem::take(&mut self.has_new)
     }
 
-    /// Whether the last claims were late, so that no client waits for one.
-    pub(super) const fn are_late(&self) -> bool {
+    /// Whether claims have been late from the start, or for longer than a stall of a member explains.
+    pub(super) fn are_always_late(&self) -> bool {
         self.late_in_row >= LATE_MAX
+            && (!self.was_prompt || self.late_for_s >= DEAD_AFTER.as_secs_f64())
     }
 
     /// Adds a client to a claim, unless the last claims were late. Returns whether the client waits.
     pub(super) fn join(&mut self, now: f64) -> bool {
-        let waits = !self.are_late();
+        let waits = self.late_in_row < LATE_MAX;
         if waits {
             self.add(1, now);
         } else if now >= self.next_trial_at {
@@ -192,6 +198,11 @@ impl Claims {
     fn judge(&mut self, claim: OpenClaim, peers: &Peers, now: f64) {
         let is_prompt = now - claim.since <= (CLAIM_WAIT + CLAIM_GAP_MAX).as_secs_f64()
             && self.has_all_answers(claim, peers, now);
+        if self.late_in_row == 0 {
+            self.late_since = claim.since;
+        }
+        self.late_for_s = claim.since - self.late_since;
+        self.was_prompt |= is_prompt;
         self.late_in_row = if is_prompt { 0 } else { self.late_in_row.saturating_add(1) };
     }
 

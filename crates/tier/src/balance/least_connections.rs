@@ -226,7 +226,7 @@ impl LeastConnections {
             return Some(choice);
         }
         let first = peers.first_row(rows.len());
-        if self.claims.are_late() {
+        if self.claims.are_always_late() {
             let own =
                 |row: &Row| (f64::from(row.own) + 0.5 + tie(row, last_turn)) * row.weight_inverse;
             return least(rows, first, |row| candidates.has(row), own).map(Choice::Row);

@@ -11,7 +11,9 @@ use crate::fuzz::seeds;
 use crate::world::{Behaviour, Setup, World};
 use references::References;
 use scenario::{Group, Instances, Scenario, Start, Step};
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 use tidegate_tier::balance::Eligibility;
 use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
@@ -361,12 +363,26 @@ impl fmt::Display for Tally {
     }
 }
 
+/// Plays on several threads, because this test takes longer than all others together.
+fn play_all(seeds: Range<u64>) -> BTreeMap<u64, Vec<Outcome>> {
+    const THREADS: usize = 8;
+    let play_part = |first: usize| -> Vec<_> {
+        let part = seeds.clone().skip(first).step_by(THREADS);
+        part.map(|seed| (seed, Run::play(&Scenario::generate(seed)))).collect()
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            (0..THREADS).map(|first| scope.spawn(move || play_part(first))).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("a seed has failed")).collect()
+    })
+}
+
 #[test]
 fn no_arrivals_leave_the_brokers_less_level_than_the_references() {
     let (mut prompt, mut late) = (Tally::default(), Tally::default());
     let seeds = seeds(SEEDS);
-    for seed in seeds.clone() {
-        for outcome in Run::play(&Scenario::generate(seed)) {
+    for (seed, outcomes) in play_all(seeds.clone()) {
+        for outcome in outcomes {
             if outcome.is_prompt { &mut prompt } else { &mut late }.add(seed, outcome);
         }
     }
@@ -420,6 +436,23 @@ fn distant_members_overfill_it_no_more_than_independent_proxies() {
             connected: 200,
             ..broker_comes_back(seed, vec![turnover])
         });
+    }
+}
+
+/// Its own connections are uneven, so it must not go by those because of a few late claims.
+#[test]
+fn a_stall_does_not_make_a_member_undo_what_it_has_filled_for_the_tier() {
+    for seed in 0..6 {
+        let (at, over) = (Instances { first: 0, count: 1 }, Duration::from_millis(200));
+        let steps = vec![
+            Step::Lot { clients: 120, at, over },
+            Step::Pause(Duration::from_secs(2)),
+            Step::Stall { instance: 1, lasts: Duration::from_millis(100) },
+            Step::Lot { clients: 150, at, over: over / 2 },
+        ];
+        let scenario = broker_comes_back(seed, steps);
+        let outcome = Run::play(&scenario).pop().expect("it ends with a pause");
+        assert!(outcome.spread(&outcome.tier) <= 32.0, "the gap was 30\n{scenario}{outcome}");
     }
 }
 
