@@ -40,6 +40,10 @@ pub const DEAD_AFTER: Duration = Duration::from_secs(1);
 /// The same if there is no other member to query.
 pub const DEAD_ALONE_AFTER: Duration = Duration::from_millis(1250);
 
+/// A lost member is back when others have received it for this long. One that wakes from a stall reports the dead for [`DEAD_AFTER`], and
+/// after a partition its own messages come first.
+pub const BACK_AFTER: Duration = Duration::from_secs(3);
+
 /// A member is shown as indirect if others receive its heartbeats and this instance has not for this long.
 pub const INDIRECT_AFTER: Duration = Duration::from_secs(4);
 

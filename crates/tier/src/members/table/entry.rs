@@ -7,8 +7,8 @@ use crate::members::record::{
     ExtraSections, Heartbeat, MemberPhase, MemberTag, MemberUpdate, PoolRecord, SinceLastHeard,
 };
 use crate::members::timing::{
-    DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, RECORD_QUERY_INTERVAL, REORDER_DELAY_MAX,
-    UNANSWERED_MAX, UNRESPONSIVE_AFTER,
+    BACK_AFTER, DEAD_AFTER, DOUBTED_AFTER, INDIRECT_AFTER, RECORD_QUERY_INTERVAL,
+    REORDER_DELAY_MAX, UNANSWERED_MAX, UNRESPONSIVE_AFTER,
 };
 use crate::members::view::{HeldRecord, Member, MemberState, Staleness};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -31,6 +31,8 @@ pub(super) struct MemberEntry {
     pub(super) is_lost: bool,
     /// Others receive it, and this instance has not for long.
     pub(super) is_indirect: bool,
+    /// While it is lost: since when most others report that they receive it.
+    reported_since: Option<Instant>,
     /// Queries since its last message.
     unanswered: u32,
     /// See [`Member::is_unresponsive`].
@@ -76,6 +78,7 @@ impl MemberEntry {
             phase: MemberPhase::Serving,
             is_lost: false,
             is_indirect: false,
+            reported_since: None,
             unanswered: 0,
             is_unresponsive: false,
             duplicate: None,
@@ -122,16 +125,20 @@ impl MemberEntry {
     /// Its counts are dropped, and requested again when it is back.
     pub(super) fn mark_lost(&mut self, now: Instant) {
         self.is_lost = true;
+        self.reported_since = None;
         self.is_indirect = false;
         self.since = now;
         self.drop_records();
     }
 
-    /// Others receive it again. After a partition its own messages follow in a moment, so it is not shown as indirect at once.
-    pub(super) fn mark_back(&mut self, now: Instant) {
-        self.is_lost = false;
-        self.since = now;
-        self.direct_at += self.silence(now).saturating_sub(INDIRECT_AFTER / 2);
+    /// Records whether others receive this lost member. `true` if it is back.
+    pub(super) fn record_votes(&mut self, is_received: bool, now: Instant) -> bool {
+        self.reported_since = is_received.then(|| self.reported_since.unwrap_or(now));
+        let is_back = self.reported_since.is_some_and(|since| now >= since + BACK_AFTER);
+        if is_back {
+            (self.is_lost, self.since) = (false, now);
+        }
+        is_back
     }
 
     /// Remembers which brokers it used, because it may still serve their clients.

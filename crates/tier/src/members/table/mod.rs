@@ -306,15 +306,17 @@ impl MemberTable {
 
     /// Lets lost members count again that most of the others receive. Their records are then requested from those. `true` if there is one.
     fn revive_lost(&mut self, now: Instant) -> bool {
-        let lost = self.members.values().filter(|entry| entry.state() == MemberState::Lost);
-        let back: Vec<MemberTag> = lost
+        let is_lost = |entry: &MemberEntry| entry.state() == MemberState::Lost;
+        let lost = self.members.values().filter(|entry| is_lost(entry));
+        let received: Vec<MemberTag> = lost
             .map(|entry| entry.tag)
             .filter(|tag| liveness::is_back(self.votes_on(*tag, now)))
             .collect();
-        for entry in self.members.values_mut().filter(|entry| back.contains(&entry.tag)) {
-            entry.mark_back(now);
+        let mut changed = false;
+        for entry in self.members.values_mut().filter(|entry| is_lost(entry)) {
+            changed |= entry.record_votes(received.contains(&entry.tag), now);
         }
-        !back.is_empty()
+        changed
     }
 
     /// Marks the members that answer no query and that no other member receives. `true` if a mark has changed.

@@ -166,7 +166,7 @@ fn a_member_that_others_receive_is_not_dead_and_its_counts_are_relayed() {
 }
 
 #[test]
-fn a_lost_member_is_back_when_most_others_receive_it_and_indirect_if_that_lasts() {
+fn a_lost_member_is_back_when_most_others_have_received_it_for_a_while() {
     let (mut table, mut now) = table();
     table.set_checked_at(now);
     table.apply(update("c", 1, 10, 7), Itself, now, 0);
@@ -181,8 +181,11 @@ fn a_lost_member_is_back_when_most_others_receive_it_and_indirect_if_that_lasts(
         (state(&table, "c"), table.take_outgoing().contains(&of_c))
     };
     assert_eq!(play(&["me"], &["me"], 40), (MemberState::Lost, false));
-    assert_eq!(play(&["me", "c"], &["me"], 8), (MemberState::Lost, false));
-    assert_eq!(play(&["me", "c"], &["me", "c"], 2), (MemberState::Alive, true));
+    assert_eq!(play(&["me", "c"], &["me"], 20), (MemberState::Lost, false));
+    // As after a stall of those two.
+    assert_eq!(play(&["me", "c"], &["me", "c"], 5), (MemberState::Lost, false));
+    assert_eq!(play(&["me"], &["me"], 20), (MemberState::Lost, false));
+    assert_eq!(play(&["me", "c"], &["me", "c"], 14), (MemberState::Indirect, true));
     assert_eq!(play(&["me", "c"], &["me"], 8), (MemberState::Indirect, true));
     assert_eq!(play(&["me"], &["me"], 1).0, MemberState::Lost);
 }
