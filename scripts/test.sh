@@ -168,13 +168,15 @@ run_deb() {
 
 # in_real_time COMMAND...: runs the command. If that fails, a control shows whether the machine is fit for such a check.
 in_real_time() {
-    local status
+    local status control=0
     # In a condition, the command's own failures would not end it.
     set +e
     (set -e && "$@")
     status=$?
     set -e
-    if [ "$status" -ne 0 ] && ! ./scripts/testbed.sh busy; then
+    [ "$status" -ne 0 ] || return 0
+    ./scripts/testbed.sh busy || control=$?
+    if [ "$control" -eq 2 ]; then
         printf 'machine too busy: "%s" has no result\n' "$section_name"
         exit 2
     fi
@@ -186,7 +188,8 @@ run_timed() { in_real_time cargo test "${BUILD[@]}" --workspace --test it --quie
 run_demo() { in_real_time cargo run "${BUILD[@]}" --example demo -- --once; }
 
 run_acceptance() {
-    in_real_time acceptance "not alone"
+    run_untimed
+    in_real_time acceptance "timed and not alone"
     in_real_time acceptance alone
 }
 
@@ -325,6 +328,7 @@ case "$*" in
     ;;
 --steady)
     second_gate untimed
+    skip_unavoidably "acceptance and integration tests in real time, demo, compare, containers" "they depend on the load: --all runs them"
     conclude "the steady part of the second gate"
     ;;
 *)

@@ -46,7 +46,7 @@ command_bench() {
     SYSCTLS=net.ipv4.tcp_max_tw_buckets=4096 launch_under_load bench.run "$@"
 }
 
-# Fails if the machine is too busy now for checks of balance and latency in real time.
+# Exits with 2 if the machine is too busy now for checks of balance and latency in real time.
 command_busy() {
     need python3=python3
     exec python3 -m testbed.busy "$@"

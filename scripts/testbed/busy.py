@@ -1,6 +1,6 @@
 """The control of checks in real time: whether a process on each core gets that core, and wakes up on time.
 
-It runs when no test does, so what it finds is the load of others. Exits with 1 if the machine is too busy.
+It runs when no test does, so what it finds is the load of others. Exits with 2 if the machine is too busy.
 """
 
 import os
@@ -40,7 +40,7 @@ def main() -> None:
     is_busy = share < SHARE_MIN or late_s > LATE_S_MAX
     verdict = "too busy" if is_busy else "quiet"
     print(f"control: a process gets {share:.0%} of a core, and wakes up to {1000 * late_s:.0f} ms late: the machine is {verdict}")
-    sys.exit(is_busy)
+    sys.exit(2 if is_busy else 0)
 
 
 if __name__ == "__main__":

@@ -59,6 +59,7 @@ async fn a_client_waits_on_its_open_attempt_at_the_only_broker() {
 }
 
 #[tokio::test]
+#[ignore = "depends on real time"]
 async fn a_client_that_has_tried_all_brokers_waits_at_the_last_one() {
     let brokers = [ManualBroker::start().await, ManualBroker::start().await];
     let rig = Rig::start(&brokers.each_ref().map(ManualBroker::addr), "", MANY_SHORT_ATTEMPTS);

@@ -12,6 +12,7 @@ from .. import mqtt
 from ..certificates import DEVICE, Authority, self_signed
 from ..crowd import Crowd
 from ..fake_broker import FakeBroker
+from ..instance import binary
 from ..machine import packaged
 from ..process import call
 from ..proxy_header import SIGNATURE
@@ -92,13 +93,15 @@ async def test_a_ticket_lasts_for_one_hour_but_not_for_three(tier, s_client):
         library = packaged("/usr/lib/*/faketime/libfaketime.so.1")
     except FileNotFoundError as error:
         pytest.skip(str(error))
+    dynamic = binary() if "libc.so" in (await call("ldd", binary())).stdout else os.environ.get("TIDEGATE_DYNAMIC")
+    if not dynamic:
+        pytest.skip("a static binary preloads no library, and TIDEGATE_DYNAMIC names no other")
     await s_client(LB, MQTTS, save="session")
     for hours, expected in ((1, "Reused"), (3, "New")):
         tier[2].kill()
         # The command `faketime` would be the parent of the process, and signals would not reach tidegate.
         wrapper = ("env", f"LD_PRELOAD={library}", f"FAKETIME=+{hours}h", "FAKETIME_DONT_FAKE_MONOTONIC=1")
-        # A static binary preloads no library.
-        await start(tier[2], os.environ.get("TIDEGATE_DYNAMIC"), wrapper)
+        await start(tier[2], dynamic, wrapper)
         await eventually(tier[2].is_ready)
         assert handshake(await s_client(TIER[2], MQTTS, resume="session")) == expected
 

@@ -54,20 +54,20 @@ async def picture(member):
     }
 
 
-async def assert_agree_and_balance(tier, bans):
+async def assert_agree_and_balance(tier, bans, spread_max):
     async def pictures():
         return [await picture(member) for member in tier]
 
     def agree(pictures):
         first = pictures[0]
         is_whole = len(first["members"]) == 3 and sum(first["brokers"].values()) == sum(CLIENTS) and len(first["bans"]) == bans
-        return is_whole and pictures == [first] * 3 and max(first["brokers"].values()) - min(first["brokers"].values()) <= 2
+        return is_whole and pictures == [first] * 3 and max(first["brokers"].values()) - min(first["brokers"].values()) <= spread_max
 
     print((await eventually(pictures, agree))[0])
 
 
-@pytest.mark.timed
-async def test_a_mixed_tier_agrees_after_each_restart(bed, released):
+@pytest.mark.parametrize("spread_max", [math.inf, pytest.param(2, marks=pytest.mark.timed)], ids=["at any load", "and is level"])
+async def test_a_mixed_tier_agrees_after_each_restart(bed, released, spread_max):
     for host in (A, B, C):
         await bed.fake(FakeBroker(host))
     tier = await bed.tier(CONFIG, other_binary=released)
@@ -75,7 +75,7 @@ async def test_a_mixed_tier_agrees_after_each_restart(bed, released):
     for member, crowd, count in zip(tier, crowds, CLIENTS, strict=True):
         await eventually(member.is_ready)
         await crowd.join(count)
-    await assert_agree_and_balance(tier, bans=0)
+    await assert_agree_and_balance(tier, bans=0, spread_max=spread_max)
     await tier[0].command("weight", f"{C}:1883", "1", "--reason", "given to the other release")
 
     for step, next_binary in enumerate([binary()] * 3 + [released] * 3):
@@ -88,7 +88,7 @@ async def test_a_mixed_tier_agrees_after_each_restart(bed, released):
         crowds[index] = Crowd(Target(member.host))
         await crowds[index].join(CLIENTS[index])
         await member.command("ban", f"192.0.2.{step + 1}", "--reason", f"given to {member.name}")
-        await assert_agree_and_balance(tier, bans=step + 1)
+        await assert_agree_and_balance(tier, bans=step + 1, spread_max=spread_max)
 
     for member in tier:
         assert not re.search("cannot be a member|panicked", member.log.read_text())

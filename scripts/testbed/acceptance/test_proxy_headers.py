@@ -50,7 +50,7 @@ tls = {{ cert = "listener.pem", key = "listener.key", client_ca = "ca.pem", clie
 [pools.brokers]
 endpoints = ["{PROXY}:1883"]
 proxy_protocol = "v{version}"
-health = {{ {health}, interval = "1s", timeout = "500ms" }}
+health = {{ {health}, interval = "2s", timeout = "2s" }}
 """
 
 

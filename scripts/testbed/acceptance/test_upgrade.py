@@ -75,6 +75,7 @@ async def sample(witness, counts):
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_ten_upgrades_harm_nobody(bed, lb, traffic):
     framed = len(traffic.crowds["talking over WebSocket"].waits_s)
     staying = 2 * traffic.talkers_each + framed
