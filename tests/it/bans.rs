@@ -4,6 +4,7 @@ use crate::cluster::Tier;
 use crate::live::run_cli;
 use crate::rig::metric;
 use crate::support::fake::{FakeBroker, Script};
+use crate::support::machine;
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
 use std::net::{IpAddr, SocketAddr};
@@ -129,12 +130,18 @@ fn count_accepted(tier: &Tier, from: &str, count: usize) -> usize {
 
 #[tokio::test]
 async fn a_banned_source_that_retries_is_dropped_silently_until_the_unban() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     // The log is lost, as on a full disk.
     let log = tier.folder().path().join("lb-0.log");
-    std::os::unix::fs::symlink("/dev/full", log).unwrap();
+    std::os::unix::fs::symlink("/dev/full", &log).unwrap();
     tier.spawn(0, |text| *text = text.replace("\"off\"", "\"all\""));
+    // A failed test prints the log, and this one has no end.
+    std::fs::remove_file(&log).unwrap();
+    std::fs::write(log, "").unwrap();
     tier.wait_eligible(0, 1).await;
     assert!(run_cli(&tier, 0, &["ban", "127.7.0.0/24"]).0);
     wait::until("most are dropped", || count_accepted(&tier, "127.7.0.9", 100) < 40).await;

@@ -4,10 +4,9 @@ use crate::running::{BINARY, RunningBinary, free_port};
 use crate::support::certs::Folder;
 use crate::support::client::{Client, Dialer};
 use crate::support::fake::{FakeBroker, Script};
+use crate::support::machine;
 use crate::support::packet::{Connect, Version};
 use crate::support::wait;
-use std::fs::File;
-use std::io::Write as _;
 use std::process::Command;
 
 /// Runs its arguments with the working directory as their cgroup.
@@ -28,19 +27,12 @@ fn set_mebibytes(folder: &Folder, file: &str, mebibytes: u64) {
     std::fs::rename(new, folder.path().join(file)).unwrap();
 }
 
-/// Adds to the list that scripts/test.sh prints.
-fn report_skip() {
-    let list = std::env::var("TIDEGATE_SKIPS").unwrap_or_else(|_| "/dev/stderr".to_owned());
-    let mut list = File::options().append(true).create(true).open(list).unwrap();
-    writeln!(list, "unavoidable a container that is resized: no right to a mount namespace")
-        .unwrap();
-}
-
 #[tokio::test]
 async fn the_memory_limit_follows_a_container_that_is_resized() {
     let folder = Folder::new();
-    if !in_cgroup(&folder).arg("true").status().is_ok_and(|status| status.success()) {
-        return report_skip();
+    let may_mount = in_cgroup(&folder).arg("true").output().is_ok_and(|done| done.status.success());
+    if machine::skips(!may_mount, "unavoidable", "no right to a mount namespace") {
+        return;
     }
     set_mebibytes(&folder, "memory.max", 128);
     set_mebibytes(&folder, "memory.current", 40);

@@ -5,6 +5,7 @@ use crate::live::{connect, run_cli};
 use crate::running::free_port;
 use crate::support::dns::{DnsServer, SrvRecord};
 use crate::support::fake::{FakeBroker, Script};
+use crate::support::machine;
 use crate::support::wait;
 use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -62,6 +63,9 @@ async fn clients(tier: &Tier, index: usize, count: usize) -> Vec<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_gets_one_share_whichever_families_it_listens_on() {
+    if machine::lacks_ipv6() {
+        return;
+    }
     for (families, by_srv) in
         [(&[V4.into(), V6.into()][..], true), (&[V4.into()], false), (&[IpAddr::V6(V6)], false)]
     {
@@ -98,6 +102,9 @@ async fn a_broker_gets_one_share_whichever_families_it_listens_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_tries_the_other_address_before_a_probe_has_noticed() {
+    if machine::lacks_ipv6() {
+        return;
+    }
     let port = free_port().port();
     let (dns, ipv4, _ipv6) = (dns(port).await, broker(V4, port).await, broker(V6, port).await);
     let mut tier = Tier::new(&format!(
@@ -116,6 +123,9 @@ async fn a_client_tries_the_other_address_before_a_probe_has_noticed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_an_endpoint_for_each_address_is_counted_obeyed_and_emptied() {
+    if machine::lacks_ipv6() {
+        return;
+    }
     let port = free_port().port();
     let dns = dns(port).await;
     let _brokers = [broker(V4, port).await, broker(V6, port).await, broker(OTHER_V4, port).await];
@@ -142,6 +152,9 @@ async fn a_member_with_an_endpoint_for_each_address_is_counted_obeyed_and_emptie
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_with_many_addresses_uses_ipv6_only_while_ipv4_is_down() {
+    if machine::lacks_ipv6() {
+        return;
+    }
     let port = free_port().port();
     let (dns, _ipv6) = (dns(port).await, broker(V6, port).await);
     let mut tier = Tier::new(&format!("discover = \"dns+a://all.test:{port}\""));

@@ -4,6 +4,7 @@
 
 use crate::manual_broker::{CONNACK, ManualBroker, join, join_as};
 use crate::rig::Rig;
+use crate::support::machine;
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait::within;
 use crate::websocket::{REQUEST, frame};
@@ -88,6 +89,9 @@ async fn keep_pinging(client: &mut TcpStream) {
 
 #[tokio::test]
 async fn a_sleeping_device_stays_connected_on_every_kind_of_listener() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = ManualBroker::start().await;
     let ws = "[[listeners]]\nname = \"ws\"\nbind = \"127.0.0.1:0\"\nprotocol = \"mqtt-ws\"";
     let rig = Rig::start_with_short_defaults(&[broker.addr()], "", ws);
@@ -120,6 +124,9 @@ async fn a_sleeping_device_stays_connected_on_every_kind_of_listener() {
 
 #[tokio::test]
 async fn a_message_waits_for_a_sleeping_device() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with_short_defaults(&[broker.addr()], "", "");
     let message = publish(Version::V311, "valve", b"close", 1, 1);
@@ -143,6 +150,9 @@ async fn a_message_waits_for_a_sleeping_device() {
 
 #[tokio::test]
 async fn the_server_keep_alive_decides_how_long_a_device_may_sleep() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
     let sleeper = async |own_s: u16, servers_s: u16| {
@@ -161,6 +171,9 @@ async fn the_server_keep_alive_decides_how_long_a_device_may_sleep() {
 
 #[tokio::test]
 async fn timeouts_that_the_operator_has_set_apply_within_the_keep_alive() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = ManualBroker::start().await;
     let rig = Rig::start(&[broker.addr()], "tcp_keepalive = \"1s\"\nslow_timeout = \"1s\"", "");
     let (sleeping, mut socket) = join(&rig, &broker, Version::V311, 1200).await;
@@ -175,6 +188,9 @@ async fn timeouts_that_the_operator_has_set_apply_within_the_keep_alive() {
 #[tokio::test]
 #[ignore = "depends on real time"]
 async fn a_subscriber_with_a_backlog_stays_connected_while_it_pings() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
     let mut flooding = JoinSet::new();
@@ -192,6 +208,9 @@ async fn a_subscriber_with_a_backlog_stays_connected_while_it_pings() {
 #[tokio::test]
 #[ignore = "depends on real time"]
 async fn a_subscriber_whose_backlog_fits_into_the_kernel_stays_connected_while_it_pings() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     let broker = ManualBroker::start().await;
     let rig = Rig::start_with_short_defaults(&[broker.addr()], NO_SLACK, "");
     let device = TcpSocket::new_v4().unwrap();

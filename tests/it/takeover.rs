@@ -5,6 +5,7 @@ use crate::keep_alive::{fall_asleep, wake_up};
 use crate::live::{connect, run_cli};
 use crate::running::RunningBinary;
 use crate::support::fake::{FakeBroker, Script};
+use crate::support::machine;
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use serde_json::Value;
@@ -340,6 +341,9 @@ async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
 #[tokio::test]
 #[ignore = "depends on real time"]
 async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_process() {
+    if machine::lacks_socket_filters() {
+        return;
+    }
     const SHORT: &str = "\ntcp_keepalive = \"6s\"";
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));

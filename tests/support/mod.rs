@@ -13,6 +13,7 @@ pub mod certs;
 pub mod client;
 pub mod dns;
 pub mod fake;
+pub mod machine;
 pub mod packet;
 pub mod wait;
 pub mod websocket;

@@ -37,6 +37,14 @@ stream {
 """
 
 
+@pytest.fixture(autouse=True)
+def has_ipv6(bed):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("no IPv6 on loopback")
+
+
 def config(version, health='probe = "tcp"'):
     return f"""
 [[listeners]]

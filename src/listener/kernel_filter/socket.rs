@@ -131,6 +131,11 @@ fn filter(
 }
 
 #[cfg(test)]
+#[path = "../../../tests/support/machine.rs"]
+#[expect(unreachable_pub, reason = "shared with the integration tests")]
+mod machine;
+
+#[cfg(test)]
 mod tests {
     use crate::listener::kernel_filter::socket::*;
     use socket2::{Domain, Protocol, Socket, Type};
@@ -161,6 +166,9 @@ mod tests {
 
     #[test]
     fn the_kernel_drops_most_connections_of_listed_networks_and_no_others() {
+        if machine::lacks_socket_filters() || machine::lacks_ipv6() {
+            return;
+        }
         let listen = |addr: &str| TcpListener::bind((addr, 0)).unwrap();
         let networks = |all: &[&str]| -> Vec<Network> {
             let all = all.iter();
@@ -206,6 +214,9 @@ mod tests {
 
     #[test]
     fn the_longest_list_fits() {
+        if machine::lacks_socket_filters() {
+            return;
+        }
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let networks = 0..crate::listener::kernel_filter::NETWORKS_MAX;
         let longest = networks.map(|number| format!("2001:db8:{number:x}::/48").parse().unwrap());
