@@ -80,6 +80,9 @@ impl Pool {
         let mut picks = Vec::new();
         let mut picker = self.picker.lock();
         picker.serve_claims(now(), &mut picks);
+        if picker.take_new_claim() {
+            self.claims.made.notify_one();
+        }
         if picks.is_empty() {
             return;
         }

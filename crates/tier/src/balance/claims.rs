@@ -121,6 +121,16 @@ impl Claims {
         waits
     }
 
+    /// Tries again when the late answers have come, or the first burst after a stall would not wait, however long ago that was. Between
+    /// distant members, this ends after a second.
+    pub(super) fn retry_after_stall(&mut self, peers: &Peers, now: f64) {
+        let may_be_stall =
+            self.late_in_row >= LATE_MAX && self.late_for_s < DEAD_AFTER.as_secs_f64();
+        if may_be_stall && self.open.is_empty() && self.are_answered(peers, now) {
+            self.ask(now);
+        }
+    }
+
     /// Makes a claim without clients, whose answers show how prompt the news is.
     pub(super) fn ask(&mut self, now: f64) {
         self.add(0, now);

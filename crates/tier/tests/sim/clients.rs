@@ -209,6 +209,9 @@ impl World {
         };
         let mut served = Vec::new();
         process.picker.serve_claims(now, &mut served);
+        if process.picker.take_new_claim() {
+            process.hurry(now);
+        }
         let attempts: Vec<_> = process.claiming.drain(..served.len()).collect();
         self.clients.away -= attempts.len();
         for (result, attempt) in served.into_iter().zip(attempts) {

@@ -163,7 +163,7 @@ impl Picker {
     }
 
     /// Chooses for the clients whose claim is answered or over, and appends the results in the order of their arrival. Call it after
-    /// [`Picker::set_peers`], and when a client has waited its time.
+    /// [`Picker::set_peers`], and when a client has waited its time. It may make a new claim.
     pub fn serve_claims(&mut self, now: Instant, served: &mut Vec<Result<Pick, PickRefusal>>) {
         let now = self.seconds(now);
         // Least connections needs nothing of a client. After a reload to another policy, these few get the same hash.
@@ -177,6 +177,7 @@ impl Picker {
                 served.push(picked.and_then(|picked| picked.ok_or(PickRefusal::NoEndpoint)));
             }
         }
+        self.least.claims.retry_after_stall(&self.peers, now);
     }
 
     /// The clients that have waited for a claim so far.

@@ -456,6 +456,22 @@ fn a_stall_does_not_make_a_member_undo_what_it_has_filled_for_the_tier() {
     }
 }
 
+#[test]
+fn the_first_burst_after_a_stall_waits_for_its_claim_again() {
+    for seed in 0..6 {
+        let at = Instances { first: 0, count: 1 };
+        let steps = vec![
+            Step::Stall { instance: 1, lasts: Duration::from_millis(200) },
+            Step::Lot { clients: 30, at, over: Duration::from_millis(30) },
+            Step::Pause(Duration::from_secs(2)),
+            Step::Lot { clients: 120, at, over: Duration::ZERO },
+        ];
+        let scenario = broker_comes_back(seed, steps);
+        let outcome = Run::play(&scenario).pop().expect("it ends with a pause");
+        assert!(outcome.spread(&outcome.tier) <= 3.0, "{scenario}{outcome}");
+    }
+}
+
 /// As on a busy machine. The bound is that of the containers' scenario `broker_kill`.
 #[test]
 fn short_stalls_in_a_turnover_do_not_overfill_it_either() {
