@@ -283,6 +283,18 @@ fn input_that_is_not_a_configuration_is_named_in_the_error() {
 }
 
 #[test]
+fn an_inspect_delay_of_zero_is_no_timeout() {
+    let folder = Folder::new();
+    let preface_timeout = |delay: &str| {
+        folder.write("haproxy.cfg", &format!("{PLAIN} tcp-request inspect-delay {delay}\n"));
+        let text = run(&folder, &["haproxy.cfg"]).1;
+        text.lines().find(|line| line.starts_with("preface_timeout")).map(str::to_owned)
+    };
+    assert_eq!(preface_timeout("7s").as_deref(), Some("preface_timeout = \"7s\""));
+    assert_eq!(preface_timeout("0"), None);
+}
+
+#[test]
 fn ten_megabytes_are_read_in_seconds() {
     let folder = Folder::new();
     let mut text = PLAIN.to_owned();

@@ -49,5 +49,7 @@ pools.brokers.endpoints = ["127.0.0.1:1"]
     {
         assert_eq!(status(admin, token).await, expected, "{token:?}");
     }
+    running.signal(rustix::process::Signal::HUP);
+    running.wait_logged(3, "admin.write_token_file").await;
     assert!(!running.log().contains("-writer"), "{}", running.log());
 }
