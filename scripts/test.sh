@@ -65,7 +65,8 @@ run_docs() { RUSTDOC=$PWD/scripts/doc-warnings.sh cargo test "${BUILD[@]}" --wor
 run_tests() {
     # Some tests send signals with it.
     need /bin/kill=procps
-    cargo test "${TESTS[@]}" --quiet
+    # A test on a paused clock can hang without a deadline. After a minute, the output names it.
+    timeout --foreground 30m cargo test "${TESTS[@]}" --quiet
 }
 
 # The part of `tests` that builds in a minute.

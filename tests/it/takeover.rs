@@ -341,10 +341,10 @@ async fn a_new_process_serves_without_a_gap_and_connections_migrate_to_it() {
 #[tokio::test]
 #[ignore = "depends on real time"]
 async fn a_device_that_sleeps_through_a_takeover_gets_the_timeouts_of_the_new_process() {
+    const SHORT: &str = "\ntcp_keepalive = \"6s\"";
     if machine::lacks_socket_filters() {
         return;
     }
-    const SHORT: &str = "\ntcp_keepalive = \"6s\"";
     let broker = broker().await;
     let mut tier = Tier::new(&format!("endpoints = [\"{}\"]", broker.addr()));
     tier.spawn(0, |text| {
