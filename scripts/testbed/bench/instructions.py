@@ -324,8 +324,9 @@ def certificate() -> Iterator[tuple[pathlib.Path, ssl.SSLContext]]:
         files = ["-keyout", str(folder / "server.key"), "-out", str(folder / "server.crt")]
         subprocess.run(["openssl", *request.split(), *files], check=True, capture_output=True)
         tls = ssl.create_default_context(cafile=str(folder / "server.crt"))
-        # Override the preference of the machine's openssl.cnf.
-        tls.set_ecdh_curve("X25519")
+        # Override the preference of the machine's openssl.cnf. Debian's Python cannot name this group, and prefers it anyway.
+        with contextlib.suppress(ssl.SSLError):
+            tls.set_ecdh_curve("X25519")
         yield folder, tls
 
 
