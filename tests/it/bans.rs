@@ -260,7 +260,7 @@ async fn a_command_warns_when_its_order_cannot_be_stored() {
     let (good, output) = run_cli(&tier, 0, &["ban", "127.7.0.5"]);
     assert!(good && output.contains("warning: not stored"), "{output}");
     let line = |line: &str| line.contains("cannot be stored") && line.contains("ban 127.7.0.5");
-    assert!(tier.log(0).lines().any(line), "{}", tier.log(0));
+    wait::for_value("a warning", async || tier.log(0), |log| log.lines().any(line)).await;
     let broker = broker.addr().to_string();
     let (good, output) = run_cli(&tier, 0, &["drain", &broker, "--force"]);
     assert!(good && output.contains("warning: not stored"), "{output}");

@@ -132,11 +132,10 @@ async fn a_limit_above_the_descriptors_is_cut_and_all_that_fits_is_served() {
     let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
     let process = Process::start(broker.addr(), DESCRIPTORS);
     process.wait_serving().await;
-    let log = process.log();
-    assert!(
-        log.contains("WARN") && log.contains("configured=1000") && log.contains("taken=31"),
-        "{log}"
-    );
+    let is_said = |log: &String| {
+        ["WARN", "configured=1000", "taken=31"].iter().all(|part| log.contains(part))
+    };
+    wait::for_value("a warning", async || process.log(), is_said).await;
     let limit = rig::metric(process.admin, "tidegate_connections_limit").await;
     assert!((limit - 31.0).abs() < 0.5, "{limit}");
     let dialer = Dialer::plain(process.mqtt);
