@@ -1,6 +1,7 @@
 //! The cluster's one task. It passes received messages to the [`MemberProtocol`], which decides what to send and which members are alive.
 //! With one task and no lock, a datagram is in the view, and its counts are with the pickers, in the turn in which it arrives.
 
+use super::alarm::Alarm;
 use super::announcer::{self, ChangeLogger};
 use super::datagram::{DatagramKind, RejectReason};
 use super::incompatible::IncompatibilityDetector;
@@ -29,6 +30,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The goodbye is sent twice, this far apart, because after a lost one our counts would remain for a second.
 const GOODBYE_GAP: Duration = Duration::from_millis(20);
+
+/// A process that was stopped wakes by its timer, before it learns of datagrams. It must read them before it judges who is silent.
+const LATE_AFTER: Duration = Duration::from_millis(10);
 
 /// Reads the facts of all pools. It is called for every push, so it must be cheap and never block.
 pub type FactSource = Arc<dyn Fn() -> Vec<PoolReport> + Send + Sync>;
@@ -95,11 +99,12 @@ impl Core {
 
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         let guard = cancel.clone().drop_guard();
+        let mut alarm = Alarm::new();
         loop {
             self.reader.update_watch(now());
-            let wake = tokio::time::Instant::from_std(self.next_wake());
+            let wake = self.next_wake();
             tokio::select! {
-                // The socket comes last, so that a flood of datagrams does not delay the own record or the goodbye.
+                // The socket comes after the signals, so that a flood of datagrams does not delay the own record or the goodbye.
                 biased;
                 () = cancel.cancelled() => break,
                 command = self.channels.commands.recv() => match command {
@@ -122,8 +127,12 @@ impl Core {
                     self.protocol.move_to(addr, now());
                 }
                 Some(addr) = self.channels.found.recv() => self.protocol.contact(addr, now()),
-                () = tokio::time::sleep_until(wake) => self.read(),
                 () = self.reader.readable() => self.read(),
+                () = alarm.wait_until(wake) => {
+                    if self.reader.pace.poll_at().is_some() || now() > wake + LATE_AFTER {
+                        self.read();
+                    }
+                }
             }
             if self.protocol.send_heartbeat_if_due(self.time()) {
                 // All members send heartbeats at the same time, so the others are read together.

@@ -4,10 +4,10 @@
 
 use crate::secret::Secret;
 use arc_swap::ArcSwap;
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
-use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
+use chacha20::cipher::consts::U10;
 use std::sync::Arc;
 
 /// Bytes of a key.
@@ -60,7 +60,7 @@ pub fn generate_key() -> Result<Secret, KeyError> {
 
 struct NamedKey {
     id: KeyId,
-    cipher: XChaCha20Poly1305,
+    cipher: Cipher,
 }
 
 impl NamedKey {
@@ -68,11 +68,9 @@ impl NamedKey {
         let bytes =
             STANDARD.decode(secret.expose().trim()).map_err(|_| KeyError::Malformed { line })?;
         let bytes: [u8; KEY_BYTES] = bytes.try_into().map_err(|_| KeyError::Malformed { line })?;
-        let cipher = XChaCha20Poly1305::new(Key::from_slice(&bytes));
+        let cipher = Cipher(bytes);
         let mut id = KeyId::default();
-        cipher
-            .encrypt_in_place_detached(XNonce::from_slice(KEY_ID_NONCE), b"", &mut id)
-            .map_err(|_| KeyError::Malformed { line })?;
+        cipher.seal(KEY_ID_NONCE, b"", &mut id).ok_or(KeyError::Malformed { line })?;
         Ok(Self { id, cipher })
     }
 }
@@ -93,10 +91,10 @@ impl Keyring {
         Ok(())
     }
 
-    pub(super) fn sealing<T>(&self, seal: impl FnOnce(KeyId, &Sealer<'_>) -> T) -> Option<T> {
+    pub(super) fn sealing<T>(&self, seal: impl FnOnce(KeyId, &Cipher) -> T) -> Option<T> {
         let keys = self.keys.load();
         let key = keys.first()?;
-        Some(seal(key.id, &Sealer { cipher: &key.cipher }))
+        Some(seal(key.id, &key.cipher))
     }
 
     pub(super) fn knows(&self, id: KeyId) -> bool {
@@ -112,29 +110,43 @@ impl Keyring {
         body: &mut [u8],
         tag: &[u8; 16],
     ) -> bool {
-        self.keys.load().iter().filter(|key| key.id == id).any(|key| {
-            key.cipher
-                .decrypt_in_place_detached(
-                    XNonce::from_slice(nonce),
-                    aad,
-                    body,
-                    Tag::from_slice(tag),
-                )
-                .is_ok()
-        })
+        let keys = self.keys.load();
+        keys.iter()
+            .find(|key| key.id == id)
+            .is_some_and(|key| key.cipher.open(nonce, aad, body, tag))
     }
 }
 
-pub(super) struct Sealer<'a> {
-    cipher: &'a XChaCha20Poly1305,
-}
+/// XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03, section 2): ChaCha20-Poly1305 with a key that is derived from the first 16 bytes of the
+/// nonce. aws-lc-rs lacks that step. The crate that has it all takes several times as long for a short datagram.
+pub(super) struct Cipher([u8; KEY_BYTES]);
 
-impl Sealer<'_> {
+impl Cipher {
     /// Encrypts in place and returns the tag; `None` only for bodies beyond 256 GB.
     pub(super) fn seal(&self, nonce: &[u8; 24], aad: &[u8], body: &mut [u8]) -> Option<[u8; 16]> {
-        let tag =
-            self.cipher.encrypt_in_place_detached(XNonce::from_slice(nonce), aad, body).ok()?;
-        Some(tag.into())
+        let (key, nonce) = self.derive(nonce)?;
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(aad), body).ok()?;
+        tag.as_ref().try_into().ok()
+    }
+
+    /// Leaves `body` as it is if it is not authentic.
+    fn open(&self, nonce: &[u8; 24], aad: &[u8], body: &mut [u8], tag: &[u8; 16]) -> bool {
+        let Some((key, nonce)) = self.derive(nonce) else {
+            return false;
+        };
+        let mut sealed = [body, &tag[..]].concat();
+        let opened = key.open_in_place(nonce, Aad::from(aad), &mut sealed);
+        opened.map(|plain| body.copy_from_slice(plain)).is_ok()
+    }
+
+    fn derive(&self, nonce: &[u8; 24]) -> Option<(LessSafeKey, Nonce)> {
+        let (first, last) = nonce.split_first_chunk::<16>()?;
+        // Ten double rounds.
+        let key = chacha20::hchacha::<U10>(&self.0.into(), first.into());
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &key).ok()?;
+        let mut short = [0; 12];
+        short[4..].copy_from_slice(last);
+        Some((LessSafeKey::new(key), Nonce::assume_unique_for_key(short)))
     }
 }
 
@@ -162,6 +174,30 @@ mod tests {
 
     fn key(byte: u8) -> Secret {
         Secret::new(STANDARD.encode([byte; KEY_BYTES]))
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_cipher_is_that_of_earlier_releases(
+            key: [u8; KEY_BYTES],
+            nonce: [u8; 24],
+            aad: Vec<u8>,
+            plain in proptest::collection::vec(0_u8.., 0..2000),
+            flipped in 0..128_usize,
+        ) {
+            use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
+            let reference = chacha20poly1305::XChaCha20Poly1305::new(&key.into());
+            let mut expected = plain.clone();
+            let tag = reference.encrypt_in_place_detached(&nonce.into(), &aad, &mut expected).unwrap().into();
+            let mut body = plain.clone();
+            assert_eq!(Cipher(key).seal(&nonce, &aad, &mut body), Some(tag));
+            assert_eq!(body, expected);
+            let mut wrong = tag;
+            wrong[flipped / 8] ^= 1 << (flipped % 8);
+            assert!(!Cipher(key).open(&nonce, &aad, &mut body, &wrong));
+            assert!(Cipher(key).open(&nonce, &aad, &mut body, &tag));
+            assert_eq!(body, plain);
+        }
     }
 
     #[test]

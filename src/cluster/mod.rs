@@ -7,6 +7,7 @@
 //! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection depends on an answer. The
 //! cluster is advisory: a client of a burst waits 20 ms at most for its news, and an instance without members serves.
 
+mod alarm;
 mod announcer;
 mod core;
 mod datagram;

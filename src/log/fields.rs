@@ -73,20 +73,26 @@ impl Visit for FieldWriter<'_> {
 }
 
 /// Whether the value can be written without quotes.
-fn is_one_word(text: &str) -> bool {
+pub(super) fn is_one_word(text: &str) -> bool {
     let splits = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '=');
     !text.is_empty() && !text.contains(splits)
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use crate::log::fields::*;
     use std::io;
     use std::sync::{Arc, Mutex};
     use tracing_subscriber::fmt::MakeWriter;
 
     #[derive(Clone, Default)]
-    struct Capture(Arc<Mutex<Vec<u8>>>);
+    pub(in crate::log) struct Capture(Arc<Mutex<Vec<u8>>>);
+
+    impl Capture {
+        pub(in crate::log) fn bytes(&self) -> Vec<u8> {
+            self.0.lock().unwrap().clone()
+        }
+    }
 
     impl io::Write for Capture {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -118,8 +124,7 @@ mod tests {
             .with_target(false)
             .finish();
         tracing::subscriber::with_default(subscriber, event);
-        let written = capture.0.lock().unwrap().clone();
-        String::from_utf8(written).unwrap()
+        String::from_utf8(capture.bytes()).unwrap()
     }
 
     #[test]

@@ -1,17 +1,27 @@
 //! The log: levels, formats and the thread that writes to standard output.
 
+mod batches;
 mod fields;
 pub mod journal;
 pub mod limiter;
+mod line;
 pub(crate) mod recorder;
 
+pub(crate) use line::AccessLine;
+
+use crate::clock::wall_time;
+use batches::Batches;
 use fields::QuotedFields;
 use recorder::EventRecorder;
 use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::cell::RefCell;
+use std::io::Write as _;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::filter::{Targets, filter_fn};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
@@ -35,6 +45,17 @@ struct Controls {
     filter: reload::Handle<EnvFilter, Registry>,
     format: reload::Handle<FormatLayer, Registry>,
     writer: NonBlocking,
+    /// The filter and the format, for [`access`].
+    logs_access: AtomicBool,
+    is_json: AtomicBool,
+}
+
+impl Controls {
+    fn set_filter(&self, filter: EnvFilter) {
+        self.logs_access.store(logs_access(&filter), Relaxed);
+        // This only fails when the subscriber is gone.
+        self.filter.reload(filter).ok();
+    }
 }
 
 /// Empty if the process has another subscriber.
@@ -46,14 +67,17 @@ pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
         .buffered_lines_limit(QUEUE_LINES)
         .lossy(true)
         .thread_name("tidegate-log")
-        .finish(std::io::stdout());
-    let (format, format_handle) = reload::Layer::new(format(lines, &writer));
+        .finish(Batches::new(std::io::stdout()));
+    let logs_access = AtomicBool::new(logs_access(&filter(level)));
+    let is_json = AtomicBool::new(lines == LogFormat::Json);
+    let (format, format_handle) = reload::Layer::new(format(lines, writer.clone()));
     let (filter, filter_handle) = reload::Layer::new(filter(level));
     let lines = format.with_filter(filter);
     let recorder = EventRecorder.with_filter(filter_fn(recorder::is_recorded));
     // `Err`: there is a subscriber already, and it stays.
     if Registry::default().with(lines).with(recorder).try_init().is_ok() {
-        let controls = Controls { filter: filter_handle, format: format_handle, writer };
+        let controls =
+            Controls { filter: filter_handle, format: format_handle, writer, logs_access, is_json };
         // This can only happen once, because there is one global subscriber.
         let _first = CONTROLS.set(controls);
     }
@@ -90,9 +114,7 @@ pub(crate) fn set_level(level: &str, module: Option<&str>) -> Result<(), LogLeve
             format!("{now},{module}={level}")
         }
     };
-    let filter = EnvFilter::try_new(&directives)?;
-    // This only fails when the subscriber is gone.
-    controls.filter.reload(filter).ok();
+    controls.set_filter(EnvFilter::try_new(&directives)?);
     Ok(())
 }
 
@@ -100,14 +122,43 @@ pub(crate) fn change(level: &str, lines: LogFormat) {
     let Some(controls) = CONTROLS.get() else {
         return;
     };
-    let format = format(lines, &controls.writer);
-    // These only fail when the subscriber is gone.
-    controls.filter.reload(filter(level)).ok();
-    controls.format.reload(format).ok();
+    controls.set_filter(filter(level));
+    controls.is_json.store(lines == LogFormat::Json, Relaxed);
+    // This only fails when the subscriber is gone.
+    controls.format.reload(format(lines, controls.writer.clone())).ok();
 }
 
-fn format(format: LogFormat, writer: &NonBlocking) -> FormatLayer {
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer.clone()).with_ansi(false);
+/// Writes a line of the access log, whose fields `add_fields` adds. A program with its own subscriber gets none.
+pub(crate) fn access(message: &str, add_fields: impl FnOnce(&mut AccessLine)) {
+    thread_local! {
+        static LINE: RefCell<AccessLine> = RefCell::default();
+    }
+    let Some(controls) = CONTROLS.get().filter(|controls| controls.logs_access.load(Relaxed))
+    else {
+        return;
+    };
+    let format = if controls.is_json.load(Relaxed) { LogFormat::Json } else { LogFormat::Text };
+    LINE.with_borrow_mut(|line| {
+        line.begin(format, wall_time(), message);
+        add_fields(line);
+        // A full queue drops the line, and reports no error.
+        controls.writer.make_writer().write_all(line.end()).ok();
+    });
+}
+
+/// Directives for spans and fields do not apply to the access log.
+fn logs_access(filter: &EnvFilter) -> bool {
+    let directives = filter.to_string();
+    let plain = directives.split(',').filter(|one| !one.is_empty() && !one.contains(['[', ']']));
+    let targets = plain.collect::<Vec<_>>().join(",").parse::<Targets>();
+    targets.is_ok_and(|targets| targets.would_enable(line::TARGET, &tracing::Level::INFO))
+}
+
+fn format<W>(format: LogFormat, writer: W) -> FormatLayer
+where
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
     match format {
         LogFormat::Text => lines.fmt_fields(QuotedFields).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
@@ -156,6 +207,23 @@ fn directives(level: &str) -> &str {
 mod tests {
     use crate::log::*;
     use tracing_subscriber::filter::LevelFilter;
+
+    #[test]
+    fn the_level_and_its_modules_decide_on_the_access_log() {
+        for (level, expected) in [
+            ("info", true),
+            ("debug", true),
+            ("warn", false),
+            ("off", false),
+            ("hickory_proto=debug", false),
+            ("warn,tidegate=info", true),
+            ("warn,tidegate::access=info", true),
+            ("info,tidegate::access=off", false),
+            ("info,[probe{a=1}]=trace", true),
+        ] {
+            assert_eq!(logs_access(&filter(level)), expected, "{level}");
+        }
+    }
 
     #[test]
     fn a_single_level_applies_to_tidegate_and_a_list_is_used_unchanged() {

@@ -4,65 +4,67 @@ use super::connection::{Connection, Details, FailedAttempt, TlsVersion};
 use super::end::ConnectionEnd;
 use super::identity::NameField;
 use crate::error_chain::Chain;
+use crate::log::{self, AccessLine};
 use crate::pool::PickReason;
 use std::fmt;
+use std::time::Instant;
 use tidegate_wire::mqtt::code_description;
 use tidegate_wire::websocket::CloseCode;
 
 pub(super) fn joined(connection: &Connection) {
-    let details = connection.details();
-    tracing::info!(
-        target: "tidegate::access",
-        listener = %connection.origin().listener,
-        client = %details.client(connection.peer),
-        client_id = details.client_id.as_deref(),
-        user = details.identity.get(NameField::User),
-        pool = %connection.origin().pool,
-        rule = connection.origin().rule,
-        instead_of = connection.origin().instead_of,
-        endpoint = details.endpoint.map(tracing::field::display),
-        why = details.why.map(PickReason::label),
-        tried = tried(&details).map(tracing::field::display),
-        join_ms = details.join_ms,
-        "connection joined"
-    );
+    log::access("connection joined", |line| {
+        let details = connection.details();
+        line.word("listener", &connection.origin().listener);
+        line.addr("client", Some(details.client(connection.peer)));
+        add_names(line, &details);
+        add_route(line, connection, &details);
+        line.display("tried", tried(&details));
+        line.number("join_ms", Some(details.join_ms));
+    });
 }
 
-pub(super) fn closed(connection: &Connection, end: &ConnectionEnd) {
-    let details = connection.details();
-    let duration =
-        tokio::time::Instant::now().into_std().saturating_duration_since(connection.accepted);
-    tracing::info!(
-        target: "tidegate::access",
-        listener = %connection.origin().listener,
-        client = %details.client(connection.peer),
-        peer = details.told_client.is_some().then(|| tracing::field::display(connection.peer)),
-        client_id = details.client_id.as_deref(),
-        user = details.identity.get(NameField::User),
-        mqtt_level = details.level,
-        tls = details.tls.map(TlsVersion::name),
-        sni = details.identity.get(NameField::Server),
-        transport = details.identity.get(NameField::Path).map(|_| "ws"),
-        path = details.identity.get(NameField::Path),
-        origin = details.identity.get(NameField::Origin),
-        user_agent = details.identity.get(NameField::Agent),
-        close_code = details.close_code.map(CloseCode::get),
-        pool = %connection.origin().pool,
-        rule = connection.origin().rule,
-        instead_of = connection.origin().instead_of,
-        endpoint = details.endpoint.map(tracing::field::display),
-        why = details.why.map(PickReason::label),
-        attempts = details.attempts,
-        tried = tried(&details).map(tracing::field::display),
-        join_ms = details.why.map(|_| details.join_ms),
-        connack = details.connack.map(|code| tracing::field::display(ConnackCode(code))),
-        from_client_bytes = connection.from_client.get(),
-        to_client_bytes = connection.to_client.get(),
-        duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
-        reason = end.reason.label(),
-        error = end.cause.as_ref().map(|cause| tracing::field::display(Chain(cause.as_ref()))),
-        "connection closed"
-    );
+pub(super) fn closed(connection: &Connection, end: &ConnectionEnd, now: Instant) {
+    log::access("connection closed", |line| {
+        let details = connection.details();
+        let duration = now.saturating_duration_since(connection.accepted);
+        let path = details.identity.get(NameField::Path);
+        line.word("listener", &connection.origin().listener);
+        line.addr("client", Some(details.client(connection.peer)));
+        line.addr("peer", details.told_client.is_some().then_some(connection.peer));
+        add_names(line, &details);
+        line.number("mqtt_level", details.level);
+        line.text("tls", details.tls.map(TlsVersion::name));
+        line.text("sni", details.identity.get(NameField::Server));
+        line.text("transport", path.map(|_| "ws"));
+        line.text("path", path);
+        line.text("origin", details.identity.get(NameField::Origin));
+        line.text("user_agent", details.identity.get(NameField::Agent));
+        line.number("close_code", details.close_code.map(CloseCode::get));
+        add_route(line, connection, &details);
+        line.number("attempts", Some(details.attempts));
+        line.display("tried", tried(&details));
+        line.number("join_ms", details.why.map(|_| details.join_ms));
+        line.display("connack", details.connack.map(ConnackCode));
+        line.number("from_client_bytes", Some(connection.from_client.get()));
+        line.number("to_client_bytes", Some(connection.to_client.get()));
+        line.number("duration_ms", Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+        line.text("reason", Some(end.reason.label()));
+        line.display("error", end.cause.as_ref().map(|cause| Chain(cause.as_ref())));
+    });
+}
+
+fn add_names(line: &mut AccessLine, details: &Details) {
+    line.text("client_id", details.client_id.as_deref());
+    line.text("user", details.identity.get(NameField::User));
+}
+
+fn add_route(line: &mut AccessLine, connection: &Connection, details: &Details) {
+    let origin = connection.origin();
+    line.word("pool", &origin.pool);
+    line.text("rule", origin.rule.as_deref());
+    line.text("instead_of", origin.instead_of.as_deref());
+    line.addr("endpoint", details.endpoint.map(|endpoint| endpoint.0));
+    line.text("why", details.why.map(PickReason::label));
 }
 
 /// `None`: the first endpoint accepted the client.

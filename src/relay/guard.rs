@@ -377,7 +377,7 @@ impl ConnectionGuard {
         self.context.registry.record_ended(ended, now);
     }
 
-    fn log(&self, end: &ConnectionEnd) {
+    fn log(&self, end: &ConnectionEnd, now: StdInstant) {
         let in_order = match end.reason {
             CloseReason::ClientClosed | CloseReason::EndpointClosed | CloseReason::HealthCheck => {
                 true
@@ -389,7 +389,7 @@ impl ConnectionGuard {
             AccessLog::Errors if in_order => return,
             AccessLog::All | AccessLog::Errors | AccessLog::Joins => {}
         }
-        access_log::closed(&self.connection, end);
+        access_log::closed(&self.connection, end, now);
     }
 }
 
@@ -438,6 +438,6 @@ impl Drop for ConnectionGuard {
         });
         context.registry.leave(key, &mut self.charge, ending);
         context.tallies.closed[end.reason].add(1);
-        self.log(&end);
+        self.log(&end, now);
     }
 }

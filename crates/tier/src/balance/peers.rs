@@ -32,6 +32,8 @@ pub(super) struct Peer {
     pub(super) is_near: bool,
     /// Its connections on each listed row.
     pub(super) by_row: Vec<u32>,
+    /// Its record names exactly the listed rows, as is usual.
+    pub(super) has_all_rows: bool,
 }
 
 impl Peer {
@@ -62,6 +64,7 @@ impl Peer {
     }
 
     fn arrange(&mut self, rows: &[Row]) {
+        self.has_all_rows = rows.iter().map(|row| &row.id).eq(self.record.counts.list().ids());
         self.by_row.clear();
         self.by_row.resize(rows.len(), 0);
         // Records are sorted like the rows and mostly name the same endpoints: try the next row first.
@@ -140,13 +143,17 @@ impl Peers {
                 || old.record.is_unresponsive != new.record.is_unresponsive;
             if has_changed {
                 old.add_to(rows, -1.0);
-            }
-            if has_changed {
-                new.arrange(rows);
+                if old.has_all_rows && old.record.counts.list() == new.record.counts.list() {
+                    new.by_row = new.record.counts.numbers().to_vec();
+                    new.has_all_rows = true;
+                } else {
+                    new.arrange(rows);
+                }
                 new.add_to(rows, 1.0);
                 new.count_joins(&old, rows);
             } else {
                 new.by_row = old.by_row;
+                new.has_all_rows = old.has_all_rows;
             }
         }
         self.settle(rows);

@@ -31,11 +31,13 @@ pub(super) fn by_member(
     peers: &Peers,
     buffers: &mut Buffers,
 ) -> Vec<Vec<f64>> {
-    let mut all = vec![Vec::with_capacity(rows.len()); peers.responsive().count() + 1];
+    let mut all = vec![vec![0.0; rows.len()]; peers.responsive().count() + 1];
+    let mut index = 0;
     divide(rows, group, peers, buffers, |_, _, shares| {
-        for (member, by_row) in all.iter_mut().enumerate() {
-            by_row.push(shares.get(member).copied().unwrap_or(0.0));
+        for (by_row, share) in all.iter_mut().zip(shares) {
+            by_row[index] = *share;
         }
+        index += 1;
     });
     all
 }

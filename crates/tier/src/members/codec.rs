@@ -116,7 +116,9 @@ fn options() -> impl bincode::Options {
 }
 
 fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
-    let mut bytes = vec![FORMAT_VERSION];
+    // Enough for the counts of a hundred brokers.
+    let mut bytes = Vec::with_capacity(512);
+    bytes.push(FORMAT_VERSION);
     options().serialize_into(&mut bytes, value).ok()?;
     Some(bytes)
 }

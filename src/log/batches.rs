@@ -1,0 +1,78 @@
+//! Writes the lines of the log in batches. Waking the log's thread and a `write` for each line cost a fifth as much as the connection.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+/// A pipe does not mix writes up to this size (`PIPE_BUF`) with those of another process, such as the old one in an upgrade.
+const BATCH_BYTES_MAX: usize = 4096;
+
+/// After a batch, further lines gather for this long. A line after a quiet time is written at once.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// For the log's thread, which writes whole lines, and flushes when its queue is empty.
+pub(super) struct Batches<W> {
+    output: W,
+    lines: Vec<u8>,
+}
+
+impl<W: Write> Batches<W> {
+    pub(super) const fn new(output: W) -> Self {
+        Self { output, lines: Vec::new() }
+    }
+
+    /// Lines that the output refuses are lost, as on a full disk.
+    fn write_lines(&mut self) -> io::Result<()> {
+        let written = self.output.write_all(&self.lines).and_then(|()| self.output.flush());
+        self.lines.clear();
+        written
+    }
+}
+
+impl<W: Write> Write for Batches<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let is_full = self.lines.len() + line.len() > BATCH_BYTES_MAX;
+        let written = if is_full { self.write_lines() } else { Ok(()) };
+        self.lines.extend_from_slice(line);
+        written.map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.lines.is_empty() {
+            return Ok(());
+        }
+        let written = self.write_lines();
+        // While it sleeps here and not on its queue, no worker has to wake it.
+        #[expect(clippy::disallowed_methods, reason = "the log's own thread")]
+        std::thread::sleep(PAUSE);
+        written
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Writes(Vec<Vec<u8>>);
+
+    impl Write for Writes {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.push(bytes.to_vec());
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_write_has_as_many_whole_lines_as_a_pipe_keeps_together() {
+        let mut batches = Batches::new(Writes(Vec::new()));
+        for length in [2000, 2096, 1, 5000, 300, 300] {
+            batches.write_all(&vec![b'x'; length]).unwrap();
+        }
+        batches.flush().unwrap();
+        let lengths: Vec<_> = batches.output.0.iter().map(Vec::len).collect();
+        assert_eq!(lengths, [4096, 1, 5000, 600]);
+    }
+}
