@@ -176,9 +176,11 @@ pub enum CloseReason {
     #[strum(message = "too many connections from this source")]
     #[strum(props(remedy = "Raise `source` of the listener if many clients share it."))]
     SourceLimit,
-    /// The listener has `max_connections` connections.
-    #[strum(message = "the listener is full")]
-    #[strum(props(remedy = "Raise `max_connections` of the listener, or add instances."))]
+    /// The listener has `max_connections` connections. Or the instance has, and this client had waited longest for its TLS handshake.
+    #[strum(message = "the listener or the instance is full")]
+    #[strum(props(
+        remedy = "Raise `max_connections` of the listener or of `limits`, or add instances."
+    ))]
     ConnectionLimit,
     /// The instance uses `limits.memory`.
     #[strum(message = "the instance is short of memory")]

@@ -70,6 +70,10 @@ pub struct CountsView {
     pub tls_full: u64,
     /// TLS handshakes completed by resumption.
     pub tls_resumed: u64,
+    /// Clients that wait for a worker to begin their TLS handshake now.
+    pub tls_waiting: u64,
+    /// TLS handshakes that did not end in a connection to a broker.
+    pub tls_wasted: u64,
     /// How often reading from a client was paused because it exceeded `mqtt.limits`.
     pub packets_delayed: u64,
     /// How often limits in shadow mode would have paused or closed a connection.
@@ -102,6 +106,8 @@ impl From<ListenerCounts<u64>> for CountsView {
             retries: counts.retries,
             tls_full: counts.tls_full,
             tls_resumed: counts.tls_resumed,
+            tls_waiting: counts.tls_waiting,
+            tls_wasted: counts.tls_wasted,
             packets_delayed: counts.packets_delayed,
             packets_excused: counts.packets_excused,
             ws_refused: by_label(UpgradeRefusal::ALL.map(UpgradeRefusal::label), counts.ws_refused),

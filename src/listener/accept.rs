@@ -50,7 +50,7 @@ impl AcceptLoop {
     /// Accepts until `stop`, then serves the kernel's queue, because closing the socket resets the connections in it.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         /// Connections accepted before the loop yields: a full queue holds thousands.
-        const BATCH: u32 = 32;
+        const BATCH: u32 = 16;
         let mut accepted_total = 0_u32;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
         let mut random = fastrand::Rng::new();
@@ -106,13 +106,33 @@ impl AcceptLoop {
                 // Held wills make room for a loop that waits, so it only does that for a client.
                 let has_client = || is_readable(&self.queue.socket);
                 poll_fn(|_| if has_client() { Poll::Ready(()) } else { Poll::Pending }).await;
-                drop(self.limits.instance.acquire().await);
+                drop(self.acquire_permit().await);
             }
             self.waiting = Some(poll_fn(|_| self.queue.poll_accept()).await?);
         }
-        let permit = self.limits.instance.acquire().await;
+        let permit = self.acquire_permit().await;
         let (socket, client) = self.waiting.take().expect("filled above");
         Ok((socket, client, permit))
+    }
+
+    /// Waits for a permit of the instance. In a storm the oldest hello makes room, or clients would wait in the kernel's queue, in the order
+    /// of arrival, until they give up. Cancel-safe.
+    async fn acquire_permit(&self) -> ConnectionPermit {
+        /// How often a loop that waits checks whether the queue of hellos has become long.
+        const RECHECK_AFTER: Duration = Duration::from_millis(250);
+        let instance = &self.limits.instance;
+        if let Some(permit) = instance.try_acquire() {
+            return permit;
+        }
+        let mut acquired = pin!(instance.acquire());
+        loop {
+            self.dispatcher.registry().close_oldest_hello(CloseReason::ConnectionLimit);
+            tokio::select! {
+                biased;
+                permit = &mut acquired => return permit,
+                () = self.queue.background.sleep(RECHECK_AFTER) => {}
+            }
+        }
     }
 
     fn handle_accepted(&mut self, socket: TcpStream, client: SocketAddr, permit: ConnectionPermit) {
@@ -120,8 +140,20 @@ impl AcceptLoop {
         let context = &contexts[self.dispatcher.worker];
         context.tallies.accepted.add(1);
         self.silent_drop.detach_inherited(&socket);
-        match self.limits.admit(client.ip(), permit) {
-            Ok(admitted) => self.dispatcher.serve(&contexts, socket, client, admitted),
+        let is_short = self.limits.instance.is_memory_short();
+        let admitted = if is_short && !context.registry.has_long_hello_queue() {
+            Err(CloseReason::MemoryLimit)
+        } else {
+            self.limits.admit(client.ip(), permit)
+        };
+        match admitted {
+            Ok(admitted) => {
+                if is_short {
+                    // Only now, so that a client that is refused displaces nobody.
+                    context.registry.close_oldest_hello(CloseReason::MemoryLimit);
+                }
+                self.dispatcher.serve(&contexts, socket, client, admitted);
+            }
             Err(reason) => {
                 self.dispatcher.refuse(context, client, reason);
                 let listener = &context.origin.listener;

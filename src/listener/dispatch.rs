@@ -95,6 +95,11 @@ impl Dispatcher {
         self.inboxes.refusals.record(context, client, reason);
     }
 
+    /// The connections of the accepting worker.
+    pub(super) fn registry(&self) -> &ConnectionRegistry {
+        self.inboxes.of(self.worker).registry()
+    }
+
     pub(super) fn listener(&self) -> String {
         let contexts = self.contexts.load();
         contexts[self.worker].origin.listener.clone()

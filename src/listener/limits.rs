@@ -116,15 +116,12 @@ impl ListenerLimits {
         admitted
     }
 
-    /// Admits an accepted connection, or returns the limit that it exceeds.
+    /// Admits an accepted connection, or returns the limit that it exceeds. The caller checks the memory.
     pub fn admit(
         self: &Arc<Self>,
         client: IpAddr,
         permit: ConnectionPermit,
     ) -> Result<AdmittedConnection, CloseReason> {
-        if self.instance.is_memory_short() {
-            return Err(CloseReason::MemoryLimit);
-        }
         // Clients behind a balancer are checked when it has sent their addresses.
         let is_balancer =
             self.has_balancers.load(Relaxed) && self.settings.load().is_trusted_proxy(client);

@@ -169,6 +169,8 @@ impl Listener {
             retries: sum(|one| &one.retries),
             tls_full: sum(|one| &one.tls_full),
             tls_resumed: sum(|one| &one.tls_resumed),
+            tls_waiting: sum(|one| &one.tls_waiting),
+            tls_wasted: sum(|one| &one.tls_wasted),
             tls_negotiated: self.sums(|one| &one.tls_negotiated),
             packets_delayed: sum(|one| &one.packets_delayed),
             packets_excused: sum(|one| &one.packets_excused),
@@ -324,6 +326,16 @@ fn encode_tls(totals: &[ListenerTotals], families: &mut Families<'_>) -> fmt::Re
         by_label(totals, "kind", |total| {
             [("full", total.tls_full), ("resumed", total.tls_resumed)]
         }),
+    )?;
+    families.gauge(
+        "tidegate_tls_handshakes_waiting",
+        "Clients that wait for a worker to begin their TLS handshake",
+        totals.iter().map(|total| ([("listener", &*total.name)], total.tls_waiting)),
+    )?;
+    families.counter(
+        "tidegate_tls_handshakes_wasted",
+        "TLS handshakes that were computed for clients and did not end in a connection to a broker",
+        totals.iter().map(|total| ([("listener", &*total.name)], total.tls_wasted)),
     )?;
     families.counter(
         "tidegate_tls_negotiated",

@@ -87,6 +87,10 @@ pub struct ListenerCounts<T> {
     pub tls_full: T,
     /// TLS handshakes completed by resumption.
     pub tls_resumed: T,
+    /// Clients whose `ClientHello` waits for the worker now, a gauge.
+    pub tls_waiting: T,
+    /// TLS handshakes that were computed for clients that no broker accepted.
+    pub tls_wasted: T,
     /// TLS handshakes by version and group, see [`tls_index`].
     pub tls_negotiated: [T; TLS_VERSIONS.len() * TLS_GROUPS.len()],
     /// How often reading from a client was paused because it exceeded `mqtt.limits`.

@@ -76,7 +76,7 @@ impl Slot {
         let is_new = self.mark_established();
         let now = now();
         let mut picker = self.pool.picker.lock();
-        picker.record_latency(self.key, latency);
+        picker.record_latency(self.key, latency, now);
         let (endpoint, is_calm) = (picker.endpoint(self.key), picker.is_calm());
         if is_new {
             self.count(picker, now);
@@ -119,6 +119,11 @@ impl Slot {
     /// go elsewhere.
     pub fn check_silence(&self, sent_at: tokio::time::Instant) -> bool {
         self.pool.check_silence(self.endpoint(), sent_at)
+    }
+
+    /// Identifies its endpoint for [`Pool::record_departure`], as long as it exists.
+    pub const fn key(&self) -> SlotKey {
+        self.key
     }
 
     /// The client leaves its unanswered CONNECT from `sent_at`. `duplicate` copies the non-blocking socket, if that is needed.

@@ -3,12 +3,13 @@
 
 use super::claims::ClaimedPick;
 use super::{Pool, Slot};
+use crate::clock::now;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tidegate_tier::balance::{Pick, Ticket, Turn};
+use tidegate_tier::balance::{Pick, SlotKey, Ticket, Turn};
 use tidegate_tier::endpoint::EndpointId;
 use tokio::sync::Notify;
 
@@ -101,13 +102,28 @@ impl Drop for QueuedPick {
 }
 
 impl Pool {
+    /// A client has closed after it had `waited` for its CONNACK. `key` is that of its slot, which must still exist.
+    pub fn record_departure(&self, key: SlotKey, waited: Duration) {
+        self.picker.lock().record_departure(key, waited, now());
+    }
+
+    /// Clients that wait for their logins at brokers that cannot keep up.
+    pub fn awaiting_logins(&self) -> u32 {
+        self.picker.lock().awaiting_logins(now())
+    }
+
+    /// Clients that the brokers answer each second.
+    pub fn answer_rate(&self) -> u64 {
+        self.picker.lock().answer_rate(now())
+    }
+
     /// Notifies the clients whose turn it is. Must be called after every change that may free capacity.
     pub(super) fn wake_next(&self) {
         let turns = &self.turns;
         if turns.count.load(Relaxed) == 0 {
             return;
         }
-        let now = tokio::time::Instant::now().into_std();
+        let now = now();
         let mut ready = Vec::new();
         let mut picker = self.picker.lock();
         picker.serve(now, &mut ready);

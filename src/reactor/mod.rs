@@ -2,12 +2,10 @@
 
 pub mod background;
 pub(crate) mod backlog;
-mod permits;
 pub(crate) mod readiness;
 pub(crate) mod waker;
 
-use parking_lot::{Mutex, MutexGuard};
-use permits::Permits;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::event::{EventfdFlags, Timespec, eventfd};
@@ -15,7 +13,9 @@ use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_tier::storm::HelloQueue;
 use tokio::time::Instant;
 
 /// Events per turn. Further ones wait for the next turn.
@@ -27,13 +27,19 @@ pub(crate) struct Reactor {
     /// An eventfd that wakes the sleeping event loop. It is never read, because each write causes an event.
     wakeup_fd: OwnedFd,
     wakeups: Mutex<Wakeups>,
+    /// How long the connection that is polled now has waited for that. Only the event loop's thread uses it.
+    lag_ms: AtomicU32,
+    /// Other work waits while it is polled.
+    is_busy: AtomicBool,
+    /// `limits.handshakes_max`, as the last hello brought it.
+    hellos_in_row: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct Wakeups {
     keys: Vec<u32>,
     timers: BTreeSet<(Instant, u32)>,
-    permits: Permits,
+    hellos: HelloQueue,
     asleep: bool,
 }
 
@@ -75,6 +81,9 @@ impl Reactor {
             epoll: epoll::create(CreateFlags::CLOEXEC)?,
             wakeup_fd: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
             wakeups: Mutex::default(),
+            lag_ms: AtomicU32::new(0),
+            is_busy: AtomicBool::new(false),
+            hellos_in_row: AtomicUsize::new(1),
         };
         reactor.add(&reactor.wakeup_fd, EventToken::WAKEUP, EventFlags::IN)?;
         Ok(reactor)
@@ -139,7 +148,7 @@ impl Reactor {
     #[inline]
     pub(crate) fn park(&self, now: Instant, until: Instant) -> Duration {
         let mut wakeups = self.wakeups.lock();
-        if !wakeups.keys.is_empty() || wakeups.permits.has_waiting() {
+        if !wakeups.keys.is_empty() || !wakeups.hellos.is_empty() {
             return Duration::ZERO;
         }
         wakeups.asleep = true;
@@ -170,15 +179,37 @@ impl Reactor {
         }
     }
 
-    /// Call this after the wait. Appends the keys that were scheduled, and those that get a permit.
+    /// Call this after the wait. Appends the keys that were scheduled, and returns whether hellos wait.
     #[inline]
-    pub(crate) fn unpark(&self, keys: &mut Vec<u32>) {
+    pub(crate) fn unpark(&self, keys: &mut Vec<u32>) -> bool {
         let mut wakeups = self.wakeups.lock();
         wakeups.asleep = false;
         if !wakeups.keys.is_empty() {
             keys.append(&mut wakeups.keys);
         }
-        wakeups.permits.begin_turn(keys);
+        !wakeups.hellos.is_empty()
+    }
+
+    /// The TLS clients that wait for a signature. Do not schedule or poll anything while this is held.
+    pub(crate) fn hellos(&self) -> MappedMutexGuard<'_, HelloQueue> {
+        MutexGuard::map(self.wakeups.lock(), |wakeups| &mut wakeups.hellos)
+    }
+
+    /// How many hellos may be answered before the next events are fetched.
+    pub(crate) fn hellos_in_row(&self) -> usize {
+        self.hellos_in_row.load(Relaxed)
+    }
+
+    /// See [`waker::Waker::queue_hello`].
+    #[inline]
+    pub(crate) fn set_busy(&self, is_busy: bool) {
+        self.is_busy.store(is_busy, Relaxed);
+    }
+
+    /// See [`waker::Waker::lag`].
+    #[inline]
+    pub(crate) fn set_lag(&self, lag: Duration) {
+        self.lag_ms.store(u32::try_from(lag.as_millis()).unwrap_or(u32::MAX), Relaxed);
     }
 
     #[inline]

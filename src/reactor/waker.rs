@@ -1,13 +1,14 @@
 //! Lets connections and tasks request another poll by the event loop, now or at a given time.
 
 use super::Reactor;
-use super::permits::PermitTicket;
 use std::borrow::Borrow;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
+use tidegate_tier::storm::HelloTicket;
 use tokio::time::Instant;
 
 /// Wakes one connection or task.
@@ -56,18 +57,21 @@ impl Waker {
         Timer::set(self.clone(), until)
     }
 
-    /// Waits for one of the `per_turn` permits for a long computation. Returns how long that took, which no timeout of a peer should count.
-    /// Only for the event loop's own thread. Cancel-safe.
-    pub(crate) async fn permit(&self, per_turn: usize) -> Duration {
+    /// How long this poll had to wait for other connections, which no timeout of a peer should count. Only for the event loop's own thread.
+    pub(crate) fn lag(&self) -> Duration {
+        Duration::from_millis(self.reactor.lag_ms.load(Relaxed).into())
+    }
+
+    /// Queues a `ClientHello`, of which the worker answers `in_row` at a time. `None`: the worker has nothing else to do, so it may be
+    /// answered now. Only for the event loop's own thread.
+    pub(crate) fn queue_hello(&self, in_row: usize) -> Option<QueuedHello<'_>> {
         let reactor = &*self.reactor;
-        let Some(ticket) = reactor.wakeups.lock().permits.request(self.key, per_turn) else {
-            return Duration::ZERO;
-        };
-        let queued_at = Instant::now();
-        let _request = PermitRequest { reactor, ticket };
-        let is_waiting = || reactor.wakeups.lock().permits.is_waiting(ticket);
-        poll_fn(|_| if is_waiting() { Poll::Pending } else { Poll::Ready(()) }).await;
-        queued_at.elapsed()
+        if !reactor.is_busy.load(Relaxed) {
+            return None;
+        }
+        reactor.hellos_in_row.store(in_row, Relaxed);
+        let ticket = reactor.hellos().push(self.key, Instant::now().into_std());
+        Some(QueuedHello { reactor, ticket })
     }
 
     /// Waits until everything else that is ready has been polled.
@@ -84,15 +88,23 @@ impl Waker {
     }
 }
 
-/// Dropping it leaves the queue.
-struct PermitRequest<'r> {
+/// A place in the worker's queue of hellos. Dropping it leaves the queue.
+pub(crate) struct QueuedHello<'r> {
     reactor: &'r Reactor,
-    ticket: PermitTicket,
+    ticket: HelloTicket,
 }
 
-impl Drop for PermitRequest<'_> {
+impl QueuedHello<'_> {
+    /// Waits until it may be answered. Cancel-safe.
+    pub(crate) async fn turn(&self) {
+        let is_waiting = || self.reactor.hellos().contains(self.ticket);
+        poll_fn(|_| if is_waiting() { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
+}
+
+impl Drop for QueuedHello<'_> {
     fn drop(&mut self) {
-        self.reactor.wakeups.lock().permits.cancel(self.ticket);
+        self.reactor.hellos().leave(self.ticket);
     }
 }
 

@@ -1,9 +1,9 @@
 //! The event loop of one worker: polls connections when something changes for them, runs the tasks that accept new ones, and advances the
 //! worker's clock.
 //!
-//! Each turn first polls joined connections and then those that are being set up or closed, because a handshake costs a hundred times as
-//! much as a message. When thousands come or go at once, these are polled over many turns, so that messages wait for a few of them. There
-//! is no async runtime here on purpose: its registration would take 256 bytes per socket and 6 % of the cost of forwarding a message.
+//! Each turn first polls joined connections. All else waits in the [`Agenda`], because a handshake costs a hundred times as much as a
+//! message. There is no async runtime here on purpose: its registration would take 256 bytes per socket and 6 % of the cost of forwarding a
+//! message.
 
 use super::admission::Admission;
 use super::inbox::{self, AcceptedConnection, Work, WorkerInbox};
@@ -20,11 +20,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Wake as _, Waker};
 use std::time::Duration;
+use tidegate_tier::storm::{Agenda, Step};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time for deferred connections in a turn with few messages. In a turn with many, they get as much time as the messages took.
-const DEFERRED_TIME_MIN: Duration = Duration::from_micros(500);
+/// Once the events of a turn have taken this long, connections that end wait in the agenda.
+const ENDS_WAIT_AFTER: Duration = Duration::from_micros(500);
 
 /// Events of a socket that ends.
 const ENDS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR);
@@ -47,8 +48,7 @@ pub struct EventLoop<P> {
     events: Events,
     /// Keys that requested a poll themselves. Empty between turns, like `events`; kept to reuse its memory.
     scheduled: Vec<u32>,
-    /// Keys of connections that are being set up or closed. They are polled last, in this order; the rest stays for the next turn.
-    deferred: Vec<u32>,
+    agenda: Agenda,
 }
 
 struct Events(Vec<Event>);
@@ -57,6 +57,8 @@ struct Task {
     shared: Arc<Background>,
     /// `None` when it has ended.
     future: Option<inbox::LocalTask>,
+    /// With several places in the agenda, an accept loop would run ahead of the connections that it has accepted.
+    is_in_agenda: bool,
 }
 
 impl<P: Admission + 'static> EventLoop<P> {
@@ -76,7 +78,7 @@ impl<P: Admission + 'static> EventLoop<P> {
             backlog: Backlog::default(),
             events: Events(Vec::with_capacity(EVENTS)),
             scheduled: Vec::new(),
-            deferred: Vec::new(),
+            agenda: Agenda::default(),
         }
     }
 
@@ -87,7 +89,7 @@ impl<P: Admission + 'static> EventLoop<P> {
         let shared = Arc::new(Background::new(Arc::clone(&self.reactor), index));
         let future = Some(make(Arc::clone(&shared)));
         Arc::clone(&shared).wake();
-        let task = Task { shared, future };
+        let task = Task { shared, future, is_in_agenda: false };
         match self.tasks.get_mut(index) {
             Some(slot) => *slot = task,
             None => self.tasks.push(task),
@@ -114,12 +116,12 @@ impl<P: Admission + 'static> EventLoop<P> {
     fn turn(&mut self) -> io::Result<()> {
         let until = if self.has_due { self.now } else { self.next_tick };
         let mut timeout = self.reactor.park(self.now, until);
-        if !self.inbox.is_empty() || !self.deferred.is_empty() {
+        if !self.inbox.is_empty() || !self.agenda.is_empty() {
             timeout = Duration::ZERO;
         }
         self.reactor.wait(&mut self.events.0, timeout)?;
         self.now = Instant::now();
-        self.reactor.unpark(&mut self.scheduled);
+        let has_hellos = self.reactor.unpark(&mut self.scheduled);
         let fetched_until =
             self.backlog.fetched_until(&self.reactor, &self.events.0, self.now, until);
         if let Some(at) = fetched_until {
@@ -130,7 +132,9 @@ impl<P: Admission + 'static> EventLoop<P> {
             self.tick();
         }
         self.poll_scheduled();
-        self.poll_deferred();
+        if has_hellos || !self.agenda.is_empty() {
+            self.follow_agenda(has_hellos);
+        }
         while let Some(work) = self.inbox.pop() {
             match work {
                 Work::Serve(AcceptedConnection { context, socket, client, admitted }) => {
@@ -160,57 +164,87 @@ impl<P: Admission + 'static> EventLoop<P> {
             {
                 connection.readiness(token.side).on_event(token.number, flags);
                 if connection.is_scheduled() {
-                    // It has yielded and is polled below. An extra poll here would delay connections with messages.
+                    // It has yielded, or is in the agenda. An extra poll here would delay connections with messages.
                     continue;
                 }
                 // Ends are only deferred in a long turn: the last messages of these clients are among the events.
-                let may_wait = flags.intersects(ENDS) && self.now.elapsed() > DEFERRED_TIME_MIN;
+                let may_wait = flags.intersects(ENDS) && self.now.elapsed() > ENDS_WAIT_AFTER;
                 if session.is_joined() && !may_wait {
                     self.poll(key);
                     continue;
                 }
-                connection.mark_scheduled();
             }
-            self.deferred.push(key);
+            self.defer(key);
         }
         self.events.0 = events;
     }
 
-    /// Accepting, handshakes and long transfers yield, and continue in every turn.
+    /// Long transfers yield, and continue in every turn.
     fn poll_scheduled(&mut self) {
         let mut scheduled = std::mem::take(&mut self.scheduled);
         for key in scheduled.drain(..) {
-            let connection = self.session(key).and_then(Session::connection);
-            if connection.is_some_and(|connection| connection.has_close_order()) {
-                // Deferred, because thousands may be ordered to close at once.
-                self.deferred.push(key);
-            } else {
+            let joined = self.session(key).filter(|session| session.is_joined());
+            // Thousands may be ordered to close at once.
+            if joined.and_then(Session::connection).is_some_and(|one| !one.has_close_order()) {
                 self.poll_woken(key);
+            } else {
+                self.defer(key);
             }
         }
         self.scheduled = scheduled;
     }
 
-    fn poll_deferred(&mut self) {
-        if self.deferred.len() <= 1 {
-            // The first is polled whatever the budget, so the clock is not read for it.
-            if let Some(key) = self.deferred.pop() {
-                self.poll_woken(key);
+    fn defer(&mut self, key: u32) {
+        if let Some(task) = Background::index(key).and_then(|index| self.tasks.get_mut(index)) {
+            if std::mem::replace(&mut task.is_in_agenda, true) {
+                return;
             }
+        } else if let Some(connection) = self.session(key).and_then(Session::connection) {
+            connection.mark_scheduled();
+        } else {
             return;
         }
-        let mut deferred = std::mem::take(&mut self.deferred);
-        let (began, mut polled) = (Instant::now(), 0);
-        let budget = (began - self.now).max(DEFERRED_TIME_MIN);
-        for key in &deferred {
-            self.poll_woken(*key);
-            polled += 1;
-            if polled < deferred.len() && began.elapsed() > budget {
-                break;
+        self.agenda.push(key, self.now.into_std());
+    }
+
+    fn follow_agenda(&mut self, has_hellos: bool) {
+        let has_more_events = self.events.0.len() == EVENTS;
+        if !has_hellos
+            && !has_more_events
+            && let Some(step) = self.agenda.take_lone_poll()
+        {
+            return self.take_step(step);
+        }
+        let mut began = Instant::now();
+        self.agenda.begin_turn(began - self.now, has_more_events, has_hellos);
+        self.reactor.set_busy(true);
+        while let Some(step) = self.agenda.next_step() {
+            self.take_step(step);
+            let ended = Instant::now();
+            self.agenda.record(step, ended - began);
+            began = ended;
+        }
+        self.reactor.set_busy(false);
+    }
+
+    fn take_step(&mut self, step: Step) {
+        let now = self.now.into_std();
+        match step {
+            Step::Poll { key, since } if since == now => self.poll_woken(key),
+            Step::Poll { key, since } => {
+                self.reactor.set_lag(now.saturating_duration_since(since));
+                self.poll_woken(key);
+                self.reactor.set_lag(Duration::ZERO);
+            }
+            Step::Sign => {
+                for _ in 0..self.reactor.hellos_in_row() {
+                    let Some(key) = self.reactor.hellos().pop(now) else {
+                        break;
+                    };
+                    self.poll(key);
+                }
             }
         }
-        deferred.drain(..polled);
-        self.deferred = deferred;
     }
 
     fn poll_woken(&mut self, key: u32) {
@@ -289,6 +323,7 @@ impl<P: Admission + 'static> EventLoop<P> {
         let Some(task) = self.tasks.get_mut(index) else {
             return;
         };
+        task.is_in_agenda = false;
         let Some(future) = &mut task.future else {
             return;
         };

@@ -35,11 +35,20 @@ pub(super) struct ConnectionGuard {
     pub(super) connection: Arc<Connection>,
     charge: BufferCharge,
     end: Option<ConnectionEnd>,
-    joined: bool,
+    stage: SetupStage,
     /// The client has sent something besides the TLS handshake.
     has_sent: bool,
     /// The connection has moved to another process, so this is no end.
     has_migrated: bool,
+}
+
+/// How far the set-up of a connection has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SetupStage {
+    Accepted,
+    /// The worker has answered its `ClientHello`.
+    Signed,
+    Joined,
 }
 
 impl ConnectionGuard {
@@ -58,7 +67,7 @@ impl ConnectionGuard {
             connection,
             charge: BufferCharge::default(),
             end: None,
-            joined: false,
+            stage: SetupStage::Accepted,
             has_sent: false,
             has_migrated: false,
         }
@@ -95,7 +104,8 @@ impl ConnectionGuard {
             guard.context.tallies.clients[class.index()].add(1);
         }
         guard.context.pool.source_limiter().enter();
-        (guard.joined, guard.has_sent) = (true, true);
+        guard.stage = SetupStage::Joined;
+        guard.has_sent = true;
         guard
     }
 
@@ -165,7 +175,7 @@ impl ConnectionGuard {
     }
 
     pub(super) fn record_join(&mut self) {
-        self.joined = true;
+        self.stage = SetupStage::Joined;
         self.count_by_zone();
         let pool = &self.context.pool;
         pool.source_limiter().enter();
@@ -261,6 +271,11 @@ impl ConnectionGuard {
         }
     }
 
+    /// The work of a TLS handshake begins. It is wasted unless a broker accepts the client.
+    pub(super) const fn record_signature(&mut self) {
+        self.stage = SetupStage::Signed;
+    }
+
     /// All that the client has sent so far belonged to the TLS handshake.
     pub(super) const fn record_handshake(&mut self) {
         self.has_sent = false;
@@ -330,7 +345,7 @@ impl ConnectionGuard {
         if is_balancers_own || settings.is_forwarder(client) {
             return;
         }
-        let served = self.joined.then(|| {
+        let served = (self.stage == SetupStage::Joined).then(|| {
             let now = Instant::now().into_std();
             now.saturating_duration_since(self.connection.accepted)
         });
@@ -398,7 +413,7 @@ impl Drop for ConnectionGuard {
         let context = Arc::clone(&self.context);
         self.connection.set_origin(&context.origin);
         context.tallies.open.sub(1);
-        if self.joined {
+        if self.stage == SetupStage::Joined {
             context.tallies.joined.sub(1);
             if let Some(by_rule) = &context.by_rule {
                 by_rule.joined.sub(1);
@@ -410,6 +425,8 @@ impl Drop for ConnectionGuard {
             }
             let client = details.client(self.connection.peer).ip();
             context.pool.remember(client, details.client_id.as_deref());
+        } else if self.stage == SetupStage::Signed {
+            context.tallies.tls_wasted.add(1);
         }
         let key = self.connection.waker.key;
         if self.has_migrated {

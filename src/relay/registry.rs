@@ -284,6 +284,22 @@ impl ConnectionRegistry {
         held.is_some_and(|held| Arc::ptr_eq(held, connection)) && connection.order_close(reason)
     }
 
+    /// Whether a TLS client has waited for its handshake for so long that newer ones go first.
+    pub fn has_long_hello_queue(&self) -> bool {
+        self.reactor.hellos().is_long(Instant::now().into_std())
+    }
+
+    /// Closes the TLS client that has waited longest, to make room for a new one. `false`: the queue is not long.
+    pub fn close_oldest_hello(&self, reason: CloseReason) -> bool {
+        let Some(key) = self.reactor.hellos().evict(Instant::now().into_std()) else {
+            return false;
+        };
+        if let Some(connection) = self.table.lock().connections.get(key as usize) {
+            connection.order_close(reason);
+        }
+        true
+    }
+
     /// Requests that connections without TLS move to `sink` if `is_selected` is true for them, from index `from` on, until `count` of them
     /// are joined ones. Returns that number, and the index to continue from, or `None` at the end. Connections that cannot move yet do so
     /// as soon as they can.

@@ -69,7 +69,7 @@ async fn a_client_that_ends_while_it_is_joined_is_offered_to_one_broker() {
 }
 
 #[tokio::test]
-async fn a_stalled_handshake_holds_no_permit() {
+async fn a_stalled_handshake_blocks_nobody() {
     let broker = FakeBroker::start(any(), Script::Serve).await.unwrap();
     let more = "[limits]\nhandshakes_max = 1";
     let rig = Rig::start_with(&[broker.addr()], "preface_timeout = \"5m\"", "", more);
@@ -81,14 +81,7 @@ async fn a_stalled_handshake_holds_no_permit() {
             silent.push(stream);
         }
     }
-    let hello = {
-        use tokio_rustls::rustls::ClientConnection;
-        let name = "localhost".try_into().unwrap();
-        let mut client = ClientConnection::new(rig.authority.client_config(), name).unwrap();
-        let mut hello = Vec::new();
-        client.write_tls(&mut hello).unwrap();
-        hello
-    };
+    let hello = rig.client_hello();
     // These clients get a reply but do not continue the handshake.
     for _ in 0..10 {
         let mut stream = TcpStream::connect(rig.addr("mqtts")).await.unwrap();

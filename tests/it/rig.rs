@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidegate::app::{Instance, Signals};
 use tidegate::config::Config;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio_rustls::rustls::ClientConnection;
 
 /// A running instance with one pool `brokers` and the listeners `mqtt`, `mqtts`, `tcp` and `tcps`.
 pub(crate) struct Rig {
@@ -156,6 +157,15 @@ endpoints = [{endpoints}]
 
     pub(crate) fn tls(&self) -> Dialer {
         Dialer::tls(self.addr("mqtts"), "localhost", self.authority.client_config())
+    }
+
+    /// The first flight of a TLS client.
+    pub(crate) fn client_hello(&self) -> Vec<u8> {
+        let name = "localhost".try_into().unwrap();
+        let mut client = ClientConnection::new(self.authority.client_config(), name).unwrap();
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        hello
     }
 
     pub(crate) fn tcp(&self) -> Dialer {

@@ -1,4 +1,4 @@
-//! Pool admission: more clients at once than the brokers should get.
+//! Clients that wait: for the admission of a pool, at the connection limit, or for their TLS handshake.
 
 use crate::manual_broker::CONNACK;
 use crate::rig::Rig;
@@ -9,6 +9,7 @@ use crate::support::wait::within;
 use std::time::Duration;
 use tidegate_wire::mqtt::DISCONNECT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 #[tokio::test]
@@ -101,4 +102,32 @@ async fn a_client_that_gave_up_at_the_connection_limit_reaches_no_broker() {
     let received: Vec<u8> = (0..broker.accepted()).flat_map(|one| broker.received(one)).collect();
     let received = String::from_utf8_lossy(&received);
     assert!(!received.contains("gone"), "{received:?}");
+}
+
+#[tokio::test]
+async fn only_clients_that_are_still_there_get_a_signature() {
+    const WASTED: &str = "tidegate_tls_handshakes_wasted_total{listener=\"mqtts\"}";
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await;
+    let broker = broker.unwrap();
+    let rig = Rig::start_with(&[broker.addr()], "", "", "[limits]\nmax_connections = 1");
+    rig.wait_eligible(1).await;
+    let first = Client::connect(&rig.tls(), &Connect::new(Version::V5, "first")).await.unwrap();
+    let greet = async || {
+        let mut stream = TcpStream::connect(rig.addr("mqtts")).await.unwrap();
+        stream.write_all(&rig.client_hello()).await.unwrap();
+        stream
+    };
+    for _ in 0..5 {
+        drop(greet().await);
+    }
+    first.disconnect().await.unwrap();
+    rig.wait_closed("mqtts", "client_gone", 5.0).await;
+    rig.wait_metric(WASTED, |wasted| wasted < 1.0).await;
+
+    let mut leaves_late = greet().await;
+    within("flight", leaves_late.read_exact(&mut [0])).await.unwrap();
+    drop(leaves_late);
+    rig.wait_metric(WASTED, |wasted| wasted > 0.0).await;
+    let waiting = "tidegate_tls_handshakes_waiting{listener=\"mqtts\"}";
+    rig.wait_metric(waiting, |waiting| waiting < 1.0).await;
 }

@@ -1,5 +1,5 @@
-//! What the members of a tier decide together: load balancing, the health of brokers, membership, admission,
-//! rules for clients, operators' orders, planned closes and the addresses of the tier's name.
+//! What the members of a tier decide together: load balancing, the health of brokers, membership, admission, the order
+//! of work in a storm, rules for clients, operators' orders, planned closes and the addresses of the tier's name.
 //!
 //! Invariant: nothing here reads a clock, a socket, a file or ambient randomness. The simulation passes its own time and seed in.
 
@@ -21,4 +21,5 @@ pub mod name;
 pub mod orders;
 pub mod problems;
 pub mod rules;
+pub mod storm;
 pub mod wills;

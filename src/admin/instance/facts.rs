@@ -5,7 +5,7 @@ use super::ended::RecentEnds;
 use crate::admin::history::Baseline;
 use crate::clock::{now, wall_time};
 use crate::close_reason::{ByReason, CloseReason};
-use crate::pool::EndpointReport;
+use crate::pool::{EndpointReport, Pool};
 use crate::running::pools::RunningPool;
 use std::time::{Duration, Instant};
 use tidegate_tier::event::ConnectFailure;
@@ -50,6 +50,9 @@ impl InstanceBackend {
             conditions.iter().flat_map(|pool| &pool.brokers).map(|one| one.answers).sum();
         let mut stated = self.file_problems();
         stated.extend(self.name_problems().into_iter().chain(self.store_problem()));
+        let hellos = totals.iter().map(|listener| listener.tls_waiting).sum();
+        let mut workers = self.clients.worker_slots.iter();
+        let has_long_queue = workers.any(|worker| worker.registry.has_long_hello_queue());
         let is_ending = !self.phase.borrow().is_ready();
         let configured_s = seconds_since(self.active_config.borrow().since);
         MemberFacts {
@@ -66,6 +69,12 @@ impl InstanceBackend {
             tier: self.tier_condition().unwrap_or_default(),
             clients: ClientCondition {
                 accepted: answers.saturating_sub(closed[CloseReason::ConnectRefused]),
+                answered_per_second: pools.configured().map(Pool::answer_rate).sum(),
+                awaiting_handshake: if has_long_queue { hellos } else { 0 },
+                awaiting_login: pools
+                    .configured()
+                    .map(|pool| u64::from(pool.awaiting_logins()))
+                    .sum(),
                 refusals: self.refusals(&closed),
                 stalled: self.clients.stalled(),
                 shared_ids: conflicts.take(NAMES_MAX).map(|id| shortened(&id)).collect(),

@@ -189,8 +189,8 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
         "pending_max",
         integer(1..=65_535).option("64"),
         "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait for their turn. Default: \
-         no limit. Set it for brokers that fail when many clients authenticate at once, or that check logins in one queue. Logins that are \
-         slow, or never answered, then keep other clients waiting.",
+         a limit only while clients give up in a broker's queue of logins. Set it for brokers that fail when many clients authenticate at \
+         once. Logins that are slow, or never answered, then keep other clients waiting.",
     );
     pool.join_rate = table.key(
         "join_rate",

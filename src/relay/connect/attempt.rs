@@ -276,11 +276,10 @@ impl Attempt<'_> {
     ) -> Result<Vec<u8>, AttemptFailure> {
         stream.enqueue(self.proxy_header());
         let (waker, timeout) = (&self.connection.waker, self.pool.connack_timeout);
-        let per_turn = self.context.handshakes_max;
         let begun = Instant::now();
         let handshaking = async {
             let tls = outbound.begin(endpoint.addr())?;
-            handshake::with_broker(stream, tls, per_turn, waker, timeout, deadline).await
+            handshake::with_broker(stream, tls, waker, timeout, deadline).await
         };
         handshaking.await.map_err(|error| {
             let kind = match error {

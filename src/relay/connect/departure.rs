@@ -37,18 +37,27 @@ pub(super) async fn client_gone(
         match stream.read_into(leftover).await {
             Ok(0) => {
                 attempt.progress.has_ended.store(true, Relaxed);
+                report_departure(attempt);
                 return wait_after_end(leftover, attempt, started).await;
             }
             Ok(_) => guard.charge_setup(connect_info.bytes.capacity() + leftover.capacity()),
-            Err(_) => return,
+            Err(_) => return report_departure(attempt),
         }
     }
     pending::<()>().await;
 }
 
+/// Reported at the close and not at the end of the wait, because by then the client has sent its next CONNECT.
+fn report_departure(attempt: &Attempt<'_>) {
+    let sent = *attempt.progress.sent.lock();
+    if let Some(sent) = sent {
+        attempt.context.pool.record_departure(sent.slot, sent.at.elapsed());
+    }
+}
+
 async fn wait_after_end(leftover: &[u8], attempt: &Attempt<'_>, started: Instant) {
     let progress = attempt.progress;
-    let sent_at = || *progress.sent_at.lock();
+    let sent_at = || progress.sent.lock().map(|sent| sent.at);
     let ended_at = Instant::now();
     // A client that gives up in a queue of ours may soon be connected elsewhere, and its old CONNECT would take over that session.
     let has_given_up = !progress.is_admitted.load(Relaxed)

@@ -1,6 +1,4 @@
-//! A TLS handshake step by step, with a client or a broker. Permits are for computation and not for a whole handshake, so slow or silent
-//! peers hold none. The event loop computes only a few handshakes before it polls for events again, so a reconnect storm does not delay the
-//! messages of established connections.
+//! A TLS handshake step by step, with a client or a broker. Nothing is held between the steps, so slow or silent peers block nobody.
 
 use crate::reactor::waker::Waker;
 use crate::relay::forward::stream::{ReadOutcome, Stream};
@@ -25,7 +23,7 @@ pub(crate) enum HandshakeError {
     Closed,
 }
 
-/// Processes the received bytes. Call it with a permit. Appends application bytes to `early`.
+/// Processes the received bytes. Appends application bytes to `early`.
 pub(crate) fn step(
     stream: &mut Stream,
     tls: &mut TlsState,
@@ -75,20 +73,19 @@ pub(crate) async fn read_flight(
     }
 }
 
-/// A whole handshake with a broker, which has `timeout` for each flight and must end by `deadline`, which the waits for permits move.
+/// A whole handshake with a broker, which has `timeout` for each flight and must end by `deadline`, which the worker's own lag moves.
 /// Afterwards the stream is encrypted. Our last flight goes out with the first application bytes. Returns what the broker sent after
 /// its own.
 pub(crate) async fn with_broker(
     stream: &mut Stream,
     mut tls: TlsState,
-    per_turn: usize,
     waker: &Waker,
     timeout: Duration,
     deadline: &mut Instant,
 ) -> Result<Vec<u8>, HandshakeError> {
     let mut early = Vec::new();
     loop {
-        *deadline += waker.permit(per_turn).await;
+        *deadline += waker.lag();
         let opened = step(stream, &mut tls, &mut early)?;
         if opened.established {
             break;

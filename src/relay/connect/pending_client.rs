@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use tidegate_tier::balance::SlotKey;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::websocket::Upgrade;
 use tokio::time::Instant;
@@ -59,10 +60,17 @@ pub(crate) struct ConnectInfo {
 pub(crate) struct Progress {
     /// The pool's `admission` has let the client in.
     pub(crate) is_admitted: AtomicBool,
-    /// When the CONNECT of the current attempt was sent. `None` before that, and after the broker's answer.
-    pub(crate) sent_at: Mutex<Option<Instant>>,
+    /// The CONNECT of the current attempt. `None` before it is sent, and after the broker's answer.
+    pub(crate) sent: Mutex<Option<SentConnect>>,
     /// The client has closed its sending side.
     pub(crate) has_ended: AtomicBool,
+}
+
+/// When and where a CONNECT was sent.
+#[derive(Clone, Copy)]
+pub(crate) struct SentConnect {
+    pub(crate) at: Instant,
+    pub(crate) slot: SlotKey,
 }
 
 /// Why a client is not joined to a broker, and the reply for it.

@@ -239,7 +239,7 @@ impl<'a> BrokerSearch<'a> {
     ) {
         let AttemptFailure { kind, reply, is_final, is_refusal, was_read } = failure;
         let pool = &self.context.pool;
-        let is_unanswered = self.attempt.progress.sent_at.lock().take().is_some();
+        let is_unanswered = self.attempt.progress.sent.lock().take().is_some();
         self.may_have_arrived |= kind != ConnectFailure::Refused;
         self.retries.count(kind);
         let took = started.elapsed();
@@ -332,7 +332,7 @@ impl<'a> BrokerSearch<'a> {
             let failure = ConnectFailure::ConnackTimeout;
             self.tried.push(FailedAttempt { endpoint: slot.endpoint(), failure });
             let would_stay =
-                pool.retry_after().is_none() && self.attempt.progress.sent_at.lock().is_some();
+                pool.retry_after().is_none() && self.attempt.progress.sent.lock().is_some();
             if !would_stay
                 && !slot.has_accepted_since(since.into_std())
                 && let Some(suspicion) = slot.suspected(failure)

@@ -4,7 +4,7 @@
 //! CONNECT anywhere in its cluster would double the logins, and one of the two would take over the other's session. So the CONNECT stays
 //! where it is, as behind a plain proxy, and only later clients go elsewhere. An operator who changes `connack_timeout` asks for retries.
 
-use super::pending_client::Progress;
+use super::pending_client::{Progress, SentConnect};
 use super::retries::Retries;
 use crate::pool::{Settings as PoolSettings, Slot};
 use crate::relay::connection::{AwaitedBroker, Connection};
@@ -50,14 +50,14 @@ impl<'a> OpenConnect<'a> {
         slot: &'a Slot,
         sent_at: Instant,
     ) -> Self {
-        *progress.sent_at.lock() = Some(sent_at);
+        *progress.sent.lock() = Some(SentConnect { at: sent_at, slot: slot.key() });
         Self { stream, progress, slot, sent_at, is_answered: false }
     }
 
     /// The broker has answered, or closed.
     pub(super) fn answered(mut self) {
         self.is_answered = true;
-        *self.progress.sent_at.lock() = None;
+        *self.progress.sent.lock() = None;
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row`, `table` and `silence` (eligibility); `queue` (clients that wait for their turn); `peers` (their records);
+//! Reading order: `row`, `table` and `silence` (eligibility); `queue` (clients that wait for their turn) and `login_queue` (why
+//! they do in a storm); `peers` (their records);
 //! `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
 //! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
 //! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
@@ -16,6 +17,7 @@ mod degraded;
 mod join_pace;
 mod least_connections;
 pub mod level;
+mod login_queue;
 mod peers;
 mod picker;
 mod placement;
@@ -102,8 +104,8 @@ pub struct PickerSettings {
     /// Connections per endpoint over the whole tier, unless the endpoint has its own limit. Peers can exceed it by what they dispatch
     /// before their records arrive: their rate times the push gap (10 to 100 ms) plus the network delay.
     pub max_connections: Option<u32>,
-    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: no limit, because
-    /// each one lets fewer clients in when logins merely take long.
+    /// Unanswered CONNECTs of this instance on an endpoint, at least 1. Further clients queue for the endpoint. `None`: a limit only
+    /// on evidence, see `login_queue`.
     pub pending_max: Option<u32>,
     /// New connections per second over the whole tier for an endpoint that is clearly emptier than its share; 0 = no limit.
     pub join_rate: u32,

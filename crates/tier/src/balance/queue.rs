@@ -1,5 +1,6 @@
-//! Clients that wait for capacity at the endpoint chosen for them, first come, first served.
+//! Clients that wait for capacity at the endpoint chosen for them.
 
+use crate::storm::NEWEST_FIRST_AFTER;
 use std::collections::VecDeque;
 
 /// Identifies a waiting client within its picker.
@@ -42,8 +43,11 @@ impl TicketQueue {
         self.tickets.push_back((ticket, now));
     }
 
-    pub(super) fn pop(&mut self) -> Option<Ticket> {
-        self.tickets.pop_front().map(|(ticket, _)| ticket)
+    /// The first client. `is_limited`: the endpoint's unanswered CONNECTs are, so the queue can become long. Then it is the last client.
+    pub(super) fn pop(&mut self, is_limited: bool, now: f64) -> Option<Ticket> {
+        let is_long = is_limited && now - self.since()? >= NEWEST_FIRST_AFTER.as_secs_f64();
+        let next = if is_long { self.tickets.pop_back() } else { self.tickets.pop_front() };
+        next.map(|(ticket, _)| ticket)
     }
 
     /// False: its turn had come already.

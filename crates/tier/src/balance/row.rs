@@ -4,6 +4,7 @@
 //! imbalance left by a storm would last.
 
 use super::join_pace::{JoinPace, JoinRate};
+use super::login_queue::LoginQueue;
 use super::queue::TicketQueue;
 use super::silence::Silence;
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
@@ -78,6 +79,8 @@ pub(super) struct Row {
     /// Seconds that its last accepted client waited for the CONNACK, where measured.
     pub(super) latency: f64,
     pub(super) silence: Silence,
+    /// Boxed, because a pick visits all rows.
+    pub(super) logins: Box<LoginQueue>,
     pub(super) pace: JoinPace,
     /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
     base_precedence: u32,
@@ -156,7 +159,12 @@ impl Row {
         let waited = self.queue.since().map_or(0.0, |since| now - since);
         !self.awaits_trial(limits)
             && self.pace.admits(self.queue.len().max(1), waited)
-            && limits.pending_max.is_none_or(|pending_max| self.pending < pending_max)
+            && self.pending_max(now, limits).is_none_or(|max| f64::from(self.pending) < max)
+    }
+
+    /// The limit of its unanswered CONNECTs. One that an operator has set is the only one.
+    pub(super) fn pending_max(&self, now: f64, limits: &Limits) -> Option<f64> {
+        limits.pending_max.map(f64::from).or_else(|| self.logins.window(now))
     }
 
     /// Whether its clients wait for the result of the one that tries it.
@@ -286,6 +294,7 @@ impl Row {
             answered_at: f64::NEG_INFINITY,
             latency: 0.0,
             silence: Silence::default(),
+            logins: Box::default(),
             pace: JoinPace::new(),
             base_precedence: INELIGIBLE,
             next_turn: 0.0,
@@ -327,6 +336,7 @@ impl Row {
         if self.eligibility == Eligibility::Closed {
             // A broker that was down has lost the CONNECTs that it could answer.
             self.silence.end();
+            *self.logins = LoginQueue::default();
         }
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
             self.queue.abandon();

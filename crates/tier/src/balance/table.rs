@@ -6,6 +6,8 @@ use super::row::{INELIGIBLE, Limits, Row, SILENT, SlotKey};
 use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
+use crate::members::counts::{ConnectionCounts, EndpointList};
+use crate::storm::NEWEST_FIRST_AFTER;
 use std::time::Instant;
 
 /// Totals of an endpoint that a pick does not read.
@@ -88,6 +90,7 @@ pub(super) struct RowTable {
     last_index: usize,
     rows: Vec<Row>,
     listed: usize,
+    listed_ids: EndpointList,
     ledgers: Vec<Ledger>,
     /// Key to row; `usize::MAX` for a free key.
     row_of: Vec<usize>,
@@ -121,6 +124,15 @@ impl RowTable {
 
     pub(super) const fn queued(&self) -> u32 {
         self.queued
+    }
+
+    /// The clients of endpoints that have a limit of unanswered CONNECTs, and clients that wait for it.
+    pub(super) fn awaiting_logins(&self, now: f64) -> u32 {
+        let is_backed_up = |row: &&Row| {
+            let is_long = |since| now - since >= NEWEST_FIRST_AFTER.as_secs_f64();
+            row.pending_max(now, &self.limits).is_some() && row.queue.since().is_some_and(is_long)
+        };
+        self.rows.iter().filter(is_backed_up).map(|row| row.pending + row.queue.len()).sum()
     }
 
     pub(super) const fn last_turn(&self) -> f64 {
@@ -205,6 +217,7 @@ impl RowTable {
             rows.push(row);
         }
         self.listed = rows.len();
+        self.listed_ids = EndpointList::new(rows.iter().map(|row| row.id).collect());
         for row in before.into_iter().chain(vanished).flatten() {
             self.keep_if_used(row, &mut rows);
         }
@@ -362,8 +375,9 @@ impl RowTable {
             }
             row.pace.refill(self.limits.join_rate, now);
             let leaves = row.queue.take_abandoned();
+            let is_limited = !leaves && row.pending_max(now, &self.limits).is_some();
             while leaves || row.has_capacity(now, &self.limits) {
-                let Some(ticket) = row.queue.pop() else {
+                let Some(ticket) = row.queue.pop(is_limited, now) else {
                     break;
                 };
                 self.queued -= 1;
@@ -497,9 +511,12 @@ impl RowTable {
         }));
     }
 
-    /// All rows, including vanished endpoints.
-    pub(super) fn all(&self) -> &[Row] {
-        &self.rows
+    /// Own connections per endpoint, including vanished ones.
+    pub(super) fn counts(&self) -> ConnectionCounts {
+        // Without those, the list need not be sorted and hashed again.
+        let own = self.rows.iter().map(|row| row.own).collect();
+        ConnectionCounts::new(self.listed_ids.clone(), own)
+            .unwrap_or_else(|| self.rows.iter().map(|row| (row.id, row.own)).collect())
     }
 
     fn new_key(&mut self) -> SlotKey {

@@ -71,7 +71,7 @@ impl Storm {
             let now = self.now;
             let answered = |one: &mut Pending| one.answers_at.is_some_and(|at| at <= now);
             for Pending { picked, since, .. } in self.pending.extract_if(.., answered) {
-                self.picker.record_latency(picked.key, now - since);
+                self.picker.record_latency(picked.key, now - since, now);
                 self.picker.established(picked.key, now);
                 self.joined.push(picked);
             }

@@ -5,6 +5,7 @@
 
 use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
 use super::problem::{Problem, ProblemCause, Severity, is_young};
+use super::storm::WAITING_MIN;
 use super::wording::{at_least, distinct, examples, sentence};
 use crate::health::snapshot::EndpointState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +26,6 @@ const FAILING_OVER_MS: u64 = 30_000;
 /// A time to a CONNACK that users notice, and the answers that show it.
 const SLOW_MS: u64 = 1000;
 const SLOW_ANSWERS_MIN: u64 = 3;
-
-/// Waiting clients that count as a storm. A few always wait during the handshakes of others.
-const WAITING_MIN: u64 = 20;
 
 /// A pool on all members that have it.
 struct TierPool<'f> {

@@ -159,6 +159,12 @@ pub struct TierCondition {
 pub struct ClientCondition {
     /// Clients that a broker has accepted.
     pub accepted: u64,
+    /// Clients that the brokers answer each second, by the last seconds.
+    pub answered_per_second: u64,
+    /// Clients in a long queue for their TLS handshakes now.
+    pub awaiting_handshake: u64,
+    /// Clients of brokers whose unanswered CONNECTs are limited now.
+    pub awaiting_login: u64,
     /// Connections that got no broker, by close reason.
     pub refusals: Vec<RefusalCount>,
     /// Clients that do not read what waits for them.

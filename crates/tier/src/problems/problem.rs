@@ -84,7 +84,7 @@ pub enum ProblemCause {
     Discovery,
     /// Clients are refused for a reason of the tier: a limit, or brokers that failed them.
     ClientsUnserved,
-    /// Clients wait for `admission`.
+    /// Clients wait for `admission`, for their TLS handshakes, or for the brokers' logins.
     Storm,
     /// Clients are refused for a reason of their own.
     ClientsRefused,
@@ -212,6 +212,8 @@ impl Problem {
         let cuts_clients =
             matches!(self.cause, C::BrokerDown | C::InstanceLost) && is_young(self.for_s);
         match other.cause {
+            // A wait for `admission` is the operator's own setting at work. Any other is a lack of capacity.
+            C::Storm if other.pool.is_none() => false,
             C::Storm => stops_all || cuts_clients || self.cause == C::ClientsUnserved,
             C::ClientsDropped => stops_all || cuts_clients && self.cause == C::BrokerDown,
             C::Alone => {

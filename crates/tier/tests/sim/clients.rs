@@ -439,7 +439,7 @@ impl World {
         if let Some(slowness) = &mut process.slowness {
             slowness.record_answer(endpoint(index), latency, false);
         }
-        process.picker.record_latency(key, latency);
+        process.picker.record_latency(key, latency, now);
         if process.picker.established(key, now).is_passed_by(why) {
             self.apply_event(instance, PoolEvent::TrialPassed(endpoint(index)));
         }

@@ -6,7 +6,8 @@
 //! Reading order: `world` (the event loop) with `queue`, `clock`, `network` and `watch`; `instance` (one process); `messaging` (messages
 //! between members); `clients`, `intake`, `source_limiter`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance
 //! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `closing`, `slowness`, `zones`, `floor` (generated arrivals, beside
-//! other balancers) and `fuzz` (random faults). `name` has a model of its own, with resolvers.
+//! other balancers) and `fuzz` (random faults). `name` has a model of its own, with resolvers, and so have `hellos` and `logins`, the
+//! storms of impatient clients.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds.
 //! `scripts/sim.sh` runs everything in full size and prints the figures.
@@ -19,10 +20,12 @@ mod closing;
 mod faults;
 mod floor;
 mod fuzz;
+mod hellos;
 mod instance;
 mod intake;
 mod invariants;
 mod links;
+mod logins;
 mod messaging;
 mod name;
 mod network;

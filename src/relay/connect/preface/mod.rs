@@ -36,21 +36,17 @@ pub(crate) async fn read(
     }
     if let Some(store) = &context.tls {
         let waker = &connection.waker;
-        let mut by = accepted + settings.handshake_timeout;
+        let by = accepted + settings.handshake_timeout;
         let reading = Box::pin(hello::read(client, guard, accepted));
         let received = waker.timeout_at(by, reading).await;
         let mut received = received.unwrap_or_else(|_elapsed| Err(handshake_timed_out()))?;
         if passthrough::divert_legacy(client, guard, store, &mut received)? {
             return Ok(());
         }
-        if context.pool.counts_handshakes() {
-            let queued_at = Instant::now();
-            // Boxed because most pools have no such budget.
-            Box::pin(tls::wait_for_turn(client, guard, &mut received.wire)).await?;
-            // The time in the queue does not count against the client.
-            by += queued_at.elapsed();
-        }
-        Box::pin(tls::complete_handshake(client, guard, store, received, by)).await?;
+        let queued_at = Instant::now();
+        Box::pin(tls::wait_for_turn(client, guard, received.hello.as_ref())).await?;
+        let waited = queued_at.elapsed();
+        Box::pin(tls::complete_handshake(client, guard, store, received, by, waited)).await?;
         begun = Instant::now();
     }
     if context.routes.is_some() {

@@ -3,44 +3,41 @@
 use super::handshake_timed_out;
 use super::hello::ReceivedHello;
 use crate::close_reason::CloseReason;
-use crate::metrics::tls_index;
-use crate::relay::connect::handshake;
+use crate::metrics::{Tally, tls_index};
+use crate::relay::connect::handshake::{self, HandshakeError};
 use crate::relay::connect::pending_client::{JoinRefusal, PendingClient};
 use crate::relay::connection::TlsVersion;
 use crate::relay::end::ConnectionEnd;
+use crate::relay::forward::stream::Stream;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
 use crate::tls::{LEGACY_ADVICE, Store, TlsError, TlsFacts, describe, subject};
-use std::future::{pending, poll_fn};
-use std::io;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
+use tidegate_tier::storm::NEWEST_FIRST_AFTER;
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::mqtt::rewrite::TemplateField;
 use tidegate_wire::proxy_protocol::Tlvs;
 use tokio::time::Instant;
 
 /// Completes the handshake; afterwards the stream is encrypted. Application bytes from the client's last flight are in
-/// [`PendingClient::leftover`]. The client has until `deadline`, plus the time that it waits for permits.
+/// [`PendingClient::leftover`]. The client has until `deadline`, plus the time that it has `waited` for its turn.
 pub(super) async fn complete_handshake(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
     store: &Store,
     received: ReceivedHello,
-    mut deadline: Instant,
+    deadline: Instant,
+    waited: Duration,
 ) -> Result<(), JoinRefusal> {
     let ReceivedHello { wire, hello } = received;
-    let hello = hello.map(check_version).transpose()?;
     let tls_failed = |error| tls_failed(error, hello.as_ref());
     let (mut tls, server_name) = store.begin(wire, hello.as_ref()).map_err(tls_failed)?;
     let connection = Arc::clone(&guard.connection);
-    let per_turn = guard.context.handshakes_max;
-    let waited = connection.waker.permit(per_turn).await;
-    // No timeout ends the wait, so in a long storm the signatures would go to clients that have given up.
-    if !waited.is_zero() && client.stream.peer_has_closed() {
-        return Err(ConnectionEnd::with(CloseReason::ClientGone, "closed before its turn").into());
-    }
-    deadline += waited;
+    let mut deadline = deadline + waited;
+    guard.record_signature();
     loop {
         let opened = handshake::step(&mut client.stream, &mut tls, &mut client.leftover);
         let opened = opened.map_err(tls_failed)?;
@@ -48,18 +45,18 @@ pub(super) async fn complete_handshake(
             break;
         }
         if opened.closed {
-            return Err(closed_inside().into());
+            return Err(interrupted(HandshakeError::Closed, waited).into());
         }
         let reply = async {
-            client.stream.flush().await.map_err(socket_failed)?;
+            client.stream.flush().await?;
             let charge = |held| guard.charge_setup(held);
-            handshake::read_flight(&mut client.stream, &mut tls, charge)
-                .await
-                .map_err(|error| ConnectionEnd::with(CloseReason::TlsFailed, error))
+            handshake::read_flight(&mut client.stream, &mut tls, charge).await
         };
         let replied = connection.waker.timeout_at(deadline, reply).await;
-        replied.map_err(|_elapsed| handshake_timed_out())??;
-        deadline += connection.waker.permit(per_turn).await;
+        replied
+            .map_err(|_elapsed| handshake_timed_out())?
+            .map_err(|error| interrupted(error, waited))?;
+        deadline += connection.waker.lag();
     }
     // With TLS 1.3 only a ticket is left to send. It goes out with the first bytes for the client, which saves a write and a segment. With
     // TLS 1.2 the client waits for our Finished. Waiting until that has been sent would cost a wake-up.
@@ -99,34 +96,57 @@ pub(super) async fn complete_handshake(
     Ok(())
 }
 
-/// Limit of what a client may send after its `ClientHello` while it is queued. Beyond that it is not read, so its end is not detected.
-const LEFTOVER_BYTES_MAX: usize = 4096;
-
-/// Waits for the pool's handshake budget during a reconnect storm. Whether this will be a full handshake is not known yet, because any
-/// client can send a ticket.
+/// Waits until the hello may be answered. Until then the client has no TLS state, and leaves as soon as it closes. Whether this will be a
+/// full handshake is not known yet, because any client can send a ticket.
 pub(super) async fn wait_for_turn(
-    client: &mut PendingClient,
+    client: &PendingClient,
     guard: &ConnectionGuard,
-    wire: &mut Vec<u8>,
+    hello: Option<&ClientHello>,
 ) -> Result<(), JoinRefusal> {
+    hello.map(check_version).transpose()?;
+    let peer = client.peer.ip();
+    let context = &*guard.context;
     let waker = &guard.connection.waker;
-    let sleep = |span| waker.sleep_until(Instant::now() + span);
-    let turn = guard.context.pool.admit_handshake(client.peer.ip(), sleep);
-    // Until we answer, the client has nothing to send, but it may close.
-    let enough = wire.len() + LEFTOVER_BYTES_MAX;
-    let gone = async {
-        while wire.len() <= enough {
-            match client.stream.read_into(wire).await {
-                Ok(0) | Err(_) => return,
-                Ok(_) => {}
-            }
+    let gone = || ConnectionEnd::with(CloseReason::ClientGone, "closed before its turn").into();
+    if context.pool.counts_handshakes() {
+        let sleep = |span| waker.sleep_until(Instant::now() + span);
+        // Boxed because most pools have no such budget.
+        let budget = Box::pin(context.pool.admit_handshake(peer, sleep));
+        tokio::select! {
+            biased;
+            admitted = budget => admitted.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error))?,
+            () = closed(&client.stream) => return Err(gone()),
         }
-        pending::<()>().await;
-    };
+    }
+    let queued = waker.queue_hello(context.handshakes_max);
+    let _counted = WaitingHello::count(&context.tallies.tls_waiting);
     tokio::select! {
+        // No signature for a client that has closed.
         biased;
-        turn = turn => turn.map_err(|error| ConnectionEnd::with(CloseReason::Overloaded, error).into()),
-        () = gone => Err(CloseReason::ClientGone.into()),
+        () = closed(&client.stream) => Err(gone()),
+        () = async { if let Some(queued) = &queued { queued.turn().await } } => Ok(()),
+    }
+}
+
+/// Returns when the client closes. What it sends until then stays in the kernel.
+async fn closed(stream: &Stream) {
+    let has_closed = || stream.socket().is_unsure() && stream.peer_has_closed();
+    poll_fn(|_| if has_closed() { Poll::Ready(()) } else { Poll::Pending }).await;
+}
+
+/// Counts a hello as waiting until it is dropped.
+struct WaitingHello<'t>(&'t Tally);
+
+impl<'t> WaitingHello<'t> {
+    fn count(waiting: &'t Tally) -> Self {
+        waiting.add(1);
+        Self(waiting)
+    }
+}
+
+impl Drop for WaitingHello<'_> {
+    fn drop(&mut self) {
+        self.0.sub(1);
     }
 }
 
@@ -145,11 +165,11 @@ fn record_names(guard: &ConnectionGuard, facts: &TlsFacts) {
 
 /// Refuses versions before TLS 1.2 with the alert `protocol_version` (RFC 8446 §6.2). rustls would complain about missing signature
 /// algorithms first.
-fn check_version(hello: ClientHello) -> Result<ClientHello, JoinRefusal> {
+fn check_version(hello: &ClientHello) -> Result<(), JoinRefusal> {
     const TLS_1_2: u16 = 0x0303;
     const PROTOCOL_VERSION: &[u8] = &[21, 3, 1, 0, 2, 2, 70];
     let name = match hello.version_max {
-        TLS_1_2.. => return Ok(hello),
+        TLS_1_2.. => return Ok(()),
         0x0302 => "TLS 1.1",
         0x0301 => "TLS 1.0",
         _ => "SSL",
@@ -172,10 +192,11 @@ fn tls_failed(error: TlsError, hello: Option<&ClientHello>) -> ConnectionEnd {
     ConnectionEnd::with(CloseReason::TlsFailed, error)
 }
 
-fn socket_failed(error: io::Error) -> ConnectionEnd {
-    ConnectionEnd::with(CloseReason::TlsFailed, error)
-}
-
-fn closed_inside() -> ConnectionEnd {
-    ConnectionEnd::with(CloseReason::TlsFailed, "closed inside the handshake")
+/// A client that leaves after a long wait in our queue has given up. As a failed handshake, that would count towards a ban.
+fn interrupted(error: HandshakeError, waited: Duration) -> ConnectionEnd {
+    let has_given_up = waited >= NEWEST_FIRST_AFTER && !matches!(error, HandshakeError::Tls(_));
+    ConnectionEnd::with(
+        if has_given_up { CloseReason::ClientGone } else { CloseReason::TlsFailed },
+        error,
+    )
 }

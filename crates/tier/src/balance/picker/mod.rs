@@ -16,7 +16,7 @@ use super::unevenness::Unevenness;
 use super::zone::OwnZone;
 use super::{
     Affinity, Eligibility, Listing, PickReason, PickRefusal, PickRequest, PickerSettings, Policy,
-    rendezvous,
+    SILENT_AFTER, rendezvous,
 };
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
@@ -43,6 +43,7 @@ pub struct Picker {
     observed_at: Option<f64>,
     least: LeastConnections,
     rate: Rate,
+    answer_rate: Rate,
     /// For [`Strategy::OwnZone`].
     zone: Option<OwnZone>,
     peak: rendezvous::Peak,
@@ -87,6 +88,7 @@ impl Picker {
             observed_at: None,
             least: LeastConnections::new(),
             rate: Rate::default(),
+            answer_rate: Rate::default(),
             peak: rendezvous::Peak::default(),
             rng: fastrand::Rng::with_seed(seed),
         };
@@ -128,6 +130,7 @@ impl Picker {
             record,
             dispatched_at: f64::NEG_INFINITY,
             by_row: Vec::new(),
+            has_all_rows: false,
         });
         self.peers.set(own_id, peers.collect(), self.table.listed_mut());
         self.table.share_between(self.peers.members());
@@ -285,11 +288,16 @@ impl Picker {
             .is_none_or(|key| self.table.row(key).answered_at >= self.seconds(since))
     }
 
-    /// Call this when a CONNECT from `sent_at` has had no answer for [`SILENT_AFTER`](super::SILENT_AFTER). Returns whether the endpoint has
+    /// Call this when a CONNECT from `sent_at` has had no answer for [`SILENT_AFTER`]. Returns whether the endpoint has
     /// answered nobody since. It is then silent until it answers.
     pub fn check_silence(&mut self, id: EndpointId, sent_at: Instant) -> bool {
         let key = self.table.key_of(id).filter(|_| !self.has_answered_since(id, sent_at));
-        key.is_some_and(|key| self.table.row_mut(key).mark_silent())
+        let now = self.seconds(sent_at + SILENT_AFTER);
+        key.is_some_and(|key| {
+            let row = self.table.row_mut(key);
+            // A broker with a queue is busy with the logins of clients that have gone. The first to finish would get all others.
+            row.logins.window(now).is_none() && row.mark_silent()
+        })
     }
 
     /// A client is about to leave its unanswered CONNECT. `true`: keep the connection, and report its end with [`Picker::end_watch`].
@@ -390,9 +398,30 @@ impl Picker {
     }
 
     /// Records the latency of the client that is established next.
-    pub fn record_latency(&mut self, key: SlotKey, latency: Duration) {
-        self.table.row_mut(key).latency = latency.as_secs_f64();
+    pub fn record_latency(&mut self, key: SlotKey, latency: Duration, now: Instant) {
+        let now = self.seconds(now);
+        let row = self.table.row_mut(key);
+        row.latency = latency.as_secs_f64();
+        row.logins.record_answer(row.latency, row.pending, !row.queue.is_empty(), now);
         self.table.ledger_mut(key).answer_times.record(latency);
+        self.answer_rate.add(1.0, now);
+    }
+
+    /// A client has closed after it had `waited` for the answer to its CONNECT. Its connection is still counted.
+    pub fn record_departure(&mut self, key: SlotKey, waited: Duration, now: Instant) {
+        let now = self.seconds(now);
+        let row = self.table.row_mut(key);
+        row.logins.record_departure(waited.as_secs_f64(), row.pending, now);
+    }
+
+    /// Clients that wait for their logins, at endpoints that cannot keep up with them.
+    pub fn awaiting_logins(&self, now: Instant) -> u32 {
+        self.table.awaiting_logins(self.seconds(now))
+    }
+
+    /// Clients that the endpoints answer each second.
+    pub fn answer_rate(&self, now: Instant) -> u64 {
+        super::whole(self.answer_rate.at(self.seconds(now)).round())
     }
 
     /// Whether at least one endpoint has few waiting clients. In a storm all have many, and how fast one answers is chance.
@@ -464,7 +493,7 @@ impl Picker {
 
     /// Own connections per endpoint, for the record sent to peers.
     pub fn counts(&self) -> ConnectionCounts {
-        self.table.all().iter().map(|row| (row.id, row.own)).collect()
+        self.table.counts()
     }
 
     /// The record of each live peer, including endpoints that are not listed here.
