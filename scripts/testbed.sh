@@ -19,7 +19,7 @@ command_acceptance() {
 }
 
 # Measures the cost of a connection, a message and a byte, beside HAProxy, NGINX, a minimal forwarder and Envoy.
-#   testbed.sh bench                       the published rows: 14 minutes. docs/performance.md has the method
+#   testbed.sh bench                       the published rows: 20 minutes. docs/performance.md has the method
 #   testbed.sh bench --only 'qos1-tls*'    selected rows; --list prints their names, also of those that are not published
 #   testbed.sh bench --quick               one round, as a smoke test
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders

@@ -1,4 +1,5 @@
-# One worker, no logs, TCP only. Comments explain each tuned setting. The clients offer only AES-128-GCM and X25519.
+# One worker, TCP only, with a log line for each connection. Comments explain each tuned setting. The clients offer only AES-128-GCM and
+# X25519.
 # Statistics cost time for each connection and each read.
 stats_config: {stats_matcher: {reject_all: true}}
 static_resources:
@@ -20,6 +21,13 @@ static_resources:
                 cluster: brokers
                 # An idle timer would be set again for each message.
                 idle_timeout: 0s
+                access_log:
+                  - name: envoy.access_loggers.stdout
+                    typed_config:
+                      "@type": type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog
+                      log_format:
+                        text_format_source:
+                          inline_string: "%START_TIME% %DOWNSTREAM_REMOTE_ADDRESS% %UPSTREAM_HOST% %BYTES_SENT% %BYTES_RECEIVED% %DURATION%\n"
     - address: {socket_address: {address: @ADDRESS@, port_value: 8883}}
       # One in the storm.
       max_connections_to_accept_per_socket_event: @ACCEPTS@

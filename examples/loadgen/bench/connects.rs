@@ -1,10 +1,10 @@
 //! Connections that close after their CONNACK: the maximum rate for a number of concurrent ones. Optionally also the latency of a small
 //! message on an established connection.
 
-use super::client::Client;
+use super::client::{Client, Stage};
 use super::histogram::Histogram;
 use super::neighbours::Neighbours;
-use super::{Args, Bench, Window};
+use super::{Args, Bench, OPEN_TIMEOUT, Window};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -68,6 +68,41 @@ pub(super) fn run(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
             client.close(&mut bench.buffers);
         }
     }
+}
+
+/// One connection at a time, at `rate` per second. The contender sleeps between them, so each pays for its own wake-ups.
+pub(super) fn paced(bench: &mut Bench, args: &Args<'_>) -> anyhow::Result<Value> {
+    let target = bench.target(args, "connect-")?;
+    let rate: f64 = args.get("rate", 200.0)?;
+    let warmup = (args.get("warmup", 1.0)? * rate) as u32;
+    let count = (args.get("seconds", 3.0)? * rate) as u32;
+    let pace = Duration::from_secs_f64(1.0 / rate);
+    let mut outcomes = Outcomes::new();
+    let mut window = Window::begin(args)?;
+    let mut due = Instant::now();
+    for number in 0..warmup + count {
+        if number == warmup {
+            outcomes.clear();
+            window = Window::begin(args)?;
+        }
+        let begun = Instant::now();
+        let mut client = Client::start(&bench.engine, &target, number)?;
+        while client.stage() != Stage::Joined {
+            anyhow::ensure!(begun.elapsed() < OPEN_TIMEOUT, "no CONNACK");
+            bench.engine.turn(Some(pace))?;
+            for ready in bench.engine.ready.iter().filter(|ready| ready.client == number) {
+                client.advance(&mut bench.buffers, ready.flags)?;
+            }
+        }
+        outcomes.latencies.record(begun.elapsed().as_nanos() as u64);
+        outcomes.resumed += u64::from(client.resumed());
+        client.close(&mut bench.buffers);
+        due += pace;
+        while let Some(left) = due.checked_duration_since(Instant::now()) {
+            bench.engine.turn(Some(left))?;
+        }
+    }
+    Ok(window.end(outcomes.latencies.total(), outcomes.json()?))
 }
 
 struct Outcomes {

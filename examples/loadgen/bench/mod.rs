@@ -4,8 +4,9 @@
 //! |---|---|---|
 //! | `qos1 ...` | PUBLISH and PUBACK on many connections; `rate=0`: closed loop, otherwise messages per second | per message |
 //! | `bulk direction=up ...` | continuous QoS 0 messages, `up` or `down`, with an occasional QoS 1 message | per byte |
-//! | `connects ...` | connect, CONNECT, CONNACK, close; `beside=ADDRESS:PORT`: with QoS 1 messages there | per connection |
+//! | `connects ...` | connect, CONNECT, CONNACK, close; at `rate`, or with QoS 1 messages at `beside=ADDRESS:PORT` | per connection |
 //! | `storm ... tickets=ADDRESS:PORT` | `connections` clients at once, which stay; half of them resume a session from there | per connection |
+//! | `impatient ...` | the same with retries after `patience=SECONDS` or `mixed`; `flood`: mute hellos a second, from `lead` s before | per client that got in |
 //! | `refused ...` | connects, sends `says=connect` or `old-hello` (TLS 1.1), and waits for the end | per connection |
 //! | `flood ...` | connects at `rate` per second without waiting for the refusals | per connection |
 //! | `open ...` | opens connections, which stay | |
@@ -24,6 +25,7 @@ mod engine;
 mod flood;
 mod histogram;
 mod idle;
+mod impatient;
 mod messages;
 mod neighbours;
 mod refused;
@@ -110,8 +112,10 @@ impl Bench {
         match verb {
             "qos1" => messages::run(self, &args),
             "bulk" => bulk::run(self, &args),
+            "connects" if args.0.contains_key("rate") => connects::paced(self, &args),
             "connects" => connects::run(self, &args),
             "storm" => storm::run(self, &args),
+            "impatient" => impatient::run(self, &args),
             "refused" => refused::run(self, &args),
             "flood" => flood::run(self, &args),
             "open" => idle::open(self, &args),

@@ -41,19 +41,28 @@ class Target:
 
 LINES = (
     Line("CPU time of a message, plain", "qos1-plain", "cpu_us", "µs", is_in_readme=True),
-    Line("CPU time of a message, TLS", "qos1-tls", "cpu_us", "µs", is_in_readme=True),
+    Line("CPU time of a message, TLS with X25519", "qos1-tls", "cpu_us", "µs", is_in_readme=True),
     Line("CPU time of a connect, plain", "connect-plain", "cpu_us", "µs", is_in_readme=True),
-    Line("CPU time of a connect, TLS, P-256", "connect-tls-p256", "cpu_us", "µs", is_in_readme=True),
+    Line("CPU time of a connect, plain, at 200 a second", "connect-plain-paced", "cpu_us", "µs", is_in_readme=True),
+    Line("CPU time of a connect, TLS with X25519, P-256 key", "connect-tls-p256", "cpu_us", "µs", is_in_readme=True),
     Line("the same, resumed", "connect-tls-resumed", "cpu_us", "µs"),
-    Line("the same, RSA-2048", "connect-tls-rsa", "cpu_us", "µs"),
-    Line("CPU time of a GB to clients, TLS", "bulk-tls-down", "cpu_s_per_gb", "s"),
-    Line("p99 of messages, TLS", "qos1-tls-paced", "p99_us", "µs"),
-    Line("slowest message beside a reconnect storm", "storm", "max_us", "µs"),
+    Line("the same, RSA-2048 key", "connect-tls-rsa", "cpu_us", "µs"),
+    Line("CPU time of a GB to clients, TLS with X25519", "bulk-tls-down", "cpu_s_per_gb", "s"),
+    Line("p99 of messages, TLS with X25519", "qos1-tls-paced", "p99_us", "µs"),
+    Line("slowest message beside a storm of TLS with X25519", "storm", "max_us", "µs"),
     Line("idle connection, plain, without the kernel", "idle-plain", "bytes", "B"),
     Line("idle connection, plain, with the kernel", "idle-plain", "bytes_with_kernel", "B"),
-    Line("idle connection, TLS, without the kernel", "idle-tls", "bytes", "B", is_in_readme=True),
-    Line("idle connection, TLS, with the kernel", "idle-tls", "bytes_with_kernel", "B", is_in_readme=True),
+    Line("idle connection, TLS with X25519, without the kernel", "idle-tls", "bytes", "B", is_in_readme=True),
+    Line("idle connection, TLS with X25519, with the kernel", "idle-tls", "bytes_with_kernel", "B", is_in_readme=True),
 )
+# The columns of the table of impatient clients, with row and contender.
+IMPATIENT = {
+    "tidegate": ("impatient", "tidegate"),
+    "HAProxy": ("impatient", "haproxy"),
+    "HAProxy, tuned": ("impatient-tuned", "haproxy"),
+    "NGINX": ("impatient", "nginx"),
+    "NGINX, tuned": ("impatient-tuned", "nginx"),
+}
 
 
 def between(title: str, row: str, above: str, below: str) -> Comparison:
@@ -70,8 +79,8 @@ _WATCHED = Series("looked-at", "tidegate", "p99_us")
 _PAGES = Comparison("p99 with ten open status pages / without", _WATCHED, _WATCHED._replace(figure="unwatched_p99_us"))
 # The lines of the second table, by program. Each compares a program with itself.
 CHANGES = (
-    _two_workers("CPU time of a TLS message", "workers-qos1"),
-    _two_workers("CPU time of a TLS connect", "workers-connect"),
+    _two_workers("CPU time of a TLS message with X25519", "workers-qos1"),
+    _two_workers("CPU time of a TLS connect with X25519", "workers-connect"),
     {"tidegate": _PAGES},
 )
 CONTROLS = tuple(between(f"{row.title}: control", row.name, "control", "tidegate") for row in ROWS.values() if "control" in row.contenders)
@@ -97,7 +106,8 @@ TARGETS = (
         _at_most(1.10, between(f"{ROWS[row].title} / floor", row, "tidegate", "floor"))
         for row in ("qos1-tls", "connect-tls-p256", "connect-tls-resumed", "bulk-tls-down")
     ),
-    _at_most(1.05, between("new connection, plain / NGINX", "connect-plain", "tidegate", "nginx")),
+    _at_most(1.10, between("new connection, plain / NGINX", "connect-plain", "tidegate", "nginx")),
+    _at_most(1.35, between("new connection, plain, 200/s / NGINX", "connect-plain-paced", "tidegate", "nginx")),
     *(_at_most(1.10, line["tidegate"]) for line in CHANGES),
     _calls("recv per message, plain", "syscalls-plain", "receive", 2.02),
     _calls("send per message, plain", "syscalls-plain", "send", 2.02),

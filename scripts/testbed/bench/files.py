@@ -21,16 +21,27 @@ def fill(template: str, **values: object) -> str:
 
 
 def make_secrets(folder: Path) -> None:
-    """Creates a P-256 and an RSA certificate, in the file formats of all contenders, and a gossip key."""
-    for name, kind in (("p256", ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"]), ("rsa", ["rsa:2048"])):
-        command = ["openssl", "req", "-x509", "-newkey", *kind, "-nodes", "-days", "30", "-subj", "/CN=bench.example"]
-        command += ["-keyout", folder / f"{name}.key", "-out", folder / f"{name}.crt"]
-        subprocess.run(command, check=True, capture_output=True)
-        both = (folder / f"{name}.crt").read_text() + (folder / f"{name}.key").read_text()
-        (folder / f"{name}.pem").write_text(both)
+    """Creates a P-256 and an RSA certificate, and a gossip key."""
+    _make_certificate(folder, "p256", "ec", "-pkeyopt", "ec_paramgen_curve:P-256")
+    _make_certificate(folder, "rsa", "rsa:2048")
     keys = folder / "gossip.keys"
     keys.write_text(GOSSIP_KEY + "\n")
     keys.chmod(0o600)
+
+
+def make_costly_certificate(folder: Path) -> None:
+    """Its key is so long that a few thousand clients cost as much as a large fleet. One process has no descriptors for more."""
+    if not (folder / "costly.pem").exists():
+        _make_certificate(folder, "costly", "rsa:8192")
+
+
+def _make_certificate(folder: Path, name: str, *kind: str) -> None:
+    """Writes the file formats of all contenders."""
+    command = ["openssl", "req", "-x509", "-newkey", *kind, "-nodes", "-days", "30", "-subj", "/CN=bench.example"]
+    command += ["-keyout", folder / f"{name}.key", "-out", folder / f"{name}.crt"]
+    subprocess.run(command, check=True, capture_output=True)
+    both = (folder / f"{name}.crt").read_text() + (folder / f"{name}.key").read_text()
+    (folder / f"{name}.pem").write_text(both)
 
 
 def make_denied(folder: Path) -> None:

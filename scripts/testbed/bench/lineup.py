@@ -7,7 +7,7 @@ from pathlib import Path
 
 from ..loadgen import Load
 from .contenders import BROKERS, KINDS, LOAD_CORE, Contender, SealedBrokers, Setup, Tidegate
-from .files import make_edge_secrets
+from .files import make_costly_certificate, make_edge_secrets
 
 MEMBERS_MIN = 3
 LONE_ADDRESS = "127.0.11.1"
@@ -32,6 +32,8 @@ class Lineup:
         self._stack, self._folder = stack, folder
         self.load = Load(BROKERS, LOAD_CORE)
         stack.callback(self.load.end)
+        if any(entry.listeners == "impatient" for entry in entries):
+            make_costly_certificate(folder)
         if any(entry.listeners == "edge" for entry in entries):
             make_edge_secrets(folder)
             # First, because after one failed connect NGINX treats a broker as down for ten seconds.

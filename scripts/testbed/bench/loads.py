@@ -17,7 +17,7 @@ from pathlib import Path
 
 from ..instance import Json
 from ..process import Process, SetupError
-from .contenders import CONTENDER_CORE, Contender, Tidegate, wait_for
+from .contenders import CONTENDER_CORE, Contender, Haproxy, Tidegate, wait_for
 from .lineup import Lineup
 from .pages import Pages
 
@@ -29,6 +29,8 @@ PACED = 10_000
 IDLE_CLIENTS = 3000
 STORM_CLIENTS = 1000
 WATCHED_CLIENTS = 9000
+# The usual connect timeout of MQTT libraries.
+PATIENCE_S = 10
 SENDERS = 200
 # With so many sockets, a virtual machine stood still for 50 ms every three seconds, behind any proxy. The median of three leaves that out.
 WINDOWS = 3
@@ -84,6 +86,41 @@ def connects(turn: Slice, listener: str, tls: str = "", at_once: int = 16) -> Fi
     if abs(answer["resumed"] - expected) > answer["units"] * 0.01:
         raise SetupError(f"{answer['resumed']} of {answer['units']} handshakes were resumed")
     return _cpu(answer) | _latency(answer["latency_us"])
+
+
+def paced_connects(turn: Slice, rate: int) -> Figures:
+    # Members send more datagrams at the beginning of a burst.
+    return _cpu(turn.request("connects", "plain", rate=rate, warmup=0.5))
+
+
+def impatient(turn: Slice, listener: str, patience: int | str = PATIENCE_S) -> Figures:
+    """Measures a storm that takes `turn.seconds` of the contender's own handshakes. It gets twice that time."""
+    handshake_s = _handshake_s(turn, listener)
+    count = round(turn.seconds / handshake_s)
+    answer = turn.request("impatient", listener, connections=count, patience=patience, seconds=2 * turn.seconds)
+    figures = {"in_percent": 100 * answer["units"] / count, "clients": count}
+    if answer["units"] == count:
+        figures["all_in_times"] = answer["took_s"] / turn.seconds
+    # The others do not count their signatures.
+    figures["useful_percent"] = 100 * answer["units"] * handshake_s / answer["cpu_seconds"]
+    if isinstance(turn.contender, Tidegate):
+        figures["wasted"] = sum(one["tls_wasted"] for one in turn.contender.api("listeners")["listeners"])
+    return figures
+
+
+def beside_mute_hellos(turn: Slice, listener: str) -> Figures:
+    """Measures how many of 100 impatient clients get in, while hellos that never finish come twice as fast as the contender signs."""
+    flood = 2 / _handshake_s(turn, listener)
+    answer = turn.request("impatient", listener, connections=100, flood=flood, lead=2 * PATIENCE_S)
+    return {"in_percent": answer["units"], "clients": 100, "took_s": answer["took_s"]}
+
+
+def _handshake_s(turn: Slice, listener: str) -> float:
+    """Returns the CPU time of a connect. On the listener "tuned", HAProxy is limited to nine tenths of that rate from now on."""
+    handshake_s = turn.request("connects", listener, connections=1, rate=10, seconds=3, warmup=0.2)["cpu_us_per_unit"] / 1e6
+    if listener == "tuned" and isinstance(turn.contender, Haproxy):
+        turn.contender.limit_handshakes(round(0.9 / handshake_s))
+    return handshake_s
 
 
 def refused(turn: Slice, listener: str, says: str, reason: str) -> Figures:

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from .contradictions import contradictions
-from .figures import CHANGES, CONTROLS, LINES, OTHERS, Line
+from .figures import CHANGES, CONTROLS, IMPATIENT, LINES, OTHERS, Line
 from .report import judged, number, table
-from .results import Results
+from .results import Results, Series
 from .rows import PUBLISHED
 
 END = "<!-- end -->"
@@ -15,9 +15,10 @@ def publish(results: Results, repository: Path) -> list[Path]:
     """Returns the pages. Exits without writing if the results contradict themselves."""
     if found := contradictions(results):
         raise SystemExit("not published:\n" + "\n".join(f"- {one}" for one in found))
+    manual = {"figures": _figures(results), "changes": _changes(results), "run": _run(results)}
     pages = {
-        repository / "docs/performance.md": {"figures": _figures(results), "changes": _changes(results), "run": _run(results)},
-        repository / "README.md": {"ratios": _ratios(results)},
+        repository / "docs/performance.md": manual | {"impatient": _impatient(results, is_whole=True)},
+        repository / "README.md": {"ratios": _ratios(results), "impatient": _impatient(results, is_whole=False)},
     }
     texts = {page: _filled(page, parts) for page, parts in pages.items()}
     for page, text in texts.items():
@@ -62,6 +63,20 @@ def _changes(results: Results) -> str:
         ratios = {name: results.ratio(one.above, one.below) for name, one in line.items()}
         lines.append([line["tidegate"].title, judged(ratios["tidegate"]), judged(ratios.get("haproxy"))])
     return table(["", "tidegate", "HAProxy"], lines)
+
+
+def _impatient(results: Results, is_whole: bool) -> str:
+    def cells(title: str, figure: str, form: str) -> list[str]:
+        values = [results.typical(Series(row, contender, figure)) for row, contender in IMPATIENT.values()]
+        return [title, *("-" if value is None else form.format(value) for value in values)]
+
+    lines = [
+        cells("clients that are in after 60 s", "in_percent", "{:.0f} %"),
+        cells("all are in after this multiple of the 30 s", "all_in_times", "{:.2f}"),
+    ]
+    if is_whole:
+        lines += [cells("CPU time that ends in a connection", "useful_percent", "{:.0f} %"), cells("clients", "clients", "{:.0f}")]
+    return table(["TLS with X25519", *IMPATIENT], lines)
 
 
 def _run(results: Results) -> str:

@@ -15,7 +15,8 @@ IDLE_BUFFERS = {"haproxy": "16384", "nginx": "4k"}
 BULK_BUFFERS = {"haproxy": "65536", "nginx": "64k"}
 
 TIDEGATES = ("tidegate", "tidegate-b")
-CLASSIC = (*TIDEGATES, "haproxy", "nginx")
+TUNABLE = ("haproxy", "nginx")
+CLASSIC = (*TIDEGATES, *TUNABLE)
 PROXIES = (*CLASSIC, "envoy")
 WITH_FLOOR = (*PROXIES, "floor")
 WITH_CONTROL = (*WITH_FLOOR, "control")
@@ -29,6 +30,7 @@ PER_GB = ("cpu_s_per_gb", "p50_us", "p99_us", *BUSY)
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
 PAGES = ("p99_us", "unwatched_p99_us", "p50_us", "unwatched_p50_us", "answer_ms", *BUSY)
+IMPATIENT = ("in_percent", "all_in_times", "useful_percent", "wasted", "clients")
 BYTES = ("bytes", "bytes_with_kernel")
 CALLS = ("calls", "receive", "send", "sendto", "wait", "rest")
 
@@ -44,12 +46,13 @@ class Group:
     rounds: int = 0
 
 
-# Together 14 minutes.
+# Together 20 minutes.
 CPU_TIME = Group("CPU time", 420)
 WAITING = Group("latency", 120)
 MEMORY = Group("memory", 80, rounds=3)
 LOOKING = Group("status pages", 130)
 TWO_WORKERS = Group("two workers", 90)
+COMING_BACK = Group("impatient clients", 330, rounds=1)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -70,12 +73,13 @@ class Row:
 
     @property
     def group(self) -> Group:
-        return self.shared_group or Group(self.name, 60, rounds=3 if self.figures in (BYTES, CALLS) else 0)
+        return self.shared_group or Group(self.name, 60, rounds={BYTES: 3, CALLS: 3, IMPATIENT: 1}.get(self.figures, 0))
 
     def entry(self, contender: str) -> Entry:
         # A process that has served other clients has memory to spare.
-        reserved_for = self.name if self.figures == BYTES else ""
-        return Entry(contender, self.listeners, self.buffers.get(contender.partition("-")[0], ""), reserved_for, self.figures == STORM)
+        reserved_for = self.name if self.figures in (BYTES, IMPATIENT) else ""
+        buffer = self.buffers.get(contender.partition("-")[0], "")
+        return Entry(contender, self.listeners, buffer, reserved_for, accepts_singly=self.figures in (STORM, IMPATIENT))
 
 
 def _load(function: Callable[..., Figures], *args: object, **more: object) -> Callable[[Slice], Figures]:
@@ -85,11 +89,18 @@ def _load(function: Callable[..., Figures], *args: object, **more: object) -> Ca
 _messages, _connects = partial(_load, loads.messages), partial(_load, loads.connects)
 
 
+def _impatient(
+    name: str, title: str, load: Callable[[Slice], Figures], contenders: Sequence[str], group: Group | None = None, seconds: float = 30
+) -> Row:
+    return Row(name, title, load, contenders, IMPATIENT, group, seconds, listeners="impatient")
+
+
 def _published() -> list[Row]:
     return [
         Row("qos1-plain", "message, plain", _messages("plain"), WITH_FLOOR, CPU, CPU_TIME),
         Row("qos1-tls", "message, TLS", _messages("p256"), WITH_CONTROL, CPU, CPU_TIME),
         Row("connect-plain", "new connection, plain", _connects("plain", at_once=32), WITH_FLOOR, CPU, CPU_TIME),
+        Row("connect-plain-paced", "new connection, plain, 200/s", _load(loads.paced_connects, 200), CLASSIC, CPU, CPU_TIME, 0.5),
         Row("connect-tls-p256", "new connection, TLS, P-256", _connects("p256"), WITH_CONTROL, CPU, CPU_TIME),
         Row("connect-tls-resumed", "new connection, TLS, resumed", _connects("p256", "resumed"), WITH_FLOOR, CPU, CPU_TIME),
         Row("connect-tls-rsa", "new connection, TLS, RSA-2048", _connects("rsa", at_once=4), PROXIES, CPU, CPU_TIME),
@@ -101,6 +112,8 @@ def _published() -> list[Row]:
         Row("looked-at", "message among 9000 clients, ten open status pages", loads.looked_at, ("tidegate",), PAGES, LOOKING, 1),
         Row("workers-qos1", "message, TLS, one and two workers", _messages("p256"), WORKERS, CPU, TWO_WORKERS),
         Row("workers-connect", "new connection, TLS, P-256, one and two workers", _connects("p256"), WORKERS, CPU, TWO_WORKERS),
+        _impatient("impatient", "storm of impatient clients", _load(loads.impatient, "costly"), CLASSIC, COMING_BACK),
+        _impatient("impatient-tuned", "the same, tuned for it", _load(loads.impatient, "tuned"), TUNABLE, COMING_BACK),
     ]
 
 
@@ -144,6 +157,16 @@ def _for_developers() -> list[Row]:
         figures = (*CPU, "sent_bytes", "log_lines")
         rows.append(
             Row(f"refused-{name}", f"refused client: {title}", load, (*TIDEGATES, "haproxy"), figures, seconds=1, listeners="refused")
+        )
+    for suffix, listener, contenders in (("", "costly", CLASSIC), ("-tuned", "tuned", TUNABLE)):
+        for name, patience, seconds in (("mixed", "mixed", 30), ("long", 10, 100), ("long-mixed", "mixed", 100)):
+            title = f"storm of {seconds} s of handshakes, patience {patience}, listener {listener}"
+            rows.append(
+                _impatient(f"impatient-{name}{suffix}", title, _load(loads.impatient, listener, patience), contenders, seconds=seconds)
+            )
+        load = _load(loads.beside_mute_hellos, listener)
+        rows.append(
+            _impatient(f"impatient-flood{suffix}", f"clients beside mute hellos, listener {listener}", load, contenders, seconds=60)
         )
     for name, word in (("ws", "WebSocket"), ("wss", "WebSocket over TLS")):
         row = partial(Row, contenders=CLASSIC, listeners="websocket")

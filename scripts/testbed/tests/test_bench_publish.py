@@ -94,6 +94,7 @@ def test_stored_results_fill_both_pages(repository: Path) -> None:
     readme, page = (repository / name for name in PAGES)
     publish(Results.load(repository), repository)
     assert re.search(r"\| CPU time of a message, plain \| 0\.\d\d \| equal \| 0\.\d\d \|", readme.read_text())
+    assert re.search(r"\| clients that are in after 60 s( \| \d+ %){5} \|", readme.read_text())
     assert "CPU time 20 (capped), latency 20 (capped), memory 3," in page.read_text()
     once = page.read_text()
     publish(generated(), repository)
