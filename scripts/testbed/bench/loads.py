@@ -117,7 +117,8 @@ def beside_mute_hellos(turn: Slice, listener: str) -> Figures:
 
 def _handshake_s(turn: Slice, listener: str) -> float:
     """Returns the CPU time of a connect. On the listener "tuned", HAProxy is limited to nine tenths of that rate from now on."""
-    handshake_s = turn.request("connects", listener, connections=1, rate=10, seconds=3, warmup=0.2)["cpu_us_per_unit"] / 1e6
+    # Without pauses, as in a storm: a core that wakes for each handshake takes a quarter longer.
+    handshake_s = turn.request("connects", listener, connections=1, seconds=4, warmup=0.5)["cpu_us_per_unit"] / 1e6
     if listener == "tuned" and isinstance(turn.contender, Haproxy):
         turn.contender.limit_handshakes(round(0.9 / handshake_s))
     return handshake_s
