@@ -126,7 +126,7 @@ impl AcceptLoop {
         }
         let mut acquired = pin!(instance.acquire());
         loop {
-            self.dispatcher.registry().close_oldest_hello(CloseReason::ConnectionLimit);
+            self.dispatcher.close_oldest_hello(CloseReason::ConnectionLimit);
             tokio::select! {
                 biased;
                 permit = &mut acquired => return permit,

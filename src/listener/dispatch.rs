@@ -95,9 +95,15 @@ impl Dispatcher {
         self.inboxes.refusals.record(context, client, reason);
     }
 
-    /// The connections of the accepting worker.
-    pub(super) fn registry(&self) -> &ConnectionRegistry {
-        self.inboxes.of(self.worker).registry()
+    /// Closes the oldest hello of a worker that has a long queue of them, of this one if possible. A loop that freed no permit would take
+    /// that of another loop.
+    pub(super) fn close_oldest_hello(&self, reason: CloseReason) {
+        let count = self.inboxes.len();
+        for worker in (self.worker..count).chain(0..self.worker) {
+            if self.inboxes.of(worker).registry().close_oldest_hello(reason) {
+                return;
+            }
+        }
     }
 
     pub(super) fn listener(&self) -> String {

@@ -291,10 +291,12 @@ impl ConnectionRegistry {
 
     /// Closes the TLS client that has waited longest, to make room for a new one. `false`: the queue is not long.
     pub fn close_oldest_hello(&self, reason: CloseReason) -> bool {
+        // Locked first, so that the worker cannot give the key to another connection meanwhile.
+        let table = self.table.lock();
         let Some(key) = self.reactor.hellos().evict(Instant::now().into_std()) else {
             return false;
         };
-        if let Some(connection) = self.table.lock().connections.get(key as usize) {
+        if let Some(connection) = table.connections.get(key as usize) {
             connection.order_close(reason);
         }
         true

@@ -18,7 +18,6 @@ from .bed import LB, A, B, C, D, eventually, until_up
 pytestmark = [pytest.mark.timed, pytest.mark.alone]
 
 COSTLY = f"""
-instance.workers = 1
 [[listeners]]
 bind = "$host:8883"
 tls = {{ cert = "costly.pem", key = "costly.key" }}
@@ -41,10 +40,10 @@ def load(bed):
     return load
 
 
-async def with_costly_key(bed, more=""):
+async def with_costly_key(bed, settings):
     files = ["-keyout", f"{bed.folder}/costly.key", "-out", f"{bed.folder}/costly.pem"]
     await run("openssl", "req", "-x509", "-newkey", "rsa:4096", "-nodes", "-subj", "/CN=localhost", *files)
-    lb = await bed.tidegate(COSTLY + more)
+    lb = await bed.tidegate(settings + COSTLY)
     await until_up(lb, 1)
     return lb
 
@@ -66,7 +65,7 @@ def hello():
 
 async def test_all_impatient_clients_get_their_handshake(bed, load):
     clients = 6000
-    lb = await with_costly_key(bed)
+    lb = await with_costly_key(bed, "instance.workers = 1")
 
     storm = start_storm(load, lb, target=f"{LB}:8883", tls="full", connections=clients, patience=2, seconds=120)
     [problem] = await eventually(lambda: storm_problems(lb), lambda found: found and "and 0 get in" not in found[0]["text"])
@@ -83,10 +82,11 @@ async def test_all_impatient_clients_get_their_handshake(bed, load):
     await eventually(lambda: storm_problems(lb), lambda found: not found)
 
 
-async def test_the_oldest_hello_makes_room_in_a_full_instance(bed, load):
-    lb = await with_costly_key(bed, "[limits]\nmax_connections = 2500")
+@pytest.mark.parametrize("workers", [1, 2])
+async def test_the_oldest_hello_makes_room_in_a_full_instance(bed, load, workers):
+    lb = await with_costly_key(bed, f"instance.workers = {workers}\nlimits.max_connections = {2500 * workers}")
     mute = hello()
-    for _ in range(3500):
+    for _ in range(3500 * workers):
         bed.cleanup.enter_context(socket.create_connection((LB, 8883))).sendall(mute)
 
     # The others would keep it waiting for the ten seconds of their timeout.

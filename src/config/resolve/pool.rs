@@ -188,9 +188,9 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.pending_max = table.key(
         "pending_max",
         integer(1..=65_535).option("64"),
-        "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait for their turn. Default: \
-         a limit only while clients give up in a broker's queue of logins. Set it for brokers that fail when many clients authenticate at \
-         once. Logins that are slow, or never answered, then keep other clients waiting.",
+        "Maximum number of CONNECTs from this instance that a broker has not answered yet. Further clients wait, the newest first \
+         once one has waited 1s. Default: a limit only while clients give up in a broker's queue of logins. Set it for brokers that fail \
+         when many clients authenticate at once. Logins that are slow, or never answered, then keep other clients waiting.",
     );
     pool.join_rate = table.key(
         "join_rate",

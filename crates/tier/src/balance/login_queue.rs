@@ -65,6 +65,7 @@ struct Limit {
     /// What the broker answers in a second.
     per_second: f64,
     quickest: f64,
+    since: f64,
     until: f64,
 }
 
@@ -117,6 +118,7 @@ impl Run {
             window: WINDOW_MIN + per_second * self.quickest,
             per_second,
             quickest: self.quickest,
+            since: now,
             // The broker first works off what it has, and its answers to clients that have gone are not seen.
             until: now + 2.0 * backlog_s + PAUSE_S,
         }
@@ -147,14 +149,16 @@ impl LoginQueue {
             return self.review(pending, now);
         };
         limit.quickest = limit.quickest.min(latency);
+        if now - latency > limit.since {
+            // The broker has worked off what it had, so only prompt answers can still justify the limit.
+            limit.until = limit.until.min(now + LASTS_S);
+        }
         if latency > PROMPT_S.max(2.0 * limit.quickest) {
             let keeps_busy = WINDOW_MIN + limit.per_second * limit.quickest;
             limit.window = (limit.window - WINDOW_STEP).max(keeps_busy);
         } else if has_waiting {
             limit.window += WINDOW_STEP;
             limit.until = now + LASTS_S;
-        } else {
-            limit.until = limit.until.min(now + LASTS_S);
         }
     }
 
@@ -229,11 +233,21 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_ends_if_the_answers_do_not_become_prompt() {
-        let mut queue = after_burst(one_by_one);
-        queue.record_answer(12.0, 3, true, 23.0);
+    fn a_limit_ends_if_no_answer_comes_when_the_backlog_should_be_gone() {
+        let queue = after_burst(one_by_one);
         assert!(queue.window(30.0).is_some_and(|window| window < 4.0));
         assert_eq!(queue.window(34.0), None);
+    }
+
+    #[test]
+    fn a_limit_ends_if_the_answers_after_the_backlog_are_not_prompt() {
+        let mut queue = after_burst(|client| 0.01 + f64::from(client) * 0.2);
+        queue.record_answer(20.0, 3, true, 20.0);
+        assert!(queue.window(300.0).is_some(), "that CONNECT was part of the backlog");
+        queue.record_answer(1.5, 3, true, 25.0);
+        queue.record_answer(1.5, 3, true, 39.0);
+        assert!(queue.window(39.0).is_some());
+        assert_eq!(queue.window(40.0), None);
     }
 
     #[test]

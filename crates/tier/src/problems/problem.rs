@@ -212,8 +212,8 @@ impl Problem {
         let cuts_clients =
             matches!(self.cause, C::BrokerDown | C::InstanceLost) && is_young(self.for_s);
         match other.cause {
-            // A wait for `admission` is the operator's own setting at work. Any other is a lack of capacity.
-            C::Storm if other.pool.is_none() => false,
+            // A wait for `admission` is the operator's own setting at work. Any other is a lack of capacity, unless no broker serves.
+            C::Storm if other.pool.is_none() => stops_all,
             C::Storm => stops_all || cuts_clients || self.cause == C::ClientsUnserved,
             C::ClientsDropped => stops_all || cuts_clients && self.cause == C::BrokerDown,
             C::Alone => {

@@ -70,6 +70,10 @@ impl Agenda {
             self.time_left = messages_took.max(SLICE);
             self.overdrawn = Duration::ZERO;
         }
+        if self.steps.is_empty() {
+            // No poll wants this time.
+            self.owed_to_polls = self.owed_to_polls.saturating_sub(self.time_left);
+        }
         let is_idle = self.steps.is_empty() && !has_more_events;
         if has_hellos && !self.has_sign && (is_idle || self.owed_to_polls.is_zero()) {
             self.has_sign = true;
@@ -148,5 +152,12 @@ mod tests {
         let turns =
             [3, 0, 1, 0, 0, 0, 0].map(|polls| turn(&mut agenda, polls, messages_took, true));
         assert_eq!(turns, ["pp", "pS", "", "", "", "", "p"]);
+    }
+
+    #[test]
+    fn messages_without_end_do_not_starve_the_signatures() {
+        let mut agenda = Agenda::default();
+        let taken: String = (0..100).map(|_| turn(&mut agenda, 0, 2 * POLL, true)).collect();
+        assert!(taken.len() >= 10, "{taken}");
     }
 }

@@ -118,20 +118,30 @@ pub(super) async fn wait_for_turn(
             () = closed(&client.stream) => return Err(gone()),
         }
     }
-    let queued = waker.queue_hello(context.handshakes_max);
-    let _counted = WaitingHello::count(&context.tallies.tls_waiting);
-    tokio::select! {
-        // No signature for a client that has closed.
-        biased;
-        () = closed(&client.stream) => Err(gone()),
-        () = async { if let Some(queued) = &queued { queued.turn().await } } => Ok(()),
+    if let Some(queued) = waker.queue_hello(context.handshakes_max) {
+        let _counted = WaitingHello::count(&context.tallies.tls_waiting);
+        tokio::select! {
+            biased;
+            () = closed(&client.stream) => return Err(gone()),
+            () = queued.turn() => {}
+        }
+        // When thousands give up at once, the event of this one may not have been fetched yet.
+        if client.stream.peer_has_closed() { Err(gone()) } else { Ok(()) }
+    } else if has_closed(&client.stream) {
+        Err(gone())
+    } else {
+        Ok(())
     }
+}
+
+/// Only asks the kernel after an event that may be a close.
+fn has_closed(stream: &Stream) -> bool {
+    stream.socket().is_unsure() && stream.peer_has_closed()
 }
 
 /// Returns when the client closes. What it sends until then stays in the kernel.
 async fn closed(stream: &Stream) {
-    let has_closed = || stream.socket().is_unsure() && stream.peer_has_closed();
-    poll_fn(|_| if has_closed() { Poll::Ready(()) } else { Poll::Pending }).await;
+    poll_fn(|_| if has_closed(stream) { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
 /// Counts a hello as waiting until it is dropped.

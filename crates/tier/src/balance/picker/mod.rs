@@ -410,8 +410,11 @@ impl Picker {
     /// A client has closed after it had `waited` for the answer to its CONNECT. Its connection is still counted.
     pub fn record_departure(&mut self, key: SlotKey, waited: Duration, now: Instant) {
         let now = self.seconds(now);
-        let row = self.table.row_mut(key);
-        row.logins.record_departure(waited.as_secs_f64(), row.pending, now);
+        // A limit that an operator has set is the only one.
+        if self.settings.pending_max.is_none() {
+            let row = self.table.row_mut(key);
+            row.logins.record_departure(waited.as_secs_f64(), row.pending, now);
+        }
     }
 
     /// Clients that wait for their logins, at endpoints that cannot keep up with them.
