@@ -34,6 +34,9 @@ const WINDOW_STEP: f64 = 0.25;
 /// How long the limit outlasts the last prompt answer that clients waited for. They pause for some seconds between their attempts.
 const LASTS_S: f64 = 15.0;
 
+/// Each late answer lowers the limit. In a queue, a CONNECT that is sent this much later then waits about half as long.
+const SHRINKS_WITHIN_S: f64 = 3.0;
+
 /// Times are seconds on the picker's clock. `pending`: the endpoint's unanswered CONNECTs whose connections are still open.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LoginQueue {
@@ -67,6 +70,25 @@ struct Limit {
     quickest: f64,
     since: f64,
     until: f64,
+    /// The time and the latency of the late answer that later ones are compared with. `None`: the last answer was prompt.
+    late: Option<(f64, f64)>,
+}
+
+impl Limit {
+    /// Returns whether a lower limit has failed to make the answers quicker. They then do not wait for each other.
+    fn record_late(&mut self, latency: f64, now: f64) -> bool {
+        let keeps_busy = WINDOW_MIN + self.per_second * self.quickest;
+        self.window = (self.window - WINDOW_STEP).max(keeps_busy);
+        if now - latency < self.since {
+            // The limit had no effect on this CONNECT.
+            return false;
+        }
+        let Some((since, _)) = self.late.filter(|(_, before)| latency > 0.75 * before) else {
+            self.late = Some((now, latency));
+            return false;
+        };
+        now - latency > since + SHRINKS_WITHIN_S
+    }
 }
 
 impl Run {
@@ -121,6 +143,7 @@ impl Run {
             since: now,
             // The broker first works off what it has, and its answers to clients that have gone are not seen.
             until: now + 2.0 * backlog_s + PAUSE_S,
+            late: None,
         }
     }
 }
@@ -154,9 +177,13 @@ impl LoginQueue {
             limit.until = limit.until.min(now + LASTS_S);
         }
         if latency > PROMPT_S.max(2.0 * limit.quickest) {
-            let keeps_busy = WINDOW_MIN + limit.per_second * limit.quickest;
-            limit.window = (limit.window - WINDOW_STEP).max(keeps_busy);
-        } else if has_waiting {
+            if limit.record_late(latency, now) {
+                self.limit = None;
+            }
+            return;
+        }
+        limit.late = None;
+        if has_waiting {
             limit.window += WINDOW_STEP;
             limit.until = now + LASTS_S;
         }
@@ -245,9 +272,23 @@ mod tests {
         queue.record_answer(20.0, 3, true, 20.0);
         assert!(queue.window(300.0).is_some(), "that CONNECT was part of the backlog");
         queue.record_answer(1.5, 3, true, 25.0);
-        queue.record_answer(1.5, 3, true, 39.0);
+        queue.record_answer(1.1, 3, true, 39.0);
         assert!(queue.window(39.0).is_some());
         assert_eq!(queue.window(40.0), None);
+    }
+
+    #[test]
+    fn a_limit_ends_soon_if_lowering_it_does_not_make_the_answers_quicker() {
+        for (latencies, lasts) in
+            [([1.5, 1.5, 1.5], false), ([3.0, 2.0, 1.4], true), ([1.5, 0.9, 1.5], true)]
+        {
+            let mut queue = after_burst(one_by_one);
+            for (at, latency) in [25.0, 27.0, 30.0].into_iter().zip(latencies) {
+                assert!(queue.window(at).is_some());
+                queue.record_answer(latency, 3, true, at);
+            }
+            assert_eq!(queue.window(30.0).is_some(), lasts, "{latencies:?}");
+        }
     }
 
     #[test]

@@ -223,6 +223,12 @@ impl Row {
         self.precedence < SILENT && self.queue.is_empty() && self.pending <= FEW_WAITING
     }
 
+    /// Whether clients should go elsewhere while it answers nobody. A broker with a queue may be busy with the logins of clients that
+    /// have gone. If all are, the first to finish would get the clients of the others. So that takes an endpoint with time to spare.
+    pub(super) fn is_worth_avoiding(&self, has_spare: bool, now: f64) -> bool {
+        has_spare || self.logins.window(now).is_none()
+    }
+
     /// Sends later clients, and those that wait here, to other endpoints until this one answers. Returns whether it is silent now.
     pub(super) fn mark_silent(&mut self) -> bool {
         if self.silence.begin(self.pending) {

@@ -3,6 +3,7 @@
 use super::join_pace;
 use super::queue::{Ticket, Turn};
 use super::row::{INELIGIBLE, Limits, Row, SILENT, SlotKey};
+use super::silence::SILENT_AFTER;
 use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 use crate::event::ConnectFailure;
@@ -132,7 +133,12 @@ impl RowTable {
             let is_long = |since| now - since >= NEWEST_FIRST_AFTER.as_secs_f64();
             row.pending_max(now, &self.limits).is_some() && row.queue.since().is_some_and(is_long)
         };
-        self.rows.iter().filter(is_backed_up).map(|row| row.pending + row.queue.len()).sum()
+        // CONNECTs above the limit are from before it began, and most of their clients have given up.
+        let waiting = |row: &Row| {
+            let max = row.pending_max(now, &self.limits).map_or(0, super::whole);
+            row.queue.len() + row.pending.min(u32::try_from(max).unwrap_or(u32::MAX))
+        };
+        self.rows.iter().filter(is_backed_up).map(waiting).sum()
     }
 
     pub(super) const fn last_turn(&self) -> f64 {
@@ -364,13 +370,24 @@ impl RowTable {
         }
     }
 
+    /// Whether an endpoint has time to spare: few clients wait for it, and not for long.
+    pub(super) fn has_spare(&self, now: f64) -> bool {
+        let is_prompt = |row: &Row| row.stalled_for(now) < NEWEST_FIRST_AFTER.as_secs_f64();
+        self.listed().iter().any(|row| row.is_calm() && is_prompt(row))
+    }
+
     pub(super) fn serve(&mut self, now: f64, ready: &mut Vec<(Ticket, Turn)>) {
         if self.queued == 0 {
             return;
         }
         self.find_quickest(now);
+        let has_spare = self.has_spare(now);
         for row in self.rows.iter_mut().filter(|row| !row.queue.is_empty()) {
-            if row.is_trial_overdue(now, &self.limits) {
+            // Behind a limit, no further CONNECT may be sent that could become overdue.
+            let hangs = has_spare
+                && row.logins.window(now).is_some()
+                && row.stalled_for(now) >= SILENT_AFTER.as_secs_f64();
+            if hangs || row.is_trial_overdue(now, &self.limits) {
                 row.mark_silent();
             }
             row.pace.refill(self.limits.join_rate, now);

@@ -34,7 +34,22 @@ struct Storm {
     ramp: Duration,
     patience: Patience,
     logins: Logins,
+    change: Option<Change>,
 }
+
+/// During the storm the brokers lose their queues, and further clients begin to arrive.
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    at: Duration,
+    /// The time of each login from then on.
+    latency: Duration,
+    first_broker_hangs: bool,
+}
+
+/// The clients after a [`Change`]. One comes in each interval.
+const LATER_CLIENTS: u32 = 1000;
+const LATER_INTERVAL: Duration = Duration::from_millis(30);
+const LATER_PATIENCE: Duration = Duration::from_millis(10_001);
 
 struct Attempt {
     patience: Duration,
@@ -43,6 +58,8 @@ struct Attempt {
     pick: Option<Pick>,
     sent_at: Option<Duration>,
     has_closed: bool,
+    /// The endpoint, if the connection is kept for its late answer.
+    watched: Option<EndpointId>,
 }
 
 enum Event {
@@ -70,6 +87,8 @@ struct Run {
     joined: Vec<u32>,
     /// Clients that had to wait for their turn.
     held: u32,
+    /// Attempts of the later clients that were given up.
+    later_timeouts: u32,
 }
 
 fn endpoint(index: u8) -> EndpointId {
@@ -117,6 +136,7 @@ impl Run {
             logins: 0,
             joined: vec![0; BROKERS.into()],
             held: 0,
+            later_timeouts: 0,
         };
         run.future.add(Duration::ZERO, Event::Tick);
         for _ in 0..storm.clients {
@@ -124,7 +144,15 @@ impl Run {
             let instance = run.rng.usize(..storm.instances);
             run.future.add(storm.ramp.mul_f64(run.rng.f64()), Event::Begin(patience, instance));
         }
-        while run.all_joined() < storm.clients
+        let mut clients = storm.clients;
+        if let Some(change) = storm.change {
+            for client in 0..LATER_CLIENTS {
+                let begin = Event::Begin(LATER_PATIENCE, run.rng.usize(..storm.instances));
+                run.future.add(change.at + LATER_INTERVAL * client, begin);
+            }
+            clients += LATER_CLIENTS;
+        }
+        while run.all_joined() < clients
             && let Some((at, event)) = run.future.take(until)
         {
             run.now = at;
@@ -148,6 +176,7 @@ impl Run {
                     pick: None,
                     sent_at: None,
                     has_closed: false,
+                    watched: None,
                 });
                 self.future.add(self.now + patience, Event::GiveUp(number));
                 self.choose(number);
@@ -166,7 +195,9 @@ impl Run {
             Event::Release(number) => {
                 let attempt = &mut self.attempts[number];
                 if let Some(pick) = attempt.pick.take() {
-                    self.pickers[attempt.instance].release(pick.key, true);
+                    let picker = &mut self.pickers[attempt.instance];
+                    attempt.watched = picker.begin_watch(pick.key).then_some(pick.endpoint);
+                    picker.release(pick.key, true);
                 }
             }
             Event::Tick => {
@@ -203,18 +234,24 @@ impl Run {
         let attempt = &mut self.attempts[number];
         attempt.sent_at = Some(self.now);
         self.logins += 1;
-        let answer_at = match self.storm.logins {
+        let broker = broker_of(&attempt.pick.expect("it is counted"));
+        let mut answer_at = match self.storm.logins {
             Logins::SideBySide(least, most) => {
                 self.now + least + most.saturating_sub(least).mul_f64(self.rng.f64())
             }
             Logins::Queued { each, threads } => {
-                let all = &mut self.free_at[broker_of(&attempt.pick.expect("it is counted"))];
+                let all = &mut self.free_at[broker];
                 all.resize(threads, Duration::ZERO);
                 let free_at = all.iter_mut().min().expect("a broker has threads");
                 *free_at = self.now.max(*free_at) + each.mul_f64(0.5 + self.rng.f64());
                 *free_at
             }
         };
+        if let Some(change) = self.storm.change.filter(|change| answer_at > change.at) {
+            let hangs = change.first_broker_hangs && broker == 0;
+            answer_at = self.now.max(change.at)
+                + if hangs { Duration::from_secs(3600) } else { change.latency };
+        }
         self.future.add(answer_at, Event::Answer(number));
         self.future.add(self.now + SILENT_AFTER, Event::Overdue(number));
     }
@@ -222,6 +259,9 @@ impl Run {
     fn answer(&mut self, number: usize) {
         let now = self.zero + self.now;
         let attempt = &mut self.attempts[number];
+        if let Some(endpoint) = attempt.watched.take() {
+            self.pickers[attempt.instance].end_watch(endpoint, Some(now));
+        }
         let Some(pick) = attempt.pick.take() else {
             return;
         };
@@ -247,6 +287,7 @@ impl Run {
             return;
         };
         attempt.has_closed = true;
+        self.later_timeouts += u32::from(attempt.patience == LATER_PATIENCE);
         let picker = &mut self.pickers[attempt.instance];
         if let Some(sent_at) = attempt.sent_at {
             picker.record_departure(
@@ -292,20 +333,20 @@ fn generate(seed: u64, logins: impl Fn(&mut fastrand::Rng) -> Logins) -> Storm {
         ramp: Duration::from_millis(200 << rng.u32(..=6)),
         patience: [Patience::Mixed, Patience::Seconds(10), Patience::Seconds(5)][rng.usize(..3)],
         logins: logins(&mut rng),
+        change: None,
     }
+}
+
+fn queued(rng: &mut fastrand::Rng) -> Logins {
+    let threads = 1 << rng.u32(..=3);
+    Logins::Queued { each: Duration::from_millis(rng.u64(15..=40) * threads as u64), threads }
 }
 
 #[test]
 fn a_storm_on_brokers_with_a_queue_of_logins_ends_and_leaves_them_level() {
     let mut collapses = 0;
     for seed in seeds(12) {
-        let storm = generate(seed, |rng| {
-            let threads = 1 << rng.u32(..=3);
-            Logins::Queued {
-                each: Duration::from_millis(rng.u64(15..=40) * threads as u64),
-                threads,
-            }
-        });
+        let storm = generate(seed, queued);
         let Logins::Queued { each, threads } = storm.logins else { unreachable!() };
         let work = each * storm.clients / u32::from(BROKERS) / u32::try_from(threads).unwrap();
         // The first wave reaches the brokers before anybody has given up, so most logins are checked twice.
@@ -335,4 +376,41 @@ fn no_client_waits_for_logins_that_are_merely_slow() {
         });
         assert_eq!(Run::play(storm, None, Duration::from_secs(60)).held, 0, "{storm:?}");
     }
+}
+
+/// Returns the later clients' timeouts, with limits and without.
+fn timeouts_after(seed: u64, latency: Duration, first_broker_hangs: bool) -> [u32; 2] {
+    let at = Duration::from_secs(fastrand::Rng::with_seed(seed).u64(12..70));
+    let change = Some(Change { at, latency, first_broker_hangs });
+    let storm = Storm { change, ..generate(seed, queued) };
+    [None, Some(u32::MAX)].map(|pending_max| {
+        let run = Run::play(storm, pending_max, at + Duration::from_secs(120));
+        run.later_timeouts
+    })
+}
+
+fn arrivals_in(span: Duration) -> u32 {
+    u32::try_from(span.as_millis() / LATER_INTERVAL.as_millis()).expect("spans are short")
+}
+
+#[test]
+fn a_limit_ties_no_client_to_a_broker_that_hangs() {
+    for seed in seeds(12) {
+        let [ours, unlimited] = timeouts_after(seed, Duration::from_millis(3), true);
+        assert!(ours <= unlimited + arrivals_in(SILENT_AFTER), "{seed}: {ours}, not {unlimited}");
+    }
+}
+
+#[test]
+fn a_limit_ends_with_the_queue_although_logins_stay_slow() {
+    let mut extra = Vec::new();
+    for seed in seeds(12) {
+        let latency = Duration::from_millis(fastrand::Rng::with_seed(!seed).u64(500..3000));
+        let [ours, unlimited] = timeouts_after(seed, latency, false);
+        // Two late answers have to show it, or the limit has to grow with prompt ones.
+        assert!(ours <= unlimited + arrivals_in(Duration::from_secs(10)), "{seed}: {ours}");
+        extra.push(ours.saturating_sub(unlimited));
+    }
+    let mean = extra.iter().sum::<u32>() / u32::try_from(extra.len()).unwrap();
+    assert!(mean <= arrivals_in(Duration::from_secs(3)) || extra.len() == 1, "{extra:?}");
 }

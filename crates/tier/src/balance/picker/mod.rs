@@ -294,9 +294,9 @@ impl Picker {
         let key = self.table.key_of(id).filter(|_| !self.has_answered_since(id, sent_at));
         let now = self.seconds(sent_at + SILENT_AFTER);
         key.is_some_and(|key| {
+            let has_spare = self.table.has_spare(now);
             let row = self.table.row_mut(key);
-            // A broker with a queue is busy with the logins of clients that have gone. The first to finish would get all others.
-            row.logins.window(now).is_none() && row.mark_silent()
+            row.is_worth_avoiding(has_spare, now) && row.mark_silent()
         })
     }
 
