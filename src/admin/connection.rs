@@ -3,12 +3,14 @@
 use super::connection_table::ConnectionSlot;
 use super::deadline::{ConnectionDeadline, DeadlineStream};
 use super::handlers;
+use super::reply::ApiReply;
 use super::walker::AdminApi;
 use crate::config::AdminSettings;
 use crate::priority;
 use arc_swap::ArcSwap;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
+use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, header};
@@ -21,7 +23,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 pub(super) struct AdminConnection {
     pub(super) shared: Arc<AdminShared>,
@@ -91,10 +95,11 @@ impl AdminConnection {
     }
 
     /// Authorizes the head before it reads the body, so that an unauthorized client cannot hold the connection with a slow body.
-    async fn respond(&self, request: Request<Incoming>) -> super::reply::ApiReply {
-        let AdminShared { api, settings, limits } = &*self.shared;
+    async fn respond(&self, request: Request<Incoming>) -> ApiReply {
+        let AdminShared { api, settings, limits, .. } = &*self.shared;
+        let settings = settings.load_full();
         let (parts, body) = request.into_parts();
-        let admitted = match handlers::admit(&*api.backend, &settings.load(), &parts) {
+        let admitted = match handlers::admit(&*api.backend, &settings, &parts) {
             Ok(admitted) => admitted,
             Err(refusal) => return *refusal,
         };
@@ -112,7 +117,26 @@ impl AdminConnection {
                 }
             }
         }
+        if admitted.is_order {
+            return self.execute_order(parts, settings).await;
+        }
         handlers::respond(api, admitted, &parts, self.peer).await
+    }
+
+    /// An order has several steps, with waits between them. It runs in a task of its own, so that a requester who leaves cannot stop it
+    /// halfway.
+    async fn execute_order(&self, parts: Parts, settings: Arc<AdminSettings>) -> ApiReply {
+        let place = Arc::clone(&self.shared.orders).acquire_owned().await;
+        let (api, peer) = (self.shared.api.clone(), self.peer);
+        let order = self.shared.tasks.spawn(async move {
+            let _place = place;
+            // The route borrows from the request, so the task parses it again.
+            match handlers::admit(&*api.backend, &settings, &parts) {
+                Ok(admitted) => handlers::respond(&api, admitted, &parts, peer).await,
+                Err(refusal) => *refusal,
+            }
+        });
+        order.await.expect("the order does not panic")
     }
 }
 
@@ -147,4 +171,8 @@ pub(super) struct AdminShared {
     /// Only the tokens can change: the address is that of the socket.
     pub(super) settings: Arc<ArcSwap<AdminSettings>>,
     pub(super) limits: AdminLimits,
+    /// Places for the orders that are being executed, as many as for connections.
+    pub(super) orders: Arc<Semaphore>,
+    /// The server waits for these when it stops.
+    pub(super) tasks: TaskTracker,
 }

@@ -38,6 +38,8 @@ pub(super) struct AdmittedRequest<'p> {
     pub(super) is_authenticated: bool,
     /// The token allows orders.
     may_write: bool,
+    /// It changes something.
+    pub(super) is_order: bool,
 }
 
 /// Authorizes a request by its head. The error is the complete response.
@@ -91,7 +93,8 @@ pub(super) fn admit<'p>(
         return Err(reply.into());
     }
     let may_write = rights.writes && rights.is_authenticated;
-    Ok(AdmittedRequest { route, is_authenticated: rights.is_authenticated, may_write })
+    let is_order = writes && !is_check_only;
+    Ok(AdmittedRequest { route, is_authenticated: rights.is_authenticated, may_write, is_order })
 }
 
 /// Names the alternatives, because the request may be legitimate: tunnels and reverse proxies use other host names.

@@ -1,6 +1,4 @@
 //! Routes that make clients reconnect, on all members: `kick`, `empty` and `level`.
-//!
-//! One job of the walker asks the members and acts here, so that a requester who leaves cannot stop an order halfway.
 
 use super::backend::{AdminBackend, WalkingBackend};
 use super::orders::{log_and_describe, refusal_reply};

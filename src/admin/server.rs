@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -118,11 +119,18 @@ pub(super) fn start_with(
     };
     let cancel = CancellationToken::new();
     let settings = Arc::new(ArcSwap::from_pointee(settings));
+    let tasks = TaskTracker::new();
     let server = Server {
-        shared: Arc::new(AdminShared { api, settings: Arc::clone(&settings), limits }),
+        shared: Arc::new(AdminShared {
+            api,
+            settings: Arc::clone(&settings),
+            limits,
+            orders: Arc::new(Semaphore::new(limits.connections)),
+            tasks: tasks.clone(),
+        }),
         cancel: cancel.clone(),
         table: ConnectionTable::new(limits.connections),
-        tasks: TaskTracker::new(),
+        tasks,
     };
     let thread = std::thread::Builder::new()
         .name("tidegate-admin".to_owned())

@@ -239,6 +239,7 @@ impl AdminBackend for FakeBackend {
     }
 
     fn ban(&self, order: &BanOrder) -> Result<BanChange, BanError> {
+        self.walks.lock().unwrap().push("ban");
         if order.on { Ok(BanChange::default()) } else { Err(BanError::NotBanned(order.network)) }
     }
 
@@ -314,6 +315,9 @@ impl AdminBackend for FakeBackend {
     }
 
     fn query_members(&self, request: &MemberRequest) -> PendingResponses {
+        if matches!(request, MemberRequest::CountBanned(_)) {
+            self.walks.lock().unwrap().push("count_banned");
+        }
         let response = MemberResponse {
             member: "lb-2".into(),
             response: respond_to_member(

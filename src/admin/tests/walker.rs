@@ -12,10 +12,10 @@ impl TestServer {
         self.backend.walks.lock().unwrap().clone()
     }
 
-    fn wait_for_a_walk(&self) {
+    fn wait_for(&self, walk: &str) {
         let deadline = crate::clock::now() + NEVER;
-        while self.walks().is_empty() {
-            assert!(crate::clock::now() < deadline, "no walk has begun");
+        while !self.walks().contains(&walk) {
+            assert!(crate::clock::now() < deadline, "{walk} has not begun");
             std::thread::park_timeout(Duration::from_millis(1));
         }
     }
@@ -31,12 +31,14 @@ impl TestServer {
 
 #[test]
 fn probes_and_the_state_of_the_page_are_answered_during_a_walk() {
-    for request in ["GET /api/v1/clients?sort=bytes", "POST /api/v1/clients/meter/kick"] {
+    for (request, walk) in
+        [("GET /api/v1/clients?sort=bytes", "clients"), ("POST /api/v1/clients/meter/kick", "kick")]
+    {
         let server = start_server(None, |_| {});
         let gate = server.backend.gate.lock().unwrap();
         let mut walking = server.connect();
         write!(walking, "{request} HTTP/1.1\r\nHost: lb-1\r\n\r\n").unwrap();
-        server.wait_for_a_walk();
+        server.wait_for(walk);
         for path in ["/healthz", "/readyz", "/api/v1/status", "/api/v1/pools", "/api/v1/closing"] {
             assert_eq!(server.request("GET", path, "").status, 200, "{path} during {request}");
         }
@@ -50,7 +52,7 @@ fn walks_for(targets: &[&str], is_abandoned: bool) -> Vec<&'static str> {
     let server = start_server(None, |_| {});
     let gate = server.backend.gate.lock().unwrap();
     let mut replies = vec![server.queue("clients")];
-    server.wait_for_a_walk();
+    server.wait_for("clients");
     replies.extend(targets.iter().map(|target| server.queue(target)));
     if is_abandoned {
         replies.truncate(1);
@@ -86,4 +88,19 @@ async fn a_panic_fails_only_its_own_request() {
     tasks.spawn(async move { api.look(|_| panic!("expected by the test")).await });
     assert!(tasks.join_next().await.unwrap().is_err());
     assert_eq!(server.api.look(|_| 7).await, 7);
+}
+
+#[test]
+fn an_order_is_completed_although_its_requester_has_left() {
+    let server = start_server(None, |_| {});
+    let gate = server.backend.gate.lock().unwrap();
+    let _busy = server.queue("clients");
+    server.wait_for("clients");
+    let mut requester = server.connect();
+    write!(requester, "POST /api/v1/bans?cidr=192.0.2.7 HTTP/1.1\r\nHost: lb-1\r\n\r\n").unwrap();
+    server.wait_for("count_banned");
+    requester.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(requester.read(&mut [0; 1]).unwrap(), 0, "the server has given the request up");
+    drop(gate);
+    server.wait_for("ban");
 }
