@@ -2,7 +2,7 @@
 //! address.
 
 use super::closer::{CloseJob, Closer, until_finished};
-use super::selection::Selection;
+use super::selection::{Selection, Selector};
 use crate::listener::WorkerSlot;
 use crate::relay::ConnectionView;
 use crate::running::listeners::ActiveListener;
@@ -43,7 +43,7 @@ impl Closer {
         };
         self.submit(CloseJob {
             key: JobKey::new(JobCause::Ban),
-            selection: Selection::Repeated(Box::new(is_banned)),
+            selection: Selection::Repeated(Selector::Matching(Box::new(is_banned))),
             pace: JobPace::Rate(self.rate(None)),
             until: until_finished(),
         });

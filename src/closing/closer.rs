@@ -2,7 +2,7 @@
 
 use super::level::LevelTimer;
 use super::removed_pool::RemovedPools;
-use super::selection::{NextBatch, SelectedConnection, Selection};
+use super::selection::{NextBatch, SelectedConnection, Selection, Selector};
 use crate::clock::now;
 use crate::listener::WorkerSlot;
 use crate::running::active_config::ConfigReceiver;
@@ -10,7 +10,7 @@ use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
 use crate::wills::Wills;
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::closing::job::{JobKey, JobPace, JobPhase, JobProgress, JobVerdict};
@@ -35,7 +35,9 @@ pub(super) struct CloseJob {
 /// The part of a job that the table keeps for the closer.
 pub(super) struct JobRule {
     until: Until,
-    /// For jobs that select connections more than once.
+    /// For [`Selection::Repeated`].
+    selector: Option<Arc<Selector>>,
+    /// For [`Selection::Batches`].
     next_batch: Option<Arc<Mutex<NextBatch>>>,
 }
 
@@ -84,7 +86,12 @@ impl Closer {
     /// Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut removed_pools, mut level_timer) = (RemovedPools::default(), LevelTimer::new());
+        let mut select_at = now();
         loop {
+            if now() >= select_at {
+                self.select_again();
+                select_at = now() + self.selection_interval();
+            }
             self.watch_endpoints();
             self.watch_vanished();
             self.watch_fallbacks();
@@ -100,7 +107,7 @@ impl Closer {
 
     /// Closes what is due. Returns whether there are jobs.
     fn step(&self) -> bool {
-        self.select_again();
+        self.select_batches();
         let mut table = self.table.lock();
         let has_jobs = table.iter().next().is_some();
         if has_jobs {
@@ -112,8 +119,27 @@ impl Closer {
         has_jobs
     }
 
-    /// Gives the jobs their next batches.
+    /// Repeats the selections that are to be repeated.
     fn select_again(&self) {
+        let table = self.table.lock();
+        let selectors =
+            table.iter().filter_map(|(key, job)| Some((key.clone(), job.rule.selector.clone()?)));
+        let selectors: BTreeMap<_, _> = selectors.collect();
+        drop(table);
+        let jobs: Vec<_> = selectors.iter().map(|(key, own)| (key.cause, &**own)).collect();
+        let mut selected: BTreeMap<_, _> = selectors.keys().zip(self.select_each(&jobs)).collect();
+        for (key, job) in self.table.lock().iter_mut() {
+            // The job may have been replaced since.
+            if let Some(connections) = selected.get_mut(key)
+                && job.rule.selector.as_ref().is_some_and(|own| Arc::ptr_eq(own, &selectors[key]))
+            {
+                std::mem::swap(&mut job.connections, connections);
+            }
+        }
+    }
+
+    /// Gives the jobs their next batches.
+    fn select_batches(&self) {
         let table = self.table.lock();
         let all: Vec<_> = table.iter().filter_map(|(_, job)| job.rule.next_batch.clone()).collect();
         drop(table);
@@ -133,22 +159,38 @@ impl Closer {
 
     /// Starts a job, or replaces the one with its key. Returns how many connections it has selected on this instance.
     pub(super) fn submit(&self, job: CloseJob) -> usize {
-        let CloseJob { key, selection, pace, until } = job;
-        let (connections, next_batch) = match selection {
-            Selection::Once(connections) => (connections, None),
-            Selection::Repeated(selector) => {
-                (self.select(key.cause, &selector), Some(self.repeat(key.cause, selector)))
-            }
-            Selection::Batches(next_batch) => (VecDeque::new(), Some(next_batch)),
-        };
-        let next_batch = next_batch.map(|next_batch| Arc::new(Mutex::new(next_batch)));
-        let (count, rule) = (connections.len(), JobRule { until, next_batch });
+        self.submit_all(vec![job])
+    }
+
+    /// Submits several jobs with one visit of the connections.
+    pub(super) fn submit_all(&self, jobs: Vec<CloseJob>) -> usize {
+        let repeated = jobs.iter().filter_map(|job| match &job.selection {
+            Selection::Repeated(selector) => Some((job.key.cause, selector)),
+            Selection::Once(_) | Selection::Batches(_) => None,
+        });
+        let mut selected = self.select_each(&repeated.collect::<Vec<_>>()).into_iter();
         let peers = self.peers();
-        // The time is read under the lock, so that it is not before the last step.
-        let mut table = self.table.lock();
-        table.submit(JobRequest { key, pace, connections, rule }, &peers, now());
-        drop(table);
-        self.submitted.notify_one();
+        let mut count = 0;
+        for CloseJob { key, selection, pace, until } in jobs {
+            let mut rule = JobRule { until, selector: None, next_batch: None };
+            let connections = match selection {
+                Selection::Once(connections) => connections,
+                Selection::Repeated(selector) => {
+                    rule.selector = Some(Arc::new(selector));
+                    selected.next().unwrap_or_default()
+                }
+                Selection::Batches(next_batch) => {
+                    rule.next_batch = Some(Arc::new(Mutex::new(next_batch)));
+                    VecDeque::new()
+                }
+            };
+            count += connections.len();
+            // The time is read under the lock, so that it is not before the last step.
+            let mut table = self.table.lock();
+            table.submit(JobRequest { key, pace, connections, rule }, &peers, now());
+            drop(table);
+            self.submitted.notify_one();
+        }
         count
     }
 

@@ -6,15 +6,13 @@ use crate::clock::now;
 use crate::pool::{OnDown, Pool};
 use std::sync::Arc;
 use tidegate_tier::closing::down::overdue_endpoints;
-use tidegate_tier::closing::job::JobCause;
+use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::endpoint::EndpointId;
 
 impl Closer {
     pub(super) fn watch_endpoints(&self) {
         let rule = OverdueRule { cause: JobCause::EndpointDown, endpoints, log_end };
-        for running in self.pools.now().counted() {
-            self.watch_overdue(&running.pool, rule);
-        }
+        self.watch_overdue(self.pools.now().counted().map(|running| &*running.pool), rule);
     }
 }
 
@@ -27,9 +25,9 @@ fn endpoints(pool: &Pool) -> Vec<EndpointId> {
     overdue_endpoints(&snapshot.endpoints, settings.on_down_grace, has_fallback, now())
 }
 
-fn log_end(pool: &Pool, _: EndpointId, connections: usize) {
+fn log_end(key: &JobKey, connections: usize) {
     tracing::warn!(
-        pool = pool.name(),
+        pool = key.pool.as_deref(),
         connections,
         "closed connections of endpoints that are down"
     );

@@ -2,7 +2,7 @@
 //! a broker. The phases of the process are in `process::lifecycle`.
 
 use super::closer::{CloseJob, Closer, until_cancelled};
-use super::selection::Selection;
+use super::selection::{Selection, Selector};
 use std::time::{Duration, Instant};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 
@@ -31,7 +31,7 @@ impl Closer {
     }
 
     fn close_all(&self, cause: JobCause, pace: JobPace) -> JobGuard<'_> {
-        let selection = Selection::Repeated(Box::new(|_| true));
+        let selection = Selection::Repeated(Selector::Matching(Box::new(|_| true)));
         self.submit(CloseJob {
             key: JobKey::new(cause),
             selection,

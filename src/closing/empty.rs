@@ -1,27 +1,17 @@
 //! `tidegate empty`: closes the connections of a broker as long as it is drained.
 
 use super::closer::{CloseJob, Closer};
-use super::selection::Selection;
+use super::selection::{Selection, Selector};
 use crate::clock::now;
 use crate::pool::Pool;
-use crate::relay::ConnectionView;
 use crate::running::pool_set::Pools;
 use std::sync::Arc;
 use tidegate_tier::closing::empty::DrainGate;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::endpoint::EndpointId;
 
-/// Selects the connections of one broker in one pool, also those that wait for its CONNACK.
 pub(super) fn on_endpoint(pool: &Pool, endpoint: EndpointId) -> Selection {
-    let pool = pool.name().to_owned();
-    Selection::Repeated(Box::new(move |connection: &ConnectionView<'_>| {
-        connection.is_at(&pool, endpoint)
-    }))
-}
-
-/// Whether this instance counts a connection there, which may be held or still wait for its CONNACK.
-pub(super) fn is_used(pool: &Pool, endpoint: EndpointId) -> bool {
-    pool.report().iter().any(|report| report.view.id() == endpoint && report.traffic.own > 0)
+    Selection::Repeated(Selector::Endpoint { pool: pool.name().to_owned(), endpoint })
 }
 
 /// A removed pool takes no orders, so the drain of any other pool counts for it.
@@ -47,7 +37,7 @@ impl Closer {
         };
         // One job for each pool, because `undrain` may name a single one.
         let meant = pools.counted().map(|running| &running.pool).filter(has_endpoint);
-        meant.map(|pool| self.submit(self.empty_job(pool, endpoint, rate))).sum()
+        self.submit_all(meant.map(|pool| self.empty_job(pool, endpoint, rate)).collect())
     }
 
     fn empty_job(&self, pool: &Arc<Pool>, endpoint: EndpointId, rate: Option<u32>) -> CloseJob {
@@ -57,8 +47,9 @@ impl Closer {
             let phase =
                 gate.phase(is_drained(&pools.load(), emptied.name(), endpoint), progress.now);
             // Until the drain has arrived, further clients may come.
-            let is_empty =
-                phase == JobPhase::Closing && progress.is_finished && !is_used(&emptied, endpoint);
+            let is_empty = phase == JobPhase::Closing
+                && progress.is_finished
+                && !emptied.used_endpoints().contains(&endpoint);
             if is_empty { JobPhase::Ended } else { phase }.into()
         };
         CloseJob {

@@ -1,11 +1,10 @@
 //! Empties brokers that should have no connections, without an operator: the loop that `down` and `vanished` share.
 
-use super::closer::{CloseJob, Closer};
-use super::empty::{is_used, on_endpoint};
+use super::closer::{CloseJob, Closer, until_cancelled};
+use super::empty::on_endpoint;
 use crate::pool::Pool;
-use std::sync::Arc;
-use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
-use tidegate_tier::closing::table::Job;
+use std::collections::BTreeMap;
+use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 use tidegate_tier::endpoint::EndpointId;
 
 /// One reason for which brokers are emptied.
@@ -15,41 +14,57 @@ pub(super) struct OverdueRule {
     /// The endpoints of a pool that should have no connections now.
     pub(super) endpoints: fn(&Pool) -> Vec<EndpointId>,
     /// Logs how many connections a job has closed, if any.
-    pub(super) log_end: fn(&Pool, EndpointId, usize),
+    pub(super) log_end: fn(&JobKey, usize),
 }
 
 impl OverdueRule {
     /// The endpoints that still have connections of this instance and should not.
     fn overdue(self, pool: &Pool) -> Vec<EndpointId> {
         let mut overdue = (self.endpoints)(pool);
-        overdue.retain(|endpoint| is_used(pool, *endpoint));
-        overdue
-    }
-
-    fn phase(self, pool: &Pool, endpoint: EndpointId, progress: &JobProgress) -> JobPhase {
-        let is_overdue = self.overdue(pool).contains(&endpoint);
-        if !is_overdue && progress.closed > 0 {
-            (self.log_end)(pool, endpoint, progress.closed);
+        if !overdue.is_empty() {
+            let used = pool.used_endpoints();
+            overdue.retain(|endpoint| used.contains(endpoint));
         }
-        JobPhase::closing_while(is_overdue)
+        overdue
     }
 }
 
 impl Closer {
-    /// Keeps a job for each overdue endpoint of the pool.
-    pub(super) fn watch_overdue(&self, pool: &Arc<Pool>, rule: OverdueRule) {
-        let rate = self.rate(None);
-        for endpoint in rule.overdue(pool) {
-            let key = JobKey::of_pool(rule.cause, pool.name()).with_target(&endpoint);
-            // A reload may change the rate of a job that is under way.
-            if self.table.lock().get(&key).map(Job::rate) == Some(rate) {
-                continue;
+    /// Keeps a job for each overdue endpoint of these pools, and for no other. Each pool is judged once, however many jobs it has.
+    pub(super) fn watch_overdue<'p>(
+        &self,
+        pools: impl Iterator<Item = &'p Pool>,
+        rule: OverdueRule,
+    ) {
+        let mut wanted = BTreeMap::new();
+        for pool in pools {
+            for endpoint in rule.overdue(pool) {
+                let key = JobKey::of_pool(rule.cause, pool.name()).with_target(&endpoint);
+                wanted.insert(key, (pool, endpoint));
             }
-            let (selection, pool) = (on_endpoint(pool, endpoint), Arc::clone(pool));
-            let until = Box::new(move |progress: &JobProgress| {
-                rule.phase(&pool, endpoint, progress).into()
-            });
-            self.submit(CloseJob { key, selection, pace: JobPace::Rate(rate), until });
         }
+        let rate = self.rate(None);
+        let mut ended = Vec::new();
+        for (key, job) in self.table.lock().iter().filter(|(key, _)| key.cause == rule.cause) {
+            if !wanted.contains_key(key) {
+                ended.push(key.clone());
+            } else if job.rate() == rate {
+                // Otherwise a reload has changed the rate, and the job is submitted again.
+                wanted.remove(key);
+            }
+        }
+        for key in ended {
+            let closed = self.cancel(&key);
+            if closed > 0 {
+                (rule.log_end)(&key, closed);
+            }
+        }
+        let jobs = wanted.into_iter().map(|(key, (pool, endpoint))| CloseJob {
+            key,
+            selection: on_endpoint(pool, endpoint),
+            pace: JobPace::Rate(rate),
+            until: until_cancelled(),
+        });
+        self.submit_all(jobs.collect());
     }
 }

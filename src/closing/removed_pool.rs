@@ -1,7 +1,7 @@
 //! Ends a pool that is no longer configured: waits `drain.grace` for its connections to end, then closes the rest.
 
 use super::closer::{CloseJob, Closer, until_cancelled};
-use super::selection::Selection;
+use super::selection::{Selection, Selector};
 use crate::clock::now;
 use crate::listener::WorkerSlot;
 use crate::running::pool_set::Pools;
@@ -40,9 +40,9 @@ impl Closer {
             } else if now() >= since + grace && !self.has_job(&key(&name)) {
                 self.submit(CloseJob {
                     key: key(&name),
-                    selection: Selection::Repeated(Box::new(move |connection| {
-                        connection.origin().pool == name
-                    })),
+                    selection: Selection::Repeated(Selector::Matching(Box::new(
+                        move |connection| connection.origin().pool == name,
+                    ))),
                     pace: JobPace::Rate(self.rate(None)),
                     until: until_cancelled(),
                 });

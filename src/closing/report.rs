@@ -92,8 +92,7 @@ impl Closer {
         drained: &BTreeSet<EndpointId>,
     ) -> Vec<ClosingMemberView> {
         let pools = self.pools.now();
-        let reports = pools.counted().flat_map(|running| running.pool.report());
-        let used = reports.filter(|report| report.traffic.own > 0).map(|report| report.view.id());
+        let used = pools.counted().flat_map(|running| running.pool.used_endpoints());
         let own = ClosingMemberView {
             member: instance.to_owned(),
             state: MemberState::Alive.label().to_owned(),

@@ -1,22 +1,27 @@
 //! Finds the connections of a job in the workers' registries, and orders them closed.
 
 use super::Closer;
-use crate::clock::now;
 use crate::close_reason::CloseReason;
 use crate::listener::WorkerSlot;
 use crate::relay::{ChosenConnection, ConnectionView};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tidegate_tier::closing::job::JobCause;
+use tidegate_tier::endpoint::EndpointId;
 
-/// The shortest pause between two selections of a job.
+/// The shortest pause between two repeated selections.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// The pause for each open connection: about a hundred times as long as it takes to visit one.
 const INTERVAL_PER_CONNECTION: Duration = Duration::from_micros(20);
 
-/// Runs under the lock of a connection.
-pub(super) type Selector = Box<dyn Fn(&ConnectionView<'_>) -> bool + Send>;
+/// Which connections a job closes for as long as it lasts.
+pub(super) enum Selector {
+    /// Those of one broker in one pool, also those that wait for its CONNACK. There may be hundreds of such jobs, so they are looked up.
+    Endpoint { pool: String, endpoint: EndpointId },
+    /// Runs under the lock of a connection.
+    Matching(Box<dyn Fn(&ConnectionView<'_>) -> bool + Send + Sync>),
+}
 
 /// Runs before each step. `None`: the job keeps the connections that it has.
 pub(super) type NextBatch = Box<dyn FnMut(&Closer) -> Option<VecDeque<SelectedConnection>> + Send>;
@@ -35,6 +40,30 @@ pub(super) enum Selection {
 pub(super) struct SelectedConnection {
     pub(super) worker: usize,
     pub(super) chosen: ChosenConnection,
+}
+
+/// What a visit has found for one job.
+#[derive(Default)]
+struct Found {
+    staying: VecDeque<SelectedConnection>,
+    moving: Vec<SelectedConnection>,
+}
+
+impl Found {
+    fn add(&mut self, cause: JobCause, worker: usize, connection: &ConnectionView<'_>) {
+        let chosen = if pins(cause) { connection.pin() } else { connection.choose() };
+        if connection.is_moving() {
+            self.moving.push(SelectedConnection { worker, chosen });
+        } else {
+            self.staying.push_back(SelectedConnection { worker, chosen });
+        }
+    }
+
+    /// Those that are about to move to another process come last.
+    fn in_order(mut self) -> VecDeque<SelectedConnection> {
+        self.staying.extend(self.moving);
+        self.staying
+    }
 }
 
 pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
@@ -71,40 +100,57 @@ impl Closer {
         }
     }
 
-    /// The matching connections. Those that are about to move to another process come last.
+    /// The matching connections, in the order of closing.
     pub(super) fn select(
         &self,
         cause: JobCause,
         is_selected: impl Fn(&ConnectionView<'_>) -> bool,
     ) -> VecDeque<SelectedConnection> {
-        let (mut staying, mut moving) = (VecDeque::new(), Vec::new());
+        let mut found = Found::default();
         self.visit(|worker, connection| {
             if is_selected(connection) {
-                let chosen = if pins(cause) { connection.pin() } else { connection.choose() };
-                if connection.is_moving() {
-                    moving.push(SelectedConnection { worker, chosen });
-                } else {
-                    staying.push_back(SelectedConnection { worker, chosen });
+                found.add(cause, worker, connection);
+            }
+        });
+        found.in_order()
+    }
+
+    /// The connections of each of these jobs. One visit serves all of them.
+    pub(super) fn select_each(
+        &self,
+        jobs: &[(JobCause, &Selector)],
+    ) -> Vec<VecDeque<SelectedConnection>> {
+        if jobs.is_empty() {
+            return Vec::new();
+        }
+        let mut by_endpoint = BTreeMap::<_, Vec<_>>::new();
+        let mut others = Vec::new();
+        for (index, (_, selector)) in jobs.iter().enumerate() {
+            match selector {
+                Selector::Endpoint { pool, endpoint } => {
+                    by_endpoint.entry(*endpoint).or_default().push((index, pool));
+                }
+                Selector::Matching(is_selected) => others.push((index, is_selected)),
+            }
+        }
+        let mut found: Vec<_> = jobs.iter().map(|_| Found::default()).collect();
+        self.visit(|worker, connection| {
+            let mut add = |index: usize| found[index].add(jobs[index].0, worker, connection);
+            if let Some((own_pool, endpoint)) = connection.place() {
+                let there = by_endpoint.get(&endpoint).into_iter().flatten();
+                there.filter(|(_, pool)| *pool == own_pool).for_each(|(index, _)| add(*index));
+            }
+            for (index, is_selected) in &others {
+                if is_selected(connection) {
+                    add(*index);
                 }
             }
         });
-        staying.extend(moving);
-        staying
+        found.into_iter().map(Found::in_order).collect()
     }
 
-    /// Applies a selector again and again.
-    pub(super) fn repeat(&self, cause: JobCause, selector: Selector) -> NextBatch {
-        let mut due_at = now() + self.selection_interval();
-        Box::new(move |closer| {
-            (now() >= due_at).then(|| {
-                due_at = now() + closer.selection_interval();
-                closer.select(cause, &selector)
-            })
-        })
-    }
-
-    /// Keeps the cost of a repeated selection near a hundredth of a core.
-    fn selection_interval(&self) -> Duration {
+    /// Keeps the cost of repeated selections near a hundredth of a core.
+    pub(super) fn selection_interval(&self) -> Duration {
         let open: usize = self.worker_slots.iter().map(|slot| slot.registry.open()).sum();
         INTERVAL_MIN.max(INTERVAL_PER_CONNECTION * u32::try_from(open).unwrap_or(u32::MAX))
     }

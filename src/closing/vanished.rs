@@ -4,16 +4,14 @@ use super::closer::Closer;
 use super::overdue::OverdueRule;
 use crate::clock::now;
 use crate::pool::Pool;
-use tidegate_tier::closing::job::JobCause;
+use tidegate_tier::closing::job::{JobCause, JobKey};
 use tidegate_tier::closing::vanished::{Occupancy, endpoints_to_empty};
 use tidegate_tier::endpoint::EndpointId;
 
 impl Closer {
     pub(super) fn watch_vanished(&self) {
         let rule = OverdueRule { cause: JobCause::Vanished, endpoints, log_end };
-        for running in &self.pools.now().current {
-            self.watch_overdue(&running.pool, rule);
-        }
+        self.watch_overdue(self.pools.now().current.iter().map(|running| &*running.pool), rule);
     }
 }
 
@@ -33,7 +31,8 @@ fn endpoints(pool: &Pool) -> Vec<EndpointId> {
     endpoints_to_empty(&endpoints.collect::<Vec<_>>(), grace, now())
 }
 
-fn log_end(pool: &Pool, endpoint: EndpointId, connections: usize) {
-    let pool = pool.name();
+fn log_end(key: &JobKey, connections: usize) {
+    let pool = key.pool.as_deref();
+    let endpoint = key.target.as_deref().unwrap_or_default();
     tracing::info!(pool, %endpoint, connections, "closed connections of a vanished endpoint");
 }

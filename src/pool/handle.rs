@@ -13,6 +13,7 @@ use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot
 use crate::dual_stack::DualStack;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -356,6 +357,13 @@ impl Pool {
             picker.peers().map(|peer| peer.counts.clone()).collect()
         };
         report::join(&snapshot, &traffic, &peers)
+    }
+
+    /// The endpoints at which this instance counts a connection, which may be held or still wait for its CONNACK.
+    pub fn used_endpoints(&self) -> BTreeSet<EndpointId> {
+        let mut traffic = Vec::new();
+        self.picker.lock().traffic(&mut traffic);
+        traffic.iter().filter(|counted| counted.own > 0).map(|counted| counted.id).collect()
     }
 
     /// The other members' records, as the choice of an endpoint uses them.

@@ -152,11 +152,11 @@ impl ConnectionView<'_> {
         self.details.endpoint
     }
 
-    /// Whether this broker of this pool serves it, or has left it waiting for an answer.
-    pub fn is_at(&self, pool: &str, endpoint: EndpointId) -> bool {
+    /// The pool and the broker that serves it, or has left it waiting for an answer.
+    pub fn place(&self) -> Option<(&str, EndpointId)> {
         match &self.details.awaited {
-            Some(awaited) => awaited.endpoint == endpoint && awaited.origin.pool == pool,
-            None => self.endpoint() == Some(endpoint) && self.origin().pool == pool,
+            Some(awaited) => Some((&awaited.origin.pool, awaited.endpoint)),
+            None => Some((&self.origin().pool, self.endpoint()?)),
         }
     }
 
