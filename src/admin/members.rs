@@ -7,7 +7,8 @@ use super::reloads::{RELOADS, reload_for_member};
 use super::walker::AdminApi;
 use crate::api::member_request::MemberRequest;
 use crate::api::{clients, closing, events, history, problems};
-use crate::cluster::{Cluster, Inquiry, REPLY_BYTES_MAX};
+use crate::cluster::{Cluster, Inquiry, QueryPurpose, REPLY_BYTES_MAX};
+use crate::running::member_queries;
 use crate::tasks::Tasks;
 use serde_json::json;
 use std::sync::Arc;
@@ -50,8 +51,7 @@ async fn serve(mut inquiries: mpsc::Receiver<Inquiry>, api: AdminApi, tasks: Tas
 }
 
 const fn is_look(request: &MemberRequest) -> bool {
-    use MemberRequest::{Clients, Events, History, Problems};
-    matches!(request, Clients(_) | Problems | Events(_) | History(_))
+    matches!(member_queries::purpose(request), QueryPurpose::Look)
 }
 
 /// Leaves the work to the walker, because this is the control thread.

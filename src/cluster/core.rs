@@ -177,13 +177,12 @@ impl Core {
     fn handle_command(&mut self, command: ClusterCommand) {
         match command {
             ClusterCommand::AnnounceLeaving => self.protocol.set_phase(MemberPhase::Leaving, now()),
-            ClusterCommand::Inquire { text, to, timeout, replies } => {
-                // If there are too many queries already, there are no replies.
+            ClusterCommand::Inquire { text, to, timeout, requester } => {
                 self.channels.inquiries.exchange.query(
                     text.into_bytes(),
                     to,
                     timeout,
-                    replies,
+                    requester,
                     now(),
                 );
             }

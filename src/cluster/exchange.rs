@@ -12,9 +12,6 @@ const RETRANSMIT_AFTER: [Duration; 3] =
 /// How long a query waits for replies.
 pub const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Maximum number of our own queries at once; more are refused. The admin API has as many connections, so readers never block an operator.
-const IN_FLIGHT_MAX: usize = 64;
-
 /// How many later queries of its sender may overtake a query. One that is further behind is ignored, because it may have been processed.
 const OVERTAKEN_MAX: u64 = 4096;
 
@@ -95,7 +92,7 @@ impl<R> QueryExchange<R> {
         }
     }
 
-    /// Starts a query to these members, which have `timeout` to reply. `None`: there are too many already.
+    /// Starts a query to these members, which have `timeout` to reply.
     pub fn query(
         &mut self,
         text: Vec<u8>,
@@ -103,15 +100,12 @@ impl<R> QueryExchange<R> {
         timeout: Duration,
         replies: R,
         now: Instant,
-    ) -> Option<QueryId> {
-        if self.sent.len() >= IN_FLIGHT_MAX {
-            return None;
-        }
+    ) -> QueryId {
         let id = self.next;
         self.next = self.next.wrapping_add(1);
         let sent = SentQuery { text, replies, waiting_for: to, at: now, timeout, attempts: 0 };
         self.sent.insert(id, sent);
-        Some(id)
+        id
     }
 
     /// The queries to send now, with their receivers.
@@ -242,7 +236,7 @@ mod tests {
         let start = Instant::now();
         let mut exchange = QueryExchange::new(7);
         let both = vec![member(1), member(2)];
-        let id = exchange.query(b"who".to_vec(), both.clone(), REPLY_TIMEOUT, (), start).unwrap();
+        let id = exchange.query(b"who".to_vec(), both.clone(), REPLY_TIMEOUT, (), start);
         assert_eq!(exchange.due(start), [(id, b"who".to_vec(), both)]);
         assert!(exchange.on_reply(id, member(1)).is_some());
         assert!(exchange.on_reply(id, member(1)).is_none(), "twice");
@@ -310,16 +304,11 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_queries_in_flight_is_limited() {
+    fn a_query_to_nobody_ends_at_once() {
         let now = Instant::now();
         let mut exchange = QueryExchange::new(u64::MAX);
-        let mut query = |to| exchange.query(Vec::new(), to, REPLY_TIMEOUT, (), now);
-        for _ in 0..IN_FLIGHT_MAX {
-            assert!(query(vec![member(1)]).is_some());
-        }
-        assert_eq!(query(vec![member(1)]), None);
-        assert_eq!(exchange.expire(now + REPLY_TIMEOUT).len(), IN_FLIGHT_MAX);
-        assert!(exchange.query(Vec::new(), vec![], REPLY_TIMEOUT, (), now).is_some());
-        assert_eq!(exchange.expire(now).len(), 1, "an answer is not required");
+        exchange.query(Vec::new(), vec![member(1)], REPLY_TIMEOUT, (), now);
+        let to_nobody = exchange.query(Vec::new(), vec![], REPLY_TIMEOUT, (), now);
+        assert_eq!(exchange.expire(now), [to_nobody]);
     }
 }

@@ -1,9 +1,12 @@
 //! The handle of the cluster, for the rest of the program.
 
+use super::budget::{QueryBudgets, QueryPurpose};
 use super::core::{Core, CoreChannels, CountSink, FactSource};
 use super::error::ClusterError;
 use super::gossip::Gossip;
-use super::inquiry::{ClusterCommand, Inquiries, Inquiry, InquiryReply, UrgentInquiries};
+use super::inquiry::{
+    ClusterCommand, Inquiries, Inquiry, InquiryReply, Requester, UrgentInquiries,
+};
 use super::seeds::{AdvertisedAddress, SeedResolver, Seeds};
 use super::settings::{Seed, Settings};
 use super::signal::ChangeSignal;
@@ -26,6 +29,7 @@ use tokio_util::task::TaskTracker;
 const GOSSIP_QUEUE: usize = 256;
 /// Addresses that were found and wait for a heartbeat.
 const FOUND_QUEUE: usize = 1024;
+/// Commands that may wait besides the queries.
 const COMMAND_QUEUE: usize = 256;
 
 /// A goodbye takes some 20 ms. A stuck task must not delay the stop.
@@ -63,6 +67,7 @@ pub(super) struct Inner {
     addr: watch::Receiver<SocketAddr>,
     view: watch::Receiver<Arc<ClusterView>>,
     commands: mpsc::Sender<ClusterCommand>,
+    budgets: QueryBudgets,
     inquiries: Mutex<Option<mpsc::Receiver<Inquiry>>>,
     pub(super) changed: Arc<ChangeSignal>,
     seeds: watch::Sender<Vec<Seed>>,
@@ -189,12 +194,15 @@ impl Cluster {
     /// [`ClusterError::Busy`].
     pub fn inquire(
         &self,
+        purpose: QueryPurpose,
         text: String,
         to: Vec<SocketAddr>,
         timeout: Duration,
     ) -> Result<mpsc::Receiver<InquiryReply>, ClusterError> {
         let (replies, receiver) = mpsc::channel(to.len().max(1));
-        let command = ClusterCommand::Inquire { text, to, timeout, replies };
+        let place = self.inner.budgets.take(purpose).ok_or(ClusterError::Busy)?;
+        let requester = Requester { replies, _place: place };
+        let command = ClusterCommand::Inquire { text, to, timeout, requester };
         let sent = self.inner.commands.try_send(command);
         sent.map(|()| receiver).map_err(|_| ClusterError::Busy)
     }
@@ -273,7 +281,7 @@ impl Startup {
         cancel: &CancellationToken,
     ) -> Cluster {
         let now = tokio::time::Instant::now().into_std();
-        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE);
+        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE + QueryBudgets::total());
         let (gossip_messages, inbox) = mpsc::channel(GOSSIP_QUEUE);
         let (found, found_queue) = mpsc::channel(FOUND_QUEUE);
         let (seeds, seed_addrs) = watch::channel(Arc::new(Vec::new()));
@@ -334,6 +342,7 @@ impl Startup {
                 addr: own_addr,
                 view: view_reader,
                 commands,
+                budgets: QueryBudgets::new(),
                 inquiries: Mutex::new(Some(received)),
                 changed,
                 seeds: seeds_tx,

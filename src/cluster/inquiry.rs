@@ -6,7 +6,7 @@ use super::transport::{ClusterTransport, OpenedMessage};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// Maximum length of a reply: about forty datagrams.
 pub const REPLY_BYTES_MAX: usize = 48 * 1024;
@@ -36,9 +36,16 @@ impl Inquiry {
 /// Takes the queries that clients wait for, in the cluster's task, and returns the others. It must never block.
 pub type UrgentInquiries = Arc<dyn Fn(Inquiry) -> Option<Inquiry> + Send + Sync>;
 
+/// Where the replies to a query go.
+#[derive(Debug)]
+pub(super) struct Requester {
+    pub(super) replies: mpsc::Sender<InquiryReply>,
+    pub(super) _place: OwnedSemaphorePermit,
+}
+
 pub(super) struct Inquiries {
     urgent: UrgentInquiries,
-    pub(super) exchange: QueryExchange<mpsc::Sender<InquiryReply>>,
+    pub(super) exchange: QueryExchange<Requester>,
     received: mpsc::Sender<Inquiry>,
     commands: mpsc::Sender<ClusterCommand>,
     transport: Arc<ClusterTransport>,
@@ -74,9 +81,9 @@ impl Inquiries {
         };
         let from = opened.from;
         if opened.kind == DatagramKind::Reply {
-            if let Some(replies) = self.exchange.on_reply(id, from) {
+            if let Some(requester) = self.exchange.on_reply(id, from) {
                 // The channel has capacity for one reply of each member. The receiver may be gone.
-                replies.try_send(InquiryReply { from, text }).ok();
+                requester.replies.try_send(InquiryReply { from, text }).ok();
             }
             return;
         }
@@ -116,12 +123,7 @@ pub(super) enum ClusterCommand {
     /// This instance is shutting down and still has connections.
     AnnounceLeaving,
     /// Query these members, which have this time to reply.
-    Inquire {
-        text: String,
-        to: Vec<SocketAddr>,
-        timeout: Duration,
-        replies: mpsc::Sender<InquiryReply>,
-    },
+    Inquire { text: String, to: Vec<SocketAddr>, timeout: Duration, requester: Requester },
     /// Send the reply to another member's query.
     Reply(SocketAddr, QueryId, String),
     /// Send the goodbye, confirm, and stop.

@@ -9,6 +9,7 @@
 
 mod alarm;
 mod announcer;
+mod budget;
 mod core;
 mod datagram;
 mod error;
@@ -28,6 +29,7 @@ mod signal;
 mod stats;
 mod transport;
 
+pub use budget::QueryPurpose;
 pub use core::{CountSink, FactSource};
 pub use datagram::RejectReason;
 pub use error::ClusterError;

@@ -2,14 +2,33 @@
 
 use crate::api::member_request::MemberRequest;
 use crate::api::members::{MemberResponse, PendingResponses};
+use crate::api::orders::ReloadOrder;
 use crate::cluster::exchange::REPLY_TIMEOUT;
-use crate::cluster::{Cluster, InquiryReply};
+use crate::cluster::{Cluster, InquiryReply, QueryPurpose};
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::members::view::MemberState;
 
 /// A member replies to a reload only when it has read its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Which budget the request counts against, on both members.
+pub(crate) const fn purpose(request: &MemberRequest) -> QueryPurpose {
+    match request {
+        MemberRequest::Clients(_)
+        | MemberRequest::Problems
+        | MemberRequest::Events(_)
+        | MemberRequest::History(_)
+        | MemberRequest::Reload(ReloadOrder::Check) => QueryPurpose::Look,
+        MemberRequest::Status | MemberRequest::Closing => QueryPurpose::Progress,
+        MemberRequest::Kick { .. }
+        | MemberRequest::CountBanned(_)
+        | MemberRequest::Empty { .. }
+        | MemberRequest::Level { .. }
+        | MemberRequest::LevelInstances(_)
+        | MemberRequest::Reload(ReloadOrder::Take) => QueryPurpose::Order,
+    }
+}
 
 /// Sends a query to all other live members. Lost ones are listed without a reply, because they may still serve clients.
 pub(crate) fn query(cluster: Option<&Cluster>, request: &MemberRequest) -> PendingResponses {
@@ -35,7 +54,7 @@ pub(crate) fn query_some(
     let to = reachable.map(|(addr, ..)| *addr).collect();
     let timeout =
         if matches!(request, MemberRequest::Reload(_)) { RELOAD_TIMEOUT } else { REPLY_TIMEOUT };
-    let replies = cluster.inquire(request.encode(), to, timeout);
+    let replies = cluster.inquire(purpose(request), request.encode(), to, timeout);
     Box::pin(async move {
         let mut responses: Vec<_> = others
             .iter()

@@ -3,7 +3,7 @@
 use super::Wills;
 use super::handle::{ComebackRequest, QUEUED_MAX, RELEASE_TIMEOUT};
 use super::request::{AgedComeback, WillRequest, age_ms, json};
-use crate::cluster::Inquiry;
+use crate::cluster::{Inquiry, QueryPurpose};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -164,7 +164,9 @@ async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option
     };
     let cluster = wills.cluster.load_full()?;
     let send = |request: &WillRequest| {
-        cluster.inquire(request.encode(), vec![holder.addr], RELEASE_TIMEOUT).ok()
+        cluster
+            .inquire(QueryPurpose::Will, request.encode(), vec![holder.addr], RELEASE_TIMEOUT)
+            .ok()
     };
     let mut recognitions = Vec::new();
     for mut replies in requests.iter().map(send).collect::<Option<Vec<_>>>()? {
@@ -188,9 +190,12 @@ pub(super) async fn find_clients(
     let view = Arc::clone(&cluster.view().borrow());
     let members = view.members.iter().filter(|member| member.state != MemberState::Gone);
     let to = members.map(|member| member.addr).collect();
-    if let Ok(mut replies) =
-        cluster.inquire(WillRequest::Connected(clients).encode(), to, FIND_TIMEOUT)
-    {
+    if let Ok(mut replies) = cluster.inquire(
+        QueryPurpose::Will,
+        WillRequest::Connected(clients).encode(),
+        to,
+        FIND_TIMEOUT,
+    ) {
         while let Ok(Some(reply)) = timeout(FIND_TIMEOUT, replies.recv()).await {
             connected.extend(serde_json::from_str::<Vec<WillKey>>(&reply.text).unwrap_or_default());
         }
