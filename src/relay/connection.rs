@@ -23,7 +23,7 @@ use std::time::Instant;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::rules::ClientFacts;
-use tidegate_tier::wills::{ClientKeys, WillKey};
+use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
 use tidegate_wire::mqtt::Will;
 use tidegate_wire::websocket::CloseCode;
 
@@ -152,9 +152,12 @@ pub(super) struct WillRecord {
     /// Required, so that a connection from an earlier release has no record and is not held.
     #[serde(rename = "will_topic", deserialize_with = "Option::deserialize")]
     pub(super) topic: Option<WillTopic>,
-    /// It was recognised by its client id, so it replaces no other client with the same will topic.
-    #[serde(skip)]
+    /// It has found a hold, so it replaces no other client with the same will topic.
+    #[serde(rename = "will_is_known", default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_known: bool,
+    /// It has sent a SUBSCRIBE, or resumed a session. An earlier release did not record that.
+    #[serde(default = "is_from_earlier_release")]
+    pub(super) may_have_subscribed: bool,
 }
 
 /// Where a client's will would be published.
@@ -263,18 +266,40 @@ impl Details {
     }
 
     /// What the client is recognised by when it comes back.
-    pub(super) fn keys(&self) -> ClientKeys {
+    pub(super) fn keys(&self, origin: &ConnectionOrigin) -> ClientKeys {
+        let names = TenantNames {
+            user: self.identity.get(NameField::User),
+            certificate: self.identity.get(NameField::Certificate),
+            server: self.identity.get(NameField::Server),
+            pool: origin.instead_of.as_ref().unwrap_or(&origin.pool),
+        };
         ClientKeys {
             id: self.client_id.as_deref().and_then(WillKey::of_id),
             login: self.will.as_ref().and_then(|will| will.login),
             topic: self.will.as_ref().and_then(|will| Some(will.topic.as_ref()?.key)),
+            tenant: Some(Tenant::of(names)),
         }
     }
 
     /// The keys of the holds that it may end, once a broker has accepted it.
-    pub(super) fn comeback_keys(&self) -> ClientKeys {
-        let (keys, is_known) = (self.keys(), self.will.as_ref().is_some_and(|will| will.is_known));
+    pub(super) fn comeback_keys(&self, origin: &ConnectionOrigin) -> ClientKeys {
+        let (keys, is_known) =
+            (self.keys(origin), self.will.as_ref().is_some_and(|will| will.is_known));
         ClientKeys { topic: keys.topic.filter(|_| !is_known), ..keys }
+    }
+
+    /// See [`WillRecord::is_known`].
+    pub(super) fn set_known(&mut self) {
+        if let Some(will) = &mut self.will {
+            will.is_known = true;
+        }
+    }
+
+    /// See [`WillRecord::may_have_subscribed`].
+    pub(super) fn set_subscribed(&mut self) {
+        if let Some(will) = &mut self.will {
+            will.may_have_subscribed = true;
+        }
     }
 
     pub(super) fn set_client_id(&mut self, client_id: &[u8]) {

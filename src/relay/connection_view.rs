@@ -139,7 +139,7 @@ impl ConnectionView<'_> {
 
     /// The keys of the holds that it may end.
     pub fn comeback_keys(&self) -> ClientKeys {
-        self.details.comeback_keys()
+        self.details.comeback_keys(self.origin())
     }
 
     /// "TLSv1.3"; `None` without TLS.

@@ -3,6 +3,8 @@
 //! A comeback can be lost, or reach a member that does not know the holder. So the members are asked for a client before its will is
 //! published.
 
+use super::handle::ComebackSource;
+use super::request::FoundClient;
 use super::{RELEASE_TIMEOUT, Wills, members};
 use crate::clock::now;
 use std::collections::{BTreeMap, HashSet};
@@ -96,7 +98,7 @@ pub(super) async fn watch(wills: Arc<Wills>) {
     }
 }
 
-/// Ends doubtful holds: with a DISCONNECT if a member has the client, else with the will.
+/// Ends doubtful holds with the will, unless a member has a connection that ends them otherwise.
 pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
     loop {
         while wills.state.lock().doubtful.is_empty() {
@@ -108,31 +110,42 @@ pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
 }
 
 /// Ends as many doubtful holds as fit into one query. `find_clients` asks the members.
-async fn end_doubtful<F: Future<Output = HashSet<WillKey>>>(
+async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
     wills: &Wills,
     mut find_clients: impl FnMut(Vec<(WillKey, Instant)>) -> F,
 ) {
     // After a stall, the comebacks that have waited or are repeated come first.
     let has_stalled = wills.state.lock().stall.has_stalled(now());
     sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
-    let (numbers, clients): (Vec<_>, Vec<_>) = {
+    let (mut clients, mut topics) = (Vec::new(), HashSet::new());
+    let numbers: Vec<_> = {
         let state = &mut *wills.state.lock();
         let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
-        taken.map(|number| (number, state.table.keys_of(number))).unzip()
+        let numbers: Vec<_> = taken.collect();
+        for [id, topic] in numbers.iter().map(|number| state.table.keys_of(*number)) {
+            clients.extend(id.into_iter().chain(topic));
+            topics.extend(topic.map(|(key, _)| key));
+        }
+        numbers
     };
-    let mut connected = find_clients(clients.concat()).await;
+    let mut connected = find_clients(clients.clone()).await;
     // The replies may be from before a stall. Only once, so that a starved process still publishes wills.
     if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
         sleep(BACKLOG_TIME).await;
-        connected.extend(find_clients(clients.concat()).await);
+        let again = find_clients(clients).await;
+        // A connection that is reported twice would end two holds with its topic.
+        connected.retain(|found| !topics.contains(&found.key()));
+        connected.extend(again);
+    }
+    // A topic must not take a hold that a client id ends.
+    connected.sort_by_key(|found| topics.contains(&found.key()));
+    for found in connected {
+        let aged = found.comeback(|key| topics.contains(&key));
+        drop(wills.report_here(aged.0, aged.at(), ComebackSource::LastQuery));
     }
     let mut published = BTreeMap::new();
-    for (number, client) in numbers.into_iter().zip(clients) {
-        if client.iter().any(|(key, _)| connected.contains(key)) {
-            wills.end(number, HoldEnding::Disconnect);
-        } else if let Some(pool) = wills.end(number, HoldEnding::Will) {
-            *published.entry(pool).or_insert(0_u64) += 1;
-        }
+    for pool in numbers.into_iter().filter_map(|number| wills.end(number, HoldEnding::Will)) {
+        *published.entry(pool).or_insert(0_u64) += 1;
     }
     for (pool, wills) in published {
         tracing::info!(
@@ -172,7 +185,7 @@ mod tests {
             async move {
                 // Unlike a sleep, this skips the ticks of `watch`.
                 advance(if stalls { STALL } else { Duration::ZERO }).await;
-                keys.into_iter().map(|(key, _)| key).filter(|_| is_back).collect()
+                keys.into_iter().map(|(key, _)| FoundClient::Key(key)).filter(|_| is_back).collect()
             }
         };
         tokio::select! {

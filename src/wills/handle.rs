@@ -114,12 +114,26 @@ impl ComebackRequest {
     }
 }
 
+/// Where a comeback is from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ComebackSource {
+    /// Its connection is here, so it has not been on its way.
+    Here,
+    /// Another member, or the new process of an upgrade.
+    OtherProcess,
+    /// The query before wills are published. It may cancel them, and causes no further ones.
+    LastQuery,
+}
+
 /// The ends of holds that a comeback has caused.
 #[derive(Debug, Default)]
 pub struct PendingRelease {
     /// As far as known.
     pub recognition: Recognition,
     pending: Vec<oneshot::Receiver<Recognition>>,
+    of_members: Vec<oneshot::Receiver<Recognition>>,
+    /// A member that may have a hold for it has not replied.
+    is_unanswered: bool,
 }
 
 impl PendingRelease {
@@ -128,6 +142,12 @@ impl PendingRelease {
         while let Some(pending) = self.pending.last_mut() {
             self.recognition |= pending.await.unwrap_or_default();
             self.pending.pop();
+        }
+        while let Some(pending) = self.of_members.last_mut() {
+            let reply = pending.await;
+            self.is_unanswered |= reply.is_err();
+            self.recognition |= reply.unwrap_or_default();
+            self.of_members.pop();
         }
     }
 }
@@ -253,7 +273,7 @@ impl Wills {
             if self.is_unreachable.load(Relaxed) {
                 return None;
             }
-            let number = state.table.add_hold(pool, client, connected_at);
+            let number = state.table.add_hold(pool, client, connected_at.map(|began| began..now()));
             let channels =
                 HoldChannels { ending: Some(sender), waiters: Some(Vec::new()), until: None };
             state.holds.insert(number, channels);
@@ -273,24 +293,77 @@ impl Wills {
         self.has_own.load(Relaxed) || self.has_holders.load(Relaxed)
     }
 
-    /// Reports a connection that began `at` to the holds of its client, wherever they are.
+    /// Reports a connection that began `at` to the holds of its client id, wherever they are.
     pub fn report(&self, comeback: Comeback, at: Instant) -> PendingRelease {
-        let mut release = self.report_here(comeback, at, true);
+        let Some(comeback) = comeback.by_id() else {
+            return PendingRelease::default();
+        };
+        let mut release = self.report_here(comeback, at, ComebackSource::Here);
         for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
-            let (reply, pending) = oneshot::channel();
-            // If the queue is full, the client does not wait. The holder asks for it before it publishes the will.
-            self.to_members.try_send((holder.addr, ComebackRequest { comeback, at, reply })).ok();
-            release.pending.push(pending);
+            release.of_members.push(self.report_to(holder, comeback, at));
         }
         release
     }
 
-    /// The same for this process and its predecessor. `is_own`: the connection is here, so the comeback has not been on its way.
+    /// Waits for the result of [`Self::report`]. If no hold knew the client id, reports the will's topic to one holder after the other,
+    /// because it ends one hold only. Cancel-safe; give it no more than [`RELEASE_TIMEOUT`] while a client waits.
+    pub async fn complete(&self, release: &mut PendingRelease, comeback: Comeback, at: Instant) {
+        release.ended().await;
+        let Some(comeback) = comeback.by_topic().filter(|_| !release.recognition.is_known) else {
+            return;
+        };
+        *release = self.report_here(comeback, at, ComebackSource::Here);
+        release.ended().await;
+        for holder in self.holders.load_full().iter() {
+            // A holder that has not replied may have cancelled a will. If not, the last query of the right one finds the client.
+            if release.recognition.is_known || release.is_unanswered {
+                break;
+            }
+            if holder.is_concerned(&comeback) {
+                release.of_members.push(self.report_to(holder, comeback, at));
+                release.ended().await;
+            }
+        }
+    }
+
+    /// Reports a client that a broker has accepted, without delaying it. Calls `on_known` if that has ended a hold.
+    pub fn report_accepted(
+        self: &Arc<Self>,
+        keys: ClientKeys,
+        at: Instant,
+        on_known: impl FnOnce() + Send + 'static,
+    ) {
+        let comeback = Comeback { keys, stage: ComebackStage::Accepted };
+        let mut release = self.report(comeback, at);
+        if keys.topic.is_some() {
+            let wills = Arc::clone(self);
+            self.runtime.spawn(async move {
+                wills.complete(&mut release, comeback, at).await;
+                if release.recognition.is_known {
+                    on_known();
+                }
+            });
+        }
+    }
+
+    fn report_to(
+        &self,
+        holder: &WillHolder,
+        comeback: Comeback,
+        at: Instant,
+    ) -> oneshot::Receiver<Recognition> {
+        let (reply, pending) = oneshot::channel();
+        // If the queue is full, the client does not wait. The holder asks for it before it publishes the will.
+        self.to_members.try_send((holder.addr, ComebackRequest { comeback, at, reply })).ok();
+        pending
+    }
+
+    /// Applies a comeback to the holds of this process and its predecessor.
     pub(super) fn report_here(
         &self,
         comeback: Comeback,
         at: Instant,
-        is_own: bool,
+        source: ComebackSource,
     ) -> PendingRelease {
         if !self.has_own.load(Relaxed) {
             return PendingRelease::default();
@@ -299,7 +372,8 @@ impl Wills {
         let (effects, to_predecessor) = self.change(|state| {
             // A refusal may be repeated for a long time, while the client's next attempt is accepted.
             let is_waiting = comeback.stage == ComebackStage::Connecting;
-            let is_fresh = is_own || is_waiting && !state.stall.has_stalled(now());
+            let is_fresh =
+                source == ComebackSource::Here || is_waiting && !state.stall.has_stalled(now());
             let effects = state.table.on_comeback(&comeback, at, is_fresh);
             for (number, ending) in &effects.ending {
                 let Some(hold) = state.holds.get_mut(number) else { continue };
@@ -318,8 +392,8 @@ impl Wills {
             // The connection may have ended since.
             sender.send(ending).ok();
         }
-        for number in effects.doubtful {
-            self.doubt(number);
+        if source != ComebackSource::LastQuery {
+            effects.doubtful.into_iter().for_each(|number| self.doubt(number));
         }
         if let Some(to_predecessor) = to_predecessor {
             let (reply, ended) = oneshot::channel();
@@ -327,7 +401,7 @@ impl Wills {
             to_predecessor.try_send(ComebackRequest { comeback, at, reply }).ok();
             pending.push(ended);
         }
-        PendingRelease { recognition: effects.recognition, pending }
+        PendingRelease { recognition: effects.recognition, pending, ..PendingRelease::default() }
     }
 
     /// Ends a hold with the will, unless another member has its client.

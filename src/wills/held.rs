@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tidegate_tier::wills::HoldEnding;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::{ReadBuffers, with_scratch};
-use tidegate_wire::mqtt::Framer;
+use tidegate_wire::mqtt::{Framer, PacketPart};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
@@ -60,6 +60,28 @@ pub trait BrokerTransport: Debug + Send {
     ) -> io::Result<Range<usize>>;
 }
 
+/// The messages for a held client that a plain close might have delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostMessages {
+    /// Its subscriptions end with its connection.
+    None,
+    /// It has a kept session. The broker may queue messages with QoS 0 for an absent client, or give them to another member of a share
+    /// group that the session joined earlier.
+    AtMostOnce,
+    /// It has subscribed to nothing. So a message is from a subscription that the broker made, perhaps in a share group.
+    All,
+}
+
+impl LostMessages {
+    const fn include(self, part: &PacketPart<'_>) -> bool {
+        match self {
+            Self::None => false,
+            Self::AtMostOnce => part.is_publish_at_most_once(),
+            Self::All => part.is_publish(),
+        }
+    }
+}
+
 /// A broker's connection without its client. The broker has only got whole packets.
 #[derive(Debug)]
 pub struct HeldConnection {
@@ -71,9 +93,8 @@ pub struct HeldConnection {
     pub keep_alive: Duration,
     /// The position in the broker's packets, if known.
     pub position: Framer,
-    /// The hold of a kept session ends at the first message with QoS 0. The broker may queue those for an absent client, or give them to
-    /// another member of a share group that the session joined earlier.
-    pub has_session: bool,
+    /// The first of these ends the hold, with the will.
+    pub lost: LostMessages,
     /// The broker counts the connection, and so does the tier: a broker is not empty as long as it may publish a will.
     pub slot: Option<Slot>,
     /// The socket counts towards the limit of connections of this instance, which follows from that of open files.
@@ -84,7 +105,7 @@ struct BrokerSocket {
     socket: TcpStream,
     transport: Box<dyn BrokerTransport>,
     position: Framer,
-    has_session: bool,
+    lost: LostMessages,
     /// The broker has sent a DISCONNECT, as it does when it finds the session taken over before it reads ours.
     has_disconnected: bool,
     unsent: Vec<u8>,
@@ -115,7 +136,7 @@ enum KeptUntil {
 
 impl HeldConnection {
     pub(super) async fn run(self, mut ticket: HoldTicket, until: Instant) {
-        let Self { socket, transport, keep_alive, position, has_session, slot, permit } = self;
+        let Self { socket, transport, keep_alive, position, lost, slot, permit } = self;
         let Ok(socket) = TcpStream::from_std(socket.into()) else {
             return;
         };
@@ -123,7 +144,7 @@ impl HeldConnection {
             socket,
             transport,
             position,
-            has_session,
+            lost,
             has_disconnected: false,
             unsent: Vec::new(),
             sending: Sending::Open,
@@ -135,7 +156,7 @@ impl HeldConnection {
                 if let Ok(socket) = socket.into_std() {
                     let socket = socket.into();
                     sealed::export(
-                        Self { socket, transport, keep_alive, position, has_session, slot, permit },
+                        Self { socket, transport, keep_alive, position, lost, slot, permit },
                         ticket,
                         until,
                     );
@@ -229,8 +250,7 @@ impl BrokerSocket {
         if self.send(task).is_err() || self.unsent.len() > UNSENT_BYTES_MAX {
             return Poll::Ready(Received::End);
         }
-        let Self { socket, transport, position, has_session, has_disconnected, unsent, sending } =
-            self;
+        let Self { socket, transport, position, lost, has_disconnected, unsent, sending } = self;
         let mut read = |buffer: &mut [u8]| {
             let mut buffer = ReadBuf::new(buffer);
             match Pin::new(&mut *socket).poll_read(task, &mut buffer) {
@@ -253,7 +273,7 @@ impl BrokerSocket {
             }
             let mut is_lost = false;
             position.pass_parts(&scratch.inbound.plain()[packets], |part| {
-                is_lost |= *has_session && part.is_publish_at_most_once();
+                is_lost |= lost.include(&part);
                 *has_disconnected |= part.is_disconnect();
             });
             Poll::Ready(if is_lost { Received::Unrepeatable } else { Received::Bytes })

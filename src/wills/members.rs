@@ -1,10 +1,10 @@
 //! Holds on other members: sends them comebacks, asks them for clients, and replies to the same from them.
 
 use super::Wills;
-use super::handle::{ComebackRequest, QUEUED_MAX, RELEASE_TIMEOUT};
-use super::request::{AgedComeback, WillRequest, age_ms, json};
+use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX, RELEASE_TIMEOUT};
+use super::request::{AgedComeback, FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms, json};
 use crate::cluster::{Inquiry, QueryPurpose};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +21,9 @@ const BATCH_MAX: usize = 64;
 
 /// Clients in one query, with up to two keys each.
 pub(super) const CLIENTS_MAX: usize = 512;
+
+/// Connections in a reply about them. Client ids come before topics, and the youngest first: a client that is back came after its close.
+pub(super) const FOUND_MAX: usize = 576;
 
 /// Queries in flight to one holder. A reply can take as long as its slowest broker.
 const IN_FLIGHT_MAX: usize = 8;
@@ -93,8 +96,8 @@ async fn send_to_holder(
                 }
             }
             Some(sent) = in_flight.join_next() => {
-                // A later stage follows every CONNECT, so only that is repeated.
-                let is_final = |(comeback, _): &Report| comeback.stage != ComebackStage::Connecting;
+                // A later stage follows every CONNECT, so only that is repeated. A repeated topic could cancel a second will.
+                let is_final = |(comeback, _): &Report| comeback.stage != ComebackStage::Connecting && comeback.keys.id.is_some();
                 unconfirmed.extend(sent.unwrap_or_default().into_iter().filter(is_final));
                 unconfirmed.truncate(QUEUED_MAX);
             }
@@ -176,17 +179,18 @@ async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option
     Some(recognitions)
 }
 
-/// Which of these keys have connected to another member since the given time. Lost members are asked, too: after a stall of this
+/// The connections with these keys that other members have accepted since the given times. Lost members are asked, too: after a stall of this
 /// process, all seem lost.
 pub(super) async fn find_clients(
     wills: &Wills,
     clients: Vec<(WillKey, Instant)>,
-) -> HashSet<WillKey> {
-    let clients: Vec<_> = clients.into_iter().map(|(id, since)| (id, age_ms(since))).collect();
-    let mut connected = HashSet::new();
+) -> Vec<FoundClient> {
+    let mut connected = Vec::new();
     let Some(cluster) = wills.cluster.load_full().filter(|_| !clients.is_empty()) else {
         return connected;
     };
+    let aged = clients.into_iter().map(|(key, since)| (key, age_ms(since)));
+    let clients = aged.chain([WANTS_CONNECTIONS]).collect();
     let view = Arc::clone(&cluster.view().borrow());
     let members = view.members.iter().filter(|member| member.state != MemberState::Gone);
     let to = members.map(|member| member.addr).collect();
@@ -197,7 +201,8 @@ pub(super) async fn find_clients(
         FIND_TIMEOUT,
     ) {
         while let Ok(Some(reply)) = timeout(FIND_TIMEOUT, replies.recv()).await {
-            connected.extend(serde_json::from_str::<Vec<WillKey>>(&reply.text).unwrap_or_default());
+            connected
+                .extend(serde_json::from_str::<Vec<FoundClient>>(&reply.text).unwrap_or_default());
         }
     }
     connected
@@ -236,8 +241,9 @@ impl Wills {
 
     /// Applies comebacks from another process. Returns when the holds that they end have ended.
     pub(super) async fn receive(&self, comebacks: Vec<AgedComeback>) -> Vec<Recognition> {
-        let report =
-            |aged: AgedComeback| (aged.0.stage, self.report_here(aged.0, aged.at(), false));
+        let report = |aged: AgedComeback| {
+            (aged.0.stage, self.report_here(aged.0, aged.at(), ComebackSource::OtherProcess))
+        };
         let mut releases: Vec<_> = comebacks.into_iter().map(report).collect();
         let ended = async {
             for (stage, release) in &mut releases {
@@ -251,20 +257,47 @@ impl Wills {
         releases.iter().map(|(_, release)| release.recognition).collect()
     }
 
-    /// The keys that have a connection here which is younger than the given milliseconds.
-    async fn connected(self: &Arc<Self>, clients: Vec<(WillKey, u64)>) -> Option<HashSet<WillKey>> {
+    /// The connections here that have one of these keys, and are younger than its milliseconds. The holder judges them.
+    async fn connected(self: &Arc<Self>, clients: Vec<(WillKey, u64)>) -> Option<Vec<FoundClient>> {
         let _permit = self.scans.try_acquire().ok()?;
-        let (wills, clients) = (Arc::clone(self), clients.into_iter().collect::<HashMap<_, _>>());
+        let wants_connections = clients.contains(&WANTS_CONNECTIONS);
+        let mut asked = HashMap::new();
+        for (key, age_ms) in clients {
+            let (oldest, holds) = asked.entry(key).or_insert((0, 0));
+            *oldest = age_ms.max(*oldest);
+            *holds += 1;
+        }
+        let wills = Arc::clone(self);
         let scan = move || {
-            let mut connected = HashSet::new();
+            let mut found = Vec::new();
             (wills.host.scan_clients)(&mut |keys, age| {
-                let is_younger = |id: &WillKey| {
-                    clients.get(id).is_some_and(|ms| age < Duration::from_millis(*ms))
-                };
-                connected.extend([keys.id, keys.topic].into_iter().flatten().filter(is_younger));
+                let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+                let is_younger =
+                    |key: &WillKey| asked.get(key).is_some_and(|(max, _)| age_ms < *max);
+                let key = [keys.id, keys.topic].into_iter().flatten().find(is_younger);
+                found.extend(key.map(|key| (Some(key) != keys.id, age_ms, key, keys.tenant)));
             });
-            connected
+            found.sort_unstable_by_key(|(is_topic, age_ms, ..)| (*is_topic, *age_ms));
+            // No more connections than there are holds, so that a busy topic does not displace the others.
+            let mut counts = HashMap::new();
+            found.retain(|(_, _, key, tenant)| {
+                let count = counts.entry((*key, tenant.filter(|_| wants_connections))).or_insert(0);
+                *count += 1;
+                *count <= asked[key].1
+            });
+            if wants_connections {
+                found.truncate(FOUND_MAX);
+            }
+            found
         };
-        tokio::task::spawn_blocking(scan).await.ok()
+        let found = tokio::task::spawn_blocking(scan).await.ok()?;
+        let entries = found.into_iter().map(|(_, age_ms, key, tenant)| {
+            if wants_connections {
+                FoundClient::Connection(key, tenant, age_ms)
+            } else {
+                FoundClient::Key(key)
+            }
+        });
+        Some(entries.collect())
     }
 }

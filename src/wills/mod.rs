@@ -23,7 +23,7 @@ mod settings;
 
 pub use collector::WillCollector;
 pub use handle::{HoldTicket, PendingRelease, RELEASE_TIMEOUT, WillHost, Wills};
-pub use held::{BoxedPermit, BrokerTransport, HeldConnection, SocketReader};
+pub use held::{BoxedPermit, BrokerTransport, HeldConnection, LostMessages, SocketReader};
 pub use link::SuccessorLink;
 pub use sealed::{ExportedWill, SealedWill};
 pub use settings::{HoldException, Settings};

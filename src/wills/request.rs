@@ -4,14 +4,15 @@
 
 use crate::clock::now;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
-use tidegate_tier::wills::{Comeback, WillKey};
+use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, Tenant, WillKey};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WillRequest {
     /// Connections that may end holds. The reply is what was recognised, once those holds have ended.
     Comebacks(Vec<AgedComeback>),
-    /// Client ids and topics, with the milliseconds since their closed connections began. The reply has those with a younger connection.
+    /// Client ids and topics, each with an age in milliseconds. The reply is a list of [`FoundClient`] for the younger connections.
     Connected(Vec<(WillKey, u64)>),
     /// From and to an earlier release: cancel these wills. The reply is empty.
     Logins { pool: String, logins: Vec<WillKey> },
@@ -45,6 +46,37 @@ impl WillRequest {
     }
 }
 
+/// An entry of [`WillRequest::Connected`] that asks for [`FoundClient::Connection`]. No connection is that young, so 8d595452 ignores it.
+pub(super) const WANTS_CONNECTIONS: (WillKey, u64) = (WillKey(NonZeroU64::MIN), 0);
+
+/// An entry of the reply to [`WillRequest::Connected`]. It is short, because there may be hundreds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum FoundClient {
+    /// From and to 8d595452: some connection has this id or topic.
+    Key(WillKey),
+    /// The id or topic of a connection, its tenant, and its age in milliseconds.
+    Connection(WillKey, Option<Tenant>, u64),
+}
+
+impl FoundClient {
+    pub(super) const fn key(self) -> WillKey {
+        let (Self::Key(key) | Self::Connection(key, ..)) = self;
+        key
+    }
+
+    /// `is_topic`: whether a key was asked for as a topic.
+    pub(super) fn comeback(self, is_topic: impl Fn(WillKey) -> bool) -> AgedComeback {
+        let (key, tenant, age_ms) = match self {
+            Self::Key(key) => (key, None, 0),
+            Self::Connection(key, tenant, age_ms) => (key, tenant, age_ms),
+        };
+        let (id, topic) = if is_topic(key) { (None, Some(key)) } else { (Some(key), None) };
+        let keys = ClientKeys { id, login: None, topic, tenant };
+        AgedComeback(Comeback { keys, stage: ComebackStage::Accepted }, age_ms)
+    }
+}
+
 /// A comeback on its way to another process, with the milliseconds since its connection began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AgedComeback(pub(super) Comeback, pub(super) u64);
@@ -71,7 +103,7 @@ pub(super) fn json(value: &impl Serialize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tidegate_tier::wills::{ClientKeys, ComebackStage};
+    use tidegate_tier::wills::TenantNames;
 
     fn key(number: u64) -> WillKey {
         WillKey(number.try_into().unwrap())
@@ -97,6 +129,28 @@ mod tests {
         let comeback = AgedComeback(Comeback { keys, stage: ComebackStage::Connecting }, 20);
         let request = WillRequest::Comebacks(vec![comeback]);
         assert_eq!(WillRequest::decode(&request.encode()), Some(request));
+    }
+
+    #[test]
+    fn comebacks_and_replies_of_8d595452_are_read() {
+        let text =
+            r#"comebacks [[{"keys":{"id":3,"login":null,"topic":null},"stage":"Accepted"},20]]"#;
+        let found = serde_json::from_str::<Vec<FoundClient>>("[3]").unwrap();
+        let AgedComeback(comeback, _) = found[0].comeback(|_| false);
+        let request = WillRequest::Comebacks(vec![AgedComeback(comeback, 20)]);
+        assert_eq!(WillRequest::decode(text), Some(request));
+    }
+
+    #[test]
+    fn the_longest_reply_about_connections_fits_and_arrives_unchanged() {
+        let tenant = serde_json::from_str(&json(&[u64::MAX; 2])).unwrap();
+        let anonymous = Tenant::of(TenantNames::default());
+        for tenant in [tenant, anonymous] {
+            let found = FoundClient::Connection(key(u64::MAX), Some(tenant), 1 << 39);
+            let reply = vec![found; crate::wills::members::FOUND_MAX];
+            assert!(json(&reply).len() <= crate::cluster::REPLY_BYTES_MAX);
+            assert_eq!(serde_json::from_str::<Vec<FoundClient>>(&json(&reply)).unwrap(), reply);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! That release takes the connection itself. TLS cannot move, so everything that may still be sent is encrypted in advance, and what the
 //! broker sends cannot be decoded. Later releases leave the connection where it is: see [`super::link`].
 
-use super::{BrokerTransport, HeldConnection, HoldTicket, SocketReader, Wills};
+use super::{BrokerTransport, HeldConnection, HoldTicket, LostMessages, SocketReader, Wills};
 use crate::clock::now;
 use crate::pool::{PickContext, PickReason, Pool};
 use serde::{Deserialize, Serialize};
@@ -124,7 +124,7 @@ impl Wills {
                 transport,
                 keep_alive,
                 position,
-                has_session: false,
+                lost: LostMessages::None,
                 slot,
                 permit: None,
             },

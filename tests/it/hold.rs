@@ -11,6 +11,8 @@ use tokio::net::TcpStream;
 /// Where a short CONNECT has its flags.
 const FLAGS: usize = 9;
 
+const SUBSCRIBE: &[u8] = b"\x82\x06\0\x01\0\x01t\x01";
+
 struct Stage {
     rig: Rig,
     broker: ManualBroker,
@@ -133,6 +135,55 @@ async fn a_will_that_would_follow_its_client_is_cancelled_once_a_broker_has_acce
 }
 
 #[tokio::test]
+async fn a_client_with_another_user_name_cancels_no_will() {
+    let other = Connect { username: Some("other tenant".into()), ..meter() };
+    let stage = Stage::new("", "").await;
+    let held = stage.close(&meter().bytes()).await;
+    let _joined = stage.join(&Connect { will: None, ..other.clone() }.bytes()).await;
+    assert_eq!(last_bytes(held).await, b"");
+
+    // It may be the same device with a new id and a new token, so no broker has accepted it yet.
+    let stage = Stage::new("", "").await;
+    let held = stage.close(&retained(&meter())).await;
+    let _client = stage.send(&retained(&Connect { client_id: "meter-2".into(), ..other })).await;
+    assert_eq!(last_bytes(held).await, b"");
+    stage.assert_ended("published").await;
+}
+
+#[tokio::test]
+async fn a_message_from_a_subscription_that_the_broker_made_ends_the_hold() {
+    // Also while the client has not noticed the close.
+    for has_left in [true, false] {
+        let stage = Stage::new("", "").await;
+        let (mut client, mut held) = stage.join(&meter().bytes()).await;
+        kick(stage.rig.admin(), "meter").await;
+        rest(&mut client).await;
+        let _client = (!has_left).then_some(client);
+        held.write_all(&publish(Version::V311, "jobs", b"1", 1, 1)).await.unwrap();
+        assert_eq!(last_bytes(held).await, b"");
+        stage.assert_ended("published").await;
+    }
+}
+
+#[tokio::test]
+async fn other_packets_and_the_messages_of_a_resumed_session_end_no_hold() {
+    let message = publish(Version::V311, "jobs", b"1", 1, 1);
+    for (connack, packet) in [(CONNACK, &b"\x40\x02\0\x01"[..]), (b"\x20\x02\x01\0", &message)] {
+        let stage = Stage::new("", "").await;
+        let mut client = stage.send(&meter().bytes()).await;
+        let mut held = stage.answer(&mut client, connack).await;
+        kick(stage.rig.admin(), "meter").await;
+        last_bytes(client).await;
+        // More than the kernel buffers, so it has been read.
+        within("it is read", held.write_all(&packet.repeat((16 << 20) / packet.len())))
+            .await
+            .unwrap();
+        let _client = stage.send(&meter().bytes()).await;
+        assert_eq!(last_bytes(held).await, DISCONNECT);
+    }
+}
+
+#[tokio::test]
 async fn a_will_with_a_long_delay_is_held() {
     let stage = Stage::new("", "").await;
     let held = stage.close(&delayed(1)).await;
@@ -199,7 +250,11 @@ async fn a_packet_that_has_begun_is_completed_and_a_later_one_only_forwarded_who
 async fn a_held_connection_is_read_and_that_of_a_kept_session_ends_at_a_message_with_qos_0() {
     for clean in [true, false] {
         let stage = Stage::new("", "").await;
-        let mut held = stage.close(&Connect { clean, ..meter() }.bytes()).await;
+        let (mut client, mut held) = stage.join(&Connect { clean, ..meter() }.bytes()).await;
+        client.write_all(SUBSCRIBE).await.unwrap();
+        within("SUBSCRIBE", held.read_exact(&mut [0; SUBSCRIBE.len()])).await.unwrap();
+        kick(stage.rig.admin(), "meter").await;
+        last_bytes(client).await;
         // More than the kernel buffers.
         let repeatable = publish(Version::V311, "t", &vec![0x30; 1 << 20], 1, 1).repeat(16);
         within("it is read", held.write_all(&repeatable)).await.unwrap();

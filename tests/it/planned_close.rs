@@ -8,7 +8,7 @@ use crate::support::fake::{FakeBroker, Script};
 use crate::support::packet::{Connect, Version, publish};
 use crate::support::wait;
 use std::net::SocketAddr;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) const WILL_RETAIN: u8 = 0x20;
 pub(crate) const DISCONNECT: &[u8] = b"\xe0\0";
@@ -330,6 +330,49 @@ async fn a_holder_that_stalled_publishes_no_will_of_a_client_that_is_back() {
     }
 }
 
+async fn join_with_retained_will(
+    tier: &Tier,
+    member: usize,
+    client_id: &str,
+) -> impl AsyncRead + Unpin + use<> {
+    let mut connect = with_will(Version::V311, client_id).bytes();
+    connect[9] |= WILL_RETAIN;
+    let mut stream = tier.dialer(member).open().await.unwrap();
+    stream.write_all(&connect).await.unwrap();
+    wait::within("a reply", stream.read_exact(&mut [0; 4])).await.unwrap();
+    stream
+}
+
+/// All have the same user name and will topic.
+#[tokio::test]
+async fn a_client_with_a_new_id_cancels_one_will_in_the_tier_and_an_earlier_client_none() {
+    let broker = broker().await;
+    let mut tier = Tier::new(&unprobed_pool(&broker));
+    for member in 0..3 {
+        tier.spawn(member, |text| text.push_str(&hold("5s")));
+    }
+    let (mut clients, mut numbers) = (Vec::new(), Vec::new());
+    for member in 0..3 {
+        tier.wait_eligible(member, 1).await;
+        tier.wait_members(member, 3).await;
+    }
+    for (member, id) in [(0, "pump-1"), (0, "pump-2"), (1, "pump-3")] {
+        clients.push(join_with_retained_will(&tier, member, id).await);
+        numbers.push(broker.accepted() - 1);
+    }
+    let _stays = join_with_retained_will(&tier, 2, "stays").await;
+    for (member, id) in [(0, "pump-1"), (0, "pump-2"), (1, "pump-3")] {
+        kick((tier.ip(member), 9090).into(), id).await;
+    }
+    for mut client in clients {
+        wait::within("the end of the stream", client.read_to_end(&mut Vec::new())).await.unwrap();
+    }
+    let _back = join_with_retained_will(&tier, 2, "pump-4").await;
+    broker.wait_open(2).await;
+    numbers.retain(|number| broker.received(*number).ends_with(DISCONNECT));
+    assert_eq!(numbers.len(), 1);
+}
+
 /// The member starts while the holder is stopped, so it has no filter when the client returns.
 #[tokio::test]
 async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_the_hold() {
@@ -337,22 +380,14 @@ async fn a_holder_finds_a_client_with_a_new_id_on_a_member_that_did_not_know_of_
     let mut tier = Tier::new(&unprobed_pool(&broker));
     tier.spawn(0, |text| text.push_str(&hold("3s")));
     tier.wait_eligible(0, 1).await;
-    let join = async |dialer: Dialer, client_id| {
-        let mut connect = with_will(Version::V311, client_id).bytes();
-        connect[9] |= WILL_RETAIN;
-        let mut stream = dialer.open().await.unwrap();
-        stream.write_all(&connect).await.unwrap();
-        wait::within("a reply", stream.read_exact(&mut [0; 4])).await.unwrap();
-        stream
-    };
-    let mut client = join(tier.dialer(0), "door-1").await;
+    let mut client = join_with_retained_will(&tier, 0, "door-1").await;
     let number = broker.accepted() - 1;
     kick((tier.ip(0), 9090).into(), "door-1").await;
     wait::within("the end of the stream", client.read_to_end(&mut Vec::new())).await.unwrap();
     tier.signal(0, rustix::process::Signal::STOP);
     tier.spawn(1, |_| {});
     tier.wait_eligible(1, 1).await;
-    let _back = join(tier.dialer(1), "door-2").await;
+    let _back = join_with_retained_will(&tier, 1, "door-2").await;
     tier.signal(0, rustix::process::Signal::CONT);
     broker.wait_open(1).await;
     assert!(broker.received(number).ends_with(DISCONNECT));

@@ -198,7 +198,7 @@ impl Attempt<'_> {
             early =
                 Box::pin(waiting).await.map_err(|Unanswered| ConnectFailure::ConnackTimeout)??;
         }
-        let waited = self.comeback.release(&self.context.wills, self.connection).await;
+        let waited = self.comeback.release(self.context, self.connection).await;
         let sent_at = Instant::now();
         let exchange = self.exchange(&mut stream, early, slot, sent_at);
         match wait.for_answer(Request::Connect, exchange, sent_at, retries).await {
@@ -447,6 +447,9 @@ async fn read_reply(
                         let mut details = attempt.connection.details();
                         details.set_client_id(client_id);
                         details.is_name_assigned = true;
+                    }
+                    if connack.session_present {
+                        attempt.connection.details().set_subscribed();
                     }
                     let accepted = connack.is_accepted();
                     (

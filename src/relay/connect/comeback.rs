@@ -4,9 +4,11 @@ use super::attempt::KeepAlive;
 use super::pending_client::JoinRefusal;
 use super::search::FoundBroker;
 use crate::relay::connection::Connection;
+use crate::relay::context::ListenerContext;
 use crate::relay::guard::ConnectionGuard;
-use crate::wills::{RELEASE_TIMEOUT, Wills};
+use crate::wills::RELEASE_TIMEOUT;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::wills::table::Recognition;
 use tidegate_tier::wills::{Comeback, ComebackStage};
@@ -22,19 +24,26 @@ pub(crate) struct ComebackState(Mutex<Option<Recognition>>);
 impl ComebackState {
     /// Ends the client's hold before its CONNECT goes on, because a broker would take that for a takeover and publish the will. Returns the
     /// time that this took. A CONNECT without a will never waits, and none waits twice.
-    pub(crate) async fn release(&self, wills: &Wills, connection: &Connection) -> Duration {
+    pub(crate) async fn release(
+        &self,
+        context: &ListenerContext,
+        connection: &Connection,
+    ) -> Duration {
+        let wills = &context.wills;
         if !wills.is_any() || self.0.lock().is_some() {
             return Duration::ZERO;
         }
-        let keys = connection.details().keys();
+        let keys = connection.details().keys(&context.origin);
         if keys.topic.is_none() {
             return Duration::ZERO;
         }
         let begun = Instant::now();
-        let mut release =
-            wills.report(Comeback { keys, stage: ComebackStage::Connecting }, connection.accepted);
+        let comeback = Comeback { keys, stage: ComebackStage::Connecting };
+        let mut release = wills.report(comeback, connection.accepted);
         *self.0.lock() = Some(release.recognition);
-        let _late = connection.waker.timeout_at(begun + RELEASE_TIMEOUT, release.ended()).await;
+        // Boxed, because few connections get here and all have room for this future.
+        let ended = Box::pin(wills.complete(&mut release, comeback, connection.accepted));
+        let _late = connection.waker.timeout_at(begun + RELEASE_TIMEOUT, ended).await;
         *self.0.lock() = Some(release.recognition);
         begun.elapsed()
     }
@@ -51,10 +60,10 @@ impl ComebackState {
         }
         let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
         let mut details = guard.connection.details();
-        if let Some(will) = &mut details.will {
-            will.is_known = is_known;
+        if is_known {
+            details.set_known();
         }
-        let keys = details.comeback_keys();
+        let keys = details.comeback_keys(&guard.context.origin);
         drop(details);
         let stage = match outcome {
             // Enhanced authentication goes on, and may fail.
@@ -66,7 +75,16 @@ impl ComebackState {
             Err(_) if keys.topic.is_some() && recognition.is_none() => return,
             Err(_) => ComebackStage::Refused,
         };
-        drop(wills.report(Comeback { keys, stage }, guard.connection.accepted));
+        if stage == ComebackStage::Accepted {
+            let connection = Arc::downgrade(&guard.connection);
+            wills.report_accepted(keys, guard.connection.accepted, move || {
+                if let Some(connection) = connection.upgrade() {
+                    connection.details().set_known();
+                }
+            });
+        } else {
+            drop(wills.report(Comeback { keys, stage }, guard.connection.accepted));
+        }
         if let Err(JoinRefusal { end, .. }) = outcome
             && is_cancelled
         {

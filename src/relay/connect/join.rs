@@ -129,7 +129,7 @@ async fn serve(
     loop {
         // Before the pick, because the held connection may have the last place at a broker. But a client that finds no broker keeps its will.
         if wills.is_any() && pool.has_open_endpoint() {
-            attempt.comeback.release(wills, attempt.connection).await;
+            attempt.comeback.release(attempt.context, attempt.connection).await;
         }
         let outcome = search.run().await;
         let has_failed = outcome.as_ref().is_err_and(|refusal| is_an_outage(refusal.end.reason));
@@ -273,8 +273,9 @@ pub(crate) async fn establish(
         }
         boundaries = Boundaries::of(&details);
         let mut untracked = Framer::untracked();
-        if boundaries.client.as_mut().unwrap_or(&mut untracked).pass_from_client(&leftover) {
-            details.join_share_group();
+        let client = boundaries.client.as_mut().unwrap_or(&mut untracked);
+        if let Some(subscription) = client.pass_from_client(&leftover) {
+            details.subscribe(subscription);
         }
     }
     if let Some(broker) = &mut boundaries.broker {

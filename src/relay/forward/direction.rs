@@ -429,8 +429,10 @@ impl Direction {
         if path == RelayPath::ToClient {
             return self.position.pass(bytes);
         }
-        if guard.context.parse_mqtt && self.position.pass_from_client(bytes) {
-            guard.connection.details().join_share_group();
+        if guard.context.parse_mqtt
+            && let Some(subscription) = self.position.pass_from_client(bytes)
+        {
+            guard.connection.details().subscribe(subscription);
         }
         self.disconnect_hint = DisconnectHint::of(bytes);
     }

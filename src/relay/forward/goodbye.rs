@@ -18,10 +18,10 @@ use super::gate::PacketGate;
 use super::position::Boundaries;
 use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
-use crate::relay::connection::Details;
+use crate::relay::connection::{ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
 use crate::relay::worker_clock::WorkerClock;
-use crate::wills::{self, HeldConnection, HoldTicket};
+use crate::wills::{self, HeldConnection, HoldTicket, LostMessages};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -29,7 +29,7 @@ use tidegate_tier::wills::ClosedClient;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::with_scratch;
 use tidegate_wire::mqtt::guard::Framer;
-use tidegate_wire::mqtt::{self, DISCONNECT};
+use tidegate_wire::mqtt::{self, DISCONNECT, Subscription};
 
 /// Time for the client to take the rest of a packet, and then to notice the end.
 const STEP_TIME: Duration = Duration::from_secs(1);
@@ -89,10 +89,24 @@ impl Leaving {
 
 impl Details {
     /// A member of a share group is neither held nor waited for: it would get messages that another member could have had.
-    pub(crate) fn join_share_group(&mut self) {
-        self.is_sharing = true;
-        // The record of a client without a will may still end the hold of one.
-        self.will.take_if(|record| record.topic.is_some());
+    pub(crate) fn subscribe(&mut self, subscription: Subscription) {
+        self.set_subscribed();
+        if subscription == Subscription::MayBeShared {
+            self.is_sharing = true;
+            // The record of a client without a will may still end the hold of one.
+            self.will.take_if(|record| record.topic.is_some());
+        }
+    }
+
+    /// The messages that a hold of this client would lose.
+    fn lost_in_hold(&self) -> LostMessages {
+        if self.session_and_will.has_session() {
+            LostMessages::AtMostOnce
+        } else if self.will.as_ref().is_none_or(|will| will.may_have_subscribed) {
+            LostMessages::None
+        } else {
+            LostMessages::All
+        }
     }
 
     pub(crate) fn is_mqtt_5(&self) -> bool {
@@ -100,13 +114,17 @@ impl Details {
     }
 
     /// `None`: its will is not to be held, or it has none.
-    fn to_hold(&self, settings: &wills::Settings) -> Option<ClosedClient> {
+    fn to_hold(
+        &self,
+        settings: &wills::Settings,
+        origin: &ConnectionOrigin,
+    ) -> Option<ClosedClient> {
         let (record, client_id) = (self.will.as_ref()?, self.client_id.as_deref()?);
         let will = record.topic.as_ref()?;
         let is_held = record.login.is_some()
             && settings.holds(&will.text, client_id, self.identity.get(NameField::User));
         is_held.then(|| ClosedClient {
-            keys: self.keys(),
+            keys: self.keys(origin),
             is_retained: will.is_retained,
             has_delay: will.has_delay,
         })
@@ -155,10 +173,13 @@ impl Relay {
         }
         let (connection, wills) = (&self.guard.connection, &self.guard.context.wills);
         let (settings, details) = (wills.settings(), connection.details());
-        let (client, has_will) =
-            (details.to_hold(&settings), details.session_and_will.will_delay_s().is_some());
+        let (client, has_will) = (
+            details.to_hold(&settings, connection.origin()),
+            details.session_and_will.will_delay_s().is_some(),
+        );
         let has_session = details.session_and_will.has_session();
-        let session = details.keys().id.zip(details.endpoint).filter(|_| has_session);
+        let session =
+            details.keys(connection.origin()).id.zip(details.endpoint).filter(|_| has_session);
         drop(details);
         if let Some((id, endpoint)) = session.filter(|_| reason == CloseReason::Emptied) {
             wills.expect_session(id, endpoint, connection.accepted);
@@ -243,11 +264,11 @@ impl Relay {
         }
         // Its broker has closed. As after a plain close, the client's sends must fail instead of being discarded.
         let is_unheard = is_cut && self.down.is_over() && self.client.unsent() == 0;
-        // The hold of a kept session has to see a message with QoS 0 before more of them are lost.
+        // The hold has to see a message that ends it before more of them are lost.
         let is_urgent = !is_plain
             && self.down.has_ended()
             && self.broker.unsent() == 0
-            && self.guard.connection.details().session_and_will.has_session()
+            && self.guard.connection.details().lost_in_hold() != LostMessages::None
             && self.broker.has_input();
         if is_back || is_urgent || is_unheard {
             self.send_close();
@@ -316,8 +337,7 @@ impl Relay {
         let details = self.guard.connection.details();
         // The client may have joined a share group since the close began.
         details.will.as_ref()?;
-        let (keep_alive_s, has_session) =
-            (details.keep_alive_s, details.session_and_will.has_session());
+        let (keep_alive_s, lost) = (details.keep_alive_s, details.lost_in_hold());
         drop(details);
         // On a full instance, waiting clients have priority for the permit.
         let permit = admitted?.try_acquire_permit()?;
@@ -327,7 +347,7 @@ impl Relay {
             transport: Box::new(layers),
             keep_alive: Duration::from_secs(keep_alive_s.into()),
             position: position.unwrap_or_else(Framer::untracked),
-            has_session,
+            lost,
             slot: self.slot.take(),
             permit: Some(permit),
         })

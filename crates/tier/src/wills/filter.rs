@@ -11,7 +11,7 @@ const SIZE_PER_SET_BIT: usize = 3;
 
 const BYTES_MIN: usize = 64;
 
-/// Every push of the record carries the filter. This is enough for 9000 retained wills; at 20 000, one client id in twelve is found.
+/// Every push of the record carries the filter. This is enough for 9000 retained wills; at 20 000, one client id in eight is found.
 const BYTES_MAX: usize = 16 * 1024;
 
 /// A key, and what it stands for.
@@ -19,8 +19,10 @@ const BYTES_MAX: usize = 16 * 1024;
 pub enum FilterKey {
     /// A client id. A CONNECT waits for the query, so it has five bits.
     Id(WillKey),
-    /// A will's topic. No client waits for the query, so it has one.
+    /// A will's topic. Only a CONNECT that has found no hold by its id waits for the query, so it has two.
     Topic(WillKey),
+    /// The first bit of a topic, which is all that 8d595452 sets. For queries that no client waits for.
+    TopicOfAnyRelease(WillKey),
 }
 
 impl FilterKey {
@@ -33,7 +35,8 @@ impl FilterKey {
     fn bits(self, bytes: usize) -> impl Iterator<Item = usize> {
         let (key, count) = match self {
             Self::Id(key) => (key.0.get(), 5),
-            Self::Topic(key) => (key.0.get(), 1),
+            Self::Topic(key) => (key.0.get(), 2),
+            Self::TopicOfAnyRelease(key) => (key.0.get(), 1),
         };
         let bit = move |index: u64| key.wrapping_add(index * (key >> 32 | 1)) % (bytes as u64 * 8);
         (0..count).map(move |index| usize::try_from(bit(index)).unwrap_or(0))
@@ -128,7 +131,7 @@ mod tests {
 
     #[test]
     fn every_key_is_found_and_few_other_ids_at_any_size() {
-        for (holds, percent_max) in [(1, 1), (50, 1), (1800, 1), (9000, 1), (20_000, 9)] {
+        for (holds, percent_max) in [(1, 1), (50, 1), (1800, 1), (9000, 1), (20_000, 13)] {
             let mut builder = KeyFilterBuilder::default();
             (0..holds + 9).flat_map(keys).for_each(|key| builder.add(key));
             (holds..holds + 9).flat_map(keys).for_each(|key| builder.remove(key));

@@ -82,8 +82,11 @@ impl WillHolder {
         let Comeback { keys, stage } = comeback;
         match &self.filter {
             HolderFilter::Keys(filter) => {
-                let topic = keys.topic.filter(|_| *stage == ComebackStage::Accepted);
-                FilterKey::of(keys.id, topic).any(|key| filter.may_have(key))
+                let topic = comeback.searched_topic().map(match stage {
+                    ComebackStage::Connecting => FilterKey::Topic,
+                    _ => FilterKey::TopicOfAnyRelease,
+                });
+                keys.id.map(FilterKey::Id).into_iter().chain(topic).any(|key| filter.may_have(key))
             }
             // All that it can do is to send a DISCONNECT.
             HolderFilter::Logins(_) if *stage == ComebackStage::Refused => false,

@@ -5,9 +5,13 @@
 //! | a CONNECT has | the hold ends |
 //! |---|---|
 //! | its client id, credentials and will topic | with a DISCONNECT, before the CONNECT goes on |
+//! | its client id or the topic of its retained will, and another [`Tenant`] | with the will, at once |
 //! | its client id, and anything else differs | with the will, before the CONNECT goes on |
 //! | the same, if the will has a delay or the CONNECT has no will | with a DISCONNECT, once a broker has accepted the client |
 //! | another client id, and the topic of its retained will | the same |
+//!
+//! A client id matches any connection that is younger than the closed one. A topic is weaker evidence, because devices may share it. It
+//! matches only a connection that came after the close began and found no hold of its own, and it cancels one will.
 //!
 //! Reading order: [`ClosedClient::ending`] (this rule), [`table`] (the holds of one instance), [`filter`] (what it publishes about them),
 //! [`holders`] (which members to query).
@@ -49,7 +53,42 @@ impl WillKey {
     }
 }
 
-/// What a client is recognised by. An earlier release knows only `login`.
+/// Whose client it is. Brokers may keep the clients of their tenants apart, so that equal client ids and topics mean nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Tenant(WillKey, Option<WillKey>);
+
+/// What a client says about its [`Tenant`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TenantNames<'a> {
+    /// From its CONNECT.
+    pub user: Option<&'a str>,
+    /// The common name of its certificate.
+    pub certificate: Option<&'a str>,
+    /// The server name that it requested in TLS.
+    pub server: Option<&'a str>,
+    /// The pool that its listener chose for it.
+    pub pool: &'a str,
+}
+
+impl Tenant {
+    /// By user name and certificate. For a client that has neither, by server name and pool.
+    pub fn of(names: TenantNames<'_>) -> Self {
+        let [user, certificate, server] =
+            [names.user, names.certificate, names.server].map(|name| name.map(str::as_bytes));
+        if user.is_some() || certificate.is_some() {
+            Self(WillKey::of([user, certificate]), None)
+        } else {
+            Self(WillKey::of([server]), Some(WillKey::of([Some(names.pool.as_bytes())])))
+        }
+    }
+
+    /// Whether only the pools differ, if anything. An unchanged client may have been sent to another pool on purpose.
+    fn has_same_names(self, other: Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+/// What a client is recognised by. Of the earlier releases, c892cfc knows only `login`, and 8d595452 no `tenant`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientKeys {
     /// Its client id.
@@ -59,9 +98,16 @@ pub struct ClientKeys {
     pub login: Option<WillKey>,
     /// The topic of its will.
     pub topic: Option<WillKey>,
+    /// If it is unknown on either side, it is taken to be the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<Tenant>,
 }
 
 impl ClientKeys {
+    fn is_other_tenant(&self, other: &Self) -> bool {
+        self.tenant.zip(other.tenant).is_some_and(|(own, other)| own != other)
+    }
+
     fn is_same_client(&self, other: &Self) -> bool {
         is_same(self.id, other.id) || is_same(self.login, other.login)
     }
@@ -91,6 +137,32 @@ pub struct Comeback {
     pub stage: ComebackStage,
 }
 
+impl Comeback {
+    /// What the holds of its client id are told. `None`: it has no id.
+    pub fn by_id(self) -> Option<Self> {
+        self.keys.id?;
+        // A waiting CONNECT is compared as a whole. Later, a topic would be searched for.
+        let topic = self.keys.topic.filter(|_| self.stage == ComebackStage::Connecting);
+        Some(Self { keys: ClientKeys { topic, ..self.keys }, ..self })
+    }
+
+    /// What the holds of its will's topic are told, if none knew its id. `None`: it has no will, or was refused.
+    pub fn by_topic(self) -> Option<Self> {
+        let keys = ClientKeys { id: None, login: None, ..self.keys };
+        let by_topic = Self { keys, ..self };
+        by_topic.searched_topic().map(|_| by_topic)
+    }
+
+    /// The topic by which it may end a hold. 8d595452 reports an accepted client by id and topic at once.
+    fn searched_topic(&self) -> Option<WillKey> {
+        self.keys.topic.filter(|_| match self.stage {
+            ComebackStage::Connecting => self.keys.id.is_none(),
+            ComebackStage::Accepted => true,
+            ComebackStage::Refused => false,
+        })
+    }
+}
+
 /// How far a [`Comeback`] has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComebackStage {
@@ -117,11 +189,14 @@ impl ClosedClient {
         let (own, new) = (&self.keys, &comeback.keys);
         let is_client = own.is_same_client(new);
         let knows_topics = own.id.is_some() && new.id.is_some();
-        let is_unchanged =
-            is_same(own.login, new.login) && (own.topic == new.topic || !knows_topics);
-        let replaces_will = self.is_retained && is_same(own.topic, new.topic);
+        let is_unchanged = is_same(own.login, new.login)
+            && (own.topic == new.topic || !knows_topics)
+            && own.tenant.zip(new.tenant).is_none_or(|(own, new)| own.has_same_names(new));
+        let replaces_will = self.is_retained && is_same(own.topic, comeback.searched_topic());
         match comeback.stage {
             ComebackStage::Connecting if is_unchanged => Some(HoldEnding::Disconnect),
+            // It may be another device, whose will must not be lost. Or it is the same one, which the will must not follow.
+            _ if own.is_other_tenant(new) && (is_client || replaces_will) => Some(HoldEnding::Will),
             // A delayed will would follow the client's new connection.
             ComebackStage::Connecting if is_client && !self.has_delay => Some(HoldEnding::Will),
             ComebackStage::Accepted if is_client || replaces_will => Some(HoldEnding::Disconnect),

@@ -9,7 +9,7 @@ use crate::endpoint::EndpointId;
 use crate::members::will_filter::{CountedFilter, WillFilter};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::BitOrAssign;
+use std::ops::{BitOrAssign, Range};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,7 +52,7 @@ pub struct WillCounts {
 /// What a table knew about a comeback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recognition {
-    /// It waited for this client id, so the client does not replace another one with the same will topic.
+    /// It waited for this client id, or has cancelled a will for its topic. So the client ends no other hold with the same will topic.
     pub is_known: bool,
     /// The client's will is cancelled.
     pub is_cancelled: bool,
@@ -92,6 +92,8 @@ struct Entry {
     keys: ClientKeys,
     /// When the closed connection began. A comeback from before is an old message about an earlier connection.
     connected_at: Option<Instant>,
+    /// When its close began. Only a later connection can replace it by its topic.
+    closed_at: Option<Instant>,
     kind: EntryKind,
 }
 
@@ -134,12 +136,12 @@ pub struct WillTable {
 }
 
 impl WillTable {
-    /// Adds a hold, which stays until [`Self::finish`].
+    /// Adds a hold, which stays until [`Self::finish`]. `lasted`: from the beginning of the connection to that of its close.
     pub fn add_hold(
         &mut self,
         pool: &str,
         client: ClosedClient,
-        connected_at: Option<Instant>,
+        lasted: Option<Range<Instant>>,
     ) -> EntryNumber {
         let pool = self
             .counts
@@ -147,7 +149,8 @@ impl WillTable {
             .map_or_else(|| pool.into(), |(pool, _)| Arc::clone(pool));
         self.counts_of(&pool).held += 1;
         let kind = EntryKind::Hold(Hold { pool, client, ending: None, verdict: None });
-        self.insert(Entry { keys: client.lookup_keys(), connected_at, kind })
+        let (connected_at, closed_at) = lasted.map(|lasted| (lasted.start, lasted.end)).unzip();
+        self.insert(Entry { keys: client.lookup_keys(), connected_at, closed_at, kind })
     }
 
     /// Adds a kept session whose client should be back by `due_at`.
@@ -160,14 +163,20 @@ impl WillTable {
     ) {
         let keys = ClientKeys { id: Some(id), ..ClientKeys::default() };
         let kind = EntryKind::Session { endpoint, due_at };
-        let number = self.insert(Entry { keys, connected_at: Some(connected_at), kind });
+        let number =
+            self.insert(Entry { keys, connected_at: Some(connected_at), closed_at: None, kind });
         self.sessions.add((due_at, number.0), endpoint);
         self.expiries.insert((due_at + OVERDUE_FOR, number));
     }
 
     /// Adds the keys of an entry of the old process. They stay until [`Self::finish`].
     pub fn add_predecessor(&mut self, keys: ClientKeys) -> EntryNumber {
-        self.insert(Entry { keys, connected_at: None, kind: EntryKind::Predecessor })
+        self.insert(Entry {
+            keys,
+            connected_at: None,
+            closed_at: None,
+            kind: EntryKind::Predecessor,
+        })
     }
 
     fn insert(&mut self, entry: Entry) -> EntryNumber {
@@ -225,25 +234,46 @@ impl WillTable {
         at: Instant,
         is_fresh: bool,
     ) -> ComebackEffects {
-        let is_earlier = |number: &EntryNumber| {
-            self.entries[number].connected_at.is_none_or(|connected_at| connected_at < at)
-        };
-        let ClientKeys { id, login, topic } = comeback.keys;
-        let mut found: BTreeSet<_> =
-            self.with_key(id).chain(self.with_key(login)).filter(is_earlier).collect();
-        if comeback.stage == ComebackStage::Accepted && found.is_empty() {
-            // A client replaces one other. If many share a topic, the wills of those that stay away are still published.
-            let is_open = |number: &EntryNumber| match &self.entries[number].kind {
-                EntryKind::Hold(hold) => hold.ending.is_none(),
-                kind => matches!(kind, EntryKind::Predecessor),
-            };
-            found.extend(self.with_key(topic).filter(is_earlier).find(is_open));
+        let mut found = self.found_by_id(&comeback.keys, at);
+        if found.is_empty() {
+            found.extend(self.found_by_topic(comeback, at));
         }
         let mut effects = ComebackEffects::default();
         for number in found {
             self.apply(number, comeback, is_fresh, &mut effects);
         }
         effects
+    }
+
+    fn found_by_id(&self, keys: &ClientKeys, at: Instant) -> BTreeSet<EntryNumber> {
+        let mut found: BTreeSet<_> =
+            self.with_key(keys.id).chain(self.with_key(keys.login)).collect();
+        found.retain(|number| self.entries[number].connected_at.is_none_or(|began| began < at));
+        // A client that has an entry of its own leaves those of other tenants alone.
+        let tenant = |number: &EntryNumber| self.entries[number].keys.tenant;
+        if keys.tenant.is_some() && found.iter().any(|number| tenant(number) == keys.tenant) {
+            found.retain(|number| !self.entries[number].keys.is_other_tenant(keys));
+        }
+        found
+    }
+
+    /// The oldest hold of the client's tenant, or else of any. A client replaces one other: if many share a topic, the wills of those that
+    /// stay away are still published.
+    fn found_by_topic(&self, comeback: &Comeback, at: Instant) -> Option<EntryNumber> {
+        let mut of_other_tenant = None;
+        for number in self.with_key(comeback.searched_topic()) {
+            let Entry { keys, closed_at, kind, .. } = &self.entries[&number];
+            let is_open =
+                matches!(kind, EntryKind::Hold(Hold { ending: None, .. }) | EntryKind::Predecessor);
+            if !is_open || closed_at.is_some_and(|closed_at| at < closed_at) {
+                continue;
+            }
+            if !keys.is_other_tenant(&comeback.keys) {
+                return Some(number);
+            }
+            of_other_tenant.get_or_insert(number);
+        }
+        of_other_tenant
     }
 
     fn apply(
@@ -270,7 +300,9 @@ impl WillTable {
                 if is_verdict && hold.verdict.is_some() {
                     hold.verdict = Some(stage);
                 }
-                match (hold.ending, hold.client.ending(comeback)) {
+                let ending = hold.client.ending(comeback);
+                effects.recognition.is_known |= ending == Some(HoldEnding::Disconnect);
+                match (hold.ending, ending) {
                     (None, Some(HoldEnding::Will)) if !is_fresh => effects.doubtful.push(number),
                     (None, Some(ending)) => {
                         hold.ending = Some(ending);
@@ -360,13 +392,12 @@ impl WillTable {
             .map(|(number, _)| *number)
     }
 
-    /// The keys by which a connection on another member would have ended an entry, each with the time at which the closed one began.
-    pub fn keys_of(&self, number: EntryNumber) -> Vec<(WillKey, Instant)> {
-        let entry = self.entries.get(&number);
-        let all = |entry: &Entry| {
-            [entry.keys.id, entry.keys.topic].map(|key| key.zip(entry.connected_at))
-        };
-        entry.into_iter().flat_map(all).flatten().collect()
+    /// The client id and the topic by which a connection on another member would have ended an entry, each with the time after which that
+    /// has to have begun.
+    pub fn keys_of(&self, number: EntryNumber) -> [Option<(WillKey, Instant)>; 2] {
+        self.entries.get(&number).map_or([None; 2], |entry| {
+            [entry.keys.id.zip(entry.connected_at), entry.keys.topic.zip(entry.closed_at)]
+        })
     }
 
     /// The pool of a hold, and its client's login.

@@ -5,7 +5,7 @@
 use super::ComebackStage::{Accepted, Connecting, Refused};
 use super::HoldEnding::{Disconnect, Will};
 use super::sessions::SessionsAway;
-use super::table::{HoldOutcome, KeyChange, WillCounts, WillTable};
+use super::table::{EntryNumber, HoldOutcome, KeyChange, WillCounts, WillTable};
 use super::*;
 use crate::endpoint::EndpointId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,33 @@ fn keys(id: &str, password: &str, topic: &str) -> ClientKeys {
         id: WillKey::of_id(id),
         login: Some(WillKey::of([Some(id.as_bytes()), Some(password.as_bytes())])),
         topic: (!topic.is_empty()).then(|| WillKey::of_topic(topic.as_bytes())),
+        tenant: None,
     }
+}
+
+/// The keys as an instance derives them. An empty name is absent.
+fn device(id: &str, topic: &str, [user, server, pool]: [&str; 3]) -> ClientKeys {
+    let [user, server] = [user, server].map(|name| (!name.is_empty()).then_some(name));
+    let tenant = Some(Tenant::of(TenantNames { user, certificate: None, server, pool }));
+    ClientKeys { tenant, ..keys(id, user.unwrap_or_default(), topic) }
+}
+
+/// Reports a client as an instance does: by its id, and by its topic if no hold knew that. Returns the holds that it has ended.
+fn connect(table: &mut WillTable, keys: ClientKeys, at: Instant) -> Vec<(EntryNumber, HoldEnding)> {
+    let (mut ended, mut is_known) = (Vec::new(), false);
+    let stages = if keys.topic.is_some() { &[Connecting, Accepted][..] } else { &[Accepted] };
+    for stage in stages {
+        let comeback = Comeback { keys, stage: *stage };
+        for (report, is_by_id) in [(comeback.by_id(), true), (comeback.by_topic(), false)] {
+            if let Some(report) = report.filter(|_| is_by_id || !is_known) {
+                let effects = table.on_comeback(&report, at, true);
+                is_known |= effects.recognition.is_known;
+                ended.extend(effects.ending);
+            }
+        }
+    }
+    ended.dedup();
+    ended
 }
 
 fn retained(id: &str, topic: &str) -> ClosedClient {
@@ -52,6 +78,85 @@ fn a_hold_ends_as_the_table_of_the_module_says() {
         let found = [Connecting, Accepted, Refused]
             .map(|stage| closed.ending(&Comeback { keys: new, stage }));
         assert_eq!(found, endings, "{closed:?} {new:?}");
+    }
+}
+
+#[test]
+fn only_a_client_of_the_same_tenant_cancels_a_will() {
+    let named = ["ann", "a.example", "p"];
+    let anonymous = ["", "a.example", "p"];
+    // The endings for the same id and topic, the same id without a will, and the same topic with another id.
+    for (before, after, expected) in [
+        (named, named, [Disconnect; 3]),
+        (named, ["ann", "b.example", "q"], [Disconnect; 3]),
+        (named, ["bob", "a.example", "p"], [Will; 3]),
+        (named, anonymous, [Will; 3]),
+        (anonymous, anonymous, [Disconnect; 3]),
+        (anonymous, ["", "b.example", "p"], [Will; 3]),
+        (anonymous, ["", "a.example", "q"], [Disconnect, Will, Will]),
+    ] {
+        for has_delay in [false, true] {
+            let client =
+                ClosedClient { keys: device("a", "t", before), is_retained: true, has_delay };
+            let endings = [("a", "t"), ("a", ""), ("b", "t")].map(|(id, topic)| {
+                let mut table = WillTable::default();
+                table.add_hold("p", client, None);
+                connect(&mut table, device(id, topic, after), Instant::now())[0].1
+            });
+            assert_eq!(endings, expected, "{before:?} {after:?} {has_delay}");
+        }
+    }
+}
+
+#[test]
+fn the_will_of_another_tenant_comes_before_the_connect_goes_on() {
+    let keys = device("a", "t", ["old token", "", "p"]);
+    let closed = ClosedClient { keys, is_retained: true, has_delay: true };
+    let waiting =
+        |id| Comeback { keys: device(id, "t", ["new token", "", "p"]), stage: Connecting };
+    for report in [waiting("a").by_id(), waiting("b").by_topic()] {
+        assert_eq!(closed.ending(&report.unwrap()), Some(Will));
+    }
+}
+
+#[test]
+fn a_topic_matches_only_a_connection_from_after_the_close() {
+    let (now, mut table) = (Instant::now(), WillTable::default());
+    let number = table.add_hold("p", retained("a", "t"), Some(now..now + 2 * SECOND));
+    assert_eq!(connect(&mut table, keys("b", "pw", "t"), now + SECOND), []);
+    assert_eq!(connect(&mut table, keys("b", "pw", "t"), now + 3 * SECOND), [(number, Disconnect)]);
+}
+
+/// Tenants use the same ids and topics. The reference is a plain close, after which each device that stays away has had its will.
+#[test]
+fn in_generated_fleets_exactly_the_wills_of_those_that_are_back_are_cancelled() {
+    for seed in 0..300 {
+        let (mut rng, now) = (fastrand::Rng::with_seed(seed), Instant::now());
+        let (mut table, mut fleet) = (WillTable::default(), Vec::new());
+        for tenant in [["ann", "", "p"], ["bob", "", "p"], ["", "a", "p"], ["", "b", "p"]] {
+            for id in 0..rng.u8(..6) {
+                let keys = device(&id.to_string(), &rng.u8(..2).to_string(), tenant);
+                let client = ClosedClient { keys, is_retained: rng.bool(), has_delay: rng.bool() };
+                fleet.push((table.add_hold("p", client, Some(now..now + SECOND)), keys));
+            }
+        }
+        rng.shuffle(&mut fleet);
+        let away = fleet.split_off(rng.usize(..=fleet.len()));
+        for (number, keys) in fleet {
+            let keys = ClientKeys { topic: keys.topic.filter(|_| rng.bool()), ..keys };
+            assert_eq!(
+                connect(&mut table, keys, now + 2 * SECOND),
+                [(number, Disconnect)],
+                "{seed}"
+            );
+        }
+        for id in 0..10 {
+            let stranger = device(&id.to_string(), &rng.u8(..2).to_string(), ["eve", "", "p"]);
+            let ended = connect(&mut table, stranger, now + 2 * SECOND);
+            for (number, _) in ended.iter().filter(|(_, ending)| *ending == Disconnect) {
+                assert!(away.iter().all(|(own, _)| own != number), "{seed}");
+            }
+        }
     }
 }
 
@@ -94,7 +199,7 @@ fn a_cancelled_will_is_counted_by_the_answer_to_its_client() {
 #[test]
 fn a_stale_comeback_publishes_no_will_and_an_old_one_ends_no_later_hold() {
     let (now, mut table) = (Instant::now(), WillTable::default());
-    let number = table.add_hold("p", retained("a", "t"), Some(now + SECOND));
+    let number = table.add_hold("p", retained("a", "t"), Some(now + SECOND..now + SECOND));
     let comeback = |stage| Comeback { keys: keys("a", "new", "t"), stage };
     assert_eq!(table.on_comeback(&comeback(Accepted), now, true).ending, []);
     let stale = table.on_comeback(&comeback(Connecting), now + 2 * SECOND, false);

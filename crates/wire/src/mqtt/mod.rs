@@ -42,6 +42,7 @@ pub use deny::{Denial, DenyRules};
 pub use disconnect::{DISCONNECT, PINGREQ, disconnect};
 pub use fixed_header::FixedHeader;
 pub use guard::{Breach, Framer, GuardAction, GuardVerdict, PacketGuard, PacketLimits};
+pub use packet_part::{PacketPart, Subscription};
 pub use pattern::Pattern;
 pub use property::{Properties, Property, PropertyValue};
 pub use protocol_guess::reject_other_protocols;

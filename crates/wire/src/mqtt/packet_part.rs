@@ -9,6 +9,15 @@ const SHARING_PREFIXES: [&[u8]; 3] = [b"$share/", b"$queue/", b"$exclusive/"];
 /// A read that only looks like a SUBSCRIBE may be the middle of a long transfer, so only this much of it is searched.
 const GUESSED_BYTES_MAX: usize = 512;
 
+/// What a SUBSCRIBE asks for. The later variant matters more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subscription {
+    /// Messages that each subscriber gets.
+    Own,
+    /// Perhaps those of a share group.
+    MayBeShared,
+}
+
 /// A part of one packet.
 #[derive(Clone, Copy, Debug)]
 pub struct PacketPart<'a> {
@@ -27,20 +36,31 @@ impl<'a> PacketPart<'a> {
         Some(Self { first, body: read.get(..GUESSED_BYTES_MAX).unwrap_or(read), is_last: true })
     }
 
-    /// Whether the packet may subscribe to a share group. It misses none in this part. It errs the other way if a prefix stands in the
+    /// `None`: the packet is no SUBSCRIBE.
+    pub fn subscription(&self) -> Option<Subscription> {
+        (self.first >> 4 == SUBSCRIBE).then(|| {
+            if self.may_join_share_group() { Subscription::MayBeShared } else { Subscription::Own }
+        })
+    }
+
+    /// Whether a SUBSCRIBE may be for a share group. It misses none in this part. It errs the other way if a prefix stands in the
     /// middle of a filter, or if a read ends inside something that begins like one.
-    pub fn may_join_share_group(&self) -> bool {
+    fn may_join_share_group(&self) -> bool {
         let begins_prefix = |rest: &[u8]| {
             let is_begun = |prefix: &[u8]| !self.is_last && prefix.starts_with(rest);
             SHARING_PREFIXES.iter().any(|prefix| rest.starts_with(prefix) || is_begun(prefix))
         };
-        self.first >> 4 == SUBSCRIBE
-            && (0..self.body.len()).filter_map(|at| self.body.get(at..)).any(begins_prefix)
+        (0..self.body.len()).filter_map(|at| self.body.get(at..)).any(begins_prefix)
     }
 
     /// Whether the packet is a DISCONNECT.
     pub const fn is_disconnect(&self) -> bool {
         self.first >> 4 == 14
+    }
+
+    /// Whether the packet is a PUBLISH.
+    pub const fn is_publish(&self) -> bool {
+        self.first >> 4 == 3
     }
 
     /// Whether the packet is a PUBLISH that its sender does not repeat.
@@ -51,7 +71,9 @@ impl<'a> PacketPart<'a> {
 
 #[cfg(test)]
 mod tests {
-    use crate::mqtt::Framer;
+    use crate::mqtt::{Framer, Subscription};
+
+    const SHARED: Option<Subscription> = Some(Subscription::MayBeShared);
 
     fn packet(first: u8, filters: &[&str]) -> Vec<u8> {
         let mut body = vec![0, 1];
@@ -65,7 +87,7 @@ mod tests {
 
     fn may_share(stream: &[u8], piece: usize) -> bool {
         let mut framer = Framer::begin();
-        stream.chunks(piece).filter(|part| framer.pass_from_client(part)).count() > 0
+        stream.chunks(piece).filter(|part| framer.pass_from_client(part) == SHARED).count() > 0
     }
 
     #[test]
@@ -87,8 +109,20 @@ mod tests {
     }
 
     #[test]
+    fn any_subscription_is_found_however_the_stream_is_cut() {
+        for (first, expected) in [(0x82, Some(Subscription::Own)), (0x30, None)] {
+            let stream = [&b"\xc0\0"[..], &packet(first, &["a/b"]), b"\xc0\0"].concat();
+            for piece in 1..=stream.len() {
+                let mut framer = Framer::begin();
+                let found = stream.chunks(piece).map(|part| framer.pass_from_client(part));
+                assert_eq!(found.max().unwrap(), expected, "{piece}");
+            }
+        }
+    }
+
+    #[test]
     fn in_a_stream_that_is_not_followed_a_read_has_to_begin_with_the_subscription() {
-        let may_share = |read: &[u8]| Framer::untracked().pass_from_client(read);
+        let may_share = |read: &[u8]| Framer::untracked().pass_from_client(read) == SHARED;
         assert!(may_share(&[packet(0x82, &["a"]), packet(0x82, &["$share/g/t"])].concat()));
         for other in [packet(0x30, &["$share/g/t"]), packet(0x82, &["a/$"]), Vec::new()] {
             assert!(!may_share(&other));

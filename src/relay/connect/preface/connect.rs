@@ -137,6 +137,7 @@ fn handle_connect(
             login,
             topic: connect.will.as_ref().map(WillTopic::of),
             is_known: false,
+            may_have_subscribed: false,
         }));
     }
     client.connect_info = Some(ConnectInfo {

@@ -3,7 +3,7 @@
 //! Limits apply to single packets, and tidegate can insert a packet of its own only between two others.
 
 use crate::mqtt::fixed_header::FixedHeader;
-use crate::mqtt::packet_part::{PacketPart, SUBSCRIBE};
+use crate::mqtt::packet_part::{PacketPart, SUBSCRIBE, Subscription};
 use crate::mqtt::violation::PacketViolation;
 use serde::{Deserialize, Serialize};
 
@@ -112,20 +112,19 @@ impl Framer {
         }
     }
 
-    /// Processes the next bytes of a client. Returns whether they may subscribe it to a share group. Where the stream is not followed, only
-    /// a SUBSCRIBE at the beginning of a read is found.
+    /// Processes the next bytes of a client, and returns whether they subscribe it. Where the stream is not followed, only a SUBSCRIBE at
+    /// the beginning of a read is found.
     #[inline]
-    pub fn pass_from_client(&mut self, bytes: &[u8]) -> bool {
+    pub fn pass_from_client(&mut self, bytes: &[u8]) -> Option<Subscription> {
         if self.is_lost() {
-            return PacketPart::guess_subscribe(bytes)
-                .is_some_and(|part| part.may_join_share_group());
+            return PacketPart::guess_subscribe(bytes)?.subscription();
         }
         if self.pass_whole(bytes) && !self.is_subscribe() {
-            return false;
+            return None;
         }
-        let mut may_share = false;
-        self.pass_parts(bytes, |part| may_share |= part.may_join_share_group());
-        may_share
+        let mut widest = None;
+        self.pass_parts(bytes, |part| widest = widest.max(part.subscription()));
+        widest
     }
 
     /// The usual case: the read is one whole packet. `false`: it is not, and nothing was processed.
