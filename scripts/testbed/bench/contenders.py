@@ -103,6 +103,11 @@ class Contender:
         lines = [line for pid in self.pids() for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()]
         return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith("Rss:"))
 
+    def peak_rss(self) -> int:
+        """Returns the most resident memory that the serving processes have had, in bytes."""
+        lines = [line for pid in self.pids() for line in Path(f"/proc/{pid}/status").read_text().splitlines()]
+        return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM:"))
+
     def stop(self) -> None:
         self.process.kill()
 

@@ -105,14 +105,21 @@ def impatient(turn: Slice, listener: str, patience: int | str = PATIENCE_S) -> F
     figures["useful_percent"] = 100 * answer["units"] * handshake_s / answer["cpu_seconds"]
     if isinstance(turn.contender, Tidegate):
         figures["wasted"] = sum(one["tls_wasted"] for one in turn.contender.api("listeners")["listeners"])
-    return figures
+    return figures | _end_storm(turn)
 
 
 def beside_mute_hellos(turn: Slice, listener: str) -> Figures:
     """Measures how many of 100 impatient clients get in, while hellos that never finish come twice as fast as the contender signs."""
     flood = 2 / _handshake_s(turn, listener)
     answer = turn.request("impatient", listener, connections=100, flood=flood, lead=2 * PATIENCE_S)
-    return {"in_percent": answer["units"], "clients": 100, "took_s": answer["took_s"]}
+    return {"in_percent": answer["units"], "clients": 100, "took_s": answer["took_s"]} | _end_storm(turn)
+
+
+def _end_storm(turn: Slice) -> Figures:
+    """Stops the contender, which may go on signing for clients that have left, on the core of the next one. Returns its peak memory."""
+    peak_mb = turn.contender.peak_rss() / 1e6
+    turn.contender.stop()
+    return {"peak_mb": peak_mb}
 
 
 def _handshake_s(turn: Slice, listener: str) -> float:

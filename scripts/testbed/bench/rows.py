@@ -30,7 +30,7 @@ PER_GB = ("cpu_s_per_gb", "p50_us", "p99_us", *BUSY)
 LATENCY = ("p99_us", "p50_us", "cpu_us", *BUSY)
 STORM = ("max_us", "p50_us", "all_s", "failed", *BUSY)
 PAGES = ("p99_us", "unwatched_p99_us", "p50_us", "unwatched_p50_us", "answer_ms", *BUSY)
-IMPATIENT = ("in_percent", "all_in_times", "useful_percent", "wasted", "clients")
+IMPATIENT = ("in_percent", "all_in_times", "useful_percent", "wasted", "clients", "peak_mb")
 BYTES = ("bytes", "bytes_with_kernel")
 CALLS = ("calls", "receive", "send", "sendto", "wait", "rest")
 
