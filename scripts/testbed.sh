@@ -81,6 +81,23 @@ command_compare() {
     launch compare "$@"
 }
 
+# Connects real TLS libraries with generated settings to HAProxy and to tidegate, and compares who is served.
+#
+#   testbed.sh devices [SEED | FIRST-LAST]... [--print]    by default 1-2000. Up to ten seeds are printed in full
+#   testbed.sh devices --publish [--page FILE]             also writes the table in docs/certificates.md, unless a seed fails
+#   testbed.sh devices resumption                          OpenSSL, Go, Java and Chromium resume their sessions on other instances
+#
+# The libraries are Debian's, but Mbed TLS 3 and 4 need micromamba. One that is not to be had is named and skipped.
+# RELEASED is the binary of an earlier release: no device that it serves may be lost, and sessions move to it and from it.
+# Exits with 0 if the rules in testbed/devices/verdict.py hold, with 1 if one does not, and with 2 if there is no result.
+command_devices() {
+    # shellcheck source=scripts/testbed/devices/build.sh
+    . "$scripts_dir/testbed/devices/build.sh"
+    build_devices || exit 2
+    if [ "${1-}" = resumption ] && need "${BROWSER_PACKAGES[@]}"; then need_python || true; fi
+    launch devices "$@"
+}
+
 # Measures how evenly connections are balanced, with real instances, fake brokers and clients. Draws a chart of each run.
 #
 #   testbed.sh fairness [--quick] [--local] [--haproxy] [--out FOLDER] [RUN...]
