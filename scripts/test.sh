@@ -165,6 +165,14 @@ run_deb() {
     ./scripts/test-deb.sh "${package[@]}"
 }
 
+# Only --all runs it, because it fetches nine TLS libraries. The seeds give each of them 17 combinations.
+run_devices() {
+    binaries
+    RELEASED=${RELEASED:-$(./scripts/build-released.sh)}
+    RELEASED=$RELEASED ./scripts/testbed.sh devices 1-153
+    RELEASED=$RELEASED ./scripts/testbed.sh devices resumption
+}
+
 # The sections of the second gate that check balance or latency in real time.
 
 # in_real_time COMMAND...: runs the command. If that fails, a control shows whether the machine is fit for such a check.
@@ -324,12 +332,14 @@ case "$*" in
 --all)
     first_gate
     second_gate acceptance
+    if [ "${TEST_ACCEPTANCE-}" != no ]; then sections devices; else skip "devices" "TEST_ACCEPTANCE=no"; fi
     real_time_sections
     conclude "both gates"
     ;;
 --steady)
     second_gate untimed
     skip_unavoidably "acceptance and integration tests in real time, demo, compare, containers" "they depend on the load: --all runs them"
+    skip_unavoidably "devices with real TLS libraries" "they need many packages: --all runs them"
     conclude "the steady part of the second gate"
     ;;
 *)
