@@ -1,8 +1,10 @@
 //! The CAs that certificates are verified against, however their names are encoded.
 //!
 //! webpki compares the names of issuers byte by byte. If it refuses a certificate although a CA has its issuer's name in another encoding,
-//! it verifies again with canonical names. Signatures are still verified over the original names.
+//! it verifies again with canonical names. The same goes for a client's `critical_extensions`, and its own certificate if that is of
+//! X.509 v1. Signatures are still verified over the original bytes.
 
+use super::critical_extensions::{ChainPlace, unmark_passed};
 use super::der::{self, SEQUENCE};
 use super::distinguished_name::{X509Name, canonical};
 use rustls::RootCertStore;
@@ -11,12 +13,17 @@ use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, FipsStatus, InvalidSignature,
     SignatureVerificationAlgorithm, TrustAnchor,
 };
+use std::borrow::Cow;
+use std::iter::{once, repeat};
+
+const VERSION_3: &[u8] = &[0xa0, 3, 0x02, 1, 2];
 
 /// The same CAs twice, in the same order.
 #[derive(Debug)]
 pub(super) struct Anchors {
     written: RootCertStore,
     canonical: RootCertStore,
+    are_for_clients: bool,
 }
 
 /// The certificates that a peer has sent.
@@ -35,7 +42,12 @@ impl Anchors {
         Self {
             canonical: anchors.iter().map(renamed).collect(),
             written: anchors.into_iter().collect(),
+            are_for_clients: false,
         }
+    }
+
+    pub(super) fn for_clients(anchors: Vec<TrustAnchor<'static>>) -> Self {
+        Self { are_for_clients: true, ..Self::new(anchors) }
     }
 
     pub(super) fn as_written(&self) -> &[TrustAnchor<'static>] {
@@ -63,7 +75,7 @@ impl Anchors {
         let Err(refused) = verify(chain, &self.written, algorithms.all) else {
             return Ok(());
         };
-        let Some(certificates) = self.renamed(chain) else {
+        let Some(certificates) = self.rewritten(chain) else {
             return Err(refused);
         };
         let (ders, signed): (Vec<_>, Vec<_>) = certificates.into_iter().unzip();
@@ -81,8 +93,8 @@ impl Anchors {
         verify(chain, &self.canonical, &algorithms)
     }
 
-    /// Each certificate with canonical names, and the bytes that its issuer signed. `None`: webpki has already found every issuer.
-    fn renamed<'a>(
+    /// Each certificate with canonical names, and the bytes that its issuer signed. `None`: webpki would not judge them differently.
+    fn rewritten<'a>(
         &self,
         chain: PeerChain<'a>,
     ) -> Option<Vec<(CertificateDer<'static>, &'a [u8])>> {
@@ -90,6 +102,13 @@ impl Anchors {
         // No path leads through an invalid certificate.
         certificates
             .extend(chain.intermediates.iter().filter_map(|der| CertificateParts::read(der)));
+        let mut are_adapted = false;
+        if self.are_for_clients {
+            let places = once(ChainPlace::Client).chain(repeat(ChainPlace::Issuer));
+            for (certificate, place) in certificates.iter_mut().zip(places) {
+                are_adapted |= certificate.adapt(place);
+            }
+        }
         let canonical = self.canonical.roots.iter();
         let anchors = self.written.roots.iter().zip(canonical);
         let anchors = anchors.map(|(written, canonical)| (&*written.subject, &*canonical.subject));
@@ -101,9 +120,15 @@ impl Anchors {
                 .any(|(written, canonical)| name.canonical == canonical && name.written != written)
         };
         let are_missed = certificates.iter().any(|one| is_missed(&one.issuer));
-        let renamed = || certificates.iter().map(|one| (one.renamed(), one.signed));
-        are_missed.then(|| renamed().collect())
+        let rewritten = || certificates.iter().map(|one| (one.rewritten(), one.signed));
+        (are_missed || are_adapted).then(|| rewritten().collect())
     }
+}
+
+/// A client's certificate in a form from which webpki can read its key. `None`: webpki has no use for another form.
+pub(super) fn with_readable_key(der: &[u8]) -> Option<CertificateDer<'static>> {
+    let mut certificate = CertificateParts::read(der)?;
+    certificate.adapt(ChainPlace::Client).then(|| certificate.rewritten())
 }
 
 /// A certificate, split around its names (RFC 5280 §4.1).
@@ -112,21 +137,33 @@ struct CertificateParts<'a> {
     signed: &'a [u8],
     /// The algorithm and the signature.
     signature: &'a [u8],
-    /// Version, serial number and algorithm.
+    /// Empty for X.509 v1.
+    version: &'a [u8],
+    /// Serial number and algorithm.
     begin: &'a [u8],
     issuer: X509Name,
     validity: &'a [u8],
     subject: X509Name,
     /// The key and the extensions.
-    end: &'a [u8],
+    end: Cow<'a, [u8]>,
 }
 
 impl<'a> CertificateParts<'a> {
     fn read(der: &'a [u8]) -> Option<Self> {
+        // No signature covers the outer header, or bytes behind the certificate. If they could vary, so could its fingerprint.
+        let mut whole = Vec::with_capacity(der.len());
+        der::write(SEQUENCE, der::contents(der), &mut whole);
+        if whole != der {
+            return None;
+        }
         let (signed, signature) = der::first(der::contents(der))?;
-        let inside = der::contents(signed);
-        let (_version, rest) = der::first(inside)?;
-        let (_serial, rest) = der::first(rest)?;
+        let fields = der::contents(signed);
+        let (version, inside) = if fields.first() == VERSION_3.first() {
+            der::first(fields)?
+        } else {
+            (&[][..], fields)
+        };
+        let (_serial, rest) = der::first(inside)?;
         let (_algorithm, names) = der::first(rest)?;
         let (issuer, rest) = der::first(names)?;
         let (validity, rest) = der::first(rest)?;
@@ -134,20 +171,31 @@ impl<'a> CertificateParts<'a> {
         Some(Self {
             signed,
             signature,
+            version,
             begin: inside.get(..inside.len() - names.len())?,
             issuer: X509Name::new(der::contents(issuer)),
             validity,
             subject: X509Name::new(der::contents(subject)),
-            end,
+            end: end.into(),
         })
     }
 
-    fn renamed(&self) -> CertificateDer<'static> {
-        let mut inside = self.begin.to_vec();
+    /// Changes what webpki would refuse in a client's chain without need. Returns whether there was any.
+    fn adapt(&mut self, place: ChainPlace) -> bool {
+        // Version 1 is version 3 without extensions. For an issuer that would not do, because nothing says that it is a CA.
+        let is_upgraded = self.version.is_empty() && matches!(place, ChainPlace::Client);
+        if is_upgraded {
+            self.version = VERSION_3;
+        }
+        unmark_passed(&self.end, place).map(|end| self.end = end.into()).is_some() || is_upgraded
+    }
+
+    fn rewritten(&self) -> CertificateDer<'static> {
+        let mut inside = [self.version, self.begin].concat();
         der::write(SEQUENCE, &self.issuer.canonical, &mut inside);
         inside.extend_from_slice(self.validity);
         der::write(SEQUENCE, &self.subject.canonical, &mut inside);
-        inside.extend_from_slice(self.end);
+        inside.extend_from_slice(&self.end);
         let mut both = Vec::with_capacity(inside.len() + self.signature.len() + 4);
         der::write(SEQUENCE, &inside, &mut both);
         both.extend_from_slice(self.signature);
@@ -157,7 +205,7 @@ impl<'a> CertificateParts<'a> {
     }
 }
 
-/// Verifies the signature of a renamed certificate over the original bytes.
+/// Verifies the signature of a rewritten certificate over the original bytes.
 #[derive(Debug)]
 struct OriginalBytesVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,

@@ -17,6 +17,17 @@ pub(super) fn first(der: &[u8]) -> Option<(&[u8], &[u8])> {
     der.split_at_checked(der.len() - behind.len())
 }
 
+/// Splits values that follow each other. `None`: the last one is incomplete.
+pub(super) fn values(mut der: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut values = Vec::new();
+    while !der.is_empty() {
+        let (value, behind) = first(der)?;
+        values.push(value);
+        der = behind;
+    }
+    Some(values)
+}
+
 /// Appends a value with its header.
 pub(super) fn write(tag: u8, contents: &[u8], to: &mut Vec<u8>) {
     to.push(tag);

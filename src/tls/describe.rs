@@ -5,14 +5,24 @@ use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::state::TlsError;
 
 /// Errors of certificates, by the name in the error.
-const EXPLANATIONS: [(&str, &str); 4] = [
+const EXPLANATIONS: [(&str, &str); 6] = [
     (
         "CaUsedAsEndEntity",
         "the client's certificate is a CA certificate (basicConstraints CA:TRUE); sign one without that",
     ),
     (
         "UnsupportedCertVersion",
-        "the client's certificate is X.509 v1; sign one with extensions: openssl x509 -req -extfile",
+        "an intermediate of the client is X.509 v1, so nothing says that it is a CA; sign it with extensions, or add it to client_ca",
+    ),
+    (
+        "UnsupportedCriticalExtension",
+        "a certificate of the client has a critical extension that is unknown, or that does not allow its use by a TLS client; \
+         sign one without it, or let the brokers verify it with tls = \"passthrough\"",
+    ),
+    (
+        "UnsupportedSignatureAlgorithm",
+        "a certificate of the client is signed in an unsupported way, such as with SHA-1, or with RSA-PSS and a salt that is not as \
+         long as the hash; sign it again, or let the brokers verify it with tls = \"passthrough\"",
     ),
     (
         "AuthorityExpired",
@@ -24,7 +34,7 @@ const EXPLANATIONS: [(&str, &str); 4] = [
     ),
 ];
 
-/// The remedy for a client whose version or cipher suites are not supported.
+/// The remedy for a client whose version, cipher suites, groups or signatures are not supported.
 pub const LEGACY_ADVICE: &str = "tls.legacy_pool passes such clients through to the brokers";
 
 const NAMES_MAX: usize = 4;
@@ -35,6 +45,9 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
         return None;
     };
     match error {
+        _ if hello.is_some_and(|hello| hello.is_ssl2_format) => {
+            Some(format!("the client's hello has the format of SSL 2.0; {LEGACY_ADVICE}"))
+        }
         Error::InvalidCertificate(error) => {
             let variant = format!("{error:?}");
             let mut known = EXPLANATIONS.iter();
@@ -59,8 +72,30 @@ pub fn describe(error: &TlsError, hello: Option<&ClientHello>) -> Option<String>
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => Some(format!(
             "the client offers no cipher suite that tls.ciphers and the certificate's key allow; {LEGACY_ADVICE}"
         )),
+        Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon) => {
+            Some(if hello.is_some_and(|hello| hello.groups.iter().next().is_some()) {
+                "the client offers no group for the key exchange that tls.groups allows".to_owned()
+            } else {
+                format!(
+                    "the client offers none of the groups X25519, P-256, P-384 and P-521 for the key exchange; {LEGACY_ADVICE}"
+                )
+            })
+        }
+        Error::PeerIncompatible(
+            PeerIncompatible::NoSignatureSchemesInCommon
+            | PeerIncompatible::SignatureAlgorithmsExtensionRequired,
+        ) => Some(no_common_signature()),
+        // rustls has no variant for this.
+        Error::General(text) if text == "incompatible signing key" => Some(no_common_signature()),
         _ => None,
     }
+}
+
+fn no_common_signature() -> String {
+    format!(
+        "the client accepts no signature that the certificate's key makes: a P-384 key needs SHA-384, and SHA-1 is never used; \
+         add a certificate with another key, or else {LEGACY_ADVICE}"
+    )
 }
 
 #[cfg(test)]
@@ -99,6 +134,10 @@ mod tests {
         let missed = || Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon);
         assert!(explain(missed()).unwrap().contains("no cipher suite"));
         let good = ClientHello { supported_suites: 1, ..hello };
-        assert_eq!(describe(&TlsError::Tls(missed()), Some(&good)), None);
+        let groups = describe(&TlsError::Tls(missed()), Some(&good)).unwrap();
+        assert!(
+            groups.contains("none of the groups") && groups.contains(LEGACY_ADVICE),
+            "{groups}"
+        );
     }
 }

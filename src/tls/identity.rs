@@ -12,7 +12,7 @@ use rustls::ServerConfig;
 use std::path::Path;
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
-use tidegate_wire::tls::server_configs::ServerConfigs;
+use tidegate_wire::tls::server_configs::{ServerConfigs, limit_records};
 
 #[derive(Debug)]
 pub(super) struct TlsIdentity {
@@ -92,6 +92,15 @@ impl TlsIdentity {
         pairs.iter().any(|pair| self.policy.has_suite_for(hello, pair.certified.key.algorithm()))
     }
 
+    /// Whether only the operator's choice of versions, suites or groups keeps this client out.
+    pub(super) fn forbids(&self, hello: &ClientHello) -> bool {
+        let pairs = self.certificates.for_name(hello.name());
+        let agrees = |policy: &TlsPolicy| {
+            pairs.iter().any(|pair| policy.agrees_with(hello, pair.certified.key.algorithm()))
+        };
+        !agrees(&self.policy) && agrees(TlsPolicy::unrestricted())
+    }
+
     fn default_profile(&self) -> &ClientProfile {
         self.profiles.first().expect("there is always the listener's own")
     }
@@ -130,11 +139,11 @@ fn configs(
     trust: &ClientTrust,
     tickets: &SessionTickets,
 ) -> ServerConfigs {
-    let assemble = |policy: &TlsPolicy, trust: &ClientTrust| {
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&policy.provider))
+    ServerConfigs::new(&policy.provider, &trust.verifier, |provider, verifier| {
+        let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&policy.versions)
             .expect("the provider has suites for TLS 1.2 and 1.3")
-            .with_client_cert_verifier(Arc::clone(&trust.verifier))
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::<Certificates>::clone(certificates));
         config.alpn_protocols.clone_from(&policy.alpn);
         config.ignore_client_order = policy.own_order;
@@ -142,11 +151,9 @@ fn configs(
         config.send_tls13_tickets = usize::from(tickets.keys.enabled());
         config.ticketer = Arc::clone(&tickets.keys);
         config.session_storage = Arc::clone(&tickets.sessions);
-        config.max_fragment_size = settings.record_bytes_max.map(ServerConfigs::fragment_size);
-        Arc::new(config)
-    };
-    ServerConfigs {
-        usual: assemble(policy, trust),
-        for_invalid_sni: assemble(&policy.accept_invalid_sni(), &trust.accept_invalid_sni()),
-    }
+        if let Some(bytes_max) = settings.record_bytes_max {
+            limit_records(&mut config, bytes_max);
+        }
+        config
+    })
 }

@@ -9,8 +9,13 @@ mod certificates;
 mod clients;
 #[cfg(test)]
 mod common_name_tests;
+mod critical_extensions;
 mod der;
 mod describe;
+#[cfg(test)]
+mod device_certificate_tests;
+#[cfg(test)]
+mod device_tests;
 mod distinguished_name;
 mod files;
 #[cfg(test)]

@@ -5,10 +5,10 @@ use super::settings::{CipherOrder, MinVersion, ServerSettings};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, NamedGroup, SignatureAlgorithm, SupportedProtocolVersion};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tidegate_wire::client_hello::ClientHello;
 use tidegate_wire::tls::info::openssl_name;
-use tidegate_wire::tls::rewritten_sni;
+use tidegate_wire::tls::server_configs::choose_group;
 
 #[derive(Clone, Debug)]
 pub(super) struct TlsPolicy {
@@ -49,12 +49,28 @@ impl TlsPolicy {
         })
     }
 
-    /// The same for a `ClientHello` with a rewritten server name.
-    pub(super) fn accept_invalid_sni(&self) -> Self {
-        Self {
-            provider: Arc::new(rewritten_sni::accept_invalid_sni((*self.provider).clone())),
-            ..self.clone()
-        }
+    /// Whether there is a common suite and group in the newest common version, the only one that rustls tries.
+    pub(super) fn agrees_with(&self, hello: &ClientHello, key: SignatureAlgorithm) -> bool {
+        let is_tls13 = hello.offers_tls13 && self.versions.contains(&&TLS13);
+        let has_suite = self.provider.cipher_suites.iter().any(|suite| {
+            hello.offers(suite.suite().into())
+                && suite.usable_for_signature_algorithm(key)
+                && self.versions.contains(&suite.version())
+                && suite.tls13().is_some() == is_tls13
+        });
+        let is_allowed = |group| self.provider.kx_groups.iter().any(|own| own.name() == group);
+        has_suite && choose_group(hello, is_tls13, is_allowed).is_some()
+    }
+
+    /// All that tidegate can do.
+    pub(super) fn unrestricted() -> &'static Self {
+        static ALL: LazyLock<TlsPolicy> = LazyLock::new(|| TlsPolicy {
+            provider: Arc::new(provider()),
+            versions: vec![&TLS13, &TLS12],
+            own_order: true,
+            alpn: Vec::new(),
+        });
+        &ALL
     }
 }
 
@@ -146,6 +162,13 @@ mod tests {
         for (name, _, suite) in ciphers() {
             assert!(hello.offers(suite.into()), "{name}");
         }
+    }
+
+    #[test]
+    fn the_decoder_of_the_client_hello_knows_every_group() {
+        let own: Vec<u16> = provider().kx_groups.iter().map(|group| group.name().into()).collect();
+        let decoded: tidegate_wire::client_hello::Groups = own.iter().copied().collect();
+        assert!(decoded.iter().eq(own));
     }
 
     #[test]

@@ -19,14 +19,14 @@ pub struct ServerSettings {
     pub cipher_order: CipherOrder,
     /// `ciphers`: cipher suites in the server's order; empty (default): all, the cheapest first.
     pub ciphers: Vec<CipherSuite>,
-    /// `groups`: key exchange groups; empty (default): all. The client's order decides between common ones.
+    /// `groups`: key exchange groups; empty (default): all. The client decides between common ones.
     pub groups: Vec<NamedGroup>,
     /// `alpn`: supported protocols, default `["mqtt"]` with `protocol = "mqtt"` and none with `"tcp"`. A client without ALPN is accepted;
     /// one that offers only other protocols is refused, as RFC 7301 §3.2 demands. An empty list accepts all.
     pub alpn: Vec<String>,
     /// `record_size_max`: most plaintext in one record to a client, 512 B to 16 KiB; default 16 KiB.
     pub record_bytes_max: Option<usize>,
-    /// `legacy_pool`: the pool to which clients are passed through that offer no version or cipher suite of this listener.
+    /// `legacy_pool`: the pool to which clients are passed through whose hello this listener cannot answer.
     pub legacy_pool: Option<String>,
     /// `tls.tickets`
     pub tickets: TicketKeys,

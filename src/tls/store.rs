@@ -203,9 +203,15 @@ impl Store {
         self.current.load().can_serve(hello)
     }
 
+    /// Whether this error in answering `hello` follows from the listener's settings, and not from a limit of tidegate.
+    pub fn is_refusal_by_policy(&self, hello: &ClientHello, error: &TlsError) -> bool {
+        matches!(error, TlsError::Tls(rustls::Error::NoApplicationProtocol))
+            || self.current.load().forbids(hello)
+    }
+
     /// The configuration for the next client that sends no server name.
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.current.load().configs(None).usual)
+        Arc::clone(self.current.load().configs(None).general())
     }
 }
 

@@ -14,7 +14,8 @@ use rcgen::{
     IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SigningKey as _,
 };
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::SingleCertAndKey;
 use rustls::{
     ClientConfig, ClientConnection, Error, HandshakeKind, RootCertStore, ServerConfig,
     ServerConnection, SupportedProtocolVersion,
@@ -163,16 +164,27 @@ impl Ca {
     ) -> ClientConfig {
         let key = KeyPair::generate().unwrap();
         let certificate = params(common_name).signed_by(&key, &self.issuer).unwrap();
-        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let mut roots = RootCertStore::empty();
-        roots.add(SERVER_CA.certificate.der().clone()).unwrap();
-        ClientConfig::builder_with_provider(provider.into())
-            .with_protocol_versions(&[version])
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_client_auth_cert(vec![certificate.der().clone()], key)
-            .unwrap()
+        client_with(vec![certificate.der().clone()], &key, version, provider)
     }
+}
+
+/// A client for servers with a [`pair`]. It does not check its own certificates.
+pub(super) fn client_with(
+    chain: Vec<CertificateDer<'static>>,
+    key: &KeyPair,
+    version: &'static SupportedProtocolVersion,
+    provider: CryptoProvider,
+) -> ClientConfig {
+    let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let key = provider.key_provider.load_private_key(key).unwrap();
+    let identity = SingleCertAndKey::from(rustls::sign::CertifiedKey::new(chain, key));
+    let mut roots = RootCertStore::empty();
+    roots.add(SERVER_CA.certificate.der().clone()).unwrap();
+    ClientConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(Arc::new(identity))
 }
 
 static SERVER_CA: LazyLock<Ca> = LazyLock::new(|| Ca::new("servers"));

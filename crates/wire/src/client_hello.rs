@@ -9,8 +9,8 @@
 //! | extensions | length (2); each: type (2), length (2), that many bytes |
 //!
 //! Decoding it first shows whether it is complete, so that half a `ClientHello` takes no handshake slot. It also gives the server name, the
-//! maximum record size, the newest TLS version, and what the client offers, for the error message of a failed handshake. Anything that is
-//! not a `ClientHello` is left to the TLS library, which answers with the right alert.
+//! maximum record size, and what the client offers, which decides how it is served. Anything that is not a `ClientHello` is left to the
+//! TLS library, which answers with the right alert.
 //!
 //! The client is not authenticated yet, so the cost per byte must be constant, whatever its records and extensions look like.
 
@@ -26,8 +26,15 @@ const RANDOM_BYTES: usize = 32;
 
 const SERVER_NAME: u16 = 0;
 const MAX_FRAGMENT_LENGTH: u16 = 1;
+const SUPPORTED_GROUPS: u16 = 10;
 const ALPN: u16 = 16;
 const SUPPORTED_VERSIONS: u16 = 43;
+const PRE_SHARED_KEY: u16 = 41;
+const PSK_MODES: u16 = 45;
+const KEY_SHARE: u16 = 51;
+
+/// P-256, P-384, P-521, X25519 and X25519MLKEM768.
+const KNOWN_GROUPS: [u16; 5] = [23, 24, 25, 29, 0x11ec];
 
 const ALPN_BYTES_MAX: usize = 128;
 
@@ -47,6 +54,7 @@ pub enum DecodedHello {
 
 /// The fields of a `ClientHello` that tidegate uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts of one message")]
 pub struct ClientHello {
     /// The `host_name` of the server name extension (RFC 6066 §3) as received. It need not be a valid name.
     pub server_name: Option<Vec<u8>>,
@@ -60,6 +68,18 @@ pub struct ClientHello {
     pub fragment_bytes_max: Option<u16>,
     /// The newest version that the client offers: 0x0303 is TLS 1.2, 0x0304 TLS 1.3.
     pub version_max: u16,
+    /// Whether TLS 1.3 is in its list of versions.
+    pub offers_tls13: bool,
+    /// Whether it has the format of SSL 2.0, which old Java uses for any version (RFC 5246 §E.2). Only its version is decoded then.
+    pub is_ssl2_format: bool,
+    /// Whether the session id is not empty.
+    pub has_session_id: bool,
+    /// Whether it would resume in TLS 1.3 without a new key exchange (`psk_ke`, RFC 8446 §4.2.9).
+    pub resumes_without_exchange: bool,
+    /// The groups that it offers for the key exchange.
+    pub groups: Groups,
+    /// The groups for which it sends a key share.
+    pub key_shares: Groups,
     /// One bit for each of the cipher suites that tidegate supports; see [`Self::offers`].
     pub supported_suites: u16,
     /// The ALPN protocols that the client offers (RFC 7301 §3.1), each after its length. Cut after 128 bytes.
@@ -77,6 +97,11 @@ impl ClientHello {
         self.supported_suites & suite_bit(&suite.to_be_bytes()) != 0
     }
 
+    /// Whether it brings a ticket of TLS 1.3, or another pre-shared key.
+    pub fn has_ticket(&self) -> bool {
+        self.extension_types.contains(&PRE_SHARED_KEY)
+    }
+
     /// The first ALPN protocols that the client offers.
     pub fn protocols(&self) -> impl Iterator<Item = &[u8]> {
         let mut names = Reader::new(&self.alpn);
@@ -84,6 +109,34 @@ impl ClientHello {
             let length = names.u8()?;
             names.take(length.into())
         })
+    }
+}
+
+/// Those of a client's groups that tidegate supports, in the client's order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Groups([u16; KNOWN_GROUPS.len()]);
+
+impl Groups {
+    /// Their numbers (RFC 8446 §4.2.7).
+    pub fn iter(self) -> impl Iterator<Item = u16> {
+        self.0.into_iter().take_while(|group| *group != 0)
+    }
+
+    /// Whether this group is among them.
+    pub fn contains(self, group: u16) -> bool {
+        self.iter().any(|own| own == group)
+    }
+}
+
+impl FromIterator<u16> for Groups {
+    fn from_iter<Offered: IntoIterator<Item = u16>>(offered: Offered) -> Self {
+        let mut groups = Self::default();
+        for group in offered.into_iter().filter(|group| KNOWN_GROUPS.contains(group)) {
+            if let Some(place) = groups.0.iter_mut().find(|own| **own == 0 || **own == group) {
+                *place = group;
+            }
+        }
+        groups
     }
 }
 
@@ -114,6 +167,9 @@ pub struct HelloReader {
 impl HelloReader {
     /// Continues with `wire`: the bytes of earlier calls and new ones. Call it again only after [`DecodedHello::Incomplete`].
     pub fn read(&mut self, wire: &[u8]) -> DecodedHello {
+        if let [0x80..=0xff, rest @ ..] = wire {
+            return ssl2_format(rest);
+        }
         let mut reader = Reader::new(wire.get(self.at..).unwrap_or_default());
         loop {
             if self.record_left == 0 {
@@ -155,6 +211,19 @@ impl HelloReader {
     /// Bytes of memory that it holds in addition to the input.
     pub const fn held(&self) -> usize {
         self.message.capacity()
+    }
+}
+
+/// `rest` follows the first byte: the second of the length, the type of the message, the version.
+fn ssl2_format(rest: &[u8]) -> DecodedHello {
+    match rest {
+        [_, CLIENT_HELLO, 3, minor @ 0..=3, ..] => DecodedHello::Complete(ClientHello {
+            version_max: u16::from_be_bytes([3, *minor]),
+            is_ssl2_format: true,
+            ..ClientHello::default()
+        }),
+        [] | [_] | [_, CLIENT_HELLO] | [_, CLIENT_HELLO, 3] => DecodedHello::Incomplete { need: 1 },
+        _ => DecodedHello::Other,
     }
 }
 
@@ -223,7 +292,7 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
     };
     reader.take(RANDOM_BYTES)?;
     let session_id = usize::from(reader.u8()?);
-    reader.take(session_id)?;
+    hello.has_session_id = !reader.take(session_id)?.is_empty();
     let suites = reader.prefixed()?.chunks_exact(2);
     hello.supported_suites = suites.fold(0, |bits, suite| bits | suite_bit(suite));
     let compression = usize::from(reader.u8()?);
@@ -250,7 +319,15 @@ fn read_message(message: &[u8], wire: &[u8]) -> Option<ClientHello> {
             }
             ALPN => hello.alpn = offered(body).unwrap_or_default().to_vec(),
             MAX_FRAGMENT_LENGTH => hello.fragment_bytes_max = fragment_bytes_max(body),
-            SUPPORTED_VERSIONS => hello.version_max = newest(body).unwrap_or(hello.version_max),
+            SUPPORTED_GROUPS => hello.groups = groups(body).collect(),
+            PSK_MODES => {
+                hello.resumes_without_exchange = body.iter().skip(1).any(|mode| *mode == 0);
+            }
+            KEY_SHARE => hello.key_shares = key_shares(body).collect(),
+            SUPPORTED_VERSIONS => {
+                hello.version_max = versions(body).max().unwrap_or(hello.version_max);
+                hello.offers_tls13 = versions(body).any(|version| version == 0x0304);
+            }
             _ => {}
         }
     }
@@ -303,17 +380,26 @@ const fn fragment_bytes_max(body: &[u8]) -> Option<u16> {
 }
 
 /// RFC 8446 §4.2.1. Values of the form 0x?A?A are GREASE (RFC 8701).
-fn newest(body: &[u8]) -> Option<u16> {
+fn versions(body: &[u8]) -> impl Iterator<Item = u16> {
     let mut reader = Reader::new(body);
-    let length = usize::from(reader.u8()?);
-    let mut versions = Reader::new(reader.take(length)?);
-    let mut newest = None;
-    while let Some(version) = versions.u16() {
-        if version >> 8 == 3 {
-            newest = newest.max(Some(version));
-        }
-    }
-    newest
+    let list = reader.u8().and_then(|length| reader.take(length.into()));
+    let mut list = Reader::new(list.unwrap_or_default());
+    std::iter::from_fn(move || list.u16()).filter(|version| version >> 8 == 3)
+}
+
+/// RFC 8446 §4.2.7.
+fn groups(body: &[u8]) -> impl Iterator<Item = u16> {
+    let mut list = Reader::new(Reader::new(body).prefixed().unwrap_or_default());
+    std::iter::from_fn(move || list.u16())
+}
+
+/// RFC 8446 §4.2.8: each entry is a group and a key.
+fn key_shares(body: &[u8]) -> impl Iterator<Item = u16> {
+    let mut list = Reader::new(Reader::new(body).prefixed().unwrap_or_default());
+    std::iter::from_fn(move || {
+        let group = list.u16()?;
+        list.prefixed().map(|_key| group)
+    })
 }
 
 #[cfg(test)]

@@ -139,6 +139,31 @@ fn the_newest_version_is_that_of_the_extension_where_there_is_one() {
 }
 
 #[test]
+fn supported_groups_and_key_shares_are_decoded_in_the_clients_order() {
+    // GREASE, P-521, brainpool, X25519, and P-521 again.
+    let groups = with_length::<2>(&[0x2a, 0x2a, 0, 25, 0, 26, 0, 29, 0, 25]);
+    let shares = with_length::<2>(&[0x2a, 0x2a, 0, 2, 0, 23, 0, 29, 0, 1, 9]);
+    let all = [extension(SUPPORTED_GROUPS, &groups), extension(KEY_SHARE, &shares)].concat();
+    let hello = whole(&records(&message(0x0303, Some(&all)), 4096));
+    assert!(hello.groups.iter().eq([25, 29]));
+    assert!(hello.key_shares.iter().eq([29]));
+    assert!(hello.has_session_id && !hello.offers_tls13);
+}
+
+#[test]
+fn the_format_of_ssl_2_is_recognised_by_its_first_five_bytes() {
+    let wire = [0x80, 0x67, 1, 3, 3];
+    let hello = whole(&wire);
+    assert!(hello.is_ssl2_format && hello.version_max == 0x0303);
+    for end in 0..wire.len() {
+        assert!(matches!(decode_client_hello(&wire[..end]), DecodedHello::Incomplete { .. }));
+    }
+    for other in [[0x80, 0x67, 2, 3, 3], [0x80, 0x67, 1, 0, 2], [0xff; 5]] {
+        assert_eq!(decode_client_hello(&other), DecodedHello::Other);
+    }
+}
+
+#[test]
 fn other_or_malformed_messages_are_not_a_client_hello() {
     let good = records(&message(0x0303, None), 4096);
     let broken = |at: usize, byte: u8| {

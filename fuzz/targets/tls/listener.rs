@@ -5,7 +5,6 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use std::sync::Arc;
 use tidegate_wire::client_hello::ClientHello;
-use tidegate_wire::tls::rewritten_sni;
 use tidegate_wire::tls::server_configs::ServerConfigs;
 use tidegate_wire::tls::state::{TlsError, TlsState};
 
@@ -19,12 +18,7 @@ impl Listener {
         verifier: Arc<dyn ClientCertVerifier>,
         assemble: impl Fn(CryptoProvider, Arc<dyn ClientCertVerifier>) -> ServerConfig,
     ) -> Self {
-        let seeing = rewritten_sni::accept_invalid_sni(provider.clone());
-        let seeing_verifier = Arc::new(rewritten_sni::RestoringVerifier(Arc::clone(&verifier)));
-        Self(ServerConfigs {
-            usual: Arc::new(assemble(provider, verifier)),
-            for_invalid_sni: Arc::new(assemble(seeing, seeing_verifier)),
-        })
+        Self(ServerConfigs::new(&provider, &verifier, assemble))
     }
 
     /// As `tls::Store::begin`.

@@ -52,6 +52,9 @@ impl From<TlsError> for End {
         match error {
             TlsError::Tls(error) => Self::Tls(error),
             TlsError::TooScattered => Self::TooScattered,
+            TlsError::TicketRejected => {
+                Self::Tls(Error::AlertReceived(rustls::AlertDescription::IllegalParameter))
+            }
         }
     }
 }

@@ -26,8 +26,8 @@ impl LegacyKeys {
         let pool = tls.key(
             "legacy_pool",
             ValueType::custom(NAME, known_pool).option("\"emqx-tls\""),
-            "Pool with the brokers' TLS ports, for clients that offer no TLS version or cipher suite of this listener: TLS 1.1, CBC, CCM, \
-             PSK. Their bytes are passed through unchanged. Default: none, such clients are refused.",
+            "Pool with the brokers' TLS ports, for clients that offer no TLS version or cipher suite of this listener, or whose hello \
+             tidegate cannot answer: TLS 1.1, CBC, CCM, PSK, other curves, SHA-1. Their bytes are passed through unchanged. Default: none, such clients are refused.",
         );
         let brokers_enforce = tls.key(
             "legacy_brokers_enforce",

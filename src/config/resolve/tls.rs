@@ -77,15 +77,16 @@ pub(super) fn tls(table: &ConfigTable<'_>, protocol: ListenerProtocol) -> Option
             "groups",
             list(group)
                 .or_empty("[\"X25519\", \"P-256\", \"P-384\", \"P-521\", \"X25519MLKEM768\"]"),
-            "Groups for the key exchange. The client's order decides which common one is used. X25519MLKEM768 protects recorded \
-             connections from future quantum computers; clients that support it prefer it. Default: all.",
+            "Groups for the key exchange. Of the common ones, the client's first with a key share is used, or else its first. \
+             X25519MLKEM768 protects recorded connections from future quantum computers; a client that prefers it always gets it. \
+             Default: all.",
         ),
         alpn,
         record_bytes_max: table.key(
             "record_size_max",
             size(512..=16 * 1024).option("\"4KiB\""),
             "Maximum size of the plaintext in one TLS record to a client. Default: 16KiB. Lower it for devices with buffers smaller \
-             than a record that do not negotiate max_fragment_length, which is supported.",
+             than a record that do not ask for a limit by max_fragment_length. Mbed TLS needs all server certificates in one record.",
         ),
         // It names a pool: the listener fills it in.
         legacy_pool: None,

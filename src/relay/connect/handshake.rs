@@ -29,6 +29,15 @@ pub(crate) fn step(
     tls: &mut TlsState,
     early: &mut Vec<u8>,
 ) -> Result<OpenedRecords, TlsError> {
+    let (opened, output) = process(tls, early);
+    reply(stream, opened, output)
+}
+
+/// The first half of a [`step`]: returns the reply, or the alert of an error, without sending it.
+pub(crate) fn process(
+    tls: &mut TlsState,
+    early: &mut Vec<u8>,
+) -> (Result<OpenedRecords, TlsError>, Vec<u8>) {
     let mut output = Vec::new();
     let opened = with_scratch(|scratch| {
         let opened = tls.open(&mut scratch.inbound, 0, &mut output);
@@ -36,6 +45,15 @@ pub(crate) fn step(
         early.extend_from_slice(scratch.inbound.opened(plain));
         opened
     });
+    (opened, output)
+}
+
+/// The second half of a [`step`].
+pub(crate) fn reply(
+    stream: &mut Stream,
+    opened: Result<OpenedRecords, TlsError>,
+    output: Vec<u8>,
+) -> Result<OpenedRecords, TlsError> {
     stream.enqueue(output);
     let opened = opened?;
     if !opened.established {

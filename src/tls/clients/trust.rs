@@ -13,7 +13,6 @@ use rustls::server::danger::ClientCertVerifier;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tidegate_wire::tls::rewritten_sni::RestoringVerifier;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClientTrust {
@@ -41,11 +40,6 @@ pub(crate) struct SessionExpiry {
 pub(crate) struct Fingerprint([u8; 32]);
 
 impl ClientTrust {
-    /// The same for a `ClientHello` with a rewritten server name.
-    pub(crate) fn accept_invalid_sni(&self) -> Self {
-        Self { verifier: Arc::new(RestoringVerifier(Arc::clone(&self.verifier))), ..self.clone() }
-    }
-
     /// Accepts all clients and requests no certificate.
     pub(crate) fn accept_all(listener: &str) -> Self {
         Self {

@@ -7,7 +7,7 @@
 
 use super::crl::Issuer;
 use super::revocation::{Revocation, RevocationRules};
-use crate::tls::anchors::{Anchors, PeerChain};
+use crate::tls::anchors::{Anchors, PeerChain, with_readable_key};
 use crate::tls::files::facts::CertificateFacts;
 use crate::tls::files::validity::unix_time;
 use crate::tls::settings::{ClientAuth, ClientSettings};
@@ -58,7 +58,7 @@ impl ClientVerifier {
         let end = |facts: &CertificateFacts| Some(unix_time(facts.validity?.1));
         let usable = authorities.filter_map(|facts| Some((facts.anchor().ok()?, end(facts))));
         let (anchors, ends) = usable.unzip();
-        let anchors = Anchors::new(anchors);
+        let anchors = Anchors::for_clients(anchors);
         let names = anchors.as_written().iter();
         let names = names.map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
         Self {
@@ -151,7 +151,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.rules.algorithms)
+        with_key_of(cert, |cert| verify_tls12_signature(message, cert, dss, &self.rules.algorithms))
     }
 
     fn verify_tls13_signature(
@@ -160,12 +160,20 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.rules.algorithms)
+        with_key_of(cert, |cert| verify_tls13_signature(message, cert, dss, &self.rules.algorithms))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.rules.algorithms.supported_schemes()
     }
+}
+
+/// Verifies a signature of the handshake. For that, webpki parses the certificate again.
+fn with_key_of(
+    certificate: &CertificateDer<'_>,
+    verify: impl Fn(&CertificateDer<'_>) -> Result<HandshakeSignatureValid, rustls::Error>,
+) -> Result<HandshakeSignatureValid, rustls::Error> {
+    verify(certificate).or_else(|error| verify(&with_readable_key(certificate).ok_or(error)?))
 }
 
 /// At most [`SAME_NAME_MAX`] certificates of each name, which limits the number of paths.

@@ -2,49 +2,124 @@
 
 use super::rewritten_sni;
 use super::state::{TlsError, TlsState};
+use super::tickets::{self, may_reject_tickets};
 use crate::client_hello::ClientHello;
-use rustls::ServerConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{NamedGroup, ServerConfig};
 use std::sync::Arc;
 
 /// The TLS configurations of one listener.
+///
+/// rustls ranks the groups of the key exchange by their strength. Most clients list P-384 but send a share for X25519, and would pay
+/// a second round trip and the larger curve. So each group has a configuration that knows no other, and [`choose_group`] decides.
 #[derive(Debug)]
 pub struct ServerConfigs {
-    /// For most clients.
-    pub usual: Arc<ServerConfig>,
-    /// The same configuration, for clients whose server name is not a valid host name.
-    pub for_invalid_sni: Arc<ServerConfig>,
+    by_group: Vec<(NamedGroup, ConfigPair)>,
+    /// For clients without a common group, whose error rustls finds.
+    all_groups: ConfigPair,
+    has_tls13: bool,
+}
+
+#[derive(Debug)]
+struct ConfigPair {
+    usual: Arc<ServerConfig>,
+    /// For clients whose server name is not a valid host name.
+    for_invalid_sni: Arc<ServerConfig>,
 }
 
 impl ServerConfigs {
+    /// `assemble` builds a configuration around a provider and a verifier, which are derived from these.
+    pub fn new(
+        provider: &CryptoProvider,
+        verifier: &Arc<dyn ClientCertVerifier>,
+        assemble: impl Fn(CryptoProvider, Arc<dyn ClientCertVerifier>) -> ServerConfig,
+    ) -> Self {
+        let restoring_provider = rewritten_sni::accept_invalid_sni(provider.clone());
+        let restoring_verifier: Arc<dyn ClientCertVerifier> =
+            Arc::new(rewritten_sni::RestoringVerifier(Arc::clone(verifier)));
+        let pair = |groups: &[_]| {
+            let config = |provider: &CryptoProvider, verifier| {
+                let provider = CryptoProvider { kx_groups: groups.to_vec(), ..provider.clone() };
+                Arc::new(assemble(provider, Arc::clone(verifier)))
+            };
+            ConfigPair {
+                usual: config(provider, verifier),
+                for_invalid_sni: config(&restoring_provider, &restoring_verifier),
+            }
+        };
+        let groups = provider.kx_groups.iter();
+        Self {
+            by_group: groups.map(|group| (group.name(), pair(&[*group]))).collect(),
+            all_groups: pair(&provider.kx_groups),
+            has_tls13: provider.cipher_suites.iter().any(|suite| suite.tls13().is_some()),
+        }
+    }
+
+    /// The configuration before it is adapted to a client.
+    pub const fn general(&self) -> &Arc<ServerConfig> {
+        &self.all_groups.usual
+    }
+
     /// Starts a handshake with the received bytes in `wire`, which decode to `hello`. Also returns the requested server name.
     pub fn begin(
         &self,
         mut wire: Vec<u8>,
         hello: Option<&ClientHello>,
     ) -> Result<(TlsState, Option<Box<str>>), TlsError> {
-        let (name, rewrite) = hello
-            .map_or((None, None), |hello| rewritten_sni::validate_or_rewrite(&mut wire, hello));
-        let config = if rewrite.is_some() { &self.for_invalid_sni } else { &self.usual };
-        let config = match hello.and_then(|hello| hello.fragment_bytes_max) {
-            None => Arc::clone(config),
-            Some(bytes_max) => Arc::new(with_fragments(config, bytes_max)),
+        let Some(hello) = hello else {
+            return Ok((TlsState::new(Arc::clone(self.general()), wire, None)?, None));
         };
+        let (name, rewrite) = rewritten_sni::validate_or_rewrite(&mut wire, hello);
+        let is_tls13 = self.has_tls13 && hello.offers_tls13;
+        let group = choose_group(hello, is_tls13, |group| self.of_group(group).is_some());
+        let pair = group.and_then(|group| self.of_group(group)).unwrap_or(&self.all_groups);
+        let mut config =
+            Arc::clone(if rewrite.is_some() { &pair.for_invalid_sni } else { &pair.usual });
+        if let Some(bytes_max) = hello.fragment_bytes_max {
+            // rustls keeps to the limit but cannot confirm it in its reply (RFC 6066 §4). Clients continue without the confirmation.
+            limit_records(Arc::make_mut(&mut config), bytes_max.into());
+        }
+        if is_tls13 && may_reject_tickets(hello) {
+            let config = Arc::make_mut(&mut config);
+            config.ticketer = tickets::only_renewed(Arc::clone(&config.ticketer));
+        }
         Ok((TlsState::new(config, wire, rewrite)?, name))
     }
 
-    /// Converts a plaintext size to the `max_fragment_size` of rustls, which includes the record header.
-    pub const fn fragment_size(plain_bytes: usize) -> usize {
-        const HEADER_BYTES: usize = 5;
-        plain_bytes + HEADER_BYTES
+    fn of_group(&self, group: NamedGroup) -> Option<&ConfigPair> {
+        self.by_group.iter().find(|(own, _)| *own == group).map(|(_, pair)| pair)
     }
 }
 
-/// For a client that limits the plaintext of a record (RFC 6066 §4). rustls keeps to the limit but does not confirm it in its reply.
-/// Devices with small buffers work, and clients that expect the confirmation continue without it (§4 makes it optional).
-fn with_fragments(config: &ServerConfig, bytes_max: u16) -> ServerConfig {
-    let requested = ServerConfigs::fragment_size(bytes_max.into());
-    let mut config = config.clone();
-    config.max_fragment_size =
-        Some(config.max_fragment_size.map_or(requested, |ours| ours.min(requested)));
-    config
+/// The client's first group for which it has sent a key share, or else its first. Only protection from quantum computers is worth a
+/// second round trip, if the client prefers it. `None`: none of its groups `is_allowed`.
+pub fn choose_group(
+    hello: &ClientHello,
+    is_tls13: bool,
+    is_allowed: impl Fn(NamedGroup) -> bool,
+) -> Option<NamedGroup> {
+    const HYBRID: NamedGroup = NamedGroup::X25519MLKEM768;
+    let mut common = (hello.groups.iter().map(NamedGroup::from))
+        .filter(|group| is_allowed(*group) && (is_tls13 || *group != HYBRID))
+        .peekable();
+    let first = *common.peek()?;
+    if !is_tls13 || first == HYBRID {
+        return Some(first);
+    }
+    common.find(|group| hello.key_shares.contains((*group).into())).or(Some(first))
+}
+
+/// Lowers the limit for the plaintext of a record.
+pub fn limit_records(config: &mut ServerConfig, bytes_max: usize) {
+    const RECORD_HEADER_BYTES: usize = 5;
+    /// What a `NewSessionTicket` of TLS 1.3 has besides the ticket (RFC 8446 §4.6.1). TLS 1.2 has less.
+    const TICKET_MESSAGE_BYTES: usize = 4 + 4 + 4 + 1 + 32 + 2 + 2;
+    let size = bytes_max + RECORD_HEADER_BYTES;
+    if config.max_fragment_size.is_some_and(|own| own <= size) {
+        return;
+    }
+    config.max_fragment_size = Some(size);
+    let ticket_bytes_max = bytes_max.saturating_sub(TICKET_MESSAGE_BYTES);
+    config.ticketer = tickets::at_most(ticket_bytes_max, Arc::clone(&config.ticketer));
 }

@@ -6,6 +6,7 @@
 //! Invariant: rustls remembers how far it has read into bytes that it has not consumed, moves them in place, and indexes them in the next
 //! call, whatever that call is for. Every call must pass exactly the same bytes again, so they are stored in `UnreadBytes`.
 
+use super::first_flight::record_per_message;
 use super::info::TlsFacts;
 use super::rewritten_sni;
 use super::rewritten_sni::{RewrittenHello, RewrittenSni};
@@ -16,7 +17,7 @@ use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, InsufficientSizeError,
 };
-use rustls::{ClientConfig, CommonState, ProtocolVersion, ServerConfig};
+use rustls::{AlertDescription, ClientConfig, CommonState, ProtocolVersion, ServerConfig};
 use std::io;
 use std::sync::Arc;
 
@@ -29,6 +30,12 @@ pub enum TlsError {
     /// An incomplete handshake message is larger than [`ReadBuffers::UNREAD_BYTES_MAX`].
     #[error("a handshake message is split into too many small records")]
     TooScattered,
+    /// The alert `illegal_parameter` after a handshake of TLS 1.3, when a ticket is all that could have caused it.
+    #[error(
+        "the client rejects the session ticket with the alert illegal_parameter, as some builds of wolfSSL do; \
+         write tickets = \"off\" in [tls]"
+    )]
+    TicketRejected,
 }
 
 impl From<TlsError> for io::Error {
@@ -203,6 +210,10 @@ impl TlsState {
             Ok(()) => {
                 if self.sent == SendState::Nothing && !replies.is_empty() {
                     self.sent = SendState::Something;
+                    if self.is_server() && !self.is_tls13() {
+                        let flight = replies.split_off(replies_start);
+                        replies.append(&mut record_per_message(&flight));
+                    }
                 }
                 if opened.established {
                     self.rewritten = None;
@@ -215,12 +226,24 @@ impl TlsState {
                     replies.extend_from_slice(HANDSHAKE_FAILURE);
                 }
                 self.sent = SendState::Alert;
+                let error = self.explained(error);
                 if opened.plain == 0 {
                     return Err(error);
                 }
                 self.failure = Some(Box::new(error));
                 Ok(opened)
             }
+        }
+    }
+
+    fn explained(&self, error: TlsError) -> TlsError {
+        match error {
+            TlsError::Tls(rustls::Error::AlertReceived(AlertDescription::IllegalParameter))
+                if self.is_server() && self.is_tls13() && !self.common().is_handshaking() =>
+            {
+                TlsError::TicketRejected
+            }
+            other => other,
         }
     }
 
@@ -362,6 +385,10 @@ impl TlsState {
     /// Number of bytes of an incomplete record or handshake message.
     pub const fn incomplete(&self) -> usize {
         self.unread.0.len()
+    }
+
+    const fn is_server(&self) -> bool {
+        matches!(self.rustls, Role::Server(_))
     }
 
     fn common(&self) -> &CommonState {

@@ -39,14 +39,20 @@ pub(crate) async fn read(
         let by = accepted + settings.handshake_timeout;
         let reading = Box::pin(hello::read(client, guard, accepted));
         let received = waker.timeout_at(by, reading).await;
-        let mut received = received.unwrap_or_else(|_elapsed| Err(handshake_timed_out()))?;
-        if passthrough::divert_legacy(client, guard, store, &mut received)? {
-            return Ok(());
+        let received = received.unwrap_or_else(|_elapsed| Err(handshake_timed_out()))?;
+        // These need not wait for a turn.
+        if context.legacy.is_some()
+            && let Some(hello) = received.hello.as_ref().filter(|hello| !store.can_serve(hello))
+        {
+            return Ok(passthrough::divert_legacy(client, guard, received.wire, hello)?);
         }
         let queued_at = Instant::now();
         Box::pin(tls::wait_for_turn(client, guard, received.hello.as_ref())).await?;
         let waited = queued_at.elapsed();
-        Box::pin(tls::complete_handshake(client, guard, store, received, by, waited)).await?;
+        let handshake = tls::complete_handshake(client, guard, store, received, by, waited);
+        if Box::pin(handshake).await? == tls::Handshake::PassedThrough {
+            return Ok(());
+        }
         begun = Instant::now();
     }
     if context.routes.is_some() {

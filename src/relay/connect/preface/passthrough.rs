@@ -7,8 +7,8 @@ use crate::relay::connect::route;
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
 use crate::relay::identity::NameField;
-use crate::tls::Store;
 use std::sync::Arc;
+use tidegate_wire::client_hello::ClientHello;
 use tokio::time::Instant;
 
 /// Reads the `ClientHello`, which stays in [`PendingClient::leftover`] for the broker, and selects the pool.
@@ -37,22 +37,19 @@ pub(super) async fn read(
     Ok(())
 }
 
-/// Switches to `tls.legacy_pool` if the listener has one, and no version or cipher suite for this client. Nothing has been sent to it yet.
+/// Switches to `tls.legacy_pool`, if the listener has one. `wire` is all that the client has sent, and nothing has been sent to it.
 pub(super) fn divert_legacy(
     client: &mut PendingClient,
     guard: &mut ConnectionGuard,
-    store: &Store,
-    received: &mut ReceivedHello,
-) -> Result<bool, ConnectionEnd> {
-    let (Some(legacy), Some(hello)) = (&guard.context.legacy, &received.hello) else {
-        return Ok(false);
-    };
-    if store.can_serve(hello) {
-        return Ok(false);
-    }
+    wire: Vec<u8>,
+    hello: &ClientHello,
+) -> Result<(), ConnectionEnd> {
     if let Some(name) = hello.name() {
         guard.connection.details().identity.set(NameField::Server, name);
     }
-    client.leftover = std::mem::take(&mut received.wire);
-    route::switch_pool(Arc::clone(legacy), client, guard)
+    client.leftover = wire;
+    if let Some(legacy) = &guard.context.legacy {
+        route::switch_pool(Arc::clone(legacy), client, guard)?;
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! The TLS handshake of a client.
 
-use super::handshake_timed_out;
 use super::hello::ReceivedHello;
+use super::{handshake_timed_out, passthrough};
 use crate::close_reason::CloseReason;
 use crate::metrics::{Tally, tls_index};
 use crate::relay::connect::handshake::{self, HandshakeError};
@@ -22,6 +22,13 @@ use tidegate_wire::mqtt::rewrite::TemplateField;
 use tidegate_wire::proxy_protocol::Tlvs;
 use tokio::time::Instant;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Handshake {
+    Complete,
+    /// rustls cannot answer the hello, so the client goes to `tls.legacy_pool`.
+    PassedThrough,
+}
+
 /// Completes the handshake; afterwards the stream is encrypted. Application bytes from the client's last flight are in
 /// [`PendingClient::leftover`]. The client has until `deadline`, plus the time that it has `waited` for its turn.
 pub(super) async fn complete_handshake(
@@ -31,19 +38,27 @@ pub(super) async fn complete_handshake(
     received: ReceivedHello,
     deadline: Instant,
     waited: Duration,
-) -> Result<(), JoinRefusal> {
+) -> Result<Handshake, JoinRefusal> {
     let ReceivedHello { wire, hello } = received;
     let tls_failed = |error| tls_failed(error, hello.as_ref());
+    // rustls changes the bytes, and so does an invalid server name.
+    let original = guard.context.legacy.is_some().then(|| wire.clone());
     let (mut tls, server_name) = store.begin(wire, hello.as_ref()).map_err(tls_failed)?;
+    let mut opened = match (handshake::process(&mut tls, &mut client.leftover), &hello, original) {
+        ((Err(error), output), Some(hello), Some(original))
+            if is_about_hello(&error, &output) && !store.is_refusal_by_policy(hello, &error) =>
+        {
+            passthrough::divert_legacy(client, guard, original, hello)?;
+            return Ok(Handshake::PassedThrough);
+        }
+        ((opened, output), ..) => {
+            guard.record_signature();
+            handshake::reply(&mut client.stream, opened, output).map_err(tls_failed)?
+        }
+    };
     let connection = Arc::clone(&guard.connection);
     let mut deadline = deadline + waited;
-    guard.record_signature();
-    loop {
-        let opened = handshake::step(&mut client.stream, &mut tls, &mut client.leftover);
-        let opened = opened.map_err(tls_failed)?;
-        if opened.established {
-            break;
-        }
+    while !opened.established {
         if opened.closed {
             return Err(interrupted(HandshakeError::Closed, waited).into());
         }
@@ -57,6 +72,8 @@ pub(super) async fn complete_handshake(
             .map_err(|_elapsed| handshake_timed_out())?
             .map_err(|error| interrupted(error, waited))?;
         deadline += connection.waker.lag();
+        opened = handshake::step(&mut client.stream, &mut tls, &mut client.leftover)
+            .map_err(tls_failed)?;
     }
     // With TLS 1.3 only a ticket is left to send. It goes out with the first bytes for the client, which saves a write and a segment. With
     // TLS 1.2 the client waits for our Finished. Waiting until that has been sent would cost a wake-up.
@@ -93,7 +110,15 @@ pub(super) async fn complete_handshake(
     }
     client.tls = Some(facts);
     client.stream.set_tls(Box::new(tls));
-    Ok(())
+    Ok(Handshake::Complete)
+}
+
+/// Whether the error of a first step is caused by the hello, and not by bytes behind it. In TLS 1.3, rustls has begun its `output` when it
+/// finds that there is no common signature.
+fn is_about_hello(error: &TlsError, output: &[u8]) -> bool {
+    const HANDSHAKE: u8 = 22;
+    output.first() != Some(&HANDSHAKE)
+        || matches!(error, TlsError::Tls(rustls::Error::PeerIncompatible(_)))
 }
 
 /// Waits until the hello may be answered. Until then the client has no TLS state, and leaves as soon as it closes. Whether this will be a

@@ -1,0 +1,65 @@
+//! Critical extensions of client certificates that webpki does not know, and that are checked here instead.
+//!
+//! A verifier must refuse a critical extension that it does not process (RFC 5280 §4.2). Two are common in devices, and OpenSSL accepts
+//! them. Once such an extension has passed its check here, webpki gets the certificate without the mark. All others stay refused.
+
+use super::der::{self, SEQUENCE};
+
+const EXTENSIONS: u8 = 0xa3;
+const BIT_STRING: u8 = 0x03;
+const CRITICAL: &[u8] = &[0x01, 1, 0xff];
+
+/// 2.5.29.32
+const CERTIFICATE_POLICIES: &[u8] = &[0x06, 3, 0x55, 0x1d, 0x20];
+/// 2.16.840.1.113730.1.1
+const NETSCAPE_TYPE: &[u8] = &[0x06, 9, 0x60, 0x86, 0x48, 0x01, 0x86, 0xf8, 0x42, 0x01, 0x01];
+const NETSCAPE_SSL_CLIENT: u8 = 0x80;
+const NETSCAPE_SSL_CA: u8 = 0x04;
+
+/// The place of a certificate in a client's chain.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ChainPlace {
+    Client,
+    Issuer,
+}
+
+/// The last fields of a certificate, without the mark on the critical extensions that pass. `None`: there is none.
+pub(super) fn unmark_passed(fields: &[u8], place: ChainPlace) -> Option<Vec<u8>> {
+    let fields = der::values(fields)?;
+    let (extensions, before) = fields.split_last()?;
+    if extensions.first() != Some(&EXTENSIONS) {
+        return None;
+    }
+    let written = der::contents(der::contents(extensions));
+    let mut unmarked = Vec::with_capacity(written.len());
+    for extension in der::values(written)? {
+        match der::values(der::contents(extension))?[..] {
+            [id, CRITICAL, value] if passes(id, der::contents(value), place) => {
+                der::write(SEQUENCE, &[id, value].concat(), &mut unmarked);
+            }
+            _ => unmarked.extend_from_slice(extension),
+        }
+    }
+    if unmarked == written {
+        return None;
+    }
+    let mut list = Vec::new();
+    der::write(SEQUENCE, &unmarked, &mut list);
+    let mut fields = before.concat();
+    der::write(EXTENSIONS, &list, &mut fields);
+    Some(fields)
+}
+
+fn passes(id: &[u8], value: &[u8], place: ChainPlace) -> bool {
+    let purpose = match place {
+        ChainPlace::Client => NETSCAPE_SSL_CLIENT,
+        ChainPlace::Issuer => NETSCAPE_SSL_CA,
+    };
+    match (id, value) {
+        // tidegate demands no policy, so every one is valid (RFC 5280 §6.1). A CA can demand one, by `policyConstraints`: that is
+        // critical, and stays refused.
+        (CERTIFICATE_POLICIES, [SEQUENCE, ..]) => true,
+        (NETSCAPE_TYPE, [BIT_STRING, 2, _unused_bits, purposes]) => purposes & purpose != 0,
+        _ => false,
+    }
+}
