@@ -402,8 +402,9 @@ impl Client {
         request.headers_mut().insert(HOST, host);
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(token) = &self.token {
-            let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose()))
-                .map_err(|_| ClientError::Token)?;
+            let mut value =
+                HeaderValue::from_bytes(format!("Bearer {}", token.expose()).as_bytes())
+                    .map_err(|_| ClientError::Token)?;
             value.set_sensitive(true);
             request.headers_mut().insert(AUTHORIZATION, value);
         }

@@ -404,6 +404,13 @@ fn the_contract_is_accepted_as_it_is_written() {
 }
 
 #[test]
+fn a_header_of_the_http_probe_may_have_any_letters() {
+    let pool =
+        "endpoints = ['10.0.0.1:1']\nhealth = { probe = 'http', headers = { x-site = 'Zürich' } }";
+    load_text(&format!("[[listeners]]\nbind = '0.0.0.0:1'\n[pools.p]\n{pool}")).unwrap();
+}
+
+#[test]
 fn a_tcp_listener_has_no_alpn_by_default() {
     let alpn = |listener: &str| {
         let tls = "tls.cert = 'server.crt'\ntls.key = 'server.key'";

@@ -31,11 +31,7 @@ impl Setup {
 
     /// Returns the client's socket after the CONNACK, and the broker's.
     async fn join(&self, listener: &str, bytes: &[u8]) -> (TcpStream, WebSocketStream<TcpStream>) {
-        #[expect(
-            clippy::result_large_err,
-            clippy::unnecessary_wraps,
-            reason = "the signature is tungstenite's"
-        )]
+        #[expect(clippy::unnecessary_wraps, reason = "the signature is tungstenite's")]
         fn as_mqtt(_: &Request, mut response: Response) -> Result<Response, ErrorResponse> {
             response.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().unwrap());
             Ok(response)

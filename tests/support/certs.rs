@@ -30,7 +30,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, "tidegate test authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let cert_pem = params.self_signed(&key).expect("self-signed").pem();
         Self { issuer: Issuer::new(params, key), cert_pem }
     }
@@ -78,7 +78,7 @@ impl Authority {
     }
 
     fn sign(&self, params: &CertificateParams) -> Identity {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let cert = params.signed_by(&key, &self.issuer).expect("signed");
         Identity { cert_pem: cert.pem(), key_pem: key.serialize_pem() }
     }

@@ -137,7 +137,6 @@ async fn serve(
     if reply == UpgradeReply::Close {
         return Ok(());
     }
-    #[expect(clippy::result_large_err, reason = "the signature is tungstenite's")]
     let callback = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
         let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.requests.push(request.clone());

@@ -27,7 +27,7 @@ impl TrialCertificate {
         let mut authority = parameters("tidegate trial CA", Vec::new(), now)?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let authority_key = KeyPair::generate()?;
+        let authority_key = new_key()?;
         let authority_pem = authority.self_signed(&authority_key)?.pem();
 
         let mut server = parameters("tidegate trial", names, now)?;
@@ -36,10 +36,15 @@ impl TrialCertificate {
         server.use_authority_key_identifier_extension = true;
         server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = server.signed_by(&key, &Issuer::new(authority, authority_key))?.pem();
         Ok(Self { authority: authority_pem, certificate, key: key.serialize_pem() })
     }
+}
+
+/// P-256 is the cheapest for a handshake, and the one that all devices know. rcgen's default is another.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn parameters(
@@ -55,4 +60,17 @@ fn parameters(
     parameters.not_before = now - DAY;
     parameters.not_after = now + DAY * VALID_DAYS;
     Ok(parameters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_is_p_256() {
+        let names = vec!["localhost".to_owned()];
+        let trial = TrialCertificate::new(names, 20_000 * DAY).unwrap();
+        let key = KeyPair::from_pem(&trial.key).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 }

@@ -261,7 +261,7 @@ fn headers(value: &ConfigValue<'_>) -> Option<HeaderMap> {
             .filter(|name| name != CONTENT_LENGTH && name != TRANSFER_ENCODING);
         let name =
             name.or_else(|| value.mistake("not the name of a header that a GET request can have"))?;
-        let text = HeaderValue::try_from(parse::secret(&value)?.expose()).ok();
+        let text = HeaderValue::from_bytes(parse::secret(&value)?.expose().as_bytes()).ok();
         let mut text =
             text.or_else(|| value.mistake("has a line break or another control character"))?;
         text.set_sensitive(true);

@@ -12,8 +12,8 @@ use super::settings::PairSettings;
 use arc_swap::ArcSwap;
 use brokers::BrokerVerifier;
 use parking_lot::Mutex;
-use rustls::client::{ClientConfig, Resumption};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::client::{ClientConfig, KeyShareSelection, KeyShareSelector, Resumption};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, aws_lc_rs};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor};
 use rustls::sign::SingleCertAndKey;
@@ -139,13 +139,35 @@ impl OutboundTls {
     }
 }
 
+/// Sends one key share: for the group that the broker chose last time, or else the first. rustls would add one for the hybrid group,
+/// which costs each connect a second key and 1.2 KB.
+#[derive(Debug)]
+struct OneKeyShare;
+
+impl KeyShareSelector for OneKeyShare {
+    fn select_key_shares(
+        &self,
+        hint: Option<usize>,
+        _groups: &[&'static dyn SupportedKxGroup],
+    ) -> KeyShareSelection {
+        KeyShareSelection::new().with(hint.unwrap_or(0))
+    }
+}
+
+/// The cheapest groups come first.
+fn provider() -> CryptoProvider {
+    use aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+    let kx_groups = vec![X25519, SECP256R1, SECP384R1, X25519MLKEM768];
+    CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() }
+}
+
 impl LoadedFiles {
     fn read(
         settings: &OutboundSettings,
         files: &TlsFiles<'_>,
         report: &mut TlsReport,
     ) -> Option<Self> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = Arc::new(provider());
         let verifier = verifier(settings, files, &provider, report);
         let pair = settings
             .pair
@@ -156,13 +178,14 @@ impl LoadedFiles {
             .expect("the provider has suites for TLS 1.2 and 1.3")
             .dangerous()
             .with_custom_certificate_verifier(verifier?);
-        let config = match pair {
+        let mut config = match pair {
             None => builder.with_no_client_auth(),
             Some(pair) => {
                 let certified = Arc::clone(&pair?.certified);
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
         };
+        config.kx_selector = &OneKeyShare;
         Some(Self {
             config: Arc::new(config),
             digests: files.take_digests(),
@@ -256,6 +279,25 @@ fn systems_anchors(
 mod tests {
     use crate::tls::testing::{Ca, MemoryFolder};
     use crate::tls::upstream::*;
+
+    #[test]
+    fn a_broker_gets_one_key_share_for_x25519() {
+        use tidegate_wire::client_hello::{DecodedHello, decode_client_hello};
+        let mut folder = MemoryFolder::default();
+        folder.write("ca.crt", &Ca::new("brokers").pem());
+        let settings = OutboundSettings {
+            ca: Some("ca.crt".into()),
+            server_name: None,
+            pair: None,
+            verify: true,
+        };
+        let loaded = LoadedFiles::read(&settings, &folder.files(), &mut TlsReport::default());
+        let name = "broker".try_into().unwrap();
+        let mut client = rustls::ClientConnection::new(loaded.unwrap().config, name).unwrap();
+        let wire = crate::tls::handshake_pair::sent_by(&mut client);
+        let DecodedHello::Complete(hello) = decode_client_hello(&wire) else { panic!() };
+        assert!(hello.key_shares.iter().eq([u16::from(rustls::NamedGroup::X25519)]));
+    }
 
     #[test]
     fn the_systems_cas_are_found_where_it_keeps_them() {
