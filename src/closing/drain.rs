@@ -3,8 +3,10 @@
 
 use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::{Selection, Selector};
-use std::time::{Duration, Instant};
+use crate::clock::now;
+use std::time::Duration;
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
+use tidegate_tier::closing::stop::Stop;
 
 /// Cancels its job when it is dropped.
 #[must_use]
@@ -20,9 +22,9 @@ impl Drop for JobGuard<'_> {
 }
 
 impl Closer {
-    /// Closes at `drain.rate`, which members that stop at the same time share as far as each can finish by its `deadline`.
-    pub(crate) fn drain(&self, deadline: Instant) -> JobGuard<'_> {
-        self.close_all(JobCause::Drain, JobPace::RateUntil { rate: self.rate(None), deadline })
+    /// Closes at `drain.rate`, which members that stop at the same time share, as far as each can finish in its time.
+    pub(crate) fn drain(&self, stop: Stop) -> JobGuard<'_> {
+        self.close_all(JobCause::Drain, stop.pace(now()))
     }
 
     /// Closes evenly over this time.

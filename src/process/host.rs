@@ -7,6 +7,7 @@ use crate::running::limits::{
 };
 use rustix::process::{Resource, getrlimit};
 use std::fmt;
+use tidegate_tier::closing::stop::Stop;
 
 /// The host's limits. `None`: not readable, as in some containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,8 +93,25 @@ impl Host {
                 advice: (value < needed).then(|| format!("set {name} = {needed}")),
             }));
         }
+        findings.push(stop_in_order(config));
         findings
     }
+}
+
+/// Gives no advice, because the number of clients is not known, and a larger stop only becomes faster.
+fn stop_in_order(config: &Config) -> HostFinding {
+    let drain = &config.drain;
+    let stop = Stop {
+        connections: 0,
+        rate: drain.rate,
+        time: drain.timeout.saturating_sub(drain.delay + drain.grace),
+        hold: config.goodbye.hold,
+    };
+    let description = format!(
+        "a stop gives {} clients a whole goodbye.hold to come back; more need a longer drain.timeout",
+        stop.connections_in_order()
+    );
+    HostFinding { description, advice: None }
 }
 
 impl fmt::Display for HostFinding {
@@ -148,6 +166,8 @@ mod tests {
             findings.into_iter().filter_map(|finding| finding.advice).collect()
         };
         assert_eq!(low(good), Vec::<String>::new());
+        let stop = good.evaluate(&config).pop().unwrap().description;
+        assert!(stop.starts_with("a stop gives 11000 clients"), "{stop}");
         let poor = Host {
             local_ports: 1,
             somaxconn: Some(128),

@@ -9,6 +9,7 @@ use crate::running::tier::Tier;
 use crate::wills::Wills;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::closing::stop::Stop;
 use tidegate_tier::members::view::MemberState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -27,31 +28,33 @@ pub(crate) struct Lifecycle {
 /// How often a process that ends checks for connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The last clients are closed this long before the deadline of a drain.
-const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
-
 impl Lifecycle {
     /// Runs the drain to its end. Readiness changes first, so that load balancers and DNS notice before connections are refused.
     pub(crate) async fn drain(&self) {
         let settings = self.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
         self.enter(InstancePhase::Leaving);
+        let others_serve = || {
+            let tier = self.tier.view();
+            tier.borrow().counting().any(|member| member.state != MemberState::Leaving)
+        };
+        warn_of_haste(&self.stop(
+            Instant::now() + settings.delay + settings.grace,
+            deadline,
+            others_serve(),
+        ));
         for registry in &self.registries {
             registry.announce_shutdown();
         }
         let _elapsed = timeout_at(deadline, sleep(settings.delay)).await;
         self.enter(InstancePhase::Draining);
         self.stop_accepting.cancel();
-        // After the deadline, the stop closes the remaining connections.
-        let others_serve = || {
-            let tier = self.tier.view();
-            tier.borrow().counting().any(|member| member.state != MemberState::Leaving)
-        };
         if !others_serve() && self.open() > 0 {
             tracing::info!(
                 "no other instance serves: brokers will publish the wills of the clients; a takeover (instance.handover) avoids that"
             );
         }
+        // After the deadline, the stop closes the remaining connections.
         let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, others_serve)).await;
     }
 
@@ -59,6 +62,7 @@ impl Lifecycle {
     pub(crate) async fn finish(&self) {
         let settings = self.active_config.borrow().config.drain.clone();
         let deadline = Instant::now() + settings.timeout;
+        warn_of_haste(&self.stop(Instant::now() + settings.grace, deadline, true));
         let _elapsed = timeout_at(deadline, self.empty(&settings, deadline, || true)).await;
     }
 
@@ -93,13 +97,24 @@ impl Lifecycle {
         let mut job = None;
         while self.is_needed(others_serve()) {
             if job.is_none() && Instant::now() >= grace_ends {
-                // The last clients that are closed need time to come back, too.
-                let hold = self.active_config.borrow().config.goodbye.hold;
-                let hold = if others_serve() { hold } else { Duration::ZERO };
-                let closed_by = deadline.checked_sub(hold + DEADLINE_MARGIN).unwrap_or(grace_ends);
-                job = Some(self.closer.drain(closed_by.into_std()));
+                let stop = self.stop(Instant::now(), deadline, others_serve());
+                warn_of_haste(&stop);
+                job = Some(self.closer.drain(stop));
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The closes of the connections that are open now, if they begin at `start`.
+    fn stop(&self, start: Instant, deadline: Instant, others_serve: bool) -> Stop {
+        let active = self.active_config.borrow();
+        let (rate, hold) = (active.config.drain.rate, active.config.goodbye.hold);
+        drop(active);
+        Stop {
+            connections: self.open(),
+            rate,
+            time: deadline.duration_since(start),
+            hold: if others_serve { hold } else { Duration::ZERO },
         }
     }
 
@@ -115,5 +130,16 @@ impl Lifecycle {
     fn enter(&self, phase: InstancePhase) {
         tracing::info!(phase = phase.label(), connections = self.open(), "instance phase");
         self.phase.send_replace(phase);
+    }
+}
+
+/// Is called at the signal, and again when the closes begin, because clients come and go until then.
+fn warn_of_haste(stop: &Stop) {
+    if let Some(over) = stop.hurries_over() {
+        tracing::warn!(
+            connections = stop.connections,
+            within_s = over.as_secs(),
+            "drain.rate is too slow for drain.timeout, so the connections will be closed faster; raise drain.timeout to avoid that"
+        );
     }
 }

@@ -299,9 +299,9 @@ pub(super) fn drain(table: &ConfigTable<'_>) -> DrainSettings {
         rate: table.key(
             "rate",
             integer(1..=1_000_000).or(default.rate),
-            "Connections closed per second after that. Each closed client reconnects elsewhere at once. Members that drain at the same time \
-             share the rate, as far as they can finish within timeout. It is also the rate of the whole tier for `empty`, `kick`, bans, \
-             brokers that are down and removed pools. Lower it when the brokers' authentication cannot follow.",
+            "Connections closed per second after that, or more if timeout would be missed. Each closed client reconnects elsewhere at once. \
+             Members that drain at the same time share the rate, as far as they can finish within timeout. It is also the rate of the \
+             whole tier for `empty`, `kick`, bans, brokers that are down and removed pools. Lower it when the brokers' authentication cannot follow.",
         ),
         timeout: table.key(
             "timeout",

@@ -4,7 +4,7 @@
 //! What happens to the client and its will after the close is not decided here.
 //!
 //! Reading order: [`job`], [`table`], [`rate`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`level`]
-//! with [`brake`], [`instances`].
+//! with [`brake`], [`instances`], [`stop`].
 
 pub mod brake;
 pub mod down;
@@ -16,5 +16,6 @@ pub mod job;
 pub mod level;
 pub mod rate;
 mod schedule;
+pub mod stop;
 pub mod table;
 pub mod vanished;

@@ -1,0 +1,131 @@
+//! How fast an instance that stops closes its connections. What is left at its deadline is cut in one moment, with the wills, and comes
+//! back to the other instances as one storm. So `drain.rate` gives way to the deadline.
+
+use super::job::JobPace;
+use std::time::{Duration, Instant};
+
+/// The last clients are closed this long before the deadline.
+const MARGIN: Duration = Duration::from_secs(1);
+
+/// An instance that is about to close all its connections.
+#[derive(Clone, Copy, Debug)]
+pub struct Stop {
+    /// Those that are open.
+    pub connections: usize,
+    /// `drain.rate`
+    pub rate: u32,
+    /// From the first close until the deadline.
+    pub time: Duration,
+    /// The time that a closed client needs to come back without its will.
+    pub hold: Duration,
+}
+
+impl Stop {
+    /// The time over which the closes are spread if `rate` would miss the deadline. They end a hold before it, but get at least half of
+    /// the time: a storm harms all clients, a shorter hold only the last ones that are slow to come back.
+    pub fn hurries_over(&self) -> Option<Duration> {
+        let half = self.time / 2;
+        let at_rate =
+            f64::from(self.rate) * self.time.saturating_sub(MARGIN).max(half).as_secs_f64();
+        (self.connections as f64 > at_rate).then(|| self.time_before_holds().max(half))
+    }
+
+    /// The most connections that `rate` closes so early that each gets a whole hold.
+    pub fn connections_in_order(&self) -> u64 {
+        u64::from(self.rate).saturating_mul(self.time_before_holds().as_secs())
+    }
+
+    /// The pace of its job, which begins `now`.
+    pub fn pace(&self, now: Instant) -> JobPace {
+        let deadline = now + self.time_before_holds();
+        self.hurries_over()
+            .map_or(JobPace::RateUntil { rate: self.rate, deadline }, JobPace::Spread)
+    }
+
+    fn time_before_holds(&self) -> Duration {
+        self.time.saturating_sub(self.hold + MARGIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::closing::job::{JobCause, JobKey};
+    use crate::closing::rate::PeerJobs;
+    use crate::closing::table::{JobRequest, JobTable, STEP};
+    use crate::fixtures::start;
+
+    /// With the default settings.
+    const fn stop(connections: usize) -> Stop {
+        Stop {
+            connections,
+            rate: 500,
+            time: Duration::from_secs(53),
+            hold: Duration::from_secs(30),
+        }
+    }
+
+    /// The closes of each second until the deadline.
+    fn closes(stop: Stop) -> Vec<usize> {
+        let (start, peers) = (start(), PeerJobs::default());
+        let mut table = JobTable::new(1);
+        let request = JobRequest {
+            key: JobKey::new(JobCause::Drain),
+            pace: stop.pace(start),
+            connections: vec![(); stop.connections].into(),
+            rule: (),
+        };
+        table.submit(request, &peers, start);
+        let mut seconds = Vec::new();
+        let mut now = start;
+        while now < start + stop.time {
+            let mut closed = 0;
+            for _ in 0..10 {
+                now += STEP;
+                table.close_due(&peers, now, |_, ()| {
+                    closed += 1;
+                    true
+                });
+            }
+            seconds.push(closed);
+        }
+        seconds
+    }
+
+    #[test]
+    fn a_stop_that_fits_its_time_keeps_to_the_rate() {
+        for connections in [1, 11_000, 25_900] {
+            let seconds = closes(stop(connections));
+            assert_eq!(seconds.iter().sum::<usize>(), connections);
+            assert!(seconds.iter().all(|closed| *closed <= 501), "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn a_larger_stop_closes_all_in_time_and_no_twentieth_in_one_second() {
+        for connections in [26_001, 100_000, 1_000_000] {
+            let seconds = closes(stop(connections));
+            assert_eq!(seconds[..27].iter().sum::<usize>(), connections);
+            assert!(seconds.iter().all(|closed| *closed <= connections / 20), "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn the_defaults_give_eleven_thousand_clients_a_whole_hold() {
+        assert_eq!(stop(0).connections_in_order(), 11_000);
+        assert_eq!(closes(stop(11_000))[22..].iter().sum::<usize>(), 0);
+    }
+
+    #[test]
+    fn a_few_connections_need_no_haste_in_the_last_second() {
+        let short = Stop { time: Duration::from_secs(1), ..stop(200) };
+        assert_eq!(short.hurries_over(), None);
+        assert_eq!(closes(short), [200]);
+    }
+
+    #[test]
+    fn with_enough_time_the_last_client_gets_a_whole_hold() {
+        let long = Stop { time: Duration::from_secs(300), ..stop(1_000_000) };
+        assert_eq!(long.hurries_over(), Some(Duration::from_secs(269)));
+    }
+}
