@@ -1,6 +1,8 @@
 //! Writes the lines of the log in batches. Waking the log's thread and a `write` for each line cost a fifth as much as the connection.
 
 use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 /// A pipe does not mix writes up to this size (`PIPE_BUF`) with those of another process, such as the old one in an upgrade.
@@ -13,16 +15,21 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Batches<W> {
     output: W,
     lines: Vec<u8>,
+    /// Counts the lines that the output refuses, as on a full disk.
+    refused: Arc<AtomicUsize>,
 }
 
 impl<W: Write> Batches<W> {
-    pub(super) const fn new(output: W) -> Self {
-        Self { output, lines: Vec::new() }
+    pub(super) const fn new(output: W, refused: Arc<AtomicUsize>) -> Self {
+        Self { output, lines: Vec::new(), refused }
     }
 
-    /// Lines that the output refuses are lost, as on a full disk.
     fn write_lines(&mut self) -> io::Result<()> {
         let written = self.output.write_all(&self.lines).and_then(|()| self.output.flush());
+        if written.is_err() {
+            let lines = self.lines.split_inclusive(|byte| *byte == b'\n');
+            self.refused.fetch_add(lines.count(), Relaxed);
+        }
         self.lines.clear();
         written
     }
@@ -67,12 +74,24 @@ mod tests {
 
     #[test]
     fn a_write_has_as_many_whole_lines_as_a_pipe_keeps_together() {
-        let mut batches = Batches::new(Writes(Vec::new()));
+        let mut batches = Batches::new(Writes(Vec::new()), Arc::default());
         for length in [2000, 2096, 1, 5000, 300, 300] {
             batches.write_all(&vec![b'x'; length]).unwrap();
         }
         batches.flush().unwrap();
         let lengths: Vec<_> = batches.output.0.iter().map(Vec::len).collect();
         assert_eq!(lengths, [4096, 1, 5000, 600]);
+    }
+
+    #[test]
+    fn lines_that_a_full_disk_refuses_are_counted() {
+        let mut disk = [0; 4];
+        let mut batches = Batches::new(disk.as_mut_slice(), Arc::default());
+        batches.write_all(b"one\n").unwrap();
+        batches.write_lines().unwrap();
+        batches.write_all(b"two\n").unwrap();
+        batches.write_all(b"three\n").unwrap();
+        assert!(batches.write_lines().is_err());
+        assert_eq!(batches.refused.load(Relaxed), 2);
     }
 }

@@ -17,8 +17,8 @@ use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::RefCell;
 use std::io::Write as _;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{Targets, filter_fn};
 use tracing_subscriber::fmt::MakeWriter;
@@ -45,6 +45,7 @@ struct Controls {
     filter: reload::Handle<EnvFilter, Registry>,
     format: reload::Handle<FormatLayer, Registry>,
     writer: NonBlocking,
+    refused_lines: Arc<AtomicUsize>,
     /// The filter and the format, for [`access`].
     logs_access: AtomicBool,
     is_json: AtomicBool,
@@ -63,11 +64,12 @@ static CONTROLS: OnceLock<Controls> = OnceLock::new();
 
 /// Installs the global subscriber, unless the process has one already (tests, the demo). Dropping the guard flushes the log.
 pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
+    let refused_lines = Arc::default();
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(QUEUE_LINES)
         .lossy(true)
         .thread_name("tidegate-log")
-        .finish(Batches::new(std::io::stdout()));
+        .finish(Batches::new(std::io::stdout(), Arc::clone(&refused_lines)));
     let logs_access = AtomicBool::new(logs_access(&filter(level)));
     let is_json = AtomicBool::new(lines == LogFormat::Json);
     let (format, format_handle) = reload::Layer::new(format(lines, writer.clone()));
@@ -76,12 +78,25 @@ pub(crate) fn start(level: &str, lines: LogFormat) -> WorkerGuard {
     let recorder = EventRecorder.with_filter(filter_fn(recorder::is_recorded));
     // `Err`: there is a subscriber already, and it stays.
     if Registry::default().with(lines).with(recorder).try_init().is_ok() {
-        let controls =
-            Controls { filter: filter_handle, format: format_handle, writer, logs_access, is_json };
+        let controls = Controls {
+            filter: filter_handle,
+            format: format_handle,
+            writer,
+            refused_lines,
+            logs_access,
+            is_json,
+        };
         // This can only happen once, because there is one global subscriber.
         let _first = CONTROLS.set(controls);
     }
     guard
+}
+
+/// Lines that found the queue full, or that the output has refused.
+pub(crate) fn lost_lines() -> usize {
+    CONTROLS.get().map_or(0, |controls| {
+        controls.writer.error_counter().dropped_lines() + controls.refused_lines.load(Relaxed)
+    })
 }
 
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];

@@ -15,7 +15,7 @@ mod tally;
 pub use exposition::{OPEN_METRICS_TYPE, PLAIN_TEXT_TYPE, plain_text};
 pub use families::Families;
 pub use listeners::{ListenerMetrics, ListenerTotals};
-pub use process::ProcessUsage;
+pub use process::{LostLogLines, ProcessUsage};
 /// Implemented by modules that have metrics; see [`Metrics::collector`].
 pub use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 pub use registry::Metrics;

@@ -76,6 +76,20 @@ impl Collector for ProcessCollector {
     }
 }
 
+/// The number of lines that the log has lost.
+#[derive(Debug)]
+pub struct LostLogLines(pub usize);
+
+impl Collector for LostLogLines {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        Families::new(encoder).counter(
+            "tidegate_log_lines_lost",
+            "Lines of the log that standard output did not take, because it was blocked or its disk full",
+            [([], self.0 as u64)],
+        )
+    }
+}
+
 struct Times {
     cpu_s: f64,
     start_after_boot_s: f64,
