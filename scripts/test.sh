@@ -168,7 +168,7 @@ run_deb() {
 # Only --all runs it, because it fetches nine TLS libraries. The seeds give each of them 17 combinations.
 run_devices() {
     binaries
-    RELEASED=${RELEASED:-$(./scripts/build-released.sh)}
+    RELEASED=${RELEASED:-$(./scripts/build-released.sh 8d595452)}
     RELEASED=$RELEASED ./scripts/testbed.sh devices 1-153
     RELEASED=$RELEASED ./scripts/testbed.sh devices resumption
 }

@@ -4,7 +4,7 @@ import enum
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .libraries import MBEDTLS_2, OPENSSL
+from .libraries import MBEDTLS_2, OPENSSL, WOLFSSL
 from .matrix import Fate, Result
 from .servers import Setup
 
@@ -44,6 +44,22 @@ def _keeps_small_records_of_former_session(result: Result) -> bool:
     return has_asked and result.outcomes[Setup.DEFAULT].device_error == "dialogue: internal error"
 
 
+def _is_refused_for_alpn(result: Result) -> bool:
+    offered = result.combination.settings.alpn
+    return bool(offered) and "mqtt" not in (offered or ()) and "by ALPN" in result.outcomes[Setup.DEFAULT].logged_reason
+
+
+def _has_unsupported_certificate(result: Result) -> bool:
+    return result.combination.settings.certificate in ("marked-as-ca", "signed-with-sha224", "signed-with-pss-longest-salt", "rsa-pss-key")
+
+
+def _meets_a_cut_header(result: Result) -> bool:
+    combination = result.combination
+    has_small_records = combination.settings.fragment is not None or combination.listener.record_size_max is not None
+    error = result.outcomes[Setup.DEFAULT].device_error
+    return combination.library is WOLFSSL and has_small_records and any(code in error for code in ("-404", "-310"))
+
+
 # Each of these excuses a refusal of a device that RELEASED does not serve either.
 EXCEPTIONS = (
     KnownException(
@@ -55,6 +71,21 @@ EXCEPTIONS = (
         "rustls cannot confirm max_fragment_length. OpenSSL keeps the small buffer of a session with HAProxy, and fails at a large message",
         "with `max_fragment_length`, drop sessions of the former balancer",
         _keeps_small_records_of_former_session,
+    ),
+    KnownException(
+        "the default of tls.alpn is released, and refuses a client that asks only for another protocol",
+        "`alpn = []` for other protocols than `mqtt`",
+        _is_refused_for_alpn,
+    ),
+    KnownException(
+        "webpki refuses a CA's certificate for a client, and has no algorithm for SHA-224, RSA-PSS keys and other salts",
+        "[usual client certificates](#client-certificates)",
+        _has_unsupported_certificate,
+    ),
+    KnownException(
+        "an encrypted record ends inside the header of a handshake message, which wolfSSL cannot join",
+        "if TLS 1.3 with small records fails, another record size",
+        _meets_a_cut_header,
     ),
 )
 
