@@ -31,6 +31,8 @@ class KnownException:
     # For the manual.
     remedy: str
     applies: Callable[[Result], bool]
+    # It depends on the length of a signature, so it may strike with legacy_pool and not without.
+    is_by_chance: bool = False
 
 
 def _has_chain_above_record_size_max(result: Result) -> bool:
@@ -45,8 +47,8 @@ def _keeps_small_records_of_former_session(result: Result) -> bool:
 
 
 def _is_refused_for_alpn(result: Result) -> bool:
-    offered = result.combination.settings.alpn
-    return bool(offered) and "mqtt" not in (offered or ()) and "by ALPN" in result.outcomes[Setup.DEFAULT].logged_reason
+    offered = result.combination.settings.alpn or ("mqtt",)
+    return "mqtt" not in offered and "by ALPN" in result.outcomes[Setup.DEFAULT].logged_reason
 
 
 def _has_unsupported_certificate(result: Result) -> bool:
@@ -56,8 +58,9 @@ def _has_unsupported_certificate(result: Result) -> bool:
 def _meets_a_cut_header(result: Result) -> bool:
     combination = result.combination
     has_small_records = combination.settings.fragment is not None or combination.listener.record_size_max is not None
-    error = result.outcomes[Setup.DEFAULT].device_error
-    return combination.library is WOLFSSL and has_small_records and any(code in error for code in ("-404", "-310"))
+    errors = [result.outcomes[setup].device_error for setup in (Setup.DEFAULT, Setup.LEGACY)]
+    is_cut = any(error.startswith(("handshake: -404", "handshake: -310")) for error in errors)
+    return combination.library is WOLFSSL and has_small_records and is_cut
 
 
 # Each of these excuses a refusal of a device that RELEASED does not serve either.
@@ -86,6 +89,7 @@ EXCEPTIONS = (
         "an encrypted record ends inside the header of a handshake message, which wolfSSL cannot join",
         "if TLS 1.3 with small records fails, another record size",
         _meets_a_cut_header,
+        is_by_chance=True,
     ),
 )
 
@@ -110,9 +114,10 @@ def violation(result: Result) -> Violation | None:
 def exception(result: Result) -> KnownException | None:
     """Returns the exception that excuses its violation."""
     found = violation(result)
-    if found is None or found.fault != Fault.MODERN_REFUSED:
+    if found is None or found.fault not in (Fault.MODERN_REFUSED, Fault.COST_OF_LEGACY_POOL):
         return None
-    return next((known for known in EXCEPTIONS if known.applies(result)), None)
+    possible = [known for known in EXCEPTIONS if known.is_by_chance or found.fault == Fault.MODERN_REFUSED]
+    return next((known for known in possible if known.applies(result)), None)
 
 
 def has_failed(result: Result) -> bool:
