@@ -7,6 +7,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
+# shellcheck source=scripts/architecture.sh
+. scripts/architecture.sh
 
 binary=""
 out=${CARGO_TARGET_DIR:-target}/debian
@@ -18,14 +20,14 @@ while [ $# -gt 0 ]; do
     esac
 done
 need dpkg-deb=dpkg objdump=binutils python3=python3
+choose_architecture
 if [ -z "$binary" ]; then
     # Outside a git checkout, set TIDEGATE_COMMIT to the commit; build.rs reads it.
     cargo build --locked --profile dist --bin tidegate
     binary=${CARGO_TARGET_DIR:-target}/dist/tidegate
 fi
 
-version=$("$binary" version | cut -d ' ' -f 2)
-architecture=$(dpkg --print-architecture)
+version=$("${emulator[@]}" "$binary" version | cut -d ' ' -f 2)
 depends=""
 libraries=$(ldd "$binary" 2>/dev/null || true)
 if [[ $libraries == *"=> /"* ]]; then
@@ -38,17 +40,17 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 chmod 0755 "$root"
 install -D -m 0755 "$binary" "$root/usr/bin/tidegate"
-strip "$root/usr/bin/tidegate"
+"$strip" "$root/usr/bin/tidegate"
 # The first line of the configuration file points editors to the schema.
 schema=usr/share/tidegate/tidegate.schema.json
 install -D -m 0644 config/tidegate.schema.json "$root/$schema"
 sed "1s|\./tidegate.schema.json|file:///$schema|" config/tidegate.toml |
     install -D -m 0644 /dev/stdin "$root/etc/tidegate/tidegate.toml"
 install -d -m 0755 "$root/usr/share/man/man1"
-"$binary" man "$root/usr/share/man/man1"
+"${emulator[@]}" "$binary" man "$root/usr/share/man/man1"
 gzip -9n "$root"/usr/share/man/man1/*
 chmod 0644 "$root"/usr/share/man/man1/*
-completions() { "$binary" completions "$1" | install -D -m 0644 /dev/stdin "$root/usr/share/$2"; }
+completions() { "${emulator[@]}" "$binary" completions "$1" | install -D -m 0644 /dev/stdin "$root/usr/share/$2"; }
 completions bash bash-completion/completions/tidegate
 completions zsh zsh/vendor-completions/_tidegate
 completions fish fish/vendor_completions.d/tidegate.fish
@@ -64,7 +66,7 @@ printf '/etc/tidegate/tidegate.toml\n' >"$root/DEBIAN/conffiles"
 cat >"$root/DEBIAN/control" <<CONTROL
 Package: tidegate
 Version: $version
-Architecture: $architecture
+Architecture: $debian_architecture
 Maintainer: tidegate
 Section: net
 Priority: optional
@@ -97,6 +99,6 @@ POSTRM
 chmod 0755 "$root"/DEBIAN/prerm "$root"/DEBIAN/postrm
 
 mkdir -p "$out"
-package=$out/tidegate_${version}_$architecture.deb
+package=$out/tidegate_${version}_$debian_architecture.deb
 dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
 printf '%s: %s bytes\n' "$package" "$(stat -c %s "$package")"

@@ -1,27 +1,34 @@
 #!/usr/bin/env bash
-# Builds all files of a release: ./scripts/release.sh [--binary FILE] [--out FOLDER]
+# Builds all files of a release: ./scripts/release.sh [--arm64] [--binary FILE] [--out FOLDER]
 #
 # These are a tarball with a static binary, the Debian package, the image, the Helm chart, a bill of materials and checksums. The
 # version comes from Cargo.toml. --binary uses an existing binary; if it is not static, it needs the libraries of this host.
+# --arm64 builds for that on another host, without the image. Rust needs the target aarch64-unknown-linux-gnu for it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
+# shellcheck source=scripts/architecture.sh
+. scripts/architecture.sh
 
 binary=""
-out=${CARGO_TARGET_DIR:-target}/release-files
+out=""
 while [ $# -gt 0 ]; do
     case $1 in
+    --arm64) export TIDEGATE_ARCHITECTURE=aarch64 && shift ;;
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,5p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,6p "$0" >&2 && exit 64 ;;
     esac
 done
 need python3=python3 dpkg-deb=dpkg objdump=binutils
+choose_architecture
+# A folder has the files of one architecture.
+out=${out:-${CARGO_TARGET_DIR:-target}/release-files${rust_target:+-$architecture}}
 
-binary=${binary:-$(build_shipped)}
-version=$("$binary" version | cut -d ' ' -f 2)
-name=tidegate-$version-$(uname -m)-linux
+binary=${binary:-$(build_shipped "$rust_target")}
+version=$("${emulator[@]}" "$binary" version | cut -d ' ' -f 2)
+name=tidegate-$version-$architecture-linux
 
 mkdir -p "$out"
 # Nothing else is deleted: --out may name any folder.
@@ -31,10 +38,10 @@ trap 'rm -rf "$stage"' EXIT
 root=$stage/$name
 mkdir -p "$root/man" "$root/completions"
 install -m 0755 "$binary" "$root/tidegate"
-strip "$root/tidegate"
-"$binary" man "$root/man"
+"$strip" "$root/tidegate"
+"${emulator[@]}" "$binary" man "$root/man"
 for shell in bash zsh fish; do
-    "$binary" completions "$shell" >"$root/completions/tidegate.$shell"
+    "${emulator[@]}" "$binary" completions "$shell" >"$root/completions/tidegate.$shell"
 done
 python3 scripts/package-files.py "$root"
 tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "$stage" "$name"
@@ -43,8 +50,8 @@ tar --create --gzip --owner 0 --group 0 --file "$out/$name.tar.gz" --directory "
 tar --create --gzip --owner 0 --group 0 --dereference --file "$out/tidegate-$version.tgz" --directory deploy/helm tidegate
 
 ./scripts/build-deb.sh --binary "$binary" --out "$out"
-python3 scripts/sbom.py "$binary" >"$out/$name.cdx.json"
-if engine_for "the image of a release"; then
+python3 scripts/sbom.py "$binary" ${rust_target:+"$rust_target"} >"$out/$name.cdx.json"
+if [ "${#emulator[@]}" -eq 0 ] && engine_for "the image of a release"; then
     ./scripts/build-image.sh --binary "$binary" --tag "tidegate:$version"
     docker save --output "$out/tidegate-$version-image.tar" "tidegate:$version"
 fi

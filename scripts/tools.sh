@@ -130,8 +130,11 @@ download() {
     local plan action name names=()
     plan=$(own_apt install --simulate --no-install-recommends "$@") || return
     while read -r action name _; do
-        # The C library only works with the loader of its own version.
-        case $action:$name in Inst:libc6 | Inst:libc6-* | Inst:libc-bin | Inst:libc-dev* | Inst:libc-l10n) continue ;; esac
+        # The C library only works with the loader of its own version. That for another processor is never loaded.
+        case $action:$name in
+        Inst:*-cross) ;;
+        Inst:libc6 | Inst:libc6-* | Inst:libc-bin | Inst:libc-dev* | Inst:libc-l10n) continue ;;
+        esac
         if [ "$action" = Inst ] && [ ! -e "$TIDEGATE_TOOLS_ROOT/unpacked/$name" ]; then names+=("$name"); fi
     done <<<"$plan"
     [ "${#names[@]}" -eq 0 ] || own_apt download "${names[@]}"
