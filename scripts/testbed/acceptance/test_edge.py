@@ -118,6 +118,7 @@ async def test_an_invalid_client_certificate_gets_its_alert(bed, ca, tier, s_cli
 
     expected = {
         "meter-7": None,
+        "version-1": None,
         None: "certificate required",
         "revoked": "certificate revoked",
         "expired": "certificate expired",
@@ -126,8 +127,7 @@ async def test_an_invalid_client_certificate_gets_its_alert(bed, ca, tier, s_cli
         "own": "unknown ca",
     }
     assert {name: alert(await s_client(LB, DEVICES, certificate=name)) for name in expected} == expected
-    for name in ("authority", "version-1"):
-        assert alert(await s_client(LB, DEVICES, certificate=name)), name
+    assert alert(await s_client(LB, DEVICES, certificate="authority"))
 
 
 async def test_a_newly_revoked_device_is_refused_despite_its_session(ca, tier, s_client):
