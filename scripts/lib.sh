@@ -31,13 +31,13 @@ record_skip() {
     printf '%s %s: %s\n' "$@" >>"${TIDEGATE_SKIPS:-/dev/null}"
 }
 
-# build_shipped [RUST TARGET]: builds the binary as it ships, static and with all optimisations, and prints its path.
+# build_shipped [RUST TARGET] [FLAG]: builds the binary as it ships, static and with all optimisations, and prints its path.
 # shellcheck disable=SC2120 # Most callers take the default.
 build_shipped() (
     cd "$scripts_dir/.." || exit
     target=${1:-$(rustc -vV | sed -n 's/^host: //p')}
     # With --target, the flag applies to the program but not to build scripts and procedural macros, which cannot be static.
-    RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --bin tidegate --target "$target" >&2 || exit
+    RUSTFLAGS="-C target-feature=+crt-static${2:+ $2}" cargo build --locked --profile dist --bin tidegate --target "$target" >&2 || exit
     realpath "${CARGO_TARGET_DIR:-target}/$target/dist/tidegate"
 )
 

@@ -1,24 +1,29 @@
 #!/usr/bin/env bash
-# Builds all files of a release: ./scripts/release.sh [--arm64] [--binary FILE] [--out FOLDER]
+# Builds all files of a release: ./scripts/release.sh [--arm64 | --guided] [--binary FILE] [--out FOLDER]
 #
 # These are a tarball with a static binary, the Debian package, the image, the Helm chart, a bill of materials and checksums. The
 # version comes from Cargo.toml. --binary uses an existing binary; if it is not static, it needs the libraries of this host.
 # --arm64 builds for that on another host, without the image. Rust needs the target aarch64-unknown-linux-gnu for it.
+# --guided makes a profile-guided build: a connect costs a tenth less, and the build takes more than twice as long.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh
 . scripts/lib.sh
 # shellcheck source=scripts/architecture.sh
 . scripts/architecture.sh
+# shellcheck source=scripts/profile-guided.sh
+. scripts/profile-guided.sh
 
 binary=""
+is_guided=""
 out=""
 while [ $# -gt 0 ]; do
     case $1 in
     --arm64) export TIDEGATE_ARCHITECTURE=aarch64 && shift ;;
+    --guided) is_guided=yes && shift ;;
     --binary) binary=$2 && shift 2 ;;
     --out) out=$2 && shift 2 ;;
-    *) sed -n 2,6p "$0" >&2 && exit 64 ;;
+    *) sed -n 2,7p "$0" >&2 && exit 64 ;;
     esac
 done
 need python3=python3 dpkg-deb=dpkg objdump=binutils
@@ -26,6 +31,10 @@ choose_architecture
 # A folder has the files of one architecture.
 out=${out:-${CARGO_TARGET_DIR:-target}/release-files${rust_target:+-$architecture}}
 
+if [ -n "$is_guided" ]; then
+    [ -z "$rust_target$binary" ] || { printf -- '--guided builds for this host, so it excludes --arm64 and --binary\n' >&2 && exit 64; }
+    binary=$(build_guided)
+fi
 binary=${binary:-$(build_shipped "$rust_target")}
 version=$("${emulator[@]}" "$binary" version | cut -d ' ' -f 2)
 name=tidegate-$version-$architecture-linux

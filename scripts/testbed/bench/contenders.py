@@ -193,6 +193,15 @@ class Tidegate(Contender):
         wait_for("tidegate sees all endpoints", lambda: all(one["eligible"] for one in asyncio.run(self.instance.endpoints())))
         wait_for("tidegate sees all members", lambda: self.api("status")["members"] == len(self.setup.tier))
 
+    def stop(self) -> None:
+        if "LLVM_PROFILE_FILE" not in os.environ:
+            return super().stop()
+
+        # A binary that counts for a profile-guided build only writes its counts when it exits. The second signal skips the drain.
+        self.process.send_signal(signal.SIGINT)
+        self.process.send_signal(signal.SIGTERM)
+        return wait_for("tidegate ends", lambda: self.process.exit_code is not None)
+
     def api(self, resource: str) -> Json:
         return asyncio.run(self.instance.get(resource))
 
