@@ -136,13 +136,13 @@ run_instructions() {
 # acceptance MARKS: runs the quick acceptance tests that have these marks.
 acceptance() {
     binaries
-    local selection=()
-    RELEASED=${RELEASED:-$(./scripts/build-released.sh)}
-    if [ -z "$RELEASED" ]; then
+    local selection=() released
+    released=${RELEASED:-$(./scripts/build-released.sh)}
+    if [ -z "$released" ]; then
         skip_unavoidably "the mixed tier" "this clone lacks the commit of the last release"
         selection=(-k "not mixed_tier")
     fi
-    RELEASED=$RELEASED ./scripts/testbed.sh acceptance --quick -m "$1" "${selection[@]}"
+    RELEASED=$released ./scripts/testbed.sh acceptance --quick -m "$1" "${selection[@]}"
 }
 
 # The part of `acceptance` that does not depend on real time.
@@ -168,9 +168,10 @@ run_deb() {
 # Only --all runs it, because it fetches nine TLS libraries. The seeds give each of them 17 combinations.
 run_devices() {
     binaries
-    RELEASED=${RELEASED:-$(./scripts/build-released.sh 8d595452)}
-    RELEASED=$RELEASED ./scripts/testbed.sh devices 1-153
-    RELEASED=$RELEASED ./scripts/testbed.sh devices resumption
+    local released
+    released=${RELEASED:-$(./scripts/build-released.sh 8d595452)}
+    RELEASED=$released ./scripts/testbed.sh devices 1-153
+    RELEASED=$released ./scripts/testbed.sh devices resumption
 }
 
 # The sections of the second gate that check balance or latency in real time.
