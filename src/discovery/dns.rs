@@ -156,7 +156,8 @@ impl LookupTask {
     fn report(&self, miss: Option<Miss>, error: Option<LookupError>) {
         let now = Instant::now();
         let error = error.filter(|_| miss.is_some());
-        let error = error.map(|error| match error.hint(self.name()) {
+        let known = self.via.get(self.name()).map(String::as_str);
+        let error = error.map(|error| match error.hint(self.name(), known) {
             // The hint is about the search list, which SRV hosts do not use: their names are absolute.
             Some(hint) if matches!(self.source, DnsSource::Addresses { .. }) => {
                 format!("{error}; {hint}")

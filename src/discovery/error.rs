@@ -71,18 +71,23 @@ impl LookupError {
     }
 
     /// Advice when a failure in the search list prevented a query for the name as written: see `search::SearchWalk::advance`.
-    pub(super) fn hint(&self, written: &str) -> Option<String> {
+    ///
+    /// A name that needs the search list, as the short names of Kubernetes do, would stop resolving with a trailing dot. So there is no
+    /// advice for a single label, or if `known`, the name that answered last, came from that list.
+    pub(super) fn hint(&self, written: &str, known: Option<&str>) -> Option<String> {
         let (Self::ServFail(question) | Self::Timeout(question) | Self::Other { question, .. }) =
             self
         else {
             return None;
         };
-        let queried = question.name.trim_end_matches('.');
-        (!queried.eq_ignore_ascii_case(written.trim_end_matches('.'))).then(|| {
-            format!(
-                "\"{written}.\" with a trailing dot keeps out of the search list of resolv.conf"
-            )
-        })
+        let needs_search =
+            !written.contains('.') || known.is_some_and(|known| !is_same_name(known, written));
+        if needs_search || is_same_name(&question.name, written) {
+            return None;
+        }
+        Some(format!(
+            "if {written} is the full name, write \"{written}.\" to skip the search list of resolv.conf"
+        ))
     }
 
     pub(super) fn new(error: &NetError, question: DnsQuestion) -> Self {
@@ -98,6 +103,35 @@ impl LookupError {
             }
             NetError::Timeout => Self::Timeout(question),
             error => Self::Other { question, reason: error.to_string() },
+        }
+    }
+}
+
+fn is_same_name(left: &str, right: &str) -> bool {
+    left.trim_end_matches('.').eq_ignore_ascii_case(right.trim_end_matches('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trailing_dot_is_not_advised_for_a_name_that_needs_the_search_list() {
+        for (written, queried, known, is_advised) in [
+            ("mosquitto", "mosquitto.mq.svc.cluster.local.", None, false),
+            (
+                "mosquitto.mq",
+                "mosquitto.mq.lb.svc.cluster.local.",
+                Some("mosquitto.mq.svc.cluster.local."),
+                false,
+            ),
+            ("mq.example", "mq.example.", None, false),
+            ("mq.example", "mq.example.lb.svc.cluster.local.", None, true),
+            ("mq.example", "mq.example.lb.svc.cluster.local.", Some("MQ.example."), true),
+        ] {
+            let error =
+                LookupError::Timeout(DnsQuestion::new(queried, RecordType::A, "10.96.0.10:53"));
+            assert_eq!(error.hint(written, known).is_some(), is_advised, "{written}, {known:?}");
         }
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn source(table: &ConfigTable<'_>, seen: &mut ConflictIndex) -> Optio
         "Name of the brokers in DNS, or an array of names. Either this or endpoints is required. \"dns+a://NAME:PORT\" asks for A and AAAA \
          records and prefers IPv4, \"dns+aaaa://NAME:PORT\" for AAAA records alone. \"dns+srv://_mqtt._tcp.NAME\" takes port, priority and weight from SRV \
          records. If a look-up fails, the last good answer stays in use. Addresses of this instance's own listeners are left out. A dot at \
-         the end (NAME.:PORT) keeps the name out of the search list, which saves several queries per look-up on Kubernetes.",
+         the end (NAME.:PORT) keeps a full name out of the search list, which saves several queries per look-up on Kubernetes.",
     );
     let form = ValueForm::List(Box::new(ValueForm::Either(vec![HOST_AND_PORT, ValueForm::Table])));
     let endpoints = table.key(
