@@ -86,6 +86,7 @@ impl Closer {
     /// Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut removed_pools, mut level_timer) = (RemovedPools::default(), LevelTimer::new());
+        let mut logged_obstacles = BTreeMap::new();
         let mut select_at = now();
         loop {
             if now() >= select_at {
@@ -93,7 +94,7 @@ impl Closer {
                 select_at = now() + self.selection_interval();
             }
             self.watch_endpoints();
-            self.watch_vanished();
+            self.watch_vanished(&mut logged_obstacles);
             self.watch_fallbacks();
             self.watch_removed_pools(&mut removed_pools);
             self.watch_levels(&mut level_timer);

@@ -22,3 +22,4 @@ mod selection;
 mod vanished;
 
 pub(crate) use closer::Closer;
+pub(crate) use vanished::vanished_obstacle;

@@ -1,6 +1,7 @@
 //! `empty_vanished_after`: brokers that leave DNS, and answers that only look like it.
 
 use crate::cluster::Tier;
+use crate::rig;
 use crate::support::client::Client;
 use crate::support::dns::DnsServer;
 use crate::support::fake::{FakeBroker, Script};
@@ -43,6 +44,13 @@ async fn a_broker_that_leaves_dns_is_emptied_but_not_after_a_partial_answer() {
     for client in &mut clients {
         client.ping().await.unwrap();
     }
+    let why = "more brokers are missing than are up";
+    for path in ["/api/v1/pools", "/api/v1/problems"] {
+        let (_, shown) = rig::get((tier.ip(0), 9090).into(), path).await;
+        assert!(shown.contains(why), "{path}: {shown}");
+    }
+    wait::until("the log has the reason", || tier.log(0).contains(why)).await;
+    assert_eq!(tier.log(0).matches(why).count(), 1);
 
     dns.set_a("brokers.test", hosts[..2].to_vec(), 1);
     let ends = clients.iter_mut().map(|client| Box::pin(client.stream().read_u8()));

@@ -5,6 +5,7 @@ use super::ended::RecentEnds;
 use crate::admin::history::Baseline;
 use crate::clock::{now, wall_time};
 use crate::close_reason::{ByReason, CloseReason};
+use crate::closing::vanished_obstacle;
 use crate::pool::{EndpointReport, Pool};
 use crate::running::pools::RunningPool;
 use std::time::{Duration, Instant};
@@ -237,6 +238,7 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         fallback: fallback.map(|(settings, _)| settings.pool.clone()),
         blocked: pool.blocked().map(|(since, last)| client_failures(since, last)),
         discovery_error: error.map(|error| (running.source(), error)),
+        vanished_obstacle: vanished_obstacle(pool).map(|obstacle| obstacle.to_string()),
         waiting: pool.intake_counts().map_or(0, |(waiting, _)| waiting.into()),
         accepted_ago_ms: pool.accepted_at().map(ms_since),
         brokers: reports.iter().map(broker).collect(),

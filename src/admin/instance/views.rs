@@ -5,7 +5,7 @@ use crate::api::views::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenByView,
     SpreadView,
 };
-use crate::closing::Closer;
+use crate::closing::{Closer, vanished_obstacle};
 use crate::pool::{self, EndpointReport, comparable};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
@@ -31,6 +31,7 @@ pub(crate) fn pool_view(
     let view = view.map(|view| aliases.fold_view(view, name));
     let reports = running.pool.report();
     let settings = running.pool.settings();
+    let obstacle = vanished_obstacle(&running.pool);
     let status = running.discovery.borrow().clone();
     // Read outside the struct literal, which would hold the lock until its last field. `excess` takes the lock again, and would deadlock
     // if the pool changed in between.
@@ -76,10 +77,14 @@ pub(crate) fn pool_view(
             .map(|report| {
                 let id = report.view.id();
                 let is_drained = drained.contains(&id);
+                let is_vanished = report.view.state == EndpointState::Vanished;
                 let mut endpoint = endpoint_view(report, &settings, is_drained, view.as_deref());
                 let current = dual_stack.current(id);
                 if endpoint.why.is_empty() && current != id.addr() {
                     endpoint.why = format!("reached at {current}");
+                }
+                if let Some(obstacle) = obstacle.filter(|_| is_vanished) {
+                    endpoint.why = format!("{}; not emptied: {obstacle}", endpoint.why);
                 }
                 endpoint
             })

@@ -16,25 +16,47 @@ pub struct Occupancy<'a> {
     pub limit: Option<u32>,
 }
 
+/// Why the vanished brokers of a pool keep their clients, however long they have been missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EmptyingObstacle {
+    /// Following a partial answer would move all clients to the few brokers that are left.
+    #[error("more brokers are missing than are up, so the answer of DNS may be partial")]
+    MostAreMissing,
+    /// The clients would be closed, and then refused.
+    #[error("max_connections leaves the other brokers no room for the clients")]
+    NoRoom,
+}
+
 /// The endpoints that have to be emptied now.
 pub fn endpoints_to_empty(
     endpoints: &[Occupancy<'_>],
     grace: Duration,
     now: Instant,
 ) -> Vec<EndpointId> {
-    let with_state = |state| endpoints.iter().filter(move |each| each.view.state == state);
-    let vanished = || with_state(EndpointState::Vanished).filter(|each| each.connections > 0);
-    let up = || with_state(EndpointState::Up);
-    let room = up().map(|each| {
-        each.limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(each.connections))
-    });
-    let has_room =
-        room.fold(0, u64::saturating_add) >= vanished().map(|each| each.connections).sum::<u64>();
-    // An answer that lacks most brokers is probably partial. Following it would move all clients to the few that are left.
-    if vanished().count() > up().count() || !has_room {
+    if emptying_obstacle(endpoints).is_some() {
         return Vec::new();
     }
-    vanished().filter(|each| now >= each.view.since + grace).map(|each| each.view.id()).collect()
+    let due = vanished(endpoints).filter(|each| now >= each.view.since + grace);
+    due.map(|each| each.view.id()).collect()
+}
+
+/// What keeps vanished brokers from being emptied. `None` if there are no such brokers with connections.
+pub fn emptying_obstacle(endpoints: &[Occupancy<'_>]) -> Option<EmptyingObstacle> {
+    let up = endpoints.iter().filter(|each| each.view.state == EndpointState::Up);
+    if vanished(endpoints).count() > up.clone().count() {
+        return Some(EmptyingObstacle::MostAreMissing);
+    }
+    let room = up.map(|each| {
+        each.limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(each.connections))
+    });
+    let needed: u64 = vanished(endpoints).map(|each| each.connections).sum();
+    (room.fold(0, u64::saturating_add) < needed).then_some(EmptyingObstacle::NoRoom)
+}
+
+fn vanished<'a>(endpoints: &'a [Occupancy<'a>]) -> impl Iterator<Item = &'a Occupancy<'a>> {
+    endpoints
+        .iter()
+        .filter(|each| each.view.state == EndpointState::Vanished && each.connections > 0)
 }
 
 #[cfg(test)]
@@ -72,6 +94,26 @@ mod tests {
                 .collect();
             let found = endpoints_to_empty(&endpoints, Duration::from_secs(10), now);
             assert_eq!(found, due.iter().copied().map(id).collect::<Vec<_>>(), "{states:?}");
+        }
+    }
+
+    #[test]
+    fn brokers_that_are_not_emptied_have_a_reason() {
+        use EmptyingObstacle::{MostAreMissing, NoRoom};
+        for (states, limit, expected) in [
+            (&[Up, Vanished, Vanished][..], None, Some(MostAreMissing)),
+            (&[Down, Vanished], None, Some(MostAreMissing)),
+            (&[Up, Vanished], Some(99), Some(NoRoom)),
+            (&[Up, Vanished], Some(100), None),
+            (&[Up, Down, Down], Some(1), None),
+        ] {
+            let views = (1..).zip(states).map(|(last, state)| {
+                EndpointSnapshot::new(Target::plain(id(last)), *state, start())
+            });
+            let views: Vec<_> = views.collect();
+            let endpoints: Vec<_> =
+                views.iter().map(|view| Occupancy { view, connections: 50, limit }).collect();
+            assert_eq!(emptying_obstacle(&endpoints), expected, "{states:?}");
         }
     }
 }

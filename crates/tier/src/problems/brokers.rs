@@ -146,9 +146,17 @@ impl<'f> TierPool<'f> {
             (ProblemCause::BrokerVanished, Severity::Warn),
             &self.faults(TierBroker::vanished),
             ("is no longer in DNS", "are no longer in DNS"),
-            "before it is stopped, `tidegate empty` moves its clients",
+            &self.advice_for_vanished(),
         ));
         found.into_iter().flatten().collect()
+    }
+
+    fn advice_for_vanished(&self) -> String {
+        let remedy = "before it is stopped, `tidegate empty` moves its clients";
+        match self.views.iter().find_map(|(_, pool)| pool.vanished_obstacle.as_ref()) {
+            Some(why) => format!("{remedy}; `empty_vanished_after` waits, because {why}"),
+            None => remedy.to_owned(),
+        }
     }
 
     /// A drained broker may be stopped at any time.

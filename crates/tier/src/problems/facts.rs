@@ -45,6 +45,8 @@ pub struct PoolCondition {
     pub blocked: Option<ClientFailures>,
     /// Where its brokers come from, and why that fails.
     pub discovery_error: Option<(String, String)>,
+    /// Why `empty_vanished_after` does not empty the brokers that have left DNS.
+    pub vanished_obstacle: Option<String>,
     /// Clients that wait for `admission`.
     pub waiting: u64,
     /// Milliseconds since a broker last accepted a client.
