@@ -138,6 +138,16 @@ def autoscaling() -> Iterator[str]:
     cluster["Deployment/tidegate"]["spec"]["replicas"] = 7
     if "replicas" in render_in(cluster, values)["Deployment/tidegate"]["spec"]:
         yield "an upgrade takes the replicas from an autoscaler that has always had them"
+    if render_in(render({}), {"autoscaling": {"enabled": True, "minReplicas": 4}})["Deployment/tidegate"]["spec"].get("replicas") != 4:
+        yield "a revision has fewer replicas than its autoscaler allows"
+    # Helm 3 updates, which resets a field whoever owns it. Helm 4 applies.
+    for operation, owners, expected in (("Apply", ["autoscaler"], None), ("Apply", [], 3), ("Update", ["autoscaler"], 3)):
+        cluster = render_in(render({}), values)
+        managers = [{"manager": "helm", "operation": operation, "fieldsV1": {"f:spec": {"f:selector": {}, "f:replicas": {}}}}]
+        managers += [{"manager": owner, "operation": "Update", "fieldsV1": {"f:spec": {"f:replicas": {}}}} for owner in owners]
+        cluster["Deployment/tidegate"]["metadata"]["managedFields"] = managers
+        if (found := render_in(cluster, values)["Deployment/tidegate"]["spec"].get("replicas")) != expected:
+            yield f"replicas is {found} after an {operation} by Helm, with the other owners {owners}"
 
 
 def settings() -> Iterator[str]:

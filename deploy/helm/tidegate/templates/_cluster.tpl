@@ -24,3 +24,36 @@
 {{- end -}}
 {{- if and $name (ne $name (include "tidegate.configName" .)) }}{{ $name }}{{ end -}}
 {{- end -}}
+
+{{/*
+The replicas that a Deployment with an autoscaler has to keep in its manifest, or nothing. Kubernetes resets a field that leaves the
+manifest, and the default of replicas is 1. So a Deployment that had the field before its autoscaler keeps it until the field is shared.
+It keeps it no longer than that, because a rollback to a revision with another number than the autoscaler's fails with a conflict.
+*/}}
+{{- define "tidegate.keptReplicas" -}}
+{{- $installed := include "tidegate.installed" . | fromJson -}}
+{{- $autoscaler := include "tidegate.lookup" (list . "autoscaling/v2" "HorizontalPodAutoscaler" (include "tidegate.fullname" .)) | fromJson -}}
+{{- $hasField := and $installed (or (not $autoscaler) (dig "metadata" "annotations" "tidegate/keeps-replicas" "" $installed)) -}}
+{{- if and $hasField (not (include "tidegate.sharesReplicas" .)) -}}
+{{- /* The autoscaler would move a number outside of its range at once. */ -}}
+{{ $installed.spec.replicas | max .Values.autoscaling.minReplicas | min .Values.autoscaling.maxReplicas }}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Not empty if replicas can leave the manifest without a reset: the release is applied on the server side, as by Helm 4, and another
+manager owns the field, too. The manager of the release is the one that owns the selector.
+*/}}
+{{- define "tidegate.sharesReplicas" -}}
+{{- $isShared := false -}}
+{{- $isClientSide := false -}}
+{{- range dig "metadata" "managedFields" list (include "tidegate.installed" . | fromJson) -}}
+{{- $fields := dig "fieldsV1" "f:spec" dict . -}}
+{{- if hasKey $fields "f:selector" -}}
+{{- $isClientSide = or $isClientSide (ne .operation "Apply") -}}
+{{- else if hasKey $fields "f:replicas" -}}
+{{- $isShared = true -}}
+{{- end -}}
+{{- end -}}
+{{- if and $isShared (not $isClientSide) }}true{{ end -}}
+{{- end -}}

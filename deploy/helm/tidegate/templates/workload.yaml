@@ -2,21 +2,14 @@
 {{- if and .Values.autoscaling.enabled (not $deployment) }}
 {{- fail "autoscaling is for kind: Deployment; a DaemonSet has an instance on every node that it selects" }}
 {{- end }}
-{{- $installed := include "tidegate.installed" . | fromJson }}
 {{- $annotations := dict }}
 {{- with include "tidegate.servingConfig" . }}
 {{- $_ := set $annotations "tidegate/previous-config" . }}
 {{- end }}
 {{- $replicas := .Values.replicas }}
 {{- if .Values.autoscaling.enabled }}
-{{- /*
-Kubernetes resets a field that leaves the manifest, and the default of replicas is 1. So a Deployment that had it before its autoscaler
-keeps it, with the number that is in force.
-*/}}
-{{- $replicas = 0 }}
-{{- $autoscaler := include "tidegate.lookup" (list . "autoscaling/v2" "HorizontalPodAutoscaler" (include "tidegate.fullname" .)) | fromJson }}
-{{- if and $installed (or (not $autoscaler) (dig "metadata" "annotations" "tidegate/keeps-replicas" "" $installed)) }}
-{{- $replicas = $installed.spec.replicas }}
+{{- $replicas = include "tidegate.keptReplicas" . }}
+{{- if $replicas }}
 {{- $_ := set $annotations "tidegate/keeps-replicas" "true" }}
 {{- end }}
 {{- end }}
