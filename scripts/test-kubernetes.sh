@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Tests the chart and the kustomize files on a Kubernetes of one node: [TIDEGATE=path] scripts/test-kubernetes.sh [PYTEST OPTION]...
 #
-# It needs root, Docker, micromamba, cgroup v1, 2 GB of memory and a quarter of an hour. The cluster has its own namespaces, without a
+# It needs root, Docker, micromamba, cgroup v1, 2 GB of memory and half an hour. The cluster has its own namespaces, without a
 # route out, and ends with this script.
 #
 # TIDEGATE      the binary for the image [default: the static build of scripts/build-image.sh]
 # RELEASED      the binary of the last release [default: from scripts/build-released.sh]
-# --rollouts N  how many rollouts in a row [default: 1]
+# --rollouts N  how many rollouts in a row, each followed by a change of the number of pods [default: 1]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/lib.sh

@@ -93,11 +93,12 @@ class Instance:
         return await http_get(self.host, ADMIN_PORT, path)
 
 
-async def http_get(host: str, port: int, path: str) -> tuple[int, bytes]:
+async def http_get(host: str, port: int, path: str, token: str | None = None) -> tuple[int, bytes]:
     """Returns the status and the body. Raises OSError if there is no response."""
+    authorization = f"Authorization: Bearer {token.strip()}\r\n" if token else ""
     reader, writer = await asyncio.open_connection(host, port)
     try:
-        writer.write(f"GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n".encode())
+        writer.write(f"GET {path} HTTP/1.0\r\nHost: {host}\r\n{authorization}\r\n".encode())
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
     finally:
         writer.close()

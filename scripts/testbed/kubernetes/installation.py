@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -32,9 +33,9 @@ def values(**more: object) -> Json:
 
 
 class Installation:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, namespace_of_brokers: str | None = None) -> None:
         self.namespace, self.ledger = Namespace(name), Ledger()
-        self.brokers = Brokers(self.namespace, self.ledger)
+        self.brokers = Brokers(Namespace(namespace_of_brokers) if namespace_of_brokers else self.namespace, self.ledger)
         self.clients: list[Client] = []
         self.hosts: list[str] = []
         self._tasks: list[asyncio.Task[None]] = []
@@ -52,15 +53,18 @@ class Installation:
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Has three brokers, and no tier yet."""
-        await self.namespace.create()
-        await self.brokers.start()
+        namespaces = {self.namespace, self.brokers.namespace}
+        for namespace in namespaces:
+            await namespace.create()
+        await self.brokers.start(self.namespace)
         try:
-            assert await until(lambda: len(self.brokers.running()) == 3, TIMEOUT_S), await self.namespace.describe()
+            assert await until(lambda: len(self.brokers.running()) == 3, TIMEOUT_S), await self.brokers.namespace.describe()
             yield
         finally:
             self.disconnect()
             self.brokers.stop()
-            await self.namespace.kubectl("delete", "deployments,daemonsets,statefulsets,pods", "--all", "--force", "--grace-period", "0")
+            for namespace in namespaces:
+                await namespace.kubectl("delete", "deployments,daemonsets,statefulsets,pods", "--all", "--force", "--grace-period", "0")
 
     async def helm(self, command: str, chosen: Json, chart: Path = CHART) -> str:
         """Installs or upgrades with a values file."""
@@ -69,6 +73,12 @@ class Installation:
     async def upgrade(self, chosen: Json) -> None:
         await self.helm("upgrade", chosen)
         await self.settled()
+
+    async def revision(self) -> int:
+        return json.loads(await self.namespace.run("helm", "status", "tidegate", "--output", "json"))["version"]
+
+    async def token(self) -> str:
+        return (await self.namespace.secret())["admin.token"]
 
     async def restart(self) -> None:
         await self.namespace.kubectl("rollout", "restart", "deployment/tidegate")
@@ -110,6 +120,48 @@ class Installation:
             return is_current and is_complete and await self.is_one_tier(count)
 
         await eventually("the rollout is complete", is_settled, interval_s=1)
+
+    async def problems(self, pod: Json, token: str) -> list[Json] | None:
+        """Returns the problems of the tier as the status page of this pod shows them, or None if the pod does not answer."""
+        if "podIP" not in pod["status"]:
+            return None
+        try:
+            async with asyncio.timeout(5):
+                status, body = await http_get(pod["status"]["podIP"], ADMIN_PORT, "/api/v1/problems?tier", token)
+        except OSError:
+            return None
+        return json.loads(body)["problems"] if status == 200 else None
+
+    @contextlib.asynccontextmanager
+    async def without_errors(self) -> AsyncIterator[None]:
+        """Asks every pod for the problems twice a second, also those that start or terminate. Fails if any was an error."""
+        token = await self.token()
+        answers: list[list[Json]] = []
+
+        async def ask(pod: Json) -> None:
+            if (problems := await self.problems(pod, token)) is not None:
+                answers.append(problems)
+
+        async def watch() -> None:
+            # A pod that has just ended does not answer, and must not delay the questions to the others.
+            async with asyncio.TaskGroup() as questions:
+                while True:
+                    for pod in await self.pods():
+                        questions.create_task(ask(pod))
+                    await asyncio.sleep(0.5)
+
+        watching = asyncio.create_task(watch())
+        try:
+            yield
+        finally:
+            watching.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await watching
+        problems = [problem for answer in answers for problem in answer]
+        errors = Counter(problem["text"] for problem in problems if problem["level"] == "error")
+        warnings = Counter(problem["cause"] for problem in problems if problem["level"] != "error")
+        print(f"\n  {len(answers)} answers about problems: {errors.total()} errors, warnings {dict(warnings)}", end=" ")
+        assert answers and not errors, errors
 
     async def knows_brokers(self) -> None:
         """Waits until each instance has exactly as many brokers as run, all of them up."""

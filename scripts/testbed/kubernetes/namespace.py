@@ -1,6 +1,7 @@
 """One namespace of the cluster: the commands of a user, and direct reads from the API, which cost far less CPU."""
 
 import asyncio
+import base64
 import json
 import ssl
 import subprocess
@@ -55,6 +56,12 @@ class Namespace:
 
     async def pods(self, name: str) -> list[Json]:
         return (await self.get(f"pods?labelSelector=app.kubernetes.io/name={name}"))["items"]
+
+    async def secret(self, name: str = "tidegate") -> dict[str, str]:
+        return {key: base64.b64decode(value).decode() for key, value in (await self.get(f"secrets/{name}"))["data"].items()}
+
+    async def change_secret(self, texts: dict[str, str], name: str = "tidegate") -> None:
+        await self.kubectl("patch", "secret", name, "--patch", json.dumps({"stringData": texts}))
 
     async def describe(self) -> str:
         """Returns what helps to understand a failure."""

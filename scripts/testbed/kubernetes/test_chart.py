@@ -1,7 +1,6 @@
 """The life of one release under 300 clients with wills, from `helm install` to `helm uninstall`."""
 
 import asyncio
-import base64
 import datetime
 import json
 import os
@@ -35,21 +34,10 @@ async def site(node):
         await eventually("the pods are one tier", lambda: site.is_one_tier(3), interval_s=0.2)
         site.formed_at = time.time()
         await site.settled()
+        await site.brokers.give_tokens(await site.token())
         await site.knows_brokers()
         await site.connect()
         yield site
-
-
-async def secret(site, name="tidegate"):
-    return {key: base64.b64decode(value).decode() for key, value in (await site.namespace.get(f"secrets/{name}"))["data"].items()}
-
-
-async def change_secret(site, texts, name="tidegate"):
-    await site.namespace.kubectl("patch", "secret", name, "--patch", json.dumps({"stringData": texts}))
-
-
-async def revision(site):
-    return json.loads(await site.namespace.run("helm", "status", "tidegate", "--output", "json"))["version"]
 
 
 async def test_the_tier_forms_within_five_seconds(site):
@@ -81,19 +69,27 @@ async def status(address, token):
 
 
 async def test_rollouts(site, pytestconfig):
-    for number in range(pytestconfig.getoption("rollouts")):
-        await site.restart()
-        assert await site.assert_unharmed(f"rollout {number + 1}") >= CLIENTS
-        assert site.is_level(2)
+    async with site.without_errors():
+        for number in range(pytestconfig.getoption("rollouts")):
+            await site.restart()
+            assert await site.assert_unharmed(f"rollout {number + 1}") >= CLIENTS
+            assert site.is_level(2)
+            replicas = (5, 2, 4, 1)[number % 4]
+            await site.upgrade(values(replicas=replicas))
+            await site.assert_unharmed(f"scaled to {replicas}")
+        await site.upgrade(values())
+        await site.assert_unharmed("scaled to 3")
 
 
 async def test_brokers_restart_pod_by_pod(site):
     before = set(site.brokers.running())
-    await site.namespace.kubectl("rollout", "restart", f"statefulset/{brokers.NAME}")
-    assert await until(lambda: len(set(site.brokers.running()) - before) == 3, 2 * TIMEOUT_S)
-    assert await site.assert_unharmed("restarted") >= CLIENTS
-    await site.level()
-    await site.assert_unharmed("levelled")
+    async with site.without_errors():
+        await site.namespace.kubectl("rollout", "restart", f"statefulset/{brokers.NAME}")
+        assert await until(lambda: len(set(site.brokers.running()) - before) == 3, 2 * TIMEOUT_S)
+        assert await site.assert_unharmed("restarted") >= CLIENTS
+        await site.level()
+        await site.assert_unharmed("levelled")
+    assert not await site.brokers.failed_hooks()
 
 
 async def test_a_deleted_pod_and_levelling_of_the_instances(site):
@@ -110,12 +106,38 @@ async def test_a_deleted_pod_and_levelling_of_the_instances(site):
     await site.assert_unharmed("levelled")
 
 
+async def test_a_pod_that_was_deleted_by_force_is_no_lasting_error(site):
+    victim, token = min(await site.pod_names()), await site.token()
+    pod = await site.namespace.get(f"pods/{victim}")
+    # The kubelet gives it two seconds. Frozen, it cannot use them to announce that it leaves, like a pod on a node that has failed.
+    await signal_container(pod, signal.SIGSTOP)
+    await site.namespace.kubectl("delete", "pod", victim, "--force", "--grace-period", "0")
+    began = time.monotonic()
+    await site.settled()
+    # Its clients were cut, and their wills are true.
+    assert (await site.harm("deleted by force"))["absent"] == 0
+
+    async def is_forgiven():
+        answers = [await site.problems(pod, token) for pod in await site.pods()]
+        return all(problems is not None and all(problem["level"] != "error" for problem in problems) for problems in answers)
+
+    await eventually("no instance shows an error", is_forgiven, interval_s=1)
+    print(f"\n  no error {time.monotonic() - began:.0f} s after the deletion", end=" ")
+    async with site.without_errors():
+        await site.command("reload", "--all")
+        address = (await site.query("pools"))["pools"][0]["endpoints"][0]["address"]
+        await site.command("empty", address)
+        await site.command("undrain", address)
+        await site.level()
+    assert await site.assert_unharmed("emptied a broker, and levelled") > 0
+
+
 async def test_a_new_token_and_a_new_certificate_need_no_restart(site):
-    old, new = (await secret(site))["admin.token"], os.urandom(32).hex()
+    old, new = (await site.namespace.secret())["admin.token"], os.urandom(32).hex()
     await self_signed(cluster.folder(), "renewed", "basicConstraints=CA:FALSE", "subjectAltName=DNS:renewed")
     certificate, key = ((cluster.folder() / f"renewed.{ending}").read_text() for ending in ("pem", "key"))
-    await change_secret(site, {"admin.token": new + "\n"})
-    await change_secret(site, {"tls.crt": certificate, "tls.key": key}, "tidegate-tls")
+    await site.namespace.change_secret({"admin.token": new + "\n"})
+    await site.namespace.change_secret({"tls.crt": certificate, "tls.key": key}, "tidegate-tls")
     for pod in await site.pods():
         address = pod["status"]["podIP"]
 
@@ -129,13 +151,14 @@ async def test_a_new_token_and_a_new_certificate_need_no_restart(site):
         await eventually(f"{address} has the new token and certificate", has_both)
         assert await status(address, old) == 401
         await site.command("pools", pod=pod["metadata"]["name"])
+    await site.brokers.give_tokens(new)
     assert await site.assert_unharmed("rotated") == 0
 
 
 async def test_a_new_gossip_key_in_three_steps(site):
-    old, new = (await secret(site))["gossip.keys"], await site.command("keygen")
+    old, new = (await site.namespace.secret())["gossip.keys"], await site.command("keygen")
     for keys in (old + new, new + old, new):
-        await change_secret(site, {"gossip.keys": keys})
+        await site.namespace.change_secret({"gossip.keys": keys})
         for pod in await site.pod_names():
 
             async def has_read_it():
@@ -147,7 +170,7 @@ async def test_a_new_gossip_key_in_three_steps(site):
 
 
 async def test_a_bad_configuration_never_reaches_a_running_pod(site):
-    good, pods = await revision(site), await site.pod_names()
+    good, pods = await site.revision(), await site.pod_names()
     refused = await site.namespace.attempt("helm", "upgrade", "tidegate", str(CHART), "--values", "-", stdin=values(**TYPO))
     assert refused.returncode != 0 and "levle" in refused.stdout + refused.stderr, refused
     assert {pod["metadata"]["name"] for pod in await site.pods()} == pods
@@ -162,7 +185,7 @@ async def test_a_bad_configuration_never_reaches_a_running_pod(site):
     await eventually("a new pod has the error as its termination message", shows_the_cause)
     assert await site.assert_unharmed("bad upgrades") == 0
     victim = await site.namespace.get(f"pods/{min(pods)}")
-    await stop_container(victim)
+    await signal_container(victim, signal.SIGTERM)
 
     async def serves_again():
         (container,) = (await site.namespace.get(f"pods/{min(pods)}"))["status"]["containerStatuses"]
@@ -180,13 +203,13 @@ async def test_a_bad_configuration_never_reaches_a_running_pod(site):
     await site.assert_unharmed("old pods restarted, rolled back")
 
 
-async def stop_container(pod):
+async def signal_container(pod, number):
     container = pod["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
-    await run("ctr", "-a", "containerd.sock", "-n", "k8s.io", "tasks", "kill", "--signal", signal.SIGTERM.name, container)
+    await run("ctr", "-a", "containerd.sock", "-n", "k8s.io", "tasks", "kill", "--signal", number.name, container)
 
 
 async def test_an_upgrade_and_its_rollback_keep_the_secrets(site):
-    before, secrets = await revision(site), (await secret(site), await secret(site, "tidegate-tls"))
+    before, secrets = await site.revision(), (await site.namespace.secret(), await site.namespace.secret("tidegate-tls"))
     await site.upgrade(values(**CHANGES))
     assert await site.assert_unharmed("upgraded") >= CLIENTS
     assert (await configuration(site))["limits"]["max_connections"] == 1000000
@@ -197,11 +220,11 @@ async def test_an_upgrade_and_its_rollback_keep_the_secrets(site):
     assert (await configuration(site))["limits"]["max_connections"] == 50000
     rendered = await site.namespace.run("helm", "template", "tidegate", str(CHART), "--values", "-", stdin=values())
     assert "kind: Secret" not in rendered
-    assert (await secret(site), await secret(site, "tidegate-tls")) == secrets
+    assert (await site.namespace.secret(), await site.namespace.secret("tidegate-tls")) == secrets
 
 
 async def configuration(site):
-    header = f"Authorization: Bearer {(await secret(site))['admin.token'].strip()}"
+    header = f"Authorization: Bearer {(await site.namespace.secret())['admin.token'].strip()}"
     address = (await site.namespace.get("services/tidegate-admin"))["spec"]["clusterIP"]
     return json.loads(await run("curl", "--silent", "--fail", "--header", header, f"http://{address}:{ADMIN_PORT}/api/v1/config"))
 
@@ -235,6 +258,47 @@ async def test_scaling_and_autoscaling_keep_the_pods(site):
     assert await site.assert_unharmed("two instances") > 0
 
 
+async def test_rollbacks_after_an_autoscaler_was_added(site):
+    def autoscaled(pods):
+        return values(autoscaling={"enabled": True, "minReplicas": pods})
+
+    async def fails_and_rolls_back(chosen):
+        pods = await site.pod_names()
+        options = ["--values", "-", "--set", "brokers.port=1884", "--rollback-on-failure", "--timeout", "40s"]
+        result = await site.namespace.attempt("helm", "upgrade", "tidegate", str(CHART), *options, stdin=chosen)
+        assert "has been rolled back" in result.stderr, result
+        await site.settled()
+        assert await site.pod_names() == pods
+
+    notes = await site.helm("upgrade", autoscaled(3))
+    await site.settled()
+    await fails_and_rolls_back(autoscaled(3))
+
+    pods = await site.pod_names()
+    async with site.without_errors():
+        (share_replicas,) = (line for line in notes.splitlines() if "--field-manager" in line)
+        await run("sh", "-c", share_replicas)
+        assert "--field-manager" not in await site.helm("upgrade", autoscaled(3))
+        before = await site.revision()
+        # There is no metrics server, so only its range makes the autoscaler act.
+        await site.helm("upgrade", autoscaled(4))
+
+        async def has_scaled():
+            return len(await site.pod_names()) == 4
+
+        await eventually("the autoscaler has added a pod", has_scaled)
+        assert "SuccessfulRescale" in await site.namespace.kubectl("events", "--for", "horizontalpodautoscaler/tidegate")
+        await site.namespace.run("helm", "rollback", "tidegate", str(before))
+        await site.settled()
+        assert await site.pod_names() > pods
+    await fails_and_rolls_back(autoscaled(3))
+    assert await site.assert_unharmed("scaled by the autoscaler, and rolled back") == 0
+
+    await site.namespace.run("helm", "upgrade", "tidegate", str(CHART), "--values", "-", "--force-conflicts", stdin=values(replicas=2))
+    await site.settled()
+    await site.assert_unharmed("without the autoscaler")
+
+
 async def test_a_changed_configmap_is_reloaded_and_blocks_no_upgrade(site):
     chosen = json.loads(await site.namespace.run("helm", "get", "values", "tidegate", "--output", "json"))
     found = await site.namespace.kubectl("get", "configmap", "--selector", "app.kubernetes.io/component=config", "--output", "json")
@@ -253,7 +317,7 @@ async def test_a_changed_configmap_is_reloaded_and_blocks_no_upgrade(site):
 async def test_uninstall_leaves_only_the_secrets(site):
     site.disconnect()
     await asyncio.sleep(1)
-    secrets = await secret(site)
+    secrets = await site.namespace.secret()
     await site.namespace.run("helm", "uninstall", "tidegate")
     kinds = "all,configmaps,secrets,networkpolicies,poddisruptionbudgets"
 
@@ -263,4 +327,4 @@ async def test_uninstall_leaves_only_the_secrets(site):
 
     await eventually("nothing else is left", is_clean, interval_s=2)
     await site.helm("install", values())
-    assert await secret(site) == secrets
+    assert await site.namespace.secret() == secrets
