@@ -107,7 +107,8 @@ class Installation:
                 answers = [await http_get(address, ADMIN_PORT, "/readyz") for address in addresses]
         except OSError:
             return False
-        return all(json.loads(body)["cluster"] == f"joined: {count} members" for _, body in answers)
+        expected = "alone" if count == 1 else f"joined: {count} members"
+        return all(json.loads(body)["cluster"].startswith(expected) for _, body in answers)
 
     async def settled(self) -> None:
         """Waits until all old pods are gone, and the new ones are one tier."""
