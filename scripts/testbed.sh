@@ -108,6 +108,16 @@ command_fairness() {
     launch_under_load experiments.fairness "$@"
 }
 
+# Runs the commands of docs/guide against real brokers and devices, and compares their output with the pages.
+#
+#   testbed.sh guide [--write]     --write puts the output into the pages where it differs
+#
+# Exits with 0 if all commands do what the guide shows, with 1 if one does not, and with 2 if there is no result.
+command_guide() {
+    need mosquitto_pub=mosquitto-clients || exit 2
+    launch guide "$@"
+}
+
 # Measures what held wills cost other clients, against as many idle connections.
 #
 #   testbed.sh held-wills [--wills N] [--rounds N] [--control]

@@ -1,0 +1,76 @@
+"""Runs the commands of the guide. Fails if one has another exit code than it should, or other output than its page shows."""
+
+import argparse
+import asyncio
+import os
+import re
+import sys
+import time
+from pathlib import Path
+
+from ..process import SETUP_TIMEOUT_S, SetupError
+from ..runs import has_own_namespace, run_all
+from .lab import Lab
+from .pages import Command, is_alike, sections, with_outputs
+from .shell import Shell, shell
+
+GUIDE = Path(__file__).parents[3] / "docs" / "guide"
+# These change nothing. They are repeated until the tier has reached the state that the page shows.
+REPEATABLE = re.compile(r"tidegate (members|pools|name|top|why|clients|drains|bans|level --dry-run)\b|openssl s_client")
+# With --write, a page cannot say what to wait for. The slowest change, a broker that goes down, takes about four seconds.
+SETTLE_S = 8.0
+
+
+async def outcome(reader: Shell, command: Command, patience_s: float) -> tuple[bool, list[str]]:
+    """Returns whether the exit code is right, and the output."""
+    deadline = time.monotonic() + (patience_s if REPEATABLE.match(command.text) else 0)
+    while True:
+        code, output = await reader.run(command.text)
+        is_code_right = (code != 0) == command.must_fail
+        if (is_code_right and is_alike(command.output, output)) or time.monotonic() > deadline:
+            return is_code_right, output
+        await asyncio.sleep(0.5)
+
+
+async def play(mode: str, folder: Path) -> bool:
+    if not has_own_namespace():
+        raise SetupError("the addresses of the guide need a network namespace")
+    count, failures = 0, 0
+    async with shell(folder, Path(os.environ["TIDEGATE"]).resolve()) as reader:
+        lab = Lab(folder, reader)
+        async with lab.running():
+            for page in sorted(GUIDE.glob("*.md")):
+                text, changed = page.read_text(), []
+                for section in sections(text):
+                    if prepare := lab.preparations.pop(section.heading, None):
+                        await prepare(section)
+                    for command in section.commands:
+                        await lab.devices_are_connected()
+                        is_code_right, output = await outcome(reader, command, SETTLE_S if mode == "write" else SETUP_TIMEOUT_S)
+                        count += 1
+                        if is_code_right and is_alike(command.output, output):
+                            continue
+                        if is_code_right and mode == "write":
+                            changed.append((command, output))
+                            continue
+                        failures += 1
+                        fault = "other output" if is_code_right else "wrong exit code"
+                        print(f"{page.name}:{command.line + 1}: {fault}:\n$ {command.text}", *output, sep="\n")
+                if changed:
+                    page.write_text(with_outputs(text, changed))
+                    print(f"{page.name}: {len(changed)} outputs written")
+    if lab.preparations:
+        raise SetupError(f"the guide lacks these sections: {', '.join(lab.preparations)}")
+    print(f"{count} commands, {failures} failed")
+    return failures == 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/testbed.sh guide", description=__doc__)
+    parser.add_argument("--write", action="store_true", help="write the output into the pages where it differs")
+    options = parser.parse_args()
+    return run_all(play, ["write" if options.write else "check"], jobs=1, timeout_s=900)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,132 @@
+"""The network of the guide, 10.0.0.0/16, on loopback: its brokers, its devices, and what happens between the commands."""
+
+import asyncio
+import contextlib
+import itertools
+import shutil
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+
+from ..broker import Broker
+from ..certificates import Authority
+from ..connection import Connection
+from ..mqtt import Connect, Message
+from ..process import SETUP_TIMEOUT_S, SetupError, run, until
+from ..stream import Target
+from .pages import Section
+from .shell import Shell
+
+INSTANCES = {"lb-1": "10.0.0.5", "lb-2": "10.0.0.6", "lb-3": "10.0.0.7"}
+BROKERS = ("10.0.0.11", "10.0.0.12", "10.0.0.13", "10.0.0.14")
+DEVICES = 30
+# The only user of the brokers is "device", the name that `Connect` sends.
+PASSWORD = "secret"
+RECONNECT_S = 1.0
+
+
+class Lab:
+    def __init__(self, folder: Path, shell: Shell) -> None:
+        self._folder, self._shell = folder, shell
+        self._brokers = {host: Broker([host], folder, [f"password_file {folder}/passwords"]) for host in BROKERS}
+        self._devices: list[asyncio.Task[None]] = []
+        self._connected: set[int] = set()
+        # What has happened before the first command of a section, by its heading.
+        self.preparations: dict[str, Callable[[Section], Awaitable[None]]] = {
+            "Connect clients": self._connect_devices,
+            "Give the tier a name": self._add_tables,
+            "Convert the configuration": self._write_haproxy,
+            "Install or renew the server certificate": self._issue_server_certificate,
+            "Require client certificates": self._issue_device_certificate,
+            "Change the configuration": self._add_tables,
+            "Read the problems": self._crash_broker,
+            "One device cannot connect": self._fail_devices,
+            "An instance is lost": self._crash_instance,
+        }
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        await run("ip", "address", "add", "10.0.0.1/16", "dev", "lo")
+        await run("mosquitto_passwd", "-c", "-b", f"{self._folder}/passwords", "device", PASSWORD)
+        try:
+            for broker in self._brokers.values():
+                await broker.start()
+            yield
+        finally:
+            for device in self._devices:
+                device.cancel()
+            for broker in self._brokers.values():
+                broker.kill()
+
+    async def devices_are_connected(self) -> None:
+        """A reader takes longer between two commands than a device takes to reconnect."""
+        if not await until(lambda: len(self._connected) == len(self._devices), SETUP_TIMEOUT_S):
+            raise SetupError(f"only {len(self._connected)} of {len(self._devices)} devices are connected")
+
+    async def _connect_devices(self, _: Section) -> None:
+        for number in range(1, DEVICES + 1):
+            self._devices.append(asyncio.create_task(self._device(number)))
+            await self.devices_are_connected()
+
+    async def _device(self, number: int) -> None:
+        """Has a will, and tries the instances in turn. Those with an even number use TLS."""
+        hosts = list(INSTANCES.values())
+        fields = Connect(f"meter-{number}", keep_alive_s=60, will=Message(f"status/{number}", b"offline"), password=PASSWORD)
+        # The server's certificate is replaced on the way.
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+        for attempt in itertools.count(number // 2):
+            host, source = hosts[attempt % len(hosts)], f"10.0.1.{number}"
+            target = Target(host, source=source) if number % 2 else Target(host, 8883, tls, source=source)
+            with contextlib.suppress(OSError):
+                connection = await Connection.open(await target.open(), fields)
+                self._connected.add(number)
+                async for _ in connection.messages():
+                    pass
+                self._connected.remove(number)
+                connection.close()
+            await asyncio.sleep(RECONNECT_S)
+
+    async def _add_tables(self, section: Section) -> None:
+        """Adds the section's example to the file of each instance, with that instance's address."""
+        for name, host in INSTANCES.items():
+            with (self._folder / "tier" / f"{name}.toml").open("a") as file:
+                file.write("\n" + section.blocks["toml"].replace(INSTANCES["lb-1"], host))
+
+    async def _write_haproxy(self, section: Section) -> None:
+        (self._folder / "haproxy.cfg").write_text(section.blocks["text"])
+        parts = [(self._folder / "tier" / name).read_text() for name in ("server.crt", "server.key")]
+        (self._folder / "server.pem").touch(mode=0o600)
+        (self._folder / "server.pem").write_text("".join(parts))
+
+    async def _issue_server_certificate(self, _: Section) -> None:
+        authority = Authority(self._folder, "company-ca")
+        await authority.create()
+        await authority.issue("mqtt.example.com", [f"subjectAltName=DNS:mqtt.example.com,IP:{INSTANCES['lb-1']}"])
+        self._copy({"company-ca.pem": "company-ca.crt", "mqtt.example.com.pem": "new.crt", "mqtt.example.com.key": "new.key"})
+
+    async def _issue_device_certificate(self, section: Section) -> None:
+        authority = Authority(self._folder, "devices")
+        await authority.create()
+        await authority.issue("meter")
+        self._copy({"devices.pem": "tier/devices.crt", "meter.pem": "meter.crt"})
+        await self._add_tables(section)
+
+    def _copy(self, copies: dict[str, str]) -> None:
+        for source, copy in copies.items():
+            shutil.copy(self._folder / source, self._folder / copy)
+
+    async def _crash_broker(self, _: Section) -> None:
+        self._brokers["10.0.0.12"].kill()
+
+    async def _fail_devices(self, _: Section) -> None:
+        """One has a wrong password, and one sends plain MQTT to the port for TLS."""
+        await self._brokers["10.0.0.12"].start()
+        for number, port in ((31, 1883), (32, 8883)):
+            target = Target(INSTANCES["lb-2"], port, source=f"10.0.1.{number}")
+            with contextlib.suppress(OSError):
+                await Connection.open(await target.open(), Connect(f"meter-{number}", password="wrong"))
+                raise SetupError(f"meter-{number} was accepted")
+
+    async def _crash_instance(self, _: Section) -> None:
+        await self._shell.run("{ kill -KILL %?lb-3; wait %?lb-3; } 2> /dev/null")
