@@ -9,7 +9,8 @@
 //! | everything else | | down |
 //!
 //! A broker that refuses the probe's identity works, so this is a warning. If it meant down, a probe password changed on all brokers would
-//! take down the whole tier.
+//! take down the whole tier. A probe without a login expects the refusal, and gets no warning. Some brokers refuse by closing the
+//! connection, so a broker that does that to such a probe is still used when no other is left.
 //!
 //! Not supported on purpose: properties, enhanced authentication, subscriptions.
 
@@ -72,8 +73,18 @@ pub(super) async fn probe(
     let mut connection =
         MqttConnection::open(endpoint.addr(), connect_options.into(), deadline).await?;
     connection.send(&packet, deadline).await?;
-    let code = read_code(&mut connection, connect.version, deadline).await?;
-    let outcome = classify(connect.level(), code, deadline.elapsed());
+    let has_login = connect.username.or(connect.password).is_some();
+    let Some(code) = read_code(&mut connection, connect.version, deadline).await? else {
+        // The broker is at its connection limit, has crashed, or refuses the probe; the probe cannot distinguish them.
+        let result = if has_login { ProbeResult::Down } else { ProbeResult::Silent };
+        return Ok(result("closed before CONNACK".to_owned()).into());
+    };
+    let outcome = match (connect.level(), code) {
+        (5, 0x86 | 0x87) | (4, 4 | 5) if !has_login => {
+            Ok(ProbeResult::Up(deadline.elapsed()).into())
+        }
+        (level, _) => classify(level, code, deadline.elapsed()),
+    };
     // After a CONNACK with an error the broker closes and reads nothing more [MQTT-3.2.2-7]. After a successful one a DISCONNECT is needed:
     // brokers log a FIN without one as an error, at every probe.
     if code == 0 && connection.send(DISCONNECT, deadline).await.is_err() {
@@ -83,16 +94,17 @@ pub(super) async fn probe(
     outcome
 }
 
+/// `None`: the broker has closed the connection.
 async fn read_code(
     connection: &mut MqttConnection,
     version: Version,
     deadline: &ProbeDeadline,
-) -> Result<u8, ProbeError> {
+) -> Result<Option<u8>, ProbeError> {
     let mut received = Vec::with_capacity(64);
     loop {
         match decode_first_reply(&received, version, REPLY_BYTES_MAX) {
             Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
-                return Ok(connack.code);
+                return Ok(Some(connack.code));
             }
             Ok(Decoded::Incomplete { .. }) if received.len() < REPLY_BYTES_MAX => {}
             Ok(Decoded::Incomplete { .. }) => {
@@ -110,8 +122,7 @@ async fn read_code(
         }
         let limit = REPLY_BYTES_MAX - received.len();
         if !connection.read(&mut received, limit, "CONNACK", deadline).await? {
-            // Either the broker is at its connection limit or it crashed; the probe cannot distinguish them.
-            return Err(ProbeError::BadResponse("closed before CONNACK".to_owned()));
+            return Ok(None);
         }
     }
 }
@@ -248,8 +259,31 @@ mod tests {
             (b"\x20\x02\x00", "closed before CONNACK"),
             (b"", "closed before CONNACK"),
         ] {
-            let (_, outcome) = exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), reply).await;
+            let login = connect(5, "probe-1", Some("me"), None);
+            let (_, outcome) =
+                exchange(login, ProxyHeader::None, CONNECT_V5.len() + 4, reply).await;
             assert_eq!(down_reason(outcome), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_broker_that_closes_at_a_probe_without_a_login_stays_a_last_resort() {
+        let (_, outcome) = exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), b"").await;
+        let is_silent =
+            matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Silent(_), .. });
+        assert!(is_silent, "{outcome:?}");
+    }
+
+    #[tokio::test]
+    async fn a_refused_login_is_a_warning_only_if_the_probe_has_one() {
+        for (username, bytes) in [(None, CONNECT_V5.len()), (Some("me"), CONNECT_V5.len() + 4)] {
+            let login = connect(5, "probe-1", username, None);
+            let (_, outcome) =
+                exchange(login, ProxyHeader::None, bytes, b"\x20\x03\x00\x87\x00").await;
+            let ProbeOutcome::Verdict { result: ProbeResult::Up(_), advice } = outcome else {
+                panic!("{outcome:?}");
+            };
+            assert_eq!(advice.is_some(), username.is_some());
         }
     }
 

@@ -9,6 +9,7 @@ use crate::support::wait;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
@@ -139,4 +140,89 @@ async fn the_printed_commands_start_a_tier_and_reach_it_from_a_folder_with_an_od
         let client = Client::connect(&dialer, &Connect::new(Version::V5, "meter")).await;
         assert_eq!(client.is_ok(), is_valid, "{server_name}");
     }
+}
+
+/// Starts each printed `tidegate run`. `round` tells the logs apart.
+async fn run_printed(folder: &Folder, steps: &str, round: &str) -> Vec<RunningBinary> {
+    let mut instances = Vec::new();
+    for (index, line) in printed(steps, "tidegate run ").enumerate() {
+        let mut command = Command::new(BINARY);
+        command.current_dir(folder.path()).args(line.split(' ').skip(1).take(2));
+        let log = folder.path().join(format!("{round}-{index}.log"));
+        let instance = RunningBinary::spawn(&mut command, &log);
+        instance.wait_logged(1, " started instance").await;
+        instances.push(instance);
+    }
+    instances
+}
+
+/// The address of the listener without TLS in a file.
+fn plain_address(file: &Path) -> SocketAddr {
+    tidegate::config::load(file).unwrap().listeners[0].bind
+}
+
+#[tokio::test]
+async fn a_tier_from_init_is_upgraded_without_cutting_a_plain_client() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    // Too long for the address of a Unix socket.
+    let (folder, name) = (Folder::new(), "tier".repeat(30));
+    let options = format!("--brokers {} --tier 127.0.150.1,127.0.150.2,127.0.150.3", broker.addr());
+    let (code, steps, error) = init(&folder, &name, &options);
+    assert_eq!(code, Some(0), "{error}");
+    let mut old = run_printed(&folder, &steps, "old").await;
+    assert_eq!(old.len(), 3);
+    let file = |number| folder.path().join(&name).join(format!("lb-{number}.toml"));
+    let dialers = [1, 2, 3].map(|number| Dialer::plain(plain_address(&file(number))));
+    let mut clients = Vec::new();
+    for (number, dialer) in dialers.iter().cycle().take(30).enumerate() {
+        let connect = Connect::new(Version::V5, &format!("meter-{number}"));
+        clients.push(Client::connect(dialer, &connect).await.unwrap());
+    }
+
+    let _new = run_printed(&folder, &steps, "new").await;
+
+    for process in &mut old {
+        assert!(process.wait_ended().await.success(), "{}", process.log());
+    }
+    for client in &mut clients {
+        client.ping().await.unwrap();
+    }
+    for dialer in &dialers {
+        Client::connect(dialer, &Connect::new(Version::V5, "later")).await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "depends on real time"]
+async fn a_broker_that_refuses_the_probe_is_up_until_it_hangs() {
+    let refuses = Script::Connack(5);
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), refuses).await.unwrap();
+    let folder = Folder::new();
+    let options = format!("--brokers {} --tier 127.0.151.1", broker.addr());
+    let instances = run_printed(&folder, &init(&folder, "tier", &options).1, "only").await;
+    instances[0].wait_logged(1, "to=\"up\"").await;
+    assert!(!instances[0].log().contains("WARN"), "{}", instances[0].log());
+
+    broker.set(Script::Mute);
+
+    // The next probe, and the one after its timeout.
+    let probes = broker.accepted();
+    broker.wait_accepted(probes + 1).await;
+    broker.wait_accepted(probes + 2).await;
+    wait::until("it is down", || instances[0].log().contains("CONNACK timed out")).await;
+}
+
+#[test]
+fn the_printed_name_server_table_completes_a_file() {
+    let folder = Folder::new();
+    let options = "--brokers emqx:1883 --tier 192.0.2.5,192.0.2.6 --name mqtt.example.com";
+    let steps = init(&folder, "tier", options).1;
+    let table = steps.lines().skip_while(|line| *line != "  [name_server]");
+    let table: Vec<_> = table.take_while(|line| line.starts_with("  ")).collect();
+    let file = folder.path().join("tier/lb-1.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &table.join("\n")).unwrap();
+    let settings = tidegate::config::load(&file).unwrap().name_server.unwrap();
+    assert_eq!(settings.zone.to_ascii(), "mqtt.example.com.");
+    assert_eq!(settings.bind, ["192.0.2.5:53".parse().unwrap()]);
+    assert_eq!(settings.name_servers.len(), 2);
 }

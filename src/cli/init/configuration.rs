@@ -1,7 +1,17 @@
 //! The configuration file of an instance. It has only what differs from the defaults, and works with any MQTT broker.
+//!
+//! It has `handover` from the start, because a reload cannot add that key. Its probe is the one that notices a broker that hangs.
 
 use super::host::{BrokerAddress, HostAddress};
 use super::plan::{PlannedInstance, PortUse, TierPlan};
+
+/// A probe for brokers of which nothing is known.
+/// - All brokers have MQTT 3.1.1. One without 5.0 would count as down.
+/// - With `flapping_detect`, EMQX bans a client id after 15 connects in a minute.
+/// - `RabbitMQ` refuses a login only after 3 s.
+/// - Probes are rarer and longer than by default, so two failures are enough.
+const HEALTH: &str =
+    r#"{ probe = "mqtt", version = 4, interval = "5s", timeout = "4s", fall = 2 }"#;
 
 pub(super) fn text(
     plan: &TierPlan,
@@ -9,8 +19,9 @@ pub(super) fn text(
     brokers: &[BrokerAddress],
 ) -> String {
     let [mqtt, tls, admin, gossip] = PortUse::ALL.map(|purpose| plan.bind(instance, purpose));
-    let name = instance.name.as_ref().map(|name| format!("[instance]\nname = \"{name}\"\n\n"));
+    let name = instance.name.as_ref().map(|name| format!("name = \"{name}\"\n"));
     let name = name.unwrap_or_default();
+    let socket = instance.socket();
     // An instance that is alone needs the table, too: after an upgrade, commands reach the old process through it.
     let others = plan.instances.iter().filter(|other| other.host != instance.host);
     let seeds = array(others.map(|other| plan.address(other, PortUse::Gossip)));
@@ -18,7 +29,10 @@ pub(super) fn text(
     format!(
         r#"# Paths are relative to this file. docs/configuration.md describes all keys.
 
-{name}[admin] # status page, commands and metrics
+[instance]
+{name}handover = "{socket}" # a new process that starts with this file takes over
+
+[admin] # status page, commands and metrics
 bind = "{admin}"
 token_file = "admin.token"
 
@@ -38,6 +52,8 @@ tls = {{ cert = "server.crt", key = "server.key" }}
 
 [pools.brokers] # for EMQX, docs/emqx.md adds its health check and the PROXY protocol
 {brokers}
+# The probe needs no login: a broker that answers it with a refusal is up.
+health = {HEALTH}
 "#
     )
 }

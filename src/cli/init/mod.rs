@@ -34,7 +34,7 @@ pub(super) struct InitArgs {
     /// The IP address or host name of each instance, separated by commas [default: one instance on this host]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     tier: Vec<HostAddress>,
-    /// The DNS name that clients will connect to, for the certificate
+    /// The DNS name that clients will connect to, for the certificate and the DNS records
     #[arg(long, value_parser = host::dns_name)]
     name: Option<String>,
 }

@@ -56,7 +56,16 @@ pub(super) struct PlannedInstance {
 
 impl PlannedInstance {
     pub(super) fn file(&self) -> String {
-        format!("{}.toml", self.name.as_deref().unwrap_or("tidegate"))
+        format!("{}.toml", self.stem())
+    }
+
+    /// The socket of `instance.handover`. Instances on one host share the folder.
+    pub(super) fn socket(&self) -> String {
+        format!("{}.sock", self.stem())
+    }
+
+    fn stem(&self) -> &str {
+        self.name.as_deref().unwrap_or("tidegate")
     }
 
     fn bind_ip(&self, purpose: PortUse) -> IpAddr {

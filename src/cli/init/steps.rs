@@ -7,6 +7,9 @@ use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+const UPGRADE: &str = "To upgrade an instance, start the new program with the same command while the old one runs.\n\
+                       Clients without TLS stay connected, and those with TLS reconnect once.\n";
+
 /// The folder, as words of a shell.
 pub(super) struct FolderNames {
     /// From the working directory of `init`.
@@ -50,8 +53,10 @@ pub(super) fn next_steps(plan: &TierPlan, folder: &FolderNames, name: Option<&st
         folder.here,
         files.join(", "),
     );
-    let parts = [written, start(plan, folder), first_look(plan, folder), ports(plan)];
-    let parts: Vec<_> = parts.into_iter().chain(records(plan, name)).collect();
+    let parts =
+        [written, start(plan, folder), first_look(plan, folder), UPGRADE.to_owned(), ports(plan)];
+    let dns = [records(plan, name), name.map(|name| name_server(plan, name))];
+    let parts: Vec<_> = parts.into_iter().chain(dns.into_iter().flatten()).collect();
     parts.join("\n").trim_end().to_owned()
 }
 
@@ -115,13 +120,47 @@ fn records(plan: &TierPlan, name: Option<&str>) -> Option<String> {
     let name = name.unwrap_or("mqtt.example.com");
     for PlannedInstance { host, .. } in &plan.instances {
         let kind = if host.is_ipv6() { "AAAA" } else { "A" };
-        let address = match host {
-            HostAddress::Ip(ip) => ip.to_string(),
-            HostAddress::Name(host) => format!("<the IPv4 address of {host}>"),
-        };
-        writeln!(out, "  {name}.  30  IN  {kind}  {address}").ok();
+        writeln!(out, "  {name}.  30  IN  {kind}  {}", address_of(host)).ok();
     }
     Some(out)
+}
+
+fn address_of(host: &HostAddress) -> String {
+    match host {
+        HostAddress::Ip(ip) => ip.to_string(),
+        HostAddress::Name(host) => format!("<the IPv4 address of {host}>"),
+    }
+}
+
+/// How the tier answers for its own name. The files do not have the table: port 53 needs a privilege, without which they would not start.
+fn name_server(plan: &TierPlan, name: &str) -> String {
+    let [first, _, ..] = plan.instances.as_slice() else {
+        return format!(
+            "Give {name} the address of this instance. Several instances can answer for the name\n\
+             themselves, with a [name_server] table: see docs/tier.md.\n"
+        );
+    };
+    // Name servers lie outside of their zone, and nobody can add hosts to a top-level domain.
+    let parent = name.split_once('.').map(|(_, parent)| parent);
+    let domain =
+        parent.filter(|parent| parent.contains('.')).unwrap_or("your-other-domain.example");
+    let server = |instance: &PlannedInstance| match &instance.host {
+        HostAddress::Name(host) if !format!(".{host}").ends_with(&format!(".{name}")) => {
+            format!("\"{host}\"")
+        }
+        _ => format!("\"{}.{domain}\"", instance.name.as_deref().unwrap_or_default()),
+    };
+    let servers: Vec<_> = plan.instances.iter().map(server).collect();
+    format!(
+        "With these records, a client that takes the address of a dead instance fails. The instances can\n\
+         answer for the name instead, with the addresses that work. They need the right to use port 53.\n\
+         Add this to {}, and to each other file with the address of its own instance:\n  \
+         [name_server]\n  zone = \"{name}\"\n  addresses = [\"{}\"]\n  name_servers = [{}]\n\
+         Then run `tidegate reload --all`. `tidegate name` prints the records that replace those above.\n",
+        first.file(),
+        address_of(&first.host),
+        servers.join(", "),
+    )
 }
 
 #[cfg(test)]
@@ -158,6 +197,23 @@ mod tests {
             ] {
                 assert!(text.contains(part), "{part} in\n{text}");
             }
+        }
+    }
+
+    #[test]
+    fn the_name_servers_are_outside_of_the_zone_and_one_instance_needs_none() {
+        for (tier, name, servers) in [
+            ("10.0.0.5,10.0.0.6", "mqtt.a.test", Some(r#"["lb-1.a.test", "lb-2.a.test"]"#)),
+            ("x.test,y.mqtt.a.test", "mqtt.a.test", Some(r#"["x.test", "lb-2.a.test"]"#)),
+            ("x.test,10.0.0.6", "a.test", Some(r#"["x.test", "lb-2.your-other-domain.example"]"#)),
+            ("10.0.0.5", "mqtt.a.test", None),
+        ] {
+            let tier: Vec<_> = tier.split(',').map(|host| host.parse().unwrap()).collect();
+            let text = name_server(&TierPlan::new(&tier, &[], |_, _| false).unwrap(), name);
+            let lines = text.lines();
+            let found: Vec<_> =
+                lines.filter_map(|line| line.strip_prefix("  name_servers = ")).collect();
+            assert_eq!(found, servers.as_slice());
         }
     }
 }

@@ -10,6 +10,7 @@ mod new_process;
 mod old_process;
 #[cfg(test)]
 mod released_tests;
+mod socket_path;
 
 pub(crate) use messages::{
     FDS_PER_MESSAGE, InheritedState, LINE_BYTES_MAX, SocketRole, send_with_fds,

@@ -3,6 +3,7 @@
 use super::messages::{
     HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo, SocketRole,
 };
+use super::socket_path;
 use crate::listener;
 use crate::relay::{ConnectionState, POSITION_LAYOUT, Sockets};
 use crate::tls;
@@ -73,7 +74,7 @@ impl OldProcess {
         let Some(path) = path else {
             return Ok(None);
         };
-        let Ok(stream) = UnixStream::connect(path) else {
+        let Ok(stream) = socket_path::connect(path) else {
             return Ok(None);
         };
         if let Some(uid) = untrusted_uid(&stream, path)? {
@@ -146,7 +147,7 @@ impl OldProcess {
             Ok(received) => Err(unexpected(received)),
             // The state may be larger than the socket's buffer. An old process that times out inside it cannot send its reason either.
             Err(_)
-                if self.channel.is_inside_message() && UnixStream::connect(&self.path).is_ok() =>
+                if self.channel.is_inside_message() && socket_path::connect(&self.path).is_ok() =>
             {
                 Err(HandoverError::Refused("this process took too long to read its state".into()))
             }

@@ -4,6 +4,7 @@ use super::messages::{
     FDS_PER_MESSAGE, HandoverChannel, HandoverMessage, InheritedState, PROTOCOL, SocketInfo,
     SocketRole,
 };
+use super::socket_path;
 use crate::relay::{MigratedConnection, POSITION_LAYOUT, Sockets};
 use crate::tls;
 use crate::wills::{ExportedWill, SuccessorLink, Wills};
@@ -72,7 +73,7 @@ impl HandoverSocket {
         }
         // Left by an instance that was killed before the rename.
         std::fs::remove_file(&temporary).ok();
-        let listener = UnixListener::bind(&temporary)?;
+        let listener = socket_path::bind(&temporary)?;
         std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(0o600))?;
         // The socket gets its final name after its mode is set.
         std::fs::rename(&temporary, path)?;

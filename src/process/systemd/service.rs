@@ -73,10 +73,19 @@ pub fn reload_socket_path() -> Option<PathBuf> {
     Some(folder(FOLDER_VARIABLE)?.join("reload.sock"))
 }
 
-/// The path of the socket for a new process.
+/// The path of the socket for a new process. A service cannot write to the folder of its configuration, so a file that was written for a
+/// start by hand gets the socket in systemd's folder.
 pub(crate) fn handover_path(settings: &InstanceSettings) -> Option<PathBuf> {
-    let by_systemd = || Some(folder(FOLDER_VARIABLE)?.join("handover.sock"));
-    settings.handover.clone().or_else(by_systemd)
+    let by_systemd = folder(FOLDER_VARIABLE).map(|folder| folder.join("handover.sock"));
+    match &settings.handover {
+        Some(path) if by_systemd.is_none() || can_create(path) => Some(path.clone()),
+        _ => by_systemd,
+    }
+}
+
+fn can_create(path: &Path) -> bool {
+    let trial = path.with_extension(std::process::id().to_string());
+    std::fs::File::create_new(&trial).and_then(|_| std::fs::remove_file(trial)).is_ok()
 }
 
 #[derive(Debug)]
