@@ -1,4 +1,4 @@
-//! A string that is never printed.
+//! A string that is never printed, and the form of a file that holds one.
 
 use std::fmt;
 
@@ -6,7 +6,31 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
+/// Why a text is not one secret. No message contains a part of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SecretError {
+    #[error("is empty")]
+    Empty,
+    #[error("has more than one line")]
+    SeveralLines,
+}
+
 impl Secret {
+    /// The secret of a file, without the white space around it. Every reader of such a file uses this, after `encoding::text`, so that an
+    /// instance and a command find the same secret in it.
+    pub(crate) fn from_text(text: &str) -> Result<Self, SecretError> {
+        match text.trim() {
+            "" => Err(SecretError::Empty),
+            text if text.contains(['\r', '\n']) => Err(SecretError::SeveralLines),
+            text => Ok(Self(text.to_owned())),
+        }
+    }
+
+    /// Whether an HTTP header can carry it (RFC 9110 §5.5).
+    pub(crate) fn fits_header(&self) -> bool {
+        !self.0.contains(|letter: char| letter.is_ascii_control() && letter != '\t')
+    }
+
     /// Wraps a secret.
     pub const fn new(value: String) -> Self {
         Self(value)

@@ -4,6 +4,7 @@
 
 use super::{CliError, counted, eprint_line, print_line};
 use crate::config::{self, Environment, LoadedConfig, System};
+use crate::encoding;
 use anyhow::Context as _;
 use clap::Args;
 use std::io;
@@ -109,9 +110,15 @@ pub(super) fn import(args: &ImportArgs) -> Result<(), CliError> {
 fn write_lists(folder: &Path, lists: &[AddressList]) -> anyhow::Result<()> {
     for list in lists {
         let path = folder.join(&list.name);
-        match std::fs::read_to_string(&path) {
-            Ok(text) if text == list.text => {}
-            Ok(_) => anyhow::bail!("{} exists with other addresses; move it away", path.display()),
+        let is_same = |content| {
+            let text = encoding::text_lenient(content);
+            text.is_ok_and(|text| encoding::lines(&text).eq(list.text.lines()))
+        };
+        match std::fs::read(&path).map(is_same) {
+            Ok(true) => {}
+            Ok(false) => {
+                anyhow::bail!("{} exists with other addresses; move it away", path.display())
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 std::fs::write(&path, &list.text)
                     .with_context(|| format!("cannot write {}", path.display()))?;
@@ -134,7 +141,7 @@ impl FileAccess for EnvironmentFiles<'_> {
 
     fn read(&self, path: &str) -> io::Result<String> {
         let content = self.0.read_long(Path::new(path))?;
-        let text = crate::encoding::text_lenient(content).map_err(io::Error::other)?;
+        let text = encoding::text_lenient(content).map_err(io::Error::other)?;
         // Some editors still end lines with CR alone.
         Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
     }

@@ -8,8 +8,10 @@ use super::output::{
 use super::print_line;
 use super::watch::WatchArgs;
 use crate::api::problems::ProblemsView;
-use crate::api::views::{OutageView, PoolView, ReadinessView, StatusView};
+use crate::api::views::{ChangeView, OutageView, PoolView, ReadinessView, StatusView};
 use crate::config::{Config, differences};
+use crate::encoding;
+use crate::process::reload::needs_restart;
 use crate::secret::Secret;
 use anyhow::{Context as _, anyhow, bail};
 use clap::builder::NonEmptyStringValueParser;
@@ -19,7 +21,7 @@ use serde_json::json;
 use std::ffi::OsString;
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The admin API if neither `--admin` nor [`ADMIN_VARIABLE`] is set.
 const ADMIN_DEFAULT: &str = "http://127.0.0.1:9090";
@@ -54,6 +56,15 @@ pub(super) struct AdminArgs {
     pub(super) json: bool,
     #[arg(long, value_name = "WHEN", help = COLOR_HELP, hide_possible_values = true)]
     color: Option<ColorChoice>,
+}
+
+/// Reads the file as an instance does. `origin`: the option or variable that names it.
+fn read_token(path: &Path, origin: &str) -> anyhow::Result<Secret> {
+    let file = format!("{origin} {}", path.display());
+    let content = std::fs::read(path).with_context(|| format!("cannot read {file}"))?;
+    let text = encoding::text(content)
+        .map_err(|wrong| anyhow!("{file} is {wrong}; save it as UTF-8 text"))?;
+    Secret::from_text(&text).map_err(|wrong| anyhow!("{file} {wrong}"))
 }
 
 fn url_of(text: &str) -> Result<String, ClientError> {
@@ -135,17 +146,7 @@ impl AdminArgs {
             Some(path) => (Some(path.clone()), "--token-file"),
             None => (variable(TOKEN_FILE_VARIABLE).map(PathBuf::from), TOKEN_FILE_VARIABLE),
         };
-        let token = match file {
-            None => None,
-            Some(path) => {
-                let text = std::fs::read_to_string(&path)
-                    .with_context(|| format!("cannot read {origin} {}", path.display()))?;
-                if text.trim().is_empty() {
-                    bail!("{origin} {} is empty", path.display());
-                }
-                Some(Secret::new(text.trim().to_owned()))
-            }
-        };
+        let token = file.map(|path| read_token(&path, origin)).transpose()?;
         Ok(Client::new(&url, token)?)
     }
 
@@ -307,8 +308,21 @@ pub(super) fn compare(config: &Config, args: &AdminArgs, global: &AdminArgs) -> 
             "the running instance has the same configuration (secrets are not compared)",
         );
     }
-    print_line("a reload would change (secrets are not compared):")?;
-    found.iter().try_for_each(|difference| print_line(&format!("  {difference}")))
+    print_line(&change_lines(&found))
+}
+
+fn change_lines(changes: &[ChangeView]) -> String {
+    let mut out = if changes.iter().any(needs_restart) {
+        "a reload would be refused, and a restart would change (secrets are not compared):"
+    } else {
+        "a reload would change (secrets are not compared):"
+    }
+    .to_owned();
+    for change in changes {
+        let remark = if needs_restart(change) { "; this needs a restart" } else { "" };
+        write!(out, "\n  {change}{remark}").ok();
+    }
+    out
 }
 
 #[cfg(test)]
@@ -351,5 +365,46 @@ mod tests {
         assert!(status_obstacle(&view(&two)).unwrap().contains("; pool b"));
         let readiness = json!({ "phase": "ready", "pools_without_endpoint": ["a"] });
         assert_eq!(readiness_obstacle(&view(&readiness)).unwrap(), "no endpoint is up in [\"a\"]");
+    }
+
+    #[test]
+    fn a_command_finds_the_token_that_an_instance_finds() {
+        let folder = std::env::temp_dir().join(format!("tidegate-token-{}", std::process::id()));
+        std::fs::create_dir(&folder).unwrap();
+        let (config, token) = (folder.join("tidegate.toml"), folder.join("token"));
+        let text = "admin.token_file = 'token'\nlisteners = [{ bind = '127.0.0.1:1' }]\npools.p.endpoints = ['127.0.0.1:2']";
+        std::fs::write(&config, text).unwrap();
+        for (content, expected) in [
+            (&b"abc"[..], Some("abc")),
+            (b"\xef\xbb\xbfabc\r\n", Some("abc")),
+            (b"\n abc\t\r\r", Some("abc")),
+            ("abc\u{a0}\n".as_bytes(), Some("abc")),
+            (b"\xef\xbb\xbf\n", None),
+            (b"abc\ndef\n", None),
+            (b"a\0b\0c\0", None),
+            (b"\xff\xfea\0", None),
+        ] {
+            std::fs::write(&token, content).unwrap();
+            let of_instance =
+                crate::config::load(&config).ok().and_then(|config| config.admin.token);
+            let of_command = read_token(&token, "--token-file").ok();
+            assert_eq!(of_instance.as_ref().map(|token| token.secret.expose()), expected);
+            assert_eq!(of_command.as_ref().map(Secret::expose), expected, "{content:?}");
+        }
+        std::fs::remove_dir_all(folder).unwrap();
+    }
+
+    #[test]
+    fn a_comparison_announces_no_reload_that_would_be_refused() {
+        let change = |key: &str| ChangeView {
+            key: key.into(),
+            from: Some("1".into()),
+            to: Some("2".into()),
+        };
+        assert!(change_lines(&[change("drain.rate")]).starts_with("a reload would change"));
+        let text = change_lines(&[change("drain.rate"), change("instance.workers")]);
+        assert!(text.starts_with("a reload would be refused"), "{text}");
+        let marked: Vec<_> = text.lines().map(|line| line.ends_with("needs a restart")).collect();
+        assert_eq!(marked, [false, false, true]);
     }
 }

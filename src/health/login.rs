@@ -2,6 +2,7 @@
 //!
 //! The file with the secret is read again before each round of requests, so a renewed secret needs no reload.
 
+use crate::encoding;
 use crate::secret::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -76,12 +77,8 @@ impl SecretRenewal {
     }
 }
 
-/// The same rules as for all files that hold one secret.
 fn read(file: &Path) -> Option<Secret> {
-    let text = std::fs::read_to_string(file).ok()?;
-    let text = text.trim_start_matches('\u{feff}').trim();
-    let is_one = !text.is_empty() && !text.contains(['\r', '\n']);
-    is_one.then(|| Secret::new(text.to_owned()))
+    Secret::from_text(&encoding::text(std::fs::read(file).ok()?).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@
 mod error;
 mod transaction;
 
+pub(crate) use transaction::needs_restart;
+
 use super::admin_server::AdminServer;
 use super::listener_set::{ListenerSet, PreparedListeners};
 use super::watch::certificates::CertificateWatch;

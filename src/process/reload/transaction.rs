@@ -35,6 +35,11 @@ const FIXED: [&str; 9] = [
     "cluster.advertise",
 ];
 
+/// Whether a reload refuses a file with this change.
+pub(crate) fn needs_restart(change: &ChangeView) -> bool {
+    FIXED.contains(&change.key.as_str())
+}
+
 pub(super) struct PreparedReload {
     pub(super) active_config: Arc<ActiveConfig>,
     pub(super) listeners: PreparedListeners,
@@ -76,8 +81,7 @@ fn read(
     let LoadedConfig { config, warnings, digest, .. } = loaded.map_err(ReloadError::Config)?;
     let old = &running.config;
     let mut changes = config::differences(&old.redacted_json(), &config.redacted_json());
-    let fixed = changes.iter().filter(|change| FIXED.contains(&change.key.as_str()));
-    let fixed: Vec<_> = fixed.cloned().collect();
+    let fixed: Vec<_> = changes.iter().filter(|change| needs_restart(change)).cloned().collect();
     if !fixed.is_empty() {
         return Err(ReloadError::Restart(fixed));
     }

@@ -5,7 +5,7 @@
 
 use crate::config::{AdminToken, Environment as _, System};
 use crate::encoding;
-use crate::secret::Secret;
+use crate::secret::{Secret, SecretError};
 use std::io;
 
 /// In hexadecimal digits, these are 96 bits.
@@ -37,18 +37,16 @@ pub(super) fn read(in_force: &AdminToken) -> Result<Secret, TokenFileError> {
 
 fn parse(content: Vec<u8>, in_force: &Secret) -> Result<Secret, TokenFileError> {
     let text = encoding::text(content).map_err(|_| TokenFileError::NotOneLine)?;
-    let token = text.trim();
-    if token.is_empty() {
-        return Err(TokenFileError::Empty);
-    }
-    // After a crash, a file may consist of zeros. No request can contain those.
-    if token.contains(|letter: char| letter.is_ascii_control() && letter != '\t') {
-        return Err(TokenFileError::NotOneLine);
-    }
-    if !text.ends_with('\n') && token.len() < in_force.expose().len().min(UNGUESSABLE_BYTES) {
+    let token = match Secret::from_text(&text) {
+        Ok(token) if token.fits_header() => token,
+        Err(SecretError::Empty) => return Err(TokenFileError::Empty),
+        Ok(_) | Err(SecretError::SeveralLines) => return Err(TokenFileError::NotOneLine),
+    };
+    let is_short = token.expose().len() < in_force.expose().len().min(UNGUESSABLE_BYTES);
+    if is_short && !text.ends_with('\n') {
         return Err(TokenFileError::Incomplete);
     }
-    Ok(Secret::new(token.to_owned()))
+    Ok(token)
 }
 
 #[cfg(test)]
