@@ -43,6 +43,11 @@ impl ConnectionLimit {
         self.max.load(SeqCst)
     }
 
+    /// The permits in use.
+    pub fn taken(&self) -> usize {
+        self.taken.load(SeqCst)
+    }
+
     /// Changes the limit. Existing permits stay valid, even if there are more.
     pub fn set_max(&self, max: usize) {
         self.max.store(max, SeqCst);

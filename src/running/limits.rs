@@ -67,8 +67,7 @@ impl Collector for ResourceLimits {
             families.gauge(name, help, [([], i64::try_from(value).unwrap_or(i64::MAX))])?;
         }
         if let Some((used, max)) = self.memory.usage() {
-            let used_for =
-                "Memory in use by the cgroup, or by this process if no cgroup has a limit";
+            let used_for = "Memory in use by the cgroup, or by this process and its sockets if no cgroup has a limit";
             families.gauge("tidegate_memory_used_bytes", used_for, [([], used)])?;
             let at_most = "New clients are refused above this";
             families.gauge("tidegate_memory_limit_bytes", at_most, [([], max)])?;

@@ -1,6 +1,8 @@
-//! Refuses new clients above `limits.memory`, so that the kernel does not kill the process and existing connections survive. In a cgroup
-//! with a limit, the cgroup's memory counts. It includes socket buffers, which are most of the memory in a storm but not part of the
-//! process. Otherwise, the resident memory of the process is compared with the memory of the host.
+//! Refuses new clients above `limits.memory`, so that the kernel does not kill the process and existing connections survive.
+//!
+//! The lowest limit binds, of the process's cgroup, its ancestors and the host. For a cgroup, all of its memory counts. That includes socket
+//! buffers, which are most of the memory in a storm but not part of the process. On the host, only the process and its sockets count: other
+//! programs that fill the memory are no reason to refuse clients.
 
 use super::active_config::ConfigReceiver;
 use crate::listener::{ConnectionLimit, MemoryMax};
@@ -15,6 +17,13 @@ const POLL_INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(100);
 
 /// New clients are accepted again below this part of the limit.
 const RESUME_BELOW: f64 = 0.95;
+
+/// What the kernel takes for the two sockets of an idle connection (docs/performance.md). It is twelve times what the process takes.
+/// Their buffers are left out: the kernel limits them to a tenth of the host's memory (`tcp_mem`).
+const KERNEL_BYTES_PER_CONNECTION: u64 = 8000;
+
+/// The share of a limit that replaces a size that the limit would never let the process reach.
+const PERCENT_INSTEAD_OF_SIZE: u8 = 80;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
@@ -52,7 +61,8 @@ impl Memory {
     ) -> Duration {
         let source = (configured != MemoryMax::Any).then(|| MemorySource::find(&read));
         let max = source.as_ref().and_then(|source| source.max(configured));
-        let used = max.and(source).and_then(|source| source.used(&read));
+        let connections = connection_limit.taken() as u64;
+        let used = max.and(source).and_then(|source| source.used(connections, &read));
         self.max.store(max.unwrap_or(0), Relaxed);
         let (Some(max), Some(used)) = (max, used) else {
             connection_limit.set_memory_short(false);
@@ -79,80 +89,104 @@ fn log_shortage(is_short: bool, used: u64, max: u64) {
     }
 }
 
+/// The files of one version of cgroups.
+#[derive(Debug, PartialEq, Eq)]
+struct CgroupFiles {
+    root: &'static str,
+    limits: &'static [&'static str],
+    used: &'static str,
+    /// The key in `memory.stat` of the inactive file cache, which the kernel reclaims before it kills a process.
+    reclaimable: &'static str,
+}
+
+const V2: CgroupFiles = CgroupFiles {
+    root: "/sys/fs/cgroup",
+    // Above `memory.high` the kernel throttles processes until they hardly run.
+    limits: &["memory.max", "memory.high"],
+    used: "memory.current",
+    reclaimable: "inactive_file ",
+};
+
+const V1: CgroupFiles = CgroupFiles {
+    root: "/sys/fs/cgroup/memory",
+    limits: &["memory.limit_in_bytes"],
+    used: "memory.usage_in_bytes",
+    reclaimable: "total_inactive_file ",
+};
+
+impl CgroupFiles {
+    /// The files and the folder for a line of /proc/self/cgroup. `None`: it is about other controllers.
+    fn of_line(line: &str) -> Option<(&'static Self, PathBuf)> {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let files = match controllers {
+            "" => &V2,
+            _ if controllers.split(',').any(|name| name == "memory") => &V1,
+            _ => return None,
+        };
+        Some((files, Path::new(files.root).join(path.trim_start_matches('/'))))
+    }
+
+    fn limit(&self, folder: &Path, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+        let own =
+            self.limits.iter().filter_map(|file| read(&folder.join(file))?.trim().parse().ok());
+        // A container does not see the folders of its ancestors, but cgroup v1 reports their limit.
+        let is_top = *self == V1 && folder == Path::new(self.root);
+        let above = is_top.then(|| statistic(folder, "hierarchical_memory_limit ", &read));
+        own.chain(above.flatten()).min()
+    }
+}
+
 /// Where to read the memory in use, and its limit.
 #[derive(Debug, PartialEq, Eq)]
 struct MemorySource {
-    /// For a cgroup with a limit: the files with its memory and its statistics, and the key of the reclaimable part.
-    cgroup: Option<(PathBuf, PathBuf, &'static str)>,
+    /// The cgroup that has the limit, with its folder. `None`: the host has it.
+    cgroup: Option<(&'static CgroupFiles, PathBuf)>,
     /// Bytes; `None`: unknown.
     limit: Option<u64>,
 }
 
 impl MemorySource {
-    /// Finds the process's cgroup or its nearest ancestor with a limit. Without one, the host's memory is the limit.
     fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
         let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
         let host = read(Path::new("/proc/meminfo")).and_then(|all| kilobytes(&all, "MemTotal:"));
-        let number = |path: PathBuf| read(&path)?.trim().parse::<u64>().ok();
-        for line in groups.lines() {
-            let mut parts = line.splitn(3, ':').skip(1);
-            let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
-                continue;
-            };
-            let is_v2 = controllers.is_empty();
-            if !is_v2 && !controllers.split(',').any(|name| name == "memory") {
-                continue;
-            }
-            let (root, max, current, reclaimable) = if is_v2 {
-                (
-                    "/sys/fs/cgroup",
-                    // Above `memory.high` the kernel throttles processes until they hardly run.
-                    &["memory.max", "memory.high"][..],
-                    "memory.current",
-                    "inactive_file ",
-                )
-            } else {
-                (
-                    "/sys/fs/cgroup/memory",
-                    &["memory.limit_in_bytes"][..],
-                    "memory.usage_in_bytes",
-                    "total_inactive_file ",
-                )
-            };
-            let own = Path::new(root).join(path.trim_start_matches('/'));
-            for folder in own.ancestors().take_while(|folder| folder.starts_with(root)) {
-                // Without a limit, cgroup v1 reports a number greater than any host's memory.
-                let mut limits = max.iter().filter_map(|max| number(folder.join(max)));
-                let limit = limits.find(|limit| host.is_none_or(|host| *limit < host));
-                if limit.is_some() {
-                    let files = (folder.join(current), folder.join("memory.stat"), reclaimable);
-                    let cgroup = Some(files);
-                    return Self { cgroup, limit };
+        let mut lowest = Self { cgroup: None, limit: host };
+        for (files, own) in groups.lines().filter_map(CgroupFiles::of_line) {
+            for folder in own.ancestors().take_while(|folder| folder.starts_with(files.root)) {
+                // Without a limit, cgroup v1 reports a number greater than any host's memory. Of two equal limits, the ancestor's is
+                // reached first.
+                if let Some(limit) = files.limit(folder, &read)
+                    && lowest.limit.is_none_or(|lowest| limit <= lowest)
+                {
+                    lowest = Self { cgroup: Some((files, folder.to_owned())), limit: Some(limit) };
                 }
             }
         }
-        Self { cgroup: None, limit: host }
+        lowest
     }
 
     fn max(&self, configured: MemoryMax) -> Option<u64> {
+        let share = |percent| self.limit.map(|limit| limit / 100 * u64::from(percent));
         match configured {
             MemoryMax::Any => None,
-            MemoryMax::Bytes(bytes) => Some(bytes),
-            MemoryMax::Percent(percent) => self.limit.map(|limit| limit / 100 * u64::from(percent)),
+            MemoryMax::Bytes(bytes) if self.limit.is_none_or(|limit| bytes < limit) => Some(bytes),
+            MemoryMax::Bytes(_) => share(PERCENT_INSTEAD_OF_SIZE),
+            MemoryMax::Percent(percent) => share(percent),
         }
     }
 
-    fn used(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-        let Some((current, stat, reclaimable)) = &self.cgroup else {
-            return kilobytes(&read(Path::new("/proc/self/status"))?, "VmRSS:");
+    fn used(&self, connections: u64, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+        let Some((files, folder)) = &self.cgroup else {
+            let resident = kilobytes(&read(Path::new("/proc/self/status"))?, "VmRSS:")?;
+            return Some(resident + connections * KERNEL_BYTES_PER_CONNECTION);
         };
-        let used: u64 = read(current)?.trim().parse().ok()?;
-        // Inactive file cache. The kernel reclaims it before it kills a process.
-        let stat = read(stat).unwrap_or_default();
-        let reclaimable = stat.lines().find_map(|line| line.strip_prefix(reclaimable));
-        let reclaimable = reclaimable.and_then(|bytes| bytes.trim().parse().ok());
-        Some(used.saturating_sub(reclaimable.unwrap_or(0)))
+        let used: u64 = read(&folder.join(files.used))?.trim().parse().ok()?;
+        Some(used.saturating_sub(statistic(folder, files.reclaimable, read).unwrap_or(0)))
     }
+}
+
+fn statistic(folder: &Path, key: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let all = read(&folder.join("memory.stat"))?;
+    all.lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok()
 }
 
 fn kilobytes(file: &str, key: &str) -> Option<u64> {
@@ -212,7 +246,7 @@ mod tests {
         ] {
             let source = MemorySource::find(reader(files));
             assert_eq!(source.limit, Some(limit));
-            assert_eq!(source.used(reader(files)), Some(used));
+            assert_eq!(source.used(0, reader(files)), Some(used));
             assert_eq!(source.max(MemoryMax::Percent(50)), Some(limit / 100 * 50));
             assert_eq!(source.max(MemoryMax::Any), None);
         }
@@ -222,7 +256,7 @@ mod tests {
     fn a_host_without_readable_files_has_no_limit() {
         let source = MemorySource::find(|_| None);
         assert_eq!(source.max(MemoryMax::Percent(80)), None);
-        assert_eq!(source.used(|_| None), None);
+        assert_eq!(source.used(0, |_| None), None);
     }
 
     #[test]
@@ -250,6 +284,64 @@ mod tests {
                 memory.check(MemoryMax::Percent(80), &connection_limit, reader(&files));
                 assert_eq!(connection_limit.is_memory_short(), is_short, "{max} = {limit}");
             }
+        }
+    }
+
+    #[test]
+    fn the_lowest_limit_binds_with_the_memory_of_its_own_cgroup() {
+        // max and high of the own cgroup, which uses 1, and of its parent, which uses 2.
+        for (limits, expected) in [
+            (["2000", "1000", "max", "max"], (1000, 1)),
+            (["1000", "2000", "max", "max"], (1000, 1)),
+            (["2000", "max", "1000", "max"], (1000, 2)),
+            (["2000", "1500", "3000", "1000"], (1000, 2)),
+            (["1000", "max", "2000", "max"], (1000, 1)),
+            (["1000", "max", "1000", "max"], (1000, 2)),
+        ] {
+            let files = [
+                ("/proc/self/cgroup", "0::/a/b\n"),
+                ("/sys/fs/cgroup/a/b/memory.max", limits[0]),
+                ("/sys/fs/cgroup/a/b/memory.high", limits[1]),
+                ("/sys/fs/cgroup/a/b/memory.current", "1"),
+                ("/sys/fs/cgroup/a/memory.max", limits[2]),
+                ("/sys/fs/cgroup/a/memory.high", limits[3]),
+                ("/sys/fs/cgroup/a/memory.current", "2"),
+            ];
+            let source = MemorySource::find(reader(&files));
+            assert_eq!(
+                source.limit.zip(source.used(0, reader(&files))),
+                Some(expected),
+                "{limits:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_container_on_cgroup_v1_has_the_limit_of_an_ancestor_that_it_cannot_see() {
+        let files = [
+            ("/proc/self/cgroup", "4:memory:/docker/1\n0::/\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "2000"),
+            ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 1000\n"),
+        ];
+        assert_eq!(MemorySource::find(reader(&files)).limit, Some(1000));
+    }
+
+    #[test]
+    fn a_size_that_cannot_be_reached_gives_way_to_the_limit() {
+        let source = MemorySource { cgroup: None, limit: Some(1000) };
+        let max = |bytes| source.max(MemoryMax::Bytes(bytes)).unwrap();
+        assert_eq!([900, 1000, 5000].map(max), [900, 800, 800]);
+    }
+
+    #[test]
+    fn without_a_cgroup_the_sockets_of_the_connections_count() {
+        let (memory, connection_limit) = (Memory::default(), ConnectionLimit::new(200));
+        let files = [("/proc/self/status", "VmRSS: 100 kB")];
+        let mut permits = Vec::new();
+        for (connections, is_short) in [(100, false), (130, true)] {
+            permits.resize_with(connections, || connection_limit.try_acquire().unwrap());
+            memory.check(MemoryMax::Bytes(1 << 20), &connection_limit, reader(&files));
+            assert_eq!(connection_limit.is_memory_short(), is_short, "{connections}");
         }
     }
 }
