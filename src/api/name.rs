@@ -48,6 +48,8 @@ pub struct NameEntryView {
 pub struct InstanceLevelView {
     /// The connections above the mean, over the tier; 0 if the instances are level.
     pub connections: u64,
+    /// About how many connections the run closes. Without `[name_server]` these are more, because clients return to any instance.
+    pub closes: u64,
     /// How long an instance waits for resolvers before it closes any.
     pub wait_s: u64,
     /// The members that take part, by name.

@@ -84,7 +84,8 @@ impl InstanceBackend {
         }
         members.push(InstanceLoadView { started, ..own });
         members.sort_by(|a, b| a.member.cmp(&b.member));
-        Ok(InstanceLevelView { connections, wait_s: plan.cache_time.as_secs(), members })
+        let closes = plan.loads.closes(!plan.cache_time.is_zero());
+        Ok(InstanceLevelView { connections, closes, wait_s: plan.cache_time.as_secs(), members })
     }
 }
 

@@ -58,6 +58,14 @@ pub(crate) fn instance_level_lines(view: &InstanceLevelView, is_dry_run: bool) -
     } else {
         ("move", "; `tidegate status` shows the progress")
     };
+    if view.closes > view.connections {
+        return format!(
+            "{}about {} connections {verb}{progress}\n\
+             That is more than the excess: without [name_server], a client may come back to any instance.",
+            table.print(),
+            view.closes
+        );
+    }
     format!(
         "{}{} connections {verb}{}{progress}",
         table.print(),

@@ -17,6 +17,10 @@ const TRIAL_MIN: u64 = 20;
 /// Fewer clients may all come back by chance.
 const EVIDENCE_MIN: u64 = 10;
 
+/// Without a name server, a client goes to a given one of n members with a chance of 1/n. That all of 6n clients miss the emptiest member
+/// has a chance below 1/400.
+const EVIDENCE_PER_MEMBER: u64 = 6;
+
 /// After this time the counts of all members show a batch, and the wills that are held for it.
 const NEWS_TIME: Duration = Duration::from_millis(1500);
 
@@ -39,6 +43,18 @@ impl InstanceLoads {
     pub fn excess_of(&self, connections: u64) -> u64 {
         let share = self.share(self.total());
         if self.is_level(share) { 0 } else { connections.saturating_sub(share.most) }
+    }
+
+    /// About how many connections a run closes. The tier's name sends each closed client to a member that has too few. Without it, each
+    /// member gets an equal part of them, so the emptiest one needs its deficit times the number of members.
+    pub fn closes(&self, has_name_server: bool) -> u64 {
+        let excess = self.all().map(|count| self.excess_of(count)).sum();
+        if has_name_server || excess == 0 {
+            return excess;
+        }
+        let emptiest = self.all().min().unwrap_or(0);
+        let deficit = self.share(self.total()).least - emptiest;
+        excess.max(deficit * (self.others.len() as u64 + 1))
     }
 
     fn present(&self) -> u64 {
@@ -95,7 +111,9 @@ pub enum InstanceObstacle {
     #[error("a member is starting, stopping or not ready, or is the old process of an upgrade")]
     Members,
     /// Closing more would not move them.
-    #[error("the clients come back to this instance: they do not look up the name again")]
+    #[error(
+        "the clients come back to this instance: they do not look up the name again, or always choose its address"
+    )]
     ClientsReturn,
     /// They do not reconnect, or cannot reach the emptier members.
     #[error("clients do not come back")]
@@ -255,7 +273,12 @@ impl InstanceLeveller {
         let parts = 4 * (self.members as u64 + 1);
         let has_helped = batch.deficit.saturating_sub(deficit) * parts >= batch.size;
         self.returned = if is_as_full && !has_helped { self.returned + batch.size } else { 0 };
-        if self.returned >= EVIDENCE_MIN || self.returned > batch.size {
+        let is_evident = if self.cache_time.is_zero() {
+            self.returned >= EVIDENCE_PER_MEMBER * (self.members as u64 + 1)
+        } else {
+            self.returned >= EVIDENCE_MIN || self.returned > batch.size
+        };
+        if is_evident {
             return Err(InstanceObstacle::ClientsReturn);
         }
         Ok(())

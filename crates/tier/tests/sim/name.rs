@@ -286,6 +286,40 @@ fn levelling_needs_no_name_where_clients_spread_by_themselves() {
 }
 
 #[test]
+fn levelling_closes_about_what_it_announces_and_takes_no_chance_for_a_fault() {
+    let cases =
+        [&[200, 100, 0][..], &[75, 75, 0], &[400, 0], &[260, 170, 170], &[90, 90, 90, 90, 0]];
+    for (loads, has_name_server) in
+        cases.into_iter().flat_map(|loads| [(loads, true), (loads, false)])
+    {
+        let mut stopped = 0;
+        for seed in 0..40 {
+            let mut site = Site { has_name_server, ..Site::new(loads, Choice::First, 50, seed) };
+            site.step();
+            let announced = usize::try_from(site.loads(0).closes(has_name_server)).unwrap();
+            site.run_level();
+            let is_near = site.closed <= 2 * announced && announced <= 2 * site.closed;
+            assert!(
+                is_near,
+                "{loads:?}, {has_name_server}, seed {seed}: {} for {announced}",
+                site.closed
+            );
+            let mut stops = site.instances.iter().map(|instance| instance.stop);
+            stopped += usize::from(stops.any(|stop| stop == Some(InstanceObstacle::ClientsReturn)));
+        }
+        assert!(stopped <= 1, "{loads:?}, {has_name_server}: {stopped} of 40 runs stopped");
+    }
+}
+
+#[test]
+fn levelling_without_a_name_stops_after_one_batch_that_comes_back() {
+    let mut site =
+        Site { has_name_server: false, ..Site::new(&[200, 50, 50], Choice::Former, 1, 0) };
+    site.run_level();
+    assert_eq!((site.instances[0].stop, site.closed), (Some(InstanceObstacle::ClientsReturn), 20));
+}
+
+#[test]
 fn levelling_stops_after_one_batch_that_comes_back_or_stays_away() {
     for (choice, is_hidden, stop) in [
         (Choice::Former, false, InstanceObstacle::ClientsReturn),
