@@ -165,7 +165,7 @@ struct CheckArgs {
     /// Show the differences to the configuration of a running instance
     #[arg(long)]
     against_running: bool,
-    /// Also check this host: its limits, its clock, and the network to the other members
+    /// Also check this host: its limits, addresses and clock, and the network to the other members
     #[arg(long)]
     host: bool,
     #[command(flatten)]
@@ -334,7 +334,8 @@ fn check(args: CheckArgs, admin: &remote::AdminArgs) -> Result<(), CliError> {
     let pools = counted(config.pools.len() as u64, "pool");
     print_line(&format!("{}: ok: {listeners}, {pools}", path.display()))?;
     if args.host {
-        let findings = Host::read().evaluate(&config);
+        let mut findings = Host::read().evaluate(&config);
+        findings.extend(process::foreign_addresses(&config));
         for finding in findings.into_iter().chain(process::check_peers(&config)) {
             print_line(&finding.to_string())?;
         }

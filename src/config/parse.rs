@@ -3,7 +3,7 @@
 use super::environment::Environment;
 use super::value::ConfigValue;
 use crate::encoding;
-use crate::secret::Secret;
+use crate::secret::{Secret, SecretError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -60,8 +60,24 @@ pub(super) fn bind(value: &ConfigValue<'_>) -> Option<SocketAddr> {
                 "write \"0.0.0.0:{port}\" for all addresses of this host, or \"127.0.0.1:{port}\" for this host alone"
             ),
         ),
-        None => address(value),
+        None => address(value).filter(|addr| has_interface(value, *addr)),
     }
+}
+
+/// Reports a link-local address without its interface, which no host can bind.
+pub(super) fn has_interface(value: &ConfigValue<'_>, addr: SocketAddr) -> bool {
+    let SocketAddr::V6(v6) = addr else {
+        return true;
+    };
+    let is_missing = v6.ip().is_unicast_link_local() && v6.scope_id() == 0;
+    if is_missing {
+        let remedy = format_args!(
+            "add the number that `ip link` shows, as in \"[fe80::1%2]:{}\"",
+            v6.port()
+        );
+        value.wrong::<()>("a link-local address without its interface", remedy);
+    }
+    !is_missing
 }
 
 /// The port of `*:1883`, `:1883`, `1883` and `localhost:1883`, as the file has it: what a variable stands for may be a secret.
@@ -164,12 +180,15 @@ pub(super) fn secret_file(value: &ConfigValue<'_>) -> Option<Secret> {
 /// The same for a file that is read again while the instance runs.
 pub(super) fn secret_with_path(value: &ConfigValue<'_>) -> Option<(PathBuf, Secret)> {
     let (path, text) = secret_text(value)?;
-    match text.trim() {
-        "" => value.wrong("the file is empty", "write the secret into it, on one line"),
-        text if text.contains(['\r', '\n']) => {
-            value.wrong("the file has more than one line", "write the secret alone into it")
+    match Secret::from_text(&text) {
+        Ok(secret) => Some((path, secret)),
+        Err(wrong) => {
+            let remedy = match wrong {
+                SecretError::Empty => "write the secret into it, on one line",
+                SecretError::SeveralLines => "write the secret alone into it",
+            };
+            value.wrong(format_args!("the file {wrong}"), remedy)
         }
-        text => Some((path, Secret::new(text.to_owned()))),
     }
 }
 

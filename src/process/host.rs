@@ -7,6 +7,7 @@ use crate::running::limits::{
 };
 use rustix::process::{Resource, getrlimit};
 use std::fmt;
+use std::net::{SocketAddr, UdpSocket};
 use tidegate_tier::closing::stop::Stop;
 
 /// The host's limits. `None`: not readable, as in some containers.
@@ -96,6 +97,28 @@ impl Host {
         findings.push(stop_in_order(config));
         findings
     }
+}
+
+/// The addresses that an instance could not bind here. `check` alone accepts them, because the file may be for another host.
+pub fn foreign_addresses(config: &Config) -> Vec<HostFinding> {
+    let listeners = config.listeners.iter().map(|listener| ("listeners.bind", listener.bind));
+    let gossip = config.cluster.iter().map(|cluster| ("cluster.bind", cluster.bind));
+    let names = config.name_server.iter().flat_map(|settings| &settings.bind);
+    let names = names.map(|bind| ("name_server.bind", *bind));
+    let all = listeners.chain([("admin.bind", config.admin.bind)]).chain(gossip).chain(names);
+    let finding = |(key, bind): (&str, SocketAddr)| {
+        // Any port, because a running instance has the configured one.
+        let mut trial = bind;
+        trial.set_port(0);
+        let error = UdpSocket::bind(trial).err()?;
+        Some(HostFinding {
+            description: format!("{key}: this host cannot bind {bind}: {error}"),
+            advice: Some(
+                "write an address of this host, or the instance does not start".to_owned(),
+            ),
+        })
+    };
+    all.filter_map(finding).collect()
 }
 
 /// Gives no advice, because the number of clients is not known, and a larger stop only becomes faster.

@@ -22,7 +22,7 @@ pub(crate) mod upgrade;
 pub(crate) mod watch;
 
 pub use handover::HandoverError;
-pub use host::{Host, HostFinding};
+pub use host::{Host, HostFinding, foreign_addresses};
 pub use listener_set::ListenerError;
 pub use peer_check::check_peers;
 pub use signals::SignalHandlers;

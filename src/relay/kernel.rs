@@ -20,6 +20,9 @@ const RECEIVED_PARTS: usize = 13;
 /// The most that Linux accepts (include/net/tcp.h, `MAX_TCP_KEEPCNT`).
 const PROBES_MAX: u32 = 127;
 
+/// The longest idle time that Linux accepts (`MAX_TCP_KEEPIDLE`). It has the same limit for the interval.
+const IDLE_MAX: Duration = Duration::from_secs(32_767);
+
 /// Without a user timeout, Linux retransmits for at least this long (`tcp_retries2` of 15: 924 s).
 const RETRANSMISSION_TIME: Duration = Duration::from_secs(900);
 
@@ -39,7 +42,9 @@ impl TcpKeepalive {
     /// same time limit, so a dead peer is found after `idle` and three intervals, whatever was sent.
     pub(super) fn after(idle: Duration) -> Self {
         let interval = (idle / 6).clamp(Duration::from_secs(1), Duration::from_secs(60));
-        Self { idle, interval, probes: PROBES, user_timeout: idle + interval * PROBES }
+        // Beyond the kernel's limit the probes begin earlier, but the peer has all of its time to answer.
+        let user_timeout = idle + interval * PROBES;
+        Self { idle: idle.min(IDLE_MAX), interval, probes: PROBES, user_timeout }
     }
 
     /// The same for a peer that may answer nothing for `silence`. The probes begin as early and are at most `idle` apart, because they also
@@ -179,6 +184,17 @@ mod tests {
                 assert_eq!(tcp_keepidle(&socket).unwrap(), idle);
                 assert!(interval <= idle && probes >= PROBES, "{keepalive:?}");
             }
+        }
+    }
+
+    #[test]
+    fn the_kernel_accepts_the_longest_idle_time_of_a_configuration() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let day = Duration::from_secs(86_400);
+        for keepalive in [TcpKeepalive::after(day), TcpKeepalive::after(day).allowing(7 * day)] {
+            keepalive.apply(&socket).unwrap();
+            assert_eq!(tcp_keepidle(&socket).unwrap(), IDLE_MAX);
+            assert!(Duration::from_millis(tcp_user_timeout(&socket).unwrap().into()) > day);
         }
     }
 

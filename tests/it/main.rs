@@ -51,6 +51,7 @@ mod signals;
 mod slow_brokers;
 mod sources;
 mod stalled_brokers;
+mod startable;
 mod storm;
 mod structure;
 mod support_smoke;

@@ -1,6 +1,6 @@
 //! Listening sockets that conflict, and endpoints that point to this instance itself.
 //!
-//! Gossip is UDP, so `cluster.bind` conflicts with none of them.
+//! Gossip is UDP, so `cluster.bind` conflicts with the name server alone.
 
 use super::ConflictIndex;
 use crate::config::context::ConfigContext;
@@ -15,6 +15,12 @@ pub(super) fn overlap(left: SocketAddr, right: SocketAddr) -> bool {
     left.port() == right.port()
         && left.port() != 0
         && (left.ip() == right.ip() || (any && same_family))
+}
+
+/// What the socket of the admin API or of gossip occupies. Unlike a listener on `[::]`, it takes IPv4 as well.
+pub(super) fn occupied_by(bind: SocketAddr) -> impl Iterator<Item = SocketAddr> {
+    let ipv4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, bind.port()));
+    std::iter::once(bind).chain((bind.ip() == Ipv6Addr::UNSPECIFIED).then_some(ipv4))
 }
 
 /// Addresses of listeners with their key paths. No two of them overlap.

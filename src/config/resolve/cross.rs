@@ -112,7 +112,8 @@ fn affinity(context: &ConfigContext<'_>, pool: &PoolConfig, listeners: &[&Listen
 
 /// The admin API shares no port with a listener: one of the two would not start.
 fn admin_port(context: &ConfigContext<'_>, admin: SocketAddr, seen: &ConflictIndex) {
-    if let Some((bind, path)) = seen.binds.overlapping(admin) {
+    let overlapping = addresses::occupied_by(admin).find_map(|addr| seen.binds.overlapping(addr));
+    if let Some((bind, path)) = overlapping {
         let listener = context.describe_key(path);
         let message = format_args!(
             "{admin} overlaps {listener} ({bind}); one of the two would not start; write another port"

@@ -67,7 +67,8 @@ pub(super) fn instance(table: &ConfigTable<'_>) -> InstanceSettings {
             path(socket_path).option("\"handover.sock\""),
             "Unix socket through which a new process takes over from the running one without a gap: start the new release with the same \
              file. The new process gets the listening sockets and the connections without TLS. Default: none; the systemd unit has one \
-             in /run/tidegate. Set it to a path that only the two processes can reach.",
+             in /run/tidegate, which is also used if the service cannot write to this path. Set it to a path that \
+             only the two processes can reach.",
         ),
         handover_drain: table.key(
             "handover_drain",
@@ -104,9 +105,10 @@ fn name(table: &ConfigTable<'_>) -> String {
 fn socket_path(value: &ConfigValue<'_>) -> Option<PathBuf> {
     let allowed = "the path of a socket, such as /run/tidegate/handover.sock";
     let path = value.file_path(allowed)?;
-    // The kernel's limit is 108 bytes, including the terminating NUL and the suffix used while the socket is created.
-    if path.as_os_str().len() > 100 {
-        return value.wrong("longer than 100 bytes", allowed);
+    // The kernel's limit is 108 bytes, including the terminating NUL and the suffix used while the socket is created. The folder of a
+    // longer path is replaced by a name in /proc/self/fd.
+    if path.as_os_str().len() > 100 && path.file_name().is_none_or(|name| name.len() > 75) {
+        return value.wrong("has a file name of more than 75 bytes", allowed);
     }
     if value.env().is_folder(&path) || value.env().read(&path).is_ok() {
         return value.wrong("another file exists at this path, and would be overwritten", allowed);
@@ -147,7 +149,12 @@ pub(super) fn admin(table: &ConfigTable<'_>) -> AdminSettings {
 }
 
 fn token(value: &ConfigValue<'_>) -> Option<AdminToken> {
-    parse::secret_with_path(value).map(|(file, secret)| AdminToken { file, secret })
+    let (file, secret) = parse::secret_with_path(value)?;
+    if !secret.fits_header() {
+        return value
+            .wrong("the file has a control character, which no request can carry", "remove it");
+    }
+    Some(AdminToken { file, secret })
 }
 
 pub(super) fn log(table: &ConfigTable<'_>) -> LogSettings {
@@ -247,8 +254,9 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
     let memory = table.key(
         "memory",
         ValueType::shown(TEXT, memory, format_memory).or(default.memory),
-        "Memory use above which new clients are refused, so that the kernel does not kill the process and all its connections. A share of the \
-         cgroup's limit, or of the host's memory without one (\"80%\"), a size, or \"off\". In a cgroup, socket buffers count.",
+        "Memory use above which new clients are refused, so that the kernel does not kill the process and all its connections. A share (\"80%\") \
+         of the lowest limit of the cgroup, its ancestors and the host; a size below that limit; or \"off\". In a cgroup with a limit, all \
+         of its memory counts, socket buffers included. Otherwise the process counts, and 8 kB for the sockets of each connection.",
     );
     LimitSettings { max_connections, handshakes_max, buffers_max, memory }
 }

@@ -530,7 +530,7 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
             "Idle time before the kernel sends TCP keepalive probes to both sides. A peer that does not answer, or does not \
              acknowledge data, is dead after one and a half times as long. A shorter MQTT keep-alive shortens it. 0s: no probes, and \
              idle works as \"strict\". Default: 1m, but a client is not dead before its keep-alive has run out. Set it below the idle \
-             timeout of firewalls and NAT on the way, if no device sleeps for longer.",
+             timeout of firewalls and NAT on the way, if no device sleeps for longer. Linux sends the first probe after 9h6m at the latest.",
         ),
         is_tcp_keepalive_set: table.has("tcp_keepalive"),
         ..default

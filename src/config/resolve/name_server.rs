@@ -1,5 +1,6 @@
 //! `[name_server]`: the tier's own name.
 
+use super::addresses::{occupied_by, overlap};
 use super::host::is_host_name;
 use super::parse::{self, HOUR, s};
 use super::zones::own_address_in;
@@ -102,7 +103,8 @@ fn address(value: &ConfigValue<'_>) -> Option<IpAddr> {
         })?,
         _ => return value.wrong("no address", allowed),
     };
-    if address.is_unspecified() || parse::is_multicast_or_broadcast(address) {
+    let is_link_local = matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    if address.is_unspecified() || is_link_local || parse::is_multicast_or_broadcast(address) {
         return value.wrong("clients cannot connect to it", allowed);
     }
     Some(address)
@@ -110,7 +112,7 @@ fn address(value: &ConfigValue<'_>) -> Option<IpAddr> {
 
 fn bind(table: &ConfigTable<'_>, addresses: &[IpAddr]) -> Vec<SocketAddr> {
     let one = |value: &ConfigValue<'_>| {
-        let bind = parse::address(value)?;
+        let bind = parse::address(value).filter(|bind| parse::has_interface(value, *bind))?;
         if bind.ip().is_unspecified() || bind.port() == 0 {
             let allowed = "write each address with its port, because a reply has to come from the address that was queried";
             return value.wrong("not one address and port", allowed);
@@ -171,6 +173,16 @@ pub(super) fn apply(context: &ConfigContext<'_>, config: &mut Config, seen: &Con
         let message =
             format_args!("overlaps {} ({bind}); write another port", context.describe_key(path));
         context.mistake_at("name_server.bind", message);
+    }
+    let gossip = config.cluster.as_ref().map(|cluster| ("cluster.bind", cluster.bind));
+    for (path, other) in gossip.into_iter().chain([("admin.bind", config.admin.bind)]) {
+        if occupied_by(other).any(|other| settings.bind.iter().any(|bind| overlap(*bind, other))) {
+            let message = format_args!(
+                "overlaps {} ({other}); write another port",
+                context.describe_key(path)
+            );
+            context.mistake_at("name_server.bind", message);
+        }
     }
     let has_listener = |address: &&IpAddr| {
         config.listeners.iter().any(|listener| listener.bind.is_ipv6() == address.is_ipv6())
