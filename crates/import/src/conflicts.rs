@@ -1,4 +1,4 @@
-//! What only shows when all listeners are known: shared addresses and shared counters.
+//! What only shows when all listeners are known: shared addresses, counters and session tickets.
 
 use crate::certificates::pair;
 use crate::model::{DraftConfig, DraftEntry, DraftListener, port_of};
@@ -19,6 +19,7 @@ pub(crate) fn merge(first: &mut DraftListener, second: &DraftListener) -> bool {
     more.retain(|certificate| !known.contains(certificate));
     first.settings.append("tls.certificates", more);
     first.notes.extend(second.notes.clone());
+    first.tickets_off = first.tickets_off.or(second.tickets_off);
     true
 }
 
@@ -75,5 +76,26 @@ pub(crate) fn report(config: &mut DraftConfig<'_>) {
             let text = "counted the connections of several ports together; here, each listener has the whole limit";
             listener.notes.todo(listener.pos, counter, text);
         }
+    }
+}
+
+/// Turns session tickets off if one listener has none, because tidegate has one setting for all.
+pub(crate) fn tickets(config: &mut DraftConfig<'_>) {
+    let with_tls = config.listeners().filter(|listener| listener.settings.has("tls"));
+    let words: Vec<_> = with_tls.map(|listener| listener.tickets_off).collect();
+    let (level, text) = if words.contains(&None) {
+        (
+            NoteLevel::Todo,
+            "tls.tickets is one setting for all listeners, so clients of the others resume no session either",
+        )
+    } else {
+        (
+            NoteLevel::Explains,
+            "tidegate has no session cache, so without tickets each client needs a full handshake",
+        )
+    };
+    for (pos, keyword) in words.into_iter().flatten() {
+        config.global.set("tls.tickets", "off");
+        config.notes.add(pos, keyword, text.to_owned(), level);
     }
 }

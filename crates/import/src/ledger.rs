@@ -110,11 +110,16 @@ enum Fate {
     Reported,
 }
 
+/// Words that change behaviour and are not converted: their list, how much that matters, and what tidegate does instead.
+pub(crate) type Difference = (&'static str, NoteLevel, &'static str);
+
 /// A statement with the marks of one conversion. Reading a word does not mark it.
 pub(crate) struct Line<'s> {
     pub(crate) statement: &'s Statement,
     fates: Box<[Cell<Fate>]>,
     notes: RefCell<Vec<(NoteLevel, String, String)>>,
+    /// The indices of parameters without effect.
+    ignored: RefCell<Vec<usize>>,
 }
 
 impl Deref for Line<'_> {
@@ -161,10 +166,14 @@ impl<'s> Line<'s> {
 
     /// Marks the line as one without effect.
     pub(crate) fn ignore(&self) {
-        self.ignore_words(0..usize::MAX);
+        self.mark(0..usize::MAX, Fate::NoEffect);
     }
 
-    pub(crate) fn ignore_words(&self, words: Range<usize>) {
+    /// Marks a parameter and its value as without effect. The last comment shows its name.
+    pub(crate) fn ignore_parameter(&self, words: Range<usize>) {
+        if self.fates.get(words.start).is_some_and(|fate| fate.get() == Fate::Open) {
+            self.ignored.borrow_mut().push(words.start);
+        }
         self.mark(words, Fate::NoEffect);
     }
 
@@ -213,6 +222,9 @@ impl<'s> Line<'s> {
                 self.note(NoteLevel::Closes, &what, text);
             }
         }
+        for index in self.ignored.take() {
+            left_out.add_parameter(statement.word(index).split('=').next().unwrap_or_default());
+        }
         match fate(0) {
             // The lines of its block need a ledger of their own.
             Some(Fate::Carried) => statement.is_settled.set(true),
@@ -238,7 +250,12 @@ impl<'s> WordLedger<'s> {
         for statement in statements {
             ledger.by_keyword.entry(statement.keyword()).or_default().push(ledger.lines.len());
             let fates = statement.words.iter().map(|_| Cell::new(Fate::Open)).collect();
-            ledger.lines.push(Line { statement, fates, notes: RefCell::default() });
+            ledger.lines.push(Line {
+                statement,
+                fates,
+                notes: RefCell::default(),
+                ignored: RefCell::default(),
+            });
         }
         ledger
     }
@@ -274,6 +291,16 @@ impl<'s> WordLedger<'s> {
     pub(crate) fn ignore(&self, has_no_effect: impl Fn(&Statement) -> bool) {
         let lines = self.lines.iter().filter(|line| line.is_open() && has_no_effect(line));
         lines.for_each(Line::ignore);
+    }
+
+    /// Accounts for the open lines with one of these keywords.
+    pub(crate) fn report(&self, differences: &[Difference]) {
+        for line in self.lines.iter().filter(|line| line.is_open()) {
+            let found = differences.iter().find(|(list, ..)| is_listed(list, line.keyword()));
+            if let Some((_, level, text)) = found {
+                line.report(0..usize::MAX, *level, line.keyword(), text);
+            }
+        }
     }
 
     /// Returns the comments of all lines, and one that closes the listener for each word without a mark.

@@ -1,10 +1,11 @@
 //! What all formats are converted to: listeners and pools, with tidegate's settings and comments.
 
 use crate::AddressList;
-use crate::conflicts;
 use crate::note::{LeftOutLines, Note, NoteLevel, Notes, SourcePos};
+use crate::resolver::{self, DraftResolver};
 use crate::sources::{FileAccess, InputFiles};
 use crate::value::{TomlTable, TomlValue};
+use crate::{conflicts, dashboard};
 use std::collections::{HashMap, HashSet};
 
 /// Maximum number of ports in a range such as `1883-1890`.
@@ -24,6 +25,7 @@ pub(crate) struct DraftConfig<'f> {
     pub(crate) pools: Vec<DraftPool>,
     pub(crate) lists: Vec<AddressList>,
     pub(crate) left_out: LeftOutLines,
+    pub(crate) resolvers: Vec<DraftResolver>,
     /// Addresses that the source listens on, and that did not become a listener.
     pub(crate) unconverted_binds: Vec<String>,
     listener_names: HashSet<String>,
@@ -69,6 +71,10 @@ pub(crate) struct DraftListener {
     pub(crate) settings: TomlTable,
     /// The stick tables or zones in which the source counts for this listener's limits.
     pub(crate) counters: Vec<String>,
+    /// The line and the word that turn session tickets off.
+    pub(crate) tickets_off: Option<(SourcePos, &'static str)>,
+    /// The source has read HTTP on this port, and tidegate only forwards it.
+    pub(crate) is_dashboard: bool,
     pub(crate) notes: Notes,
 }
 
@@ -120,6 +126,10 @@ pub(crate) struct DraftPool {
     pub(crate) endpoints: Vec<DraftEndpoint>,
     /// URLs for `discover`.
     pub(crate) names: Vec<String>,
+    /// [`DraftEndpoint::uses_resolver`] for the `names`.
+    pub(crate) names_use_resolver: bool,
+    /// Name servers of this pool alone.
+    pub(crate) resolver: Option<DraftResolver>,
     /// The pool to use while this one has no broker.
     pub(crate) fallback: Option<String>,
     pub(crate) settings: TomlTable,
@@ -134,6 +144,8 @@ pub(crate) struct DraftEndpoint {
     pub(crate) is_backup: bool,
     /// The URL for `discover`, if the address is a name of several brokers.
     pub(crate) url: Option<String>,
+    /// The source asks its own name servers for the address, and not the system.
+    pub(crate) uses_resolver: bool,
 }
 
 impl DraftEndpoint {
@@ -200,6 +212,7 @@ impl DraftPool {
         };
         if let Some(names) = self.endpoints.iter().map(is_plain).collect() {
             self.names = names;
+            self.names_use_resolver = self.endpoints.iter().any(|endpoint| endpoint.uses_resolver);
             self.endpoints.clear();
         } else if self.endpoints.iter().any(|endpoint| endpoint.url.is_some()) {
             let text = "discover cannot be combined with fixed brokers or with settings for some names: host names are endpoints now, and SRV names are left out";
@@ -237,6 +250,7 @@ impl<'f> DraftConfig<'f> {
             pools: Vec::new(),
             lists: Vec::new(),
             left_out: LeftOutLines::default(),
+            resolvers: Vec::new(),
             listener_names: HashSet::new(),
             pool_names: HashSet::new(),
             by_name: HashMap::new(),
@@ -324,8 +338,11 @@ impl<'f> DraftConfig<'f> {
     /// Moves comments that several tables share to the top, and resolves conflicts between tables.
     pub(crate) fn finish(&mut self) {
         conflicts::report(self);
+        dashboard::report(self);
+        conflicts::tickets(self);
         self.drop_unusable_affinity();
         self.drop_unused_pools();
+        resolver::apply(self);
         let mut counts = HashMap::new();
         for notes in self.all_notes() {
             for text in notes.explanations() {

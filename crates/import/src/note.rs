@@ -1,6 +1,6 @@
 //! Comments about lines that were not converted, or whose setting has a different effect.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// A line of a source file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -172,6 +172,8 @@ fn sanitize(text: &str) -> String {
 pub(crate) struct LeftOutLines {
     seen: HashSet<SourcePos>,
     counts: BTreeMap<String, usize>,
+    /// Of lines that were converted otherwise.
+    parameters: BTreeSet<String>,
 }
 
 impl LeftOutLines {
@@ -180,6 +182,14 @@ impl LeftOutLines {
         if self.seen.insert(pos) {
             *self.counts.entry(sanitize(what)).or_default() += 1;
         }
+    }
+
+    pub(crate) fn add_parameter(&mut self, name: &str) {
+        self.parameters.insert(sanitize(name));
+    }
+
+    pub(crate) const fn parameters(&self) -> &BTreeSet<String> {
+        &self.parameters
     }
 
     pub(crate) fn counts(&self) -> &BTreeMap<String, usize> {

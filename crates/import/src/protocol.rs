@@ -30,6 +30,10 @@ pub(crate) fn has_websocket_port(pool: &DraftPool) -> bool {
     pool.ports().iter().any(|port| WEBSOCKET_PORTS.contains(port))
 }
 
+pub(crate) fn has_dashboard_port(pool: &DraftPool) -> bool {
+    pool.ports().iter().any(|port| DASHBOARD_PORTS.contains(port))
+}
+
 /// Whether HTTP requests to this pool carry MQTT. That takes a path with `mqtt`, or a WebSocket port and a second sign.
 pub(crate) fn is_mqtt_over_websocket(pool: &DraftPool, path: &str, upgrades: bool) -> bool {
     let name = pool.name.to_ascii_lowercase();
@@ -94,7 +98,7 @@ pub(crate) fn guess(
         let text = "WebSocket: forwarded without reading, as before; with protocol = \"mqtt-ws\", tidegate reads the CONNECTs (docs/websocket.md)";
         return (DraftProtocol::Tcp, Some(text));
     }
-    if has_port(&DASHBOARD_PORTS) {
+    if has_dashboard_port(pool) {
         return (DraftProtocol::Tcp, None);
     }
     if port == Some(8883) && passes_tls {

@@ -208,7 +208,7 @@ impl Writer<'_> {
     }
 
     fn left_out(&mut self, left_out: &LeftOutLines) {
-        if left_out.lines() == 0 {
+        if left_out.lines() == 0 && left_out.parameters().is_empty() {
             return;
         }
         let counts = left_out.counts().iter().take(LEFT_OUT_SHOWN);
@@ -221,14 +221,19 @@ impl Writer<'_> {
         if let Some(more @ 1..) = left_out.counts().len().checked_sub(LEFT_OUT_SHOWN) {
             words.push(format!("{more} other keywords"));
         }
-        let lines = match left_out.lines() {
-            1 => "1 line".to_owned(),
-            lines => format!("{lines} lines"),
+        let mut parts = match left_out.lines() {
+            0 => Vec::new(),
+            1 => vec![format!("1 line ({})", words.join(", "))],
+            lines => vec![format!("{lines} lines ({})", words.join(", "))],
         };
+        let parameters: Vec<_> = left_out.parameters().iter().map(String::as_str).collect();
+        if !parameters.is_empty() {
+            parts.push(format!("parameters ({})", parameters.join(", ")));
+        }
         self.out.push('\n');
         self.comment(&format!(
-            "Left out, because tidegate does not need them: {lines} ({})",
-            words.join(", ")
+            "Left out, because tidegate does not need them: {}",
+            parts.join(" and ")
         ));
     }
 }

@@ -301,3 +301,166 @@ fn a_web_application_on_port_8000_is_not_taken_for_mqtt() {
         assert_eq!(convert(&[("f", &text)]).text.contains("[[listeners]]"), is_mqtt, "{host}");
     }
 }
+
+/// The comments of a result, each on one line.
+fn comments(result: &ImportOutput) -> Vec<String> {
+    let text = result.text.replace("\n#   ", " ");
+    text.lines().filter(|line| line.starts_with("# ")).map(str::to_owned).collect()
+}
+
+fn has_todo(result: &ImportOutput, part: &str) -> bool {
+    comments(result).iter().any(|line| line.starts_with("# TODO") && line.contains(part))
+}
+
+/// A configuration of each program, with the places for more words.
+const PLACES: [(&str, &str); 2] = [
+    (
+        "haproxy",
+        "global\n <global>\nlisten m\n bind :8883 ssl crt a.pem <bind>\n <line>\n server a 10.0.0.1:8883 ssl verify none <server>\n",
+    ),
+    (
+        "nginx",
+        "stream { upstream u { server 10.0.0.1:8883 <server>; } server { listen 8883 ssl <bind>; ssl_certificate a; ssl_certificate_key a; ssl_protocols TLSv1.3; proxy_ssl on; proxy_pass u; <line> } }",
+    ),
+];
+
+fn with_words(program: &str, place: &str, words: &str) -> ImportOutput {
+    let (_, text) = PLACES.iter().find(|(name, _)| *name == program).unwrap();
+    let mut text = text.replace(&format!("<{place}>"), words);
+    for other in ["<global>", "<bind>", "<line>", "<server>"] {
+        text = text.replace(other, "");
+    }
+    convert(&[("f", &text)])
+}
+
+#[test]
+fn a_word_that_changes_behaviour_gets_a_todo_and_closes_nothing() {
+    for (program, place, words, name) in [
+        ("haproxy", "global", "issuers-chain-path /etc/chains", "issuers-chain-path"),
+        ("haproxy", "global", "tune.ssl.maxrecord 1400", "tune.ssl.maxrecord"),
+        ("haproxy", "global", "ssl-default-server-options no-tlsv12", "ssl-default-server-options"),
+        ("haproxy", "global", "ssl-engine pkcs11", "ssl-engine"),
+        ("haproxy", "bind", "mss 1300", "mss"),
+        ("haproxy", "bind", "tcp-ut 20s", "tcp-ut"),
+        ("haproxy", "bind", "no-ca-names", "no-ca-names"),
+        ("haproxy", "line", "clitcpka-idle 20", "clitcpka-idle"),
+        ("haproxy", "line", "cookie S insert", "cookie"),
+        ("haproxy", "line", "tcp-request connection set-mark 7", "set-mark"),
+        (
+            "haproxy",
+            "line",
+            "server b 10.0.0.2:1 backup\n server c 10.0.0.3:1 backup",
+            "first backup",
+        ),
+        ("haproxy", "server", "slowstart 60s", "slowstart"),
+        ("haproxy", "server", "on-marked-up shutdown-backup-sessions", "on-marked-up"),
+        ("haproxy", "server", "send-proxy-v2 proxy-v2-options crc32c", "proxy-v2-options"),
+        ("haproxy", "server", "init-addr libc,10.0.0.9", "init-addr"),
+        ("haproxy", "server", "resolve-prefer ipv6", "resolve-prefer"),
+        ("nginx", "bind", "so_keepalive=off", "so_keepalive"),
+        ("nginx", "line", "ssl_stapling on;", "ssl_stapling"),
+        ("nginx", "line", "ssl_buffer_size 4k;", "ssl_buffer_size"),
+        ("nginx", "line", "proxy_ssl_protocols TLSv1.3;", "proxy_ssl_protocols"),
+        ("nginx", "server", "slow_start=30s", "slow_start"),
+    ] {
+        let result = with_words(program, place, words);
+        assert!(has_todo(&result, name) && result.closed.is_empty(), "{words}\n{}", result.text);
+    }
+}
+
+#[test]
+fn a_parameter_without_effect_is_named_in_the_last_comment() {
+    for (program, place, words, names) in [
+        ("haproxy", "bind", "tfo nice 5", "(nice, tfo)"),
+        ("haproxy", "server", "id 7", "(id)"),
+        ("nginx", "bind", "reuseport fastopen=9", "(fastopen, reuseport)"),
+    ] {
+        let last = comments(&with_words(program, place, words)).pop().unwrap();
+        assert!(last.ends_with(&format!("parameters {names}")), "{last}");
+    }
+}
+
+#[test]
+fn session_tickets_stay_off() {
+    let second = "bind :8884 ssl crt a.pem no-tls-tickets";
+    for (program, place, words, is_off, todos) in [
+        ("haproxy", "global", "ssl-default-bind-options no-tls-tickets", true, 0),
+        ("haproxy", "bind", "no-tls-tickets", true, 0),
+        ("haproxy", "line", second, true, 1),
+        ("haproxy", "server", "no-tls-tickets", false, 0),
+        ("nginx", "line", "ssl_session_tickets off;", true, 0),
+        ("nginx", "line", "ssl_session_tickets on;", false, 0),
+    ] {
+        let result = with_words(program, place, words);
+        let found = (result.text.contains("[tls]\ntickets = \"off\"\n"), result.todos);
+        assert_eq!(found, (is_off, todos), "{}", result.text);
+    }
+}
+
+#[test]
+fn name_servers_are_carried_over_only_if_no_broker_needs_the_system() {
+    let haproxy = |more: &str, servers: &str| {
+        format!(
+            "resolvers r\n nameserver n 10.0.0.53:53\n {more}\nlisten m\n bind :1883\n {servers}\n"
+        )
+    };
+    let nginx = |upstream: &str, target: &str| {
+        format!(
+            "stream {{ resolver 10.0.0.53:53; upstream u {{ {upstream} }} server {{ listen 1883; set $b b:1883; proxy_pass {target}; }} }}"
+        )
+    };
+    for (text, is_carried, has_comment) in [
+        (haproxy("", "server a a:1883 resolvers r\n server b 10.0.0.2:1883"), true, false),
+        (haproxy("", "server-template a 3 a:1883 resolvers r"), true, false),
+        (haproxy("", "server a a:1883"), false, false),
+        (haproxy("", "server a a:1883 resolvers r\n server b b:1883"), false, true),
+        (haproxy("", "server a Listed:1883 resolvers r"), false, true),
+        (haproxy("parse-resolv-conf", "server a a:1883 resolvers r"), false, true),
+        (nginx("server a:1883;", "u"), false, false),
+        (nginx("server a:1883;", "a:1883"), false, false),
+        (nginx("server a:1883;", "$b"), true, false),
+        (nginx("server a:1883 resolve;", "u"), true, false),
+        (nginx("server a:1883 resolve; server b:1883;", "u"), false, true),
+        (nginx("resolver 10.0.0.54; server a:1883 resolve;", "u"), false, true),
+    ] {
+        let result = convert(&[("f", &text), ("/etc/hosts", "10.0.0.1 listed # a\n")]);
+        let found =
+            (result.text.contains("servers = [\"10.0.0.53:53\"]"), has_todo(&result, "resolver"));
+        assert_eq!(found, (is_carried, has_comment), "{text}\n{}", result.text);
+    }
+}
+
+#[test]
+fn a_dashboard_is_forwarded_unless_it_has_rules() {
+    let haproxy = |line: &str| {
+        format!(
+            "frontend d\n mode http\n bind :443 ssl crt a.pem alpn h2,http/1.1\n {line}\n default_backend d\nbackend d\n mode http\n server a 10.0.0.1:18083\n"
+        )
+    };
+    let nginx = |line: &str, more: &str| {
+        format!(
+            "http {{ server {{ listen 80; location / {{ {line} proxy_pass http://10.0.0.1:18083; }} {more} }} }}"
+        )
+    };
+    for (text, is_forwarded) in [
+        (haproxy("option forwardfor"), true),
+        (haproxy("http-request set-header X-Forwarded-Proto https"), true),
+        (haproxy("http-request auth unless { http_auth(admins) }"), false),
+        (haproxy("http-request deny if { path_beg /api }"), false),
+        (haproxy("use_backend other if { hdr(host) a.example }"), false),
+        (haproxy("novel"), false),
+        (nginx("proxy_set_header Host $host;", ""), true),
+        (nginx("auth_basic admins;", ""), false),
+        (nginx("allow 10.0.0.0/8; deny all;", ""), false),
+        (nginx("proxy_set_header Authorization a;", ""), false),
+        (nginx("", "location /api { return 403; }"), false),
+        (nginx("", "} server { listen 80; server_name other;"), false),
+        (nginx("", "").replace(":18083", ":18083/public/"), false),
+    ] {
+        let result = convert(&[("f", &text)]);
+        let has_listener = result.text.contains("\nprotocol = \"tcp\"\n");
+        assert_eq!(has_listener, is_forwarded, "{text}\n{}", result.text);
+        assert!(has_todo(&result, "dashboard") && result.closed.is_empty(), "{}", result.text);
+        assert!(!result.text.contains("h2"), "{}", result.text);
+    }
+}

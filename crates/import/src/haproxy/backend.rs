@@ -3,27 +3,73 @@
 use super::global::Global;
 use super::parameters::Parameters;
 use super::section::Proxy;
-use super::{ImportContext, acl, health, keywords};
+use super::{ImportContext, acl, bind, health, keywords};
 use crate::certificates::pair;
-use crate::ledger::{Line, WordLedger, is_listed};
+use crate::differences::{ATTEMPTS, BROKER_TLS, SLOW_START};
+use crate::ledger::{Difference, Line, WordLedger, is_listed};
 use crate::model::{DraftEndpoint, DraftPool};
 use crate::note::{LeftOutLines, NoteLevel};
 use crate::protocol::NO_IDLE_TIMEOUT;
 use crate::time;
 use crate::value::TomlTable;
+use std::net::IpAddr;
 
-/// Parameters of servers that tidegate has in another form.
-const EXPLAINED: [(&str, &str); 5] = [
-    ("slowstart", "not needed: join_rate limits the new connections of a broker that comes back"),
-    ("observe", "not needed: outlier detection is always on"),
-    ("agent-check", "a load table in the pool reads the load of the brokers (docs/emqx.md)"),
-    ("maxqueue minconn", "clients do not wait for a full broker, but go to another one"),
-    ("track", "has no counterpart: each pool checks its own brokers"),
+/// Parameters of servers that tidegate has in another form, or not at all.
+const DIFFERENCES: [Difference; 11] = [
+    ("slowstart", NoteLevel::Todo, SLOW_START),
+    ("observe on-error", NoteLevel::Explains, "not needed: outlier detection is always on"),
+    (
+        "agent-check",
+        NoteLevel::Todo,
+        "no agent is asked; a load table in the pool reads the load of the brokers (docs/emqx.md)",
+    ),
+    (
+        "maxqueue minconn",
+        NoteLevel::Explains,
+        "clients do not wait for a full broker, but go to another one",
+    ),
+    ("track", NoteLevel::Explains, "has no counterpart: each pool checks its own brokers"),
+    (
+        "on-marked-up",
+        NoteLevel::Todo,
+        "clients stay on a backup when another broker comes back; `tidegate level`, or level in the pool, moves them",
+    ),
+    (
+        "proxy-v2-options",
+        NoteLevel::Todo,
+        "the fields of tidegate's header cannot be chosen; check that the brokers get those that they need",
+    ),
+    ("non-stick", NoteLevel::Todo, "has no counterpart: affinity applies to all brokers of a pool"),
+    (
+        "resolve-net resolve-prefer",
+        NoteLevel::Todo,
+        "tidegate uses all addresses of a name, and prefers IPv4 for a broker that has both families",
+    ),
+    (
+        "init-state",
+        NoteLevel::Explains,
+        "has no counterpart: the first probe of a broker decides whether it is up",
+    ),
+    bind::USER_TIMEOUT,
 ];
 
 /// Parameters of servers that need no counterpart.
-const NO_EFFECT: &str = "agent-* cookie guid hash-key id init-addr init-state max-reuse no-agent-check no-ssl-reuse no-tfo no-tls-tickets \
-    non-stick on-error on-marked-* pool-* proxy-v2-options resolve-* resolvers ssl-reuse stick tcp-ut tfo tls-tickets";
+const NO_EFFECT: &str = "agent-* cookie guid hash-key id init-addr max-reuse no-agent-check no-ssl-reuse no-tfo no-tls-tickets pool-* \
+    resolve-opts ssl-reuse stick tfo tls-tickets";
+
+/// The same for lines of the section.
+const LINE_DIFFERENCES: [Difference; 2] = [
+    (
+        "cookie",
+        NoteLevel::Todo,
+        "tidegate sets and reads no cookies; affinity keeps a client on its broker",
+    ),
+    (
+        "load-server-state-from-file",
+        NoteLevel::Explains,
+        "not needed: drains and weights outlive a restart",
+    ),
+];
 
 /// Parameters for TLS to the servers that have no counterpart.
 const OTHER_TLS: &str =
@@ -61,6 +107,17 @@ pub(super) fn pool(
             line.note(NoteLevel::Explains, &line.label(), NO_IDLE_TIMEOUT);
         }
     }
+    for line in ledger.all(&["retries"]).into_iter().filter(|line| line.word(1) == "0") {
+        line.explain("retries", ATTEMPTS);
+    }
+    let uses_all_backups = ledger.all(&["option"]).iter().any(|line| line.word(1) == "allbackups");
+    if !uses_all_backups && pool.endpoints.iter().filter(|endpoint| endpoint.is_backup).count() > 1
+    {
+        let text =
+            "HAProxy uses only the first backup that is up; here, all backups share the clients";
+        pool.notes.todo(pos, "backup", text);
+    }
+    ledger.report(&LINE_DIFFERENCES);
     keywords::mode(&ledger);
     ledger.ignore(|line| line.keyword() == "disabled");
     keywords::ignore_the_rest(&ledger);
@@ -120,6 +177,7 @@ fn endpoint(
 ) -> Option<DraftEndpoint> {
     let (weight, max_connections) = (parameters.number("weight"), parameters.number("maxconn"));
     let is_backup = parameters.is_on("backup", "no-backup");
+    let uses_resolver = parameters.take("resolvers").is_some();
     if parameters.is_on("disabled", "enabled") || parameters.take("weight") == Some("0") {
         let text = "left out, because it gets no clients; add it to endpoints when it should";
         line.note(NoteLevel::Explains, line.word(1), text);
@@ -135,7 +193,7 @@ fn endpoint(
             _ => format!("dns+a://{address}"),
         }
     });
-    Some(DraftEndpoint { address, weight, max_connections, is_backup, url })
+    Some(DraftEndpoint { address, weight, max_connections, is_backup, url, uses_resolver })
 }
 
 /// Why the address of a server is left out.
@@ -211,9 +269,16 @@ fn settings(parameters: &Parameters<'_>, global: &Global<'_>) -> TomlTable {
         "outlier.failures",
         parameters.number("error-limit").map(|count| count.min(1000)),
     );
-    for (names, text) in EXPLAINED {
-        parameters.report(names, NoteLevel::Explains, text);
+    // The default of on_down.
+    parameters.take("on-marked-down");
+    let is_address = |method: &str| method.parse::<IpAddr>().is_ok();
+    for parameter in
+        parameters.named(&["init-addr"]).filter(|init| init.value.split(',').any(is_address))
+    {
+        let text = "tidegate has no address for a name that was never resolved; write it as a backup into endpoints";
+        parameter.report(NoteLevel::Todo, text);
     }
+    parameters.report_all(&DIFFERENCES);
     parameters.ignore(NO_EFFECT);
     settings
 }
@@ -245,7 +310,7 @@ fn tls(parameters: &Parameters<'_>, global: &Global<'_>) -> TomlTable {
     if let Some(path) = parameters.take("crt").map(|path| global.certificate(path)) {
         tls.extend(pair(path.as_str(), path.as_str()));
     }
-    parameters.report(OTHER_TLS, NoteLevel::Todo, "has no counterpart in TLS to the brokers");
+    parameters.report(OTHER_TLS, NoteLevel::Todo, BROKER_TLS);
     tls
 }
 

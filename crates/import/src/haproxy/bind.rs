@@ -1,9 +1,27 @@
 //! `bind` lines: addresses, and the settings of their sockets.
 
 use super::parameters::Parameters;
-use crate::ledger::{Line, Statement, WordLedger};
+use crate::ledger::{Difference, Line, Statement, WordLedger};
 use crate::model::{DraftListener, ListenError, each_port};
 use crate::note::{NoteLevel, Notes};
+
+const DIFFERENCES: [Difference; 4] = [
+    ("transparent", NoteLevel::Todo, "has no counterpart; bind an address of this host instead"),
+    (
+        "mss",
+        NoteLevel::Todo,
+        "has no counterpart; if large packets get lost on the way to clients, set advmss on the route, or clamp the MSS in the firewall",
+    ),
+    ("cc", NoteLevel::Todo, "has no counterpart; net.ipv4.tcp_congestion_control applies"),
+    USER_TIMEOUT,
+];
+
+/// `tcp-ut`, which servers have as well.
+pub(super) const USER_TIMEOUT: Difference = (
+    "tcp-ut",
+    NoteLevel::Todo,
+    "not converted; with tcp_keepalive, a peer that acknowledges nothing is closed after one and a half times that value",
+);
 
 /// The addresses that tidegate can listen on. The others are reported.
 pub(super) fn addresses(line: &Statement, notes: &mut Notes) -> Vec<String> {
@@ -37,12 +55,8 @@ pub(super) fn socket(
     let backlog = parameters.number("backlog").or(of_section);
     listener.settings.set_some("backlog", backlog.map(|backlog| backlog.min(65_535)));
     parameters.last_of(&["v4v6", "v6only"]);
-    parameters.ignore("cc defer-accept guid-prefix id mss nice process shards tcp-ut tfo thread");
-    parameters.report(
-        "transparent",
-        NoteLevel::Todo,
-        "has no counterpart; bind an address of this host instead",
-    );
+    parameters.ignore("defer-accept guid-prefix id nice process shards tfo thread");
+    parameters.report_all(&DIFFERENCES);
 }
 
 /// `*:1883`, `:::1883`, `10.0.0.5:1883-1885`. IPv6 for all addresses includes IPv4 on Linux, unless `v6only` is set.

@@ -5,13 +5,13 @@ use super::condition::{Acls, Received, ServedClients};
 use super::parameters::Parameters;
 use super::requests::{RequestRules, Stage};
 use super::section::Proxy;
-use super::web::{self, WebSocketRoute};
+use super::web::{self, DashboardRoute, WebSocketRoute};
 use super::{ImportContext, backend, bind, keywords, tls};
 use crate::ledger::{Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, port_of};
 use crate::note::{LeftOutLines, NoteLevel, Notes};
 use crate::protocol::{self, NO_IDLE_TIMEOUT};
-use crate::time;
+use crate::{dashboard, time};
 use std::collections::{HashMap, HashSet};
 
 /// An address that a section listens on.
@@ -20,7 +20,7 @@ struct Port<'a> {
     proxy: &'a Proxy<'a>,
     bind: &'a Statement,
     address: &'a str,
-    /// Only with `mode http`.
+    /// Only with `mode http`, where a port without one is that of the dashboard.
     route: Option<&'a WebSocketRoute<'a>>,
 }
 
@@ -34,9 +34,18 @@ pub(super) fn listeners<'a>(
     let binds: Vec<_> = binds.map(|line| (line, bind::addresses(line, &mut notes))).collect();
     let all = || binds.iter().flat_map(|(_, addresses)| addresses);
     let route = proxy.is_http().then(|| web::find(proxy, context, config.sources.files()));
-    if matches!(route, Some(None)) || all().next().is_none() {
+    let dashboard = match (&route, all().next()) {
+        (Some(None), Some(first)) => Some(web::dashboard(proxy, context, port_of(first))),
+        _ => None,
+    };
+    if dashboard.is_some_and(|route| route != DashboardRoute::Plain) || all().next().is_none() {
         config.unconverted_binds.extend(all().cloned());
-        report_unconverted(proxy, context, &mut notes);
+        if dashboard == Some(DashboardRoute::WithRules) {
+            notes.todo(proxy.header.pos, &proxy.origin(), dashboard::HAS_RULES);
+        } else {
+            report_unconverted(proxy, context, &mut notes);
+        }
+        proxy.header.settle();
         return config.add_comments(notes);
     }
     let has_ports = all().map(|address| port_of(address)).collect::<HashSet<_>>().len() > 1;
@@ -101,7 +110,6 @@ fn report_unconverted(proxy: &Proxy<'_>, context: &ImportContext<'_>, notes: &mu
             "HTTP without MQTT over WebSocket: not converted; leave it to HAProxy",
         );
     }
-    proxy.header.settle();
 }
 
 /// A backend with `mode http` refuses MQTT and TLS, even behind a frontend with `mode tcp`.
@@ -137,6 +145,7 @@ impl<'a> Port<'a> {
             origin: self.proxy.origin(),
             bind: self.address.to_owned(),
             notes: self.context.global.closers.clone(),
+            is_dashboard: self.is_dashboard(),
             ..DraftListener::default()
         };
         let mut parameters = Parameters::default();
@@ -151,9 +160,8 @@ impl<'a> Port<'a> {
             (None, None) => self.proxy.name().to_owned(),
         };
         if parameters.take("ssl").is_some() {
-            let tls =
-                tls::settings(&ledger, &parameters, &self.context.global, config.sources.files());
-            listener.settings.set("tls", tls);
+            let (global, files) = (&self.context.global, config.sources.files());
+            tls::set(&mut listener, &ledger, &parameters, global, files);
         }
         if parameters.take("accept-proxy").is_some() {
             listener.accept_proxy("accept-proxy");
@@ -165,6 +173,10 @@ impl<'a> Port<'a> {
         self.other_lines(&ledger, &mut listener);
         listener.notes.extend(ledger.finish(&mut config.left_out));
         is_served.then_some(listener)
+    }
+
+    fn is_dashboard(&self) -> bool {
+        self.proxy.is_http() && self.route.is_none()
     }
 
     /// The protocol, if the rules show it.
@@ -182,6 +194,8 @@ impl<'a> Port<'a> {
         };
         if self.route.is_some() {
             Some(DraftProtocol::MqttWs)
+        } else if self.is_dashboard() {
+            Some(DraftProtocol::Tcp)
         } else if mentions("mqtt_is_valid") || mentions("mqtt_field_value") {
             Some(DraftProtocol::Mqtt)
         } else if has_tls {
@@ -334,6 +348,11 @@ impl<'a> Port<'a> {
         listener: &mut DraftListener,
         config: &mut DraftConfig<'_>,
     ) {
+        if listener.settings.has("tls") {
+            let handshake = keywords::timeout(ledger, "client-hs");
+            listener.settings.set_time("tls.handshake_timeout", handshake.map(|(_, time)| time));
+        }
+        keywords::explain_timeouts(ledger, self.route.is_some());
         let [client, server, tunnel] =
             ["client", "server", "tunnel"].map(|name| keywords::timeout(ledger, name));
         if matches!(listener.protocol, DraftProtocol::Mqtt | DraftProtocol::MqttWs) {

@@ -1,19 +1,47 @@
 //! The sections other than `defaults`, `frontend`, `backend` and `listen`.
 
 use super::section::HaproxySections;
-use crate::ledger::{Statement, WordLedger, is_listed};
+use crate::differences::{BROKER_TLS, RECORD_SIZE, SESSION_LIFETIME, SOCKET_BUFFERS};
+use crate::ledger::{Difference, Line, Statement, WordLedger, is_listed};
 use crate::model::DraftConfig;
 use crate::note::{NoteLevel, Notes};
+use crate::resolver::DraftResolver;
 use crate::sources::join;
+use std::collections::HashSet;
 
 /// Keywords about the process of HAProxy.
-const NO_EFFECT: &str = "busy-polling chroot close-spread-time cluster-secret cpu-* daemon debug description expose-* external-check fd-hard-limit gid grace group \
-    h1-* hard-stop-after httpclient.* insecure-* issuers-chain-path limited-quic localpeer log log-* master-worker max-spread-checks maxcomp* maxpipes maxzlibmem \
+const NO_EFFECT: &str = "busy-polling chroot cluster-secret cpu-* daemon debug description expose-* external-check fd-hard-limit gid grace group \
+    h1-* httpclient.* insecure-* issuers-chain-path limited-quic localpeer log log-* master-worker max-spread-checks maxcomp* maxpipes maxzlibmem \
     mworker-max-reloads nbproc no no-quic node noepoll nogetaddrinfo nokqueue nopoll noreuseport nosplice numa-cpu-mapping \
     ocsp-update.* pidfile pp2-never-send-local profiling.* quiet server-state-* set-dumpable setcap \
     spread-checks ssl-default-server-* ssl-dh-param-file ssl-engine ssl-load-extra-* ssl-mode-async ssl-provider* ssl-skip-self-issued-ca \
     stats-file strict-limits \
     thread-group* tune.* uid ulimit-n unix-bind user zero-warning";
+
+/// Keywords for TLS, which matter only to a listener that has it. They take precedence over [`NO_EFFECT`].
+const TLS_DIFFERENCES: [Difference; 4] = [
+    (
+        "issuers-chain-path",
+        NoteLevel::Todo,
+        "tidegate sends the chain that is in the file of the certificate; append the issuers to it",
+    ),
+    (
+        "ssl-engine ssl-provider*",
+        NoteLevel::Todo,
+        "tidegate does not use OpenSSL, and reads keys only from files",
+    ),
+    ("tune.ssl.maxrecord tune.ssl.hard-maxrecord", NoteLevel::Todo, RECORD_SIZE),
+    ("tune.ssl.lifetime tune.ssl.cachesize", NoteLevel::Explains, SESSION_LIFETIME),
+];
+
+const DIFFERENCES: [Difference; 2] = [
+    ("tune.rcvbuf.* tune.sndbuf.*", NoteLevel::Explains, SOCKET_BUFFERS),
+    (
+        "hard-stop-after close-spread-time",
+        NoteLevel::Explains,
+        "not converted: a reload closes nothing; drain.timeout limits a stop, and instance.handover_drain an upgrade",
+    ),
+];
 
 /// Sections that have no effect unless a line of a proxy refers to them, which is then reported.
 const SECTIONS_WITHOUT_EFFECT: &str =
@@ -51,6 +79,12 @@ impl<'s> Global<'s> {
         };
         let (tls_lines, others): (Vec<_>, Vec<_>) = lines.partition(is_for_tls);
         let ledger = WordLedger::new(others);
+        if has_parameter(sections, "bind", "ssl") {
+            ledger.report(&TLS_DIFFERENCES);
+        }
+        if has_parameter(sections, "server", "ssl") {
+            ledger.report(&[("ssl-default-server-*", NoteLevel::Todo, BROKER_TLS)]);
+        }
         convert(&ledger, config);
         let certificate_base = ledger.value("crt-base").unwrap_or_default();
         let authority_base = ledger.value("ca-base").unwrap_or_default();
@@ -90,32 +124,48 @@ fn convert(ledger: &WordLedger<'_>, config: &mut DraftConfig<'_>) {
             _ => {}
         }
     }
+    ledger.report(&DIFFERENCES);
     ledger.ignore(|line| is_listed(NO_EFFECT, line.keyword()));
 }
 
-fn other_sections(sections: &HaproxySections, config: &mut DraftConfig<'_>) {
-    let mut lines = sections.all().flat_map(|section| &section.block);
-    let uses_resolvers = lines.any(|line| {
-        line.keyword().contains("server") && line.words.iter().any(|word| word == "resolvers")
+/// The lines whose keyword contains `kind`, such as `server` and `default-server`.
+fn lines_of<'s>(
+    sections: &'s HaproxySections,
+    kind: &'s str,
+) -> impl Iterator<Item = &'s Statement> {
+    let lines = sections.all().flat_map(|section| &section.block);
+    lines.filter(move |line| line.keyword().contains(kind))
+}
+
+fn has_parameter(sections: &HaproxySections, kind: &str, name: &str) -> bool {
+    lines_of(sections, kind).any(|line| line.words.iter().any(|word| word == name))
+}
+
+fn resolvers(section: &Statement, config: &mut DraftConfig<'_>) {
+    let ledger = WordLedger::new(&section.block);
+    let resolver = |servers| DraftResolver { pos: section.pos, keyword: "resolvers", servers };
+    let address = |line: &Line<'_>| {
+        line.carry(0..3);
+        line.word(2).rsplit('@').next().unwrap_or_default().to_owned()
+    };
+    config.resolvers.push(resolver(ledger.all(&["nameserver"]).into_iter().map(address).collect()));
+    if ledger.value("parse-resolv-conf").is_some() {
+        config.resolvers.push(resolver(Vec::new()));
+    }
+    ledger.ignore(|line| {
+        is_listed("accepted_payload_size hold resolve_retries timeout", line.keyword())
     });
-    let mut servers = Vec::new();
+    config.notes.extend(ledger.finish(&mut config.left_out));
+    section.settle();
+}
+
+fn other_sections(sections: &HaproxySections, config: &mut DraftConfig<'_>) {
+    let pairs = lines_of(sections, "server").flat_map(|line| line.words.windows(2));
+    let used: HashSet<_> =
+        pairs.filter(|pair| pair[0] == "resolvers").map(|pair| &*pair[1]).collect();
     for section in sections.all() {
         match section.keyword() {
-            "resolvers" if uses_resolvers => {
-                let ledger = WordLedger::new(&section.block);
-                for line in ledger.all(&["nameserver"]) {
-                    line.carry(0..3);
-                    servers.push(line.word(2).rsplit('@').next().unwrap_or_default().to_owned());
-                }
-                ledger.ignore(|line| {
-                    is_listed(
-                        "accepted_payload_size hold parse-resolv-conf resolve_retries timeout",
-                        line.keyword(),
-                    )
-                });
-                config.notes.extend(ledger.finish(&mut config.left_out));
-                section.settle();
-            }
+            "resolvers" if used.contains(section.word(1)) => resolvers(section, config),
             "peers" => {
                 let text = "the instances share their counts with a [cluster] table (docs/tier.md)";
                 config.notes.explain(section.pos, "peers", text);
@@ -127,5 +177,4 @@ fn other_sections(sections: &HaproxySections, config: &mut DraftConfig<'_>) {
             _ => {}
         }
     }
-    config.global.set_some("dns.servers", Some(servers).filter(|servers| !servers.is_empty()));
 }

@@ -77,7 +77,9 @@ pub(super) fn settings(
     for name in ["rise", "fall"] {
         health.set_some(name, parameters.number(name).map(|count| count.min(100)));
     }
-    parameters.ignore("check-send-proxy no-check-send-proxy downinter");
+    // Probes always send the header of the pool.
+    parameters.take("check-send-proxy");
+    parameters.ignore("no-check-send-proxy downinter");
     let text = "probes go to the broker's address, with the pool's TLS on its own port and without TLS on others";
     parameters.report(
         "addr check-alpn check-proto check-sni check-ssl no-check-ssl",

@@ -1,6 +1,7 @@
 //! Which side of a proxy a keyword belongs to, and which keywords have no effect on MQTT clients.
 
 use crate::ledger::{Line, Statement, WordLedger, is_listed};
+use crate::note::NoteLevel;
 use crate::time;
 
 /// Only for the side of the clients.
@@ -15,9 +16,9 @@ const OF_BACKEND: &str = "balance default-server external-check http-check serve
 const OF_RULES: &str = "acl http-request redirect stats tcp-request";
 
 /// Keywords that only matter to HAProxy, to HTTP responses, or to its log.
-const NO_EFFECT: &str = "bind-process capture clitcpka-* compression cookie declare description email-alert enabled error-log-format \
+const NO_EFFECT: &str = "bind-process capture compression cookie declare description email-alert enabled error-log-format \
     errorfile errorfiles errorloc* fullconn grace guid hash-balance-factor hash-type http-after-response http-error http-reuse id \
-    load-server-state-from-file log log-* max-keep-alive-queue persist retries retry-on server-state-file-name srvtcpka-* stick-table \
+    load-server-state-from-file log log-* max-keep-alive-queue persist retries retry-on server-state-file-name stick-table \
     unique-id-*";
 
 /// The same for `option` and `no option`.
@@ -25,6 +26,8 @@ const OPTIONS_WITHOUT_EFFECT: &str = "abortonclose accept-invalid-http-* allback
     forwarded forwardfor h1-case-adjust-* http-buffer-request http-ignore-probes http-keep-alive http-no-delay http-pretend-keepalive \
     http-server-close http-tunnel http-use-htx httpclose httplog httpslog idle-close-on-response independent-streams log-* logasap nolinger \
     originalto persist prefer-last-server redispatch socket-stats splice-* srvtcpka tcp-smart-* tcpka tcplog";
+
+const TCP_KEEPALIVE: &str = "not converted; tcp_keepalive of the listener is the idle time of both sides, and the intervals follow from it";
 
 /// Options that choose a health check.
 pub(super) const CHECK_OPTIONS: &str = "httpchk smtpchk ssl-hello-chk tcp-check mysql-check pgsql-check redis-check ldap-check external-check";
@@ -59,8 +62,26 @@ fn is_rule(line: &Statement) -> bool {
     is_listed(OF_RULES, line.keyword())
 }
 
+/// Explains the time-outs whose counterpart measures something else. `is_http`: HAProxy has read a request.
+pub(super) fn explain_timeouts(ledger: &WordLedger<'_>, is_http: bool) {
+    for line in ledger.all(&["timeout"]) {
+        let text = match line.word(1) {
+            "client-fin" | "server-fin" => {
+                "not converted; half_closed_timeout limits the time after one side has closed"
+            }
+            "queue" => "not converted; join_timeout limits the search for a broker",
+            "http-request" if is_http => {
+                "not converted; preface_timeout limits the time until the request and the CONNECT have arrived"
+            }
+            _ => continue,
+        };
+        line.explain(&line.label(), text);
+    }
+}
+
 /// Marks the lines that need no counterpart on either side.
 pub(super) fn ignore_the_rest(ledger: &WordLedger<'_>) {
+    ledger.report(&[("clitcpka-* srvtcpka-*", NoteLevel::Todo, TCP_KEEPALIVE)]);
     ledger.ignore(|line| match line.keyword() {
         "option" => is_listed(OPTIONS_WITHOUT_EFFECT, line.word(1)),
         "no" => line.word(1) == "log" || is_listed(OPTIONS_WITHOUT_EFFECT, line.word(2)),

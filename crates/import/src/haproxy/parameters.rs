@@ -1,7 +1,7 @@
 //! Parameters of `bind` and `server` lines: some have a value, and the others stand alone.
 
 use crate::certificates::LineValue;
-use crate::ledger::{Line, is_listed};
+use crate::ledger::{Difference, Line, is_listed};
 use crate::note::NoteLevel;
 use std::collections::HashSet;
 use std::ops::Range;
@@ -99,7 +99,13 @@ impl<'a> Parameters<'a> {
     /// Marks the parameters of a list as without effect.
     pub(super) fn ignore(&self, list: &str) {
         for parameter in self.0.iter().filter(|parameter| is_listed(list, parameter.name)) {
-            parameter.line.ignore_words(parameter.words.clone());
+            parameter.line.ignore_parameter(parameter.words.clone());
+        }
+    }
+
+    pub(super) fn report_all(&self, differences: &[Difference]) {
+        for (list, level, text) in differences {
+            self.report(list, *level, text);
         }
     }
 

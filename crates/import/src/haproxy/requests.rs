@@ -14,8 +14,8 @@ use crate::value::TomlTable;
 /// Actions after which no broker gets the request.
 const REFUSALS: &str = "auth deny redirect reject return silent-drop tarpit use-service";
 
-/// Actions that affect only the log, the socket, or tests that are unknown anyway.
-const NO_EFFECT: &str = "cache-use capture sc-* set-fc-* set-log-level set-mark set-nice set-tos set-var* unset-var wait-for-body";
+/// Actions that affect only the log, or tests that are unknown anyway.
+const NO_EFFECT: &str = "cache-use capture sc-* set-log-level set-nice unset-var wait-for-body";
 
 /// The lists of rules in the order of their evaluation. An accepting rule skips only the rest of its own list.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,13 +112,16 @@ impl<'a> RuleList<'a, '_> {
     /// `at`: the index of the action.
     fn rule(&mut self, line: &'a Line<'a>, at: usize, alternatives: &[Alternative]) {
         let action = line.word(at).split('(').next().unwrap_or_default();
-        if alternatives.is_empty()
-            || self.found.access.undecided.is_empty()
-            || is_listed(NO_EFFECT, action)
-        {
+        if alternatives.is_empty() || self.found.access.undecided.is_empty() {
             return line.carry_all();
         }
         match action {
+            // Its readers look the variable up.
+            "set-var" | "set-var-fmt" => line.carry_all(),
+            _ if is_listed(NO_EFFECT, action) => line.ignore(),
+            _ if is_listed("set-fc-* set-mark set-tos", action) => {
+                line.todo(action, "tidegate does not mark packets; let the firewall do that if routing or priorities depend on it");
+            }
             "accept" | "allow" => {
                 line.carry(0..at + 1);
                 for alternative in alternatives {

@@ -4,7 +4,8 @@ use super::acl;
 use super::global::Global;
 use super::parameters::{Parameter, Parameters};
 use crate::certificates::{self, Negotiable, pair};
-use crate::ledger::{WordLedger, is_listed};
+use crate::differences::SESSION_LIFETIME;
+use crate::ledger::{Difference, WordLedger, is_listed};
 use crate::model::{DraftListener, DraftProtocol};
 use crate::note::NoteLevel;
 use crate::sources::FileAccess;
@@ -23,13 +24,23 @@ const VERSIONS: [(&str, &str); 5] = [
 const TLS12: usize = 3;
 const TLS13: usize = 4;
 
-/// The keys of `tls`, except for `alpn`.
-pub(super) fn settings<'a>(
+const DIFFERENCES: [Difference; 2] = [
+    ("tls-ticket-keys", NoteLevel::Explains, SESSION_LIFETIME),
+    (
+        "no-ca-names",
+        NoteLevel::Todo,
+        "tidegate sends the names of the CAs in client_ca; a long list may be too much for small devices",
+    ),
+];
+
+/// Sets the keys of `tls`, except for `alpn`.
+pub(super) fn set<'a>(
+    listener: &mut DraftListener,
     ledger: &'a WordLedger<'a>,
     own: &Parameters<'a>,
     global: &Global<'_>,
     files: &dyn FileAccess,
-) -> TomlTable {
+) {
     let mut tls = TomlTable::default();
     certificate(&mut tls, own, global, files);
     client_auth(&mut tls, own, global, files);
@@ -64,13 +75,16 @@ pub(super) fn settings<'a>(
     if all.take("prefer-client-ciphers").is_some() {
         tls.set("cipher_order", "client");
     }
-    all.ignore("no-tls-tickets tls-ticket-keys no-ca-names allow-0rtt npn no-alpn");
+    listener.tickets_off =
+        all.setting("no-tls-tickets").map(|(line, _)| (line.pos, "no-tls-tickets"));
+    all.report_all(&DIFFERENCES);
+    all.ignore("allow-0rtt npn");
     all.report(
         "strict-sni",
         NoteLevel::Closes,
         "tidegate gives a client with an unknown server name the first certificate, and serves it",
     );
-    tls
+    listener.settings.set("tls", tls);
 }
 
 /// Whether each of [`VERSIONS`] is allowed. HAProxy ignores `no-tlsv12` and the like if there is a minimum or a maximum.
@@ -99,7 +113,10 @@ pub(super) fn set_alpn(parameters: &Parameters<'_>, listener: &mut DraftListener
     if !listener.settings.has("tls") {
         return;
     }
-    match (parameters.take("alpn"), listener.protocol) {
+    let last = parameters.last_of(&["alpn", "no-alpn"]).filter(|last| last.name == "alpn");
+    match (last.map(|alpn| alpn.value), listener.protocol) {
+        // HAProxy has translated HTTP/2 for the brokers.
+        _ if listener.is_dashboard => {}
         // WebSocket needs HTTP/1.1, which is the default here.
         (_, DraftProtocol::MqttWs) | (None, DraftProtocol::Tcp | DraftProtocol::Passthrough) => {}
         (Some(names), _) => listener.settings.set("tls.alpn", names.split(',').collect::<Vec<_>>()),

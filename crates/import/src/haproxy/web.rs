@@ -1,9 +1,10 @@
 //! Finds MQTT over WebSocket in a section with `mode http`. This only proposes a path; the rules are then evaluated for it.
+//! Also finds the dashboard of the brokers.
 
 use super::acl::{self, AclTest};
 use super::section::Proxy;
 use super::{ImportContext, backend};
-use crate::ledger::Statement;
+use crate::ledger::{Statement, is_listed};
 use crate::model::DraftListener;
 use crate::note::LeftOutLines;
 use crate::protocol::{self, ONE_PATH, SHARED_PORT};
@@ -78,6 +79,47 @@ pub(super) fn find<'s>(
         let path = path.unwrap_or_else(|| usual.to_owned());
         is_mqtt.then_some(WebSocketRoute { backend, paths, ignores_case, path, has_others })
     })
+}
+
+/// What a section without MQTT has to do with the dashboard of the brokers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DashboardRoute {
+    None,
+    /// It gets all requests.
+    Plain,
+    WithRules,
+}
+
+/// `port`: the one of servers that have none.
+pub(super) fn dashboard(
+    proxy: &Proxy<'_>,
+    context: &ImportContext<'_>,
+    port: Option<u16>,
+) -> DashboardRoute {
+    let chosen = proxy.lines.iter().filter(|line| line.keyword() == "use_backend");
+    let names = chosen.map(|line| line.word(1)).chain(proxy.default_backend());
+    let found = names.filter_map(|name| context.backends.get(name)).find(|backend| {
+        protocol::has_dashboard_port(&backend::pool(
+            backend,
+            context,
+            port,
+            &mut LeftOutLines::default(),
+        ))
+    });
+    let is_rule = |line: &&Statement| match line.keyword() {
+        "http-request" => {
+            !is_listed("set-header add-header", line.word(1))
+                || !is_listed("x-forwarded-* x-real-ip", &line.word(2).to_ascii_lowercase())
+        }
+        keyword => is_listed("redirect tcp-request use_backend use-server", keyword),
+    };
+    match found {
+        None => DashboardRoute::None,
+        Some(backend) if proxy.lines.iter().chain(&backend.lines).any(is_rule) => {
+            DashboardRoute::WithRules
+        }
+        Some(_) => DashboardRoute::Plain,
+    }
 }
 
 impl WebSocketRoute<'_> {

@@ -141,6 +141,10 @@ impl UpstreamChooser<'_, '_> {
         match upstream::pool(target, pass.pos, self.definitions, &mut self.config.left_out) {
             Ok(mut pool) => {
                 pool.settings.extend(self.settings.clone());
+                // With a variable, NGINX looks the host up for each client.
+                if pass.word(1).contains('$') && !self.definitions.upstreams.contains_key(target) {
+                    pool.endpoints.iter_mut().for_each(|endpoint| endpoint.uses_resolver = true);
+                }
                 // By default, NGINX expects the name of the upstream in the brokers' certificates.
                 let verifies = pool.settings.has("tls.ca") && !pool.settings.has("tls.server_name");
                 if verifies && self.definitions.upstreams.contains_key(target) {

@@ -1,7 +1,8 @@
-//! Servers of the `http` block: MQTT over WebSocket is converted, and other web traffic is left to NGINX.
+//! Servers of the `http` block: MQTT over WebSocket and the dashboard of the brokers are converted, and other web traffic is left to NGINX.
 
 use super::scope::Definitions;
 use super::{choice, listen, upstream};
+use crate::dashboard;
 use crate::ledger::{Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftListener, DraftProtocol};
 use crate::note::{LeftOutLines, NoteLevel, Notes};
@@ -16,7 +17,7 @@ const NO_EFFECT: &str = "absolute_redirect add_header add_trailer aio alias auth
     log_not_found max_ranges merge_slashes open_file_cache* output_buffers port_in_redirect postpone_output proxy_buffer* \
     proxy_busy_buffers_size proxy_cache* proxy_cookie_* proxy_headers_hash_* proxy_hide_header proxy_http_version proxy_ignore_* \
     proxy_intercept_errors proxy_max_temp_file_size proxy_no_cache proxy_pass_header proxy_read_timeout proxy_redirect \
-    proxy_request_buffering proxy_send_timeout proxy_temp_* quic_* reset_timedout_connection resolver root scgi_* send_timeout sendfile* \
+    proxy_request_buffering proxy_send_timeout proxy_temp_* quic_* reset_timedout_connection root scgi_* send_timeout sendfile* \
     server_name server_name_in_redirect server_names_hash_* server_tokens tcp_nopush types types_hash_* underscores_in_headers uwsgi_*";
 
 /// Headers of the handshake, and those with the client's address, which tidegate sets in its own way.
@@ -56,6 +57,7 @@ pub(super) fn server<'t>(
     let locations: Vec<_> =
         server.block.iter().filter(|directive| directive.keyword() == "location").collect();
     let found = locations.iter().find_map(|location| websocket(server, location, definitions));
+    let has_dashboard = locations.iter().any(|location| is_dashboard(location, definitions));
     if let Some(location) = found.filter(|_| !sockets.is_empty()) {
         listen::add_listeners(sockets, config, |directive, listener, config| {
             let ledger = definitions.ledger(&[server, location.statement], directive);
@@ -63,9 +65,19 @@ pub(super) fn server<'t>(
             location.report_others(&locations, listener);
             ledger.finish(&mut config.left_out)
         });
+    } else if let ([location], true) = (&*locations, has_dashboard)
+        && matches!(selector(location), ("" | "^~", "/"))
+    {
+        listen::add_listeners(sockets, config, |directive, listener, config| {
+            let ledger = definitions.ledger(&[server, location], directive);
+            convert_dashboard(&ledger, definitions, listener, config);
+            ledger.finish(&mut config.left_out)
+        });
     } else {
         config.unconverted_binds.extend(sockets.into_iter().map(|(_, address)| address));
-        if could_be_mqtt(server) {
+        if has_dashboard && !could_be_mqtt(server) {
+            notes.todo(server.pos, "server", dashboard::HAS_RULES);
+        } else if could_be_mqtt(server) {
             notes.todo(server.pos, "server", "not converted, but it has an include that was not read, or `mqtt` in a form that is not supported");
         } else {
             notes.explain(
@@ -78,6 +90,51 @@ pub(super) fn server<'t>(
     // The comments above cover its other locations, and the directives that the converted one overrides.
     server.settle();
     config.add_comments(notes);
+}
+
+fn is_dashboard(location: &Statement, definitions: &Definitions<'_>) -> bool {
+    let passes = location.block.iter().filter(|directive| directive.keyword() == "proxy_pass");
+    let mut pools = passes.filter_map(|pass| {
+        let (_, host, _) = split_url(pass.word(1))?;
+        upstream::pool(host, pass.pos, definitions, &mut LeftOutLines::default()).ok()
+    });
+    pools.any(|pool| protocol::has_dashboard_port(&pool))
+}
+
+/// Rules stay open in the ledger, and so do headers that the dashboard may depend on.
+fn convert_dashboard(
+    ledger: &WordLedger<'_>,
+    definitions: &Definitions<'_>,
+    listener: &mut DraftListener,
+    config: &mut DraftConfig<'_>,
+) {
+    listener.protocol = DraftProtocol::Tcp;
+    listener.is_dashboard = true;
+    listen::socket(ledger, definitions, listener, config);
+    let has_tls = listener.settings.has("tls");
+    listener.name = protocol::listener_name(listener.protocol, &listener.bind, has_tls);
+    if let Some(pass) = ledger.last("proxy_pass")
+        && let Some((uses_tls, host, "" | "/")) = split_url(pass.word(1))
+    {
+        pass.value();
+        let settings = upstream::settings(ledger, definitions, uses_tls, config);
+        let readable = choice::Readable { connect: false, hello: false, tls: has_tls };
+        choice::UpstreamChooser { ledger, definitions, settings: &settings, readable, config }
+            .choose_for(pass, host, listener);
+    }
+    ledger.ignore(|line| match line.keyword() {
+        "proxy_set_header" => is_listed(OWN_HEADERS, &line.word(1).to_ascii_lowercase()),
+        "real_ip_header" | "real_ip_recursive" | "set_real_ip_from" => true,
+        keyword => has_no_effect(line) || is_listed(listen::NO_EFFECT, keyword),
+    });
+}
+
+fn has_no_effect(directive: &Statement) -> bool {
+    match directive.keyword() {
+        "auth_basic" | "auth_jwt" | "auth_request" | "limit_req" => directive.word(1) == "off",
+        "satisfy" => directive.word(1) == "all",
+        keyword => is_listed(NO_EFFECT, keyword),
+    }
 }
 
 fn could_be_mqtt(directive: &Statement) -> bool {
@@ -168,11 +225,7 @@ impl Location<'_> {
                 .choose_for(pass, host, listener);
         }
         listen::access(ledger, definitions, listener, config);
-        ledger.ignore(|line| match line.keyword() {
-            "auth_basic" | "auth_jwt" | "auth_request" | "limit_req" => line.word(1) == "off",
-            "satisfy" => line.word(1) == "all",
-            keyword => is_listed(NO_EFFECT, keyword),
-        });
+        ledger.ignore(has_no_effect);
     }
 
     /// Reports the other locations of the server. One that may get the requests for our path closes the listener.

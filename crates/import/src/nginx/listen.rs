@@ -3,6 +3,7 @@
 use super::scope::{self, Definitions};
 use super::tls;
 use crate::access::{AccessRules, AccessVerdict, AddressMatch};
+use crate::differences::SOCKET_BUFFERS;
 use crate::ledger::{Line, Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftListener, DraftProtocol, ListenError, each_port};
 use crate::note::{NoteLevel, Notes};
@@ -13,7 +14,7 @@ use std::collections::HashSet;
 use tidegate_wire::network::Network;
 
 /// Directives of both kinds of servers that need no counterpart.
-const NO_EFFECT: &str = "access_log error_log limit_conn_log_level map_hash_* open_log_file_cache proxy_next_upstream* \
+pub(super) const NO_EFFECT: &str = "access_log error_log limit_conn_log_level map_hash_* open_log_file_cache proxy_next_upstream* \
     proxy_socket_keepalive resolver_timeout set status_zone tcp_nodelay variables_hash_*";
 
 /// The addresses of a server, each with its `listen`. `default` stands for a missing one in `http`, where the port may be left out, too.
@@ -102,6 +103,10 @@ pub(super) fn socket(
             tls.set("alpn", alpn.map(|line| line.from(1).to_vec()).unwrap_or_default());
         }
         listener.settings.set("tls", tls);
+        if scope::flag(ledger, "ssl_session_tickets") == Some(false) {
+            let line = ledger.last("ssl_session_tickets");
+            listener.tickets_off = line.map(|line| (line.pos, "ssl_session_tickets"));
+        }
         scope::ignore_parameters(line, "http2");
     } else {
         ledger.ignore(|line| {
@@ -112,17 +117,25 @@ pub(super) fn socket(
     }
     let backlog = scope::parameter(line, "backlog").and_then(|text| text.parse::<u64>().ok());
     listener.settings.set_some("backlog", backlog.map(|backlog| backlog.clamp(1, 65_535)));
-    let idle = scope::parameter(line, "so_keepalive").and_then(|text| text.split(':').next());
+    let keepalive = scope::parameter(line, "so_keepalive");
+    let idle = keepalive.and_then(|text| text.split(':').next());
     listener.settings.set_time("tcp_keepalive", idle.and_then(time::nginx));
-    scope::ignore_parameters(
-        line,
-        "bind default default_server deferred fastopen ipv6only rcvbuf reuseport sndbuf",
-    );
+    if keepalive == Some("off") {
+        let text = "tidegate probes idle connections, unless tcp_keepalive = \"0s\"; it then closes silent clients by their keep-alive";
+        line.note(NoteLevel::Todo, "so_keepalive", text);
+    }
+    for name in ["rcvbuf", "sndbuf"] {
+        if scope::parameter(line, name).is_some() {
+            line.note(NoteLevel::Explains, name, SOCKET_BUFFERS);
+        }
+    }
+    scope::parameter(line, "ipv6only");
+    scope::ignore_parameters(line, "bind default default_server deferred fastopen reuseport");
 }
 
 /// Whether a directive may refuse clients on a port without TLS. That depends on the release of NGINX.
 fn demands_tls(line: &Statement, listener: &DraftListener) -> bool {
-    listener.protocol == DraftProtocol::MqttWs
+    (listener.protocol == DraftProtocol::MqttWs || listener.is_dashboard)
         && line.keyword() == "ssl_verify_client"
         && line.word(1) == "on"
 }

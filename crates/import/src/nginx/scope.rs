@@ -112,7 +112,7 @@ pub(super) fn parameter<'t>(line: &Line<'t>, name: &str) -> Option<&'t str> {
 pub(super) fn ignore_parameters(line: &Line<'_>, list: &str) {
     for (index, word) in line.words.iter().enumerate().skip(1) {
         if is_listed(list, word.split('=').next().unwrap_or_default()) {
-            line.ignore_words(index..index + 1);
+            line.ignore_parameter(index..index + 1);
         }
     }
 }

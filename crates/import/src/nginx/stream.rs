@@ -76,12 +76,6 @@ fn convert(
     if rewrites {
         rewrite(ledger, listener);
     }
-    if let Some(line) = ledger.last("resolver") {
-        line.carry_all();
-        let servers: Vec<_> =
-            line.from(1).iter().filter(|word| !word.contains('=')).cloned().collect();
-        config.global.set("dns.servers", servers);
-    }
     for line in ledger.all(&["proxy_download_rate", "proxy_upload_rate"]) {
         line.todo(
             line.keyword(),

@@ -2,13 +2,19 @@
 
 use super::scope::{self, Definitions};
 use crate::certificates::{self, Negotiable};
-use crate::ledger::{Line, WordLedger, is_listed};
+use crate::differences::{NO_STAPLING, RECORD_SIZE, SESSION_LIFETIME};
+use crate::ledger::{Difference, Line, WordLedger, is_listed};
 use crate::note::NoteLevel;
 use crate::sources::FileAccess;
 use crate::value::TomlTable;
 
-/// Directives about sessions, stapling and buffers.
-const NO_EFFECT: &str = "ssl_buffer_size ssl_dhparam ssl_early_data ssl_session_* ssl_stapling*";
+/// Directives that need no counterpart, or only refine one that is reported.
+const NO_EFFECT: &str = "ssl_dhparam ssl_early_data ssl_session_cache ssl_stapling_*";
+
+const DIFFERENCES: [Difference; 2] = [
+    ("ssl_buffer_size", NoteLevel::Todo, RECORD_SIZE),
+    ("ssl_session_timeout ssl_session_ticket_key", NoteLevel::Explains, SESSION_LIFETIME),
+];
 
 /// The keys of `tls`, except for `alpn`.
 pub(super) fn settings<'a>(
@@ -59,6 +65,12 @@ pub(super) fn settings<'a>(
             "keys have to be without a passphrase: openssl pkey -in OLD -out NEW",
         );
     }
+    if scope::is_on(ledger, "ssl_stapling")
+        && let Some(line) = ledger.last("ssl_stapling")
+    {
+        line.todo("ssl_stapling", NO_STAPLING);
+    }
+    ledger.report(&DIFFERENCES);
     ledger.ignore(|line| {
         is_listed(NO_EFFECT, line.keyword())
             || (is_listed("ssl_ocsp ssl_reject_handshake", line.keyword()) && line.word(1) == "off")

@@ -2,9 +2,11 @@
 
 use super::scope::{self, Definitions};
 use crate::certificates::pair;
+use crate::differences::{ATTEMPTS, BROKER_TLS, SLOW_START};
 use crate::ledger::{Line, Statement, WordLedger, is_listed};
 use crate::model::{DraftConfig, DraftEndpoint, DraftPool};
 use crate::note::{LeftOutLines, NoteLevel, SourcePos};
+use crate::resolver::DraftResolver;
 use crate::time;
 use crate::value::TomlTable;
 use std::net::IpAddr;
@@ -100,6 +102,10 @@ fn from_upstream(
             "ip_hash" => pool.settings.set("policy", "source-hash"),
             "random" => pool.settings.set("policy", "random-two"),
             "hash" => hash(&mut pool, line, definitions),
+            "least_time" => {
+                let text = "the broker with the fewest connections gets the next client";
+                line.note(NoteLevel::Explains, "least_time", text);
+            }
             _ => {}
         }
     }
@@ -110,7 +116,13 @@ fn from_upstream(
     for line in ledger.all(&["sticky", "state"]) {
         line.todo(line.keyword(), "has no counterpart; affinity keeps clients on their broker, and discover finds brokers");
     }
-    ledger.ignore(|line| is_listed("keepalive* ntlm queue resolver* zone", line.keyword()));
+    ledger.report(&[(
+        "queue",
+        NoteLevel::Explains,
+        "not converted; join_timeout limits the search for a broker",
+    )]);
+    ledger.ignore(|line| is_listed("keepalive* ntlm resolver_timeout zone", line.keyword()));
+    pool.resolver = resolver(&ledger);
     pool.notes.extend(ledger.finish(left_out));
     pool
 }
@@ -130,13 +142,16 @@ fn server(line: &Line<'_>) -> Option<DraftEndpoint> {
         return None;
     }
     let outlier = "not needed: outlier detection is always on, and also counts missing CONNACKs";
-    let pace = "not needed: join_rate limits the new connections of a broker that comes back";
-    for (name, text) in [("max_fails", outlier), ("fail_timeout", outlier), ("slow_start", pace)] {
+    for (name, level, text) in [
+        ("max_fails", NoteLevel::Explains, outlier),
+        ("fail_timeout", NoteLevel::Explains, outlier),
+        ("slow_start", NoteLevel::Todo, SLOW_START),
+    ] {
         if parameter(name).is_some() {
-            line.note(NoteLevel::Explains, name, text);
+            line.note(level, name, text);
         }
     }
-    scope::ignore_parameters(line, "resolve route");
+    scope::ignore_parameters(line, "route");
     let url = parameter("service").map(|service| {
         let (service, protocol) = service.split_once('.').unwrap_or((service, "_tcp"));
         let label = |text: &str| format!("_{}", text.trim_start_matches('_'));
@@ -152,6 +167,7 @@ fn server(line: &Line<'_>) -> Option<DraftEndpoint> {
         weight: number("weight").filter(|weight| *weight != 1),
         max_connections: number("max_conns"),
         is_backup: parameter("backup").is_some(),
+        uses_resolver: parameter("resolve").is_some() || url.is_some(),
         url,
     })
 }
@@ -187,6 +203,12 @@ pub(super) fn settings(
     has_tls: bool,
     config: &mut DraftConfig<'_>,
 ) -> TomlTable {
+    config.resolvers.extend(resolver(ledger));
+    for line in ledger.all(&["proxy_next_upstream", "proxy_next_upstream_tries"]) {
+        if line.word(1) == "off" || line.keyword() == "proxy_next_upstream_tries" {
+            line.explain(line.keyword(), ATTEMPTS);
+        }
+    }
     let mut settings = TomlTable::default();
     if scope::is_on(ledger, "proxy_protocol") {
         settings.set("proxy_protocol", "v1");
@@ -204,6 +226,14 @@ pub(super) fn settings(
         health(&mut settings, check);
     }
     settings
+}
+
+/// The name servers for `resolve`, and for names in variables.
+fn resolver(ledger: &WordLedger<'_>) -> Option<DraftResolver> {
+    let line = ledger.last("resolver")?;
+    line.carry_all();
+    let servers = line.from(1).iter().filter(|word| !word.contains('=')).cloned().collect();
+    Some(DraftResolver { pos: line.pos, keyword: "resolver", servers })
 }
 
 /// `proxy_bind` with an address, or with a `split_clients` that spreads the connections over several.
@@ -262,7 +292,13 @@ fn tls(ledger: &WordLedger<'_>, definitions: &Definitions<'_>) -> TomlTable {
     {
         tls.extend(pair(cert, key));
     }
-    ledger.ignore(|line| is_listed("proxy_ssl_ciphers proxy_ssl_protocols proxy_ssl_server_name proxy_ssl_session_reuse proxy_ssl_verify_depth", line.keyword()));
+    ledger.report(&[(
+        "proxy_ssl_ciphers proxy_ssl_protocols proxy_ssl_verify_depth",
+        NoteLevel::Todo,
+        BROKER_TLS,
+    )]);
+    ledger
+        .ignore(|line| is_listed("proxy_ssl_server_name proxy_ssl_session_reuse", line.keyword()));
     tls
 }
 

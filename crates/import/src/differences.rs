@@ -1,0 +1,18 @@
+//! What tidegate does instead of a setting that both HAProxy and NGINX have, and that is not converted.
+
+pub(crate) const SLOW_START: &str = "not converted: a broker that comes back is the emptiest, and gets all new clients until it has its share. join_rate slows that, but delays a client by 1 s at most; admission is a hard limit";
+
+pub(crate) const RECORD_SIZE: &str = "not converted; if devices need small TLS records, set tls.record_size_max, which applies to the handshake as well";
+
+pub(crate) const SESSION_LIFETIME: &str = "tidegate has no session cache, and changes the keys of its tickets by itself; tls.tickets chooses where sessions resume";
+
+pub(crate) const SOCKET_BUFFERS: &str =
+    "not converted; socket_buffer limits the kernel's buffers of a connection";
+
+pub(crate) const NO_STAPLING: &str =
+    "tidegate staples no OCSP responses, so clients that demand one fail";
+
+pub(crate) const ATTEMPTS: &str =
+    "not converted: each attempt goes to another broker, up to attempts_max of the pool";
+
+pub(crate) const BROKER_TLS: &str = "has no counterpart in TLS to the brokers";
