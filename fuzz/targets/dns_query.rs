@@ -2,7 +2,8 @@
 
 #![no_main]
 
-use hickory_proto::op::{Message, MessageType};
+use hickory_proto::op::{Message, MessageType, Query};
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 use tidegate_wire::dns::{
@@ -35,7 +36,9 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(message.metadata.message_type, MessageType::Response);
         assert!(!message.metadata.recursion_available);
         if !message.queries.is_empty() {
-            assert_eq!(message.queries, Message::from_vec(bytes).unwrap().queries);
+            // Only the question: the library refuses some options that the server ignores.
+            let question = Query::read(&mut BinDecoder::new(bytes).clone(12)).unwrap();
+            assert_eq!(message.queries, [question]);
         }
         match transport {
             DnsTransport::Udp if message.edns.is_none() => assert!(sent.len() <= 512),

@@ -33,7 +33,7 @@ pub struct NameEntryView {
     pub address: Option<IpAddr>,
     /// The member's clients.
     pub connections: u64,
-    /// Whether the address is in the answer: it is ready, or there is no better one.
+    /// Whether the address is in the answer: nothing is known against it, or there is no better one.
     pub listed: bool,
     /// `ready`, `fuller`, `levelling`, `unreachable`, `not_ready`, `leaving`, `lost`, `other_zone` or `no_name_server`.
     pub state: String,

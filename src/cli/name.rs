@@ -21,6 +21,12 @@ const DNS_PORT: u16 = 53;
 /// For each query. A resolver may first try a name server that is down.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Members learn of a change a moment apart. A name server whose addresses differ is queried once more after this time.
+const NEWS_TIME: Duration = Duration::from_secs(1);
+
+/// Reads the name from the instance again.
+type CurrentView<'a> = &'a dyn Fn() -> anyhow::Result<NameView>;
+
 /// Whether to check the delegation.
 #[derive(Debug, Args)]
 pub(super) struct NameArgs {
@@ -50,7 +56,8 @@ pub(super) fn name(args: &NameArgs, global: &AdminArgs) -> anyhow::Result<()> {
     }
     print_line("")?;
     let resolver = args.resolver.map_or_else(system_resolver, Ok)?;
-    let failed = check(&view, &parse(zone)?, resolver)?;
+    let current = || Ok(admin.client()?.name()?.view()?);
+    let failed = check(&view, &current, &parse(zone)?, resolver)?;
     ensure!(failed == 0, "{} failed", super::counted(failed, "check"));
     Ok(())
 }
@@ -67,7 +74,12 @@ fn parse(name: &str) -> anyhow::Result<Name> {
 }
 
 /// Prints a line for each check, and returns how many have failed.
-fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u64> {
+fn check(
+    view: &NameView,
+    current: CurrentView<'_>,
+    zone: &Name,
+    resolver: SocketAddr,
+) -> anyhow::Result<u64> {
     let mut failed = 0;
     let mut report = |what: String, result: anyhow::Result<()>| {
         failed += u64::from(result.is_err());
@@ -79,7 +91,7 @@ fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u
     let servers: BTreeSet<_> =
         view.name_servers.iter().map(|name| parse(name)).collect::<Result<_, _>>()?;
     for server in &servers {
-        let addresses = addresses(resolver, server);
+        let addresses = addresses(by_udp, resolver, server);
         for address in addresses.iter().flatten() {
             for (transport, exchange) in TRANSPORTS {
                 let reply =
@@ -90,6 +102,8 @@ fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u
                 });
                 report(format!("{server} answers at {address} by {transport}"), result)?;
             }
+            let result = check_answer(SocketAddr::new(*address, DNS_PORT), zone, view, current);
+            report(format!("{server} has the tier's addresses at {address}"), result)?;
         }
         if let Err(error) = addresses {
             report(format!("{server} has an address"), Err(error))?;
@@ -98,14 +112,44 @@ fn check(view: &NameView, zone: &Name, resolver: SocketAddr) -> anyhow::Result<u
     let delegation = query(by_udp, resolver, zone, RecordType::NS);
     let delegation = delegation.and_then(|reply| has_servers(&reply, &servers));
     report(format!("resolver {resolver} finds the name servers"), delegation)?;
-    let result = addresses(resolver, zone).and_then(|addresses| {
-        let is_known =
-            |address: &IpAddr| view.members.iter().any(|entry| entry.address == Some(*address));
-        let foreign = addresses.into_iter().find(|address| !is_known(address));
-        foreign.map_or(Ok(()), |address| bail!("{address} belongs to no member"))
-    });
+    let result =
+        addresses(by_udp, resolver, zone).and_then(|found| belong_to_members(&found, view));
     report(format!("resolver {resolver} finds the tier's addresses"), result)?;
     Ok(failed)
+}
+
+/// A name server that does not know all members hides them from the resolvers that query it. By TCP, a reply has room for all.
+fn check_answer(
+    server: SocketAddr,
+    zone: &Name,
+    view: &NameView,
+    current: CurrentView<'_>,
+) -> anyhow::Result<()> {
+    if has_answer(&addresses(by_tcp, server, zone)?, view).is_ok() {
+        return Ok(());
+    }
+    #[expect(clippy::disallowed_methods, reason = "a command without a runtime")]
+    std::thread::sleep(NEWS_TIME);
+    has_answer(&addresses(by_tcp, server, zone)?, &current()?)
+}
+
+fn has_answer(found: &[IpAddr], view: &NameView) -> anyhow::Result<()> {
+    let missing = view.answer.iter().filter(|address| !found.contains(address));
+    let missing: Vec<_> = missing.map(IpAddr::to_string).collect();
+    ensure!(
+        missing.is_empty(),
+        "it leaves out {}; see `tidegate name` on that instance",
+        missing.join(" ")
+    );
+    belong_to_members(found, view)
+}
+
+fn belong_to_members(found: &[IpAddr], view: &NameView) -> anyhow::Result<()> {
+    for address in found {
+        let is_known = view.members.iter().any(|entry| entry.address == Some(*address));
+        ensure!(is_known, "{address} belongs to no member");
+    }
+    Ok(())
 }
 
 fn check_members(view: &NameView) -> anyhow::Result<()> {
@@ -140,8 +184,8 @@ fn has_servers(reply: &Message, expected: &BTreeSet<Name>) -> anyhow::Result<()>
 }
 
 /// Of both families; never empty.
-fn addresses(resolver: SocketAddr, name: &Name) -> anyhow::Result<Vec<IpAddr>> {
-    let replies = [RecordType::A, RecordType::AAAA].map(|kind| query(by_udp, resolver, name, kind));
+fn addresses(exchange: Exchange, server: SocketAddr, name: &Name) -> anyhow::Result<Vec<IpAddr>> {
+    let replies = [RecordType::A, RecordType::AAAA].map(|kind| query(exchange, server, name, kind));
     let records = replies.iter().flatten().flat_map(|reply| &reply.answers);
     let found: Vec<_> = records.filter_map(|record| record.data.ip_addr()).collect();
     // dnsmasq refuses a query for the family that a local name does not have.
@@ -205,6 +249,22 @@ fn by_tcp(server: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_server_that_hides_a_member_or_lists_a_stranger_fails_the_check() {
+        let view = serde_json::json!({ "answer": ["192.0.2.1", "192.0.2.2"], "members": [
+            { "address": "192.0.2.1" }, { "address": "192.0.2.2" }, { "address": "192.0.2.3" },
+        ] });
+        let view: NameView = serde_json::from_value(view).unwrap();
+        let check = |lasts: &[u8]| {
+            let found: Vec<_> = lasts.iter().map(|last| [192, 0, 2, *last].into()).collect();
+            has_answer(&found, &view).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(&[2, 1]), Ok(()));
+        assert_eq!(check(&[1, 2, 3]), Ok(()));
+        assert!(check(&[1]).unwrap_err().contains("leaves out 192.0.2.2"));
+        assert!(check(&[1, 2, 9]).unwrap_err().contains("192.0.2.9 belongs to no member"));
+    }
 
     #[test]
     fn a_lost_member_and_a_shared_address_fail_the_check() {

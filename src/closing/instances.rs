@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use tidegate_tier::closing::instances::{InstanceLeveller, InstanceLoads, InstanceObstacle};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace, JobPhase, JobProgress};
 use tidegate_tier::members::view::{Member, MemberState};
-use tidegate_tier::name::answer::{NameMember, Standing};
+use tidegate_tier::name::answer::Standing;
+use tidegate_tier::name::roster::SeenMember;
 
 const KEY: JobKey = JobKey::new(JobCause::Instances);
 
@@ -112,13 +113,14 @@ fn loads(
     if view.as_ref().is_some_and(|view| view.counting().any(Member::is_old_process)) {
         return Err(InstanceObstacle::Members);
     }
-    let members = view.map(|view| NameMember::others(&view, &[])).unwrap_or_default();
+    let members = view.as_deref().map(SeenMember::all_of).unwrap_or_default();
     if !takes_part(own_name) || members.iter().any(|member| member.state == MemberState::Leaving) {
         return Err(InstanceObstacle::Members);
     }
     let members =
         members.into_iter().filter(|member| member.state.counts() && takes_part(&member.id));
-    let (names, others) = members.map(|member| (member.id, member.connections)).unzip();
+    let (names, others) =
+        members.filter_map(|member| Some((member.id, member.record?.connections))).unzip();
     Ok((
         InstanceLoads { own: pools.load().connections(), held: wills.held() as u64, others },
         names,

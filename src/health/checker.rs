@@ -37,6 +37,9 @@ impl<P: Prober> Checker<P> {
             let ended = Instant::now();
             let kind = OutcomeKind::of(&outcome);
             self.stats.record(self.target.id, kind, ended - started);
+            if !matches!(kind, OutcomeKind::Down | OutcomeKind::Local) {
+                self.stats.record_answer(started.into_std());
+            }
             if let Some((message, reason)) = new_warning(&outcome, &mut logged) {
                 tracing::warn!(pool = self.pool, endpoint = %self.target.id, reason, "{message}");
             }

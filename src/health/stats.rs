@@ -13,7 +13,7 @@ use prometheus_client::registry::Unit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tidegate_tier::endpoint::EndpointId;
 
 /// Upper bounds of the duration's buckets, in seconds; `timeout` is 60 s at most.
@@ -28,11 +28,27 @@ pub struct ProbeStats {
     pool: String,
     endpoints: Mutex<BTreeMap<EndpointId, Arc<Counts>>>,
     duration: Histogram,
+    answered_at: Mutex<Option<Instant>>,
 }
 
 impl ProbeStats {
     pub(super) fn new(pool: String) -> Self {
-        Self { pool, endpoints: Mutex::default(), duration: Histogram::new(BUCKETS_S) }
+        Self {
+            pool,
+            endpoints: Mutex::default(),
+            duration: Histogram::new(BUCKETS_S),
+            answered_at: Mutex::default(),
+        }
+    }
+
+    /// When the latest probe began that an endpoint has answered. The network of this instance has worked after that time.
+    pub fn answered_at(&self) -> Option<Instant> {
+        *self.answered_at.lock()
+    }
+
+    pub(super) fn record_answer(&self, began: Instant) {
+        let mut latest = self.answered_at.lock();
+        *latest = latest.max(Some(began));
     }
 
     pub(super) fn record(&self, endpoint: EndpointId, kind: OutcomeKind, took: Duration) {

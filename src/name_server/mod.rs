@@ -1,12 +1,13 @@
 //! Answers the tier's own name, as an authoritative name server.
 //!
 //! The addresses are decided in `tidegate_tier::name`, and the replies made in `tidegate_wire::dns`. `publisher` decides on the control
-//! thread, with the checks of `reach`. `server` replies on a thread of its own, from `sockets`.
+//! thread, with the checks of `reach` and `state_query`. `server` replies on a thread of its own, from `sockets`.
 
 mod publisher;
 mod reach;
 mod server;
 mod sockets;
+mod state_query;
 
 pub(crate) use publisher::NameSources;
 pub use sockets::NameBindError;

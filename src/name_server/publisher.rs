@@ -1,8 +1,9 @@
 //! Keeps the report of this instance and the addresses of the name up to date.
 
-use super::reach;
 use super::server::{ServedZone, ZoneReceiver};
+use super::{reach, state_query};
 use crate::clock::now;
+use crate::cluster::Seed;
 use crate::config::{Config, NameServerSettings};
 use crate::listener::ConnectionLimit;
 use crate::metrics::Metrics;
@@ -10,27 +11,24 @@ use crate::running::active_config::ConfigReceiver;
 use crate::running::phase::PhaseReceiver;
 use crate::running::pool_set::PoolSet;
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::members::view::{ClusterView, MemberState};
+use tidegate_tier::members::view::MemberState;
 use tidegate_tier::name::answer::{NameAnswer, NameMember, Standing};
 use tidegate_tier::name::reach::ReachChecks;
-use tidegate_tier::name::report::{Arrivals, NameReport, PORTS_MAX, zone_tag};
-use tidegate_wire::dns::DnsZone;
+use tidegate_tier::name::report::{Arrivals, NameReport, PORTS_MAX, Readiness, zone_tag};
+use tidegate_tier::name::roster::{SeenMember, SeenRecord, StateQuery};
+use tidegate_wire::dns::{DnsZone, state_record};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// The records of all members follow that of the first one within this time.
-const MEETING_TIME: Duration = Duration::from_millis(200);
-
-/// After a start, queries wait this long at most for those records.
+/// After a start, queries wait this long at most for the other members. Then SERVFAIL sends resolvers to the next server.
 const HOLD_TIME: Duration = Duration::from_secs(1);
-
-/// Until this time after the start, a member that has met no other one sends resolvers to the next server.
-const START_TIME: Duration = Duration::from_secs(3);
 
 /// What the name server reads of the instance.
 pub(crate) struct NameSources {
@@ -45,9 +43,7 @@ pub(super) struct Publisher {
     sources: NameSources,
     zone: watch::Sender<Option<Arc<ServedZone>>>,
     started_at: Instant,
-    /// From when on this instance knows the other members.
-    known_at: Instant,
-    others: Vec<NameMember>,
+    queries: JoinSet<(StateQuery, io::Result<Option<Readiness>>)>,
     arrivals: Arrivals,
     checks: ReachChecks,
     /// The sockets of the other members that should accept clients.
@@ -63,12 +59,13 @@ impl Drop for Publisher {
 impl Publisher {
     pub(super) fn new(sources: NameSources) -> (Self, ZoneReceiver) {
         let (zone, receiver) = watch::channel(None);
+        let expects_others = has_other_seeds(&sources.active_config.borrow().config);
+        sources.pools.name().roster().start(expects_others, now());
         let mut publisher = Self {
             sources,
             zone,
             started_at: now(),
-            known_at: now() + START_TIME,
-            others: Vec::new(),
+            queries: JoinSet::new(),
             arrivals: Arrivals::default(),
             checks: ReachChecks::default(),
             to_check: Vec::new(),
@@ -87,6 +84,9 @@ impl Publisher {
             }
             tokio::select! {
                 () = tokio::time::sleep(INTERVAL) => {}
+                Some(Ok((query, Ok(reply)))) = self.queries.join_next() => {
+                    self.sources.pools.name().roster().record_reply(&query, reply);
+                }
                 results = &mut round => {
                     self.checks.record(results);
                     round.set(reach::round(self.to_check.clone()));
@@ -102,43 +102,73 @@ impl Publisher {
         let Some(settings) = &config.name_server else {
             self.zone.send_replace(None);
             exchange.publish(None);
+            exchange.roster().clear();
             return false;
         };
-        let (report, view) = (self.report(config, settings), self.sources.pools.jobs().view());
-        self.update_others(view.as_deref());
-        let mut members = self.others.clone();
-        let serving = members.iter().filter(|member| member.state != MemberState::Leaving);
-        let reports = serving.filter_map(|member| member.report.as_ref());
-        self.to_check = reports
-            .filter(|other| other.zone == report.zone && other.is_ready)
-            .flat_map(NameReport::sockets)
-            .collect();
+        let report = self.report(config, settings);
         let is_leaving = !self.sources.phase.borrow().is_ready();
-        members.push(NameMember {
-            id: config.instance.name.as_str().into(),
-            state: if is_leaving { MemberState::Leaving } else { MemberState::Alive },
-            connections: self.sources.pools.load().connections(),
-            report: Some(report.clone()),
-        });
-        let answer = NameAnswer::decide(report.zone, &members);
-        log_unreachable(exchange.answer().as_deref(), &answer);
+        let state = if is_leaving { MemberState::Leaving } else { MemberState::Alive };
+        let seen = self.seen_members(config, state, &report);
 
-        let is_known = config.cluster.is_none() || now() >= self.known_at;
-        // The others may be alive, and ready. If this one is only full, they have probably died.
-        let is_cut_off = view.is_some_and(|view| view.is_alone() && !view.all_left());
-        let is_useful = is_known && (!is_cut_off || self.has_broker() && !is_leaving);
-        if is_known || now() >= self.started_at + HOLD_TIME {
-            self.zone.send_replace(Some(served(settings, is_useful.then(|| answer.addresses()))));
+        let mut roster = exchange.roster();
+        roster.update(report.zone, &seen, self.probed_at(), now());
+        for query in roster.take_queries(now()) {
+            self.send(query, settings);
+        }
+        let members = roster.members(now());
+        let is_complete = roster.is_complete(now());
+        drop(roster);
+
+        self.to_check = sockets_to_check(&members, &config.instance.name, report.zone);
+        let answer = NameAnswer::decide(report.zone, settings.ttl, &members);
+        log_unreachable(exchange.answer().as_deref(), &answer);
+        if is_complete || now() >= self.started_at + HOLD_TIME {
+            let addresses = is_complete.then(|| answer.addresses());
+            self.zone.send_replace(Some(served(
+                settings,
+                addresses,
+                Readiness::of(state, &report),
+            )));
         }
         exchange.publish(Some((report, answer)));
         true
     }
 
-    fn update_others(&mut self, view: Option<&ClusterView>) {
-        self.others = view.map(|view| NameMember::others(view, &self.others)).unwrap_or_default();
-        if !self.others.is_empty() {
-            self.known_at = self.known_at.min(now() + MEETING_TIME);
+    /// The members of the cluster, and this instance.
+    fn seen_members(
+        &self,
+        config: &Config,
+        state: MemberState,
+        report: &NameReport,
+    ) -> Vec<SeenMember> {
+        let pools = &self.sources.pools;
+        let mut seen = pools.jobs().view().as_deref().map(SeenMember::all_of).unwrap_or_default();
+        seen.push(SeenMember {
+            id: config.instance.name.as_str().into(),
+            state,
+            is_unresponsive: false,
+            cluster_address: None,
+            record: Some(SeenRecord {
+                connections: pools.load().connections(),
+                report: Some(report.clone()),
+            }),
+        });
+        seen
+    }
+
+    /// Members do not publish the port of their name server. Resolvers only use one, so it is the same as here.
+    fn send(&mut self, query: StateQuery, settings: &NameServerSettings) {
+        let mut servers = BTreeSet::new();
+        for bind in &settings.bind {
+            servers.extend(query.addresses.iter().map(|ip| SocketAddr::new(*ip, bind.port())));
         }
+        let reply = state_query::ask(settings.zone.clone(), servers.into_iter().collect());
+        self.queries.spawn(async move { (query, reply.await) });
+    }
+
+    /// When the latest probe began that a broker has answered.
+    fn probed_at(&self) -> Option<Instant> {
+        self.sources.pools.load().current.iter().filter_map(|pool| pool.probes.answered_at()).max()
     }
 
     fn has_broker(&self) -> bool {
@@ -162,6 +192,41 @@ impl Publisher {
     }
 }
 
+/// A name among the seeds may stand for any instance.
+fn has_other_seeds(config: &Config) -> bool {
+    let Some(cluster) = &config.cluster else {
+        return false;
+    };
+    let public = config.name_server.as_ref().map_or(&[][..], |settings| &settings.addresses);
+    let is_own = |seed: SocketAddr| {
+        let is_on_this_host = seed.ip().is_loopback() || public.contains(&seed.ip());
+        let is_bound_to_all =
+            cluster.bind.ip().is_unspecified() && cluster.bind.port() == seed.port();
+        seed == cluster.bind
+            || Some(seed) == cluster.advertise
+            || is_bound_to_all && is_on_this_host
+    };
+    cluster.seeds.iter().any(|seed| match seed {
+        Seed::Host { host, port } => {
+            !host.parse().is_ok_and(|ip| is_own(SocketAddr::new(ip, *port)))
+        }
+        Seed::Srv(_) => true,
+    })
+}
+
+/// The sockets of the other members that should accept clients.
+fn sockets_to_check(members: &[NameMember], own_name: &str, zone: u32) -> Vec<SocketAddr> {
+    let serving = members.iter().filter(|member| {
+        *member.id != *own_name
+            && matches!(member.state, MemberState::Alive | MemberState::Indirect)
+    });
+    let reports = serving.filter_map(|member| member.report.as_ref());
+    reports
+        .filter(|report| report.zone == zone && report.is_ready)
+        .flat_map(NameReport::sockets)
+        .collect()
+}
+
 /// The ports of the listeners on `addresses`. Behind NAT there may be none, and then those of all listeners count.
 fn client_ports(config: &Config, addresses: &[IpAddr]) -> Vec<(bool, u16)> {
     let ports = |is_for_clients: &dyn Fn(IpAddr) -> bool| -> BTreeSet<_> {
@@ -174,12 +239,18 @@ fn client_ports(config: &Config, addresses: &[IpAddr]) -> Vec<(bool, u16)> {
     ports.into_iter().take(PORTS_MAX).collect()
 }
 
-fn served(settings: &NameServerSettings, addresses: Option<Vec<IpAddr>>) -> Arc<ServedZone> {
+fn served(
+    settings: &NameServerSettings,
+    addresses: Option<Vec<IpAddr>>,
+    readiness: Readiness,
+) -> Arc<ServedZone> {
+    let mut records = Vec::from_iter(state_record(&settings.zone, readiness.label()));
+    records.extend_from_slice(&settings.records);
     let zone = DnsZone {
         apex: settings.zone.clone(),
         name_servers: settings.name_servers.clone(),
         ttl_s: u32::try_from(settings.ttl.as_secs()).unwrap_or(0),
-        records: settings.records.clone(),
+        records,
         addresses,
     };
     Arc::new(ServedZone { zone, replies_per_second: settings.replies_per_second })

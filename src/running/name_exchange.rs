@@ -1,12 +1,13 @@
-//! Connects the name server with the cluster, the closer and the admin API, none of which knows it.
+//! Connects the name server with the cluster, the closer, upgrades and the admin API, none of which knows it.
 
 use crate::cluster::Cluster;
 use arc_swap::ArcSwapOption;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tidegate_tier::name::answer::NameAnswer;
 use tidegate_tier::name::report::NameReport;
+use tidegate_tier::name::roster::Roster;
 use tokio::sync::Notify;
 
 /// Empty on an instance without `[name_server]`.
@@ -15,6 +16,7 @@ pub(crate) struct NameExchange {
     own: Mutex<Option<NameReport>>,
     changed: Notify,
     answer: ArcSwapOption<NameAnswer>,
+    roster: Mutex<Roster>,
     is_levelling: AtomicBool,
 }
 
@@ -36,6 +38,11 @@ impl NameExchange {
 
     pub(crate) fn answer(&self) -> Option<Arc<NameAnswer>> {
         self.answer.load_full()
+    }
+
+    /// The name server keeps it up to date, and an upgrade passes it on.
+    pub(crate) fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock()
     }
 
     /// See [`NameReport::is_levelling`].

@@ -229,7 +229,7 @@ impl Drop for Tier {
     }
 }
 
-fn new_key() -> String {
+pub(crate) fn new_key() -> String {
     tidegate::cluster::generate_key().unwrap().expose().to_owned()
 }
 

@@ -1,6 +1,6 @@
 //! `[name_server]` and `level --instances` on a tier of real processes. scripts/names.sh tests them behind real resolvers.
 
-use crate::cluster::Tier;
+use crate::cluster::{Tier, new_key};
 use crate::live::connect;
 use crate::rig;
 use crate::support::dns::DnsServer;
@@ -196,6 +196,40 @@ async fn the_process_that_takes_over_answers_on_the_same_sockets() {
         tier.has_ended(0)
     })
     .await;
+    wait_answer(&tier, 0, &[0, 1]).await;
+}
+
+#[tokio::test]
+async fn a_lost_member_stays_listed_while_its_name_server_replies_also_after_an_upgrade() {
+    let (mut tier, _broker) = start(2, 2).await;
+    tier.kill(0);
+    let table = table(&tier, 0, "");
+    tier.spawn(0, |text| {
+        *text = table + &text.replace("workers = 1", "workers = 1, handover = \"h.sock\"");
+    });
+    wait_answer(&tier, 0, &[0, 1]).await;
+    let folder = tier.folder().path().to_owned();
+    wait::until("it can be taken over", || folder.join("h.sock").exists()).await;
+    tier.folder().write("other.keys", &new_key());
+    edit(&tier, |text| text.replace("gossip.keys", "other.keys"));
+    assert!(run(&tier, &["reload"]).await.0);
+    for index in [0, 1] {
+        tier.wait_members(index, 1).await;
+        wait_answer(&tier, index, &[0, 1]).await;
+    }
+    assert!(run(&tier, &["name"]).await.1.contains("it is lost, but may still serve clients"));
+
+    let _new = crate::running::RunningBinary::start_with_log(
+        &folder.join("lb-0.toml"),
+        &folder.join("new.log"),
+    );
+    wait::until("the old process ends", || tier.has_ended(0)).await;
+    wait_answer(&tier, 0, &[0, 1]).await;
+
+    // Its kernel still accepts connections.
+    tier.signal(1, Signal::STOP);
+    wait_answer(&tier, 0, &[0]).await;
+    tier.signal(1, Signal::CONT);
     wait_answer(&tier, 0, &[0, 1]).await;
 }
 

@@ -100,6 +100,8 @@ fn why(entry: &NameEntry) -> Option<String> {
         }
         Standing::NotReady => "it has no broker, or no room for clients",
         Standing::Leaving => "it shuts down",
+        Standing::Lost if entry.is_listed => "it is lost, but may still serve clients",
+        Standing::Lost if entry.address.is_some() => "it is lost, and takes no clients",
         Standing::Lost => "it is lost",
         Standing::OtherZone => "it answers for another name",
         Standing::NoNameServer => "it has no [name_server]",

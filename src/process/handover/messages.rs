@@ -18,6 +18,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::name::roster::InheritedMember;
 use tidegate_tier::orders::Order;
 
 /// Processes with different protocols cannot communicate.
@@ -89,6 +90,9 @@ pub(crate) struct InheritedState {
     pub(crate) passes_wills: bool,
     /// The old process serves the link for held wills.
     pub(crate) links_wills: bool,
+    /// The other members in the tier's name. `None`: the old process does not know them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name_members: Option<Vec<InheritedMember>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

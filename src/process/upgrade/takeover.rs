@@ -2,6 +2,7 @@
 
 use super::migration::MigrationReceiver;
 use crate::admin::history::MetricHistory;
+use crate::clock::now;
 use crate::config::Config;
 use crate::log::recorder;
 use crate::metrics::Metrics;
@@ -53,6 +54,9 @@ pub(crate) async fn take_over(
     metrics.inherit(&inherited_state.counters);
     recorder::resume(inherited_state.events);
     history.resume(&inherited_state.history);
+    if let Some(members) = inherited_state.name_members {
+        pools.name().roster().inherit(members, now());
+    }
     for (pool, endpoint, rest, why) in inherited_state.ejected {
         if let Some(running) = pools.load().get(&pool) {
             // If the queue is full, the pool has more important events.

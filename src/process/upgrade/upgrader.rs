@@ -205,6 +205,7 @@ impl Upgrader {
             position_layout: POSITION_LAYOUT,
             passes_wills: true,
             links_wills: true,
+            name_members: self.link.pools.name().roster().export(now),
         };
         // The history gets the bytes that are left in the message.
         let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());

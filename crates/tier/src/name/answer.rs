@@ -1,14 +1,17 @@
-//! The addresses of the name, and why the others are left out. Every member computes them from its own view.
+//! The addresses of the name, and why the others are left out. Every member computes them from its own roster.
+//!
+//! The answer has all known members, without those that are known to be useless.
 
 use super::reach::is_unreachable;
-use super::report::NameReport;
-use crate::members::view::{ClusterView, Member, MemberState};
+use super::report::{Arrivals, NameReport};
+use crate::members::view::MemberState;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// A member is clearly fuller if it is above the mean by this fraction, and by [`FULLER_BY_MIN`] clients.
+/// However few clients arrive, a member is not fuller unless it is above the mean by this fraction, and by [`FULLER_BY_MIN`] clients.
 const FULLER_BY: f64 = 0.05;
 
 const FULLER_BY_MIN: f64 = 5.0;
@@ -25,35 +28,23 @@ pub struct NameMember {
     pub state: MemberState,
     /// Its clients.
     pub connections: u64,
-    /// `None`: it has no `[name_server]`, or is lost.
+    /// `None`: it has no `[name_server]`, or is dead.
     pub report: Option<NameReport>,
+    /// Whether it takes clients.
+    pub fitness: Fitness,
 }
 
-impl NameMember {
-    /// The other members of a view, without those that have ended in order and the old processes of upgrades.
-    ///
-    /// The records of a new process follow its first message. Until then the member stays as it is in `former`, or is left out.
-    pub fn others(view: &ClusterView, former: &[Self]) -> Vec<Self> {
-        let current = |member: &Member| {
-            if member.state.counts() && member.pools.is_empty() {
-                let former = former.iter().find(|former| former.id == member.id)?;
-                return former
-                    .report
-                    .is_some()
-                    .then(|| Self { state: member.state, ..former.clone() });
-            }
-            Some(Self {
-                id: Arc::clone(&member.id),
-                state: member.state,
-                connections: member.connections(),
-                report: member.name_report(),
-            })
-        };
-        let members = view.members.iter();
-        let members =
-            members.filter(|member| member.state != MemberState::Gone && !member.is_old_process());
-        members.filter_map(current).collect()
-    }
+/// What the evidence says about whether a member takes clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fitness {
+    /// It is ready by its records, which also have its load.
+    Serves,
+    /// It sends no records, but its name server replies that it is ready.
+    Replies,
+    /// Nothing is known, or it has only just stopped being ready.
+    Uncertain,
+    /// It stops, or has not been ready for a while.
+    Unfit,
 }
 
 /// How fit an address is for new clients, the best first.
@@ -71,7 +62,7 @@ pub enum Standing {
     NotReady,
     /// Its member stops.
     Leaving,
-    /// Its member is silent.
+    /// No messages of its member arrive. It is listed until there is evidence against it.
     Lost,
     /// Its member answers for another name.
     OtherZone,
@@ -122,9 +113,11 @@ pub struct NameEntry {
     pub arrivals: u32,
     /// What speaks against it.
     pub standing: Standing,
+    /// That of its member.
+    pub fitness: Fitness,
     /// The ports that make it [`Standing::Unreachable`].
     pub closed_ports: Vec<u16>,
-    /// It is in the answer: it is ready, or there is no better one.
+    /// It is in the answer: nothing is known against it, or there is no better one.
     pub is_listed: bool,
 }
 
@@ -133,20 +126,27 @@ pub struct NameEntry {
 pub struct NameAnswer(pub Vec<NameEntry>);
 
 impl NameAnswer {
-    /// `members` include this one. `zone`: see [`super::report::zone_tag`].
-    pub fn decide(zone: u32, members: &[NameMember]) -> Self {
+    /// `members` include this one. `zone`: see [`super::report::zone_tag`]. `ttl`: how long resolvers keep the answer.
+    pub fn decide(zone: u32, ttl: Duration, members: &[NameMember]) -> Self {
         let mut entries: Vec<_> =
             members.iter().flat_map(|member| entries_of(member, zone, members)).collect();
         entries.sort_by(|a, b| (&a.member, a.address).cmp(&(&b.member, b.address)));
+        let is_any_ready = entries.iter().any(|entry| {
+            entry.address.is_some() && matches!(entry.fitness, Fitness::Serves | Fitness::Replies)
+        });
+        if !is_any_ready {
+            for entry in &mut entries {
+                entry.is_listed = entry.address.is_some();
+            }
+            return Self(entries);
+        }
         // While any member serves, clients are better off without an address of their family than with one that refuses them.
-        let best = entries.iter().map(|entry| entry.standing).min().unwrap_or(Standing::Ready);
-        let worst_listed = best.clamp(Standing::Unreachable, Standing::Leaving);
         for is_v6 in [false, true] {
             let is_candidate = |entry: &&mut NameEntry| {
-                entry.standing <= worst_listed
+                entry.fitness != Fitness::Unfit
                     && entry.address.is_some_and(|address| address.is_ipv6() == is_v6)
             };
-            list(&mut entries.iter_mut().filter(is_candidate).collect::<Vec<_>>());
+            list(entries.iter_mut().filter(is_candidate).collect(), ttl);
         }
         Self(entries)
     }
@@ -165,14 +165,15 @@ fn entries_of(member: &NameMember, zone: u32, all: &[NameMember]) -> Vec<NameEnt
         connections: member.connections,
         arrivals: member.report.as_ref().map_or(0, |report| report.arrivals),
         standing,
+        fitness: member.fitness,
         closed_ports: Vec::new(),
         is_listed: false,
     };
     let report = match &member.report {
+        Some(report) if report.zone == zone => report,
         _ if !member.state.counts() => return vec![entry(None, Standing::Lost)],
         None => return vec![entry(None, Standing::NoNameServer)],
-        Some(report) if report.zone != zone => return vec![entry(None, Standing::OtherZone)],
-        Some(report) => report,
+        Some(_) => return vec![entry(None, Standing::OtherZone)],
     };
     let checks = || {
         let others = all.iter().filter(|other| other.id != member.id);
@@ -184,6 +185,7 @@ fn entries_of(member: &NameMember, zone: u32, all: &[NameMember]) -> Vec<NameEnt
         let closed = sockets.filter(|socket| is_unreachable(*socket, &report.reach, checks()));
         let closed_ports: Vec<_> = closed.map(|socket| socket.port()).collect();
         let flaws = [
+            (!member.state.counts(), Standing::Lost),
             (member.state == MemberState::Leaving, Standing::Leaving),
             (!report.is_ready, Standing::NotReady),
             (!closed_ports.is_empty(), Standing::Unreachable),
@@ -195,18 +197,29 @@ fn entries_of(member: &NameMember, zone: u32, all: &[NameMember]) -> Vec<NameEnt
     report.addresses.iter().map(of_address).collect()
 }
 
-/// Lists the best addresses of one family.
-fn list(family: &mut [&mut NameEntry]) {
-    let best = family.iter().map(|entry| entry.standing).min();
-    let is_doubtful = are_checks_doubtful(family);
-    for entry in &mut *family {
+/// Lists the addresses of one family: the best of those that can be compared, and all others.
+fn list(family: Vec<&mut NameEntry>, ttl: Duration) {
+    let (mut compared, mut others): (Vec<_>, Vec<_>) = family.into_iter().partition(|entry| {
+        entry.fitness == Fitness::Serves || entry.standing == Standing::Unreachable
+    });
+    for entry in &mut others {
+        entry.is_listed = true;
+    }
+    let best = compared.iter().map(|entry| entry.standing).min();
+    let is_doubtful = are_checks_doubtful(&compared);
+    for entry in &mut compared {
         entry.is_listed = Some(entry.standing) == best || is_doubtful;
     }
-    let is_by_load = best == Some(Standing::Ready) && !is_doubtful;
-    let fuller = if is_by_load { fuller_members(family) } else { Vec::new() };
-    for entry in family.iter_mut().filter(|entry| entry.is_listed && fuller.contains(&entry.member))
-    {
-        (entry.standing, entry.is_listed) = (Standing::Fuller, false);
+    // The clients of a member that is left out could go to one of the others, which may be fuller still.
+    if best != Some(Standing::Ready) || is_doubtful || !others.is_empty() {
+        return;
+    }
+    let fuller = fuller_members(&compared, ttl);
+    for entry in compared {
+        if entry.is_listed && fuller.contains(&entry.member) {
+            entry.standing = Standing::Fuller;
+            entry.is_listed = false;
+        }
     }
 }
 
@@ -224,28 +237,41 @@ fn are_checks_doubtful(family: &[&mut NameEntry]) -> bool {
 }
 
 /// The listed members that are left out for their load.
-fn fuller_members(family: &[&mut NameEntry]) -> Vec<Arc<str>> {
+///
+/// Resolvers keep an answer for a whole TTL, and send all arrivals of that time to the rest. A smaller lead than what each of those gains
+/// would turn into a deficit, and the members would take turns at being the fullest.
+fn fuller_members(family: &[&mut NameEntry], ttl: Duration) -> Vec<Arc<str>> {
     let ready: BTreeSet<_> = family.iter().map(|entry| &entry.member).collect();
     // The fullest first, with one address each.
     let mut listed: Vec<&NameEntry> =
         family.iter().filter(|entry| entry.is_listed).map(|entry| &**entry).collect();
     listed.dedup_by_key(|entry| &entry.member);
     listed.sort_by_key(|entry| Reverse(entry.connections));
-    let mean =
-        listed.iter().map(|entry| entry.connections).sum::<u64>() as f64 / listed.len() as f64;
-    let is_fuller =
-        |entry: &NameEntry| entry.connections as f64 > mean + (mean * FULLER_BY).max(FULLER_BY_MIN);
+    let mean = mean_connections(&listed);
+    let arrivals: f64 = listed.iter().map(|entry| Arrivals::most_within(entry.arrivals, ttl)).sum();
+    let is_fuller = |entry: &NameEntry, rest: &[&NameEntry]| {
+        let connections = entry.connections as f64;
+        connections > mean + (mean * FULLER_BY).max(FULLER_BY_MIN)
+            && connections > mean_connections(rest) + arrivals / rest.len() as f64
+    };
     let is_enough = |rest: &[&NameEntry]| {
         let addresses: BTreeSet<_> = rest.iter().map(|entry| entry.address).collect();
         addresses.len() >= 2 && 2 * rest.len() >= ready.len()
     };
-    let may_go = |index: &usize| is_fuller(listed[*index]) && is_enough(&listed[index + 1..]);
+    let may_go = |index: &usize| {
+        let rest = &listed[index + 1..];
+        is_enough(rest) && is_fuller(listed[*index], rest)
+    };
     let (fuller, rest) = listed.split_at((0..listed.len()).take_while(may_go).count());
     // The rest get more clients. One that gains none may be empty because clients cannot reach it.
     let most = listed.iter().map(|entry| entry.arrivals).max().unwrap_or(0);
     let gains = |entry: &&NameEntry| entry.arrivals >= (most / GAIN_RATIO_MAX).max(1);
     let fuller = if rest.iter().all(gains) { fuller } else { &[] };
     fuller.iter().map(|entry| Arc::clone(&entry.member)).collect()
+}
+
+fn mean_connections(entries: &[&NameEntry]) -> f64 {
+    entries.iter().map(|entry| entry.connections).sum::<u64>() as f64 / entries.len() as f64
 }
 
 #[cfg(test)]

@@ -15,9 +15,10 @@ fn tier(connections: &[u64]) -> Vec<NameMember> {
             addresses: vec![[192, 0, 2, index].into()],
             ports: vec![(false, 1883), (false, 8883)],
             is_ready: true,
-            arrivals: 64,
+            arrivals: 16,
             ..NameReport::default()
         }),
+        fitness: Fitness::Serves,
     };
     (0..).zip(connections).map(member).collect()
 }
@@ -26,13 +27,22 @@ fn report(member: &mut NameMember) -> &mut NameReport {
     member.report.as_mut().unwrap()
 }
 
+fn leave(member: &mut NameMember) {
+    member.state = MemberState::Leaving;
+    member.fitness = Fitness::Unfit;
+}
+
 /// The last byte of each address.
 fn listed(members: &[NameMember]) -> Vec<u8> {
     let last = |address| match address {
         IpAddr::V4(address) => address.octets()[3],
         IpAddr::V6(address) => address.octets()[15],
     };
-    NameAnswer::decide(0, members).addresses().into_iter().map(last).collect()
+    NameAnswer::decide(0, Duration::from_secs(10), members)
+        .addresses()
+        .into_iter()
+        .map(last)
+        .collect()
 }
 
 /// Every member checks all others.
@@ -65,7 +75,7 @@ fn clearly_fuller_members_are_left_out_down_to_two_or_half() {
 
 #[test]
 fn no_member_is_left_out_in_favour_of_one_that_gains_no_clients() {
-    for (arrivals, expected) in [(0, &[0, 1, 2][..]), (4, &[0, 1, 2]), (8, &[1, 2])] {
+    for (arrivals, expected) in [(0, &[0, 1, 2][..]), (1, &[0, 1, 2]), (2, &[1, 2])] {
         let mut members = tier(&[160, 150, 0]);
         report(&mut members[2]).arrivals = arrivals;
         assert_eq!(listed(&members), expected, "{arrivals}");
@@ -73,16 +83,39 @@ fn no_member_is_left_out_in_favour_of_one_that_gains_no_clients() {
 }
 
 #[test]
-fn the_least_bad_members_are_listed_when_none_is_ready() {
+fn a_lead_that_the_arrivals_of_one_ttl_would_overturn_leaves_nobody_out() {
+    // Up to 128 clients in 30 s at each of three members are 64 in 10 s for each of two.
+    for (lead, ttl_s, expected) in [(63, 10, 3), (65, 10, 2), (65, 30, 3), (200, 30, 2)] {
+        let mut members = tier(&[100 + lead, 100, 100]);
+        for member in &mut members {
+            report(member).arrivals = 64;
+        }
+        let answer = NameAnswer::decide(0, Duration::from_secs(ttl_s), &members);
+        assert_eq!(answer.addresses().len(), expected, "{lead}, {ttl_s} s");
+    }
+}
+
+#[test]
+fn no_member_is_left_out_in_favour_of_one_whose_load_is_unknown() {
+    let mut members = tier(&[900, 0, 0, 0]);
+    members[3].state = MemberState::Lost;
+    members[3].fitness = Fitness::Replies;
+    assert_eq!(listed(&members), [0, 1, 2, 3]);
+}
+
+#[test]
+fn all_living_members_are_listed_when_none_is_ready() {
     let mut members = tier(&[0; 7]);
     report(&mut members[1]).is_levelling = true;
     report(&mut members[2]).is_ready = false;
-    members[3].state = MemberState::Leaving;
+    members[2].fitness = Fitness::Unfit;
+    leave(&mut members[3]);
     members[4].state = MemberState::Lost;
+    members[4].report = None;
     report(&mut members[5]).zone = 1;
     members[6].report = None;
     let lists = [0, 1, 2, 3, 4].map(|first| listed(&members[first..]));
-    assert_eq!(lists, [vec![0], vec![1], vec![2], vec![3], vec![]]);
+    assert_eq!(lists, [vec![0], vec![1], vec![2, 3], vec![3], vec![]]);
 }
 
 #[test]
@@ -92,8 +125,8 @@ fn each_family_has_its_own_floor() {
         report(&mut members[usize::from(index)]).addresses.push([10 + index; 16].into());
     }
     assert_eq!(listed(&members), [1, 2, 10, 11]);
-    members[0].state = MemberState::Leaving;
-    members[1].state = MemberState::Leaving;
+    leave(&mut members[0]);
+    leave(&mut members[1]);
     assert_eq!(listed(&members), [2], "clients with both families use the one that works");
 }
 
@@ -134,29 +167,6 @@ fn a_new_member_does_not_displace_those_whose_checks_all_fail() {
     assert_eq!(listed(&members), [0, 1, 2, 3]);
 }
 
-#[test]
-#[expect(clippy::disallowed_methods, reason = "an arbitrary origin for virtual time")]
-fn a_member_keeps_its_addresses_until_the_records_of_its_new_process_arrive() {
-    let now = std::time::Instant::now();
-    let without_records = |id: &str| Member {
-        id: id.into(),
-        generation: 2,
-        addr: ([192, 0, 2, 0], 7946).into(),
-        state: MemberState::Alive,
-        since: now,
-        is_unresponsive: false,
-        release: "".into(),
-        commit: "".into(),
-        last_message_at: None,
-        pools: Arc::default(),
-        last_used: Arc::default(),
-    };
-    let members = ["lb-0", "lb-1"].map(without_records).to_vec();
-    let view = ClusterView { members, ..ClusterView::alone("own".into(), now) };
-    let others = NameMember::others(&view, &tier(&[5]));
-    assert_eq!((others.len(), listed(&others)), (1, vec![0]));
-}
-
 proptest! {
     #[test]
     fn the_answer_keeps_its_floor_and_does_not_depend_on_who_computes_it(
@@ -165,6 +175,7 @@ proptest! {
         let mut members = tier(&loads.iter().map(|load| load.0).collect::<Vec<_>>());
         for (member, (_, arrivals, is_ready)) in members.iter_mut().zip(&loads) {
             (report(member).arrivals, report(member).is_ready) = (*arrivals, *is_ready);
+            member.fitness = if *is_ready { Fitness::Serves } else { Fitness::Unfit };
         }
         let (answer, ready) = (listed(&members), loads.iter().filter(|load| load.2).count());
         prop_assert!(answer.len() >= ready.min(2).max(ready.div_ceil(2)).max(1));

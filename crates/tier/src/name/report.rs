@@ -1,6 +1,7 @@
 //! What a member with `[name_server]` publishes.
 
 use super::reach::ReachReport;
+use crate::members::view::MemberState;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -52,6 +53,46 @@ impl NameReport {
     }
 }
 
+/// Whether a member takes clients, by its own account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// See [`NameReport::is_ready`].
+    Ready,
+    /// It has no broker, or no room.
+    NotReady,
+    /// It stops.
+    Leaving,
+    /// It has given no account lately.
+    Unknown,
+}
+
+impl Readiness {
+    /// By the state and the report of a member.
+    pub const fn of(state: MemberState, report: &NameReport) -> Self {
+        match state {
+            MemberState::Leaving => Self::Leaving,
+            _ if report.is_ready => Self::Ready,
+            _ => Self::NotReady,
+        }
+    }
+
+    /// The word that a name server gives to members that query it. The same in every release.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::NotReady => "not_ready",
+            Self::Leaving => "leaving",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// The reverse of [`Self::label`].
+    pub fn from_label(label: &str) -> Self {
+        let mut known = [Self::Ready, Self::NotReady, Self::Leaving].into_iter();
+        known.find(|readiness| readiness.label() == label).unwrap_or(Self::Unknown)
+    }
+}
+
 /// The absolute name of a zone, in lower case, as four bytes. The same in every release.
 pub fn zone_tag(zone: &str) -> u32 {
     u32::try_from(xxh3_64(zone.as_bytes()) >> 32).unwrap_or(0)
@@ -70,6 +111,11 @@ impl Arrivals {
         }
         let recent = self.0.front().map_or(0, |(_, earlier)| total - earlier);
         recent.checked_ilog2().map_or(0, |power| 1 << power.min(31))
+    }
+
+    /// The most clients that arrive within `span`, at the rate of a result of [`Self::update`].
+    pub(super) fn most_within(reported: u32, span: Duration) -> f64 {
+        2.0 * f64::from(reported) * span.div_duration_f64(ARRIVAL_WINDOW)
     }
 }
 
@@ -90,5 +136,12 @@ mod tests {
     #[test]
     fn tags_are_a_contract_between_releases() {
         assert_eq!(zone_tag("mqtt.example."), 3_268_256_892);
+    }
+
+    #[test]
+    fn the_words_of_readiness_are_a_contract_between_releases() {
+        use Readiness::{Leaving, NotReady, Ready, Unknown};
+        let read = ["ready", "not_ready", "leaving", "", "later"].map(Readiness::from_label);
+        assert_eq!(read, [Ready, NotReady, Leaving, Unknown, Unknown]);
     }
 }

@@ -3,7 +3,13 @@
 use super::query::{DecodedQuery, QUERY_BYTES_MAX, decode};
 use super::zone::{DnsZone, ZoneLookup};
 use hickory_proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
+
+/// The longest chain of aliases that a reply follows. It ends a loop in the operator's records.
+const ALIASES_MAX: usize = 8;
+
+/// An AAAA record with a compressed name. An A record has 16 bytes.
+const ADDRESS_BYTES_MAX: usize = 28;
 
 /// How a query has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,15 +99,32 @@ pub fn reply(
     reply.metadata.response_code = code;
     if transport == DnsTransport::UdpOverLimit && outcome == DnsOutcome::Answered {
         outcome = DnsOutcome::Limited;
-    } else if let Some(bytes) =
-        reply.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(bytes_max))
-    {
+    } else if let Some(bytes) = encode_within(&mut reply, bytes_max.into()) {
         return DnsReply { bytes: Some(bytes), outcome };
     }
     // Without records: some resolvers would use a part of them.
     (reply.answers, reply.authorities) = (Vec::new(), Vec::new());
     reply.metadata.truncation = true;
     DnsReply { bytes: reply.to_vec().ok(), outcome }
+}
+
+/// Leaves out the addresses that do not fit. They are shuffled, so the rest is a fair choice, and spares the client a query by TCP.
+fn encode_within(reply: &mut Message, bytes_max: usize) -> Option<Vec<u8>> {
+    loop {
+        let bytes = reply.to_vec().ok()?;
+        let excess = bytes.len().saturating_sub(bytes_max);
+        if excess == 0 {
+            return Some(bytes);
+        }
+        // Addresses come last, after any aliases.
+        let addresses = reply.answers.iter().filter(|record| record.data.ip_addr().is_some());
+        let spare = addresses.count().saturating_sub(1);
+        if spare == 0 {
+            return None;
+        }
+        let dropped = excess.div_ceil(ADDRESS_BYTES_MAX).min(spare);
+        reply.answers.truncate(reply.answers.len().saturating_sub(dropped));
+    }
 }
 
 fn reply_to(query: &Metadata) -> Message {
@@ -124,16 +147,39 @@ fn fill(
     let Some(question) = question else {
         return (ResponseCode::Refused, DnsOutcome::Refused);
     };
-    let (code, records) = match zone.lookup(&question.name, question.query_type, rng) {
-        ZoneLookup::Records(records) => (ResponseCode::NoError, records),
-        ZoneLookup::NoSuchName => (ResponseCode::NXDomain, Vec::new()),
-        ZoneLookup::Unknown => return (ResponseCode::ServFail, DnsOutcome::Failed),
+    let kind = question.query_type;
+    let mut name = question.name.clone();
+    let mut answers = Vec::new();
+    let (code, is_negative) = loop {
+        let records = match zone.lookup(&name, kind, rng) {
+            ZoneLookup::Records(records) => records,
+            ZoneLookup::NoSuchName => break (ResponseCode::NXDomain, true),
+            ZoneLookup::Unknown => return (ResponseCode::ServFail, DnsOutcome::Failed),
+        };
+        let is_empty = records.is_empty();
+        let target = records.first().and_then(|record| target_in(zone, &record.data));
+        answers.extend(records);
+        // A forwarder such as dnsmasq passes the reply on as it is, so it needs the records of the target (RFC 1034 §4.3.2).
+        let follows =
+            !matches!(kind, RecordType::CNAME | RecordType::ANY) && answers.len() < ALIASES_MAX;
+        match target {
+            Some(target) if follows => name = target,
+            _ => break (ResponseCode::NoError, is_empty),
+        }
     };
     reply.metadata.authoritative = true;
-    if records.is_empty() {
+    if is_negative {
         // It sets how long the absence is cached (RFC 2308 §3).
         reply.add_authority(zone.soa());
     }
-    reply.answers = records;
+    reply.answers = answers;
     (code, DnsOutcome::Answered)
+}
+
+/// The target of an alias, if it is in the zone.
+fn target_in(zone: &DnsZone, data: &RData) -> Option<Name> {
+    match data {
+        RData::CNAME(target) if zone.apex.zone_of(&target.0) => Some(target.0.clone()),
+        _ => None,
+    }
 }

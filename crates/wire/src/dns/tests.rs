@@ -109,16 +109,90 @@ fn a_reply_is_truncated_above_its_size_and_above_the_limit() {
 }
 
 #[test]
-fn of_many_addresses_each_reply_has_eight_and_each_address_comes_first() {
-    let (zone, mut rng) = (zone(20), fastrand::Rng::with_seed(1));
+fn a_reply_has_as_many_addresses_as_fit() {
+    let mut zone = zone(100);
+    zone.addresses.as_mut().unwrap().extend((0..100).map(|byte| IpAddr::from([byte; 16])));
+    for (kind, has_edns, transport, expected) in [
+        (RecordType::A, false, DnsTransport::Udp, 30),
+        (RecordType::AAAA, false, DnsTransport::Udp, 17),
+        (RecordType::A, true, DnsTransport::Udp, 74),
+        (RecordType::A, false, DnsTransport::Tcp, 100),
+    ] {
+        let mut query = query("mqtt.example", kind);
+        if has_edns {
+            let mut edns = Edns::new();
+            edns.set_max_payload(4096);
+            query.set_edns(edns);
+        }
+        let reply = ask(&zone, &query, transport);
+        assert_eq!((reply.answers.len(), reply.metadata.truncation), (expected, false));
+    }
+}
+
+#[test]
+fn an_alias_within_the_zone_comes_with_the_records_of_its_target() {
+    use RecordType::{A, AAAA, CAA, CNAME};
+    use ResponseCode::{NXDomain, NoError};
+    let mut zone = zone(2);
+    for line in [
+        "eu CNAME mqtt.example",
+        "de CNAME eu.mqtt.example",
+        "old CNAME none.mqtt.example",
+        "loop CNAME loop.mqtt.example",
+    ] {
+        zone.records.push(ZoneRecord::parse(line, &zone.apex, &[]).unwrap());
+    }
+    for (label, kind, code, answers, authorities) in [
+        ("eu", A, NoError, &[CNAME, A, A][..], 0),
+        ("de", CAA, NoError, &[CNAME, CNAME, CAA], 0),
+        ("de", CNAME, NoError, &[CNAME], 0),
+        ("eu", AAAA, NoError, &[CNAME], 1),
+        ("old", A, NXDomain, &[CNAME], 1),
+        ("loop", A, NoError, &[CNAME; 8], 0),
+    ] {
+        let reply = ask(&zone, &query(&format!("{label}.mqtt.example"), kind), DnsTransport::Udp);
+        let kinds: Vec<_> = reply.answers.iter().map(|record| record.data.record_type()).collect();
+        assert_eq!((reply.metadata.response_code, &kinds[..]), (code, answers), "{label} {kind}");
+        assert_eq!(reply.authorities.len(), authorities, "{label} {kind}");
+    }
+}
+
+#[test]
+fn a_client_subnet_without_a_family_is_ignored() {
+    let mut edns = Edns::new();
+    edns.options_mut().insert(EdnsOption::Unknown(8, vec![0; 4]));
+    let mut query = query("mqtt.example", RecordType::A);
+    query.set_edns(edns);
+    let reply = ask(&zone(2), &query, DnsTransport::Udp);
+    assert_eq!((reply.answers.len(), reply.edns.is_some()), (2, true));
+    assert_eq!(reply.queries, query.queries);
+}
+
+#[test]
+fn any_authoritative_reply_to_the_query_for_the_state_is_a_sign_of_life() {
+    let mut zone = zone(0);
+    let state = |zone: &DnsZone, apex, transport, id| {
+        state_of(&send(zone, &state_query(&name(apex), 7), transport).unwrap(), id)
+    };
+    assert_eq!(state(&zone, "mqtt.example", DnsTransport::Udp, 7).as_deref(), Some(""));
+    zone.records.extend(state_record(&zone.apex, "ready"));
+    assert_eq!(state(&zone, "mqtt.example", DnsTransport::Udp, 7).as_deref(), Some("ready"));
+    assert_eq!(state(&zone, "mqtt.example", DnsTransport::UdpOverLimit, 7).as_deref(), Some(""));
+    assert_eq!(state(&zone, "mqtt.example", DnsTransport::Udp, 8), None);
+    assert_eq!(state(&zone, "other.example", DnsTransport::Udp, 7), None);
+    assert_eq!(zone.records.last().unwrap().name, name("_tidegate.mqtt.example"));
+}
+
+#[test]
+fn of_more_addresses_than_fit_each_one_comes_first() {
+    let (zone, mut rng) = (zone(40), fastrand::Rng::with_seed(1));
     let query = query("mqtt.example", RecordType::A).to_vec().unwrap();
     let first = |_| {
         let bytes = reply(&zone, &query, DnsTransport::Udp, &mut rng).bytes.unwrap();
         let answers = Message::from_vec(&bytes).unwrap().answers;
-        assert_eq!(answers.len(), ADDRESSES_MAX);
         answers[0].data.ip_addr()
     };
-    assert_eq!((0..200).map(first).collect::<BTreeSet<_>>().len(), 20);
+    assert_eq!((0..600).map(first).collect::<BTreeSet<_>>().len(), 40);
 }
 
 #[test]

@@ -1,11 +1,9 @@
 //! The records of the zone: the addresses of the tier, its name servers, and what the operator adds.
 
+use super::value;
 use hickory_proto::rr::rdata::{A, AAAA, HINFO, NS, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use std::net::IpAddr;
-
-/// The most addresses in one reply, which then fits into 512 bytes.
-pub const ADDRESSES_MAX: usize = 8;
 
 /// Name servers seldom change, and resolvers that forget them have to ask the parent zone again.
 const NS_TTL_S: u32 = 3600;
@@ -22,7 +20,7 @@ pub struct DnsZone {
     pub name_servers: Vec<Name>,
     /// Of all records but NS, and of negative answers.
     pub ttl_s: u32,
-    /// The operator's records.
+    /// The operator's records, and [`super::state_record`].
     pub records: Vec<ZoneRecord>,
     /// The addresses of the apex. `None`: they are not known here, so resolvers should query another server.
     pub addresses: Option<Vec<IpAddr>>,
@@ -46,7 +44,7 @@ pub enum ZoneRecordError {
     /// The name is invalid, a wildcard, or outside the zone.
     #[error("has no name in the zone")]
     Name,
-    /// The library's reason.
+    /// The value does not fit the type.
     #[error("has a wrong value: {0}")]
     Value(String),
     /// RFC 1034 §3.6.2.
@@ -82,15 +80,8 @@ impl ZoneRecord {
         };
         let name = name.filter(|name| apex.zone_of(name) && !name.is_wildcard());
         let name = name.ok_or(ZoneRecordError::Name)?;
-        let wrong = |error: &dyn ToString| ZoneRecordError::Value(error.to_string());
-        let mut data = RData::try_from_str(kind, value).map_err(|error| wrong(&error))?;
-        match &mut data {
-            RData::CNAME(target) => target.0.set_fqdn(true),
-            RData::TXT(text) if text.txt_data.iter().any(|part| part.len() > 255) => {
-                return Err(wrong(&"a string has more than 255 bytes"));
-            }
-            _ => {}
-        }
+        let data =
+            value::parse(kind, value).map_err(|error| ZoneRecordError::Value(error.to_string()))?;
         let is_alias = kind == RecordType::CNAME;
         let mut others = earlier.iter().filter(|other| other.name == name);
         if is_alias && name == *apex
@@ -136,7 +127,7 @@ impl DnsZone {
                 let is_wanted = |address: &&IpAddr| address.is_ipv4() == (kind == RecordType::A);
                 let mut wanted: Vec<_> = addresses.iter().filter(is_wanted).collect();
                 rng.shuffle(&mut wanted);
-                let data = wanted.into_iter().take(ADDRESSES_MAX).map(|address| match address {
+                let data = wanted.into_iter().map(|address| match address {
                     IpAddr::V4(address) => RData::A(A(*address)),
                     IpAddr::V6(address) => RData::AAAA(AAAA(*address)),
                 });

@@ -8,7 +8,7 @@ use tidegate_tier::closing::instances::{InstanceLeveller, InstanceLoads, Instanc
 use tidegate_tier::closing::job::{JobPhase, JobProgress};
 use tidegate_tier::closing::table::STEP;
 use tidegate_tier::members::view::MemberState;
-use tidegate_tier::name::answer::{NameAnswer, NameMember};
+use tidegate_tier::name::answer::{Fitness, NameAnswer, NameMember};
 use tidegate_tier::name::report::{Arrivals, NameReport};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -96,7 +96,8 @@ impl Site {
                 id: index.to_string().into(),
                 state: if is_lost { MemberState::Lost } else { MemberState::Alive },
                 connections: instance.clients.len() as u64,
-                report: Some(NameReport {
+                fitness: Fitness::Serves,
+                report: (!is_lost).then(|| NameReport {
                     addresses: vec![Ipv4Addr::from_bits(index).into()],
                     is_ready: true,
                     is_levelling: instance.run.as_ref().is_some_and(|run| run.0.is_withdrawn()),
@@ -110,7 +111,7 @@ impl Site {
             IpAddr::V4(address) => address.to_bits() as usize,
             IpAddr::V6(_) => unreachable!("all addresses are of IPv4"),
         };
-        NameAnswer::decide(0, &members).addresses().into_iter().map(index).collect()
+        NameAnswer::decide(0, TTL, &members).addresses().into_iter().map(index).collect()
     }
 
     fn step(&mut self) {
