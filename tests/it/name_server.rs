@@ -244,16 +244,18 @@ async fn level(named: usize, choose: impl AsyncFn(&Tier) -> usize) -> ([u64; 2],
     for number in 0..30 {
         add(&mut clients, 0, number).await;
     }
+    // Without a name server, half of the closed clients are expected back.
+    let moved = if named == 0 { "about 30 connections" } else { "15 connections" };
     for index in [0, 1] {
         wait::until_async("both members count the clients and each other", async || {
             let output = tier.output(index, &["level", "--instances", "--dry-run"]).await;
-            String::from_utf8_lossy(&output.stdout).contains("15 connections would move")
+            String::from_utf8_lossy(&output.stdout).contains(&format!("{moved} would move"))
         })
         .await;
     }
     let (is_ok, output) = run(&tier, &["level", "--instances"]).await;
     assert!(
-        is_ok && output.contains("15 connections move") && !output.contains("not take part"),
+        is_ok && output.contains(&format!("{moved} move")) && !output.contains("not take part"),
         "{output}"
     );
     wait::until_async("the job ends", async || {
