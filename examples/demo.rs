@@ -38,7 +38,7 @@ const SEEDS: &str = "instances.demo";
 /// The name that clients resolve. The instances answer it themselves.
 const TIER: &str = "mqtt.demo";
 const CLIENTS: usize = 30;
-/// Long enough for all instances to count the previous client without a claim (docs/design.md, "Thirty connections").
+/// Long enough for all instances to count the previous client without a claim (docs/contributors/testing.md).
 const BETWEEN_CLIENTS: Duration = Duration::from_millis(20);
 
 fn main() -> anyhow::Result<ExitCode> {

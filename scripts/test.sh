@@ -148,6 +148,15 @@ acceptance() {
 # The part of `acceptance` that does not depend on real time.
 run_untimed() { acceptance "not timed"; }
 
+run_guide() {
+    binaries
+    if unshare --net true 2>/dev/null || unshare --user --map-root-user --net true 2>/dev/null; then
+        ./scripts/testbed.sh guide
+    else
+        skip "the commands of the guide" "they need a network namespace"
+    fi
+}
+
 run_page() {
     binaries
     ./scripts/testbed.sh page
@@ -254,7 +263,7 @@ second_gate() {
     for job in "${!job_pids[@]}"; do wait_job "$job"; done
     binaries
     sections deploy release syscalls instructions
-    if [ "${TEST_ACCEPTANCE-}" != no ]; then sections "$1" page imports; else skip "acceptance, page, imports" "TEST_ACCEPTANCE=no"; fi
+    if [ "${TEST_ACCEPTANCE-}" != no ]; then sections "$1" guide page imports; else skip "acceptance, guide, page, imports" "TEST_ACCEPTANCE=no"; fi
     sections deb
     skip_unavoidably "the acceptance tests at full size" "they run on request: scripts/testbed.sh acceptance"
     skip_unavoidably "the chart on a Kubernetes" "it runs on request: scripts/testbed.sh kubernetes"

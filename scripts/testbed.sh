@@ -19,7 +19,7 @@ command_acceptance() {
 }
 
 # Measures the cost of a connection, a message and a byte, beside HAProxy, NGINX, a minimal forwarder and Envoy.
-#   testbed.sh bench                       the published rows: 20 minutes. docs/performance.md has the method
+#   testbed.sh bench                       the published rows: 20 minutes. docs/contributors/measuring.md has the method
 #   testbed.sh bench --only 'qos1-tls*'    selected rows; --list prints their names, also of those that are not published
 #   testbed.sh bench --quick               one round, as a smoke test
 #   testbed.sh bench --agree ONE OTHER     compares the results in two folders
@@ -71,9 +71,10 @@ command_cluster-cost() {
 #   testbed.sh compare closes [SEED | FIRST-LAST]... [--only KIND]... [--kinds N] [--jobs N] [--print]
 #
 # `hang` is a fixed script: one of three brokers hangs for 30 s under 50 new clients a second.
-# The second form closes generated clients in each planned way, and checks the guarantees of docs/operations.md.
+# The second form closes generated clients in each planned way, and checks the guarantees of docs/wills.md.
 #
-# Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result. docs/why.md has the method.
+# Exits with 0 if no outcome is worse behind tidegate, with 1 if one is, and with 2 if a seed has no result.
+# docs/contributors/testing.md has the method.
 command_compare() {
     if [ "${1-}" = closes ]; then
         launch closing "${@:2}"

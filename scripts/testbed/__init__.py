@@ -27,6 +27,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
     experiments/ fairness, storm, cluster-cost
     containers/  cluster              also for test-deb.sh
     test_page    page
+    guide/       guide
     nemesis      soak                 faults, invariants, resources
     libraries    libraries            programs/ has a client for each library
 The others have the name of their command.

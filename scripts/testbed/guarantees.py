@@ -1,4 +1,4 @@
-"""Finds in a ledger what breaks the guarantees of a planned close, which docs/operations.md lists with their costs. No I/O.
+"""Finds in a ledger what breaks the guarantees of a planned close, which docs/wills.md lists with their costs. No I/O.
 
 Guarantees 1 to 3 say what a plain close does, so HAProxy is judged by the same rules. Only tidegate has to keep the fourth.
 """

@@ -2,7 +2,7 @@
 
 Behind each tier, other clients are on a broker when it fails. So harm is measured against what really happened at each site, and the
 amounts are compared. The candidate may exceed the reference only by an `Allowance`: chance, which a second HAProxy gets as well, or an
-exception that the manual names. docs/why.md describes the method for users.
+exception that the manual names. docs/contributors/testing.md describes the method.
 """
 
 import enum

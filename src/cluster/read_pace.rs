@@ -1,6 +1,6 @@
 //! When the cluster's socket is read: at once while little arrives, every few milliseconds while much does.
 //!
-//! Waking a thread costs several times as much as processing a record (docs/design.md, "Cost of the cluster"). Records contain their age,
+//! Waking a thread costs several times as much as processing a record (docs/contributors/design.md). Records contain their age,
 //! so they can wait a little. With up to five members they do not, so that clients a few milliseconds apart are distinguished. In larger
 //! tiers, a burst is read five times as often for a third of a second. The caller passes the interval, which is short while
 //! clients may wait for news.

@@ -2,7 +2,7 @@
 //!
 //! A broker publishes a will when a connection ends without a DISCONNECT, and when another connection takes over the session. So after a
 //! planned close, the connection to the broker stays open for `goodbye.hold`. [`tidegate_tier::wills`] decides how it ends. The hold gives
-//! way wherever it could cost a message, a true last word, or a client's return: see docs/operations.md.
+//! way wherever it could cost a message, a true last word, or a client's return: see docs/wills.md.
 //!
 //! Held connections have a thread of their own, because all that brokers send to them has to be read. Workers share only the table with
 //! it, and its lock is never held over a system call.

@@ -185,12 +185,54 @@ fn every_file_that_a_page_names_exists() {
     assert_all("files that are not there", &missing);
 }
 
+/// The pages that a text names as `docs/PAGE.md`, each with its anchor if it has one.
+fn manual_links(text: &str) -> Vec<&str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/.#-_".contains(c));
+    let links = words.filter_map(|word| Some(word[word.find("docs/")?..].trim_end_matches('.')));
+    links.filter(|link| link.contains(".md")).collect()
+}
+
+#[test]
+fn links_of_messages_alerts_and_earlier_releases_lead_to_their_subject() {
+    let released = read("tests/fixtures/released/manual.txt");
+    let folders = ["src", "crates", "config", "deploy", "examples", "scripts"];
+    let sources = folders.into_iter().flat_map(files);
+    // Files that are no text, such as compiled Python, have no links.
+    let mut texts: Vec<_> = sources.filter_map(|path| std::fs::read_to_string(path).ok()).collect();
+    texts.push(released);
+    let links: BTreeSet<_> = texts.iter().flat_map(|text| manual_links(text)).collect();
+    assert!(links.len() > 35, "the walk finds only {links:?}");
+    let is_broken = |link: &&str| {
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let page = root().join(file);
+        !page.exists() || !anchor.is_empty() && !has_section(&page, anchor)
+    };
+    let broken: Vec<_> = links.into_iter().filter(is_broken).map(str::to_owned).collect();
+    assert_all("links that lead nowhere", &broken);
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let index = read("docs/README.md");
+    // The first release links to packet-limits.md, which only leads on to its subject.
+    let is_missing = |name: &&str| {
+        !["README.md", "packet-limits.md"].contains(name) && !index.contains(&format!("]({name})"))
+    };
+    let pages = pages();
+    let names = pages.iter().filter_map(|page| page.strip_prefix("docs/"));
+    let missing: Vec<_> = names.filter(is_missing).map(str::to_owned).collect();
+    assert_all("pages that docs/README.md does not list", &missing);
+}
+
 #[test]
 fn every_test_that_a_page_names_exists() {
     let source = rust_text(&["src", "crates", "tests"]);
     let mut missing = Vec::new();
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/design.md", "docs/performance.md"] {
-        for name in code_spans(&read(page)) {
+    let is_for_contributors = |page: &String| {
+        ["ARCHITECTURE", "CONTRIBUTING", "docs/contributors/"].iter().any(|at| page.starts_with(at))
+    };
+    for page in pages().into_iter().filter(is_for_contributors) {
+        for name in code_spans(&read(&page)) {
             // Names of tests are recognised by their length.
             let is_test_name = name.matches('_').count() >= 4
                 && !name.starts_with("tidegate_")
@@ -226,7 +268,9 @@ fn every_command_and_option_that_is_named_exists() {
     for page in pages() {
         let text = read(&page);
         let examples = blocks(&text, "sh").join("\n");
-        for line in examples.lines().chain(code_spans(&text)) {
+        let sessions = blocks(&text, "console").join("\n");
+        let typed = sessions.lines().filter_map(|line| line.strip_prefix("$ "));
+        for line in examples.lines().chain(typed).chain(code_spans(&text)) {
             let line = line.split(" # ").next().unwrap_or_default();
             let Some(call) = line.split(['|', ';', '&']).find_map(|part| {
                 part.trim()

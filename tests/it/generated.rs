@@ -1,11 +1,13 @@
 //! Files generated from declarations in the program. The configuration keys give the reference, its JSON Schema and the manual's page; the
-//! close reasons give their table in the manual.
+//! close reasons give their table in the manual, and `--help` the list of commands.
 //!
 //! `UPDATE=1 cargo test --test it generated` writes them.
 
+use crate::running::BINARY;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::process::Command;
 use tidegate::close_reason::CloseReason;
 use tidegate::config::{Declaration, KeyDefault, ValueForm, declarations};
 
@@ -55,7 +57,8 @@ const REFERENCE: &str = "\
 const PAGE: &str = "\
 # Configuration
 
-Most files need only these keys. A single instance needs the first one, and `discover` or `endpoints`.
+Most files need only these keys. A single instance needs the first one, and `discover` or `endpoints`. The [glossary](glossary.md) explains the
+words of this page.
 
 | table | key | set it to |
 |---|---|---|
@@ -353,9 +356,39 @@ fn troubleshooting() -> String {
     let (_, after) = table.split_once("\n\n").unwrap();
     let rows = CloseReason::ALL.map(|reason| {
         let (label, sentence, remedy) = (reason.label(), reason.sentence(), reason.remedy());
+        // A comment of several lines would end the row.
+        let sentence = sentence.trim().replace('\n', " ");
         format!("| `{label}` | {sentence} | {remedy} |\n")
     });
     [before, HEADER, &rows.concat(), "\n", after].concat()
+}
+
+/// What `-h` prints for a command, or for the program.
+fn help(command: Option<&str>) -> String {
+    let output = Command::new(BINARY).args(command).arg("-h").output().unwrap();
+    assert!(output.status.success(), "{command:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The manual's page on commands, with a new list of all commands. The page explains the options that many have in common.
+fn commands() -> String {
+    const HEADING: &str = "\n### ";
+    let held = std::fs::read_to_string("docs/commands.md").unwrap();
+    let mut out = held.split(HEADING).next().unwrap().to_owned();
+    let program = help(None);
+    let (list, _) = program.split_once("\nOptions:").unwrap();
+    let names = list.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next());
+    for name in names.filter(|name| *name != "help") {
+        let text = help(Some(name));
+        let (purpose, rest) = text.split_once("\n\nUsage: ").unwrap();
+        let is_own = |part: &&str| !part.starts_with("Querying a running instance:");
+        let lines = rest.split("\n\n").filter(is_own).flat_map(str::lines);
+        let is_kept = |line: &&str| !line.ends_with(':') && !line.contains("-h, --help");
+        let usage: Vec<_> = lines.filter(is_kept).map(str::trim_end).collect();
+        let usage = usage.join("\n");
+        write!(out, "{HEADING}`{name}`\n\n{purpose}.\n\n```text\n{usage}\n```\n").unwrap();
+    }
+    out
 }
 
 #[test]
@@ -364,6 +397,7 @@ fn generated_files_are_fresh() {
         ("config/tidegate.toml", reference()),
         ("config/tidegate.schema.json", json_schema()),
         ("docs/configuration.md", page()),
+        ("docs/commands.md", commands()),
         ("docs/troubleshooting.md", troubleshooting()),
     ] {
         if std::env::var_os("UPDATE").is_some() {

@@ -146,7 +146,8 @@ fn example(page: &str, language: &str) -> (usize, String) {
 #[test]
 fn the_manual_shows_what_the_command_prints() {
     let folder = Folder::new();
-    for (page, name) in [("docs/haproxy.md", "haproxy.cfg"), ("docs/nginx.md", "nginx.conf")] {
+    let guide = "docs/guide/4-haproxy-and-nginx.md";
+    for (page, name) in [(guide, "haproxy.cfg"), ("docs/nginx.md", "nginx.conf")] {
         let text = std::fs::read_to_string(page).unwrap();
         folder.write(name, &example(&text, "text").1);
         let (_, printed, errors) = run(&folder, &[name]);

@@ -20,7 +20,7 @@ use tidegate_tier::balance::level::{EndpointLoad, excess, own_part};
 
 const SEEDS: u64 = 80;
 
-/// With late news, no rule holds the bound for every seed: docs/design.md, "The floor". One of so many may miss it.
+/// With late news, no rule holds the bound for every seed: see docs/contributors/testing.md. One of so many may miss it.
 const SEEDS_PER_LATE_MISS: u64 = 400;
 
 /// One of so many may miss it by more than [`References::head_start`].

@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Members that are silent for longer are taken for dead (docs/design.md, "When an instance dies").
+/// Members that are silent for longer are taken for dead (docs/contributors/design.md, "When an instance dies").
 const STALL_MAX_MS: u32 = 300;
 
 #[derive(Clone, Debug)]
