@@ -28,7 +28,10 @@ RECONNECT_S = 1.0
 class Lab:
     def __init__(self, folder: Path, shell: Shell) -> None:
         self._folder, self._shell = folder, shell
-        self._brokers = {host: Broker([host], folder, [f"password_file {folder}/passwords"]) for host in BROKERS}
+        self._brokers: dict[str, Broker] = {}
+        for host in BROKERS:
+            bridge = [f"connection from-{host}", f"address {BROKERS[0]}:1883", "topic # both 0"] if self._brokers else []
+            self._brokers[host] = Broker([host], folder, [f"password_file {folder}/passwords", *bridge])
         self._devices: list[asyncio.Task[None]] = []
         self._connected: set[int] = set()
         # What has happened before the first command of a section, by its heading.
@@ -36,7 +39,6 @@ class Lab:
             "Connect clients": self._connect_devices,
             "Give the tier a name": self._add_tables,
             "Convert the configuration": self._write_haproxy,
-            "Install or renew the server certificate": self._issue_server_certificate,
             "Require client certificates": self._issue_device_certificate,
             "Change the configuration": self._add_tables,
             "Read the problems": self._crash_broker,
@@ -99,22 +101,13 @@ class Lab:
         (self._folder / "server.pem").touch(mode=0o600)
         (self._folder / "server.pem").write_text("".join(parts))
 
-    async def _issue_server_certificate(self, _: Section) -> None:
-        authority = Authority(self._folder, "company-ca")
-        await authority.create()
-        await authority.issue("mqtt.example.com", [f"subjectAltName=DNS:mqtt.example.com,IP:{INSTANCES['lb-1']}"])
-        self._copy({"company-ca.pem": "company-ca.crt", "mqtt.example.com.pem": "new.crt", "mqtt.example.com.key": "new.key"})
-
     async def _issue_device_certificate(self, section: Section) -> None:
         authority = Authority(self._folder, "devices")
         await authority.create()
         await authority.issue("meter")
-        self._copy({"devices.pem": "tier/devices.crt", "meter.pem": "meter.crt"})
+        shutil.copy(authority.certificate, self._folder / "tier" / "devices.crt")
+        shutil.copy(self._folder / "meter.pem", self._folder / "meter.crt")
         await self._add_tables(section)
-
-    def _copy(self, copies: dict[str, str]) -> None:
-        for source, copy in copies.items():
-            shutil.copy(self._folder / source, self._folder / copy)
 
     async def _crash_broker(self, _: Section) -> None:
         self._brokers["10.0.0.12"].kill()
