@@ -245,3 +245,17 @@ tests:
           - labels: 'ALERTS{alertname="TidegateGossipRestarted",alertstate="firing",severity="warning",job="tidegate",instance="a:9090"}'
             value: 1
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 22m}
+
+  # No instance finds the first seed. One cannot reach its own public address, which the other finds.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x40'}
+      - {series: 'up{job="tidegate",instance="b:9090"}', values: '1x40'}
+      - {series: 'tidegate_cluster_seed_missing{instance="a:9090",address="10.0.0.3:7946"}', values: '1x40'}
+      - {series: 'tidegate_cluster_seed_missing{instance="b:9090",address="10.0.0.3:7946"}', values: '1x40'}
+      - {series: 'tidegate_cluster_seed_missing{instance="a:9090",address="192.0.2.1:7946"}', values: '1x40'}
+      - {series: 'tidegate_cluster_seed_missing{instance="b:9090",address="192.0.2.1:7946"}', values: '0x40'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, address) (ALERTS{alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{labels: '{alertname="TidegateMemberMissing",address="10.0.0.3:7946"}', value: 1}]

@@ -348,6 +348,20 @@ groups:
           page: *instances
           manual: docs/troubleshooting.md#members-and-configuration
 
+      - alert: TidegateMemberMissing
+        # No instance finds a member there. TidegateInstanceDown has the instances that are a target, and do not run.
+        expr: |
+          min by (namespace, address) (tidegate_cluster_seed_missing) > 0
+          unless on (namespace) up{job="tidegate"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "no instance answers at {{ $labels.address }}, which is a seed"
+          description: >-
+            Start the instance. If it is gone for good, remove it from cluster.seeds and from the DNS name of the clients.
+          page: *instances
+          manual: docs/troubleshooting.md#members-and-configuration
+
       - alert: TidegateMembersDisagree
         # Each instance counts the others: n - 1 in a complete tier of n instances.
         expr: |

@@ -10,7 +10,7 @@ use crate::api::member_request::MemberRequest;
 use crate::api::members::PendingResponses;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
-use crate::api::views::{DrainView, MemberView, PoolView, ReadinessView, ReloadView, StatusView};
+use crate::api::views::{DrainView, MembersView, PoolView, ReadinessView, ReloadView, StatusView};
 use crate::log::LogLevelError;
 use crate::log::journal::Event;
 use std::pin::Pin;
@@ -37,7 +37,7 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn pools(&self) -> Vec<PoolView>;
 
     /// All known members; without a cluster this instance alone.
-    fn members(&self) -> Vec<MemberView>;
+    fn members(&self) -> MembersView;
 
     /// The tier's own name.
     fn own_name(&self) -> NameView;

@@ -18,7 +18,7 @@ use crate::api::member_request::MemberRequest;
 use crate::api::orders::LogView;
 use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
-use crate::api::views::{DrainsView, MembersView, PoolsView, StatusView};
+use crate::api::views::{DrainsView, PoolsView, StatusView};
 use crate::api::{clients, history, problems};
 use crate::config::AdminSettings;
 use crate::log::journal::Event;
@@ -138,7 +138,7 @@ pub(super) async fn respond(
         }
         Route::Pools => json(StatusCode::OK, &json!(PoolsView { pools: backend.pools() })),
         Route::Pool(name) => pool(backend, &name),
-        Route::Members => json(StatusCode::OK, &json!(MembersView { members: backend.members() })),
+        Route::Members => json(StatusCode::OK, &json!(backend.members())),
         Route::LevelInstances => reconnects::level_instances(backend, request, peer).await,
         Route::Name => json(StatusCode::OK, &backend.own_name()),
         Route::Listeners => {

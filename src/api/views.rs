@@ -259,12 +259,56 @@ pub struct SeenByView {
 pub struct MembersView {
     /// All known members; without a cluster this instance alone.
     pub members: Vec<MemberView>,
+    /// The addresses of seeds at which no member is.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub missing: Vec<MissingView>,
+}
+
+/// The address of a seed at which no member is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MissingView {
+    /// The address.
+    pub address: String,
+    /// The member that was there last; none if this instance has seen none.
+    pub id: Option<String>,
+    /// Seconds since then, or since this instance has had the seed.
+    pub for_s: u64,
+}
+
+impl MissingView {
+    /// Its address, after its name if that is known.
+    pub fn label(&self) -> String {
+        self.id
+            .as_ref()
+            .map_or_else(|| self.address.clone(), |id| format!("{id} at {}", self.address))
+    }
+}
+
+impl MembersView {
+    /// The rows of a table: the members, then the missing seeds with the state `missing`.
+    pub fn rows(&self) -> Vec<MemberView> {
+        let missing = self.missing.iter().map(|seed| MemberView {
+            id: seed.id.clone().unwrap_or_else(|| seed.address.clone()),
+            address: seed.address.parse().ok(),
+            state: Lenient::Other("missing".to_owned()),
+            record_age_ms: seed.for_s.saturating_mul(1000),
+            uncounted: true,
+            ..MemberView::default()
+        });
+        self.members.iter().cloned().chain(missing).collect()
+    }
 }
 
 /// One member of `GET /api/v1/members`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a question of its own in the API's JSON"
+)]
 pub struct MemberView {
     /// Its id: the configured name of the instance.
     pub id: String,
@@ -289,6 +333,26 @@ pub struct MemberView {
     /// Whether this is the instance that replied.
     #[serde(rename = "self")]
     pub is_self: bool,
+    /// Its counts are not known here, so `connections` is 0 although it may have clients.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub uncounted: bool,
+    /// It sends, but receives no member: it gets no orders, and answers no query.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub deaf: bool,
+    /// It is lost and will not come back: DNS no longer lists it, or another member has its address.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub removed: bool,
+}
+
+impl MemberView {
+    /// Its state in a table, where `deaf` and `removed` say more than `indirect` and `lost`.
+    pub fn shown_state(&self) -> String {
+        match self {
+            Self { deaf: true, .. } => "deaf".to_owned(),
+            Self { removed: true, .. } => "removed".to_owned(),
+            Self { state, .. } => state.to_string(),
+        }
+    }
 }
 
 /// `GET /api/v1/drains`
@@ -430,6 +494,7 @@ mod tests {
             listeners_fingerprint: String::new(),
             connections: 0,
             is_self: true,
+            ..MemberView::default()
         };
         let json = serde_json::to_value(&member).unwrap();
         assert_eq!((&json["self"], &json["state"]), (&true.into(), &"alive".into()));

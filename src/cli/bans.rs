@@ -1,5 +1,6 @@
 //! The commands that ban client addresses on the whole tier: `ban`, `unban`, `bans`.
 
+use super::absent::require_delivery;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of};
 use super::output::{ban_lines, bans_table};
@@ -45,14 +46,16 @@ fn reason_of(text: &str) -> Result<String, ArgumentError> {
 pub(super) fn ban(args: &BanArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
     let reason = args.reason.as_deref().unwrap_or("");
-    let response = admin.client()?.ban(args.network, args.lasts, reason)?;
-    admin.show(&response, ban_lines)
+    let client = admin.client()?;
+    admin.show(&client.ban(args.network, args.lasts, reason)?, ban_lines)?;
+    require_delivery(&client)
 }
 
 pub(super) fn unban(args: &UnbanArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let admin = args.admin.or(global);
-    let response = admin.client()?.unban(args.network)?;
-    admin.show(&response, ban_lines)
+    let client = admin.client()?;
+    admin.show(&client.unban(args.network)?, ban_lines)?;
+    require_delivery(&client)
 }
 
 pub(super) fn bans(args: &ViewArgs, global: &AdminArgs) -> anyhow::Result<()> {

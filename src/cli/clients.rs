@@ -1,5 +1,6 @@
 //! The commands about live connections, events and the log level.
 
+use super::absent::require_all;
 use super::api_client::Client;
 use super::argument::{ArgumentError, span_of};
 use super::output::{
@@ -232,6 +233,7 @@ pub(super) fn kick(args: &KickArgs, global: &AdminArgs) -> anyhow::Result<()> {
     }
     let response = client.kick(selector, args.id, args.rate)?;
     admin.show(&response, kick_lines)?;
+    require_all(&client, &response.view()?.members)?;
     // `drain` accepts a broker's address without its port, but here a bare address selects clients.
     if !(args.id || admin.json)
         && response.view()?.connections == 0

@@ -1,6 +1,9 @@
-//! What `tidegate empty` waits for beside the count of connections: members that are silent, and clients whose sessions are still on
-//! the broker. A kept session moves only when its client connects to another broker.
+//! What `tidegate empty` and `drain --wait` wait for beside the count of connections: members that are silent, and for `empty` the clients
+//! whose sessions are still on the broker. A kept session moves only when its client connects to another broker.
+//!
+//! Every member has to answer. One that had no connection to the broker when it fell silent lacks the drain, and may have some by now.
 
+use super::absent::is_excused;
 use super::api_client::{Client, ClientError};
 use crate::api::closing::{ClosingMemberView, ClosingView, JobView};
 use crate::api::lenient::Lenient;
@@ -38,8 +41,10 @@ pub(super) struct EmptyWatch {
     involved: BTreeSet<String>,
     /// The members that have answered a request.
     requested: BTreeSet<String>,
-    /// The involved members that have not answered the last query.
+    /// The members that have not answered the last query.
     pub(super) silent: BTreeSet<String>,
+    /// The members that will not come back.
+    excused: BTreeSet<String>,
     /// The last answer of each member.
     sessions: BTreeMap<String, MissingSessions>,
     last: ClosingView,
@@ -76,12 +81,32 @@ impl EmptyWatch {
 
     /// Queries all members.
     pub(super) fn poll(&mut self, client: &Client) -> Result<(), ClientError> {
-        let view = match client.closing() {
-            Err(ClientError::OtherRelease(_)) => self.view_of_members(&client.members()?.view()?),
+        let closing = client.closing();
+        let members = client.members()?.view()?;
+        let view = match closing {
+            Err(ClientError::OtherRelease(_)) => self.view_of_members(&members),
             view => view?,
         };
         self.record_view(view);
+        self.record_members(&members);
         Ok(())
+    }
+
+    /// After [`Self::record_view`], which takes a deaf member without records for one of an earlier release.
+    fn record_members(&mut self, members: &MembersView) {
+        for member in &members.members {
+            if is_excused(member) {
+                self.excused.insert(member.id.clone());
+                // No other member knows when its clients are back.
+                self.sessions.entry(member.id.clone()).or_default().awaited = 0;
+            } else {
+                self.excused.remove(&member.id);
+            }
+            if member.deaf {
+                self.silent.insert(member.id.clone());
+            }
+        }
+        self.silent.retain(|name| !self.excused.contains(name));
     }
 
     /// An instance of an earlier release does not know which brokers a member uses, so each may use this one.
@@ -127,7 +152,7 @@ impl EmptyWatch {
             }
             if member.answered || has_earlier_release(member) || is(member, MemberState::Gone) {
                 self.silent.remove(&member.member);
-            } else if self.involved.contains(&member.member) {
+            } else {
                 self.silent.insert(member.member.clone());
             }
         }
@@ -208,12 +233,12 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_had_connections_there_has_to_answer() {
+    fn every_member_has_to_answer() {
         let mut watch = watch();
         for (members, silent) in [
             (json!([{ "member": "a", "state": "alive", "reports_jobs": true }]), &["a"][..]),
             (json!([{ "member": "a", "state": "alive", "answered": true }]), &[]),
-            (json!([{ "member": "b", "state": "lost", "uses": ["10.0.0.2:1883"] }]), &[]),
+            (json!([{ "member": "b", "state": "lost", "uses": ["10.0.0.2:1883"] }]), &["b"]),
             (json!([{ "member": "b", "state": "lost", "uses": [BROKER] }]), &["b"]),
             (json!([]), &["b"]),
             // An earlier release, whose counts arrive again.
@@ -228,6 +253,22 @@ mod tests {
             json!({ "members": [{ "id": "c", "state": "lost" }, { "id": "d", "state": "alive" }] });
         watch.record_view(watch.view_of_members(&view(&members)));
         assert_eq!(Vec::from_iter(&watch.silent), ["c"]);
+    }
+
+    #[test]
+    fn a_deaf_member_is_silent_and_a_removed_one_is_not_even_when_it_is_forgotten() {
+        let mut watch = watch();
+        let closing = json!({ "members": [
+            { "member": "a", "state": "lost", "uses": [BROKER] }, { "member": "b", "state": "alive" },
+        ]});
+        let members = json!({ "members": [
+            { "id": "a", "state": "lost", "removed": true }, { "id": "b", "state": "alive", "deaf": true },
+        ]});
+        for (closing, members) in [(closing, members), (json!({}), json!({}))] {
+            watch.record_view(view(&closing));
+            watch.record_members(&view(&members));
+            assert_eq!(Vec::from_iter(&watch.silent), ["b"]);
+        }
     }
 
     #[test]

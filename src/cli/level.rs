@@ -1,9 +1,9 @@
 //! `tidegate level`: moves connections to the endpoints or instances that have too few.
 
+use super::absent::require_all;
 use super::output::{instance_level_lines, kick_lines, level_line, reassigned_line};
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
-use crate::api::orders::{KickView, MemberCountView};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -35,7 +35,8 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
     let client = admin.client()?;
     if args.instances {
         let response = client.level_instances(args.rate, args.dry_run)?;
-        return admin.show(&response, |view| instance_level_lines(view, args.dry_run));
+        admin.show(&response, |view| instance_level_lines(view, args.dry_run))?;
+        return if args.dry_run { Ok(()) } else { require_all(&client, &[]) };
     }
     let pools = match &args.pool {
         Some(name) => vec![client.pool(name)?],
@@ -51,11 +52,12 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
                 lines += &reassigned_line(&response.view()?);
             } else {
                 lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
-                members.extend(other_members(response.view()?));
+                members.extend(response.view()?.members);
             }
             responses.push(response.json);
         }
-        return report(&admin, &responses, &lines, &members);
+        report(&admin, &responses, &lines)?;
+        return if args.dry_run { Ok(()) } else { require_all(&client, &members) };
     }
     let (count, mut obstacles) = (pools.len(), 0);
     for mut sent in pools {
@@ -77,36 +79,22 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
         }
         let response = client.level(name, args.rate, &[])?;
         lines.extend(["pool ", name, ": ", &kick_lines(&response.view()?)]);
-        members.extend(other_members(response.view()?));
+        members.extend(response.view()?.members);
         responses.push(response.json);
     }
-    report(&admin, &responses, &lines, &members)?;
+    report(&admin, &responses, &lines)?;
+    if !args.dry_run {
+        require_all(&client, &members)?;
+    }
     // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
     Ok(())
 }
 
-/// The instance that was queried comes first in its response.
-fn other_members(response: KickView) -> impl Iterator<Item = MemberCountView> {
-    response.members.into_iter().skip(1)
-}
-
-/// Prints the result, and a warning if the order has reached none of the `others`. They may be dead, so that is no failure.
-fn report(
-    admin: &AdminArgs,
-    responses: &[Value],
-    lines: &str,
-    others: &[MemberCountView],
-) -> anyhow::Result<()> {
+fn report(admin: &AdminArgs, responses: &[Value], lines: &str) -> anyhow::Result<()> {
     print_line(&if admin.json {
         terminal_safe(&json!(responses))
     } else {
         lines.trim_end().to_owned()
-    })?;
-    if !others.is_empty() && !others.iter().any(|member| member.answered) {
-        super::eprint_line(
-            "warning: no other member has answered, so only the clients of this instance move; see `tidegate members`",
-        );
-    }
-    Ok(())
+    })
 }

@@ -4,6 +4,7 @@
 //! Exit codes: 0 success, 1 failure, 64 bad usage or configuration (`EX_USAGE` of sysexits.h). Results go to stdout, errors and warnings to
 //! stderr.
 
+mod absent;
 mod api_client;
 mod argument;
 mod bans;

@@ -1,5 +1,6 @@
 //! The commands that override an endpoint's settings: `drain`, `undrain`, `weight`, `max`.
 
+use super::absent::require_delivery;
 use super::api_client::ApiResponse;
 use super::argument::{ArgumentError, span_of};
 use super::output::{drain_lines, empty_lines};
@@ -108,12 +109,11 @@ pub(super) struct EndpointArgs {
 pub(super) fn drain(args: &DrainArgs, global: &AdminArgs) -> anyhow::Result<()> {
     let order =
         OrderRequest { force: args.force, ..args.order.order(EndpointOverride::Drain, true) };
-    let response = args.order.endpoint.send(&order, global)?;
-    if args.wait {
-        let admin = args.order.endpoint.admin.or(global);
-        return wait(&admin, &response.view()?, args.timeout, None);
+    if !args.wait {
+        return args.order.endpoint.deliver(&order, global);
     }
-    Ok(())
+    let response = args.order.endpoint.send(&order, global)?;
+    wait(&args.order.endpoint.admin.or(global), &response.view()?, args.timeout, None)
 }
 
 pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> {
@@ -128,7 +128,7 @@ pub(super) fn empty(args: &EmptyArgs, global: &AdminArgs) -> anyhow::Result<()> 
 }
 
 pub(super) fn undrain(args: &EndpointArgs, global: &AdminArgs) -> anyhow::Result<()> {
-    args.send(&args.order(EndpointOverride::Drain, false), global).map(drop)
+    args.deliver(&args.order(EndpointOverride::Drain, false), global)
 }
 
 /// `tidegate weight` and `max`.
@@ -140,7 +140,7 @@ pub(super) fn set<const MAX: u32>(
     let value = args.value.0.map_or_else(|| "reset".to_owned(), |value| value.to_string());
     let parsed = EndpointOverride::parse(command, Some(&value));
     let (what, on) = parsed.with_context(|| format!("{command} {value}: not valid"))?;
-    args.order.endpoint.send(&args.order.order(what, on), global).map(drop)
+    args.order.endpoint.deliver(&args.order.order(what, on), global)
 }
 
 impl OrderArgs {
@@ -164,6 +164,12 @@ impl EndpointArgs {
             reason: "",
             force: false,
         }
+    }
+
+    /// Like [`Self::send`], and fails if a member cannot get the order.
+    fn deliver(&self, order: &OrderRequest<'_>, global: &AdminArgs) -> anyhow::Result<()> {
+        self.send(order, global)?;
+        require_delivery(&self.admin.or(global).client()?)
     }
 
     /// Sends the order and prints the result.

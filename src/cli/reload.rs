@@ -1,5 +1,6 @@
 //! `tidegate reload`: of one instance, or of all members one by one. Mistakes in a file are a configuration error, as for `check`.
 
+use super::absent::{is_excused, warn_of_absent};
 use super::api_client::{ApiResponse, Client, ClientError};
 use super::output::{plain, reload_lines};
 use super::remote::{AdminArgs, terminal_safe};
@@ -90,8 +91,10 @@ struct MemberReload {
 /// `[admin]` changes, because it passes on the requests.
 fn reload_all(admin: &AdminArgs, is_check: bool) -> anyhow::Result<Vec<MemberReload>> {
     let client = admin.client()?;
-    let mut members = client.members()?.view()?.members;
-    members.retain(|member| member.state != MemberState::Gone && !is_old_process(&member.id));
+    let listed = client.members()?.view()?;
+    warn_of_absent(&listed);
+    let mut members = listed.members;
+    members.retain(|member| !is_excused(member) && !is_old_process(&member.id));
     let changes = if is_check { Vec::new() } else { client.reload(true)?.view()?.changes };
     let is_last = changes.iter().any(|change| change.key.starts_with("admin."));
     members.sort_by_key(|member| (member.is_self == is_last, member.id.clone()));

@@ -1,19 +1,19 @@
 //! `tidegate drain --wait` and `empty`: wait until the endpoint has no connections, or for a timeout.
 
+use super::absent::warn_of_absent;
 use super::api_client::{Client, ClientError};
 use super::empty::{EmptyRequest, EmptyWatch};
 use super::output::plain;
 use super::remote::AdminArgs;
 use super::{counted, eprint_line, print_line};
 use crate::api::orders::OrderView;
-use crate::api::views::{MembersView, PoolsView};
+use crate::api::views::PoolsView;
 use crate::units::format_duration;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
-use tidegate_tier::members::view::MemberState;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ impl DrainState {
     }
 }
 
-/// Without `--timeout`, `empty` fails when it has waited this long for nothing but members that do not answer.
+/// Without `--timeout`, the command fails when it has waited this long for nothing but members that do not answer.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// When the number has not changed for this long, only held connections are left.
@@ -83,9 +83,7 @@ impl<'a> DrainWait<'a> {
 
     fn poll(&mut self) -> Result<DrainState, ClientError> {
         // This query may take a second. The drain is read after it, so that a repeated request does not undo an `undrain`.
-        if self.request.is_some() {
-            self.watch.poll(&self.client)?;
-        }
+        self.watch.poll(&self.client)?;
         let pools = self.client.pools()?.view()?;
         let state = DrainState::of(&pools, self.order);
         self.removed_pools = self.watch.removed_pools(&pools);
@@ -108,7 +106,7 @@ impl<'a> DrainWait<'a> {
         let mut notes = vec![String::new()];
         let removed = self.removed_pools.iter().map(plain);
         notes.extend(removed.map(|name| format!("the removed pool {name} has more")));
-        let awaited = self.watch.sessions().awaited;
+        let awaited = self.awaited_sessions();
         if awaited > 0 {
             notes.push(format!(
                 "waiting for the clients of {}",
@@ -122,7 +120,7 @@ impl<'a> DrainWait<'a> {
 
     /// Prints what the operator should know before the broker is stopped.
     fn conclude(&self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
-        warn_of_lost_members(&self.client.members()?.view()?, endpoint);
+        warn_of_absent(&self.client.members()?.view()?);
         if self.request.is_none() {
             return Ok(());
         }
@@ -147,7 +145,12 @@ impl<'a> DrainWait<'a> {
         state.connections == 0
             && self.removed_pools.is_empty()
             && self.watch.silent.is_empty()
-            && self.watch.sessions().awaited == 0
+            && self.awaited_sessions() == 0
+    }
+
+    /// Only `empty` closes clients, and waits for them to come back.
+    fn awaited_sessions(&self) -> usize {
+        if self.request.is_some() { self.watch.sessions().awaited } else { 0 }
     }
 }
 
@@ -202,7 +205,7 @@ pub(super) fn wait(
         if is_over && !was_complete || timeout.is_none() && answered_at.elapsed() >= SILENCE_MAX {
             progress.end()?;
             let after = format_duration(timeout.unwrap_or(SILENCE_MAX));
-            let more = if request.is_some() {
+            let more = if request.is_some() || !wait.watch.silent.is_empty() {
                 "run this again to wait for them"
             } else {
                 "`tidegate empty` closes them"
@@ -215,16 +218,6 @@ pub(super) fn wait(
         let rest = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
         // There is no runtime here that this could block.
         std::thread::park_timeout(rest.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL));
-    }
-}
-
-/// Warns of members that are cut off: they may still serve clients, but their connections are not counted.
-fn warn_of_lost_members(response: &MembersView, endpoint: &str) {
-    for member in response.members.iter().filter(|member| member.state == MemberState::Lost) {
-        let name = &member.id;
-        eprint_line(&format!(
-            "warning: {name} does not answer: its connections to {endpoint} are not counted"
-        ));
     }
 }
 

@@ -254,6 +254,9 @@ impl Core {
             // Handled by the caller.
             DatagramKind::Gossip | DatagramKind::Inquiry | DatagramKind::Reply => return Ok(()),
         };
+        if let Message::Heartbeat(update) = &message {
+            self.channels.inquiries.record_source(opened.from, update.addr);
+        }
         let receipt =
             Receipt { from: opened.from, clock_ahead_ms: opened.clock_ahead_ms, lacks_list };
         self.protocol.receive(message, receipt, self.time());

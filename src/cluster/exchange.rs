@@ -34,6 +34,8 @@ struct SentQuery<R> {
     replies: R,
     /// Members that have not replied.
     waiting_for: Vec<SocketAddr>,
+    /// It has one receiver.
+    is_single: bool,
     at: Instant,
     timeout: Duration,
     attempts: usize,
@@ -103,7 +105,9 @@ impl<R> QueryExchange<R> {
     ) -> QueryId {
         let id = self.next;
         self.next = self.next.wrapping_add(1);
-        let sent = SentQuery { text, replies, waiting_for: to, at: now, timeout, attempts: 0 };
+        let is_single = to.len() == 1;
+        let sent =
+            SentQuery { text, replies, waiting_for: to, is_single, at: now, timeout, attempts: 0 };
         self.sent.insert(id, sent);
         id
     }
@@ -126,11 +130,12 @@ impl<R> QueryExchange<R> {
         wakes.map(SentQuery::next_wake).min()
     }
 
-    /// A member has replied. `None`: no reply from it was expected.
+    /// A member has replied. `None`: no reply from it was expected. A host with several addresses may reply from another one than it was
+    /// queried at, so the only receiver of a query is recognised by the id alone.
     pub fn on_reply(&mut self, id: QueryId, from: SocketAddr) -> Option<&R> {
         let sent = self.sent.get_mut(&id)?;
         let before = sent.waiting_for.len();
-        sent.waiting_for.retain(|addr| *addr != from);
+        sent.waiting_for.retain(|addr| !sent.is_single && *addr != from);
         (before != sent.waiting_for.len()).then_some(&sent.replies)
     }
 
@@ -252,6 +257,14 @@ mod tests {
             }
         }
         assert_eq!(sent, RETRANSMIT_AFTER.len());
+    }
+
+    #[test]
+    fn the_only_receiver_of_a_query_may_reply_from_another_address() {
+        let mut exchange = QueryExchange::new(7);
+        let id = exchange.query(Vec::new(), vec![member(1)], REPLY_TIMEOUT, (), Instant::now());
+        assert!(exchange.on_reply(id, member(9)).is_some());
+        assert!(exchange.on_reply(id, member(1)).is_none(), "twice");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::gossip::Gossip;
 use super::inquiry::{
     ClusterCommand, Inquiries, Inquiry, InquiryReply, Requester, UrgentInquiries,
 };
+use super::roll_call::RollCall;
 use super::seeds::{AdvertisedAddress, SeedResolver, Seeds};
 use super::settings::{Seed, Settings};
 use super::signal::ChangeSignal;
@@ -16,10 +17,11 @@ use crate::clock::{WallClock, unix_nanos};
 use crate::orders::Orders;
 use crate::secret::Secret;
 use std::fmt;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_tier::members::own_record::OwnRecord;
+use tidegate_tier::members::roster::{Attendance, SeedAddresses};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -52,6 +54,9 @@ pub struct OwnInfo {
     pub socket: Option<Arc<UdpSocket>>,
 }
 
+/// Reads the addresses by which clients reach this instance, as far as it knows them.
+pub type PublishedAddresses = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
+
 /// Connects the cluster with the pools.
 #[derive(Clone)]
 pub struct PoolSide {
@@ -61,6 +66,8 @@ pub struct PoolSide {
     pub counts: CountSink,
     /// Serves the queries about held wills.
     pub urgent: UrgentInquiries,
+    /// The addresses of this instance in the tier's name.
+    pub published: PublishedAddresses,
 }
 
 pub(super) struct Inner {
@@ -72,6 +79,7 @@ pub(super) struct Inner {
     pub(super) changed: Arc<ChangeSignal>,
     seeds: watch::Sender<Vec<Seed>>,
     seed_addrs: watch::Receiver<Arc<Vec<SocketAddr>>>,
+    attendance: watch::Receiver<Arc<Attendance>>,
     interval: watch::Sender<Duration>,
     pub(super) transport: Arc<ClusterTransport>,
 }
@@ -133,17 +141,43 @@ impl Cluster {
 
     /// Whether its seeds name another instance than this one, or cannot be resolved.
     pub fn has_other_seeds(&self) -> bool {
-        let (own, bound) = (self.addr(), self.inner.transport.bound);
-        let is_own = |seed: &SocketAddr| {
-            let is_local = bound.ip().is_unspecified() && seed.ip().is_loopback();
-            *seed == own || *seed == bound || is_local && seed.port() == bound.port()
-        };
         let seeds = Arc::clone(&self.inner.seed_addrs.borrow());
         if seeds.is_empty() {
             !self.inner.seeds.borrow().is_empty()
         } else {
-            !seeds.iter().all(is_own)
+            !seeds.iter().all(|seed| self.is_own(*seed))
         }
+    }
+
+    /// Which of the members that the seeds name are there.
+    pub fn attendance(&self) -> Arc<Attendance> {
+        Arc::clone(&self.inner.attendance.borrow())
+    }
+
+    fn is_own(&self, addr: SocketAddr) -> bool {
+        let bound = self.inner.transport.bound;
+        let is_local = bound.ip().is_unspecified() && addr.ip().is_loopback();
+        addr == self.addr() || addr == bound || is_local && addr.port() == bound.port()
+    }
+
+    fn roll_call(
+        &self,
+        seeds: watch::Receiver<SeedAddresses>,
+        attendance: watch::Sender<Arc<Attendance>>,
+        published: PublishedAddresses,
+    ) -> RollCall {
+        let cluster = self.clone();
+        let is_own = Box::new(move |addr: SocketAddr| {
+            // Behind NAT, a query to the own public address may never arrive.
+            cluster.is_own(addr)
+                || addr.port() == cluster.addr().port() && published().contains(&addr.ip())
+        });
+        let cluster = self.clone();
+        let inquire = Box::new(move |addr: SocketAddr, text: String, timeout: Duration| {
+            cluster.inquire(QueryPurpose::Progress, text, vec![addr], timeout).ok()
+        });
+        let own_addr = self.inner.addr.clone();
+        RollCall { view: self.view(), own_addr, seeds, attendance, is_own, inquire }
     }
 
     /// A pool's facts have changed: they are pushed as soon as the gap allows. Returns when they were read. For any thread. Cancel-safe.
@@ -253,7 +287,8 @@ impl Cluster {
 
     /// The counters and the members, for a registry.
     pub fn collector(&self) -> ClusterCollector {
-        ClusterCollector { stats: Arc::clone(&self.inner.transport.stats), view: self.view() }
+        let stats = Arc::clone(&self.inner.transport.stats);
+        ClusterCollector { stats, view: self.view(), attendance: self.inner.attendance.clone() }
     }
 }
 
@@ -273,6 +308,7 @@ impl Startup {
         own_record.built_from(self.own.commit.clone())
     }
 
+    #[expect(clippy::too_many_lines, reason = "only connects the channels of the four tasks")]
     fn tasks(
         self,
         resolver: SeedResolver,
@@ -289,6 +325,8 @@ impl Startup {
         let alone = ClusterView::alone(self.own.name.as_str().into(), now);
         let (view, view_reader) = watch::channel(Arc::new(alone));
         let changed = Arc::new(ChangeSignal::default());
+        let (origins, seed_origins) = watch::channel(SeedAddresses::default());
+        let (attendance, attendance_reader) = watch::channel(Arc::default());
 
         let own_record = self.own_record(now);
         let (inquiries, received) =
@@ -329,6 +367,8 @@ impl Startup {
             configured,
             resolver,
             addrs: seeds,
+            origins,
+            attendance: attendance_reader.clone(),
             advertised: self.advertised,
             own_addr: addr,
             view: view_reader.clone(),
@@ -337,7 +377,7 @@ impl Startup {
         tracker.spawn(core.run(cancel.clone()));
         tracker.spawn(gossip.run());
         tracker.spawn(seeds.run());
-        Cluster {
+        let cluster = Cluster {
             inner: Arc::new(Inner {
                 addr: own_addr,
                 view: view_reader,
@@ -347,9 +387,13 @@ impl Startup {
                 changed,
                 seeds: seeds_tx,
                 seed_addrs,
+                attendance: attendance_reader,
                 interval,
                 transport: self.transport,
             }),
-        }
+        };
+        let roll_call = cluster.roll_call(seed_origins, attendance, pools.published);
+        tracker.spawn(roll_call.run(cancel.clone()));
+        cluster
     }
 }

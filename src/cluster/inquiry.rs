@@ -3,9 +3,11 @@
 use super::datagram::{DatagramKind, RejectReason};
 use super::exchange::{QueryExchange, QueryId, QueryStatus};
 use super::transport::{ClusterTransport, OpenedMessage};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_tier::members::table::MEMBERS_MAX;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// Maximum length of a reply: about forty datagrams.
@@ -49,6 +51,8 @@ pub(super) struct Inquiries {
     received: mpsc::Sender<Inquiry>,
     commands: mpsc::Sender<ClusterCommand>,
     transport: Arc<ClusterTransport>,
+    /// The advertised addresses of the members whose datagrams come from another one, as behind NAT, by that one.
+    advertised: BTreeMap<SocketAddr, SocketAddr>,
 }
 
 /// Bytes of the query's id, which comes before the text in little endian.
@@ -63,7 +67,23 @@ impl Inquiries {
     ) -> (Self, mpsc::Receiver<Inquiry>) {
         let (received, inquiries) = mpsc::channel(WAITING_MAX);
         let exchange = QueryExchange::new(fastrand::u64(..));
-        (Self { urgent, exchange, received, commands, transport }, inquiries)
+        (
+            Self { urgent, exchange, received, commands, transport, advertised: BTreeMap::new() },
+            inquiries,
+        )
+    }
+
+    /// A member that is queried at `advertised` sends from `source`. Its replies would otherwise count as those of a stranger.
+    pub(super) fn record_source(&mut self, source: SocketAddr, advertised: SocketAddr) {
+        if source == advertised {
+            self.advertised.remove(&source);
+            return;
+        }
+        if self.advertised.len() >= MEMBERS_MAX {
+            // The next heartbeats restore those that are still in use.
+            self.advertised.clear();
+        }
+        self.advertised.insert(source, advertised);
     }
 
     pub(super) fn reply(&mut self, to: SocketAddr, id: QueryId, text: &str) {
@@ -81,6 +101,7 @@ impl Inquiries {
         };
         let from = opened.from;
         if opened.kind == DatagramKind::Reply {
+            let from = self.advertised.get(&from).copied().unwrap_or(from);
             if let Some(requester) = self.exchange.on_reply(id, from) {
                 // The channel has capacity for one reply of each member. The receiver may be gone.
                 requester.replies.try_send(InquiryReply { from, text }).ok();

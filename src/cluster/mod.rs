@@ -2,7 +2,8 @@
 //!
 //! Reading order: `handle` ([`Cluster`]), `core` (the one task), `reader` and `read_pace` (when it reads), `gossip` (finds members; the
 //! only file that uses chitchat), `transport`, `datagram`, `keyring` and `parts` (sealing), `inquiry` and `exchange` (queries to other
-//! members), `ping` (queries without joining), `incompatible` (members that cannot be understood). `tidegate_tier::members` makes the decisions.
+//! members), `ping` (queries without joining), `incompatible` (members that cannot be understood), `roll_call` (members that should be
+//! there). `tidegate_tier::members` makes the decisions.
 //!
 //! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection depends on an answer. The
 //! cluster is advisory: a client of a burst waits 20 ms at most for its news, and an instance without members serves.
@@ -23,6 +24,7 @@ mod parts;
 mod ping;
 pub mod read_pace;
 mod reader;
+mod roll_call;
 mod seeds;
 mod settings;
 mod signal;
@@ -33,7 +35,7 @@ pub use budget::QueryPurpose;
 pub use core::{CountSink, FactSource};
 pub use datagram::RejectReason;
 pub use error::ClusterError;
-pub use handle::{Cluster, OwnInfo, PoolSide};
+pub use handle::{Cluster, OwnInfo, PoolSide, PublishedAddresses};
 pub use inquiry::{Inquiry, InquiryReply, REPLY_BYTES_MAX, UrgentInquiries};
 pub use keyring::{KEY_BYTES, KEYS_MAX, KeyError, generate_key};
 pub use ping::{PingReply, ping_members};

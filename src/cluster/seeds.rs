@@ -2,12 +2,12 @@
 //! own round-robin name is a good seed. The caller passes the lookup in, because `discovery` is on the same layer.
 
 use super::settings::{Seed, Settings};
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tidegate_tier::members::roster::{Attendance, SeedAddresses, SeedOrigin};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,6 +35,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// While alone. If a whole tier starts at once, each instance at first finds only itself behind the tier's name.
 const LOOKUP_INTERVAL_ALONE: Duration = Duration::from_secs(1);
+/// While it is open whether a member was removed. Until that is known, commands fail for it.
+const LOOKUP_INTERVAL_IN_DOUBT: Duration = Duration::from_secs(3);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed lookup while there are other members. It doubles up to [`LOOKUP_INTERVAL`].
 const RETRY: Duration = Duration::from_secs(1);
@@ -44,10 +46,21 @@ pub(super) struct Seeds {
     pub(super) configured: watch::Receiver<Vec<Seed>>,
     pub(super) resolver: SeedResolver,
     pub(super) addrs: watch::Sender<Arc<Vec<SocketAddr>>>,
+    /// The same with their origins, after each round of look-ups.
+    pub(super) origins: watch::Sender<SeedAddresses>,
+    pub(super) attendance: watch::Receiver<Arc<Attendance>>,
     pub(super) advertised: AdvertisedAddress,
     pub(super) own_addr: watch::Sender<SocketAddr>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
     pub(super) cancel: CancellationToken,
+}
+
+/// The last good answer for one seed.
+#[derive(Clone, Default)]
+struct SeedAnswer {
+    addrs: Vec<SocketAddr>,
+    /// When its look-up began. `None`: the seed is an address, or has no answer yet.
+    looked_up_at: Option<std::time::Instant>,
 }
 
 impl Seeds {
@@ -61,7 +74,7 @@ impl Seeds {
 
     async fn keep_fresh(&mut self) {
         let mut configured = Vec::new();
-        let mut answers: Vec<Vec<SocketAddr>> = Vec::new();
+        let mut answers: Vec<SeedAnswer> = Vec::new();
         let mut retry = RETRY;
         // The last error of each seed, so that it is logged once: a name that does not exist yet is looked up every second.
         let mut errors: Vec<String> = Vec::new();
@@ -69,7 +82,7 @@ impl Seeds {
             let mut failed = false;
             let current = self.configured.borrow_and_update().clone();
             if current != configured {
-                answers = vec![Vec::new(); current.len()];
+                answers = vec![SeedAnswer::default(); current.len()];
                 errors = vec![String::new(); current.len()];
                 configured = current;
                 if configured.is_empty() {
@@ -77,9 +90,10 @@ impl Seeds {
                 }
             }
             for (seed, index) in configured.iter().zip(0..) {
+                let looked_up_at = written_address(seed).is_none().then(crate::clock::now);
                 match resolve(&self.resolver, seed, LOOKUP_TIMEOUT).await {
                     Ok(addrs) => {
-                        answers[index] = addrs;
+                        answers[index] = SeedAnswer { addrs, looked_up_at };
                         errors[index].clear();
                     }
                     Err(error) => {
@@ -96,9 +110,9 @@ impl Seeds {
                     }
                 }
                 // Published after each seed, so that a dead name server behind one does not delay the others.
-                let all: BTreeSet<SocketAddr> = answers.iter().flatten().copied().collect();
-                self.publish(all.into_iter().collect());
+                self.publish(origins_of(&answers).origins.into_keys().collect());
             }
+            self.origins.send_replace(origins_of(&answers));
             self.check_own_addr();
             let waited_from = Instant::now();
             let longest = if failed { retry } else { LOOKUP_INTERVAL };
@@ -137,14 +151,47 @@ impl Seeds {
     async fn wait(&mut self, from: Instant, longest: Duration) -> bool {
         loop {
             let alone = self.view.borrow_and_update().is_alone();
-            let until = from + if alone { longest.min(LOOKUP_INTERVAL_ALONE) } else { longest };
+            let interval = if alone {
+                LOOKUP_INTERVAL_ALONE
+            } else if self.attendance.borrow_and_update().needs_lookup {
+                LOOKUP_INTERVAL_IN_DOUBT
+            } else {
+                LOOKUP_INTERVAL
+            };
+            let until = from + interval.min(longest);
             tokio::select! {
                 () = tokio::time::sleep_until(until) => return true,
                 changed = self.view.changed() => if changed.is_err() { return false },
+                Ok(()) = self.attendance.changed() => {}
                 Ok(()) = self.configured.changed() => return true,
             }
         }
     }
+}
+
+/// An address that is both written and in DNS counts as written.
+fn origins_of(answers: &[SeedAnswer]) -> SeedAddresses {
+    let mut all = SeedAddresses::default();
+    for answer in answers {
+        all.looked_up_at = all.looked_up_at.max(answer.looked_up_at);
+        for addr in &answer.addrs {
+            if let Some(at) = answer.looked_up_at {
+                all.origins.entry(*addr).or_insert(SeedOrigin::Dns(at));
+            } else {
+                all.origins.insert(*addr, SeedOrigin::Written);
+            }
+        }
+    }
+    all
+}
+
+/// `None`: the seed is a name.
+fn written_address(seed: &Seed) -> Option<SocketAddr> {
+    let Seed::Host { host, port } = seed else {
+        return None;
+    };
+    let ip = host.trim_start_matches('[').trim_end_matches(']').parse().ok()?;
+    Some(SocketAddr::new(ip, *port))
 }
 
 async fn resolve(
@@ -152,10 +199,8 @@ async fn resolve(
     seed: &Seed,
     timeout: Duration,
 ) -> Result<Vec<SocketAddr>, SeedError> {
-    if let Seed::Host { host, port } = seed
-        && let Ok(ip) = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>()
-    {
-        return Ok(vec![SocketAddr::new(ip, *port)]);
+    if let Some(addr) = written_address(seed) {
+        return Ok(vec![addr]);
     }
     let answer = tokio::time::timeout(timeout, resolver(seed.clone())).await;
     let mut addrs = answer.map_err(|_| SeedError::Timeout(timeout))??;
@@ -298,6 +343,8 @@ mod tests {
             configured: watch::channel(vec![host("tier.example")]).1,
             resolver,
             addrs,
+            origins: watch::Sender::default(),
+            attendance: watch::channel(Arc::default()).1,
             advertised: AdvertisedAddress::new(&settings(Vec::new()), ([127, 0, 0, 1], 1).into()),
             own_addr: watch::Sender::new(([127, 0, 0, 1], 1).into()),
             view,

@@ -5,6 +5,7 @@ use crate::metrics::{Collector, DescriptorEncoder, Families};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tidegate_tier::members::roster::{Attendance, SeedState};
 use tidegate_tier::members::view::{ClusterView, MemberState};
 use tokio::sync::watch;
 
@@ -50,6 +51,7 @@ impl ClusterStats {
 pub struct ClusterCollector {
     pub(super) stats: Arc<ClusterStats>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
+    pub(super) attendance: watch::Receiver<Arc<Attendance>>,
 }
 
 impl Collector for ClusterCollector {
@@ -57,6 +59,8 @@ impl Collector for ClusterCollector {
         let families = &mut Families::new(encoder);
         let view = Arc::clone(&self.view.borrow());
         members(&view, families)?;
+        let attendance = Arc::clone(&self.attendance.borrow());
+        seeds(&attendance, families)?;
         self.traffic(families)?;
         self.errors(families)
     }
@@ -95,6 +99,19 @@ fn members(view: &ClusterView, families: &mut Families<'_>) -> fmt::Result {
         "tidegate_cluster_name_taken",
         "1 while another instance uses the name of this one",
         [([], u32::from(view.duplicate.is_some()))],
+    )
+}
+
+/// Each instance reports all addresses, so that an alert can ask whether any of them finds a member there.
+fn seeds(attendance: &Attendance, families: &mut Families<'_>) -> fmt::Result {
+    let known = attendance.expected.iter().filter(|member| member.state != SeedState::Awaited);
+    let rows: Vec<_> = known.map(|member| (member.address.to_string(), member.state)).collect();
+    families.gauge(
+        "tidegate_cluster_seed_missing",
+        "1 while no member is at this address of a seed",
+        rows.iter().map(|(address, state)| {
+            ([("address", address.as_str())], u32::from(matches!(state, SeedState::Missing(_))))
+        }),
     )
 }
 
@@ -161,7 +178,8 @@ mod tests {
         let view = Arc::new(ClusterView::alone("me".into(), std::time::Instant::now()));
         let (_keep, view) = watch::channel(view);
         let mut registry = prometheus_client::registry::Registry::default();
-        registry.register_collector(Box::new(ClusterCollector { stats, view }));
+        let attendance = watch::channel(Arc::default()).1;
+        registry.register_collector(Box::new(ClusterCollector { stats, view, attendance }));
         let mut page = String::new();
         prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
         for line in [

@@ -307,7 +307,11 @@ mod tests {
     async fn a_closed_port_is_refused() {
         let deadline = long_deadline();
         let outcome = probe(closed_port().into(), &plain(), ProxyHeader::None, &deadline).await;
-        assert_eq!(down_reason(outcome.into()), "connect refused");
+        let outcome = ProbeOutcome::from(outcome);
+        assert!(
+            matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Refused, .. }),
+            "{outcome:?}"
+        );
     }
 
     #[test]

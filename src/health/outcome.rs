@@ -83,6 +83,7 @@ impl From<ProbeError> for ProbeOutcome {
         let reason = printable(failure.to_string().as_bytes());
         match failure {
             ProbeError::Local(_) => Self::Local(reason),
+            ProbeError::Refused => ProbeResult::Refused.into(),
             // A time-out after the connect: the endpoint accepted the connection and did not reply.
             ProbeError::TimedOut { step, .. } if step != CONNECT => {
                 ProbeResult::Silent(reason).into()
@@ -141,7 +142,11 @@ impl OutcomeKind {
             ProbeOutcome::Verdict { result: ProbeResult::Draining(_), .. } => Self::Draining,
             ProbeOutcome::Verdict { result: ProbeResult::Full(_), .. } => Self::Full,
             ProbeOutcome::Verdict {
-                result: ProbeResult::Down(_) | ProbeResult::Silent(_) | ProbeResult::PortOnly(_),
+                result:
+                    ProbeResult::Down(_)
+                    | ProbeResult::Refused
+                    | ProbeResult::Silent(_)
+                    | ProbeResult::PortOnly(_),
                 ..
             } => Self::Down,
             ProbeOutcome::Local(_) => Self::Local,

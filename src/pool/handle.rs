@@ -24,7 +24,8 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
 use tidegate_tier::health::probe_verdict::Thresholds;
-use tidegate_tier::health::service::PoolService;
+use tidegate_tier::health::served::{CredentialsKey, FormerClients};
+use tidegate_tier::health::service::{PoolService, SettingsProof};
 use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnapshot};
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
@@ -61,6 +62,7 @@ pub struct Pool {
     /// Since when no client gets through to any endpoint, and the last failure.
     pub(super) blocked: Mutex<Option<(Instant, ConnectFailure)>>,
     service: Mutex<PoolService>,
+    served: Mutex<FormerClients>,
     pub(super) sources: Arc<SourceAddresses>,
     intake: Intake,
     handshakes: Intake,
@@ -76,8 +78,31 @@ impl Pool {
     }
 
     /// A broker has accepted a client.
-    pub fn record_accepted(&self, at: Instant) {
+    pub fn record_accepted(&self, credentials: Option<CredentialsKey>, at: Instant) {
         self.service.lock().record_accepted(at);
+        if let Some(credentials) = credentials {
+            self.served.lock().record_login(credentials, at);
+        }
+    }
+
+    /// Whether a broker has served this client before.
+    pub fn has_served(&self, client: IpAddr, client_id: Option<&str>) -> bool {
+        self.served.lock().contains(client, client_id)
+    }
+
+    /// A broker has refused the login of a client.
+    pub fn record_refused(
+        &self,
+        credentials: CredentialsKey,
+        client: IpAddr,
+        client_id: Option<&str>,
+    ) {
+        self.served.lock().record_refusal(credentials, client, client_id, crate::clock::now());
+    }
+
+    /// Whether the brokers accept what this instance sends them.
+    pub fn settings_proof(&self) -> SettingsProof {
+        self.service.lock().proof()
     }
 
     /// A broker has read a CONNECT and closed. Returns whether it has refused only this client: see [`PoolService::judge_close`].
@@ -130,6 +155,7 @@ impl Pool {
             fallback: Fallback::default(),
             blocked: Mutex::default(),
             service: Mutex::default(),
+            served: Mutex::new(FormerClients::new(seed, now)),
             sources: Arc::default(),
             source_limiter: Arc::default(),
             comparison: Comparison::default(),
@@ -269,6 +295,7 @@ impl Pool {
     pub fn remember(&self, client: IpAddr, client_id: Option<&str>) {
         self.intake.remember(client, client_id);
         self.handshakes.remember(client, None);
+        self.served.lock().record_departure(client, client_id, crate::clock::now());
     }
 
     /// Number of clients that wait for a budget, and of those refused since the start. `None`: there is no budget.

@@ -8,8 +8,8 @@ use super::pools::{RunningPool, SharedResolver};
 use super::tier::Tier;
 use crate::clock::system_clock;
 use crate::cluster::{
-    self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, RejectReason, Seed,
-    SeedError, SeedResolver,
+    self, Cluster, ClusterError, CountSink, FactSource, OwnInfo, PoolSide, PublishedAddresses,
+    RejectReason, Seed, SeedError, SeedResolver,
 };
 use crate::orders::Orders;
 use crate::pool::Pool;
@@ -60,6 +60,7 @@ impl ClusterLink {
                 facts: fact_source(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
                 counts: count_sink(pools.clone(), Arc::clone(abuse_tracker), Arc::clone(wills)),
                 urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
+                published: published_addresses(pools.clone()),
             },
             &tasks.tracker,
             tasks.end.clone(),
@@ -85,6 +86,10 @@ pub(crate) fn seed_resolver(resolver: SharedResolver) -> SeedResolver {
             .map_err(|error| SeedError::Lookup(error.into()))
         })
     })
+}
+
+fn published_addresses(pools: PoolSet) -> PublishedAddresses {
+    Arc::new(move || pools.name().own().map(|report| report.addresses).unwrap_or_default())
 }
 
 fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Wills>) -> FactSource {

@@ -63,7 +63,10 @@ pub(crate) fn query_some(
         // If the query could not be sent, all members are listed without a reply.
         if let Ok(mut replies) = replies {
             while let Some(InquiryReply { from, text }) = replies.recv().await {
-                let index = others.iter().position(|(addr, ..)| *addr == from);
+                // A lost member's address may belong to another one by now.
+                let index = others
+                    .iter()
+                    .position(|(addr, _, state)| *addr == from && *state != MemberState::Lost);
                 if let Some(index) = index {
                     responses[index].response = serde_json::from_str(&text).ok();
                 }

@@ -253,7 +253,7 @@ async fn undrain_stops_an_empty_on_a_member_that_has_stalled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn empty_succeeds_only_when_the_members_that_used_the_broker_have_answered() {
+async fn empty_succeeds_only_when_all_members_have_answered() {
     let mut fleet = Fleet::default();
     let (tier, [broker, _other]) = tilted(3, 5, &mut fleet).await;
     let address = broker.addr().to_string();
@@ -264,10 +264,11 @@ async fn empty_succeeds_only_when_the_members_that_used_the_broker_have_answered
     tier.wait_members(0, 1).await;
     let (is_ok, output) = run_cli(&tier, 0, &["empty", &address, "--timeout", "2s"]);
     assert!(!is_ok && output.contains("; lb-2 does not answer"), "{output}");
-    assert!(!output.contains("; lb-1 does not answer"), "{output}");
+    assert!(output.contains("; lb-1 does not answer"), "it may have got clients since: {output}");
+    tier.signal(1, Signal::CONT);
     tier.signal(2, Signal::CONT);
     let (is_ok, output) = run_cli(&tier, 0, &["empty", &address, "--timeout", "30s"]);
-    assert!(is_ok && output.contains("warning: lb-1 does not answer"), "{output}");
+    assert!(is_ok, "{output}");
     fleet.wait_closed(5).await;
 }
 

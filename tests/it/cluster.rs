@@ -138,7 +138,7 @@ protocol = "mqtt"
         get(SocketAddr::from((self.ip(index), 9090)), path).await.unwrap_or_default()
     }
 
-    async fn json(&self, index: usize, path: &str) -> Value {
+    pub(crate) async fn json(&self, index: usize, path: &str) -> Value {
         json(&self.get(index, path).await)
     }
 
@@ -193,7 +193,7 @@ protocol = "mqtt"
         .await;
     }
 
-    async fn connect(&self, index: usize) -> Result<Client, ConnectError> {
+    pub(crate) async fn connect(&self, index: usize) -> Result<Client, ConnectError> {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         let id = format!("client-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         Client::connect(&self.dialer(index), &Connect::new(Version::V5, &id)).await

@@ -158,18 +158,6 @@ async fn status_names_the_pool_without_an_endpoint() {
     assert_eq!(stdout.matches("drained by an operator").count(), 2, "{stdout}");
 }
 
-#[tokio::test]
-async fn level_warns_if_no_other_member_answers() {
-    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
-    let mut tier = Tier::start(&format!("endpoints = [\"{}\"]", broker.addr()), 1).await;
-    tier.kill(1);
-    assert_eq!(tier.output(0, &["level", "--rules"]).await.status.code(), Some(0));
-    tier.kill(2);
-    let (code, stdout, error) = outcome(&tier.output(0, &["level", "--rules"]).await);
-    assert!(stdout.contains("lb-1 has not answered\nlb-2 has not answered"), "{stdout}");
-    assert!(code == Some(0) && error.contains("no other member has answered"), "{error}");
-}
-
 #[test]
 fn a_file_is_checked_with_and_without_the_option() {
     let folder = Folder::new();

@@ -83,6 +83,8 @@ pub enum ProbeResult {
     Full(String),
     /// No valid answer. The reason is for display and has at most 200 bytes.
     Down(String),
+    /// The same, because the host refuses the connection.
+    Refused,
     /// Accepted the connection and did not answer in time. It may still answer others.
     Silent(String),
     /// The MQTT port accepts connections, but the port of the probed API refuses them.
@@ -216,7 +218,7 @@ const TLS_ALERT: u8 = 0x15;
 const SERVER_BUSY: u8 = 0x89;
 const USE_ANOTHER_SERVER: u8 = 0x9c;
 const SERVER_MOVED: u8 = 0x9d;
-const CONNECTION_RATE_EXCEEDED: u8 = 0x9f;
+pub(crate) const CONNECTION_RATE_EXCEEDED: u8 = 0x9f;
 
 /// Whether a broker sends this code because it is being evacuated, and not because it is full.
 pub const fn is_evacuation(connack: u8) -> bool {

@@ -1,4 +1,4 @@
-//! What the connections that ended last say about logins that brokers refuse, and about clients that they disconnect.
+//! What the connections that ended last show about refused clients, and about clients that brokers disconnect.
 //!
 //! The workers remember a fixed number of those connections, and they are only read if the counters show such ends.
 
@@ -6,54 +6,68 @@ use crate::clock::now;
 use crate::close_reason::{ByReason, CloseReason};
 use crate::listener::WorkerSlot;
 use crate::relay::ConnectionView;
+use crate::running::pool_set::Pools;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::event::ConnectFailure;
+use tidegate_tier::health::service::REFUSED_MAX;
 use tidegate_tier::problems::facts::{NAMES_MAX, RECENT, RefusedLogin};
 use tidegate_tier::problems::shortened;
 
 /// How far back a client's first refusal is looked for.
 const REFUSED_SINCE_MAX: Duration = Duration::from_secs(120);
 
-/// The ends that may be a problem.
-const REASONS: [CloseReason; 2] = [CloseReason::ConnectRefused, CloseReason::EndpointClosed];
-
 #[derive(Default)]
 pub(super) struct RecentEnds {
     /// With pool and broker, the latest first.
     refused: Vec<(String, EndpointId, RefusedLogin)>,
     dropped: BTreeMap<String, u64>,
+    /// The recent refusals of all kinds.
+    refusals: Vec<ClientEnd>,
 }
 
+#[derive(Clone)]
 struct ClientEnd {
     client: String,
     pool: String,
-    broker: EndpointId,
+    broker: Option<EndpointId>,
     /// The code of a refusal.
     connack: Option<u8>,
     reason: CloseReason,
     ago: Duration,
+    /// A broker has served this client before it was refused.
+    was_served: bool,
+    /// How all of its attempts failed, if they failed alike.
+    failure: Option<ConnectFailure>,
 }
 
 impl ClientEnd {
-    fn of(connection: &ConnectionView<'_>, ago: Duration) -> Option<Self> {
+    fn of(connection: &ConnectionView<'_>, pools: &Pools, ago: Duration) -> Option<Self> {
+        let reason = connection.ending()?.reason;
+        let pool = pools.get(&connection.origin().pool).filter(|_| reason.is_refusal());
+        let mut failures = connection.tried().iter().map(|attempt| attempt.failure);
+        let failure = failures.next().filter(|first| failures.all(|other| other == *first));
         let id = connection.client_id().filter(|id| !id.is_empty());
         Some(Self {
-            broker: connection.endpoint()?,
+            broker: connection.endpoint(),
             client: id.map_or_else(|| connection.client().ip().to_string(), shortened),
             pool: connection.origin().pool.clone(),
             connack: connection.connack(),
-            reason: connection.ending()?.reason,
+            reason,
             ago,
+            was_served: pool
+                .is_some_and(|running| running.pool.has_served(connection.client().ip(), id)),
+            failure,
         })
     }
 }
 
 impl RecentEnds {
     /// `closed`: the recent counts.
-    pub(super) fn read(workers: &[WorkerSlot], closed: &ByReason<u64>) -> Self {
-        if REASONS.iter().all(|reason| closed[*reason] == 0) {
+    pub(super) fn read(workers: &[WorkerSlot], pools: &Pools, closed: &ByReason<u64>) -> Self {
+        if closed.refused() == 0 && closed[CloseReason::EndpointClosed] == 0 {
             return Self::default();
         }
         let (mut ends, now) = (Vec::<ClientEnd>::new(), now());
@@ -62,7 +76,7 @@ impl RecentEnds {
             registry.scan_ended(clock, |connection| {
                 let ago =
                     connection.ending().map_or(span, |end| now.saturating_duration_since(end.at));
-                ends.extend(ClientEnd::of(connection, ago));
+                ends.extend(ClientEnd::of(connection, pools, ago));
                 ago < span
             });
         }
@@ -74,12 +88,18 @@ impl RecentEnds {
     fn of(ends: Vec<ClientEnd>) -> Self {
         let mut refused = BTreeMap::<String, (String, EndpointId, RefusedLogin)>::new();
         let mut dropped = BTreeMap::new();
-        for ClientEnd { client, pool, broker, connack, reason, ago } in ends {
+        let refusals = ends.iter().filter(|end| end.reason.is_refusal() && end.ago < RECENT);
+        let refusals = refusals.cloned().collect();
+        for ClientEnd { client, pool, broker, connack, reason, ago, was_served, .. } in ends {
+            let Some(broker) = broker else {
+                continue;
+            };
             let earlier = refused.remove(&client);
             let ago_ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
             if let (CloseReason::ConnectRefused, Some(code)) = (reason, connack) {
                 let first_ago_ms = earlier.map_or(ago_ms, |(.., login)| login.first_ago_ms);
-                let login = RefusedLogin { client: client.clone(), code, ago_ms, first_ago_ms };
+                let login =
+                    RefusedLogin { client: client.clone(), code, ago_ms, first_ago_ms, was_served };
                 refused.insert(client, (pool, broker, login));
             } else if reason == CloseReason::EndpointClosed && ago < RECENT {
                 *dropped.entry(client).or_default() += 1;
@@ -87,9 +107,45 @@ impl RecentEnds {
         }
         let mut refused: Vec<_> = refused.into_values().collect();
         refused.retain(|(.., login)| u128::from(login.ago_ms) < RECENT.as_millis());
-        refused.sort_by_key(|(.., login)| login.ago_ms);
+        // Many retired devices must not displace the evidence of an outage.
+        refused.sort_by_key(|(.., login)| (!login.was_served, login.ago_ms));
         refused.truncate(NAMES_MAX);
-        Self { refused, dropped }
+        refused.sort_by_key(|(.., login)| login.ago_ms);
+        Self { refused, dropped, refusals }
+    }
+
+    fn with_reason(&self, reason: CloseReason) -> impl Iterator<Item = &ClientEnd> {
+        self.refusals.iter().filter(move |end| end.reason == reason)
+    }
+
+    /// Some of the clients that were refused for this reason, and served before.
+    pub(super) fn served_before(&self, reason: CloseReason) -> Vec<String> {
+        let served = self.with_reason(reason).filter(|end| end.was_served);
+        let clients: BTreeSet<_> = served.map(|end| &end.client).collect();
+        clients.into_iter().take(NAMES_MAX).cloned().collect()
+    }
+
+    /// The connections that got no broker of this pool.
+    pub(super) fn unserved(&self, pool: &str) -> u64 {
+        let failed = self.with_reason(CloseReason::ConnectFailed);
+        let unserved = failed.chain(self.with_reason(CloseReason::NoEndpoint));
+        unserved.filter(|end| end.pool == pool).count() as u64
+    }
+
+    /// The connections for which this host could open none to a broker.
+    pub(super) fn local_failures(&self) -> u64 {
+        let failed = self.with_reason(CloseReason::ConnectFailed);
+        failed.filter(|end| end.failure == Some(ConnectFailure::Local)).count() as u64
+    }
+
+    /// Whether the connects that failed are those of a few unknown clients, which brokers closed as some do for a wrong password.
+    pub(super) fn are_failures_of_strangers(&self) -> bool {
+        let failed = || self.with_reason(CloseReason::ConnectFailed);
+        let clients: BTreeSet<_> = failed().map(|end| &end.client).collect();
+        clients.len() <= REFUSED_MAX
+            && failed().all(|end| {
+                !end.was_served && end.failure == Some(ConnectFailure::ClosedBeforeConnack)
+            })
     }
 
     pub(super) fn refused_by(&self, pool: &str, broker: EndpointId) -> Vec<RefusedLogin> {
@@ -116,12 +172,14 @@ mod tests {
         let end = |(client, reason, ago_s): (&str, CloseReason, u64)| ClientEnd {
             client: client.into(),
             pool: "emqx".into(),
-            broker,
+            broker: Some(broker),
             connack: (reason == CloseReason::ConnectRefused).then_some(5),
             reason,
             ago: Duration::from_secs(ago_s),
+            was_served: true,
+            failure: None,
         };
-        let [refused, closed] = REASONS;
+        let [refused, closed] = [CloseReason::ConnectRefused, CloseReason::EndpointClosed];
         let ends = [
             ("gave-up", refused, 90),
             ("a", refused, 80),
@@ -132,8 +190,13 @@ mod tests {
             ("a", refused, 1),
         ];
         let ends = RecentEnds::of(ends.map(end).into());
-        let login =
-            RefusedLogin { client: "a".into(), code: 5, ago_ms: 1000, first_ago_ms: 60_000 };
+        let login = RefusedLogin {
+            client: "a".into(),
+            code: 5,
+            ago_ms: 1000,
+            first_ago_ms: 60_000,
+            was_served: true,
+        };
         assert_eq!(ends.refused_by("emqx", broker), [login]);
         assert_eq!(ends.dropped(), [("b".to_owned(), 1)]);
     }

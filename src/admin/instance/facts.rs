@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::health::snapshot::FailureStreak;
 use tidegate_tier::members::incompatible::Incompatibility;
+use tidegate_tier::members::roster::SeedState;
 use tidegate_tier::members::view::{Member, MemberState};
 use tidegate_tier::problems::facts::{
-    BrokerCondition, ClientCondition, ClientFailures, InstanceCondition, MemberFacts, NAMES_MAX,
-    PoolCondition, RECENT, RefusalCount, RefusalOrigin, TierCondition,
+    BrokerCondition, ClientCondition, ClientFailures, InstanceCondition, MemberFacts, MissingSeed,
+    NAMES_MAX, PoolCondition, RECENT, RefusalCount, RefusalOrigin, TierCondition,
 };
 use tidegate_tier::problems::{Problem, ProblemCause, Severity, shortened};
 
@@ -42,8 +43,8 @@ impl InstanceBackend {
         let baseline =
             self.history.baseline().unwrap_or_else(|| Baseline::at(closed.clone()).into());
         let closed = closed.since(&baseline.closed);
-        let ends = RecentEnds::read(&self.clients.worker_slots, &closed);
         let pools = self.pools.now();
+        let ends = RecentEnds::read(&self.clients.worker_slots, &pools, &closed);
         let conflicts = pools.configured().flat_map(|pool| pool.conflicts().since(RECENT, now()));
         let conditions = pools.current.iter().map(|pool| pool_condition(pool, &baseline, &ends));
         let conditions: Vec<_> = conditions.collect();
@@ -64,6 +65,7 @@ impl InstanceBackend {
                 connections: totals.iter().map(|listener| listener.open).sum(),
                 connections_max: self.connection_limit.max() as u64,
                 is_memory_short: self.connection_limit.is_memory_short(),
+                local_failures: ends.local_failures(),
                 file_differs_s: self.file_differs.since().map(seconds_since),
                 configured_s,
             },
@@ -76,7 +78,7 @@ impl InstanceBackend {
                     .configured()
                     .map(|pool| u64::from(pool.awaiting_logins()))
                     .sum(),
-                refusals: self.refusals(&closed),
+                refusals: self.refusals(&closed, &ends),
                 stalled: self.clients.stalled(),
                 shared_ids: conflicts.take(NAMES_MAX).map(|id| shortened(&id)).collect(),
                 dropped: ends.dropped(),
@@ -91,14 +93,27 @@ impl InstanceBackend {
         let in_state = |state| instances().filter(move |member| member.state == state);
         let name = |member: &Member| member.id.to_string();
         let differs = |member: &&Member| view.differing.iter().any(|(id, _)| *id == member.id);
-        let alone_since =
-            view.alone_since.filter(|_| cluster.has_other_seeds() && !view.all_left());
+        let attendance = cluster.attendance();
+        let have_all_left = view.all_left() || attendance.have_all_others_stopped();
+        let alone_since = view.alone_since.filter(|_| cluster.has_other_seeds() && !have_all_left);
+        let missing = attendance.missing().map(|(seed, since)| MissingSeed {
+            address: seed.address.to_string(),
+            name: seed.name.as_deref().map(str::to_owned),
+            for_s: seconds_since(since),
+        });
+        let accounted = attendance.expected.iter().filter(|seed| {
+            matches!(seed.state, SeedState::Own | SeedState::Accounted | SeedState::Stopped)
+        });
         let mut condition = TierCondition {
             alone_s: alone_since.map(seconds_since),
             is_name_taken: view.duplicate.is_some(),
             lost: in_state(MemberState::Lost)
                 .map(|one| (name(one), seconds_since(one.since)))
                 .collect(),
+            removed: attendance.removed.iter().map(ToString::to_string).collect(),
+            missing: missing.take(NAMES_MAX).collect(),
+            accounted: accounted.map(|seed| seed.address.to_string()).collect(),
+            deaf: instances().filter(|member| member.is_deaf).map(name).collect(),
             indirect: in_state(MemberState::Indirect).map(name).collect(),
             differing: in_state(MemberState::Alive).filter(differs).map(name).collect(),
             clock_skew_ms: view.clock_skew_ms,
@@ -115,7 +130,7 @@ impl InstanceBackend {
         Some(condition)
     }
 
-    fn refusals(&self, closed: &ByReason<u64>) -> Vec<RefusalCount> {
+    fn refusals(&self, closed: &ByReason<u64>, ends: &RecentEnds) -> Vec<RefusalCount> {
         // The state of the pool says whether there is still no broker.
         let is_counted = |reason: &CloseReason| {
             reason.is_refusal() && *reason != CloseReason::NoEndpoint && closed[*reason] > 0
@@ -134,11 +149,15 @@ impl InstanceBackend {
                 remedy: reason.remedy().to_owned(),
                 origin: match reason {
                     CloseReason::Banned | CloseReason::AddressDenied => RefusalOrigin::Order,
+                    CloseReason::ConnectFailed if ends.are_failures_of_strangers() => {
+                        RefusalOrigin::Client
+                    }
                     _ if reason.is_fault_of_client() => RefusalOrigin::Client,
                     _ => RefusalOrigin::Tier,
                 },
                 count: closed[reason],
                 addresses: sources.take(NAMES_MAX).map(|one| one.name.clone()).collect(),
+                served_before: ends.served_before(reason),
             }
         };
         reasons.into_iter().map(count).collect()
@@ -194,6 +213,7 @@ impl InstanceBackend {
 fn client_failures(since: Instant, last: ConnectFailure) -> ClientFailures {
     ClientFailures {
         last: last.to_string(),
+        kind: last.into(),
         hint: last.hint().to_owned(),
         for_s: seconds_since(since),
     }
@@ -213,6 +233,8 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
             name: view.target.name.clone(),
             state: Some(view.state),
             why: view.why.clone(),
+            failure: view.failure,
+            was_never_up: view.first_up_at.is_none(),
             for_s: seconds_since(view.since),
             is_drained: view.drain,
             is_full: max.is_some_and(|max| report.cluster >= max.into()),
@@ -241,6 +263,8 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         vanished_obstacle: vanished_obstacle(pool).map(|obstacle| obstacle.to_string()),
         waiting: pool.intake_counts().map_or(0, |(waiting, _)| waiting.into()),
         accepted_ago_ms: pool.accepted_at().map(ms_since),
+        proof: pool.settings_proof(),
+        unserved: ends.unserved(pool.name()),
         brokers: reports.iter().map(broker).collect(),
     }
 }

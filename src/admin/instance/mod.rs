@@ -19,7 +19,7 @@ use crate::api::members::PendingResponses;
 use crate::api::name::{InstanceLevelQuery, InstanceLevelView, NameView};
 use crate::api::orders::{OverrideError, ReloadOrder};
 use crate::api::views::{
-    DrainView, MemberView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
+    DrainView, MemberView, MembersView, OutageView, PoolView, ReadinessView, ReloadView, StatusView,
 };
 use crate::closing::Closer;
 use crate::cluster::Cluster;
@@ -52,7 +52,7 @@ use tidegate_tier::problems::facts::MemberFacts;
 use tidegate_wire::network::Network;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use views::{ban_view, member_view, pool_view};
+use views::{ban_view, member_view, missing_views, pool_view};
 
 /// What the API reads and changes. Once it is built, it is only reachable through an [`super::AdminApi`].
 pub(crate) struct InstanceBackend {
@@ -181,7 +181,7 @@ impl AdminBackend for InstanceBackend {
         pools.current.iter().map(view).collect()
     }
 
-    fn members(&self) -> Vec<MemberView> {
+    fn members(&self) -> MembersView {
         let view = self.view();
         let pools = self.pools.now();
         let reports = pools.counted().flat_map(|running| running.pool.report());
@@ -197,13 +197,15 @@ impl AdminBackend for InstanceBackend {
             listeners_fingerprint: combine(pools.counted().map(|running| running.listeners)),
             connections: reports.map(|report| u64::from(report.traffic.own)).sum(),
             is_self: true,
+            ..MemberView::default()
         };
         let now = Instant::now().into_std();
-        let others =
-            view.iter().flat_map(|view| &view.members).map(|member| member_view(member, now));
+        let attendance = self.tier.cluster().map(Cluster::attendance).unwrap_or_default();
+        let others = view.iter().flat_map(|view| &view.members);
+        let others = others.map(|member| member_view(member, &attendance, now));
         let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
         members.sort_by(|a, b| a.id.cmp(&b.id));
-        members
+        MembersView { members, missing: missing_views(&attendance, now) }
     }
 
     fn own_name(&self) -> NameView {

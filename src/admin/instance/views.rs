@@ -2,8 +2,8 @@
 
 use crate::api::bans::BanView;
 use crate::api::views::{
-    DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, PoolView, SeenByView,
-    SpreadView,
+    DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, MissingView, PoolView,
+    SeenByView, SpreadView,
 };
 use crate::closing::{Closer, vanished_obstacle};
 use crate::pool::{self, EndpointReport, comparable};
@@ -14,7 +14,8 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::pool_state::takes_connections;
 use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::peer::ReportedHealth;
-use tidegate_tier::members::view::{ClusterView, Member};
+use tidegate_tier::members::roster::Attendance;
+use tidegate_tier::members::view::{ClusterView, Member, MemberState};
 use tidegate_tier::orders::Ban;
 use tidegate_tier::orders::book::OrdersView;
 use tokio::time::Instant;
@@ -172,7 +173,11 @@ fn seen_by(view: &ClusterView, pool: &str, endpoint: EndpointId) -> Vec<SeenByVi
         .collect()
 }
 
-pub(crate) fn member_view(member: &Member, now: std::time::Instant) -> MemberView {
+pub(crate) fn member_view(
+    member: &Member,
+    attendance: &Attendance,
+    now: std::time::Instant,
+) -> MemberView {
     let age = member.last_message_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
     let records = member.pools.values();
     let fingerprint = combine(records.clone().map(|held| held.record.fingerprint));
@@ -190,7 +195,19 @@ pub(crate) fn member_view(member: &Member, now: std::time::Instant) -> MemberVie
         listeners_fingerprint: listeners,
         connections: counts.sum(),
         is_self: false,
+        uncounted: member.pools.is_empty() && member.state != MemberState::Gone,
+        deaf: member.is_deaf,
+        removed: member.state == MemberState::Lost && attendance.is_removed(&member.id),
     }
+}
+
+pub(super) fn missing_views(attendance: &Attendance, now: std::time::Instant) -> Vec<MissingView> {
+    let views = attendance.missing().map(|(member, since)| MissingView {
+        address: member.address.to_string(),
+        id: member.name.as_deref().map(str::to_owned),
+        for_s: now.saturating_duration_since(since).as_secs(),
+    });
+    views.collect()
 }
 
 pub(crate) fn ban_view(ban: &Ban, wall_ms: u64) -> BanView {

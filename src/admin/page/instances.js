@@ -12,12 +12,18 @@ const MEMBER_STATES = {
   leaving: ["soft", "closes its clients"],
   gone: ["soft"],
   lost: ["bad"],
+  deaf: ["bad", "receives no member"],
+  removed: ["soft", "will not come back"],
+  missing: ["bad", "a seed that does not answer"],
 };
+const stateOf = member => member.deaf ? "deaf" : member.removed ? "removed" : member.state;
+const missingRow = seed => ({ id: seed.id || seed.address, address: seed.address, state: "missing", uncounted: true });
 const isInstance = member => ["alive", "indirect"].includes(member.state);
 const showInstances = () => {
+  const rows = [...members, ...missing.map(missingRow)];
   const here = members.find(member => member.self) || {}, plots = plotsOf(HOST_PLOTS, members.map(member => hours.hostOf(member.id)));
-  const good = members.filter(member => member.state === "alive").length,
-    present = members.filter(member => !["gone", "leaving"].includes(member.state)).length;
+  const good = rows.filter(member => stateOf(member) === "alive").length,
+    present = rows.filter(member => !["gone", "leaving", "removed"].includes(stateOf(member))).length;
   const compared = (name, own, value) => value && value !== own && make("div", "warn", "other " + name + " than " + selfName);
   tell("instances", good + " of " + present + " serve", good < present);
   fill(
@@ -25,13 +31,13 @@ const showInstances = () => {
     table(
       "Instances",
       [["instance"], ["state", "verdict"], ...headings(HOST_PLOTS), ["version"]],
-      members.map(member => {
-        const [tone, words] = MEMBER_STATES[member.state] || ["warn"];
+      rows.map(member => {
+        const [tone, words] = MEMBER_STATES[stateOf(member)] || ["warn"];
         return [
           member.id,
           make("div", "", make("strong", "", foreign(member.id)), member.self ? line("you are here") : line(code(member.address))),
-          make("div", "", verdict(tone, member.state), line(words || member.state === "lost" && "silent for " + span(member.record_age_ms / 1000))),
-          ...plots(count(member.connections), hours.hostOf(member.id), minute.hostOf(member.id)),
+          make("div", "", verdict(tone, stateOf(member)), line(words || member.state === "lost" && "silent for " + span(member.record_age_ms / 1000))),
+          ...plots(member.uncounted ? "?" : count(member.connections), hours.hostOf(member.id), minute.hostOf(member.id)),
           make(
             "div",
             "",

@@ -4,6 +4,7 @@
 const STATE_MS = 2000, PROBLEMS_MS = 4000, TIER_MS = 10000, DAY_MS = 86400000, SKEW_MS = 900000, EVENTS_KEPT = 3000;
 let pools = [],
   members = [],
+  missing = [],
   mayWrite = false,
   selfName = "",
   isLocked = false,
@@ -128,7 +129,7 @@ const state = repeat(STATE_MS, async isCurrent => {
     get("members"),
   ]);
   if (!isCurrent()) return;
-  [[{ pools }, { members }], trouble, answered] = [rest, "", Date.now()];
+  [[{ pools }, { members, missing = [] }], trouble, answered] = [rest, "", Date.now()];
   [selfName, mayWrite] = [status.name, status.may_write ?? token !== null];
   at("main").hidden = at("nav").hidden = at("search").hidden = false;
   at("leave").hidden = !token;

@@ -150,8 +150,8 @@ impl AdminBackend for FakeBackend {
         }]
     }
 
-    fn members(&self) -> Vec<MemberView> {
-        vec![MemberView {
+    fn members(&self) -> MembersView {
+        let members = vec![MemberView {
             id: "lb-1".into(),
             address: None,
             generation: "1".into(),
@@ -163,7 +163,9 @@ impl AdminBackend for FakeBackend {
             listeners_fingerprint: "cd34".into(),
             connections: 3,
             is_self: true,
-        }]
+            ..MemberView::default()
+        }];
+        MembersView { members, missing: Vec::new() }
     }
 
     fn history(&self, query: HistoryQuery) -> HistoryView {

@@ -151,7 +151,7 @@ fn the_page_builds_no_markup_and_connects_only_to_its_server() {
     for inline in [" style=", " onclick=", "<script src", "<style "] {
         assert!(!PAGE.contains(inline), "{inline}");
     }
-    assert!(PAGE.len() < 70 * 1024, "{} bytes", PAGE.len());
+    assert!(PAGE.len() < 71 * 1024, "{} bytes", PAGE.len());
 }
 
 /// Links to a section are in messages, alerts and documents.

@@ -33,7 +33,7 @@ fn color(state: &str) -> Option<&'static str> {
         "unproven" | "degraded" | "half_open" | "draining" | "full" | "indirect" | "leaving" => {
             Some("33")
         }
-        "down" | "ejected" | "lost" => Some("31"),
+        "down" | "ejected" | "lost" | "missing" | "deaf" => Some("31"),
         _ => None,
     }
 }

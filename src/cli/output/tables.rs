@@ -105,7 +105,8 @@ const FINGERPRINT_SHOWN: usize = 8;
 pub(crate) fn members_table(response: &MembersView, style: impl Into<TableStyle>) -> String {
     let style = style.into();
     let is_wide = style.width == Width::Wide;
-    let mut members = Vec::from_iter(&response.members);
+    let rows = response.rows();
+    let mut members = Vec::from_iter(&rows);
     members.sort_by_key(|member| plain(&member.id));
     let reported = members.iter().map(|member| &member.listeners_fingerprint);
     let reported: BTreeSet<_> = reported.filter(|reported| !reported.is_empty()).collect();
@@ -114,8 +115,11 @@ pub(crate) fn members_table(response: &MembersView, style: impl Into<TableStyle>
     Columns::new(members, style)
         .column("MEMBER", |one| plain(&one.id) + if one.is_self { " *" } else { "" })
         .column("ADDRESS", |one| optional(one.address))
-        .column("STATE", |one| plain(&one.state))
-        .column(">CONNECTIONS", |one| plain(&one.connections))
+        .column("STATE", |one| plain(&one.shown_state()))
+        .column(
+            ">CONNECTIONS",
+            |one| if one.uncounted { "?".into() } else { plain(&one.connections) },
+        )
         .column(">AGE", |one| format!("{} ms", one.record_age_ms))
         .column("VERSION", |one| plain(&one.version))
         // The commit distinguishes builds of the same version.

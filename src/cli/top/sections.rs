@@ -55,8 +55,8 @@ impl TopSection {
 fn tone(state: &impl Display) -> Tone {
     match state.to_string().as_str() {
         "up" | "alive" => Tone::Good,
-        "down" | "ejected" | "lost" => Tone::Bad,
-        "vanished" | "gone" | "" => Tone::Plain,
+        "down" | "ejected" | "lost" | "missing" | "deaf" => Tone::Bad,
+        "vanished" | "gone" | "removed" | "" => Tone::Plain,
         _ => Tone::Warning,
     }
 }
@@ -197,7 +197,8 @@ fn instances(responses: &TopResponses) -> TopTable {
     let members = &responses.members.members;
     let configs: BTreeSet<_> = members.iter().map(|member| &member.config_fingerprint).collect();
     let unknown = InstanceHistory::default();
-    for member in members {
+    for member in &responses.members.rows() {
+        let state = member.shown_state();
         let mut rates = responses.recent.iter().flat_map(|history| &history.instances);
         let rates = rates.find(|one| one.instance == member.id).unwrap_or(&unknown);
         let star = if member.is_self { " *" } else { "" };
@@ -205,8 +206,8 @@ fn instances(responses: &TopResponses) -> TopTable {
         let config = if configs.len() > 1 { &member.config_fingerprint } else { "-" };
         table.row([
             Cell::text(&(plain(&member.id) + star)),
-            Cell::text(&member.state).with(tone(&member.state)),
-            Cell::count(member.connections),
+            Cell::text(&state).with(tone(&state)),
+            if member.uncounted { Cell::text("?") } else { Cell::count(member.connections) },
             last(&rates.connects_per_s),
             alarming(last(&rates.refused_per_s)),
             Cell::number(last_known(&rates.cpu_percent), |percent| format!("{} %", rate(percent))),

@@ -112,6 +112,7 @@ impl TestCluster {
                 facts: Arc::new(report),
                 counts: Arc::new(|_| false),
                 urgent: Arc::new(Some),
+                published: Arc::new(Vec::new),
             },
             &tracker,
             cancel.clone(),

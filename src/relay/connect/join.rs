@@ -210,19 +210,29 @@ fn handle_answer(
         let patched = mqtt::add_client_id(&found.answer.reply, &connect_info.bytes);
         found.answer.reply = patched.unwrap_or(found.answer.reply);
     }
+    let credentials = connect_info.and_then(ConnectInfo::credentials);
     match found.answer.verdict {
         BrokerVerdict::Accepted => {
             guard.connection.details().connack = None;
             guard.record_join();
             guard.context.tallies.observe_join(took);
-            guard.context.pool.record_accepted((started + took).into_std());
+            guard.context.pool.record_accepted(credentials, (started + took).into_std());
             guard.count_from_client(attempt.first_bytes().len());
             guard.count_to_client(found.answer.reply.len());
             Ok(found)
         }
         // Slot and socket are released before the client gets its refusal: it must not count as a connection of the broker.
         BrokerVerdict::Refused(code) => {
-            guard.connection.details().connack = Some(code);
+            let mut details = guard.connection.details();
+            details.connack = Some(code);
+            if let Some(credentials) = credentials {
+                let client = details.client(guard.connection.peer).ip();
+                guard.context.pool.record_refused(
+                    credentials,
+                    client,
+                    details.client_id.as_deref(),
+                );
+            }
             Err(JoinRefusal { end: CloseReason::ConnectRefused.into(), reply: found.answer.reply })
         }
     }
@@ -331,6 +341,7 @@ mod tests {
         ] {
             let refusal = JoinRefusal { end: reason.into(), reply: reply.to_vec() };
             let connect_info = ConnectInfo {
+                has_password: false,
                 bytes: Vec::new(),
                 version,
                 keep_alive_s: 60,

@@ -12,6 +12,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tidegate_tier::balance::SlotKey;
+use tidegate_tier::health::served::CredentialsKey;
 use tidegate_wire::mqtt::{Connect, Decoded, SubjectFields, Version, decode_connect};
 use tidegate_wire::websocket::Upgrade;
 use tokio::time::Instant;
@@ -49,10 +50,24 @@ pub(crate) struct ConnectInfo {
     pub(crate) reports_keep_alive: bool,
     /// The client sent no client id, so the CONNACK must contain the one that it was given here.
     pub(crate) reports_client_id: bool,
+    pub(crate) has_password: bool,
     /// The client's Maximum Packet Size, if it sent one.
     pub(crate) packet_bytes_max: Option<u32>,
     /// What affinity hashes, if the pool needs it.
     pub(crate) route_key: Option<Vec<u8>>,
+}
+
+impl ConnectInfo {
+    /// Decodes the CONNECT again, because a field would enlarge every connection that has sent nothing yet.
+    pub(crate) fn credentials(&self) -> Option<CredentialsKey> {
+        if !self.has_password {
+            return None;
+        }
+        match decode_connect(&self.bytes, self.bytes.len()).ok()? {
+            Decoded::Complete { value, .. } => CredentialsKey::of(value.username, value.password),
+            Decoded::Incomplete { .. } => None,
+        }
+    }
 }
 
 /// What the search for a broker and the reader of the client know of each other. Both run in one task.

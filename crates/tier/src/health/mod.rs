@@ -5,6 +5,7 @@
 //! (which member probes which endpoint), `unserved` and `fallback` (pools without a broker that takes clients), `service` (whose fault
 //! a close after the CONNECT is).
 
+pub mod failure_kind;
 pub mod fallback;
 mod latency;
 pub mod outlier;
@@ -12,6 +13,7 @@ pub mod peer_reports;
 pub mod pool_state;
 pub mod probe_sharing;
 pub mod probe_verdict;
+pub mod served;
 pub mod service;
 pub mod slowness;
 pub mod snapshot;

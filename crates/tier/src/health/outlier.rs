@@ -159,6 +159,11 @@ impl Outlier {
         &self.why
     }
 
+    /// The failure that caused the last ejection, if that was in this process.
+    pub const fn cause(&self) -> Option<ConnectFailure> {
+        self.cause
+    }
+
     /// Why it is on trial, for messages.
     pub fn why_on_trial(&self) -> String {
         let when = match self.readmitted {

@@ -3,7 +3,7 @@
 //! The first result of an unproven endpoint decides at once, whatever it is. A broker's own report (draining, full) also takes effect at
 //! once, and ends with the next successful probe.
 
-use crate::event::ProbeResult;
+use crate::event::{ConnectFailure, ProbeResult};
 use crate::members::peer::ReportedHealth;
 use std::time::Duration;
 
@@ -26,7 +26,9 @@ pub struct HealthState {
     failures: u32,
     /// It is down because it accepted connections and did not reply.
     silent: bool,
-    /// Failures since the last one of that kind.
+    /// The host has refused the connection of the last probe.
+    is_refused: bool,
+    /// Failures since the last one that was silent.
     failures_since_silent: u32,
 }
 
@@ -45,6 +47,11 @@ impl HealthState {
     /// a row.
     pub fn is_silent(&self) -> bool {
         self.verdict == ReportedHealth::Down && self.silent
+    }
+
+    /// Whether the host has refused the connection of the last probe.
+    pub const fn is_refused(&self) -> bool {
+        self.is_refused
     }
 
     /// Whether it is down, and the last probe succeeded.
@@ -66,6 +73,7 @@ impl HealthState {
     /// Takes a result. Returns true if the verdict has changed.
     pub fn probed(&mut self, result: ProbeResult, thresholds: Thresholds) -> bool {
         let before = self.verdict;
+        self.is_refused = result == ProbeResult::Refused;
         match result {
             ProbeResult::Up(latency) | ProbeResult::Accepted(latency) => {
                 self.record_success(latency, thresholds.rise);
@@ -75,6 +83,10 @@ impl HealthState {
             }
             ProbeResult::Full(why) => self.record_broker_report(ReportedHealth::Full, why),
             ProbeResult::Down(why) => {
+                self.record_failure(ReportedHealth::Down, why, false, thresholds.fall);
+            }
+            ProbeResult::Refused => {
+                let why = ConnectFailure::Refused.to_string();
                 self.record_failure(ReportedHealth::Down, why, false, thresholds.fall);
             }
             ProbeResult::Silent(why) => {

@@ -3,16 +3,31 @@
 //! A wrong `proxy_protocol` looks the same on each connection. So the difference is in the other clients: the brokers have accepted clients
 //! of this instance with the present settings, and since then only a few different ones were closed, however often those try.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// More different clients than this, closed with none accepted in between, are no devices with old passwords.
-const REFUSED_MAX: usize = 32;
+pub const REFUSED_MAX: usize = 32;
 
 /// For so long after it has accepted a client, a pool without connections counts as serving.
 const SERVES_FOR: Duration = Duration::from_secs(60);
+
+/// Whether the brokers accept what an instance sends them, such as its PROXY header. Members send it to each other as JSON.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SettingsProof {
+    /// They have accepted a client with the present settings.
+    Accepted,
+    /// The process is new, and has had only a few clients, which may all have wrong passwords.
+    Untried,
+    /// They have accepted no client since a reload changed the settings, or have closed many.
+    #[default]
+    #[serde(other)]
+    Doubted,
+}
 
 /// What one instance has seen of the service of a pool.
 #[derive(Debug, Default)]
@@ -20,6 +35,8 @@ pub struct PoolService {
     accepted_at: Option<Instant>,
     /// Brokers have accepted the present settings.
     is_proven: bool,
+    /// A reload has changed the settings.
+    has_changed: bool,
     /// Hashes of the clients that were closed since one was accepted.
     refused: BTreeSet<(IpAddr, u64)>,
 }
@@ -47,6 +64,18 @@ impl PoolService {
     /// A reload has changed what brokers are sent.
     pub const fn record_change(&mut self) {
         self.is_proven = false;
+        self.has_changed = true;
+    }
+
+    /// Whether the brokers accept the present settings.
+    pub fn proof(&self) -> SettingsProof {
+        if self.is_proven {
+            SettingsProof::Accepted
+        } else if self.has_changed || self.refused.len() > REFUSED_MAX {
+            SettingsProof::Doubted
+        } else {
+            SettingsProof::Untried
+        }
     }
 
     /// A broker has read a client's CONNECT and closed. Returns whether it has refused only this client. `login`: its user name, or else its
@@ -94,9 +123,12 @@ mod tests {
     {
         let mut service = PoolService::default();
         assert!(!is_refusal(&mut service, 0, true), "the clients are those of other members");
+        assert_eq!(service.proof(), SettingsProof::Untried);
         service.record_accepted(start());
         assert!(!is_refusal(&mut service, 0, false));
+        assert_eq!(service.proof(), SettingsProof::Accepted);
         service.record_change();
+        assert_eq!(service.proof(), SettingsProof::Doubted);
         assert!(!is_refusal(&mut service, 0, true));
     }
 }

@@ -3,6 +3,7 @@
 use crate::balance::Eligibility;
 use crate::endpoint::{EndpointId, Target};
 use crate::event::ConnectFailure;
+use crate::health::failure_kind::FailureKind;
 use crate::health::slowness::ShareFactor;
 use crate::members::peer::ReportedHealth;
 use std::fmt;
@@ -32,6 +33,10 @@ pub struct EndpointSnapshot {
     pub until: Option<Instant>,
     /// The reason, for messages, without times, which [`EndpointSnapshot::explain`] adds. Empty when up.
     pub why: String,
+    /// The failure behind the state, if there is one.
+    pub failure: Option<FailureKind>,
+    /// When it was first up in this process.
+    pub first_up_at: Option<Instant>,
     /// The last attempts of clients, if they failed, whatever the state is.
     pub failing: Option<FailureStreak>,
     /// Drained by an operator, on this member or another.
@@ -62,6 +67,8 @@ impl EndpointSnapshot {
             since,
             until: None,
             why: String::new(),
+            failure: None,
+            first_up_at: None,
             failing: None,
             drain: false,
             reported_health: ReportedHealth::Unproven,

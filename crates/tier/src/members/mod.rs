@@ -3,7 +3,7 @@
 //! Reading order: `record` (what a member publishes), `own_record` (this instance's), `table` (those of the others), `view` (the published
 //! result), `protocol` (which message is sent to which member), `codec` (the messages as bytes). Then `counts`, `claims` and `peer` (data by pool),
 //! `liveness`, `name_conflict`, `incompatible`, `replay` and `clock_offset` (checks of what is received), `will_filter`, `timing` and
-//! `push_schedule` (when to send).
+//! `push_schedule` (when to send), `roster` (which members should be there).
 
 pub mod claims;
 pub mod clock_offset;
@@ -18,6 +18,7 @@ pub mod protocol;
 pub mod push_schedule;
 pub mod record;
 pub mod replay;
+pub mod roster;
 pub mod table;
 pub mod timing;
 pub mod view;

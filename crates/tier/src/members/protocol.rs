@@ -379,6 +379,11 @@ impl MemberProtocol {
 
     fn send_heartbeat(&mut self, to: Vec<SocketAddr>, now: Instant) {
         if !to.is_empty() {
+            if self.table.is_cut_off(now) {
+                // The others may still receive this instance. Their queries for its record do not arrive, and they would count no clients.
+                let record = self.own_record.complete_record(now);
+                self.send(Message::Push(record), to.clone());
+            }
             let silences = self.table.silences(now);
             let heartbeat = self.own_record.heartbeat(self.orders.view().digest, silences, now);
             self.send(Message::Heartbeat(heartbeat), to);

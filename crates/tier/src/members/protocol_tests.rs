@@ -194,6 +194,30 @@ fn two_members_without_a_path_count_each_other_through_a_third() {
 }
 
 #[test]
+fn a_member_that_receives_nothing_is_deaf_and_its_connections_still_count() {
+    let mut tier = TestTier::new(&["a", "b", "c"]);
+    let is_deaf = |tier: &TestTier| tier.instances[1].view().members[0].is_deaf;
+    tier.cut = vec![(1, 0)];
+    tier.advance(Duration::from_secs(10));
+    assert!(!is_deaf(&tier), "it receives c");
+    tier.cut = vec![(1, 0), (2, 0)];
+    for count in 1..=30 {
+        tier.push_count(0, count);
+        tier.advance(Duration::from_secs(1));
+        // As the search for members does.
+        tier.contact_all();
+        if count > 6 {
+            assert!(is_deaf(&tier));
+            assert_eq!(tier.members_of(1)[0], ("a".into(), MemberState::Indirect, count.into()));
+        }
+    }
+    tier.cut.clear();
+    tier.advance(Duration::from_secs(2));
+    assert!(!is_deaf(&tier));
+    assert_eq!(tier.members_of(1)[0], alive("a", 30));
+}
+
+#[test]
 fn all_members_detect_a_death_and_a_return_within_a_second_and_a_half() {
     for others in 1..4 {
         let names = ["a", "b", "c", "d"];

@@ -88,6 +88,8 @@ pub struct Member {
     pub since: Instant,
     /// No member gets a reply from it, but it is not lost yet.
     pub is_unresponsive: bool,
+    /// It sends, but receives no member: it gets no orders, and answers no query.
+    pub is_deaf: bool,
     /// Release of its binary; empty until received.
     pub release: Arc<str>,
     /// Commit of its build; empty while unknown.

@@ -3,10 +3,13 @@
 //! What stops a whole pool is its only problem. And one node that hangs makes the others of its cluster slow or busy (EMQX locks client ids
 //! on all nodes), so in its first minutes, nothing weaker is held against the others.
 
+use super::broker::{BrokerFault, TierBroker, grouped, take_faults};
 use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
 use super::problem::{Problem, ProblemCause, Severity, is_young};
 use super::storm::WAITING_MIN;
 use super::wording::{at_least, distinct, examples, sentence};
+use crate::health::failure_kind::FailureKind;
+use crate::health::service::SettingsProof;
 use crate::health::snapshot::EndpointState;
 use std::collections::{BTreeMap, BTreeSet};
 use tidegate_wire::mqtt::code_description;
@@ -14,7 +17,7 @@ use tidegate_wire::mqtt::code_description;
 /// A new pool has this long to find and probe its brokers.
 const STARTING_S: u64 = 10;
 
-/// So many different clients, refused with none accepted in between, are no wrong password.
+/// So many different clients that were served before, and are refused with none accepted in between, are no wrong password.
 const REFUSED_CLIENTS_MIN: usize = 5;
 
 /// No client must have been accepted for this long, because among many, five can have wrong passwords in a row.
@@ -23,30 +26,13 @@ const REFUSING_MS: u64 = 5000;
 /// The brokers of a pool need not begin to refuse at once, but within this time.
 const FAILING_OVER_MS: u64 = 30_000;
 
-/// A time to a CONNACK that users notice, and the answers that show it.
-const SLOW_MS: u64 = 1000;
-const SLOW_ANSWERS_MIN: u64 = 3;
+const OWN_LIMITS: &str = "raise the broker's limit of connections or of their rate (EMQX: max_connections, max_conn_rate), or add a broker";
 
 /// A pool on all members that have it.
 struct TierPool<'f> {
     name: &'f str,
     views: Vec<(&'f str, &'f PoolCondition)>,
     brokers: Vec<TierBroker<'f>>,
-}
-
-/// A broker on all members that know it.
-struct TierBroker<'f> {
-    /// Its address, after its name if no other broker has that.
-    label: String,
-    views: Vec<(&'f str, &'f BrokerCondition)>,
-}
-
-/// What is wrong with one broker.
-struct BrokerFault<'b> {
-    broker: &'b TierBroker<'b>,
-    why: String,
-    seen_by: Vec<&'b str>,
-    for_s: Option<u64>,
 }
 
 pub(super) fn problems(members: &[&MemberFacts]) -> Vec<Problem> {
@@ -56,12 +42,18 @@ pub(super) fn problems(members: &[&MemberFacts]) -> Vec<Problem> {
             pools.entry(&pool.name).or_default().push((member.name.as_str(), pool));
         }
     }
-    let of_pool = |(name, views)| {
-        let pool = TierPool::new(name, views);
-        let with_pool = |problem| Problem { pool: Some(pool.name.to_owned()), ..problem };
-        pool.problems().into_iter().map(with_pool).collect::<Vec<_>>()
-    };
-    pools.into_iter().flat_map(of_pool).collect()
+    let pools: Vec<_> = pools.into_iter().map(|(name, views)| TierPool::new(name, views)).collect();
+    let has_demand = pools.iter().any(TierPool::has_demand);
+    let mut found = Vec::new();
+    for pool in &pools {
+        let is_spare = has_demand && !pool.has_demand();
+        for problem in pool.problems() {
+            let is_harmless = is_spare && problem.cause == ProblemCause::NoBroker;
+            let level = if is_harmless { Severity::Warn } else { problem.level };
+            found.push(Problem { pool: Some(pool.name.to_owned()), level, ..problem });
+        }
+    }
+    found
 }
 
 impl<'f> TierPool<'f> {
@@ -89,7 +81,7 @@ impl<'f> TierPool<'f> {
         let outage = self.outage();
         if outage.as_ref().is_some_and(|outage| outage.seen_by.len() == self.views.len()) {
             // Without brokers, the outage names the error of DNS.
-            found.retain(|_| !self.brokers.is_empty());
+            found.retain(|_| self.listed().next().is_some());
             found.extend(outage);
             return found;
         }
@@ -102,53 +94,106 @@ impl<'f> TierPool<'f> {
 
     fn problems_in_service(&self) -> Vec<Problem> {
         let down = self.faults(TierBroker::down);
-        let mut silent = down.iter().filter(|fault| !fault.why.contains("refused"));
-        let (is_silent, hangs) =
-            (silent.clone().count() > 0, silent.any(|fault| is_young(fault.for_s)));
+        let hangs = down.iter().any(|fault| fault.broker.may_hang() && is_young(fault.for_s));
         if let Some(blocked) = self.blocked().filter(|_| !hangs || self.is_all_out(&down)) {
             return vec![blocked];
         }
+        let mut found = vec![self.down(&down), self.logins_refused(), self.full(), self.storm()];
+        if !hangs {
+            found.extend(self.weaknesses());
+        }
+        found.push(self.vanished());
+        found.into_iter().flatten().collect()
+    }
+
+    /// A broker that has never been up has had no clients to cut. DNS lists a new one before it listens.
+    fn down(&self, down: &[BrokerFault<'_>]) -> Option<Problem> {
+        let has_cut_clients = down.iter().any(|fault| !fault.broker.was_never_up());
         let others =
             if down.len() < self.brokers.len() { "; new clients go to the others" } else { "" };
-        let remedy =
-            if is_silent { "look at its host and at the network between" } else { "start it" };
+        let remedy = if down.iter().all(|fault| fault.broker.fails_as(FailureKind::NotListening)) {
+            if has_cut_clients { "start it" } else { "start it, unless it is starting" }
+        } else {
+            "look at its host and at the network between"
+        };
         let says = if down.iter().all(|fault| fault.broker.has(EndpointState::Down)) {
             ("is down", "are down")
         } else {
             ("fails all clients", "fail all clients")
         };
-        let advice = format!("{remedy}{others}");
-        let mut found = vec![
-            grouped((ProblemCause::BrokerDown, Severity::Error), &down, says, &advice),
-            self.logins_refused(),
-            self.full(),
-            self.storm(),
-        ];
-        if !hangs {
-            let fails = self.faults(|broker| broker.fails().filter(|_| broker.down().is_none()));
-            let is_faulty =
-                |broker: &TierBroker<'_>| broker.down().or_else(|| broker.fails()).is_some();
-            let slow = self.faults(|broker| broker.slow().filter(|_| !is_faulty(broker)));
-            found.push(grouped(
+        let level = Severity::error_if(has_cut_clients);
+        grouped((ProblemCause::BrokerDown, level), down, says, &format!("{remedy}{others}"))
+    }
+
+    /// What is wrong with the brokers that are not down. Each is named for its first fault only.
+    fn weaknesses(&self) -> [Option<Problem>; 4] {
+        let mut rest: Vec<_> = self.in_use().filter(|broker| broker.down().is_none()).collect();
+        let full = take_faults(&mut rest, TierBroker::at_limit);
+        let fails = take_faults(&mut rest, TierBroker::fails);
+        let starting = take_faults(&mut rest, TierBroker::starting);
+        let slow = take_faults(&mut rest, TierBroker::slow);
+        [
+            grouped(
+                (ProblemCause::BrokerFull, Severity::Warn),
+                &full,
+                ("is full or busy", "are full or busy"),
+                OWN_LIMITS,
+            ),
+            grouped(
                 (ProblemCause::BrokerFails, Severity::Warn),
                 &fails,
                 ("fails some clients", "fail some clients"),
                 "look at its log, and at the network from the instances that see it",
-            ));
-            found.push(grouped(
+            ),
+            grouped(
+                (ProblemCause::BrokerStarting, Severity::Warn),
+                &starting,
+                ("is starting, or its API is closed", "are starting, or their API is closed"),
+                "until the API answers, it only gets clients that no other broker takes",
+            ),
+            grouped(
                 (ProblemCause::BrokerSlow, Severity::Warn),
                 &slow,
                 ("is slow", "are slow"),
                 "look at the load, and at what checks the logins",
-            ));
+            ),
+        ]
+    }
+
+    fn vanished(&self) -> Option<Problem> {
+        let mut faults = self.faults(TierBroker::vanished);
+        let clients = faults.iter().map(|fault| fault.broker.connections());
+        let clients = clients.fold(0, u64::saturating_add);
+        for fault in &mut faults {
+            fault.why = format!("{clients} clients are still connected");
         }
-        found.push(grouped(
+        grouped(
             (ProblemCause::BrokerVanished, Severity::Warn),
-            &self.faults(TierBroker::vanished),
+            &faults,
             ("is no longer in DNS", "are no longer in DNS"),
             &self.advice_for_vanished(),
-        ));
-        found.into_iter().flatten().collect()
+        )
+    }
+
+    /// The brokers that discovery lists. The others are only known because they have connections, perhaps of another member.
+    fn listed(&self) -> impl Iterator<Item = (&TierBroker<'f>, &'f BrokerCondition)> {
+        self.brokers.iter().filter_map(|broker| {
+            let (_, view) = broker.views.iter().find(|(_, view)| is_listed(view))?;
+            Some((broker, *view))
+        })
+    }
+
+    fn has_connections(&self) -> bool {
+        self.brokers.iter().any(|broker| broker.connections() > 0)
+    }
+
+    /// Whether a client has ever come for this pool. None does for a spare one.
+    fn has_demand(&self) -> bool {
+        self.has_connections()
+            || self
+                .views
+                .iter()
+                .any(|(_, pool)| pool.accepted_ago_ms.is_some() || pool.unserved > 0)
     }
 
     fn advice_for_vanished(&self) -> String {
@@ -190,7 +235,7 @@ impl<'f> TierPool<'f> {
     fn outage(&self) -> Option<Problem> {
         let is_starting = |pool: &PoolCondition| {
             let is_new = |broker: &BrokerCondition| broker.state == Some(EndpointState::Unproven);
-            let is_looking = pool.brokers.is_empty() && pool.discovery_error.is_none();
+            let is_looking = !pool.brokers.iter().any(is_listed) && pool.discovery_error.is_none();
             pool.outage_s < Some(STARTING_S) && (is_looking || pool.brokers.iter().any(is_new))
         };
         let out =
@@ -206,9 +251,8 @@ impl<'f> TierPool<'f> {
         } else {
             format!("pool {name} has no working broker{consequence}")
         };
-        let reason =
-            |broker: &TierBroker<'_>| format!("{}: {}", broker.label, broker.views[0].1.why);
-        let reasons: Vec<_> = out.brokers.iter().map(reason).collect();
+        let reasons = out.listed().map(|(broker, view)| format!("{}: {}", broker.label, view.why));
+        let reasons: Vec<_> = reasons.collect();
         let advice = match &first.discovery_error {
             _ if !reasons.is_empty() => examples(&reasons),
             Some((source, error)) => format!("DNS fails for {source}: {error}"),
@@ -241,12 +285,40 @@ impl<'f> TierPool<'f> {
         };
         let of_members = self.views.iter().filter_map(|(_, pool)| pool.blocked.as_ref());
         let failures = of_members.chain(of_all).find(is_current)?;
+        let is_full = match failures.kind {
+            FailureKind::RateExceeded => true,
+            FailureKind::Full => self.has_connections(),
+            FailureKind::Closes if self.has_connections() => match self.proof_of_failing() {
+                SettingsProof::Accepted => true,
+                // Some brokers close at a wrong password.
+                SettingsProof::Untried => return None,
+                SettingsProof::Doubted => false,
+            },
+            _ => false,
+        };
         let (level, consequence) = self.consequence("");
         let (name, last) = (self.name, &failures.last);
-        let text =
-            format!("no client gets through to a broker of pool {name}: {last}{consequence}");
-        let problem = Problem::new(ProblemCause::PoolBlocked, level, text, &failures.hint);
+        let problem = if is_full {
+            let text = format!(
+                "the brokers of pool {name} are at a limit of connections or of their rate, and refuse new clients: {last}{consequence}"
+            );
+            Problem::new(ProblemCause::PoolFull, level, text, OWN_LIMITS)
+        } else {
+            let text =
+                format!("no client gets through to a broker of pool {name}: {last}{consequence}");
+            Problem::new(ProblemCause::PoolBlocked, level, text, &failures.hint)
+        };
         Some(problem.seen_by(self.members()).lasting(Some(failures.for_s)))
+    }
+
+    /// Whether the brokers accept the settings of the members whose clients fail.
+    fn proof_of_failing(&self) -> SettingsProof {
+        let failing = self.views.iter().filter(|(_, pool)| {
+            pool.blocked.is_some() || pool.brokers.iter().any(|broker| broker.failing.is_some())
+        });
+        let proofs: Vec<_> = failing.map(|(_, pool)| pool.proof).collect();
+        let mut by_weight = [SettingsProof::Doubted, SettingsProof::Accepted].into_iter();
+        by_weight.find(|proof| proofs.contains(proof)).unwrap_or(SettingsProof::Untried)
     }
 
     /// Least connections sends every new client to a broker that refuses them all, so one such broker stops the pool, too.
@@ -267,7 +339,11 @@ impl<'f> TierPool<'f> {
             login.ago_ms < accepted_ago_ms && !earlier.contains(&login.client)
         });
         let clients = distinct(refused.iter().map(|(.., login)| login.client.as_str()));
-        if accepted_ago_ms < REFUSING_MS || clients.len() < REFUSED_CLIENTS_MIN {
+        // Where the brokers have never served a client, nothing shows that a login can succeed.
+        let has_served = accepted_ago_ms != u64::MAX || self.has_connections();
+        let good = refused.iter().filter(|(.., login)| login.was_served || !has_served);
+        let good = distinct(good.map(|(.., login)| login.client.as_str()));
+        if accepted_ago_ms < REFUSING_MS || good.len() < REFUSED_CLIENTS_MIN {
             return None;
         }
         let code = refused.iter().map(|(.., login)| login.code).max()?;
@@ -315,105 +391,6 @@ fn is_open(view: &BrokerCondition) -> bool {
     matches!(view.state, Some(Up | Degraded | HalfOpen | Unproven))
 }
 
-impl<'b> TierBroker<'b> {
-    fn has(&self, state: EndpointState) -> bool {
-        self.views.iter().any(|(_, view)| view.state == Some(state))
-    }
-
-    fn answered_ago_ms(&self) -> Option<u64> {
-        self.views.iter().filter_map(|(_, view)| view.answered_ago_ms).min()
-    }
-
-    fn has_answered_within(&self, seconds: u64) -> bool {
-        self.answered_ago_ms().is_some_and(|ago_ms| ago_ms < seconds.saturating_mul(1000))
-    }
-
-    /// Failures in a row on some member, since which no member has got a client through.
-    fn failures(&self) -> Option<&'b ClientFailures> {
-        let mut all = self.views.iter().filter_map(|(_, view)| view.failing.as_ref());
-        all.find(|failures| !self.has_answered_within(failures.for_s))
-    }
-
-    /// The fault of the members for which `why` gives a reason.
-    fn fault(
-        &'b self,
-        why: impl Fn(&BrokerCondition) -> Option<String>,
-    ) -> Option<BrokerFault<'b>> {
-        let seen: Vec<_> = self.views.iter().filter(|(_, view)| why(view).is_some()).collect();
-        let in_state = seen.iter().filter(|(_, view)| view.state != Some(EndpointState::Up));
-        Some(BrokerFault {
-            broker: self,
-            why: why(seen.first()?.1)?,
-            for_s: in_state.map(|(_, view)| view.for_s).max(),
-            seen_by: seen.iter().map(|(member, _)| *member).collect(),
-        })
-    }
-
-    /// Most members cannot probe it, or one has ejected it and none has got a client through since.
-    fn down(&'b self) -> Option<BrokerFault<'b>> {
-        let probes =
-            self.fault(|view| (view.state == Some(EndpointState::Down)).then(|| view.why.clone()));
-        probes.filter(|fault| 2 * fault.seen_by.len() > self.views.len()).or_else(|| {
-            self.fault(|view| {
-                // Trials interrupt an ejection, and change nothing until one succeeds.
-                let out_s = match (view.state?, &view.failing) {
-                    (EndpointState::Ejected, _) => view.for_s.saturating_add(1),
-                    (EndpointState::HalfOpen, Some(failures)) => failures.for_s,
-                    _ => return None,
-                };
-                let is_out = !self.has_answered_within(out_s);
-                is_out.then(|| view.failing.as_ref().map_or(&view.why, |one| &one.last).clone())
-            })
-        })
-    }
-
-    fn fails(&'b self) -> Option<BrokerFault<'b>> {
-        self.fault(|view| match (view.state?, &view.failing) {
-            (EndpointState::Down | EndpointState::Full, _) => Some(view.why.clone()),
-            (_, Some(failures)) if view.failures > 0 || self.failures().is_some() => {
-                Some(failures.last.clone())
-            }
-            (EndpointState::Ejected, _) if view.failures > 0 => Some(view.why.clone()),
-            _ => None,
-        })
-    }
-
-    /// Most of its recent answers were slow, it answers clients with a reduced share, or it has just stopped answering.
-    fn slow(&'b self) -> Option<BrokerFault<'b>> {
-        let answers = |ms_min| {
-            let views = self.views.iter().filter(|(_, view)| view.connack_ms >= ms_min);
-            views.fold(0, |sum: u64, (_, view)| sum.saturating_add(view.answers))
-        };
-        let is_slow = answers(SLOW_MS) >= SLOW_ANSWERS_MIN && answers(SLOW_MS) > answers(0) / 2;
-        self.fault(|view| {
-            if is_slow && view.connack_ms >= SLOW_MS {
-                return Some(format!("CONNACK after {} ms", view.connack_ms));
-            }
-            let is_degraded = view.state == Some(EndpointState::Degraded) && view.answers > 0;
-            (is_degraded || view.is_silent).then(|| view.why.clone())
-        })
-    }
-
-    fn vanished(&'b self) -> Option<BrokerFault<'b>> {
-        self.fault(|view| {
-            let is_in_use = view.state == Some(EndpointState::Vanished) && view.connections > 0;
-            is_in_use.then(|| format!("{} clients are still connected", view.connections))
-        })
-    }
-}
-
-/// One problem for all brokers with one kind of fault, with the reason of the first.
-fn grouped(
-    (cause, level): (ProblemCause, Severity),
-    faults: &[BrokerFault<'_>],
-    says: (&str, &str),
-    advice: &str,
-) -> Option<Problem> {
-    let first = faults.first()?;
-    let labels: Vec<_> = faults.iter().map(|fault| &fault.broker.label).collect();
-    let text = format!("{}: {}", sentence("broker", &labels, says), first.why);
-    let problem = Problem::new(cause, level, text, advice)
-        .seen_by(faults.iter().flat_map(|fault| fault.seen_by.iter().copied()))
-        .lasting(faults.iter().filter_map(|fault| fault.for_s).max());
-    Some(Problem { broker: Some(first.broker.views[0].1.address.clone()), ..problem })
+fn is_listed(view: &BrokerCondition) -> bool {
+    view.state != Some(EndpointState::Vanished)
 }

@@ -1,6 +1,6 @@
 //! The problems of clients. How often one connects is its own business, as long as it is served and hangs up itself.
 
-use super::facts::{ClientCondition, MemberFacts, RefusalCount, RefusalOrigin};
+use super::facts::{ClientCondition, MemberFacts, NAMES_MAX, RefusalCount, RefusalOrigin};
 use super::problem::{Problem, ProblemCause, Severity};
 use super::wording::{distinct, examples, sentence, why_command};
 use std::cmp::Reverse;
@@ -96,18 +96,55 @@ fn refusals(members: &[&MemberFacts], causes: &[Problem]) -> Vec<Problem> {
         }
     }
     by_reason.retain(|reason, _| !causes.iter().any(|cause| cause.explains_refusals(reason)));
-    let accepted = members.iter().fold(0, |sum: u64, one| sum.saturating_add(one.clients.accepted));
-    let mut found: Vec<_> = by_reason.values().filter_map(|all| refusal(all, accepted)).collect();
+    let service = TierService::of(members);
+    let mut found: Vec<_> = by_reason.values().filter_map(|all| refusal(all, &service)).collect();
     found.sort_by_key(|(count, problem)| (problem.cause, problem.level, Reverse(*count)));
     found.dedup_by_key(|(_, problem)| problem.cause);
     found.into_iter().map(|(_, problem)| problem).collect()
 }
 
-fn refusal(all: &[(&str, &RefusalCount)], accepted: u64) -> Option<(u64, Problem)> {
-    let RefusalCount { reason, summary, remedy, origin, .. } = all.first()?.1;
+/// The clients that are not refused.
+struct TierService {
+    /// Those that a broker has accepted recently.
+    accepted: u64,
+    connected: u64,
+    has_ever_accepted: bool,
+}
+
+impl TierService {
+    fn of(members: &[&MemberFacts]) -> Self {
+        let mut service = Self { accepted: 0, connected: 0, has_ever_accepted: false };
+        for member in members {
+            service.accepted = service.accepted.saturating_add(member.clients.accepted);
+            for pool in &member.pools {
+                service.has_ever_accepted |= pool.accepted_ago_ms.is_some();
+            }
+            let brokers = member.pools.iter().flat_map(|pool| &pool.brokers);
+            let connected = brokers.fold(0, |sum: u64, one| sum.saturating_add(one.connections));
+            service.connected = service.connected.max(connected);
+        }
+        service
+    }
+
+    /// Whether refusals for a reason of the clients hit good ones. In a quiet tier, a few retired devices outnumber all other attempts,
+    /// and were once served, too. So the refused ones must be many, or more than are connected.
+    fn refuses_good_clients(&self, served_before: usize) -> bool {
+        let is_unproven = !self.has_ever_accepted && self.connected == 0;
+        let is_majority = served_before >= ADDRESSES_MIN && served_before as u64 > self.connected;
+        is_unproven || is_majority || served_before >= NAMES_MAX
+    }
+}
+
+fn refusal(all: &[(&str, &RefusalCount)], service: &TierService) -> Option<(u64, Problem)> {
+    let of_tier = all.iter().find(|(_, one)| one.origin == RefusalOrigin::Tier);
+    let RefusalCount { reason, summary, remedy, origin, .. } = of_tier.or_else(|| all.first())?.1;
     let count = all.iter().fold(0, |sum: u64, (_, one)| sum.saturating_add(one.count));
     let addresses = distinct(all.iter().flat_map(|(_, one)| &one.addresses).map(String::as_str));
-    let is_most = count > accepted && addresses.len() >= ADDRESSES_MIN;
+    let served_before = all.iter().flat_map(|(_, one)| &one.served_before).map(String::as_str);
+    let is_most = count > service.accepted
+        && addresses.len() >= ADDRESSES_MIN
+        && (*origin != RefusalOrigin::Client
+            || service.refuses_good_clients(distinct(served_before).len()));
     let (cause, level) = match origin {
         _ if count < REFUSALS_MIN => return None,
         RefusalOrigin::Tier => (ProblemCause::ClientsUnserved, Severity::Error),

@@ -1,6 +1,8 @@
 //! What one member knows at one time. Members send it to each other as JSON, so every field has a default, and none may be renamed.
 
 use super::problem::Problem;
+use crate::health::failure_kind::FailureKind;
+use crate::health::service::SettingsProof;
 use crate::health::snapshot::EndpointState;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -51,6 +53,10 @@ pub struct PoolCondition {
     pub waiting: u64,
     /// Milliseconds since a broker last accepted a client.
     pub accepted_ago_ms: Option<u64>,
+    /// Whether the brokers accept what this member sends them.
+    pub proof: SettingsProof,
+    /// Recent connections that got none of its brokers.
+    pub unserved: u64,
     /// Its brokers.
     pub brokers: Vec<BrokerCondition>,
 }
@@ -58,6 +64,7 @@ pub struct PoolCondition {
 /// A broker, as one member sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own in the JSON")]
 pub struct BrokerCondition {
     /// Its address.
     pub address: String,
@@ -67,6 +74,10 @@ pub struct BrokerCondition {
     pub state: Option<EndpointState>,
     /// The reason for the state, without times.
     pub why: String,
+    /// The failure behind the state, if there is one.
+    pub failure: Option<FailureKind>,
+    /// No probe of this member has found it up yet.
+    pub was_never_up: bool,
     /// Seconds in this state.
     pub for_s: u64,
     /// An operator drains it.
@@ -97,6 +108,8 @@ pub struct BrokerCondition {
 pub struct ClientFailures {
     /// How the last one failed.
     pub last: String,
+    /// The same as a type.
+    pub kind: FailureKind,
     /// The likely cause if all brokers fail like this.
     pub hint: String,
     /// Seconds since the first one.
@@ -115,6 +128,8 @@ pub struct RefusedLogin {
     pub ago_ms: u64,
     /// Milliseconds since the first of its refusals in a row.
     pub first_ago_ms: u64,
+    /// A broker has accepted this client or its credentials before.
+    pub was_served: bool,
 }
 
 /// The limits and the configuration of an instance.
@@ -127,6 +142,8 @@ pub struct InstanceCondition {
     pub connections_max: u64,
     /// It is at `limits.memory`.
     pub is_memory_short: bool,
+    /// Recent connections that got no broker, because the host could open no connection to one.
+    pub local_failures: u64,
     /// For how long its file has differed from the configuration in force.
     pub file_differs_s: Option<u64>,
     /// Seconds since it started or reloaded.
@@ -143,6 +160,14 @@ pub struct TierCondition {
     pub is_name_taken: bool,
     /// Silent members, and for how many seconds.
     pub lost: Vec<(String, u64)>,
+    /// Those of them that will not come back.
+    pub removed: Vec<String>,
+    /// Addresses of seeds at which it finds no member.
+    pub missing: Vec<MissingSeed>,
+    /// Addresses of seeds at which it finds a member, or whose absence it can explain.
+    pub accounted: Vec<String>,
+    /// Members that send, but receive no member.
+    pub deaf: Vec<String>,
     /// Members whose messages arrive only through others.
     pub indirect: Vec<String>,
     /// Members with other pools.
@@ -153,6 +178,18 @@ pub struct TierCondition {
     pub incompatible: Vec<(String, String)>,
     /// How far the clocks of the others are ahead.
     pub clock_skew_ms: i64,
+}
+
+/// The address of a seed at which no member is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MissingSeed {
+    /// The address.
+    pub address: String,
+    /// The member that was there last.
+    pub name: Option<String>,
+    /// Seconds since then, or since the seed is known.
+    pub for_s: u64,
 }
 
 /// What happened to the clients of one member recently.
@@ -193,6 +230,8 @@ pub struct RefusalCount {
     pub count: u64,
     /// Some of their addresses, the most frequent first.
     pub addresses: Vec<String>,
+    /// Some of the clients among them that were served before.
+    pub served_before: Vec<String>,
 }
 
 /// Where a refusal comes from.

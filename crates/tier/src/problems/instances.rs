@@ -1,8 +1,9 @@
 //! The problems of instances: their limits, their configuration, and how they reach each other.
 
-use super::facts::MemberFacts;
+use super::facts::{MemberFacts, TierCondition};
 use super::problem::{Problem, ProblemCause, Severity};
 use super::wording::{distinct, sentence};
+use std::collections::BTreeMap;
 
 /// A start or a reload of all instances takes this long. Until then it is no problem that they differ, or that one is alone.
 const SETTLING_S: u64 = 10;
@@ -48,11 +49,12 @@ impl Wording<'_> {
 }
 
 pub(super) fn problems(members: &[&MemberFacts]) -> Vec<Problem> {
-    let found = limits(members).into_iter().chain(membership(members));
+    let found = limits(members).into_iter().chain(losses(members)).chain([missing(members)]);
+    let found = found.chain(membership(members));
     found.chain(obstacles(members)).chain(configuration(members)).flatten().collect()
 }
 
-fn limits(members: &[&MemberFacts]) -> [Option<Problem>; 3] {
+fn limits(members: &[&MemberFacts]) -> [Option<Problem>; 4] {
     let cause = ProblemCause::InstanceFull;
     let advice = "add an instance, or raise limits.max_connections and the limit of open files";
     let percent = |member: &MemberFacts| {
@@ -73,31 +75,102 @@ fn limits(members: &[&MemberFacts]) -> [Option<Problem>; 3] {
     let full = Wording { cause, level: Severity::Error, says, advice };
     let says = ("is near its limit of connections", "are near their limit of connections");
     let near = Wording { cause, level: Severity::Warn, says, advice };
+    let local = Wording {
+        cause: ProblemCause::LocalFailure,
+        level: Severity::Error,
+        says: (
+            "cannot open connections to the brokers: its local ports or file descriptors are used up, or its firewall forbids them",
+            "cannot open connections to the brokers",
+        ),
+        advice: "`tidegate check --host` shows the limits; source_addresses of the pool adds ports",
+    };
     [
+        local.of(members, |member| member.instance.local_failures > 0),
         memory.of(members, |member| member.instance.is_memory_short),
         full.of(members, |member| percent(member) >= 100),
         near.of(members, |member| (90..100).contains(&percent(member))),
     ]
 }
 
-fn membership(members: &[&MemberFacts]) -> [Option<Problem>; 4] {
+/// Whether any member has this name in one of its lists.
+fn is_named(members: &[&MemberFacts], list: fn(&TierCondition) -> &[String], name: &str) -> bool {
+    members.iter().any(|member| list(&member.tier).iter().any(|one| one == name))
+}
+
+/// The instances that are lost, and those of them that were removed.
+fn losses(members: &[&MemberFacts]) -> [Option<Problem>; 2] {
+    let is_only_one = members.len() == 1 && members[0].tier.lost.len() > 1;
     let lost = Wording {
         cause: ProblemCause::InstanceLost,
         level: Severity::Error,
         says: ("is lost: it has stopped, or the network to it is cut", "are lost"),
-        advice: "look at its host; its clients are not counted, so brokers may fill unevenly",
+        advice: if is_only_one {
+            "no other member answers, so ask one of them, too: the fault may be in the network of this instance"
+        } else {
+            "look at its host; its clients are not counted, so brokers may fill unevenly"
+        },
     };
-    // One that has just answered this query, or that sends with another key, is running.
-    let is_lost = |name: &str| {
-        let has_other_key =
-            |member: &MemberFacts| member.tier.other_keys.iter().any(|one| one == name);
-        !members.iter().any(|member| member.name == name || has_other_key(member))
+    let removed = Wording {
+        cause: ProblemCause::InstanceLost,
+        level: Severity::Warn,
+        says: ("was removed without a planned stop", "were removed without a planned stop"),
+        advice: "nothing is left to do; a stop by SIGTERM would have held the wills of its clients",
     };
-    let lost = lost.about(members, |member| {
-        let lost = member.tier.lost.iter().filter(|(_, for_s)| *for_s >= LOST_S);
-        lost.map(|(name, _)| name.as_str()).filter(|name| is_lost(name))
+    [(lost, false), (removed, true)].map(|(wording, is_removed)| {
+        let is_meant = |(name, for_s): &&(String, u64)| {
+            // One that has just answered this query, or that sends with another key, is running.
+            let is_running = members.iter().any(|member| member.name == *name)
+                || is_named(members, |tier| &tier.other_keys, name);
+            *for_s >= LOST_S
+                && !is_running
+                && is_named(members, |tier| &tier.removed, name) == is_removed
+        };
+        let problem = wording.about(members, |member| {
+            member.tier.lost.iter().filter(is_meant).map(|(name, _)| name.as_str())
+        })?;
+        let all = members.iter().flat_map(|member| &member.tier.lost).filter(is_meant);
+        Some(problem.lasting(all.map(|(_, for_s)| *for_s).max()))
+    })
+}
+
+/// A member that has restarted does not know of a planned stop, and one behind NAT may not reach its own address. So one member that can
+/// account for an address is enough. That clients still go there is not known, so this is no error.
+fn missing(members: &[&MemberFacts]) -> Option<Problem> {
+    let mut seeds: BTreeMap<&str, Option<&str>> = BTreeMap::new();
+    let mut seen_by = Vec::new();
+    let mut for_s = None;
+    for member in members {
+        for seed in &member.tier.missing {
+            if !is_named(members, |tier| &tier.accounted, &seed.address) {
+                let name = seeds.entry(&seed.address).or_default();
+                *name = name.or(seed.name.as_deref());
+                seen_by.push(member.name.as_str());
+                for_s = for_s.max(Some(seed.for_s));
+            }
+        }
+    }
+    let labels = seeds.into_iter().map(|(address, name)| {
+        name.map_or_else(|| address.to_owned(), |name| format!("{name} at {address}"))
     });
-    let lost_s = members.iter().flat_map(|member| &member.tier.lost).map(|(_, for_s)| *for_s).max();
+    let labels: Vec<_> = labels.collect();
+    labels.first()?;
+    let says = ("is missing: it is a seed, and no member answers there", "are missing");
+    let advice = "start it, or check UDP to it; if it is gone for good, remove it from cluster.seeds and from the DNS name of the clients";
+    let text = sentence("instance", &labels, says);
+    let problem = Problem::new(ProblemCause::InstanceMissing, Severity::Warn, text, advice);
+    Some(problem.seen_by(seen_by).lasting(for_s))
+}
+
+fn membership(members: &[&MemberFacts]) -> [Option<Problem>; 4] {
+    let deaf = Wording {
+        cause: ProblemCause::InstanceDeaf,
+        level: Severity::Warn,
+        says: (
+            "receives nothing from the other members: it gets no drains and bans",
+            "receive nothing from the other members",
+        ),
+        advice: "allow UDP to its cluster port, and check its cluster.advertise and its keys",
+    };
     let alone = Wording {
         cause: ProblemCause::Alone,
         level: Severity::Warn,
@@ -116,15 +189,18 @@ fn membership(members: &[&MemberFacts]) -> [Option<Problem>; 4] {
     };
     let twin = Wording {
         cause: ProblemCause::NameTaken,
-        level: Severity::Error,
+        level: Severity::Warn,
         says: ("runs twice: the others count only one of the two", "run twice"),
         advice: "give each its own instance.name",
     };
     let alone = alone.of(members, |member| member.tier.alone_s >= Some(SETTLING_S));
     [
-        lost.map(|problem| problem.lasting(lost_s)),
+        deaf.about(members, |member| member.tier.deaf.iter().map(String::as_str)),
         alone.map(|problem| problem.lasting(alone_s)),
-        indirect.about(members, |member| member.tier.indirect.iter().map(String::as_str)),
+        indirect.about(members, |member| {
+            let names = member.tier.indirect.iter().map(String::as_str);
+            names.filter(|name| !is_named(members, |tier| &tier.deaf, name))
+        }),
         twin.of(members, |member| member.tier.is_name_taken),
     ]
 }

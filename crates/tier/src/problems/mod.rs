@@ -4,6 +4,7 @@
 //! is no state: members report what is so now, or happened within [`facts::RECENT`], so a problem ends with its cause. `tests` has a
 //! table of incidents.
 
+mod broker;
 mod brokers;
 mod clients;
 pub mod facts;

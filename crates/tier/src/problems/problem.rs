@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Clients are refused or cut.
+    /// Good clients suffer: any client would be refused, clients were cut, or clients that were served before are refused.
     Error,
     /// Clients are served, but something needs attention.
     Warn,
@@ -54,16 +54,22 @@ pub enum ProblemCause {
     PoolBlocked,
     /// Brokers answer every CONNECT with a refusal.
     LoginsRefused,
-    /// All brokers of a pool are at their limit.
+    /// All brokers of a pool are at a limit, that of the pool or their own.
     PoolFull,
     /// A certificate is not valid.
     CertificateInvalid,
     /// An instance is at or near its limit of connections, or at that of its memory.
     InstanceFull,
+    /// An instance cannot open connections to the brokers.
+    LocalFailure,
     /// Brokers are down, or fail all clients while others work.
     BrokerDown,
     /// Instances are silent.
     InstanceLost,
+    /// No member is at the address of a seed.
+    InstanceMissing,
+    /// An instance sends to the other members, and receives none of them.
+    InstanceDeaf,
     /// Two instances have one name.
     NameTaken,
     /// An instance has another key of the cluster.
@@ -76,6 +82,10 @@ pub enum ProblemCause {
     Unreachable,
     /// An instance is left out of the tier's name by its configuration.
     Unlisted,
+    /// Some brokers are at a limit of their own.
+    BrokerFull,
+    /// Brokers have opened their MQTT port, and not the API that is probed.
+    BrokerStarting,
     /// Brokers fail some clients, or those of some instances.
     BrokerFails,
     /// Brokers answer slowly.
@@ -154,6 +164,8 @@ impl Problem {
             | C::LoginsRefused
             | C::PoolFull
             | C::BrokerDown
+            | C::BrokerFull
+            | C::BrokerStarting
             | C::BrokerFails
             | C::BrokerSlow
             | C::Discovery
@@ -192,7 +204,9 @@ impl Problem {
         use ProblemCause as C;
         let follows = match reason {
             "no_endpoint" | "connect_failed" | "overloaded" => {
-                self.stops_all() || self.cause == C::BrokerDown && is_young(self.for_s)
+                self.stops_all()
+                    || self.cause == C::LocalFailure
+                    || self.cause == C::BrokerDown && is_young(self.for_s)
             }
             // Refused clients retry, and so run into the limits for sources.
             "connect_refused" | "source_rate" | "source_limit" | "address_limit" | "banned" => {
@@ -217,7 +231,14 @@ impl Problem {
             C::Storm => stops_all || cuts_clients || self.cause == C::ClientsUnserved,
             C::ClientsDropped => stops_all || cuts_clients && self.cause == C::BrokerDown,
             C::Alone => {
-                matches!(self.cause, C::InstanceLost | C::WrongKey | C::Incompatible | C::NameTaken)
+                matches!(
+                    self.cause,
+                    C::InstanceLost
+                        | C::InstanceMissing
+                        | C::WrongKey
+                        | C::Incompatible
+                        | C::NameTaken
+                )
             }
             C::PoolsDiffer => self.cause == C::FileNotInForce,
             // What an earlier release says of a pool or of refusals, this one has said better.

@@ -2,13 +2,20 @@
 
 use super::facts::*;
 use super::*;
+use crate::health::failure_kind::FailureKind;
 use crate::health::snapshot::EndpointState::{
     self, Degraded, Down, Ejected, Unproven, Up, Vanished,
 };
 use ProblemCause as C;
 use Severity::{Error, Warn};
+use evidence::EVIDENCE;
+use membership::MEMBERSHIP;
 use unrelated::UNRELATED;
 
+#[path = "evidence_tests.rs"]
+mod evidence;
+#[path = "membership_tests.rs"]
+mod membership;
 #[path = "unrelated_tests.rs"]
 mod unrelated;
 
@@ -62,11 +69,13 @@ fn out(broker: &mut BrokerCondition, state: EndpointState, why: &str) {
 
 fn dead(broker: &mut BrokerCondition) {
     out(broker, Down, "connect refused");
+    broker.failure = Some(FailureKind::NotListening);
 }
 
 fn failing(broker: &mut BrokerCondition) {
     let (last, hint) = ("no CONNACK in time".into(), "do the brokers hang?".into());
-    (broker.failing, broker.failures) = (Some(ClientFailures { last, hint, for_s: 12 }), 9);
+    broker.failing = Some(ClientFailures { last, kind: FailureKind::Other, hint, for_s: 12 });
+    broker.failures = 9;
     (broker.answers, broker.answered_ago_ms) = (0, Some(30_000));
 }
 
@@ -81,6 +90,7 @@ fn refusing(broker: &mut BrokerCondition, clients: u64) {
         code: 0x87,
         ago_ms: 100 * number,
         first_ago_ms: 12_000,
+        was_served: true,
     };
     broker.refused = (0..clients).map(login).collect();
 }
@@ -546,7 +556,9 @@ const COMBINED: &[Incident] = &[
 #[test]
 fn each_incident_gives_its_causes_in_the_order_of_harm() {
     for incident in
-        [HARMLESS, OF_BROKERS, OF_INSTANCES_AND_CLIENTS, COMBINED, UNRELATED].into_iter().flatten()
+        [HARMLESS, OF_BROKERS, OF_INSTANCES_AND_CLIENTS, COMBINED, UNRELATED, EVIDENCE, MEMBERSHIP]
+            .into_iter()
+            .flatten()
     {
         let mut tier = healthy();
         (incident.happen)(&mut tier);

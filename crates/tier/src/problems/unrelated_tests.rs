@@ -16,6 +16,7 @@ pub(super) const UNRELATED: &[Incident] = &[
         |tier| {
             outage(tier);
             refusals(tier, "tls_failed", RefusalOrigin::Client, 50, 9);
+            tier[0].clients.refusals[0].served_before = (0..50).map(|n| n.to_string()).collect();
         },
         &[(C::NoBroker, Error, "pool emqx"), (C::ClientsRefused, Error, "most clients")],
     ),

@@ -145,6 +145,7 @@ fn handle_connect(
         keep_alive_s: connect.keep_alive,
         reports_keep_alive,
         reports_client_id: false,
+        has_password: connect.password.is_some(),
         packet_bytes_max: connect.packet_bytes_max(),
         route_key: route_key(client.pool.affinity, connect),
         bytes: Vec::new(),

@@ -8,6 +8,7 @@ use super::{Effects, Transition, takes_connections};
 use crate::balance::{Eligibility, Listing, SILENT_AFTER};
 use crate::endpoint::{EndpointId, Target};
 use crate::event::{PeerVerdict, ProbeResult};
+use crate::health::failure_kind::FailureKind;
 use crate::health::outlier::{Outlier, OutlierPhase};
 use crate::health::probe_verdict::{HealthState, Thresholds};
 use crate::health::slowness::ShareFactor;
@@ -290,6 +291,17 @@ impl Candidate {
         }
     }
 
+    fn failure(&self, cause: Cause) -> Option<FailureKind> {
+        match cause {
+            Cause::Probes if self.health.is_refused() => Some(FailureKind::NotListening),
+            Cause::Probes => Some(FailureKind::Other),
+            Cause::PortOnly => Some(FailureKind::ApiClosed),
+            Cause::Full => Some(FailureKind::Full),
+            Cause::Failures | Cause::Trial => self.outlier.cause().map(FailureKind::from),
+            _ => None,
+        }
+    }
+
     /// What this instance itself detects, for the other members. It excludes their reports, which would otherwise keep each other alive for
     /// ever.
     fn reported_health(&self) -> ReportedHealth {
@@ -343,6 +355,7 @@ impl Candidate {
         let (cause, view) = (self.cause(drained), &self.view);
         cause != self.cause
             || self.why(cause) != view.why
+            || self.failure(cause) != view.failure
             || self.until(cause) != view.until
             || drained != view.drain
             || self.shows_silence(cause) != view.is_silent
@@ -385,13 +398,18 @@ impl Candidate {
         let last_resort = self.is_last_resort(cause, drained);
         let is_silent = self.shows_silence(cause);
         let (is_dead, used_as) = (self.is_dead(cause), self.used_as(cause));
+        let failure = self.failure(cause);
         let view = &mut self.view;
         self.cause = cause;
         view.state = cause.state();
         if view.state != from {
             view.since = now;
         }
+        if self.health.verdict() == ReportedHealth::Up {
+            view.first_up_at.get_or_insert(now);
+        }
         view.why = why;
+        view.failure = failure;
         view.until = until;
         view.drain = drained;
         view.reported_health = reported_health;

@@ -22,6 +22,15 @@ pub const LOST_KEPT: Duration = Duration::from_secs(600);
 /// How long members that left are shown: long enough to follow a rolling restart, without a long list of old names.
 pub const GONE_KEPT: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reception {
+    Works,
+    /// It has received no member since then. Each member begins like this.
+    Doubted(Instant),
+    /// That has lasted for too long.
+    Deaf,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct MemberEntry {
     pub(super) tag: MemberTag,
@@ -56,6 +65,8 @@ pub(super) struct MemberEntry {
     answered_us: u64,
     /// Since when it does not receive us, by its heartbeats.
     not_receiving_since: Option<Instant>,
+    /// Whether it receives any member, by its heartbeats.
+    reception: Reception,
     /// When it, or others about it, were last queried.
     queried_at: Option<Instant>,
     /// The members that it receives, and when it reported them.
@@ -92,6 +103,7 @@ impl MemberEntry {
             announced_us: 0,
             answered_us: 0,
             not_receiving_since: None,
+            reception: Reception::Works,
             queried_at: None,
             silences: Vec::new(),
             silences_reported_at: None,
@@ -231,6 +243,30 @@ impl MemberEntry {
             self.drop_records();
         }
         is_noticed
+    }
+
+    /// Records whether it receives any member. A deaf one answers no claim, so it counts as indirect. `true` if that changes the view.
+    pub(super) fn record_deafness(&mut self, receives_any: bool, now: Instant) -> bool {
+        let before = (self.is_deaf(), self.is_indirect);
+        self.reception = match self.reception {
+            _ if receives_any => Reception::Works,
+            Reception::Works => Reception::Doubted(now),
+            Reception::Doubted(since) if now < since + INDIRECT_AFTER => Reception::Doubted(since),
+            Reception::Doubted(_) | Reception::Deaf => Reception::Deaf,
+        };
+        self.is_indirect |= self.is_deaf();
+        before != (self.is_deaf(), self.is_indirect)
+    }
+
+    /// A member that has stopped sending is lost, and not deaf. A deaf one sends rarely, so a short silence does not show that. `true` if
+    /// that changes the view.
+    pub(super) fn expire_deafness(&mut self, now: Instant) -> bool {
+        self.silence(now) >= INDIRECT_AFTER
+            && std::mem::replace(&mut self.reception, Reception::Works) == Reception::Deaf
+    }
+
+    fn is_deaf(&self) -> bool {
+        self.reception == Reception::Deaf && self.phase != MemberPhase::Gone
     }
 
     /// A list of endpoints is missing here, so the complete record is needed. `true`: request it now.
@@ -378,6 +414,7 @@ impl MemberEntry {
             addr: self.addr,
             state,
             is_unresponsive: self.is_unresponsive,
+            is_deaf: self.is_deaf(),
             since: self.since,
             release: Arc::clone(&self.release),
             commit: Arc::clone(&self.commit),

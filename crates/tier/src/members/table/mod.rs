@@ -170,9 +170,11 @@ impl MemberTable {
         if !is_receiving {
             self.outgoing.push(Outgoing::Heartbeat(addr));
         }
-        let is_cut_off = entry.record_reception(is_receiving, now);
         let is_recent =
             |(_, silence): &&(MemberTag, SinceLastHeard)| silence.is_below(DOUBTED_AFTER);
+        let mut has_changed = entry.record_reception(is_receiving, now);
+        let receives_any = heartbeat.silences.iter().any(|reported| is_recent(&reported));
+        has_changed |= entry.record_deafness(receives_any, now);
         for (tag, _) in heartbeat.silences.iter().filter(is_recent) {
             if self.should_query_about(*tag, now) {
                 self.outgoing.push(Outgoing::Query(addr, MemberQuery::Record(*tag)));
@@ -181,7 +183,7 @@ impl MemberTable {
         if let Some(entry) = self.members.get_mut(id) {
             entry.store_heartbeat(heartbeat, now);
         }
-        is_cut_off
+        has_changed
     }
 
     /// Whether to request the record of a member from another one: the member is unknown here, or it counts and is not received here.
@@ -298,6 +300,9 @@ impl MemberTable {
             }
         }
         changed |= self.mark_unresponsive(now);
+        for entry in self.members.values_mut() {
+            changed |= entry.expire_deafness(now);
+        }
         let before = self.members.len();
         self.members.retain(|_, entry| entry.counts() || now < entry.since + entry.retention());
         self.update_alone_since(now);
@@ -402,6 +407,11 @@ impl MemberTable {
     /// Number of members that count.
     pub fn counting(&self) -> usize {
         self.members.values().filter(|entry| entry.counts()).count()
+    }
+
+    /// Whether no member has counted for a while.
+    pub fn is_cut_off(&self, now: Instant) -> bool {
+        self.alone_since.is_some_and(|since| now >= since + DEAD_AFTER)
     }
 
     /// The addresses for a push: all members that count.

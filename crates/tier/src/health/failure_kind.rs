@@ -1,0 +1,36 @@
+//! How a broker fails, in the few kinds that need different remedies. The problems decide by this, and never by the words of a reason.
+
+use crate::event::{CONNECTION_RATE_EXCEEDED, ConnectFailure, is_evacuation};
+use serde::{Deserialize, Serialize};
+
+/// How a broker fails its probes or its clients. Members send it to each other as JSON.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureKind {
+    /// Its host refuses the connection, so the broker does not run.
+    NotListening,
+    /// Its MQTT port is open, and the API that is probed is not.
+    ApiClosed,
+    /// It accepts the connection, and closes it without a CONNACK.
+    Closes,
+    /// It answers that it is full or busy.
+    Full,
+    /// It answers that clients connect too fast.
+    RateExceeded,
+    /// It does not answer, or not as a broker. Also a kind of a later release.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+impl From<ConnectFailure> for FailureKind {
+    fn from(failure: ConnectFailure) -> Self {
+        match failure {
+            ConnectFailure::Refused => Self::NotListening,
+            ConnectFailure::ClosedBeforeConnack => Self::Closes,
+            ConnectFailure::ConnackUnavailable(CONNECTION_RATE_EXCEEDED) => Self::RateExceeded,
+            ConnectFailure::ConnackUnavailable(code) if !is_evacuation(code) => Self::Full,
+            _ => Self::Other,
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Which members should be there. The seeds name them, so an instance stays missing after the table of members has forgotten it.
+//!
+//! A false alarm is as bad as silence. A seed need not be the address that its member advertises: it may be a public address, a second
+//! one, or that of a proxy. So an address also counts as present if any member answers a query there, or publishes it for the tier's name.
+
+use super::view::{ClusterView, Member, MemberState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// An address from the configuration is missing after this time. A restart of the process takes less.
+const MISSING_AFTER: Duration = Duration::from_secs(30);
+
+/// The same for an address from DNS, which lists a pod before it runs, and whose caches list it after it has ended.
+const MISSING_IN_DNS_AFTER: Duration = Duration::from_secs(180);
+
+/// The same after a planned stop, which leaves time to reboot the host.
+const MISSING_AFTER_STOP: Duration = Duration::from_secs(600);
+
+/// How often an address that no member advertises is queried. Two queries may get lost before it is missing.
+const QUERY_INTERVAL: Duration = Duration::from_secs(8);
+
+/// A cache in front of the name servers may take this long to list a new member.
+const LISTED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Where the address of a seed comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeedOrigin {
+    /// The configuration has the address itself.
+    Written,
+    /// DNS has listed it, last in a look-up that began at this time.
+    Dns(Instant),
+}
+
+/// The addresses of all seeds. A name whose look-up has failed keeps its last answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SeedAddresses {
+    /// The addresses.
+    pub origins: BTreeMap<SocketAddr, SeedOrigin>,
+    /// When the last successful look-up began. `None`: there was none.
+    pub looked_up_at: Option<Instant>,
+}
+
+/// Whether the instance at the address of a seed is there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeedState {
+    /// It is this instance.
+    Own,
+    /// It is there, has only just fallen silent, or is listed as a lost member.
+    Accounted,
+    /// No member was seen there yet, but one may still start.
+    Awaited,
+    /// It has ended in order, and may still come back.
+    Stopped,
+    /// No member has been there since this time.
+    Missing(Instant),
+}
+
+/// The address of a seed, and what is known about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpectedMember {
+    /// The address.
+    pub address: SocketAddr,
+    /// The member that was last seen there.
+    pub name: Option<Arc<str>>,
+    /// Whether it is there.
+    pub state: SeedState,
+}
+
+/// The result of comparing the seeds with the members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attendance {
+    /// One for each address of a seed, sorted.
+    pub expected: Vec<ExpectedMember>,
+    /// Lost members that will not come back: DNS no longer lists them, or another member has their address.
+    pub removed: Vec<Arc<str>>,
+    /// A verdict waits for a fresh look-up of the seeds.
+    pub needs_lookup: bool,
+}
+
+impl Attendance {
+    /// The missing ones, and since when.
+    pub fn missing(&self) -> impl Iterator<Item = (&ExpectedMember, Instant)> {
+        self.expected.iter().filter_map(|member| match member.state {
+            SeedState::Missing(since) => Some((member, since)),
+            _ => None,
+        })
+    }
+
+    /// Whether this lost member will not come back.
+    pub fn is_removed(&self, name: &str) -> bool {
+        self.removed.iter().any(|removed| **removed == *name)
+    }
+
+    /// Whether the seeds name other instances, and all of those have ended in order.
+    pub fn have_all_others_stopped(&self) -> bool {
+        let mut others = self.expected.iter().filter(|one| one.state != SeedState::Own).peekable();
+        others.peek().is_some() && others.all(|one| one.state == SeedState::Stopped)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct SeedEntry {
+    origin: SeedOrigin,
+    /// The member that was last seen there.
+    holder: Option<Arc<str>>,
+    /// When that was, or else when the address became a seed.
+    seen_at: Instant,
+    queried_at: Instant,
+    has_stopped: bool,
+}
+
+/// Follows the members at the addresses of the seeds.
+#[derive(Clone, Debug, Default)]
+pub struct SeedRoster {
+    seeds: BTreeMap<SocketAddr, SeedEntry>,
+    looked_up_at: Option<Instant>,
+    /// The members whose address DNS has listed at some time.
+    named_by_dns: BTreeSet<Arc<str>>,
+}
+
+impl SeedRoster {
+    /// Takes the result of a look-up, or new settings.
+    pub fn set_seeds(&mut self, addresses: &SeedAddresses, now: Instant) {
+        self.looked_up_at = addresses.looked_up_at;
+        self.seeds.retain(|address, _| addresses.origins.contains_key(address));
+        for (address, origin) in &addresses.origins {
+            let entry = self.seeds.entry(*address).or_insert_with(|| SeedEntry::new(*origin, now));
+            entry.origin = *origin;
+        }
+    }
+
+    /// The addresses to query now: `count_max` at most, of those at which no member was seen for a while.
+    pub fn take_queries(&mut self, count_max: usize, now: Instant) -> Vec<SocketAddr> {
+        let mut due = Vec::from_iter(&mut self.seeds);
+        due.retain(|(_, entry)| now >= entry.seen_at.max(entry.queried_at) + QUERY_INTERVAL);
+        due.sort_by_key(|(_, entry)| entry.queried_at);
+        due.truncate(count_max);
+        for (_, entry) in &mut due {
+            entry.queried_at = now;
+        }
+        due.into_iter().map(|(address, _)| *address).collect()
+    }
+
+    /// The member `name` has answered a query to this address.
+    pub fn record_answer(&mut self, address: SocketAddr, name: &str, now: Instant) {
+        if let Some(entry) = self.seeds.get_mut(&address) {
+            entry.record_holder(name.into(), now);
+        }
+    }
+
+    /// Compares the seeds with the members. `is_own`: whether an address is one of this instance.
+    pub fn review(
+        &mut self,
+        view: &ClusterView,
+        is_own: impl Fn(SocketAddr) -> bool,
+        now: Instant,
+    ) -> Attendance {
+        let mut attendance = Attendance::default();
+        for (address, entry) in &mut self.seeds {
+            if is_own(*address) {
+                entry.record_holder(Arc::clone(&view.own_id), now);
+            } else {
+                entry.observe(*address, view, now);
+            }
+            if matches!(entry.origin, SeedOrigin::Dns(_)) {
+                self.named_by_dns.extend(entry.holder.clone());
+            }
+            let state = entry.state(view, now);
+            attendance.needs_lookup |= now >= entry.missing_at() && !entry.is_listed_since_due();
+            let name = entry.holder.clone();
+            attendance.expected.push(ExpectedMember { address: *address, name, state });
+        }
+        self.named_by_dns.retain(|name| instances(view).any(|member| member.id == *name));
+        for member in instances(view) {
+            if self.is_removed(member, view) {
+                attendance.removed.push(Arc::clone(&member.id));
+            } else {
+                attendance.needs_lookup |= self.awaits_lookup(member, now);
+            }
+        }
+        attendance
+    }
+
+    fn is_removed(&self, member: &Member, view: &ClusterView) -> bool {
+        if member.state != MemberState::Lost {
+            return false;
+        }
+        let is_replaced = view.counting().any(|other| other.addr == member.addr);
+        let is_listed = self.seeds.values().any(|entry| entry.is_held_by(&member.id));
+        let is_fresh = self.looked_up_at >= Some(member.since);
+        is_replaced || self.named_by_dns.contains(&member.id) && is_fresh && !is_listed
+    }
+
+    /// DNS may drop a lost member at any time. A new one must be seen in DNS first, or its removal could not be noticed.
+    fn awaits_lookup(&self, member: &Member, now: Instant) -> bool {
+        let is_named = self.named_by_dns.contains(&member.id);
+        match member.state {
+            MemberState::Lost => is_named,
+            MemberState::Alive => !is_named && now < member.since + LISTED_WITHIN,
+            MemberState::Indirect | MemberState::Leaving | MemberState::Gone => false,
+        }
+    }
+}
+
+/// An old process ends by itself, and is never expected.
+fn instances(view: &ClusterView) -> impl Iterator<Item = &Member> {
+    view.members.iter().filter(|member| !member.is_old_process())
+}
+
+/// The port tells the instances of one host apart.
+fn publishes(member: &Member, address: SocketAddr) -> bool {
+    member.addr.port() == address.port()
+        && member.name_report().is_some_and(|report| report.addresses.contains(&address.ip()))
+}
+
+impl SeedEntry {
+    const fn new(origin: SeedOrigin, now: Instant) -> Self {
+        Self { origin, holder: None, seen_at: now, queried_at: now, has_stopped: false }
+    }
+
+    fn is_held_by(&self, name: &str) -> bool {
+        self.holder.as_deref() == Some(name)
+    }
+
+    fn record_holder(&mut self, name: Arc<str>, now: Instant) {
+        self.holder = Some(name);
+        self.seen_at = now;
+        self.has_stopped = false;
+    }
+
+    fn observe(&mut self, address: SocketAddr, view: &ClusterView, now: Instant) {
+        let running = || instances(view).filter(|member| member.state.counts());
+        let present = running().find(|member| member.addr == address);
+        if let Some(member) = present.or_else(|| running().find(|one| publishes(one, address))) {
+            self.record_holder(Arc::clone(&member.id), now);
+        } else if view.incompatible.iter().any(|(sender, _)| *sender == address) {
+            // It runs with another key or clock, which is a problem of its own.
+            self.seen_at = now;
+        } else if let Some(state) = self.state_of_holder(view) {
+            self.has_stopped = state == MemberState::Gone;
+        }
+    }
+
+    fn state_of_holder(&self, view: &ClusterView) -> Option<MemberState> {
+        instances(view).find(|member| self.is_held_by(&member.id)).map(|member| member.state)
+    }
+
+    fn missing_at(&self) -> Instant {
+        self.seen_at
+            + match self.origin {
+                _ if self.has_stopped => MISSING_AFTER_STOP,
+                SeedOrigin::Written => MISSING_AFTER,
+                SeedOrigin::Dns(_) => MISSING_IN_DNS_AFTER,
+            }
+    }
+
+    /// An answer that DNS gave before, and that is only kept because look-ups fail, is no evidence that the member should be there.
+    fn is_listed_since_due(&self) -> bool {
+        match self.origin {
+            SeedOrigin::Written => true,
+            SeedOrigin::Dns(listed_at) => listed_at >= self.missing_at(),
+        }
+    }
+
+    fn state(&self, view: &ClusterView, now: Instant) -> SeedState {
+        let is_due = now >= self.missing_at() && self.is_listed_since_due();
+        if self.state_of_holder(view) == Some(MemberState::Lost) {
+            SeedState::Accounted
+        } else if is_due {
+            SeedState::Missing(self.seen_at)
+        } else if self.has_stopped {
+            SeedState::Stopped
+        } else if self.is_held_by(&view.own_id) {
+            SeedState::Own
+        } else if self.holder.is_some() {
+            SeedState::Accounted
+        } else {
+            SeedState::Awaited
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "roster_tests.rs"]
+mod tests;

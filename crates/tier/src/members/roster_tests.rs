@@ -1,0 +1,151 @@
+//! The instance `me` has the address 1, and follows the seed with the address 2.
+
+use super::*;
+use crate::fixtures::{facts, start, tier};
+use crate::members::incompatible::Incompatibility;
+use MemberState::{Alive, Gone, Lost};
+
+fn address(last: u8) -> SocketAddr {
+    ([10, 0, 0, last], 7946).into()
+}
+
+struct Scene {
+    roster: SeedRoster,
+    view: ClusterView,
+    origin: Instant,
+    now: Instant,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let now = start();
+        Self { roster: SeedRoster::default(), view: tier(Vec::new(), now), origin: now, now }
+    }
+
+    fn with_written_seeds() -> Self {
+        let mut scene = Self::new();
+        let origins = [1, 2].map(|last| (address(last), SeedOrigin::Written)).into();
+        scene.roster.set_seeds(&SeedAddresses { origins, looked_up_at: None }, scene.now);
+        scene
+    }
+
+    fn look_up(&mut self, lasts: &[u8]) -> Attendance {
+        let origins = lasts.iter().map(|last| (address(*last), SeedOrigin::Dns(self.now)));
+        let addresses = SeedAddresses { origins: origins.collect(), looked_up_at: Some(self.now) };
+        self.roster.set_seeds(&addresses, self.now);
+        self.review()
+    }
+
+    /// Replaces the members, each with the last byte of its address.
+    fn see(&mut self, members: &[(&str, MemberState, u8)]) -> Attendance {
+        let records = members.iter().map(|(name, state, _)| (*name, *state, facts(1, 0, &[])));
+        self.view = tier(records.collect(), self.now);
+        for (member, (.., last)) in self.view.members.iter_mut().zip(members) {
+            member.addr = address(*last);
+        }
+        self.review()
+    }
+
+    fn at(&mut self, seconds: u64) -> Attendance {
+        self.now = self.origin + Duration::from_secs(seconds);
+        self.review()
+    }
+
+    fn review(&mut self) -> Attendance {
+        self.roster.review(&self.view, |seed| seed == address(1), self.now)
+    }
+}
+
+fn missing(attendance: &Attendance) -> Vec<SocketAddr> {
+    attendance.missing().map(|(member, _)| member.address).collect()
+}
+
+#[test]
+fn a_written_address_is_missing_after_thirty_seconds_until_a_member_is_there() {
+    let mut scene = Scene::with_written_seeds();
+    assert_eq!(missing(&scene.at(29)), []);
+    assert_eq!(missing(&scene.at(30)), [address(2)]);
+    assert_eq!(missing(&scene.at(1_000_000)), [address(2)]);
+    assert_eq!(missing(&scene.see(&[("b.old-0a1b", Alive, 2)])), [address(2)]);
+    assert_eq!(missing(&scene.see(&[("b", Alive, 2)])), []);
+}
+
+#[test]
+fn a_lost_member_is_missing_as_soon_as_it_is_forgotten() {
+    let mut scene = Scene::with_written_seeds();
+    scene.see(&[("b", Alive, 2)]);
+    scene.see(&[("b", Lost, 2)]);
+    let lost = scene.at(599);
+    assert!(missing(&lost).is_empty() && lost.removed.is_empty(), "{lost:?}");
+    let forgotten = scene.see(&[]);
+    let (member, since) = forgotten.missing().next().unwrap();
+    assert_eq!((member.name.as_deref(), since), (Some("b"), scene.origin));
+}
+
+#[test]
+fn a_member_that_ended_in_order_has_ten_minutes() {
+    let mut scene = Scene::with_written_seeds();
+    assert!(!scene.see(&[("b", Alive, 2)]).have_all_others_stopped());
+    scene.see(&[("b", Gone, 2)]);
+    scene.at(60);
+    scene.see(&[]);
+    assert!(scene.at(599).have_all_others_stopped());
+    assert_eq!(missing(&scene.at(600)), [address(2)]);
+}
+
+#[test]
+fn an_address_from_dns_needs_three_minutes_and_a_look_up_after_them() {
+    let mut scene = Scene::new();
+    scene.look_up(&[1, 2]);
+    scene.at(179);
+    let early = scene.look_up(&[1, 2]);
+    assert!(missing(&early).is_empty() && !early.needs_lookup, "{early:?}");
+    let stale = scene.at(5000);
+    assert!(missing(&stale).is_empty() && stale.needs_lookup, "{stale:?}");
+    assert_eq!(missing(&scene.look_up(&[1, 2])), [address(2)]);
+    assert_eq!(missing(&scene.look_up(&[1])), []);
+}
+
+#[test]
+fn an_address_is_present_while_a_member_with_another_address_answers_there() {
+    let mut scene = Scene::with_written_seeds();
+    scene.see(&[("b", Alive, 99)]);
+    for second in 1..=100 {
+        assert_eq!(missing(&scene.at(second)), []);
+        for queried in scene.roster.take_queries(4, scene.now) {
+            assert_eq!(queried, address(2));
+            scene.roster.record_answer(queried, "b", scene.now);
+        }
+    }
+    assert_eq!(missing(&scene.at(130)), [address(2)]);
+}
+
+#[test]
+fn an_instance_with_another_key_is_not_missing() {
+    let mut scene = Scene::with_written_seeds();
+    scene.view.incompatible = Arc::new(vec![(address(2), Incompatibility::Key)]);
+    assert_eq!(missing(&scene.at(100)), []);
+}
+
+#[test]
+fn a_lost_member_is_removed_once_a_look_up_after_the_loss_does_not_list_it() {
+    let mut scene = Scene::new();
+    assert!(scene.see(&[("b", Alive, 2), ("outsider", Alive, 3)]).needs_lookup);
+    scene.look_up(&[1, 2]);
+    scene.look_up(&[1]);
+    assert!(!scene.at(60).needs_lookup);
+    let lost = scene.see(&[("b", Lost, 2), ("outsider", Lost, 3)]);
+    assert!(lost.removed.is_empty() && lost.needs_lookup, "{lost:?}");
+    let fresh = scene.look_up(&[1]);
+    assert!(fresh.is_removed("b") && !fresh.is_removed("outsider") && !fresh.needs_lookup);
+}
+
+#[test]
+fn a_lost_member_that_dns_still_lists_is_removed_only_if_another_has_its_address() {
+    let mut scene = Scene::new();
+    scene.see(&[("b", Alive, 2)]);
+    scene.look_up(&[1, 2]);
+    scene.see(&[("b", Lost, 2)]);
+    assert!(!scene.look_up(&[1, 2]).is_removed("b"));
+    assert!(scene.see(&[("b", Lost, 2), ("c", Alive, 2)]).is_removed("b"));
+}

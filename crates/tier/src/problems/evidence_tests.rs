@@ -1,0 +1,206 @@
+//! Incidents that look alike, and differ in whether good clients suffer, or in their true cause.
+
+use super::*;
+use crate::health::service::SettingsProof;
+
+fn refusing_strangers(broker: &mut BrokerCondition) {
+    refusing(broker, 9);
+    for login in &mut broker.refused {
+        login.was_served = false;
+    }
+}
+
+fn failing_as(broker: &mut BrokerCondition, kind: FailureKind) {
+    failing(broker);
+    broker.failing =
+        Some(ClientFailures { kind, last: "x".into(), hint: String::new(), for_s: 12 });
+}
+
+fn all_close(tier: &mut Tier, proof: SettingsProof) {
+    brokers(tier, &[0, 1, 2], |broker| failing_as(broker, FailureKind::Closes));
+    for member in tier {
+        member.pools[0].proof = proof;
+    }
+}
+
+fn add_dead_spare(tier: &mut Tier, unserved: u64) {
+    let spare =
+        PoolCondition { name: "spare".into(), outage_s: Some(60), ..PoolCondition::default() };
+    tier[0].pools.push(PoolCondition { unserved, ..spare });
+}
+
+const SOME_REFUSED: (C, Severity, &str) = (C::ClientsRefused, Warn, "some clients are refused");
+const AT_LIMIT: (C, Severity, &str) =
+    (C::PoolFull, Error, "the brokers of pool emqx are at a limit");
+
+pub(super) const EVIDENCE: &[Incident] = &[
+    incident(
+        "retired devices and typing errors in a quiet tier",
+        |tier| {
+            brokers(tier, &[0, 1, 2], refusing_strangers);
+            refusals(tier, "connect_refused", RefusalOrigin::Client, 18, 9);
+        },
+        &[SOME_REFUSED],
+    ),
+    incident(
+        "no login has ever succeeded",
+        |tier| {
+            brokers(tier, &[0, 1, 2], refusing_strangers);
+            brokers(tier, &[0, 1, 2], |broker| broker.connections = 0);
+            for member in tier {
+                member.pools[0].accepted_ago_ms = None;
+            }
+        },
+        &[LOGINS],
+    ),
+    incident(
+        "port scans in a quiet tier",
+        |tier| refusals(tier, "tls_failed", RefusalOrigin::Client, 90, 30),
+        &[SOME_REFUSED],
+    ),
+    incident(
+        "nine former clients are refused beside 150 connected ones",
+        |tier| {
+            refusals(tier, "tls_failed", RefusalOrigin::Client, 90, 9);
+            tier[0].clients.refusals[0].served_before = (0..9).map(|n| n.to_string()).collect();
+        },
+        &[SOME_REFUSED],
+    ),
+    incident(
+        "nine former clients are refused beside three connected ones",
+        |tier| {
+            brokers(tier, &[0, 1, 2], |broker| broker.connections = 1);
+            refusals(tier, "tls_failed", RefusalOrigin::Client, 90, 9);
+            tier[0].clients.refusals[0].served_before = (0..9).map(|n| n.to_string()).collect();
+        },
+        &[(C::ClientsRefused, Error, "most clients are refused")],
+    ),
+    incident(
+        "all brokers keep their clients, and close new ones",
+        |tier| all_close(tier, SettingsProof::Accepted),
+        &[AT_LIMIT],
+    ),
+    incident(
+        "the same after a reload has changed proxy_protocol",
+        |tier| all_close(tier, SettingsProof::Doubted),
+        &[(C::PoolBlocked, Error, "no client gets through")],
+    ),
+    incident(
+        "a restarted instance has only had retired devices, which the brokers close",
+        |tier| {
+            let blocked = ClientFailures { kind: FailureKind::Closes, ..ClientFailures::default() };
+            tier[0].pools[0].blocked = Some(blocked);
+            tier[0].pools[0].proof = SettingsProof::Untried;
+            refusals(tier, "connect_failed", RefusalOrigin::Client, 10, 5);
+        },
+        &[SOME_REFUSED],
+    ),
+    incident(
+        "all brokers answer that clients connect too fast",
+        |tier| brokers(tier, &[0, 1, 2], |broker| failing_as(broker, FailureKind::RateExceeded)),
+        &[AT_LIMIT],
+    ),
+    incident(
+        "one broker is ejected at its limit of connections",
+        |tier| {
+            brokers(tier, &[0], |broker| {
+                hung(broker);
+                failing_as(broker, FailureKind::Closes);
+            });
+        },
+        &[(C::BrokerFull, Warn, "broker 10.0.0.1:1883 is full or busy")],
+    ),
+    incident(
+        "a healthy broker is still ejected for being busy while another one stalled",
+        |tier| {
+            brokers(tier, &[0], |broker| {
+                out(broker, Ejected, "5 clients failed");
+                broker.failure = Some(FailureKind::Full);
+            });
+        },
+        &[],
+    ),
+    incident(
+        "a new broker does not listen yet",
+        |tier| {
+            brokers(tier, &[0], |broker| {
+                dead(broker);
+                broker.was_never_up = true;
+                broker.connections = 0;
+                broker.answered_ago_ms = None;
+            });
+        },
+        &[(C::BrokerDown, Warn, "broker 10.0.0.1:1883 is down")],
+    ),
+    incident(
+        "a broker has opened its MQTT port before its API",
+        |tier| {
+            brokers(tier, &[0], |broker| {
+                broker.state = Some(Degraded);
+                broker.failure = Some(FailureKind::ApiClosed);
+            });
+        },
+        &[(C::BrokerStarting, Warn, "broker 10.0.0.1:1883 is starting")],
+    ),
+    incident(
+        "an instance has no local ports left",
+        |tier| {
+            tier[0].instance.local_failures = 40;
+            refusals(tier, "connect_failed", RefusalOrigin::Tier, 40, 9);
+        },
+        &[(C::LocalFailure, Error, "instance lb-1 cannot open connections")],
+    ),
+    incident(
+        "a pool that no client needs has no broker",
+        |tier| add_dead_spare(tier, 0),
+        &[(C::NoBroker, Warn, "pool spare")],
+    ),
+    incident(
+        "a client needs it",
+        |tier| add_dead_spare(tier, 1),
+        &[(C::NoBroker, Error, "pool spare")],
+    ),
+    incident(
+        "two have left DNS",
+        |tier| brokers(tier, &[0, 1], |broker| out(broker, Vanished, "")),
+        &[(
+            C::BrokerVanished,
+            Warn,
+            "2 brokers are no longer in DNS (10.0.0.1:1883, 10.0.0.2:1883): 100 clients",
+        )],
+    ),
+    incident(
+        "two are down for different reasons",
+        |tier| {
+            brokers(tier, &[0], dead);
+            brokers(tier, &[1], |broker| out(broker, Down, "connect timed out"));
+        },
+        &[(
+            C::BrokerDown,
+            Error,
+            "2 brokers are down (10.0.0.1:1883, 10.0.0.2:1883); 10.0.0.1:1883: connect refused",
+        )],
+    ),
+];
+
+#[test]
+fn an_instance_without_brokers_gives_no_reasons_for_those_that_only_others_use() {
+    let mut tier = healthy();
+    brokers(&mut tier[..1], &[0, 1, 2], |broker| out(broker, Vanished, ""));
+    tier[0].pools[0].outage_s = Some(20);
+    tier[0].pools[0].discovery_error = Some(("emqz".into(), "no such name".into()));
+    assert_eq!(diagnose(&tier)[0].advice, "DNS fails for emqz: no such name");
+    let mut own = BrokerCondition { address: "10.0.0.1:1884".into(), ..BrokerCondition::default() };
+    dead(&mut own);
+    tier[0].pools[0].brokers.push(own);
+    assert_eq!(diagnose(&tier)[0].advice, "10.0.0.1:1884: connect refused");
+}
+
+#[test]
+fn the_remedy_for_a_broker_does_not_depend_on_the_words_of_its_reason() {
+    let mut tier = healthy();
+    brokers(&mut tier, &[0], |broker| out(broker, Down, "the login of the probe was refused"));
+    assert!(diagnose(&tier)[0].advice.starts_with("look at its host"));
+    brokers(&mut tier, &[0], dead);
+    assert!(diagnose(&tier)[0].advice.starts_with("start it"));
+}

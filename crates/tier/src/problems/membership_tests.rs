@@ -1,0 +1,68 @@
+//! Incidents in which an instance that should be there is not, or does not receive.
+
+use super::*;
+
+const THIRD: &str = "10.0.1.3:7946";
+
+fn miss_third(tier: &mut Tier) {
+    tier.pop();
+    for member in tier {
+        member.tier.missing.push(MissingSeed { address: THIRD.into(), name: None, for_s: 40 });
+    }
+}
+
+pub(super) const MEMBERSHIP: &[Incident] = &[
+    incident(
+        "a seed has never answered",
+        miss_third,
+        &[(C::InstanceMissing, Warn, "instance 10.0.1.3:7946 is missing")],
+    ),
+    incident(
+        "one member remembers the name of a missing seed",
+        |tier| {
+            miss_third(tier);
+            tier[1].tier.missing[0].name = Some("lb-3".into());
+        },
+        &[(C::InstanceMissing, Warn, "instance lb-3 at 10.0.1.3:7946 is missing")],
+    ),
+    incident(
+        "one member has seen the planned stop of a seed, and the other has restarted since",
+        |tier| {
+            miss_third(tier);
+            tier[1].tier.missing.clear();
+            tier[1].tier.accounted.push(THIRD.into());
+        },
+        &[],
+    ),
+    incident(
+        "the only other seed is missing",
+        |tier| {
+            miss_third(tier);
+            tier.truncate(1);
+            tier[0].tier.alone_s = Some(40);
+        },
+        &[(C::InstanceMissing, Warn, "instance 10.0.1.3:7946")],
+    ),
+    incident(
+        "a pod was deleted by force, and one member has seen that in DNS",
+        |tier| {
+            lose_third(tier);
+            tier[1].tier.removed.push("lb-3".into());
+        },
+        &[(C::InstanceLost, Warn, "instance lb-3 was removed")],
+    ),
+    incident(
+        "an instance receives nothing",
+        |tier| {
+            tier.pop();
+            tier[0].tier.deaf.push("lb-3".into());
+            tier[1].tier.indirect.push("lb-3".into());
+        },
+        &[(C::InstanceDeaf, Warn, "instance lb-3 receives nothing")],
+    ),
+    incident(
+        "two have one name, and both serve",
+        |tier| tier[0].tier.is_name_taken = true,
+        &[(C::NameTaken, Warn, "instance lb-1 runs twice")],
+    ),
+];

@@ -1,0 +1,96 @@
+//! What a command does about members that it cannot reach. It never reports success for an instance that may still serve clients.
+
+use super::api_client::Client;
+use super::eprint_line;
+use super::output::plain;
+use crate::api::orders::MemberCountView;
+use crate::api::views::{MemberView, MembersView};
+use anyhow::ensure;
+use tidegate_tier::members::view::{MemberState, is_old_process};
+
+/// Whether a command can succeed without this member: it has ended, or will not come back.
+pub(super) fn is_excused(member: &MemberView) -> bool {
+    let is_lost = member.state == MemberState::Lost;
+    member.state == MemberState::Gone || is_lost && (member.removed || is_old_process(&member.id))
+}
+
+/// Warns of the instances that a command does not wait for, although they have not ended in order.
+pub(super) fn warn_of_absent(members: &MembersView) {
+    for member in members.members.iter().filter(|member| member.removed) {
+        let name = plain(&member.id);
+        eprint_line(&format!("warning: {name} does not answer; it was removed, and is left out"));
+    }
+    for seed in &members.missing {
+        let name = plain(&seed.label());
+        eprint_line(&format!("warning: the seed {name} is missing, and is left out"));
+    }
+}
+
+/// For a command that each member executes once, such as `kick`. `counts` shows which members have answered it.
+pub(super) fn require_all(client: &Client, counts: &[MemberCountView]) -> anyhow::Result<()> {
+    let members = client.members()?.view()?;
+    warn_of_absent(&members);
+    let silent = silent_members(&members, counts).join(", ");
+    ensure!(
+        silent.is_empty(),
+        "no answer from {silent}: the command has not reached the clients there; see `tidegate members`"
+    );
+    Ok(())
+}
+
+fn silent_members(members: &MembersView, counts: &[MemberCountView]) -> Vec<String> {
+    let silent = members.members.iter().filter(|member| {
+        let has_missed = counts.iter().any(|count| count.member == member.id && !count.answered);
+        (has_missed || member.deaf || member.state == MemberState::Lost) && !is_excused(member)
+    });
+    silent.map(|member| plain(&member.id)).collect()
+}
+
+/// For an order that the tier keeps, such as a drain or a ban. A lost member gets it when it returns. A deaf one is known to serve clients
+/// without it.
+pub(super) fn require_delivery(client: &Client) -> anyhow::Result<()> {
+    let members = client.members()?.view()?;
+    warn_of_absent(&members);
+    let mut deaf = Vec::new();
+    for member in members.members.iter().filter(|member| !is_excused(member)) {
+        let name = plain(&member.id);
+        if member.deaf {
+            deaf.push(name);
+        } else if member.state == MemberState::Lost {
+            eprint_line(&format!(
+                "warning: {name} does not answer; it gets the order when it is back"
+            ));
+        }
+    }
+    let deaf = deaf.join(", ");
+    ensure!(
+        deaf.is_empty(),
+        "the order has not reached {deaf}, where no message of the tier arrives; it is in force on the others, and there as soon as that is repaired"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::output::view;
+    use serde_json::json;
+
+    #[test]
+    fn a_member_is_silent_unless_it_has_answered_or_will_not_come_back() {
+        for (member, answered, is_silent) in [
+            (json!({ "id": "a", "state": "alive" }), true, false),
+            (json!({ "id": "a", "state": "alive" }), false, true),
+            (json!({ "id": "a", "state": "leaving" }), false, true),
+            (json!({ "id": "a", "state": "gone" }), false, false),
+            (json!({ "id": "b", "state": "indirect", "deaf": true }), true, true),
+            (json!({ "id": "b", "state": "lost" }), true, true),
+            (json!({ "id": "a", "state": "lost", "removed": true }), false, false),
+            (json!({ "id": "a.old-0a1b", "state": "lost" }), true, false),
+        ] {
+            let counts = [MemberCountView { member: "a".into(), answered, connections: 0 }];
+            let silent = silent_members(&view(&json!({ "members": [member] })), &counts);
+            assert_eq!(!silent.is_empty(), is_silent, "{member} {answered}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Members that should be there, and what the commands do about one that is silent, deaf or removed.
+
+use crate::cluster::{Tier, new_key};
+use crate::support::dns::DnsServer;
+use crate::support::fake::{FakeBroker, Script};
+use crate::support::wait;
+use futures_util::future::join_all;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Two brokers, so that one can be drained. Returns the address of the first.
+async fn new_tier() -> (Vec<FakeBroker>, String, Tier) {
+    let start = || FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve);
+    let brokers = vec![start().await.unwrap(), start().await.unwrap()];
+    let [first, second] = [0, 1].map(|index| brokers[index].addr().to_string());
+    let tier = Tier::new(&format!("endpoints = [\"{first}\", \"{second}\"]"));
+    (brokers, first, tier)
+}
+
+async fn wait_formed(tier: &Tier) {
+    tier.wait_members(0, 3).await;
+    tier.wait_eligible(0, 2).await;
+}
+
+async fn wait_for_third(tier: &Tier, is: impl Fn(&Value) -> bool) {
+    let third = async || tier.json(0, "/api/v1/members").await["members"][2].clone();
+    wait::for_value("the state of lb-2", third, is).await;
+}
+
+async fn wait_for_problem(tier: &Tier, cause: &str, level: &str) {
+    let problems = async || tier.json(0, "/api/v1/problems?tier").await["problems"].clone();
+    wait::for_value(cause, problems, |all| all[0]["cause"] == cause && all[0]["level"] == level)
+        .await;
+}
+
+/// The commands that need each member now.
+fn immediate(broker: &str) -> Vec<String> {
+    let waiting = ["drain --wait", "empty"].map(|verb| format!("{verb} {broker} --timeout 5s"));
+    let others = [
+        "kick meter-7",
+        "level",
+        "level --rules",
+        "level --instances",
+        "reload --all",
+        "reload --all --check",
+    ];
+    others.map(String::from).into_iter().chain(waiting).collect()
+}
+
+/// The orders that the tier keeps for a member that returns. Each of the two lists can run at once.
+fn orders(broker: &str) -> [Vec<String>; 2] {
+    let ban = "ban 192.0.2.1".to_owned();
+    [
+        vec![
+            format!("drain {broker}"),
+            format!("weight {broker} 2"),
+            format!("max {broker} 9"),
+            ban,
+        ],
+        vec![format!("undrain {broker}"), "unban 192.0.2.1".to_owned()],
+    ]
+}
+
+/// Each command has to end with this code, and to name lb-2 on stderr.
+async fn check(tier: &Tier, commands: &[String], code: i32) {
+    join_all(commands.iter().map(async |command| {
+        let output = tier.output(0, &command.split(' ').collect::<Vec<_>>()).await;
+        let is_named = String::from_utf8_lossy(&output.stderr).contains("lb-2");
+        assert!(output.status.code() == Some(code) && is_named, "{command}: {output:?}");
+    }))
+    .await;
+}
+
+async fn members_line(tier: &Tier, name: &str) -> Vec<String> {
+    let table = String::from_utf8(tier.output(0, &["members"]).await.stdout).unwrap();
+    let line = table.lines().find(|line| line.starts_with(name)).unwrap_or_default();
+    line.split_whitespace().map(String::from).collect()
+}
+
+#[tokio::test]
+async fn commands_fail_for_a_silent_member_and_orders_wait_for_it() {
+    let (_brokers, broker, mut tier) = new_tier().await;
+    for index in 0..3 {
+        tier.spawn(index, |_| {});
+    }
+    wait_formed(&tier).await;
+    tier.signal(2, Signal::STOP);
+    wait_for_third(&tier, |member| member["state"] == "lost").await;
+    assert_eq!(members_line(&tier, "lb-2").await[2..4], ["lost", "?"]);
+    for commands in orders(&broker) {
+        check(&tier, &commands, 0).await;
+    }
+    check(&tier, &immediate(&broker), 1).await;
+    tier.signal(2, Signal::CONT);
+}
+
+/// lb-2 lacks the key with which the others encrypt, and they have its key.
+#[tokio::test]
+async fn a_deaf_member_is_a_problem_keeps_its_count_and_fails_every_command() {
+    let (_brokers, broker, mut tier) = new_tier().await;
+    let old = new_key();
+    tier.folder().write("gossip.keys", &format!("{}\n{old}", new_key()));
+    tier.folder().write("old.keys", &old);
+    tier.spawn(0, |_| {});
+    tier.spawn(1, |_| {});
+    tier.spawn(2, |text| *text = text.replace("gossip.keys", "old.keys"));
+    wait_formed(&tier).await;
+    tier.wait_eligible(2, 2).await;
+    let _client = tier.connect(2).await.unwrap();
+    wait_for_third(&tier, |member| member["deaf"] == true && member["connections"] == 1).await;
+    wait_for_problem(&tier, "instance_deaf", "warn").await;
+    assert_eq!(members_line(&tier, "lb-2").await[2], "deaf");
+    for commands in orders(&broker) {
+        check(&tier, &commands, 1).await;
+    }
+    check(&tier, &immediate(&broker), 1).await;
+}
+
+#[tokio::test]
+async fn commands_only_warn_of_a_lost_member_that_dns_no_longer_lists() {
+    let (_brokers, broker, mut tier) = new_tier().await;
+    let dns = DnsServer::start(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let addresses = [0, 1, 2].map(|index| tier.ip(index));
+    dns.set_a("tier.test", addresses.to_vec(), 1);
+    let written = format!("\"{}:7946\", \"{}:7946\"", addresses[0], addresses[1]);
+    let servers = format!("dns = {{ servers = [\"{}\"], ttl_floor = \"1s\" }}\n", dns.addr());
+    for index in 0..3 {
+        tier.spawn(index, |text| {
+            *text = servers.clone() + &text.replace(&written, "\"dns+a://tier.test:7946\"");
+        });
+    }
+    wait_formed(&tier).await;
+    tier.kill(2);
+    wait_for_third(&tier, |member| member["state"] == "lost").await;
+    wait_for_problem(&tier, "instance_lost", "error").await;
+    dns.set_a("tier.test", addresses[..2].to_vec(), 1);
+    wait_for_third(&tier, |member| member["removed"] == true).await;
+    wait_for_problem(&tier, "instance_lost", "warn").await;
+    let commands = immediate(&broker).into_iter().map(|line| line.replace("5s", "1m"));
+    for command in commands {
+        check(&tier, &[command], 0).await;
+    }
+}
+
+/// lb-1 listens on all addresses, so that it answers at a seed that it does not advertise, and sends from yet another address.
+#[tokio::test]
+#[ignore = "depends on real time"]
+async fn a_seed_is_missing_unless_a_member_answers_there() {
+    let (_brokers, _, mut tier) = new_tier().await;
+    let [first, second, third] = [0, 1, 2].map(|index| tier.ip(index));
+    let port = crate::running::free_port().port();
+    let seeds = format!("\"{first}:7946\", \"{third}:7946\", \"{third}:{port}\"");
+    let written = format!("\"{first}:7946\", \"{second}:7946\"");
+    tier.spawn(0, |text| *text = text.replace(&written, &seeds));
+    let bind = format!("bind = \"0.0.0.0:{port}\", advertise = \"{second}:{port}\"");
+    tier.spawn(1, |text| {
+        *text = text.replace(&written, &seeds).replace(&format!("bind = \"{second}:7946\""), &bind);
+    });
+    tier.wait_members(0, 2).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    wait_for_problem(&tier, "instance_missing", "warn").await;
+    let missing = tier.json(0, "/api/v1/members").await["missing"].clone();
+    assert!(missing[0]["address"] == format!("{third}:7946") && missing[1].is_null(), "{missing}");
+    assert_eq!(members_line(&tier, &format!("{third}:7946")).await[2..4], ["missing", "?"]);
+    let sample = format!("tidegate_cluster_seed_missing{{address=\"{third}:7946\"}}");
+    assert!(tier.metric(0, &sample).await > 0.0);
+    let output = tier.output(0, &["reload", "--all"]).await;
+    let warning = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && warning.contains("is missing"), "{output:?}");
+}
