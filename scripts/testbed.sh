@@ -234,11 +234,12 @@ command_page() {
 #   testbed.sh problems COMMAND
 #
 #   healthy [SECONDS]     upgrades, reloads, `empty` and `level` for an hour; fails on any problem
+#   everyday [SECONDS]    retired devices, typing errors, upgrades and rolling restarts for an hour; fails on any error
 #   incidents [NAME]...   fifteen incidents; fails unless the worst cause comes first, and is gone within 30 s of its repair
 #   screenshot [FILE]     writes docs/status-page.png
 command_problems() {
     case ${1:-} in
-        healthy) ;;
+        healthy | everyday) ;;
         incidents | screenshot)
             need "${BROWSER_PACKAGES[@]}" mosquitto_sub=mosquitto-clients
             need_python

@@ -7,7 +7,6 @@ import argparse
 import asyncio
 import collections
 import itertools
-import signal
 import sys
 import time
 from pathlib import Path
@@ -27,6 +26,7 @@ class Watch:
 
     def __init__(self, scene: Scene) -> None:
         self.answers = 0
+        self.errors = 0
         self.found: collections.Counter[str] = collections.Counter()
         self._scene, self._start = scene, time.monotonic()
 
@@ -42,9 +42,11 @@ class Watch:
                 continue
             self.answers += 1
             for problem in problems:
-                if problem["text"] not in self.found:
+                key = f"{problem['level']}: {problem['text']}"
+                if key not in self.found:
                     self.log(f"PROBLEM: {problem}")
-                self.found[problem["text"]] += 1
+                self.found[key] += 1
+                self.errors += problem["level"] == "error"
 
 
 async def operate(scene: Scene, watch: Watch, number: int, pause_s: float) -> None:
@@ -78,11 +80,7 @@ async def operate(scene: Scene, watch: Watch, number: int, pause_s: float) -> No
     await until_ready("the pool can be levelled", has_levelled)
     await done("undrain and level")
     index = (turn + 1) % len(scene.instances)
-    process = scene.instances[index].process
-    process.send_signal(signal.SIGTERM)
-    while process.exit_code is None:
-        await asyncio.sleep(0.2)
-    await scene.start(index)
+    await scene.restart(index)
     await done(f"restart of {scene.instances[index].name}")
 
 

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import os
 import random
+import signal
 from collections.abc import AsyncIterator, Coroutine
 from pathlib import Path
 
@@ -22,10 +23,12 @@ CONNACK_TIMEOUT_S = 30.0
 
 
 class Scene:
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, folder: Path, password: str | None = None, visitors: int = VISITORS) -> None:
+        """With a `password`, the brokers refuse all clients that lack it."""
+        self.folder, self._password, self._visitors = folder, password, visitors
+        settings = ["allow_anonymous false", f"password_file {folder / 'passwords'}"] if password else []
         self.broker_hosts = [f"127.40.2.{11 + index}" for index in range(3)]
-        self.brokers = [Broker([host], folder) for host in self.broker_hosts]
+        self.brokers = [Broker([host], folder, settings) for host in self.broker_hosts]
         self.instances = [Instance(f"lb-{1 + index}", f"127.40.1.{11 + index}", folder) for index in range(3)]
         # Further lines of the pool's table, for the next configuration that is written.
         self.pool_settings = ""
@@ -46,7 +49,7 @@ class Scene:
             for number in range(STEADY_CLIENTS):
                 self.spawn(self.stay(f"meter-{number}", number, Transport.TLS if number % 2 else Transport.TCP))
                 await asyncio.sleep(0.02)
-            for number in range(VISITORS):
+            for number in range(self._visitors):
                 self.spawn(self._visit(number))
             await self.all_connected()
             yield
@@ -81,6 +84,13 @@ class Scene:
         former = await generation()
         instance.spawn()
         await until_ready(f"a new process of {instance.name} has taken over", has_taken_over)
+
+    async def restart(self, index: int) -> None:
+        process = self.instances[index].process
+        process.send_signal(signal.SIGTERM)
+        while process.exit_code is None:
+            await asyncio.sleep(0.2)
+        await self.start(index)
 
     async def restart_broker(self, index: int, *settings: str) -> None:
         self.brokers[index].kill()
@@ -123,7 +133,7 @@ endpoints = [{endpoints}]
 
     async def connect(self, client_id: str, instance: int, transport: Transport = Transport.TCP, source: str | None = None) -> Connection:
         """Tries the instances in turn, one a second, until a broker accepts the client."""
-        fields = Connect(client_id, Version.V5, keep_alive_s=60, will=Message(f"presence/{client_id}", b"offline"))
+        fields = Connect(client_id, Version.V5, keep_alive_s=60, will=Message(f"presence/{client_id}", b"offline"), password=self._password)
         while True:
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(CONNACK_TIMEOUT_S):
@@ -165,6 +175,8 @@ endpoints = [{endpoints}]
         for name in ("gossip.keys", "other.keys"):
             (self.folder / name).touch(mode=0o600)
             (self.folder / name).write_text(base64.b64encode(os.urandom(32)).decode() + "\n")
+        if self._password:
+            await run("mosquitto_passwd", "-c", "-b", str(self.folder / "passwords"), "device", self._password)
         pem = str(self.folder / "listener.pem")
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", pem]
         names = ["-subj", "/CN=testbed", "-addext", "subjectAltName=DNS:testbed", "-addext", "basicConstraints=CA:FALSE"]
