@@ -296,3 +296,18 @@ async fn a_reload_by_systemd_fails_when_it_is_refused_and_brings_a_new_program()
     let first = &mut systemd.children[0];
     wait::until("it makes room", || first.try_wait().unwrap().is_some()).await;
 }
+
+#[tokio::test]
+async fn a_service_that_cannot_write_to_its_handover_path_uses_the_folder_of_systemd() {
+    let broker = broker().await;
+    let mut systemd = Systemd::new();
+    let file = systemd.configure(broker.addr(), free_port(), "");
+    // Not even root can create a file there.
+    let text = std::fs::read_to_string(&file).unwrap();
+    let text = text.replace("[instance]\n", "[instance]\nhandover = \"/proc/lb.sock\"\n");
+    std::fs::write(file, text).unwrap();
+    systemd.start(None);
+    systemd.wait_for("READY=1");
+    let socket = systemd.folder.path().join("handover.sock");
+    wait::until("the socket is there", || socket.exists()).await;
+}
