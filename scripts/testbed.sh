@@ -259,6 +259,21 @@ command_soak() {
     launch nemesis "$@"
 }
 
+# Cuts one node off a cluster of three RabbitMQ, and counts the messages that are missed behind tidegate and behind HAProxy.
+#
+#   testbed.sh split       about five minutes; needs the right to network namespaces
+#
+# RABBITMQ is a folder with bin/rabbitmq-server. By default, micromamba unpacks RabbitMQ into target/tools.
+command_split() {
+    find_programs
+    need sysctl=procps nsenter=util-linux || exit 2
+    if [ -z "${RABBITMQ:-}" ]; then
+        need_conda_environment rabbitmq rabbitmq-server || { printf 'micromamba did not provide RabbitMQ; set RABBITMQ\n' >&2 && exit 2; }
+        RABBITMQ=$TIDEGATE_TOOLS/rabbitmq
+    fi
+    PATH=$PATH:$RABBITMQ/bin in_namespace python3 -u -m testbed.experiments.split
+}
+
 # Connects all clients at once, with `admission`, without it, and behind HAProxy.
 #
 # Measures new connections per second on the brokers, or with --level the balance afterwards. Runs in its own network namespace if permitted.

@@ -60,8 +60,8 @@ pub enum CloseReason {
     #[strum(message = "disconnected by an operator")]
     #[strum(props(remedy = "nothing"))]
     Kicked,
-    /// An operator emptied its broker with `tidegate empty`, or `empty_vanished_after` did.
-    #[strum(message = "its broker was emptied by an operator, or after it left DNS")]
+    /// An operator emptied its broker with `tidegate empty`, or `empty_vanished_after`, `empty_evacuating_after` or `empty_after` did.
+    #[strum(message = "its broker was emptied by an operator, or by a setting of its pool")]
     #[strum(props(remedy = "nothing; the client reconnects to another broker"))]
     Emptied,
     /// Its broker had more than its share of connections, or it belongs to another pool by now: see `tidegate level`.

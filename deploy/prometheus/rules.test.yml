@@ -40,6 +40,22 @@ tests:
         eval_time: 8m
         exp_samples: [{labels: '{alertname="TidegateMemberLost"}', value: 1}]
 
+  # The brokers of pool x have split, and those of pool y forbid the probe. Both instances see it.
+  - interval: 15s
+    input_series:
+      - {series: 'up{job="tidegate",instance="a:9090"}', values: '1x60'}
+      - {series: 'tidegate_pool_split{instance="a:9090",pool="x"}', values: '1x60'}
+      - {series: 'tidegate_pool_split{instance="b:9090",pool="x"}', values: '1x60'}
+      - {series: 'tidegate_pool_split{instance="a:9090",pool="y"}', values: '0x60'}
+      - {series: 'tidegate_pool_routing_probe_refused{instance="a:9090",pool="x"}', values: '0x60'}
+      - {series: 'tidegate_pool_routing_probe_refused{instance="a:9090",pool="y"}', values: '3x60'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, pool) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="TidegateBrokersSplit",pool="x"}', value: 1}
+          - {labels: '{alertname="TidegateRoutingProbeRefused",pool="y"}', value: 1}
+
   # DNS has never had a broker for this instance.
   - interval: 15s
     input_series:

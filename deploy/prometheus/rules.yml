@@ -229,6 +229,29 @@ groups:
           page: *brokers
           manual: docs/clusters.md#spare-cluster
 
+      - alert: TidegateBrokersSplit
+        # Only with health.routing. The probe has waited three rounds already.
+        expr: count by (namespace, pool) (tidegate_pool_split == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "brokers of pool {{ $labels.pool }} do not exchange messages, as {{ $value }} instance(s) see it"
+          description: >-
+            Clients on one side miss the messages of the other. The page names the brokers. Mend their cluster.
+          page: *brokers
+          manual: docs/emqx.md#a-split-cluster
+
+      - alert: TidegateRoutingProbeRefused
+        expr: count by (namespace, pool) (tidegate_pool_routing_probe_refused > 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "brokers of pool {{ $labels.pool }} do not allow the routing probe"
+          description: >-
+            Clients are not affected, but a split would go unnoticed. The page names the access rule to add.
+          page: *brokers
+          manual: docs/emqx.md#a-split-cluster
+
       - alert: TidegateEndpointOut
         # half_open is the trial between two ejections, or a broker that answers no client. Without any other broker, TidegateNoEndpoint
         # fires instead.

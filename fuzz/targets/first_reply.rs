@@ -1,9 +1,11 @@
 //! A broker's first packet: its code is read regardless of the other content. The first byte of the input selects the client's version.
+//! The same bytes also go to the decoder of the packets that follow it on a connection of the routing probe.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use tidegate_fuzz::{BYTES_MAX, check_prefixes};
+use tidegate_wire::mqtt::pub_sub::decode_broker_packet;
 use tidegate_wire::mqtt::{
     Connack, Decoded, FirstReply, FixedHeader, ReplyError, Version, decode_first_reply,
 };
@@ -14,6 +16,7 @@ fuzz_target!(|input: &[u8]| {
     };
     let version = [Version::V31, Version::V311, Version::V5][usize::from(choice % 3)];
     check_prefixes(bytes, |prefix| decode_first_reply(prefix, version, BYTES_MAX));
+    check_prefixes(bytes, |prefix| decode_broker_packet(prefix, version, BYTES_MAX));
     let header = FixedHeader::decode(bytes).map(Decoded::value);
     match decode_first_reply(bytes, version, BYTES_MAX) {
         Ok(Decoded::Complete { value, consumed }) => {

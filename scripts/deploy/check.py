@@ -79,6 +79,7 @@ RELEASED_VALUES = {
 }
 VALUES = RELEASED_VALUES | {
     "brokers by name": {"brokers": {"name": "mosquitto"}},
+    "splits and evacuations": {"brokers": {"routingTopic": "tidegate/probe", "emptyCutOffAfter": "1m", "emptyEvacuatingAfter": "5s"}},
     "any key": {
         "maxConnections": 1e6,
         "settings": {

@@ -4,6 +4,7 @@ The parts:
     mqtt, stream, connection    packets; TCP, TLS and WebSocket; one MQTT connection
     client, backend, rude       a device that connects through a tier; the application at the brokers themselves; clients that misbehave
     crowd                       many plain connections that count refusals and losses
+    subscribers                 clients that subscribe to one topic and connect again; counts missed messages and wills
     process, broker, firewall   child processes; mosquitto; faults of the network
     fake_broker, proxy_header   a broker with faults, and the headers that it reads
     instance, certificates      one tidegate with its API and commands; a certificate authority
@@ -24,7 +25,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
                                       outcomes and balance compare two sites
     closing      compare closes
     bench/       bench, instructions
-    experiments/ fairness, storm, cluster-cost
+    experiments/ fairness, storm, split, cluster-cost
     containers/  cluster              also for test-deb.sh
     test_page    page
     guide/       guide

@@ -70,7 +70,7 @@ def connect(fields: Connect) -> bytes:
         payload += _field(b"device") + _field(fields.password.encode())
     header = _field(b"MQIsdp" if version == Version.V3_1 else b"MQTT") + bytes([version, flags]) + fields.keep_alive_s.to_bytes(2)
     header += _properties(version, SESSION_EXPIRY + KEPT_SESSION_S.to_bytes(4) if fields.keeps_session else b"")
-    return _packet(PacketType.CONNECT, 0, header + payload)
+    return packet(PacketType.CONNECT, 0, header + payload)
 
 
 def connect_version(body: bytes) -> Version:
@@ -95,13 +95,13 @@ def first_body(data: bytes) -> slice | None:
 
 
 def connack(version: Version, code: int = 0) -> bytes:
-    return _packet(PacketType.CONNACK, 0, bytes([0, code]) + _properties(version))
+    return packet(PacketType.CONNACK, 0, bytes([0, code]) + _properties(version))
 
 
 def publish(version: Version, message: Message, packet_id: int, properties: bytes = b"") -> bytes:
     """A PUBLISH (§3.3). With QoS 0 it has no packet id."""
     body = _field(message.topic.encode()) + (packet_id.to_bytes(2) if message.qos else b"") + _properties(version, properties)
-    return _packet(PacketType.PUBLISH, message.qos << 1 | message.retain, body + message.payload)
+    return packet(PacketType.PUBLISH, message.qos << 1 | message.retain, body + message.payload)
 
 
 def parse_publish(version: Version, flags: int, body: bytes) -> tuple[Message, int]:
@@ -115,16 +115,16 @@ def parse_publish(version: Version, flags: int, body: bytes) -> tuple[Message, i
 
 def acknowledgement(kind: PacketType, packet_id: int) -> bytes:
     """A PUBACK, PUBREC, PUBREL or PUBCOMP."""
-    return _packet(kind, 2 if kind == PacketType.PUBREL else 0, packet_id.to_bytes(2))
+    return packet(kind, 2 if kind == PacketType.PUBREL else 0, packet_id.to_bytes(2))
 
 
 def subscribe(version: Version, topic_filter: str, qos: int, packet_id: int) -> bytes:
-    return _packet(PacketType.SUBSCRIBE, 2, packet_id.to_bytes(2) + _properties(version) + _field(topic_filter.encode()) + bytes([qos]))
+    return packet(PacketType.SUBSCRIBE, 2, packet_id.to_bytes(2) + _properties(version) + _field(topic_filter.encode()) + bytes([qos]))
 
 
 def suback(version: Version, packet_id: int) -> bytes:
     """Grants QoS 0 for one filter."""
-    return _packet(PacketType.SUBACK, 0, packet_id.to_bytes(2) + _properties(version) + b"\0")
+    return packet(PacketType.SUBACK, 0, packet_id.to_bytes(2) + _properties(version) + b"\0")
 
 
 def _field(data: bytes) -> bytes:
@@ -135,7 +135,7 @@ def _properties(version: Version, data: bytes = b"") -> bytes:
     return bytes([len(data)]) + data if version == Version.V5 else b""
 
 
-def _packet(kind: PacketType, flags: int, body: bytes) -> bytes:
+def packet(kind: PacketType, flags: int, body: bytes) -> bytes:
     header, length = bytearray([kind << 4 | flags]), len(body)
     while length > 127:
         header.append(length & 127 | 128)

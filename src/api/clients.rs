@@ -207,6 +207,10 @@ pub struct ClientView {
     pub keep_alive_s: u16,
     /// Another client that uses the same client id, so that the broker disconnects each in turn.
     pub rival: Option<String>,
+    /// Its broker does not exchange messages with other brokers: which, and since when. Only in the response for one client id, address or
+    /// range.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub split: Option<String>,
     /// How it ended; none while it is open.
     pub ended: Option<EndView>,
 }

@@ -95,6 +95,7 @@ impl Closer {
             }
             self.watch_endpoints();
             self.watch_vanished(&mut logged_obstacles);
+            self.watch_unfit();
             self.watch_fallbacks();
             self.watch_removed_pools(&mut removed_pools);
             self.watch_levels(&mut level_timer);

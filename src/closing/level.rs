@@ -17,6 +17,7 @@ use tidegate_tier::closing::level::{
     LevelCandidate, LevelEndpoint, LevelObstacle, LevelPlan, LevelTolerance, REST,
 };
 use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::peer::PeerCounts;
 
 /// All members check at the same time of the wall clock, so that they compute their parts from the same counts.
@@ -221,10 +222,9 @@ fn state_of(pool: &Pool, wills: &Wills) -> LevelState {
             ..EndpointLoad::default()
         };
         let view = &report.view;
-        LevelEndpoint {
-            is_silent: view.is_silent,
-            ..LevelEndpoint::new(view.id(), view.state, load)
-        }
+        // A broker that is cut off has no share, and does not keep the others from being levelled.
+        let state = if view.cut_off_since.is_some() { EndpointState::Draining } else { view.state };
+        LevelEndpoint { is_silent: view.is_silent, ..LevelEndpoint::new(view.id(), state, load) }
     };
     LevelState {
         endpoints: pool.report().iter().map(endpoint).collect(),

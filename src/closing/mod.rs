@@ -19,7 +19,9 @@ mod removed_pool;
 mod report;
 mod rules;
 mod selection;
+mod unfit;
 mod vanished;
 
 pub(crate) use closer::Closer;
+pub(crate) use unfit::unfit_obstacle;
 pub(crate) use vanished::vanished_obstacle;

@@ -1,4 +1,4 @@
-//! Empties brokers that should have no connections, without an operator: the loop that `down` and `vanished` share.
+//! Empties brokers that should have no connections, without an operator: the loop that `down`, `vanished` and `unfit` share.
 
 use super::closer::{CloseJob, Closer, until_cancelled};
 use super::empty::on_endpoint;

@@ -69,7 +69,9 @@ impl Found {
 pub(super) const fn close_reason(cause: JobCause) -> CloseReason {
     match cause {
         JobCause::Drain | JobCause::Upgrade | JobCause::RemovedPool => CloseReason::Drained,
-        JobCause::Empty | JobCause::Vanished => CloseReason::Emptied,
+        JobCause::Empty | JobCause::Vanished | JobCause::CutOff | JobCause::Evacuating => {
+            CloseReason::Emptied
+        }
         JobCause::Kick => CloseReason::Kicked,
         JobCause::Ban => CloseReason::Banned,
         JobCause::Level

@@ -48,7 +48,7 @@ fn endpoints(pool: &Pool) -> Vec<EndpointId> {
     endpoints_to_empty(&occupancies(pool, &pool.report()), grace, now())
 }
 
-fn occupancies<'r>(pool: &Pool, reports: &'r [EndpointReport]) -> Vec<Occupancy<'r>> {
+pub(super) fn occupancies<'r>(pool: &Pool, reports: &'r [EndpointReport]) -> Vec<Occupancy<'r>> {
     let pool_limit = pool.settings().max_connections;
     let aliases = pool.dual_stack.aliases();
     // DNS still lists the other address of a dual-stack broker.

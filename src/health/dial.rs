@@ -1,11 +1,12 @@
 //! What all probes share: the deadline, the connect, the PROXY header, TLS and an orderly close.
 
 use super::outcome::{CONNECT, ProbeError};
-use super::{ProbeTls, ProxyHeader};
+use super::{ProbeTls, ProxyHeader, Settings};
 use crate::local_addresses;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_wire::proxy_protocol::{Header, Tlvs, encode_v1, encode_v2, v2_local};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -63,6 +64,19 @@ pub(super) struct ConnectOptions<'a> {
     pub(super) sources: &'a [IpAddr],
     /// The path of the WebSocket that carries MQTT.
     pub(super) websocket: Option<&'a str>,
+}
+
+impl<'a> ConnectOptions<'a> {
+    /// For the MQTT port of a broker.
+    pub(super) fn of_pool(settings: &'a Settings, broker: EndpointId) -> Self {
+        Self {
+            header: settings.proxy_header,
+            tls: settings.tls.as_ref(),
+            known_as: Some(broker.addr()),
+            sources: &settings.sources,
+            websocket: settings.websocket.as_deref(),
+        }
+    }
 }
 
 impl From<ProxyHeader> for ConnectOptions<'_> {

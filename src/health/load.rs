@@ -9,7 +9,7 @@ use super::http::{RequestOptions, request};
 use super::login::{Login, SecretRenewal};
 use super::outcome::ProbeError;
 use crate::dual_stack::DualStack;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use serde_json::Value;
@@ -170,6 +170,31 @@ async fn query(
     address: SocketAddr,
     settings: &LoadSettings,
 ) -> Result<f64, ProbeError> {
+    let read = async |body| read_number(body, &settings.measure).await;
+    let found = get(target, address, settings, &settings.url_path, read).await?;
+    found.ok_or_else(|| ProbeError::BadResponse("no such number in the answer".to_owned()))
+}
+
+/// Requests another path of the API that reports the load, with the same login.
+pub(super) async fn query_json(
+    target: &Target,
+    address: SocketAddr,
+    settings: &LoadSettings,
+    path: &str,
+) -> Result<Value, ProbeError> {
+    let read = async |body| Limited::new(body, PIECE_BYTES_MAX).collect().await.ok();
+    let body = get(target, address, settings, path, read).await?;
+    let json = body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
+    json.ok_or_else(|| ProbeError::BadResponse("the answer is no JSON".to_owned()))
+}
+
+async fn get<T>(
+    target: &Target,
+    address: SocketAddr,
+    settings: &LoadSettings,
+    path: &str,
+    read_body: impl AsyncFnOnce(Incoming) -> T,
+) -> Result<T, ProbeError> {
     let deadline = ProbeDeadline::start(TIMEOUT);
     let authorization = match &settings.login {
         None => None,
@@ -186,9 +211,7 @@ async fn query(
             return Err(ProbeError::BadResponse(format!("status {status}")));
         }
         // A busy broker needs time to send its metrics.
-        let reading = read_number(body, &settings.measure);
-        let found = deadline.bound("response", reading).await?;
-        found.ok_or_else(|| ProbeError::BadResponse("no such number in the answer".to_owned()))
+        deadline.bound("response", read_body(body)).await
     };
     let options = RequestOptions {
         port: settings.port,
@@ -197,7 +220,7 @@ async fn query(
             known_as: Some(target.id.addr()),
             ..ConnectOptions::default()
         },
-        path: &settings.url_path,
+        path,
         headers: authorization.into_iter().map(|value| (AUTHORIZATION, value)).collect(),
     };
     request(&Target { id: address.into(), ..target.clone() }, options, &deadline, read).await?

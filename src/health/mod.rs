@@ -4,11 +4,13 @@
 //! eligibility.
 //!
 //! Reading order: `settings`, `probe_manager` (which endpoints), `checker` and `pace` (when), `prober` (how), then the probes `tcp`, `http`
-//! and `mqtt` on top of `dial` and `mqtt_connection`. `load` queries how loaded the brokers are, with the credentials of `login`.
+//! and `mqtt` on top of `dial` and `mqtt_connection`. `load` queries how loaded the brokers are, with the credentials of `login`, and
+//! `evacuation` why one wants no clients. `routing` and `routing_session` check that the brokers are one cluster.
 
 mod addresses;
 mod checker;
 mod dial;
+mod evacuation;
 mod http;
 mod load;
 mod login;
@@ -18,14 +20,18 @@ mod outcome;
 mod pace;
 mod probe_manager;
 mod prober;
+mod routing;
+mod routing_session;
 mod settings;
 mod stats;
 mod tcp;
 #[cfg(test)]
 mod testing;
 
+pub(crate) use evacuation::watch_evacuations;
 pub use load::{LoadSettings, Measure, watch_loads};
 pub use login::Login;
 pub use probe_manager::ProbeManager;
-pub use settings::{Probe, ProbeTls, ProxyHeader, Settings};
+pub(crate) use routing::RoutingProbe;
+pub use settings::{MqttLogin, Probe, ProbeTls, ProxyHeader, RoutingSettings, Settings};
 pub use stats::{ProbeCollector, ProbeStats};

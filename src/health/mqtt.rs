@@ -74,7 +74,8 @@ pub(super) async fn probe(
         MqttConnection::open(endpoint.addr(), connect_options.into(), deadline).await?;
     connection.send(&packet, deadline).await?;
     let has_login = connect.username.or(connect.password).is_some();
-    let Some(code) = read_code(&mut connection, connect.version, deadline).await? else {
+    let Some(code) = read_code(&mut connection, &mut Vec::new(), connect.version, deadline).await?
+    else {
         // The broker is at its connection limit, has crashed, or refuses the probe; the probe cannot distinguish them.
         let result = if has_login { ProbeResult::Down } else { ProbeResult::Silent };
         return Ok(result("closed before CONNACK".to_owned()).into());
@@ -94,17 +95,19 @@ pub(super) async fn probe(
     outcome
 }
 
-/// `None`: the broker has closed the connection.
-async fn read_code(
+/// Reads the CONNACK. `received` keeps the bytes behind it. `None`: the broker has closed the connection.
+pub(super) async fn read_code(
     connection: &mut MqttConnection,
+    received: &mut Vec<u8>,
     version: Version,
     deadline: &ProbeDeadline,
 ) -> Result<Option<u8>, ProbeError> {
-    let mut received = Vec::with_capacity(64);
     loop {
-        match decode_first_reply(&received, version, REPLY_BYTES_MAX) {
-            Ok(Decoded::Complete { value: FirstReply::Connack(connack), .. }) => {
-                return Ok(Some(connack.code));
+        match decode_first_reply(received, version, REPLY_BYTES_MAX) {
+            Ok(Decoded::Complete { value: FirstReply::Connack(connack), consumed }) => {
+                let code = connack.code;
+                received.drain(..consumed);
+                return Ok(Some(code));
             }
             Ok(Decoded::Incomplete { .. }) if received.len() < REPLY_BYTES_MAX => {}
             Ok(Decoded::Incomplete { .. }) => {
@@ -121,7 +124,7 @@ async fn read_code(
             }
         }
         let limit = REPLY_BYTES_MAX - received.len();
-        if !connection.read(&mut received, limit, "CONNACK", deadline).await? {
+        if !connection.read(received, limit, "CONNACK", deadline).await? {
             return Ok(None);
         }
     }
@@ -133,7 +136,7 @@ fn classify(version: u8, code: u8, took: Duration) -> Result<ProbeOutcome, Probe
         (_, 0) => Ok(ProbeResult::Accepted(took).into()),
         (5, 0x88 | 0x89 | 0x97 | 0x9f) | (4, 3) => Ok(ProbeResult::Full(reason()).into()),
         (5, 0x9c | 0x9d) => Ok(ProbeResult::Draining(reason()).into()),
-        (5, 0x85 | 0x86 | 0x87 | 0x8a | 0x8c) | (4, 2 | 4 | 5) => Ok(ProbeOutcome::Verdict {
+        _ if refuses_identity(version, code) => Ok(ProbeOutcome::Verdict {
             result: ProbeResult::Up(took),
             advice: Some(format!(
                 "the broker refuses the probe's identity: {}; {}",
@@ -143,6 +146,11 @@ fn classify(version: u8, code: u8, took: Duration) -> Result<ProbeOutcome, Probe
         }),
         _ => Err(ProbeError::BadResponse(reason())),
     }
+}
+
+/// Whether a CONNACK refuses the client id or the login, which only a broker that works can do.
+pub(super) const fn refuses_identity(version: u8, code: u8) -> bool {
+    matches!((version, code), (5, 0x85 | 0x86 | 0x87 | 0x8a | 0x8c) | (4, 2 | 4 | 5))
 }
 
 /// What to do when a working broker refuses the probe. MQTT 3.1.1 has one code for a ban and for missing rights.

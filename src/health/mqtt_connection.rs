@@ -11,6 +11,8 @@ const UPGRADE: &str = "WebSocket";
 pub(super) struct MqttConnection {
     stream: ProbeStream,
     frames: Option<Frames>,
+    /// Pongs of the WebSocket, which go out with the next packet. So a read never writes, and can be cancelled.
+    replies: Vec<u8>,
 }
 
 impl MqttConnection {
@@ -22,7 +24,7 @@ impl MqttConnection {
     ) -> Result<Self, ProbeError> {
         let path = connect_options.websocket;
         let stream = dial::open(addr, connect_options, deadline).await?;
-        let mut connection = Self { stream, frames: None };
+        let mut connection = Self { stream, frames: None, replies: Vec::new() };
         if let Some(path) = path {
             connection.upgrade(addr, path, deadline).await?;
         }
@@ -77,11 +79,11 @@ impl MqttConnection {
         };
         let mut masked = packet.to_vec();
         let header = frames.wrap(&mut masked);
-        let whole = [&header, &masked[..]].concat();
+        let whole = [&std::mem::take(&mut self.replies)[..], &header, &masked[..]].concat();
         dial::send(&mut self.stream, &whole, deadline).await
     }
 
-    /// Appends received bytes, at most `limit` per call; `false` at the end of the stream.
+    /// Appends received bytes, at most `limit` per call; `false` at the end of the stream. Cancel-safe.
     pub(super) async fn read(
         &mut self,
         into: &mut Vec<u8>,
@@ -89,7 +91,7 @@ impl MqttConnection {
         step: &'static str,
         deadline: &ProbeDeadline,
     ) -> Result<bool, ProbeError> {
-        let mut received = Vec::with_capacity(64);
+        let mut received = Vec::with_capacity(limit);
         let mut limited = (&mut self.stream).take(u64::try_from(limit).unwrap_or(0));
         let read = deadline.bound(step, limited.read_buf(&mut received)).await?;
         let length = read.map_err(|error| ProbeError::io(step, &error))?;
@@ -97,8 +99,12 @@ impl MqttConnection {
             into.append(&mut received);
             return Ok(length > 0);
         };
-        // A ping of the broker needs no pong, because the probe ends before the pong would be due.
-        let opened = frames.open(&mut received, &mut Vec::new());
+        let mut replies = Vec::new();
+        let opened = frames.open(&mut received, &mut replies);
+        if opened.pings > 0 {
+            // RFC 6455 §5.5.3: only the latest ping needs a pong.
+            self.replies = replies;
+        }
         into.extend_from_slice(&received[opened.plain]);
         Ok(length > 0)
     }

@@ -73,7 +73,12 @@ fn snapshot_of(endpoints: &[(u8, EndpointState)]) -> Arc<PoolSnapshot> {
     let endpoints = endpoints
         .iter()
         .map(|(last, state)| EndpointSnapshot::new(Target::plain(endpoint(*last)), *state, now));
-    Arc::new(PoolSnapshot { number: 1, pool: "emqx".to_owned(), endpoints: endpoints.collect() })
+    Arc::new(PoolSnapshot {
+        number: 1,
+        pool: "emqx".to_owned(),
+        endpoints: endpoints.collect(),
+        routing: Arc::default(),
+    })
 }
 
 fn up(lasts: impl IntoIterator<Item = u8>) -> Arc<PoolSnapshot> {

@@ -3,7 +3,7 @@
 use super::dial::{ConnectOptions, ProbeDeadline};
 use super::http::HttpProbe;
 use super::outcome::ProbeOutcome;
-use super::{Probe, Settings, addresses, http, mqtt, tcp};
+use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
 use crate::dual_stack::DualStack;
 use std::net::SocketAddr;
 use tidegate_tier::endpoint::Target;
@@ -33,13 +33,7 @@ impl NetworkProber {
     async fn probe_at(&self, broker: &Target, address: SocketAddr) -> ProbeOutcome {
         let target = &Target { id: address.into(), ..broker.clone() };
         let deadline = ProbeDeadline::start(self.settings.timeout);
-        let connect_options = ConnectOptions {
-            header: self.settings.proxy_header,
-            tls: self.settings.tls.as_ref(),
-            known_as: Some(broker.id.addr()),
-            sources: &self.settings.sources,
-            websocket: self.settings.websocket.as_deref(),
-        };
+        let connect_options = ConnectOptions::of_pool(&self.settings, broker.id);
         match &self.settings.probe {
             Probe::Tcp => tcp::probe(target.id.addr(), connect_options, &deadline).await.into(),
             Probe::Http { path, port, expected_status, drain_status, fallback_path, headers } => {
@@ -55,7 +49,7 @@ impl NetworkProber {
                 // hyper's state is ten times the size of the rest. Boxed, it takes no memory between probes.
                 Box::pin(http::probe(target, http_probe, &deadline)).await.into()
             }
-            Probe::Mqtt { version, client_id, username, password } => {
+            Probe::Mqtt(MqttLogin { version, client_id, username, password }) => {
                 let client_id = mqtt::client_id(client_id, &self.pool, target.id);
                 let (username, password) = (username.as_deref(), password.as_ref());
                 let connect = mqtt::connect(*version, &client_id, username, password);
@@ -82,12 +76,12 @@ mod tests {
             fallback_path: None,
             headers: hyper::HeaderMap::new(),
         };
-        let mqtt = Probe::Mqtt {
+        let mqtt = Probe::Mqtt(MqttLogin {
             version: 5,
             client_id: "probe".to_owned(),
             username: None,
             password: None,
-        };
+        });
         let http_ok = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
         for (probe, first, reply) in [
             (Probe::Tcp, None, &b""[..]),

@@ -28,6 +28,8 @@ pub struct Settings {
     pub shared: bool,
     /// `probers`: how many members probe an endpoint when `shared`, 1 to 100, default 3.
     pub probers: u32,
+    /// `routing`; `None`: off.
+    pub routing: Option<RoutingSettings>,
     /// From the pool's `proxy_protocol` and from `proxy_command`: the header that starts a connection to the pool's own port.
     pub proxy_header: ProxyHeader,
     /// From the pool's `source_addresses`.
@@ -49,6 +51,7 @@ impl Default for Settings {
             fall: 3,
             shared: false,
             probers: 3,
+            routing: None,
             proxy_header: ProxyHeader::None,
             sources: Vec::new(),
             websocket: None,
@@ -134,14 +137,41 @@ pub enum Probe {
         headers: HeaderMap,
     },
     /// CONNECT, CONNACK, DISCONNECT.
-    Mqtt {
-        /// `version`: 4 (3.1.1) or 5, default 5.
-        version: u8,
-        /// `client_id`, default `tidegate-probe-<instance>`, which the config layer fills in.
-        client_id: String,
-        /// `username`
-        username: Option<String>,
-        /// `password`, `password_file` or `${ENV}`; never printed.
-        password: Option<crate::secret::Secret>,
-    },
+    Mqtt(MqttLogin),
+}
+
+impl Probe {
+    /// Whether a broker can tell this probe that it is being evacuated.
+    pub const fn sees_evacuations(&self) -> bool {
+        matches!(
+            self,
+            Self::Http { drain_status: Some(_), .. } | Self::Mqtt(MqttLogin { version: 5, .. })
+        )
+    }
+}
+
+/// How the mqtt probe and the routing probe log in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MqttLogin {
+    /// `version`: 4 (3.1.1) or 5, default 5.
+    pub version: u8,
+    /// `client_id`, default `tidegate-probe-<instance>`, which the config layer fills in.
+    pub client_id: String,
+    /// `username`
+    pub username: Option<String>,
+    /// `password`, `password_file` or `${ENV}`; never printed.
+    pub password: Option<crate::secret::Secret>,
+}
+
+/// `pools.NAME.health.routing`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoutingSettings {
+    /// `topic`: the prefix of the probe's topics, without a slash at its end.
+    pub topic: String,
+    /// `interval`: the length of a round, 200ms to 5m, default 5s.
+    pub interval: Duration,
+    /// `empty_after`: a broker that has been cut off for this long is emptied, 0s to 1h. `None`: never.
+    pub empty_after: Option<Duration>,
+    /// From the `health` table.
+    pub login: MqttLogin,
 }

@@ -141,10 +141,31 @@ fn states(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result {
         "1 while an endpoint only gets clients that no healthy endpoint can take",
         each_endpoint(scrapes, |report| u32::from(report.view.last_resort)),
     )?;
+    routing(scrapes, families)?;
     families.gauge(
         "tidegate_pool_spread_connections",
         "Difference between the most and the fewest connections per weight on endpoints that are up, for the whole tier",
         scrapes.iter().map(|scrape| ([("pool", scrape.pool.name())], scrape.spread())),
+    )
+}
+
+fn routing(scrapes: &[Scrape<'_>], families: &mut Families<'_>) -> fmt::Result {
+    families.gauge(
+        "tidegate_pool_split",
+        "1 while the routing probe finds brokers that do not exchange messages",
+        each_pool(scrapes, |pool| {
+            Some(u32::from(pool.snapshot().borrow().routing.split.is_some()))
+        }),
+    )?;
+    families.gauge(
+        "tidegate_endpoint_cut_off",
+        "1 while the routing probe finds an endpoint outside its cluster",
+        each_endpoint(scrapes, |report| u32::from(report.view.cut_off_since.is_some())),
+    )?;
+    families.gauge(
+        "tidegate_pool_routing_probe_refused",
+        "Endpoints that do not allow the routing probe",
+        each_pool(scrapes, |pool| Some(pool.snapshot().borrow().routing.obstacles.len() as u64)),
     )
 }
 

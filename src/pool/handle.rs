@@ -13,13 +13,14 @@ use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot
 use crate::dual_stack::DualStack;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tidegate_tier::balance::{Picker, PickerSettings};
+use tidegate_tier::closing::unfit::EvacuationKind;
 use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::{ConnectFailure, PoolEvent, is_evacuation};
 use tidegate_tier::health::pool_state::{PoolState, PoolStateSettings};
@@ -69,9 +70,16 @@ pub struct Pool {
     source_limiter: Arc<SourceLimiter>,
     pub(crate) comparison: Comparison,
     pub(crate) dual_stack: DualStack,
+    /// Why endpoints report an evacuation, if the pool has `empty_evacuating_after`.
+    pub(crate) evacuations: watch::Sender<BTreeMap<EndpointId, EvacuationKind>>,
 }
 
 impl Pool {
+    /// The connections of each endpoint, over the tier.
+    pub fn tier_connections(&self) -> BTreeMap<EndpointId, u64> {
+        self.report().iter().map(|report| (report.view.id(), report.cluster)).collect()
+    }
+
     /// When a broker last accepted a client. For the picker, a refusal is a success as well.
     pub fn accepted_at(&self) -> Option<Instant> {
         self.service.lock().accepted_at()
@@ -146,6 +154,7 @@ impl Pool {
             changed: Notify::new(),
             turns: Turns::default(),
             dual_stack: DualStack::default(),
+            evacuations: watch::Sender::default(),
             claims: ClaimQueue::default(),
             late_answers: LateAnswers::default(),
             capacity_freed: Notify::new(),
@@ -223,6 +232,8 @@ impl Pool {
             on_down: _,
             on_down_grace: _,
             empty_vanished_after: _,
+            empty_evacuating_after: _,
+            empty_cut_off_after: _,
             source_addresses: _,
             level: _,
             zones: _,

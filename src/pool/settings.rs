@@ -50,6 +50,10 @@ pub struct Settings {
     pub on_down_grace: Duration,
     /// `empty_vanished_after`: an endpoint that discovery has not listed for this long is emptied, 0s to 1h. `None`: never.
     pub empty_vanished_after: Option<Duration>,
+    /// `empty_evacuating_after`: the same for one that is being evacuated.
+    pub empty_evacuating_after: Option<Duration>,
+    /// From `health.routing.empty_after`: the same for one that is cut off from its cluster.
+    pub empty_cut_off_after: Option<Duration>,
     /// `source_addresses`: local addresses for connections to endpoints, the least used first; default: the kernel's choice.
     pub source_addresses: Vec<IpAddr>,
     /// `outlier`
@@ -94,6 +98,8 @@ impl Settings {
             pending_max: None,
             join_rate: 1000,
             empty_vanished_after: None,
+            empty_evacuating_after: None,
+            empty_cut_off_after: None,
             on_down: OnDown::Close,
             on_down_grace: Duration::from_secs(10),
             source_addresses: Vec::new(),

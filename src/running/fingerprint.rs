@@ -19,7 +19,14 @@ pub(crate) fn combine(of_pools: impl Iterator<Item = u64>) -> String {
 /// The fingerprint of a pool's endpoints and balancing, without health and host settings, which may differ between instances.
 pub(crate) fn pool_fingerprint(pool: &PoolConfig) -> u64 {
     // `tls` has paths of the host's files, and `source_addresses` its own addresses. The others close connections, and choose no broker.
-    let own = ["health", "tls", "source_addresses", "level", "empty_vanished_after"];
+    let own = [
+        "health",
+        "tls",
+        "source_addresses",
+        "level",
+        "empty_vanished_after",
+        "empty_evacuating_after",
+    ];
     let mut shown = pool.shown.clone();
     if let Some(unset) = shown.get_mut("pending_max").filter(|value| value.is_null()) {
         // Earlier releases showed this as the default, and a file keeps its fingerprint.

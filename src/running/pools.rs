@@ -6,9 +6,10 @@ use super::families;
 use super::fingerprint::{listeners_fingerprint, pool_fingerprint};
 use super::outage::watch_pool;
 use super::own_sockets::OwnSockets;
+use crate::clock::{now, wall_time};
 use crate::config::{Config, PoolConfig};
 use crate::discovery::{self, Resolver, Source, Status};
-use crate::health::{self, LoadSettings, ProbeManager, ProbeTls};
+use crate::health::{self, LoadSettings, ProbeManager, ProbeTls, RoutingProbe};
 use crate::listener;
 use crate::pool::{Pool, Transport};
 use crate::tasks::Tasks;
@@ -16,8 +17,10 @@ use crate::tls;
 use arc_swap::ArcSwap;
 use std::sync::Arc;
 use tidegate_tier::dual_stack::Aliases;
+use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::health::probe_sharing::ProberSet;
 use tidegate_tier::health::probe_verdict::Thresholds;
+use tidegate_tier::problems::RoutingFinding;
 use tidegate_wire::websocket::DEFAULT_PATH;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -63,6 +66,28 @@ impl RunningPool {
     /// `discover` as configured, or "fixed".
     pub(crate) fn source(&self) -> String {
         self.settings.source.to_string()
+    }
+
+    /// The sentence about brokers that do not exchange messages, if the routing probe has found any.
+    pub(crate) fn split(&self) -> Option<RoutingFinding> {
+        let snapshot = Arc::clone(&self.pool.snapshot().borrow());
+        snapshot.routing.split.as_ref()?;
+        let connections = self.pool.tier_connections();
+        let count = |broker| connections.get(&broker).copied().unwrap_or(0);
+        RoutingFinding::of_split(&snapshot, count, now(), wall_time())
+    }
+
+    /// The same, if the clients of this broker miss messages for it.
+    pub(crate) fn split_at(&self, broker: EndpointId) -> Option<String> {
+        let routing = Arc::clone(&self.pool.snapshot().borrow().routing);
+        routing.split.as_ref()?.apart.iter().find(|group| group.contains(&broker))?;
+        Some(self.split()?.text)
+    }
+
+    /// Why the routing probe cannot work.
+    pub(crate) fn routing_obstacle(&self) -> Option<RoutingFinding> {
+        let topic = &self.settings.health.routing.as_ref()?.topic;
+        RoutingFinding::of_obstacle(&self.pool.snapshot().borrow(), topic)
     }
 
     /// Waits until a fixed list of endpoints is loaded. Does not wait for DNS, which may never answer.
@@ -119,15 +144,10 @@ impl PoolDependencies {
             shared,
             seed,
         };
-        let (load, load_rx) = watch::channel(load_settings(settings));
-        let loads = Arc::clone(&pool);
-        tasks.spawn(async move {
-            let on_load =
-                |endpoint, load, every| loads.comparison.record_load(endpoint, load, every);
-            let forget = || loads.comparison.forget_loads();
-            health::watch_loads(load_rx, loads.snapshot(), &loads.dual_stack, on_load, forget)
-                .await;
-        });
+        let load = watch::Sender::new(load_settings(settings));
+        tasks.spawn(watch_loads(Arc::clone(&pool), load.subscribe()));
+        tasks.spawn(watch_evacuations(Arc::clone(&pool), load.subscribe()));
+        tasks.spawn(routing_probe(&pool, health.subscribe(), &tasks).run());
         let running = RunningPool {
             outage: watch_pool(&pool, &tasks),
             pool,
@@ -230,6 +250,40 @@ impl PoolDependencies {
         let status = running.discovery.clone();
         let Tasks { tracker, end } = &running.discovery_tasks;
         discovery::spawn(name, source, &self.resolver.load(), found, status, tracker, end);
+    }
+}
+
+async fn watch_loads(pool: Arc<Pool>, settings: watch::Receiver<Option<LoadSettings>>) {
+    let on_load = |endpoint, load, every| pool.comparison.record_load(endpoint, load, every);
+    let forget = || pool.comparison.forget_loads();
+    health::watch_loads(settings, pool.snapshot(), &pool.dual_stack, on_load, forget).await;
+}
+
+async fn watch_evacuations(pool: Arc<Pool>, load: watch::Receiver<Option<LoadSettings>>) {
+    let is_wanted = || pool.settings().empty_evacuating_after.is_some();
+    health::watch_evacuations(
+        load,
+        pool.snapshot(),
+        &pool.dual_stack,
+        is_wanted,
+        &pool.evacuations,
+    )
+    .await;
+}
+
+fn routing_probe(
+    pool: &Arc<Pool>,
+    settings: watch::Receiver<health::Settings>,
+    tasks: &Tasks,
+) -> RoutingProbe {
+    let counted = Arc::clone(pool);
+    RoutingProbe {
+        settings,
+        snapshot: pool.snapshot(),
+        events: pool.events(),
+        dual_stack: pool.dual_stack.clone(),
+        connections: Box::new(move || counted.tier_connections()),
+        tasks: tasks.clone(),
     }
 }
 

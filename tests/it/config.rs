@@ -284,7 +284,30 @@ fn the_probes_of_the_reference_show_their_defaults() {
     mqtt["client_id"] = "tidegate-probe-host-1".into();
     mqtt["username"] = serde_json::Value::Null;
     mqtt["password"] = serde_json::Value::Null;
+    assert_eq!(mqtt["routing"].take()["interval"], "5s");
     assert_eq!(mqtt, defaults("mqtt"));
+}
+
+#[test]
+fn the_routing_probe_needs_a_plain_topic_and_has_a_login_with_any_probe() {
+    let load = |health: &str| {
+        load_text(&format!(
+            "[[listeners]]\nbind = '0.0.0.0:1883'\n[pools.p]\nendpoints = ['127.0.0.1:1']\nhealth = {{ {health} }}"
+        ))
+    };
+    let loaded = load("probe = 'http', username = 'lb', routing.topic = 'lb/probe/'").unwrap();
+    let routing = loaded.config.pools[0].health.routing.as_ref().unwrap();
+    assert_eq!(routing.topic, "lb/probe");
+    assert_eq!(routing.login.username.as_deref(), Some("lb"));
+    for wrong in [
+        "probe = 'http', username = 'lb'",
+        "routing = {}",
+        "routing.topic = '/'",
+        "routing.topic = 'lb/#'",
+        "routing.topic = '$share/group/lb'",
+    ] {
+        assert!(load(wrong).is_err(), "{wrong}");
+    }
 }
 
 #[test]
@@ -435,10 +458,10 @@ fn variables_reach_the_settings() {
     assert_eq!(shown["pools"]["services"]["discover"], "dns+srv://_mqtt._tcp.emqx.internal");
     assert_eq!(shown["pools"]["fixed"]["health"]["password"], "[redacted]");
     let pool = config.pools.iter().find(|pool| pool.pool.name == "fixed").unwrap();
-    let tidegate::health::Probe::Mqtt { password, .. } = &pool.health.probe else {
+    let tidegate::health::Probe::Mqtt(login) = &pool.health.probe else {
         panic!("{:?}", pool.health.probe);
     };
-    assert_eq!(password.as_ref().map(Secret::expose), Some("correct horse"));
+    assert_eq!(login.password.as_ref().map(Secret::expose), Some("correct horse"));
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Events that discovery, health checks, the relay, the cluster and operators send to a pool.
 
 use crate::endpoint::{EndpointId, Target};
+use crate::health::routing::RoutingVerdict;
 use crate::health::slowness::ShareFactor;
 use crate::orders::Override;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use tidegate_wire::mqtt::code_description;
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,6 +39,8 @@ pub enum PoolEvent {
     ProbedByPeers(EndpointId, ProbeResult),
     /// The reports of the other members, by endpoint.
     PeerVerdicts(Vec<PeerVerdict>),
+    /// What the routing probe has found.
+    Routed(Arc<RoutingVerdict>),
 }
 
 /// Distinguishes clients by the hash of their client id.

@@ -35,6 +35,13 @@ brokers:
   probe: ""
   # Maximum number of connections per broker, for the whole tier. Set it below max_connections of the broker's listener. 0: no limit.
   maxConnections: 0
+  # Prefix of the topics of the probe that notices a split cluster, such as tidegate/probe; "" for none. If the brokers require a login,
+  # set username and password in settings.pools.emqx.health.
+  routingTopic: ""
+  # With routingTopic: after this time, such as 1m, the clients of a broker that is cut off are moved. "": they stay.
+  emptyCutOffAfter: ""
+  # After this time, such as 5s, the clients of a node that EMQX evacuates are moved, so that no wills are published. "": they stay.
+  emptyEvacuatingAfter: ""
 
 tls:
   # A second listener, for MQTT over TLS, with this Secret of type kubernetes.io/tls; "" for none. A renewed Secret is

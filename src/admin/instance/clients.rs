@@ -60,6 +60,7 @@ impl LiveClients {
                 client.stalled = client.ended.is_none()
                     && stalled.iter().any(|address| client.address == *address);
                 client.rival = self.other_client(client);
+                client.split = self.split_of(client);
             }
         }
         view.refused = match &query.selector {
@@ -212,6 +213,11 @@ impl LiveClients {
         self.closer.kick(selector, rate, |connection| selects(selector, connection, &aliases))
     }
 
+    fn split_of(&self, client: &ClientView) -> Option<String> {
+        let broker = client.endpoint.filter(|_| client.ended.is_none())?;
+        self.pools.load().get(&client.pool)?.split_at(broker.into())
+    }
+
     fn aliases(&self) -> Vec<Arc<Aliases>> {
         self.pools.load().counted().map(|running| running.pool.dual_stack.aliases()).collect()
     }
@@ -265,6 +271,7 @@ impl LiveClients {
             stalled: false,
             keep_alive_s: connection.keep_alive_s(),
             rival: None,
+            split: None,
             ended: connection.ending().map(|ending| EndView {
                 will_in_s: connection.will_held_for(&self.closer.wills).map(|span| span.as_secs()),
                 reason: ending.reason.label().into(),

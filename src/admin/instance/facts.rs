@@ -265,6 +265,8 @@ fn pool_condition(running: &RunningPool, baseline: &Baseline, ends: &RecentEnds)
         accepted_ago_ms: pool.accepted_at().map(ms_since),
         proof: pool.settings_proof(),
         unserved: ends.unserved(pool.name()),
+        split: running.split(),
+        routing_obstacle: running.routing_obstacle(),
         brokers: reports.iter().map(broker).collect(),
     }
 }

@@ -5,7 +5,7 @@ use crate::api::views::{
     DiscoveryView, EndpointView, FallbackView, LevelView, MemberView, MissingView, PoolView,
     SeenByView, SpreadView,
 };
-use crate::closing::{Closer, vanished_obstacle};
+use crate::closing::{Closer, unfit_obstacle, vanished_obstacle};
 use crate::pool::{self, EndpointReport, comparable};
 use crate::running::fingerprint::combine;
 use crate::running::pools::RunningPool;
@@ -79,12 +79,19 @@ pub(crate) fn pool_view(
                 let id = report.view.id();
                 let is_drained = drained.contains(&id);
                 let is_vanished = report.view.state == EndpointState::Vanished;
+                let is_cut_off = report.view.cut_off_since.is_some();
+                let split = running.split_at(id).filter(|_| is_cut_off);
+                let kept = obstacle.filter(|_| is_vanished).map(|obstacle| obstacle.to_string());
+                let kept = kept.or_else(|| unfit_obstacle(&running.pool, &report.view));
                 let mut endpoint = endpoint_view(report, &settings, is_drained, view.as_deref());
                 let current = dual_stack.current(id);
                 if endpoint.why.is_empty() && current != id.addr() {
                     endpoint.why = format!("reached at {current}");
                 }
-                if let Some(obstacle) = obstacle.filter(|_| is_vanished) {
+                if let Some(split) = split {
+                    endpoint.why = split;
+                }
+                if let Some(obstacle) = kept {
                     endpoint.why = format!("{}; not emptied: {obstacle}", endpoint.why);
                 }
                 endpoint

@@ -33,6 +33,7 @@ const story = client => {
     ["rule", client.rule && foreign(client.rule)],
     ["pool", client.instead_of && client.pool + " is the fallback of " + client.instead_of + ", which took no clients"],
     ["why", client.why && foreign(client.why)],
+    ["split", client.split && foreign(client.split)],
     ["stalled", client.stalled && "messages wait for it, and it does not read them"],
     ["quiet", !ended && "for " + span(client.quiet_s) + (client.keep_alive_s ? ", keep-alive " + client.keep_alive_s + " s" : "")],
     [

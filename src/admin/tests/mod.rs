@@ -529,6 +529,7 @@ pub(crate) fn client() -> ClientView {
         stalled: false,
         keep_alive_s: 60,
         rival: None,
+        split: None,
         ended: Some(EndView {
             will_in_s: None,
             reason: "connect_refused".into(),

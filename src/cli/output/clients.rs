@@ -150,6 +150,9 @@ fn write_report(out: &mut String, client: &ClientView) {
             line(out, "pool", &format!("{pool} is the fallback of {own}, which took no clients"));
         }
         line(out, "why", &optional(client.why.as_ref()));
+        if let Some(split) = &client.split {
+            line(out, "split", &plain(split));
+        }
     } else if client.protocol.is_some() && client.ended.is_none() {
         line(out, "broker", "none has accepted it yet; `tidegate pools` shows their state");
     }

@@ -67,7 +67,7 @@ fn content(parent: &str, key: &str) -> FieldContent {
             "why" | "obstacle" | "last_error" | "error" | "text" | "advice" | "order" | "cluster"
             | "source" | "what" | "last" | "hint" | "warning" | "mistake" | "problem" | "changes"
             | "changed" | "orders" | "whose" | "seed" | "seeds" | "message" | "findings"
-            | "mistakes" | "warnings",
+            | "mistakes" | "warnings" | "split",
         ) => Text,
         (_, "pool" | "pools" | "fallback" | "pools_without_endpoint" | "without_endpoint") => {
             Name(NameKind::Pool)

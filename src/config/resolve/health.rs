@@ -1,13 +1,13 @@
 //! `pools.NAME.health`: the kind of probe, its interval, and what the results mean.
 
-use super::ConfigValue;
 use super::parse::{self, HOUR, ms, s};
+use super::{ConfigValue, routing};
 use crate::config::key::{
     KeyReader, TEXT, ValueForm, ValueType, boolean, duration, integer, secret, text, word, word_of,
 };
 use crate::config::table::ConfigTable;
 use crate::config::value::REDACTED;
-use crate::health::{Probe, ProxyHeader, Settings};
+use crate::health::{MqttLogin, Probe, ProxyHeader, Settings};
 use crate::pool::ProxyProtocol;
 use crate::secret::Secret;
 use crate::units::format_duration;
@@ -73,8 +73,9 @@ pub(super) fn health(
     );
     let fast_interval = fast_interval.unwrap_or_else(|| quarter(interval));
     table.show_default("fast_interval", format_duration(fast_interval));
+    let (probe, login) = probe(table, instance_name);
     let mut settings = Settings {
-        probe: probe(table, instance_name),
+        probe,
         interval,
         fast_interval,
         timeout,
@@ -83,6 +84,7 @@ pub(super) fn health(
     };
     thresholds(table, &mut settings);
     settings.proxy_header = proxy_header(table, proxy_protocol);
+    settings.routing = routing::routing(table, login);
     if settings.fast_interval > settings.interval {
         let message = "longer than interval; write one that is at most the interval";
         table.mistake("fast_interval", message);
@@ -150,7 +152,8 @@ fn quarter(interval: Duration) -> Duration {
     ms(milliseconds).max(FAST_INTERVAL_MIN)
 }
 
-fn probe(table: &ConfigTable<'_>, instance_name: &str) -> Probe {
+/// The probe, and the login that it shares with the routing probe.
+fn probe(table: &ConfigTable<'_>, instance_name: &str) -> (Probe, MqttLogin) {
     // `None` for a misspelt probe: it is unknown then to which probe the other keys belong.
     let kind = table.key(
         "probe",
@@ -161,12 +164,13 @@ fn probe(table: &ConfigTable<'_>, instance_name: &str) -> Probe {
     );
     // Both are read for every probe, so that a key of another probe is known and named as such.
     let http = http(&ProbeKeys { table, owner: ProbeKind::Http, kind });
-    let mqtt = mqtt(&ProbeKeys { table, owner: ProbeKind::Mqtt, kind }, instance_name);
-    match kind {
+    let login = mqtt(&ProbeKeys { table, owner: ProbeKind::Mqtt, kind }, instance_name);
+    let probe = match kind {
         Some(ProbeKind::Http) => http,
-        Some(ProbeKind::Mqtt) => mqtt,
+        Some(ProbeKind::Mqtt) => Probe::Mqtt(login.clone()),
         Some(ProbeKind::Tcp) | None => Probe::Tcp,
-    }
+    };
+    (probe, login)
 }
 
 /// The keys of one kind of probe.
@@ -178,7 +182,7 @@ struct ProbeKeys<'t, 'a> {
 
 impl ProbeKeys<'_, '_> {
     fn are_used(&self) -> bool {
-        self.kind == Some(self.owner)
+        self.kind == Some(self.owner) || self.owner == ProbeKind::Mqtt && self.table.has("routing")
     }
 
     /// Reads and declares a key. One that is there for another kind of probe is a mistake, whatever its value.
@@ -299,24 +303,24 @@ fn path(value: &ConfigValue<'_>) -> Option<String> {
     value.wrong("not a path", "one that begins with / and holds no spaces, such as \"/status\"")
 }
 
-fn mqtt(keys: &ProbeKeys<'_, '_>, instance_name: &str) -> Probe {
+fn mqtt(keys: &ProbeKeys<'_, '_>, instance_name: &str) -> MqttLogin {
     let version = keys.key(
         "version",
         integer(4..=5_u8).or(5),
-        "For the mqtt probe: protocol level, 4 for MQTT 3.1.1 or 5 for MQTT 5.0.",
+        "For the mqtt probe and routing: protocol level, 4 for MQTT 3.1.1 or 5 for MQTT 5.0.",
     );
     let client_id = keys.key(
         "client_id",
         ValueType::custom(TEXT, client_id).option("\"tidegate-probe-lb-1\""),
-        "For the mqtt probe: client id, 1 to 256 bytes. Eight hexadecimal digits are appended, different for each pool and broker, as in \
+        "For the mqtt probe and routing: client id, 1 to 256 bytes. Eight hexadecimal digits are appended, different for each pool and broker, as in \
          \"tidegate-probe-lb-1-79d3b3af\": the brokers of a cluster close the older of two connections with the same client id. Allow for \
          them in access rules. Default: tidegate-probe- and the name of the instance.",
     );
     let username = keys.key(
         "username",
         text().option("\"probe\""),
-        "For the mqtt probe: user name. With version = 4, a password needs one. Default: none. Use an account that may neither publish nor \
-         subscribe.",
+        "For the mqtt probe and routing: user name. With version = 4, a password needs one. Default: none. Use an account without rights, \
+         except for the topics of routing.",
     );
     let client_id = client_id.unwrap_or_else(|| format!("tidegate-probe-{instance_name}"));
     keys.show_default("client_id", &client_id);
@@ -325,7 +329,7 @@ fn mqtt(keys: &ProbeKeys<'_, '_>, instance_name: &str) -> Probe {
         // MQTT 3.1.1 §3.1.2.9, [MQTT-3.1.2-22].
         keys.table.mistake("username", "missing; MQTT 3.1.1 has no password without a user name");
     }
-    Probe::Mqtt { version, client_id, username, password }
+    MqttLogin { version, client_id, username, password }
 }
 
 fn client_id(value: &ConfigValue<'_>) -> Option<String> {
@@ -340,12 +344,12 @@ fn password(keys: &ProbeKeys<'_, '_>) -> Option<Secret> {
     let inline = keys.key(
         "password",
         secret(parse::secret).option("\"${MQTT_PASSWORD}\""),
-        "For the mqtt probe: password, which is never shown. Default: none. \"${NAME}\" or password_file keep it out of this file.",
+        "For the mqtt probe and routing: password, which is never shown. Default: none. \"${NAME}\" or password_file keep it out of this file.",
     );
     let file = keys.key(
         "password_file",
         secret(parse::secret_file).option("\"probe.password\""),
-        "For the mqtt probe: file that contains only the password, instead of password.",
+        "For the mqtt probe and routing: file that contains only the password, instead of password.",
     );
     if file.is_some() {
         keys.table.show("password", REDACTED);

@@ -20,6 +20,7 @@ mod name_server;
 mod outbound;
 mod passthrough;
 mod pool;
+mod routing;
 mod rules;
 mod source;
 mod timeouts;

@@ -49,13 +49,18 @@ pub(super) fn pool(
         let message = format!("not a name for a pool; {}", parse::NAME_ALLOWED);
         table.context().mistake_at(table.path(), message);
     }
-    let (pool, proxy_protocol) = settings(table, name);
+    let (mut pool, proxy_protocol) = settings(table, name);
     let source = source::source(table, seen);
     let health = table.section(
         "health",
         "Health checks: how the brokers are probed, and what the results mean.",
         |table| health::health(table, proxy_protocol, instance_name),
     );
+    pool.empty_cut_off_after = health.routing.as_ref().and_then(|routing| routing.empty_after);
+    if pool.empty_evacuating_after.is_some() && !health.probe.sees_evacuations() {
+        let message = "has no effect, because this health probe cannot see an evacuation; write probe = \"http\" in health";
+        table.warning("empty_evacuating_after", message);
+    }
     let tls = table.option(
         "tls",
         "TLS to the brokers, whether clients use it or not. Their certificates are verified. Probes of the same port use it, too. Default: \
@@ -144,6 +149,13 @@ fn closing_delays(table: &ConfigTable<'_>, pool: &mut Settings) {
         "Empty a broker that has been missing from DNS, or from endpoints, for this long: its clients move at drain.rate, and their wills \
          are held. This waits while more brokers are missing than are up, or the others lack room. Set it above the time between two \
          look-ups, so that one wrong answer moves no client. Default: the connections stay.",
+    );
+    pool.empty_evacuating_after = table.key(
+        "empty_evacuating_after",
+        duration(s(0)..=s(HOUR)).option("\"5s\""),
+        "Empty a broker whose probes have reported an evacuation to most members for this long, if the others have room: its clients move \
+         at drain.rate, and their wills are held. Otherwise EMQX closes them later, and publishes their wills. A donor of an EMQX \
+         rebalance reports the same, and is emptied too unless the load table has an API key. Default: the connections stay.",
     );
 }
 

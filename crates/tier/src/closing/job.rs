@@ -32,11 +32,15 @@ pub enum JobCause {
     RemovedPool,
     /// Discovery no longer lists a broker.
     Vanished,
+    /// A broker does not exchange messages with its cluster.
+    CutOff,
+    /// A broker is about to close its clients.
+    Evacuating,
 }
 
 impl JobCause {
     /// All causes, in label order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Drain,
         Self::Upgrade,
         Self::Empty,
@@ -50,6 +54,8 @@ impl JobCause {
         Self::EndpointDown,
         Self::RemovedPool,
         Self::Vanished,
+        Self::CutOff,
+        Self::Evacuating,
     ];
 
     /// The label in API and metrics, and in the tags that members exchange.
@@ -68,6 +74,8 @@ impl JobCause {
             Self::EndpointDown => "endpoint_down",
             Self::RemovedPool => "removed_pool",
             Self::Vanished => "vanished",
+            Self::CutOff => "cut_off",
+            Self::Evacuating => "evacuating",
         }
     }
 }

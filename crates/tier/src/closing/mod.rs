@@ -3,8 +3,8 @@
 //! Each cause is a job in one table. The members publish which jobs they run, so all jobs of the tier share one rate without a leader.
 //! What happens to the client and its will after the close is not decided here.
 //!
-//! Reading order: [`job`], [`table`], [`rate`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`level`]
-//! with [`brake`], [`instances`], [`stop`].
+//! Reading order: [`job`], [`table`], [`rate`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`unfit`],
+//! [`level`] with [`brake`], [`instances`], [`stop`].
 
 pub mod brake;
 pub mod down;
@@ -18,4 +18,5 @@ pub mod rate;
 mod schedule;
 pub mod stop;
 pub mod table;
+pub mod unfit;
 pub mod vanished;

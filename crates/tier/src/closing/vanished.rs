@@ -16,6 +16,13 @@ pub struct Occupancy<'a> {
     pub limit: Option<u32>,
 }
 
+impl Occupancy<'_> {
+    /// How many more connections it may have.
+    pub(super) fn room(&self) -> u64 {
+        self.limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(self.connections))
+    }
+}
+
 /// Why the vanished brokers of a pool keep their clients, however long they have been missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EmptyingObstacle {
@@ -46,9 +53,7 @@ pub fn emptying_obstacle(endpoints: &[Occupancy<'_>]) -> Option<EmptyingObstacle
     if vanished(endpoints).count() > up.clone().count() {
         return Some(EmptyingObstacle::MostAreMissing);
     }
-    let room = up.map(|each| {
-        each.limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(each.connections))
-    });
+    let room = up.map(Occupancy::room);
     let needed: u64 = vanished(endpoints).map(|each| each.connections).sum();
     (room.fold(0, u64::saturating_add) < needed).then_some(EmptyingObstacle::NoRoom)
 }

@@ -3,7 +3,7 @@
 //! Reading order: `probe_verdict` (an endpoint's own probes), `outlier`, `latency` and `slowness` (results of clients), `peer_reports`
 //! (reports of other members), `pool_state` (the state of each endpoint, from all of these), `snapshot` (the result), `probe_sharing`
 //! (which member probes which endpoint), `unserved` and `fallback` (pools without a broker that takes clients), `service` (whose fault
-//! a close after the CONNECT is).
+//! a close after the CONNECT is), `routing` (brokers outside their cluster).
 
 pub mod failure_kind;
 pub mod fallback;
@@ -13,6 +13,7 @@ pub mod peer_reports;
 pub mod pool_state;
 pub mod probe_sharing;
 pub mod probe_verdict;
+pub mod routing;
 pub mod served;
 pub mod service;
 pub mod slowness;

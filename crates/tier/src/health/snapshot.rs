@@ -4,9 +4,11 @@ use crate::balance::Eligibility;
 use crate::endpoint::{EndpointId, Target};
 use crate::event::ConnectFailure;
 use crate::health::failure_kind::FailureKind;
+use crate::health::routing::RoutingVerdict;
 use crate::health::slowness::ShareFactor;
 use crate::members::peer::ReportedHealth;
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A pool at one point in time. Endpoints are sorted by id.
@@ -18,6 +20,8 @@ pub struct PoolSnapshot {
     pub pool: String,
     /// All endpoints from discovery, and those that still have connections.
     pub endpoints: Vec<EndpointSnapshot>,
+    /// What the routing probe has found.
+    pub routing: Arc<RoutingVerdict>,
 }
 
 /// One endpoint in a snapshot.
@@ -45,8 +49,14 @@ pub struct EndpointSnapshot {
     pub reported_health: ReportedHealth,
     /// Since when this instance's own probes have clearly shown it as down.
     pub dead_since: Option<Instant>,
-    /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, does not reply to
-    /// probes or clients, or has only its port open. It is therefore tried when no better endpoint is available.
+    /// Since when the routing probe has found it outside its cluster, whatever its state.
+    pub cut_off_since: Option<Instant>,
+    /// Since when it has been seen to evacuate, whatever its state; see [`EndpointSnapshot::confirmed_evacuation`].
+    pub evacuating_since: Option<Instant>,
+    /// Other members that see it evacuate.
+    pub evacuating_for_peers: u16,
+    /// It takes no new connections, but only because of other members' reports, an ejection, or because it is full, is cut off, does not
+    /// reply to probes or clients, or has only its port open. It is therefore tried when no better endpoint is available.
     pub last_resort: bool,
     /// It is half-open, and answers no client; see [`SILENT_AFTER`](crate::balance::SILENT_AFTER).
     pub is_silent: bool,
@@ -73,6 +83,9 @@ impl EndpointSnapshot {
             drain: false,
             reported_health: ReportedHealth::Unproven,
             dead_since: None,
+            cut_off_since: None,
+            evacuating_since: None,
+            evacuating_for_peers: 0,
             last_resort: false,
             is_silent: false,
             used_as: None,
@@ -103,6 +116,12 @@ impl EndpointSnapshot {
             | EndpointState::Down
             | EndpointState::Vanished => Eligibility::Closed,
         }
+    }
+
+    /// Since when most members have seen it evacuate. Members report only their complaints, so `evacuating_since` alone cannot tell an
+    /// instance without a tier from one that nobody agrees with.
+    pub fn confirmed_evacuation(&self, has_peers: bool) -> Option<Instant> {
+        self.evacuating_since.filter(|_| !has_peers || self.evacuating_for_peers > 0)
     }
 
     /// Whether it serves clients, for readiness. An unproven endpoint does not count.
@@ -165,12 +184,12 @@ impl fmt::Display for FailureStreak {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointState {
-    /// New in the pool, without a finished probe. It takes connections only when no proven endpoint does, backups aside.
+    /// New in the pool, without a finished probe, or not heard by the routing probe yet. It takes connections only when no proven endpoint does, backups aside.
     Unproven,
     /// Healthy.
     Up,
     /// Healthy, but slower, busier or more loaded than the others, so it gets fewer new connections; or a last resort with only its port
-    /// open.
+    /// open, or outside its cluster.
     Degraded,
     /// On trial after an ejection, or reported as down by most other members: one pending connection at a time. Or silent: its unanswered
     /// CONNECTs are the trial.

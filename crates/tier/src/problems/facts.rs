@@ -1,6 +1,7 @@
 //! What one member knows at one time. Members send it to each other as JSON, so every field has a default, and none may be renamed.
 
 use super::problem::Problem;
+use super::routing::RoutingFinding;
 use crate::health::failure_kind::FailureKind;
 use crate::health::service::SettingsProof;
 use crate::health::snapshot::EndpointState;
@@ -57,6 +58,10 @@ pub struct PoolCondition {
     pub proof: SettingsProof,
     /// Recent connections that got none of its brokers.
     pub unserved: u64,
+    /// Its brokers do not form one cluster.
+    pub split: Option<RoutingFinding>,
+    /// Its brokers do not allow the routing probe.
+    pub routing_obstacle: Option<RoutingFinding>,
     /// Its brokers.
     pub brokers: Vec<BrokerCondition>,
 }

@@ -1,6 +1,6 @@
 //! What is wrong with a tier: from the facts of its members to one problem for each cause, in the order of harm.
 //!
-//! `facts` is the input, `brokers`, `instances`, `storm` and `clients` find the causes, and [`diagnose`] removes their consequences. There
+//! `facts` is the input, `brokers`, `routing`, `instances`, `storm` and `clients` find the causes, and [`diagnose`] removes their consequences. There
 //! is no state: members report what is so now, or happened within [`facts::RECENT`], so a problem ends with its cause. `tests` has a
 //! table of incidents.
 
@@ -11,12 +11,14 @@ pub mod facts;
 mod instances;
 mod problem;
 pub mod released;
+mod routing;
 mod storm;
 #[cfg(test)]
 mod tests;
 mod wording;
 
 pub use problem::{Problem, ProblemCause, ProblemSection, Severity};
+pub use routing::RoutingFinding;
 pub use wording::shortened;
 
 use facts::MemberFacts;
@@ -28,6 +30,7 @@ pub fn diagnose(members: &[MemberFacts]) -> Vec<Problem> {
     let members: Vec<_> = members.iter().filter(|member| all_end || !member.is_ending).collect();
     let mut found = brokers::problems(&members);
     found.extend(instances::problems(&members));
+    found.extend(routing::problems(&members));
     found.extend(storm::problem(&members));
     found.extend(stated(&members));
     found.extend(clients::problems(&members, &found));

@@ -62,6 +62,8 @@ pub enum ProblemCause {
     InstanceFull,
     /// An instance cannot open connections to the brokers.
     LocalFailure,
+    /// Brokers do not exchange messages with each other.
+    BrokersSplit,
     /// Brokers are down, or fail all clients while others work.
     BrokerDown,
     /// Instances are silent.
@@ -110,6 +112,8 @@ pub enum ProblemCause {
     CertificateExpires,
     /// Changed certificates or address lists cannot be used.
     FilesRefused,
+    /// Brokers do not allow the routing probe.
+    RoutingProbeRefused,
     /// Orders cannot be saved.
     OrdersUnsaved,
     /// A configuration file is not in force.
@@ -163,6 +167,8 @@ impl Problem {
             | C::PoolBlocked
             | C::LoginsRefused
             | C::PoolFull
+            | C::BrokersSplit
+            | C::RoutingProbeRefused
             | C::BrokerDown
             | C::BrokerFull
             | C::BrokerStarting
@@ -240,6 +246,8 @@ impl Problem {
                         | C::NameTaken
                 )
             }
+            // A broker that is cut off is degraded, and its cluster waits for it.
+            C::BrokerSlow => self.cause == C::BrokersSplit && self.pool == other.pool,
             C::PoolsDiffer => self.cause == C::FileNotInForce,
             // What an earlier release says of a pool or of refusals, this one has said better.
             C::Other if other.pool.is_some() => {

@@ -7,7 +7,7 @@
 //! between members); `clients`, `intake`, `source_limiter`, `faults`, `invariants`, `links`. Then the tests: `scenarios` (the acceptance
 //! numbers of the design), `storms`, `budgets`, `sources`, `bans`, `wills`, `closing`, `slowness`, `zones`, `floor` (generated arrivals, beside
 //! other balancers) and `fuzz` (random faults). `name` has a model of its own, with resolvers, and so have `hellos` and `logins`, the
-//! storms of impatient clients.
+//! storms of impatient clients. `routing` has generated splits of the brokers' cluster.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds.
 //! `scripts/sim.sh` runs everything in full size and prints the figures.
@@ -30,6 +30,7 @@ mod messaging;
 mod name;
 mod network;
 mod queue;
+mod routing;
 mod scenarios;
 mod slowness;
 mod source_limiter;

@@ -2,7 +2,8 @@
 //!
 //! Decoded values borrow from the input, and allocations do not grow with it. References are to MQTT 5.0 and MQTT 3.1.1 (OASIS), and to
 //! MQTT 3.1 (IBM) where it differs. Reading order: [`connect`] (with [`connect_error`], [`violation`] and [`refusal`]), [`reply`],
-//! [`property`], [`fixed_header`]. [`deny`], [`rewrite`] and [`guard`] implement rules of the operator.
+//! [`property`], [`fixed_header`]. [`deny`], [`rewrite`] and [`guard`] implement rules of the operator. [`pub_sub`] is for the
+//! routing probe.
 //!
 //! Later packets are forwarded without decoding, except for the limits of [`guard`]. Packets are rejected only if they cannot be decoded.
 //! Client and broker enforce the rest of the specification: a client id that is too long for MQTT 3.1, reserved bits and invalid UTF-8
@@ -25,6 +26,7 @@ pub mod packet_part;
 pub mod pattern;
 pub mod property;
 mod protocol_guess;
+pub mod pub_sub;
 pub mod refusal;
 pub mod reply;
 pub mod rewrite;

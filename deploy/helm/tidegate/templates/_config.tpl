@@ -71,11 +71,23 @@ pools:
     {{- with $brokers.maxConnections }}
     max_connections: {{ int . }}
     {{- end }}
+    {{- with $brokers.emptyEvacuatingAfter }}
+    empty_evacuating_after: {{ quote . }}
+    {{- end }}
     health:
       probe: {{ $probe }}
       interval: 2s
       {{- if and (eq $probe "http") (ne (int $brokers.httpPort) 18083) }}
       port: {{ int $brokers.httpPort }}
+      {{- end }}
+      {{- if $brokers.routingTopic }}
+      routing:
+        topic: {{ quote $brokers.routingTopic }}
+        {{- with $brokers.emptyCutOffAfter }}
+        empty_after: {{ quote . }}
+        {{- end }}
+      {{- else if $brokers.emptyCutOffAfter }}
+      {{- fail "brokers.emptyCutOffAfter needs brokers.routingTopic" }}
       {{- end }}
 {{- end -}}
 

@@ -11,6 +11,7 @@ use crate::event::{PeerVerdict, ProbeResult};
 use crate::health::failure_kind::FailureKind;
 use crate::health::outlier::{Outlier, OutlierPhase};
 use crate::health::probe_verdict::{HealthState, Thresholds};
+use crate::health::routing::RoutingStanding;
 use crate::health::slowness::ShareFactor;
 use crate::health::snapshot::{EndpointSnapshot, EndpointState};
 use crate::members::peer::ReportedHealth;
@@ -36,6 +37,8 @@ pub(super) struct Candidate {
     pub(super) streak: Streak,
     pub(super) good_probes: GoodProbes,
     pub(super) newcomer: Newcomer,
+    /// What the routing probe means for it now.
+    pub(super) standing: RoutingStanding,
     /// The cause of the last published state.
     cause: Cause,
     /// The target from discovery, without an operator's changes.
@@ -58,6 +61,7 @@ impl Candidate {
             streak: Streak::default(),
             good_probes: GoodProbes::default(),
             newcomer: Newcomer::default(),
+            standing: RoutingStanding::Unjudged,
             cause: Cause::NoProbe,
             view: EndpointSnapshot::new(set.apply_to(&target), EndpointState::Unproven, now),
             discovered: target,
@@ -211,6 +215,13 @@ impl Candidate {
         u32::from(count(&self.peers)) * 2 > u32::from(self.peers.seen) + 1
     }
 
+    /// Whether most members with a verdict see it evacuate, this one counted.
+    fn is_evacuating_for_most(&self) -> bool {
+        let own = !self.relayed && self.health.verdict() == ReportedHealth::Evacuating;
+        let seen = u32::from(self.peers.seen) + u32::from(!self.relayed);
+        !self.vanished && (u32::from(self.peers.evacuating) + u32::from(own)) * 2 > seen
+    }
+
     /// Whether the last requested probe is at least `gap` ago. If so, this counts as the next one.
     pub(super) fn recheck_due(&mut self, now: Instant, gap: Duration) -> bool {
         let due = self.rechecked_at.is_none_or(|at| now.duration_since(at) >= gap);
@@ -242,8 +253,12 @@ impl Candidate {
             Cause::EvacuatingElsewhere
         } else if verdict == ReportedHealth::Full {
             Cause::Full
+        } else if self.standing == RoutingStanding::CutOff {
+            Cause::CutOff
         } else if matches!(self.outlier.phase(), OutlierPhase::Ejected { .. }) {
             Cause::Failures
+        } else if self.standing == RoutingStanding::Awaited && verdict == ReportedHealth::Up {
+            Cause::Awaited
         } else if self.outlier.phase() == OutlierPhase::Trial {
             Cause::Trial
         } else if verdict == ReportedHealth::PortOnly {
@@ -271,6 +286,8 @@ impl Candidate {
             Cause::EvacuatingElsewhere => {
                 format!("evacuating, as {} of {} other members see", peers.evacuating, peers.seen)
             }
+            Cause::CutOff => "does not exchange messages with its cluster".to_owned(),
+            Cause::Awaited => "has not exchanged messages with its cluster yet".to_owned(),
             Cause::Failures => self.outlier.why().to_owned(),
             Cause::Trial => self.outlier.why_on_trial(),
             Cause::NoProbe => "no probe has answered yet".to_owned(),
@@ -331,6 +348,7 @@ impl Candidate {
             // A full broker may have capacity again before the next probe. One with only its port open may be healthy or evacuating, which
             // only its API could report.
             Cause::Full
+            | Cause::CutOff
             | Cause::EvacuatingElsewhere
             | Cause::Failures
             | Cause::PortOnly
@@ -342,7 +360,8 @@ impl Candidate {
     /// Whether it takes new connections now, regardless of the published view.
     pub(super) fn is_usable(&self, drains: &BTreeSet<EndpointId>) -> bool {
         let cause = self.cause(drains.contains(&self.view.target.id));
-        !matches!(cause, Cause::PortOnly | Cause::Silent) && takes_connections(cause.state())
+        !matches!(cause, Cause::CutOff | Cause::PortOnly | Cause::Silent)
+            && takes_connections(cause.state())
     }
 
     /// Whether only its ejection keeps it from taking new connections.
@@ -363,6 +382,9 @@ impl Candidate {
             || self.reported_health() != view.reported_health
             || self.is_last_resort(cause, drained) != view.last_resort
             || self.is_dead(cause) != view.dead_since.is_some()
+            || (self.standing == RoutingStanding::CutOff) != view.cut_off_since.is_some()
+            || self.is_evacuating_for_most() != view.evacuating_since.is_some()
+            || self.peers.evacuating != view.evacuating_for_peers
             || self.streak.published != view.failing
     }
 
@@ -399,6 +421,7 @@ impl Candidate {
         let is_silent = self.shows_silence(cause);
         let (is_dead, used_as) = (self.is_dead(cause), self.used_as(cause));
         let failure = self.failure(cause);
+        let is_evacuating = self.is_evacuating_for_most();
         let view = &mut self.view;
         self.cause = cause;
         view.state = cause.state();
@@ -417,6 +440,10 @@ impl Candidate {
         view.used_as = used_as;
         view.is_silent = is_silent;
         view.dead_since = is_dead.then(|| view.dead_since.unwrap_or(now));
+        let is_cut_off = self.standing == RoutingStanding::CutOff;
+        view.cut_off_since = is_cut_off.then(|| view.cut_off_since.unwrap_or(now));
+        view.evacuating_since = is_evacuating.then(|| view.evacuating_since.unwrap_or(now));
+        view.evacuating_for_peers = self.peers.evacuating;
         view.failing = self.streak.published;
         view.latency = latency;
         view.share = self.slowness.0;

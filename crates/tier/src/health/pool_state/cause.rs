@@ -15,8 +15,12 @@ pub(super) enum Cause {
     EvacuatingElsewhere,
     /// Its probe reports that it is full.
     Full,
+    /// It does not exchange messages with its cluster.
+    CutOff,
     /// Ejected because of clients' failures.
     Failures,
+    /// It is new, and the routing probe has not heard it in its cluster yet.
+    Awaited,
     Trial,
     /// The MQTT port is open, and the API that is probed refuses connections.
     PortOnly,
@@ -42,8 +46,8 @@ impl Cause {
             Self::Full => EndpointState::Full,
             Self::Failures => EndpointState::Ejected,
             Self::Trial | Self::DownElsewhere | Self::Silent => EndpointState::HalfOpen,
-            Self::NoProbe => EndpointState::Unproven,
-            Self::PortOnly | Self::Slowness => EndpointState::Degraded,
+            Self::NoProbe | Self::Awaited => EndpointState::Unproven,
+            Self::CutOff | Self::PortOnly | Self::Slowness => EndpointState::Degraded,
             Self::Healthy => EndpointState::Up,
         }
     }
@@ -57,6 +61,8 @@ impl Cause {
             Self::Evacuating => "its probe no longer sees it evacuate",
             Self::EvacuatingElsewhere => "most members no longer see it evacuate",
             Self::Full => "its probe found room again",
+            Self::CutOff => "the routing probe no longer finds it outside its cluster",
+            Self::Awaited => "the routing probe no longer waits for it",
             Self::Failures => "its ejection is over",
             Self::Trial => "a client got through on trial",
             Self::PortOnly => "its probe is answered again",

@@ -21,12 +21,14 @@ use crate::health::outlier::{
     CONNACK_TIMEOUT_DIVISOR, OutlierContext, OutlierPhase, OutlierSettings,
 };
 use crate::health::probe_verdict::Thresholds;
+use crate::health::routing::{RoutingStanding, RoutingVerdict};
 use crate::health::snapshot::{EndpointState, PoolSnapshot};
 use crate::orders::Override;
 use candidate::Candidate;
 pub use notice::Notice;
 use notice::{NoticeState, POLL_INTERVAL};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of stored drains. They include endpoints that have vanished and may come back.
@@ -91,6 +93,7 @@ pub struct PoolState {
     drains: BTreeSet<EndpointId>,
     /// Operators' settings, by id like the drains. Their number is bounded by the sender.
     overrides: BTreeMap<EndpointId, Override>,
+    routing: Arc<RoutingVerdict>,
     notice_state: NoticeState,
     settled_at: Option<Instant>,
     /// A down endpoint has had a successful probe since `settled_at`, so the others may be back as well.
@@ -111,6 +114,7 @@ impl PoolState {
             candidates: BTreeMap::new(),
             drains: BTreeSet::new(),
             overrides: BTreeMap::new(),
+            routing: Arc::default(),
             notice_state: NoticeState::default(),
             settled_at: None,
             is_any_rising: false,
@@ -190,6 +194,10 @@ impl PoolState {
             PoolEvent::Set(id, set) => effects.changed |= self.set(id, set),
             PoolEvent::PeerVerdicts(verdicts) => {
                 self.apply_peer_verdicts(&verdicts, now, &mut effects);
+            }
+            PoolEvent::Routed(verdict) => {
+                effects.changed |= self.routing != verdict;
+                self.routing = verdict;
             }
         }
         self.settle(traffic, now, &mut effects);
@@ -279,6 +287,7 @@ impl PoolState {
             number: self.number,
             pool: self.settings.name.clone(),
             endpoints: self.candidates.values().map(|candidate| candidate.view.clone()).collect(),
+            routing: Arc::clone(&self.routing),
         }
     }
 
@@ -427,6 +436,7 @@ impl PoolState {
                 candidate.is_silent = true;
             }
         }
+        self.apply_standings();
         self.keep_one_usable();
         self.rank_newcomers();
         self.remove_vanished(traffic, effects);
@@ -451,6 +461,23 @@ impl PoolState {
         self.timer = self.find_timer();
         self.number += u64::from(effects.changed);
         self.check_invariants();
+    }
+
+    /// A new endpoint waits for the routing probe only while one that the probe has heard takes the clients.
+    fn apply_standings(&mut self) {
+        for (id, candidate) in &mut self.candidates {
+            candidate.standing = self.routing.standing(*id);
+        }
+        let mut candidates = self.candidates.values();
+        if !candidates
+            .any(|one| one.standing == RoutingStanding::Heard && one.is_usable(&self.drains))
+        {
+            for awaited in
+                self.candidates.values_mut().filter(|one| one.standing == RoutingStanding::Awaited)
+            {
+                awaited.standing = RoutingStanding::Unjudged;
+            }
+        }
     }
 
     /// Ends the ejections when no other endpoint is left, because of failed probes, silence or an operator.

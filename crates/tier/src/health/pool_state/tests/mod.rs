@@ -3,6 +3,7 @@
 mod messages;
 mod newcomers;
 mod recovery;
+mod routing;
 mod trial;
 
 use crate::balance::Eligibility;

@@ -1,0 +1,255 @@
+//! Turns the rounds of the routing probe into a standing for each broker. A single round changes nothing for a broker that has clients.
+
+use super::groups::Grouping;
+use super::round::{ProbeRound, ProbeRoute};
+use super::verdict::{ProbeObstacle, RoutingStanding, RoutingVerdict, Split};
+use crate::endpoint::EndpointId;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+/// Rounds in a row until a broker is cut off, a split or an obstacle is reported, or the wait for a new broker ends.
+pub const ROUNDS_OUTSIDE: u32 = 3;
+
+/// Rounds in a row until a broker that was cut off is used again. With one, a link that works now and then would flap.
+const ROUNDS_INSIDE: u32 = 2;
+
+/// Rounds in a row without a verdict after which a broker is no longer cut off. It may have joined again, and now refuse the probe.
+const ROUNDS_UNKNOWN: u32 = 12;
+
+/// A broker that is listed and not down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RoutedBroker {
+    /// Its address.
+    pub id: EndpointId,
+    /// Backups are not judged: they are often another cluster on purpose.
+    pub is_backup: bool,
+}
+
+/// Where a round has found a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Inside,
+    Outside,
+    /// The broker gave no verdict, or too many others gave none.
+    Unknown,
+    /// There is no cluster that it could be outside of.
+    NoCluster,
+}
+
+/// The recent rounds of one broker.
+#[derive(Clone, Copy, Debug, Default)]
+struct BrokerRounds {
+    is_backup: bool,
+    standing: RoutingStanding,
+    obstacle: Option<ProbeObstacle>,
+    awaited: u32,
+    outside: u32,
+    unknown: u32,
+    /// Rounds in a row that speak against cutting it off.
+    cleared: u32,
+    dropping: u32,
+}
+
+impl BrokerRounds {
+    fn record(&mut self, place: Place) {
+        self.awaited = self.awaited.saturating_add(1);
+        self.outside = streak(self.outside, place == Place::Outside);
+        self.unknown = streak(self.unknown, place == Place::Unknown);
+        self.cleared = streak(self.cleared, matches!(place, Place::Inside | Place::NoCluster));
+        self.standing = match (self.standing, place) {
+            (RoutingStanding::CutOff, _)
+                if self.cleared < ROUNDS_INSIDE && self.unknown < ROUNDS_UNKNOWN =>
+            {
+                RoutingStanding::CutOff
+            }
+            (_, Place::Inside) => RoutingStanding::Heard,
+            (RoutingStanding::Awaited, _) if self.awaited < ROUNDS_OUTSIDE => {
+                RoutingStanding::Awaited
+            }
+            // It has never been heard, and must not get clients between the end of its wait and its third round outside.
+            (RoutingStanding::Awaited, Place::Outside) => RoutingStanding::CutOff,
+            _ if self.outside >= ROUNDS_OUTSIDE => RoutingStanding::CutOff,
+            _ => RoutingStanding::Unjudged,
+        };
+    }
+
+    fn record_own_message(&mut self, round: &ProbeRound, broker: EndpointId) {
+        self.dropping = streak(self.dropping, round.drops_own_message(broker));
+        if round.hears_itself(broker) {
+            self.obstacle = None;
+        } else if self.dropping >= ROUNDS_OUTSIDE {
+            self.obstruct(ProbeObstacle::Publish);
+        }
+    }
+
+    /// A node that is cut off may refuse the probe for that reason, so it stays cut off for now.
+    fn obstruct(&mut self, obstacle: ProbeObstacle) {
+        if self.standing != RoutingStanding::CutOff {
+            self.standing = RoutingStanding::Unjudged;
+        }
+        self.obstacle = Some(obstacle);
+    }
+}
+
+const fn streak(length: u32, goes_on: bool) -> u32 {
+    if goes_on { length.saturating_add(1) } else { 0 }
+}
+
+/// A link that was broken in the last round.
+#[derive(Clone, Copy, Debug)]
+struct BrokenLink {
+    since: Instant,
+    rounds: u32,
+}
+
+/// What one member has seen of one pool.
+#[derive(Debug, Default)]
+pub struct RoutingJudge {
+    brokers: BTreeMap<EndpointId, BrokerRounds>,
+    broken: BTreeMap<ProbeRoute, BrokenLink>,
+    last: Grouping,
+    /// The start of the split that is reported.
+    split_since: Option<Instant>,
+}
+
+impl RoutingJudge {
+    /// Sets the brokers. One that was missing in between, for example because it was down, is new.
+    pub fn set_brokers(&mut self, brokers: &[RoutedBroker]) {
+        let mut before = std::mem::take(&mut self.brokers);
+        for RoutedBroker { id, is_backup } in brokers.iter().copied() {
+            let known = before.remove(&id).filter(|known| known.is_backup == is_backup);
+            let standing =
+                if is_backup { RoutingStanding::Unjudged } else { RoutingStanding::Awaited };
+            let new = BrokerRounds { is_backup, standing, ..BrokerRounds::default() };
+            self.brokers.insert(id, known.unwrap_or(new));
+        }
+    }
+
+    /// A broker has closed a connection that had lasted. It may have restarted too quickly for the health checks.
+    pub fn record_restart(&mut self, broker: EndpointId) {
+        if let Some(rounds) = self.brokers.get_mut(&broker)
+            && rounds.standing == RoutingStanding::Heard
+        {
+            *rounds = BrokerRounds::default();
+        }
+    }
+
+    /// A broker has refused the probe.
+    pub fn record_obstacle(&mut self, broker: EndpointId, obstacle: ProbeObstacle) {
+        if let Some(rounds) = self.brokers.get_mut(&broker) {
+            rounds.obstruct(obstacle);
+        }
+    }
+
+    /// Notes a message in its round. Returns true if that ends the wait of a new broker.
+    pub fn record_arrival(&mut self, round: &mut ProbeRound, route: ProbeRoute) -> bool {
+        round.record_arrival(route);
+        let standing = |broker| self.brokers.get(&broker).map(|rounds| rounds.standing);
+        let newcomer = match (standing(route.from), standing(route.to)) {
+            (Some(RoutingStanding::Awaited), Some(RoutingStanding::Heard)) => route.from,
+            (Some(RoutingStanding::Heard), Some(RoutingStanding::Awaited)) => route.to,
+            _ => return false,
+        };
+        // A broker that a whole round has found outside may well reach a part of the cluster.
+        let is_heard = round.is_exchanged(route) && !self.last.outside.contains(&newcomer);
+        if let Some(rounds) = self.brokers.get_mut(&newcomer).filter(|_| is_heard) {
+            rounds.standing = RoutingStanding::Heard;
+        }
+        is_heard
+    }
+
+    /// Judges a round after its last step. `connections`: those of a broker, over the tier.
+    pub fn end_round(&mut self, round: &ProbeRound, connections: impl Fn(EndpointId) -> u64) {
+        let judged = self.brokers.iter().filter(|(_, rounds)| !rounds.is_backup);
+        self.last = Grouping::of(round, &judged.map(|(id, _)| (*id, connections(*id))).collect());
+        let Grouping { cluster, outside, is_uncertain, .. } = &self.last;
+        for (broker, rounds) in self.brokers.iter_mut().filter(|(_, rounds)| !rounds.is_backup) {
+            rounds.record(if cluster.is_empty() && !is_uncertain {
+                Place::NoCluster
+            } else if cluster.contains(broker) {
+                Place::Inside
+            } else if outside.contains(broker) {
+                Place::Outside
+            } else {
+                Place::Unknown
+            });
+            rounds.record_own_message(round, *broker);
+        }
+        self.keep_cluster_usable();
+        self.record_links(round);
+    }
+
+    /// If the side that was cut off has become the cluster and the other is cut off by now, the first need not wait for another round.
+    fn keep_cluster_usable(&mut self) {
+        if self.brokers.values().any(|rounds| {
+            !rounds.is_backup
+                && matches!(rounds.standing, RoutingStanding::Heard | RoutingStanding::Unjudged)
+        }) {
+            return;
+        }
+        for (broker, rounds) in &mut self.brokers {
+            if self.last.cluster.contains(broker) {
+                rounds.standing = RoutingStanding::Heard;
+            } else if self.last.cluster.is_empty() && rounds.standing == RoutingStanding::CutOff {
+                rounds.standing = RoutingStanding::Unjudged;
+            }
+        }
+    }
+
+    fn record_links(&mut self, round: &ProbeRound) {
+        let before = std::mem::take(&mut self.broken);
+        for link in round.links().filter(|link| !round.is_exchanged(*link)) {
+            let new = BrokenLink { since: round.started_at(), rounds: 0 };
+            let BrokenLink { since, rounds } = before.get(&link).copied().unwrap_or(new);
+            self.broken.insert(link, BrokenLink { since, rounds: rounds.saturating_add(1) });
+        }
+        let is_split = self.has_lasting_break() || self.cut_off().next().is_some();
+        let began = self.broken.values().map(|link| link.since).min();
+        self.split_since = self.split_since.or(began).filter(|_| is_split);
+    }
+
+    fn has_lasting_break(&self) -> bool {
+        self.broken.values().any(|link| link.rounds >= ROUNDS_OUTSIDE)
+    }
+
+    fn with_standing(&self, standing: RoutingStanding) -> impl Iterator<Item = EndpointId> {
+        let matching = self.brokers.iter().filter(move |(_, rounds)| rounds.standing == standing);
+        matching.map(|(broker, _)| *broker)
+    }
+
+    fn cut_off(&self) -> impl Iterator<Item = EndpointId> {
+        self.with_standing(RoutingStanding::CutOff)
+    }
+
+    fn split(&self) -> Option<Split> {
+        let since = self.split_since?;
+        let cut_off: Vec<_> = self.cut_off().collect();
+        if !cut_off.is_empty() {
+            let mut cluster: Vec<_> = self.with_standing(RoutingStanding::Heard).collect();
+            if cluster.is_empty() {
+                cluster.extend(self.with_standing(RoutingStanding::Unjudged));
+                cluster.retain(|broker| !self.brokers[broker].is_backup);
+            }
+            return (!cluster.is_empty()).then_some(Split { since, cluster, apart: vec![cut_off] });
+        }
+        let mut apart: Vec<Vec<_>> = Vec::new();
+        for group in &self.last.groups {
+            apart.push(group.iter().copied().filter(|id| self.brokers.contains_key(id)).collect());
+        }
+        apart.retain(|group| !group.is_empty());
+        // The order by connections would change the verdict in every round.
+        apart.sort();
+        let is_split = self.has_lasting_break() && apart.len() > 1;
+        is_split.then_some(Split { since, cluster: Vec::new(), apart })
+    }
+
+    /// The result so far.
+    pub fn verdict(&self) -> RoutingVerdict {
+        let brokers = self.brokers.iter();
+        RoutingVerdict {
+            standings: brokers.clone().map(|(id, rounds)| (*id, rounds.standing)).collect(),
+            split: self.split(),
+            obstacles: brokers.filter_map(|(id, rounds)| Some((*id, rounds.obstacle?))).collect(),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Rounds on given networks. The simulation has generated ones.
+
+use super::*;
+use crate::endpoint::EndpointId;
+use crate::fixtures::{endpoint as id, start};
+use RoutingStanding::{Awaited, CutOff, Heard, Unjudged};
+
+struct Probe {
+    judge: RoutingJudge,
+    connections: Vec<u64>,
+}
+
+fn number(broker: EndpointId) -> u8 {
+    (0..=u8::MAX).find(|last| id(*last) == broker).unwrap()
+}
+
+fn whole(_: u8, _: u8) -> bool {
+    true
+}
+
+/// The brokers below `first_apart` are one side, the others the second.
+fn split_at(first_apart: u8) -> impl Fn(u8, u8) -> bool + Copy {
+    move |from, to| (from < first_apart) == (to < first_apart)
+}
+
+impl Probe {
+    fn new(connections: &[u64]) -> Self {
+        let mut probe = Self { judge: RoutingJudge::default(), connections: Vec::new() };
+        probe.list(connections);
+        probe
+    }
+
+    fn healthy(connections: &[u64]) -> Self {
+        let mut probe = Self::new(connections);
+        probe.rounds(1, whole);
+        probe
+    }
+
+    fn brokers(&self) -> impl Iterator<Item = EndpointId> + use<> {
+        (0..u8::try_from(self.connections.len()).unwrap()).map(id)
+    }
+
+    fn list(&mut self, connections: &[u64]) {
+        self.connections = connections.to_vec();
+        let brokers = self.brokers().map(|id| RoutedBroker { id, is_backup: false });
+        self.judge.set_brokers(&brokers.collect::<Vec<_>>());
+    }
+
+    fn rounds(&mut self, count: u32, delivers: impl Fn(u8, u8) -> bool) -> Vec<RoutingStanding> {
+        for _ in 0..count {
+            let mut round = ProbeRound::new(self.brokers(), start());
+            for route in round.missing().collect::<Vec<_>>() {
+                round.record_reaction(route.from);
+                if delivers(number(route.from), number(route.to)) {
+                    self.judge.record_arrival(&mut round, route);
+                }
+            }
+            self.judge.end_round(&round, |broker| self.connections[usize::from(number(broker))]);
+        }
+        self.standings()
+    }
+
+    fn standings(&self) -> Vec<RoutingStanding> {
+        let verdict = self.judge.verdict();
+        self.brokers().map(|broker| verdict.standing(broker)).collect()
+    }
+
+    fn split(&self) -> Option<(Vec<EndpointId>, Vec<Vec<EndpointId>>)> {
+        self.judge.verdict().split.map(|split| (split.cluster, split.apart))
+    }
+}
+
+#[test]
+fn a_broker_is_cut_off_after_three_rounds_and_back_after_two() {
+    let mut probe = Probe::healthy(&[10, 10, 10]);
+    assert_eq!(probe.rounds(2, split_at(2)), [Heard, Heard, Unjudged]);
+    assert_eq!(probe.split(), None);
+    assert_eq!(probe.rounds(1, split_at(2)), [Heard, Heard, CutOff]);
+    assert_eq!(probe.split(), Some((vec![id(0), id(1)], vec![vec![id(2)]])));
+    assert_eq!(probe.rounds(1, whole), [Heard, Heard, CutOff]);
+    assert_eq!(probe.rounds(1, whole), [Heard; 3]);
+    assert_eq!(probe.split(), None);
+}
+
+#[test]
+fn connections_decide_before_the_number_of_brokers() {
+    let standings = Probe::healthy(&[50, 50, 0, 0, 0]).rounds(3, split_at(2));
+    assert_eq!(standings, [Heard, Heard, CutOff, CutOff, CutOff]);
+    let standings = Probe::healthy(&[0; 5]).rounds(3, split_at(2));
+    assert_eq!(standings, [CutOff, CutOff, Heard, Heard, Heard]);
+}
+
+#[test]
+fn a_tie_and_independent_brokers_are_only_reported() {
+    let mut probe = Probe::healthy(&[100, 100, 100, 103]);
+    assert_eq!(probe.rounds(3, split_at(2)), [Unjudged; 4]);
+    assert_eq!(probe.split(), Some((vec![], vec![vec![id(0), id(1)], vec![id(2), id(3)]])));
+
+    let mut probe = Probe::new(&[30, 20, 10]);
+    assert_eq!(probe.rounds(3, |from, to| from == to), [Unjudged; 3]);
+    assert_eq!(probe.split().unwrap().1.len(), 3);
+}
+
+#[test]
+fn a_link_in_one_direction_costs_the_emptier_of_its_brokers_and_no_third() {
+    let standings = Probe::healthy(&[10, 1000, 10]).rounds(3, |from, to| (from, to) != (0, 1));
+    assert_eq!(standings, [CutOff, Heard, Heard]);
+    let standings = Probe::healthy(&[10, 0, 20]).rounds(3, |from, to| (from, to) != (1, 2));
+    assert_eq!(standings, [Heard, CutOff, Heard]);
+}
+
+#[test]
+fn the_fullest_broker_does_not_take_its_only_partner_out_of_the_cluster() {
+    let delivers = |from: u8, to: u8| from.min(to) != 0 || from.max(to) <= 1;
+    let standings = Probe::healthy(&[11, 10, 10, 10]).rounds(3, delivers);
+    assert_eq!(standings, [CutOff, Heard, Heard, Heard]);
+}
+
+#[test]
+fn a_new_broker_that_has_not_joined_is_never_used() {
+    let mut probe = Probe::healthy(&[10, 10]);
+    probe.list(&[10, 10, 0]);
+    // The probe connects too late for the first round.
+    let round = ProbeRound::new([id(0), id(1)], start());
+    probe.judge.end_round(&round, |_| 10);
+    assert_eq!(probe.rounds(1, split_at(2))[2], Awaited);
+    assert_eq!(probe.rounds(1, split_at(2))[2], CutOff);
+}
+
+#[test]
+fn a_new_broker_is_used_as_soon_as_it_is_heard_both_ways() {
+    let mut probe = Probe::healthy(&[10, 10]);
+    let mut round = ProbeRound::new(probe.brokers(), start());
+    probe.list(&[10, 10, 0]);
+    let routes = round.join(id(2), probe.judge.verdict().heard());
+    assert!(!probe.judge.record_arrival(&mut round, routes[0]));
+    assert!(probe.judge.record_arrival(&mut round, routes[1]));
+    assert_eq!(probe.standings(), [Heard; 3]);
+
+    probe.judge.record_restart(id(2));
+    assert_eq!(probe.standings(), [Heard, Heard, Awaited]);
+}
+
+#[test]
+fn a_broker_that_does_not_hear_itself_is_used_and_named() {
+    let mut probe = Probe::new(&[10, 10, 10]);
+    assert_eq!(probe.rounds(3, |from, _| from != 2), [Heard, Heard, Unjudged]);
+    assert_eq!(probe.split(), None);
+    assert_eq!(probe.judge.verdict().obstacles, [(id(2), ProbeObstacle::Publish)].into());
+    probe.rounds(1, whole);
+    assert_eq!(probe.judge.verdict().obstacles, [].into());
+}
+
+#[test]
+fn a_refused_probe_ends_the_wait_at_once() {
+    let mut probe = Probe::healthy(&[10, 10]);
+    probe.list(&[10, 10, 0]);
+    probe.judge.record_obstacle(id(2), ProbeObstacle::Subscribe);
+    assert_eq!(probe.standings(), [Heard, Heard, Unjudged]);
+}
+
+#[test]
+fn a_broker_is_no_longer_cut_off_without_a_cluster_or_after_a_minute_without_a_verdict() {
+    let mut probe = Probe::healthy(&[10, 10, 10]);
+    probe.rounds(3, split_at(2));
+    assert_eq!(probe.rounds(9, |from, to| from.max(to) < 2), [Heard, Heard, CutOff]);
+    assert_eq!(probe.rounds(2, |from, to| from.min(to) == 2), [Unjudged; 3]);
+
+    probe.rounds(3, split_at(2));
+    assert_eq!(probe.rounds(12, |from, to| from.max(to) < 2), [Heard, Heard, Unjudged]);
+}
+
+#[test]
+fn brokers_that_hang_do_not_hand_the_cluster_to_the_smaller_side() {
+    let mut probe = Probe::healthy(&[100; 5]);
+    probe.rounds(3, split_at(3));
+    let standings = probe.rounds(9, |from, to| from.min(to) >= 2 && split_at(3)(from, to));
+    assert_eq!(standings, [Unjudged, Unjudged, Unjudged, CutOff, CutOff]);
+}
+
+#[test]
+fn backups_are_not_judged() {
+    let mut judge = RoutingJudge::default();
+    judge.set_brokers(&[RoutedBroker { id: id(0), is_backup: true }]);
+    assert_eq!(judge.verdict().standing(id(0)), Unjudged);
+}
+
+#[test]
+fn all_pairs_of_a_small_cluster_are_tested_and_no_broker_of_a_large_one_has_more_partners() {
+    for brokers in 1..=100 {
+        let round = ProbeRound::new((0..brokers).map(id), start());
+        for broker in (0..brokers).map(id) {
+            let sent = round.missing().filter(|route| route.from == broker).count();
+            assert_eq!(sent, usize::from(brokers).min(PARTNERS_MAX + 1), "{brokers} brokers");
+        }
+    }
+}

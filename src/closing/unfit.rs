@@ -1,0 +1,73 @@
+//! `health.routing.empty_after` and `empty_evacuating_after`: empties brokers that are cut off from their cluster, or are being evacuated.
+
+use super::closer::Closer;
+use super::overdue::OverdueRule;
+use super::vanished::occupancies;
+use crate::clock::now;
+use crate::pool::Pool;
+use tidegate_tier::closing::job::{JobCause, JobKey};
+use tidegate_tier::closing::unfit::{
+    EvacuationKind, UnfitObstacle, cut_off_to_empty, unfit_to_empty,
+};
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::health::snapshot::EndpointSnapshot;
+
+type Emptying = Result<Vec<EndpointId>, UnfitObstacle>;
+
+impl Closer {
+    pub(super) fn watch_unfit(&self) {
+        let pools = self.pools.now();
+        let endpoints = |pool: &Pool| cut_off(pool).unwrap_or_default();
+        let rule = OverdueRule { cause: JobCause::CutOff, endpoints, log_end };
+        self.watch_overdue(pools.configured(), rule);
+        let endpoints = |pool: &Pool| evacuating(pool).unwrap_or_default();
+        let rule = OverdueRule { cause: JobCause::Evacuating, endpoints, log_end };
+        self.watch_overdue(pools.configured(), rule);
+    }
+}
+
+/// Why a broker keeps its clients, although one of the two settings applies to it.
+pub(crate) fn unfit_obstacle(pool: &Pool, view: &EndpointSnapshot) -> Option<String> {
+    if view.cut_off_since.is_some() {
+        return cut_off(pool).err().map(|obstacle| obstacle.to_string());
+    }
+    view.evacuating_since.and(pool.settings().empty_evacuating_after)?;
+    if view.confirmed_evacuation(!pool.peers().is_empty()).is_none() {
+        return Some("no other instance sees the evacuation".to_owned());
+    }
+    let kind = pool.evacuations.borrow().get(&view.id())?.clone();
+    match kind {
+        EvacuationKind::Evacuation => evacuating(pool).err().map(|obstacle| obstacle.to_string()),
+        EvacuationKind::Rebalance => Some("it is a donor of a rebalance".to_owned()),
+        EvacuationKind::Unknown(why) => {
+            Some(format!("its API does not confirm the evacuation: {why}"))
+        }
+    }
+}
+
+fn cut_off(pool: &Pool) -> Emptying {
+    let Some(grace) = pool.settings().empty_cut_off_after else {
+        return Ok(Vec::new());
+    };
+    cut_off_to_empty(&occupancies(pool, &pool.report()), grace, now())
+}
+
+fn evacuating(pool: &Pool) -> Emptying {
+    let Some(grace) = pool.settings().empty_evacuating_after else {
+        return Ok(Vec::new());
+    };
+    let has_peers = !pool.peers().is_empty();
+    let since = |view: &EndpointSnapshot| {
+        let is_evacuation =
+            pool.evacuations.borrow().get(&view.id()) == Some(&EvacuationKind::Evacuation);
+        view.confirmed_evacuation(has_peers).filter(|_| is_evacuation)
+    };
+    unfit_to_empty(&occupancies(pool, &pool.report()), since, grace, now())
+}
+
+fn log_end(key: &JobKey, connections: usize) {
+    let pool = key.pool.as_deref();
+    let endpoint = key.target.as_deref().unwrap_or_default();
+    let cause = key.cause.label();
+    tracing::info!(pool, %endpoint, cause, connections, "moved the clients of an endpoint");
+}
