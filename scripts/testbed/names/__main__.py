@@ -17,6 +17,7 @@ SCENARIOS = {
     "legacy": clients.legacy,
     "protocol": servers.protocol,
     "partition": servers.partition,
+    "death": servers.death,
     "outage": servers.outage,
     "silent-outage": servers.silent_outage,
     "long-outage": servers.long_outage,

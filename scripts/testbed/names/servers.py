@@ -1,12 +1,16 @@
 """Scenarios about what resolvers see."""
 
 import asyncio
+import itertools
+import random
 import re
+import signal
 import statistics
 import time
 
 from .. import firewall
 from ..crowd import Crowd
+from ..instance import GOSSIP_PORT
 from ..process import call, run
 from ..stream import Target
 from . import dns
@@ -38,6 +42,7 @@ RFC_8906 = [
 # Zonemaster objects to the loopback addresses of this test.
 NOT_OURS = ("NAMESERVER_IP_PRIVATE_NETWORK",)
 ANSWERS_PER_SECOND_MIN, P99_RATIO_MAX = 20_000, 1.1
+DEATH_S = 24
 
 
 async def protocol(world: World) -> bool:
@@ -68,26 +73,63 @@ async def protocol(world: World) -> bool:
 async def partition(world: World) -> bool:
     """The first instance is cut off from the others, and then from the resolvers, too."""
     hosts = world.tier.hosts
-    async with firewall.filtering(firewall.cut_gossip(hosts[:1], hosts[1:]), firewall.cut_gossip(hosts[1:], hosts[:1])):
-        await world.until_answer(hosts[:1], hosts[:1])
-        await world.until_answer(hosts[1:], hosts[1:])
-        failed = await _poll(TTL_S + 2)
-        is_split = report(f"each side lists itself; {failed} look-ups have failed", failed == 0)
+    async with firewall.filtering(*(f"ip {end} {hosts[0]} udp dport {GOSSIP_PORT} drop" for end in ("saddr", "daddr"))):
+        await world.tier.until_all("members are lost", "name", lambda view: any(each["state"] == "lost" for each in view["members"]))
+        short = await _poll(TTL_S + 2, len(hosts))
+        is_whole = report(f"gossip is cut: {short} look-ups lack an address", short == 0)
         async with firewall.filtering(f"ip daddr {hosts[0]} drop"):
             began = time.monotonic()
             await world.until_answer(list(RESOLVERS.values()), hosts[1:])
             report(f"without any path to it, all resolvers have the other two after {time.monotonic() - began:.1f} s", True)
     await world.until_answer([*hosts, *RESOLVERS.values()], hosts)
-    return report("afterwards all have three addresses", True) and is_split
+    return report("afterwards all have three addresses", True) and is_whole
 
 
-async def _poll(seconds: int) -> int:
-    """Queries each resolver once a second, and counts the look-ups without an address."""
+async def _poll(seconds: int, expected: int = 1) -> int:
+    """Queries each resolver once a second, and counts the look-ups with fewer addresses than expected."""
     failed, end = 0, time.monotonic() + seconds
     while time.monotonic() < end:
         *answers, _ = await asyncio.gather(*map(dns.look_up, RESOLVERS.values()), asyncio.sleep(1))
-        failed += sum(not answer.addresses for answer in answers)
+        failed += sum(len(answer.addresses) < expected for answer in answers)
     return failed
+
+
+async def death(world: World) -> bool:
+    """Each instance in turn is killed, frozen, and dies with its host. Compares the time that a client with one address loses."""
+    tier, results = world.tier, []
+    for kind in ("killed", "frozen", "silent"):
+        lost_s = dict.fromkeys(itertools.product((ZONE, STATIC_NAME), RESOLVERS), 0.0)
+        for instance, host in enumerate(tier.hosts):
+            await world.until_answer([*tier.hosts, *RESOLVERS.values()], tier.hosts)
+            # The death comes at any age of the cached answers.
+            await _poll(random.randrange(TTL_S))
+            async with firewall.filtering(*([f"ip daddr {host} drop"] if kind == "silent" else [])):
+                if kind == "frozen":
+                    tier.instances[instance].process.send_signal(signal.SIGSTOP)
+                else:
+                    tier.kill(instance)
+                for key, seconds in zip(lost_s, await asyncio.gather(*(_lost_s(*key, host) for key in lost_s)), strict=True):
+                    lost_s[key] += seconds
+                if kind == "frozen":
+                    tier.kill(instance)
+            await tier.start(instance)
+        for resolver in RESOLVERS:
+            own, static = lost_s[ZONE, resolver], lost_s[STATIC_NAME, resolver]
+            results.append(report(f"three times {kind}, {resolver}: {own:.1f} s lost, static records {static:.1f} s", own < static * 0.75))
+    return all(results)
+
+
+async def _lost_s(name: str, resolver: str, dead: str) -> float:
+    """The time until the end of the outage, weighted by the chance that an address of the answer is the dead one."""
+    lost_s, last = 0.0, time.monotonic()
+    end = last + DEATH_S
+    while last < end:
+        addresses = (await dns.look_up(RESOLVERS[resolver], name)).addresses
+        await asyncio.sleep(0.1)
+        now = time.monotonic()
+        lost_s += (now - last) * (addresses.count(dead) / len(addresses) if addresses else 1)
+        last = now
+    return lost_s
 
 
 async def outage(world: World, is_silent: bool = False, down_s: int = 60) -> bool:
