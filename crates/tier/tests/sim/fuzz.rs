@@ -205,10 +205,11 @@ fn number(variable: &str) -> Option<u64> {
 
 /// The seeds that the environment asks for, or the first `count`.
 pub(crate) fn seeds(count: u64) -> Range<u64> {
-    match number("TIDEGATE_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("TIDEGATE_SIM_SEEDS").unwrap_or(count),
+    if let Some(seed) = number("TIDEGATE_SIM_SEED") {
+        return seed..seed + 1;
     }
+    let first = number("TIDEGATE_SIM_FROM").unwrap_or(0);
+    first..first + number("TIDEGATE_SIM_SEEDS").unwrap_or(count)
 }
 
 #[test]

@@ -9,7 +9,8 @@
 //! other balancers) and `fuzz` (random faults). `name` has a model of its own, with resolvers, and so have `hellos` and `logins`, the
 //! storms of impatient clients. `routing` has generated splits of the brokers' cluster.
 //!
-//! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds.
+//! `TIDEGATE_SIM_SEED=17 cargo test -p tidegate-tier --test sim fuzz` replays one seed; `TIDEGATE_SIM_SEEDS=5000` runs more seeds, and
+//! `TIDEGATE_SIM_FROM=100000` other ones.
 //! `scripts/sim.sh` runs everything in full size and prints the figures.
 
 mod bans;

@@ -1,5 +1,11 @@
 //! The tier's name behind caching resolvers, with clients that use one address of an answer. The answer and the levelling of instances are
 //! production code. Members see each other's counts at once, and a death after 1.5 s, which `scenarios` proves for the protocol.
+//!
+//! `floor` has generated faults instead (`scenario`), and members that each have a view of their own (`tier`).
+
+mod floor;
+mod scenario;
+mod tier;
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
