@@ -61,7 +61,9 @@ impl Memory {
     ) -> Duration {
         let source = (configured != MemoryMax::Any).then(|| MemorySource::find(&read));
         let max = source.as_ref().and_then(|source| source.max(configured));
-        let connections = connection_limit.taken() as u64;
+        // Operators have chosen their sizes for the process alone.
+        let is_share = matches!(configured, MemoryMax::Percent(_));
+        let connections = if is_share { connection_limit.taken() as u64 } else { 0 };
         let used = max.and(source).and_then(|source| source.used(connections, &read));
         self.max.store(max.unwrap_or(0), Relaxed);
         let (Some(max), Some(used)) = (max, used) else {
@@ -139,7 +141,7 @@ impl CgroupFiles {
 /// Where to read the memory in use, and its limit.
 #[derive(Debug, PartialEq, Eq)]
 struct MemorySource {
-    /// The cgroup that has the limit, with its folder. `None`: the host has it.
+    /// The nearest cgroup with a limit, and its folder. An ancestor would count the memory of other programs. `None`: there is none.
     cgroup: Option<(&'static CgroupFiles, PathBuf)>,
     /// Bytes; `None`: unknown.
     limit: Option<u64>,
@@ -152,12 +154,12 @@ impl MemorySource {
         let mut lowest = Self { cgroup: None, limit: host };
         for (files, own) in groups.lines().filter_map(CgroupFiles::of_line) {
             for folder in own.ancestors().take_while(|folder| folder.starts_with(files.root)) {
-                // Without a limit, cgroup v1 reports a number greater than any host's memory. Of two equal limits, the ancestor's is
-                // reached first.
+                // Without a limit, cgroup v1 reports a number greater than any host's memory.
                 if let Some(limit) = files.limit(folder, &read)
-                    && lowest.limit.is_none_or(|lowest| limit <= lowest)
+                    && lowest.limit.is_none_or(|lowest| limit < lowest)
                 {
-                    lowest = Self { cgroup: Some((files, folder.to_owned())), limit: Some(limit) };
+                    lowest.limit = Some(limit);
+                    lowest.cgroup.get_or_insert_with(|| (files, folder.to_owned()));
                 }
             }
         }
@@ -288,15 +290,16 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_binds_with_the_memory_of_its_own_cgroup() {
+    fn the_lowest_limit_binds_with_the_memory_of_the_nearest_cgroup_that_has_one() {
         // max and high of the own cgroup, which uses 1, and of its parent, which uses 2.
         for (limits, expected) in [
             (["2000", "1000", "max", "max"], (1000, 1)),
             (["1000", "2000", "max", "max"], (1000, 1)),
-            (["2000", "max", "1000", "max"], (1000, 2)),
-            (["2000", "1500", "3000", "1000"], (1000, 2)),
+            (["2000", "max", "1000", "max"], (1000, 1)),
+            (["2000", "1500", "3000", "1000"], (1000, 1)),
             (["1000", "max", "2000", "max"], (1000, 1)),
-            (["1000", "max", "1000", "max"], (1000, 2)),
+            (["1000", "max", "1000", "max"], (1000, 1)),
+            (["max", "max", "1000", "max"], (1000, 2)),
         ] {
             let files = [
                 ("/proc/self/cgroup", "0::/a/b\n"),
@@ -334,14 +337,17 @@ mod tests {
     }
 
     #[test]
-    fn without_a_cgroup_the_sockets_of_the_connections_count() {
+    fn without_a_cgroup_the_sockets_of_the_connections_count_against_a_share() {
         let (memory, connection_limit) = (Memory::default(), ConnectionLimit::new(200));
-        let files = [("/proc/self/status", "VmRSS: 100 kB")];
+        let files =
+            [("/proc/self/status", "VmRSS: 100 kB"), ("/proc/meminfo", "MemTotal: 2048 kB")];
         let mut permits = Vec::new();
         for (connections, is_short) in [(100, false), (130, true)] {
             permits.resize_with(connections, || connection_limit.try_acquire().unwrap());
-            memory.check(MemoryMax::Bytes(1 << 20), &connection_limit, reader(&files));
+            memory.check(MemoryMax::Percent(50), &connection_limit, reader(&files));
             assert_eq!(connection_limit.is_memory_short(), is_short, "{connections}");
         }
+        memory.check(MemoryMax::Bytes(1 << 20), &connection_limit, reader(&files));
+        assert!(!connection_limit.is_memory_short());
     }
 }
