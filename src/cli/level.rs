@@ -1,9 +1,12 @@
 //! `tidegate level`: moves connections to the endpoints or instances that have too few.
 
 use super::absent::require_all;
+use super::api_client::Client;
+use super::eprint_line;
 use super::output::{instance_level_lines, kick_lines, level_line, reassigned_line};
 use super::print_line;
 use super::remote::{AdminArgs, terminal_safe};
+use crate::api::orders::MemberCountView;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -36,7 +39,14 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
     if args.instances {
         let response = client.level_instances(args.rate, args.dry_run)?;
         admin.show(&response, |view| instance_level_lines(view, args.dry_run))?;
-        return if args.dry_run { Ok(()) } else { require_all(&client, &[]) };
+        let view = response.view()?;
+        let asked = view.members.into_iter().filter(|_| view.connections > 0 && !args.dry_run);
+        let answers = asked.map(|load| MemberCountView {
+            member: load.member,
+            answered: load.started,
+            connections: 0,
+        });
+        return conclude(&client, &answers.collect::<Vec<_>>(), args.dry_run);
     }
     let pools = match &args.pool {
         Some(name) => vec![client.pool(name)?],
@@ -57,7 +67,7 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
             responses.push(response.json);
         }
         report(&admin, &responses, &lines)?;
-        return if args.dry_run { Ok(()) } else { require_all(&client, &members) };
+        return conclude(&client, &members, args.dry_run);
     }
     let (count, mut obstacles) = (pools.len(), 0);
     for mut sent in pools {
@@ -83,12 +93,21 @@ pub(super) fn level(args: &LevelArgs, global: &AdminArgs) -> anyhow::Result<()> 
         responses.push(response.json);
     }
     report(&admin, &responses, &lines)?;
-    if !args.dry_run {
-        require_all(&client, &members)?;
-    }
+    conclude(&client, &members, args.dry_run)?;
     // The policy of some pools never allows levelling.
     anyhow::ensure!(obstacles == 0 || obstacles < count, "no pool can be levelled now");
     Ok(())
+}
+
+/// Fails if a member was not reached. A dry run announces that.
+fn conclude(client: &Client, answers: &[MemberCountView], is_dry_run: bool) -> anyhow::Result<()> {
+    match require_all(client, answers) {
+        Err(error) if is_dry_run => {
+            eprint_line(&format!("warning: the run would fail: {error}"));
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 fn report(admin: &AdminArgs, responses: &[Value], lines: &str) -> anyhow::Result<()> {
