@@ -74,8 +74,12 @@ pub(super) async fn probe(
         MqttConnection::open(endpoint.addr(), connect_options.into(), deadline).await?;
     connection.send(&packet, deadline).await?;
     let has_login = connect.username.or(connect.password).is_some();
-    let Some(code) = read_code(&mut connection, &mut Vec::new(), connect.version, deadline).await?
-    else {
+    let code = match read_code(&mut connection, &mut Vec::new(), connect.version, deadline).await {
+        // A reset is a close, too.
+        Err(ProbeError::Broken { .. }) if !has_login => None,
+        code => code?,
+    };
+    let Some(code) = code else {
         // The broker is at its connection limit, has crashed, or refuses the probe; the probe cannot distinguish them.
         let result = if has_login { ProbeResult::Down } else { ProbeResult::Silent };
         return Ok(result("closed before CONNACK".to_owned()).into());

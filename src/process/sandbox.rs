@@ -46,7 +46,7 @@ pub(crate) fn enter(config: &Config, configuration: &Path) -> DeferredLogs {
         lines.push(Box::new(|| {
             tracing::warn!(
                 "sandbox: the folder of the configuration file stays writable, with all files in it; \
-                 set instance.state_dir to another one"
+                 put instance.state_dir and instance.handover into another one"
             );
         }));
     }
