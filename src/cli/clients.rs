@@ -212,7 +212,7 @@ pub(super) fn why(args: &WhyArgs, global: &AdminArgs) -> anyhow::Result<()> {
     if found.clients.is_empty() && found.refused.is_empty() {
         let (client, member_notes) = (&args.client, member_notes(&found.members));
         let message = format!(
-            "no client {client} is connected, and none was among the last that disconnected; write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{member_notes}"
+            "no client {client} is connected, and none was among the last that disconnected; a client that is banned or fails at TLS sends no id, so ask for its IP address; otherwise write the whole client id, with --id if it looks like an address; `tidegate clients --user NAME` finds user names\n{member_notes}"
         );
         bail!("{}", message.trim_end())
     }

@@ -78,7 +78,7 @@ enum Command {
     Check(CheckArgs),
     /// Print the configuration of HAProxy, NGINX or ingress-nginx as one of tidegate
     Import(import::ImportArgs),
-    /// Generate a key for the keys file of a cluster
+    /// Generate a key that encrypts the gossip of a tier
     Keygen {
         /// New file for the key, with mode 0600 [default: print the key]
         file: Option<PathBuf>,
@@ -105,7 +105,7 @@ enum RemoteCommand {
     Top(top::TopArgs),
     /// Show the brokers of each pool, with their state and connections
     Pools(remote::PoolsArgs),
-    /// Show the members of the tier
+    /// Show the instances of the tier
     Members(remote::WideArgs),
     /// Show the addresses of the tier's own name, and the records for its parent zone
     Name(name::NameArgs),
@@ -117,7 +117,7 @@ enum RemoteCommand {
     Why(clients::WhyArgs),
     /// Close connections, at a limited rate
     Kick(clients::KickArgs),
-    /// Show recent events of the tier: members, brokers, drains, reloads
+    /// Show recent events of the tier: instances, brokers, drains, reloads
     Events(clients::EventsArgs),
     /// Set the log level of an instance until its next reload
     Log(clients::LogArgs),
@@ -166,7 +166,7 @@ struct CheckArgs {
     /// Show the differences to the configuration of a running instance
     #[arg(long)]
     against_running: bool,
-    /// Also check this host: its limits, addresses and clock, and the network to the other members
+    /// Also check this host: its limits, addresses and clock, and the network to the other instances
     #[arg(long)]
     host: bool,
     #[command(flatten)]

@@ -30,7 +30,7 @@ type CurrentView<'a> = &'a dyn Fn() -> anyhow::Result<NameView>;
 /// Whether to check the delegation.
 #[derive(Debug, Args)]
 pub(super) struct NameArgs {
-    /// Query a resolver and each name server; fail if the name does not work, or if a member has no name server
+    /// Query a resolver and each name server; fail if the name does not work, or if an instance has no name server
     #[arg(long, conflicts_with = "json")]
     check: bool,
     /// The resolver for --check, with or without a port [default: the first one in /etc/resolv.conf]
@@ -87,7 +87,7 @@ fn check(
             .map_or_else(|error| format!("FAILED: {what}: {error:#}"), |()| format!("ok: {what}"));
         print_line(&terminal_safe(&line))
     };
-    report("all members can be listed".to_owned(), check_members(view))?;
+    report("all instances can be listed".to_owned(), check_members(view))?;
     let servers: BTreeSet<_> =
         view.name_servers.iter().map(|name| parse(name)).collect::<Result<_, _>>()?;
     for server in &servers {
@@ -147,7 +147,7 @@ fn has_answer(found: &[IpAddr], view: &NameView) -> anyhow::Result<()> {
 fn belong_to_members(found: &[IpAddr], view: &NameView) -> anyhow::Result<()> {
     for address in found {
         let is_known = view.members.iter().any(|entry| entry.address == Some(*address));
-        ensure!(is_known, "{address} belongs to no member");
+        ensure!(is_known, "{address} belongs to no instance");
     }
     Ok(())
 }
@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(check(&[2, 1]), Ok(()));
         assert_eq!(check(&[1, 2, 3]), Ok(()));
         assert!(check(&[1]).unwrap_err().contains("leaves out 192.0.2.2"));
-        assert!(check(&[1, 2, 9]).unwrap_err().contains("192.0.2.9 belongs to no member"));
+        assert!(check(&[1, 2, 9]).unwrap_err().contains("192.0.2.9 belongs to no instance"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tidegate_tier::members::view::{MemberState, is_old_process};
 /// How to reload.
 #[derive(Debug, Args)]
 pub(super) struct ReloadArgs {
-    /// Reload all members, each from its own file, one by one; stop at the first that refuses
+    /// Reload all instances, each from its own file, one by one; stop at the first that refuses
     #[arg(long)]
     all: bool,
     /// Only show what would change

@@ -244,7 +244,7 @@ fn status_obstacle(status: &StatusView) -> Option<String> {
     let outage = |OutageView { pool, for_s }: &OutageView| {
         let since = span(*for_s);
         format!(
-            "pool {pool} has had no healthy endpoint for {since}; `tidegate pools {pool}` shows why"
+            "pool {pool} has had no healthy broker for {since}; `tidegate pools {pool}` shows why"
         )
     };
     (!status.ready).then(|| match status.phase.as_str() {
@@ -260,7 +260,7 @@ fn status_obstacle(status: &StatusView) -> Option<String> {
 fn readiness_obstacle(readiness: &ReadinessView) -> Option<String> {
     let pools = terminal_safe(&json!(readiness.pools_without_endpoint));
     (!readiness.ready).then(|| match readiness.phase.as_str() {
-        "ready" => format!("no endpoint is up in {pools}"),
+        "ready" => format!("no broker is up in {pools}"),
         phase => format!("phase {phase}"),
     })
 }
@@ -353,7 +353,7 @@ mod tests {
         for (response, why) in [
             (
                 json!({ "phase": "ready", "outages": [out("a", 75)] }),
-                "pool a has had no healthy endpoint for 1 min 15 s; `tidegate pools a` shows why",
+                "pool a has had no healthy broker for 1 min 15 s; `tidegate pools a` shows why",
             ),
             (json!({ "phase": "draining", "outages": [out("a", 75)] }), "phase draining"),
             (json!({ "phase": "ready" }), "no broker is up"),
@@ -364,7 +364,7 @@ mod tests {
         let two = json!({ "phase": "ready", "outages": [out("a", 1), out("b", 2)] });
         assert!(status_obstacle(&view(&two)).unwrap().contains("; pool b"));
         let readiness = json!({ "phase": "ready", "pools_without_endpoint": ["a"] });
-        assert_eq!(readiness_obstacle(&view(&readiness)).unwrap(), "no endpoint is up in [\"a\"]");
+        assert_eq!(readiness_obstacle(&view(&readiness)).unwrap(), "no broker is up in [\"a\"]");
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl<'a> DrainWait<'a> {
         if awaited > 0 {
             notes.push(format!(
                 "waiting for the clients of {}",
-                counted(awaited as u64, "kept session")
+                counted(awaited as u64, "persistent session")
             ));
         }
         let silent = self.watch.silent.iter().map(plain);
@@ -127,7 +127,7 @@ impl<'a> DrainWait<'a> {
         for name in self.watch.uncounted() {
             let name = plain(name);
             eprint_line(&format!(
-                "warning: kept sessions on {name} are not counted: it or the instance that was asked runs an earlier release"
+                "warning: persistent sessions on {name} are not counted: it or the instance that was asked runs an earlier release"
             ));
         }
         let at_risk = self.watch.sessions().at_risk;
@@ -138,7 +138,7 @@ impl<'a> DrainWait<'a> {
             );
         }
         let why = if at_risk > 0 { ": closed, and not seen on another broker since" } else { "" };
-        print_line(&format!("{} at risk{why}", counted(at_risk as u64, "kept session")))
+        print_line(&format!("{} at risk{why}", counted(at_risk as u64, "persistent session")))
     }
 
     fn is_complete(&self, state: DrainState) -> bool {

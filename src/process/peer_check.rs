@@ -82,12 +82,12 @@ fn reply_finding(reply: &cluster::PingReply) -> HostFinding {
     HostFinding {
         description: format!(
             "{} at {}/udp answers; its clock is {} ms {side}",
-            name.unwrap_or("a member"),
+            name.unwrap_or("an instance"),
             reply.from,
             ahead.unsigned_abs()
         ),
         advice: (ahead.unsigned_abs() > SKEW_MAX_MS).then(|| {
-            "set the clock there or here (NTP): at a difference of 30 s the members ignore an instance that starts"
+            "set the clock there or here (NTP): at a difference of 30 s the instances ignore an instance that starts"
                 .to_owned()
         }),
     }

@@ -297,7 +297,7 @@ async fn empty_waits_for_clients_with_kept_sessions_and_counts_those_that_stay_a
     let output = emptying.await.unwrap();
     assert!(output.status.success() && began.elapsed() >= 5 * SECOND, "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.lines().last().unwrap().starts_with("1 kept session at risk"), "{text}");
+    assert!(text.lines().last().unwrap().starts_with("1 persistent session at risk"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -117,7 +117,7 @@ async fn an_undrain_of_what_is_not_drained_fails_by_name() {
         let drained = (Some(0), format!("{one} drains in brokers\n"), String::new());
         assert_eq!(run_cli(rig.admin(), &["drain", &one]), drained);
         assert_eq!(run_cli(rig.admin(), &["drain", &one]), drained, "said twice");
-        let back = (Some(0), format!("{one} takes connections again in brokers\n"), String::new());
+        let back = (Some(0), format!("{one} is no longer drained in brokers\n"), String::new());
         assert_eq!(run_cli(rig.admin(), &["undrain", &one]), back);
         assert_eq!(run_cli(rig.admin(), &["undrain", &one]).0, Some(1), "once");
     }
@@ -147,7 +147,7 @@ async fn status_names_the_pool_without_an_endpoint() {
     let (code, stdout, error) = run_cli(rig.admin(), &["status"]);
     assert_eq!(code, Some(1));
     assert!(stdout.contains(" running\nready ") && !stdout.contains(" ready\n"), "{stdout}");
-    assert!(stdout.contains("pool brokers has had no healthy endpoint for "), "{stdout}");
+    assert!(stdout.contains("pool brokers has had no healthy broker for "), "{stdout}");
     assert!(
         error.contains("not ready: pool brokers has had")
             && error.contains("`tidegate pools brokers`"),
@@ -250,7 +250,7 @@ async fn watch_repeats_until_stdout_closes_and_survives_a_restart_of_the_instanc
     let mut watching = spawn(&mut tidegate(&args));
     let mut frames = BufReader::new(watching.stdout.take().unwrap()).lines();
     let mut errors = BufReader::new(watching.stderr.take().unwrap()).lines();
-    let mut next_frame = || frames.any(|line| line.unwrap().starts_with("MEMBER "));
+    let mut next_frame = || frames.any(|line| line.unwrap().starts_with("INSTANCE "));
     assert!(next_frame() && next_frame());
     tier.kill(2);
     let error = errors.next().unwrap().unwrap();

@@ -44,8 +44,7 @@ async fn any_member_finds_explains_and_kicks_a_client() {
 
     let (good, output) = run_cli(&tier, 2, &["why", "meter-7"]);
     assert!(good, "{output}");
-    for part in
-        ["meter-7 from 127.0.0.1:", "on lb-0", &format!("broker  {good_addr}"), "connections there"]
+    for part in ["meter-7 from 127.0.0.1:", "on lb-0", &format!("broker  {good_addr}"), " there, "]
     {
         assert!(output.contains(part), "{part} in\n{output}");
     }

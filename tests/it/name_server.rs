@@ -113,7 +113,7 @@ async fn members_that_cannot_be_listed_are_problems_and_fail_the_check() {
     // Nothing listens on the address that this one publishes.
     let wrong = table(&tier, 2, "").replacen(&tier.ip(2).to_string(), &tier.ip(8).to_string(), 1);
     tier.spawn(2, |text| text.insert_str(0, &wrong));
-    let problems = ["lb-1: it has no [name_server]", "other members cannot connect to port 1883"];
+    let problems = ["lb-1: it has no [name_server]", "other instances cannot connect to port 1883"];
     wait::until_async("both are problems", async || {
         let found = get(&tier, 0, "problems").await.to_string();
         problems.iter().all(|problem| found.contains(problem))
@@ -132,7 +132,7 @@ async fn members_that_cannot_be_listed_are_problems_and_fail_the_check() {
         problems[0],
         "FAILED: lb-0.example. has an address",
         "no NS records",
-        "belongs to no member",
+        "belongs to no instance",
     ] {
         assert!(output.contains(part), "{part} in {output}");
     }

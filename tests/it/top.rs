@@ -169,7 +169,7 @@ fn scripts_get_plain_text_with_the_sections_in_order() {
     assert_in_order(
         &text,
         &[
-            "lb-1 ready, members 2, clients 810",
+            "lb-1 ready, instances 2, clients 810",
             "Problems",
             "all",
             "broker 10.0.0.12:1883 is down: connection refused; start it",

@@ -48,7 +48,7 @@ async def is_named(scene: Scene, page: Page, faults: tuple[Fault, ...]) -> bool:
     shown, rows, worst = await on_page(page), await in_top(scene), faults[0]
     return (
         len(shown) == len(rows) == min(len(faults), SHOWN_MAX)
-        and bool(re.match(f"{'Error' if worst.is_error else 'Hint'} {worst.words}", shown[0]))
+        and bool(re.match(f"{'Error' if worst.is_error else 'Warning'} {worst.words}", shown[0]))
         and bool(re.match(f"{'error' if worst.is_error else 'warn'} .*{worst.words}", rows[0]))
     )
 

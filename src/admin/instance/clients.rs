@@ -258,7 +258,8 @@ impl LiveClients {
             why: connection.pick_reason().map(|(why, context)| {
                 let (there, mean) = (context.there, context.mean);
                 let zone = self.zone_of(connection).unwrap_or_default();
-                format!("{}: {there} connections there, {mean:.1} on average{zone}", why.label())
+                let noun = if there == 1 { "connection" } else { "connections" };
+                format!("{}: {there} {noun} there, {mean:.1} on average{zone}", why.label())
             }),
             tried: connection.tried().iter().map(tried).collect(),
             connack: connection.connack(),

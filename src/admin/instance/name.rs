@@ -96,7 +96,7 @@ fn why(entry: &NameEntry) -> Option<String> {
         Standing::Levelling => "it has its share while the instances are levelled",
         Standing::Unreachable => {
             let ports: Vec<_> = entry.closed_ports.iter().map(u16::to_string).collect();
-            return Some(format!("other members cannot connect to port {}", ports.join(", ")));
+            return Some(format!("other instances cannot connect to port {}", ports.join(", ")));
         }
         Standing::NotReady => "it has no broker, or no room for clients",
         Standing::Leaving => "it shuts down",

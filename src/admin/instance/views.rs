@@ -112,7 +112,7 @@ fn endpoint_view(
     let now = Instant::now().into_std();
     let EndpointReport { view, is_elsewhere, traffic, cluster, is_backup, .. } = report;
     let mut why = if is_elsewhere {
-        "not in discovery's answer; only other members have connections on it".to_owned()
+        "not in discovery's answer; only other instances have connections on it".to_owned()
     } else {
         view.explain(now)
     };

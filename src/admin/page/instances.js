@@ -12,7 +12,7 @@ const MEMBER_STATES = {
   leaving: ["soft", "closes its clients"],
   gone: ["soft"],
   lost: ["bad"],
-  deaf: ["bad", "receives no member"],
+  deaf: ["bad", "receives nothing from the others"],
   removed: ["soft", "will not come back"],
   missing: ["bad", "a seed that does not answer"],
 };

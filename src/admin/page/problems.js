@@ -29,7 +29,7 @@ const showProblem = problem => {
   const item = make(
     "li",
     isError ? "error" : "hint",
-    make("span", "level", isError ? "Error" : "Hint"),
+    make("span", "level", isError ? "Error" : "Warning"),
     make(
       "div",
       "",

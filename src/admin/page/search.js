@@ -22,7 +22,7 @@ const story = client => {
     ["client", [
       "MQTT " + (client.protocol || "unknown"),
       client.tls && ", " + client.tls,
-      client.session === "kept" && ", kept session",
+      client.session === "kept" && ", persistent session",
       client.will && client.will !== "none" && ", " + client.will + " will",
       ...named("user", client.user),
       ...named("certificate", client.common_name),

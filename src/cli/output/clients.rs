@@ -25,7 +25,7 @@ pub(crate) fn clients_table(response: &ClientsView, width: Width) -> String {
         .wide("TLS", |one| optional(one.tls.as_ref()))
         .wide("SESSION", |one| optional(one.session.as_ref()))
         .wide("WILL", |one| optional(one.will.as_ref()))
-        .column("ENDPOINT", |one| optional(one.endpoint))
+        .column("BROKER", |one| optional(one.endpoint))
         .column(">AGE", |one| span(one.age_s))
         .wide(">QUIET", |one| span(one.quiet_s))
         .column(">IN", |one| bytes(one.from_client_bytes))

@@ -46,6 +46,6 @@ pub(super) fn uneven(pool: &PoolView) -> String {
     }
     let name = plain(&pool.name);
     format!(
-        "{count} connections are above their endpoints' shares: `tidegate level {name}` moves them\n"
+        "{count} connections are above their brokers' shares: `tidegate level {name}` moves them\n"
     )
 }

@@ -15,7 +15,7 @@ pub(crate) fn name_lines(zone: &str, view: &NameView) -> String {
     let mut out =
         format!("{zone} has {}, TTL {} s\n", answer.collect::<Vec<_>>().join(" "), view.ttl_s);
     let table = Columns::new(&view.members, Width::Narrow)
-        .column("MEMBER", |entry| plain(&entry.member))
+        .column("INSTANCE", |entry| plain(&entry.member))
         .column("ADDRESS", |entry| optional(entry.address))
         .column("CONNECTIONS", |entry| plain(&entry.connections))
         .column("LISTED", |entry| yes_no(entry.listed))
@@ -46,7 +46,7 @@ pub(crate) fn instance_level_lines(view: &InstanceLevelView, is_dry_run: bool) -
         return "the instances are level".to_owned();
     }
     let table = Columns::new(&view.members, Width::Narrow)
-        .column("MEMBER", |load| plain(&load.member))
+        .column("INSTANCE", |load| plain(&load.member))
         .column("CONNECTIONS", |load| plain(&load.connections))
         .column("EXCESS", |load| plain(&load.excess))
         .column("", |load| {

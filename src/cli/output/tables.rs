@@ -113,7 +113,7 @@ pub(crate) fn members_table(response: &MembersView, style: impl Into<TableStyle>
     let shown = if is_wide { usize::MAX } else { FINGERPRINT_SHOWN };
     let fingerprint = |text: &str| plain(text).chars().take(shown).collect();
     Columns::new(members, style)
-        .column("MEMBER", |one| plain(&one.id) + if one.is_self { " *" } else { "" })
+        .column("INSTANCE", |one| plain(&one.id) + if one.is_self { " *" } else { "" })
         .column("ADDRESS", |one| optional(one.address))
         .column("STATE", |one| plain(&one.shown_state()))
         .column(
@@ -141,7 +141,7 @@ pub(crate) fn drains_table(response: &DrainsView) -> String {
     drains.sort_by_key(|drain| (&drain.pool, by_address(&drain.endpoint)));
     Columns::new(drains, Width::Narrow)
         .column("POOL", |one| plain(&one.pool))
-        .column("ENDPOINT", |one| {
+        .column("BROKER", |one| {
             plain(&one.endpoint) + if one.known { "" } else { " (not in the pool now)" }
         })
         .column("ORDER", |one| order_or_drain(&one.order))
@@ -227,7 +227,7 @@ pub(crate) fn status_table(status: &StatusView, problems: &[ProblemView]) -> Str
     }
     for outage in &status.outages {
         let (pool, since) = (plain(&outage.pool), span(outage.for_s));
-        rows.push(("outage", format!("pool {pool} has had no healthy endpoint for {since}")));
+        rows.push(("outage", format!("pool {pool} has had no healthy broker for {since}")));
     }
     rows.extend(status.closing.iter().map(|job| ("closing", job_line(job))));
     labelled(&rows) + &problems.iter().map(problem_lines).collect::<String>()
@@ -272,7 +272,7 @@ pub(crate) fn drain_lines(response: &OrderView) -> String {
     let on = response.drain.unwrap_or(response.on);
     let summary = match (order_or_drain(&response.order).as_str(), on) {
         ("drain", true) => "drains".to_owned(),
-        ("drain", false) => "takes connections again".to_owned(),
+        ("drain", false) => "is no longer drained".to_owned(),
         (order, true) => format!("has {order}"),
         (order, false) => {
             let name = order.split(' ').next().unwrap_or_default();
@@ -476,9 +476,9 @@ mod tests {
         ]});
         assert_eq!(
             members_table(&view(&response), Width::Narrow),
-            "MEMBER  ADDRESS        STATE  CONNECTIONS    AGE  VERSION  CONFIG\n\
-             lb-1 *  -              alive           10   0 ms  0.1.0    700e1f51\n\
-             lb-2    10.0.0.2:7946  lost             5  12 ms  0.1.0    700e1f51\n"
+            "INSTANCE  ADDRESS        STATE  CONNECTIONS    AGE  VERSION  CONFIG\n\
+             lb-1 *    -              alive           10   0 ms  0.1.0    700e1f51\n\
+             lb-2      10.0.0.2:7946  lost             5  12 ms  0.1.0    700e1f51\n"
         );
         let mut two_builds = response.clone();
         two_builds["members"][0]["commit"] = "0123456789ab".into();
@@ -523,7 +523,7 @@ mod tests {
         assert!(table.contains("uptime       1 h 1 min\n"), "{table}");
         assert!(table.contains("ready        yes\n"), "{table}");
         assert!(table.contains("config       -\n"), "{table}");
-        let outage = "outage       pool b has had no healthy endpoint for 1 min 15 s\n";
+        let outage = "outage       pool b has had no healthy broker for 1 min 15 s\n";
         assert!(table.contains(outage), "{table}");
         let response = json!({ "endpoint": "10.0.0.9:1883", "drain": true, "on": true, "pools": ["emqx", "other"],
                              "warnings": ["the last one"] });
@@ -531,7 +531,7 @@ mod tests {
             drain_lines(&view(&response)),
             "10.0.0.9:1883 drains in emqx, other\nwarning: the last one\n"
         );
-        for (drain, summary) in [(true, "drains"), (false, "takes connections again")] {
+        for (drain, summary) in [(true, "drains"), (false, "is no longer drained")] {
             let old = json!({ "endpoint": "10.0.0.9:1883", "drain": drain, "pools": ["emqx"] });
             assert_eq!(drain_lines(&view(&old)), format!("10.0.0.9:1883 {summary} in emqx\n"));
         }
@@ -546,7 +546,7 @@ mod tests {
         let response = json!({ "drains": [drain("10.0.0.10:1883", json!(null), false), drain("10.0.0.9:1883", json!(3_700), true)] });
         assert_eq!(
             drains_table(&view(&response)),
-            "POOL  ENDPOINT                              ORDER  SINCE           ENDS          BY    REASON\n\
+            "POOL  BROKER                                ORDER  SINCE           ENDS          BY    REASON\n\
              emqx  10.0.0.9:1883                         drain  1 min 15 s ago  in 1 h 1 min  lb-1  new disk\n\
              emqx  10.0.0.10:1883 (not in the pool now)  drain  1 min 15 s ago  -             lb-1  new disk\n"
         );
@@ -581,7 +581,7 @@ notice: rain, for 5 s
             "no pools
 "
         );
-        assert!(members_table(&view(&nothing), Width::Wide).starts_with("MEMBER"));
+        assert!(members_table(&view(&nothing), Width::Wide).starts_with("INSTANCE"));
         assert!(drains_table(&view(&nothing)).starts_with("no drains"));
         assert!(drain_lines(&view(&nothing)).starts_with("- "));
     }

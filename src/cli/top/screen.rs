@@ -428,7 +428,7 @@ mod tests {
         let text = lines.join("\n");
         let mut offset = 0;
         for part in [
-            "lb-1 ready, members 2, clients 812",
+            "lb-1 ready, instances 2, clients 812",
             "1 Problems",
             "error",
             "connection refused; look",

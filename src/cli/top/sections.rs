@@ -38,7 +38,7 @@ impl TopSection {
         match self {
             Self::Problems => ("Problems", "none", problems),
             Self::Brokers => ("Brokers", "no pools", brokers),
-            Self::Instances => ("Instances", "no members", instances),
+            Self::Instances => ("Instances", "no instances", instances),
             Self::Timeline => ("Last 24 hours", "no events", events),
             Self::Busiest => ("Busiest clients", QUIET, busiest),
             Self::Orders => ("Orders and bans", "no drains, weights, limits or bans", orders),
@@ -260,7 +260,7 @@ fn events(responses: &TopResponses) -> TopTable {
             Cell::text(at.unwrap_or("-")),
             Cell::text(&match Vec::from_iter(instances)[..] {
                 [instance] => (*instance).to_owned(),
-                _ => format!("{} of them", instances.len()),
+                _ => format!("{} instances", instances.len()),
             }),
             Cell::text(level).with(if level == "error" { Tone::Bad } else { Tone::Warning }),
             Cell::text(sentence),
@@ -390,7 +390,7 @@ pub(super) fn summary(responses: &TopResponses) -> (String, Tone) {
     let clients = responses.members.members.iter().map(|member| member.connections);
     let clients = clients.fold(0, u64::saturating_add);
     (
-        format!("{} {state}, members {}, clients {clients}", plain(&status.name), status.members),
+        format!("{} {state}, instances {}, clients {clients}", plain(&status.name), status.members),
         tone,
     )
 }

@@ -34,7 +34,7 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
     let id = table.key(
         "id",
         ValueType::custom(NAME, parse::name).or(ID.to_owned()),
-        "Name of the cluster. Members of other clusters are ignored. 1 to 64 of a-z A-Z 0-9 . _ - Change it when two tiers share a network \
+        "Name of the tier. Instances with another id are ignored. 1 to 64 of a-z A-Z 0-9 . _ - Change it when two tiers share a network \
          and keys.",
     );
     let bind = table.key(
@@ -45,15 +45,15 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
     let advertise = table.key(
         "advertise",
         ValueType::custom(ADDRESS, advertise).option("\"10.0.0.5:7946\""),
-        "Address and port that the other members send to. Default: bind. If bind is on all addresses, it is the local address that routes \
-         to the seeds, even when that changes; without seeds, this key is then required. Set it behind NAT.",
+        "Address and port that the other instances send to. Default: bind. If bind is on all addresses, it is the local address that \
+         routes to the seeds, even when that changes; without seeds, this key is then required. Set it behind NAT.",
     );
     let seeds = table.key(
         "seeds",
         // Not a default of `[]`: writing that prevents the messages below.
         list(ValueType::shown(TEXT, seed, shown_seed)).or_empty(SEEDS),
-        "Members to contact first: \"HOST:PORT\", \"dns+a://NAME:PORT\" or \"dns+srv://NAME\". The name that clients connect to works \
-         well, unless it is name_server.zone. Default: none; another member then has to have this one among its seeds.",
+        "Instances to contact first: \"HOST:PORT\", \"dns+a://NAME:PORT\" or \"dns+srv://NAME\". The name that clients connect to works \
+         well, unless it is name_server.zone. Default: none; another instance then has to have this one among its seeds.",
     );
     let what = "a file of base64 keys, one a line; `tidegate keygen FILE` makes one";
     let keys = table.key(
@@ -66,12 +66,12 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
     let interval = table.key(
         "interval",
         duration(ms(20)..=s(10)).or(INTERVAL),
-        "Time between two gossip rounds, in which members learn of each other. There is no reason to change it: new members announce \
-         themselves, connection counts are sent at once, and a failed member is noticed within 1.5 s.",
+        "Time between two gossip rounds, in which instances learn of each other. There is no reason to change it: new instances announce \
+         themselves, connection counts are sent at once, and a failed instance is noticed within 1.5 s.",
     );
     if !table.has("seeds") && bind.ip().is_unspecified() && !table.has("advertise") {
-        let message = "missing; with no seeds to find a route to and bind on every address, \
-                       write the address that the other members send to";
+        let message = "missing; with no seeds to find a route to and bind on every address, write the address that the other instances \
+                       send to";
         table.mistake("advertise", message);
     }
     let (keys_file, keys) = keys?;
@@ -80,7 +80,7 @@ pub(super) fn cluster(table: &ConfigTable<'_>) -> Option<Settings> {
 
 fn advertise(value: &ConfigValue<'_>) -> Option<SocketAddr> {
     let addr = parse::address(value)?;
-    let allowed = "the address and port that the other members send to";
+    let allowed = "the address and port that the other instances send to";
     if addr.ip().is_unspecified() {
         return value.wrong("no address to send to", allowed);
     }

@@ -49,9 +49,9 @@ fn exceptions(table: &ConfigTable<'_>) -> Vec<HoldException> {
         "except",
         ValueType::shown(form, all, |_: &Vec<HoldException>| ())
             .or_empty("[{ will_topic = \"control/*\" }, { client_id = \"scada-*\" }]"),
-        "Clients that are never held, so that their wills are published at once. Every condition of an entry has to hold. List clients \
-         whose absence others must notice, and those that the broker adds to a shared subscription by itself. Sparkplug hosts and clients \
-         that subscribe to a share group are never held anyway.",
+        "Clients that are never held, so that their wills are published at once. A client matches an entry if it meets all of the entry's \
+         conditions. List clients whose absence others must notice, and those that the broker adds to a shared subscription by itself. \
+         Sparkplug hosts and clients that make a shared subscription are never held anyway.",
     );
     if exceptions.is_empty() {
         table.hide(&["except"]);
@@ -69,8 +69,18 @@ fn exception(table: &ConfigTable<'_>) -> HoldException {
             "\"control/*\"",
             "Pattern of the will's topic, or an array of patterns. * stands for any text, ? for one byte.",
         ),
-        client_id: patterns(table, "client_id", "\"scada-*\"", "The same for the client id."),
-        username: patterns(table, "username", "\"backend\"", "The same for the user name."),
+        client_id: patterns(
+            table,
+            "client_id",
+            "\"scada-*\"",
+            "Pattern of the client id, written as for will_topic.",
+        ),
+        username: patterns(
+            table,
+            "username",
+            "\"backend\"",
+            "Pattern of the user name, or an array of patterns.",
+        ),
     };
     if exception.will_topic.iter().any(|pattern| pattern.as_str().contains(['#', '+'])) {
         table.mistake("will_topic", "is a pattern and no topic filter; write * instead of # and +");

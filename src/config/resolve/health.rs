@@ -90,7 +90,7 @@ pub(super) fn health(
         table.mistake("fast_interval", message);
     }
     if settings.timeout > settings.interval {
-        let message = "longer than interval; an endpoint that does not answer is probed less often";
+        let message = "longer than interval; a broker that does not answer is probed less often";
         table.warning("timeout", message);
     }
     settings
@@ -101,8 +101,8 @@ fn thresholds(table: &ConfigTable<'_>, settings: &mut Settings) {
     settings.rise = table.key(
         "rise",
         integer(1..=100).or(settings.rise),
-        "Successful probes in a row until a broker that was down is used again. A new broker needs one, and so do brokers that come back \
-         together with the first one after an outage of all.",
+        "Successful probes in a row until a broker that was down is used again. A new broker needs only one. After an outage of all \
+         brokers, so do those that come back at the same time as the first.",
     );
     settings.fall = table.key(
         "fall",
@@ -112,12 +112,12 @@ fn thresholds(table: &ConfigTable<'_>, settings: &mut Settings) {
     settings.shared = table.key(
         "shared",
         boolean().or(settings.shared),
-        "Let some members probe each broker, and the others use their results. Set it when many members probe many brokers.",
+        "Let some instances probe each broker, and the others use their results. Set it when many instances probe many brokers.",
     );
     settings.probers = table.key(
         "probers",
         integer(1..=100).or(settings.probers),
-        "Number of members that probe each broker with shared = true.",
+        "Number of instances that probe each broker with shared = true.",
     );
 }
 
@@ -312,9 +312,10 @@ fn mqtt(keys: &ProbeKeys<'_, '_>, instance_name: &str) -> MqttLogin {
     let client_id = keys.key(
         "client_id",
         ValueType::custom(TEXT, client_id).option("\"tidegate-probe-lb-1\""),
-        "For the mqtt probe and routing: client id, 1 to 256 bytes. Eight hexadecimal digits are appended, different for each pool and broker, as in \
-         \"tidegate-probe-lb-1-79d3b3af\": the brokers of a cluster close the older of two connections with the same client id. Allow for \
-         them in access rules. Default: tidegate-probe- and the name of the instance.",
+        "For the mqtt probe and routing: client id, 1 to 256 bytes. Eight hexadecimal digits are appended, different for each pool and \
+         broker, as in \"tidegate-probe-lb-1-79d3b3af\": the brokers of a cluster close the older of two connections with the same client \
+         id. Access rules of the brokers that name this client id must allow those digits. Default: tidegate-probe- and the name of the \
+         instance.",
     );
     let username = keys.key(
         "username",

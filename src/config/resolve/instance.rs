@@ -37,17 +37,17 @@ pub(super) fn instance(table: &ConfigTable<'_>) -> InstanceSettings {
         workers: table.key(
             "workers",
             integer(0..=WORKERS_MAX).or(0),
-            "Number of data path threads. 0 starts one per core. Each thread takes two file descriptors and one per listener. Lower it when \
-             other programs share the machine.",
+            "Number of threads that serve connections. 0 starts one per core. Each thread takes two file descriptors and one per listener. \
+             Lower it when other programs share the machine.",
         ) as usize,
         state_dir: table.key(
             "state_dir",
             // `check` may run as another user than the instance, so it does not test whether the folder is writable.
             path(parse::folder("the path of a folder that this instance may write to"))
                 .option("\"/var/lib/tidegate\""),
-            "Folder for a small file in which operators' orders outlive a restart of all instances at once. The instance must be able to \
-             write to it. Default: the folder that systemd gives the service, or the folder of this file. Set it in a container whose \
-             configuration is read-only.",
+            "Folder for a small file that keeps drains, weights, limits and bans, so that they survive a restart of all instances at once. \
+             The instance must be able to write to it. Default: the folder that systemd gives the service, or the folder of this file. Set \
+             it in a container whose configuration is read-only.",
         ),
         watch_files: table.key(
             "watch_files",
@@ -73,8 +73,8 @@ pub(super) fn instance(table: &ConfigTable<'_>) -> InstanceSettings {
         handover_drain: table.key(
             "handover_drain",
             duration_or_zero(s(1)..=s(7 * DAY)).or(s(15 * MINUTE)),
-            "Time over which the old process evenly closes the connections that could not be handed over, those with TLS first. 0s: \
-             never, they end by themselves.",
+            "After an upgrade, the time over which the old process evenly closes the connections that it could not hand over. It begins \
+             with those that have TLS. 0s: never, they end by themselves.",
         ),
     }
 }
@@ -83,7 +83,7 @@ fn name(table: &ConfigTable<'_>) -> String {
     let name = table.key(
         "name",
         ValueType::custom(NAME, parse::name).option("\"lb-1\""),
-        "Name of this instance in logs, metrics and for the other members. Each instance needs its own. 1 to 64 of a-z A-Z 0-9 . _ - \
+        "Name of this instance in logs, metrics and for the other instances. Each instance needs its own. 1 to 64 of a-z A-Z 0-9 . _ - \
          Default: the host name. Change it when hosts share a name.",
     );
     let name = name.unwrap_or_else(|| {
@@ -227,13 +227,15 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
         "max_connections",
         integer(0..=CONNECTIONS_MAX).or(default.max_connections),
         "Maximum number of client connections on this instance. 0 takes what the limit of open files allows, as `tidegate check --host` \
-         shows. At the limit, new clients wait in the accept queue. Lower it where memory ends before descriptors do.",
+         shows. At the limit, new clients wait in the accept queue. Lower it if the host would run out of memory before it runs out of \
+         open files.",
     );
     let handshakes_max = table.key(
         "handshakes_max",
         integer(1..=100_000).or(default.handshakes_max),
         "Maximum number of TLS handshakes that a worker computes before it returns to forwarding messages. More of them only delay \
-         messages during a reconnect storm. Values above 16 work as 1.",
+         messages during a reconnect storm. Useful values are 1 to 16. Higher ones are accepted so that files of earlier releases stay \
+         valid, and are treated as 1.",
     );
     if handshakes_max > LimitSettings::HANDSHAKES_MAX {
         let message = format_args!(
@@ -254,9 +256,10 @@ pub(super) fn limits(table: &ConfigTable<'_>) -> LimitSettings {
     let memory = table.key(
         "memory",
         ValueType::shown(TEXT, memory, format_memory).or(default.memory),
-        "Memory use above which new clients are refused, so that the kernel does not kill the process and all its connections. A share (\"80%\") \
-         of the lowest limit of the cgroup, its ancestors and the host; a size below that limit; or \"off\". In a cgroup with a limit, all \
-         of its memory counts, socket buffers included. Otherwise the process counts, and with a share 8 kB for each connection.",
+        "Memory use above which new clients are refused, so that the kernel does not kill the process and all its connections. A \
+         percentage (\"80%\") of the lowest limit of the cgroup, its ancestors and the host; a size below that limit; or \"off\". In a \
+         cgroup with a limit, all of its memory counts, socket buffers included. Otherwise the process counts, and with a percentage 8 kB for \
+         the sockets of each connection.",
     );
     LimitSettings { max_connections, handshakes_max, buffers_max, memory }
 }
@@ -307,14 +310,15 @@ pub(super) fn drain(table: &ConfigTable<'_>) -> DrainSettings {
         rate: table.key(
             "rate",
             integer(1..=1_000_000).or(default.rate),
-            "Connections closed per second after that, or more if timeout would be missed. Each closed client reconnects elsewhere at once. \
-             Members that drain at the same time share the rate, as far as they can finish within timeout. It is also the rate of the \
-             whole tier for `empty`, `kick`, bans, brokers that are down and removed pools. Lower it when the brokers' authentication cannot follow.",
+            "Connections that the instance closes per second once grace has passed. It closes more if it would otherwise miss timeout. \
+             Each closed client reconnects elsewhere at once. Instances that stop at the same time divide the rate among them, as far as \
+             they can finish within timeout. It is also the rate of the whole tier for `empty`, `kick`, bans, brokers that are down and \
+             removed pools. Lower it when the brokers' authentication cannot follow.",
         ),
         timeout: table.key(
             "timeout",
             duration(s(1)..=s(DAY)).or(default.timeout),
-            "Time from the signal to the exit, whatever is left. Keep it below what the supervisor grants (TimeoutStopSec, \
+            "Time from the signal to the exit, even if connections are left. Keep it below what the supervisor grants (TimeoutStopSec, \
              terminationGracePeriodSeconds).",
         ),
     };
@@ -333,8 +337,8 @@ pub(super) fn dns(table: &ConfigTable<'_>) -> DnsSettings {
             "servers",
             list(ValueType::custom(TEXT, server)).or(Vec::new()),
             "Name servers, with or without a port (53). Empty: those of /etc/resolv.conf, whose search list and ndots then apply, as does \
-             /etc/hosts; changes to the file are noticed. With servers of their own, names are absolute. Set it to ask the servers that know \
-             the brokers' names first, such as a local Consul.",
+             /etc/hosts; changes to the file are noticed. If you list servers here, names are looked up as they are written, without the \
+             search list and without /etc/hosts. Set it to ask the servers that know the brokers' names first, such as a local Consul.",
         ),
         timeout: table.key(
             "timeout",

@@ -33,7 +33,8 @@ impl LegacyKeys {
             "legacy_brokers_enforce",
             boolean().or(false),
             "Any client can reach legacy_pool by offering only old cipher suites, and then avoids client certificates, min_version, \
-             ciphers, and all rules and limits that read MQTT. Beside those keys, set this to state that the brokers enforce them.",
+             ciphers, and all rules and limits that read MQTT. So legacy_pool is refused together with those keys, unless you set this to \
+             confirm that the brokers enforce the same.",
         );
         Self { pool, brokers_enforce }
     }

@@ -159,8 +159,9 @@ fn lists(table: &ConfigTable<'_>) -> ListFiles {
             "allow_file",
             path(address_list).option("\"allow.cidr\""),
             "File with addresses that are accepted despite deny_file, bans and limits per address: one address or range such as 10.0.0.0/8 \
-             in each line, up to a million, with comments after \"#\" or \";\". Changes are used within seconds, without a reload. Write a \
-             new file and rename it, because one that keeps changing is read after half a minute, complete or not. Default: none.",
+             in each line, up to a million, with comments after \"#\" or \";\". Changes are used within seconds, without a reload. To \
+             change it, write a new file and rename that. A file that keeps changing is read after half a minute, even if it is not \
+             complete. Default: none.",
         ),
         deny: table.key(
             "deny_file",
@@ -204,8 +205,8 @@ fn source_limits(table: &ConfigTable<'_>) -> SourceLimits {
             connects_per_second: rate(
                 "connects_per_second",
                 "50",
-                "New connections per second from one address or prefix. A burst may use up a second's worth, divided among the instances. \
-                 Default: no limit. Mind carrier-grade NAT, where thousands of clients share an address.",
+                "New connections per second from one address or prefix. The connections of one second may come at once, and each instance \
+                 allows its part of them. Default: no limit. Mind carrier-grade NAT, where thousands of clients share an address.",
             ),
             concurrent: count(
                 "concurrent",
@@ -488,8 +489,9 @@ fn relay(table: &ConfigTable<'_>) -> relay::Settings {
         join_timeout: table.key(
             "join_timeout",
             duration(ms(100)..=s(5 * MINUTE)).or(default.join_timeout),
-            "Time in which a client has to find a broker, over all attempts. Time in tidegate's queues does not count. It ends no wait for \
-             a CONNACK, unless connack_timeout of the pool is changed; keep it above connect_timeout plus connack_timeout then.",
+            "Time in which a client has to find a broker, over all attempts. Time in tidegate's queues does not count. It does not end the \
+             wait for a broker's CONNACK, unless you have changed connack_timeout of the pool. In that case, keep it above connect_timeout \
+             plus connack_timeout.",
         ),
         keep_alive_slack: table.key(
             "keep_alive_slack",
@@ -509,15 +511,15 @@ fn dead_peers(table: &ConfigTable<'_>, default: relay::Settings) -> relay::Setti
             duration_or_zero(s(1)..=s(HOUR)).or_implied(default.slow_timeout, "\"30s\""),
             "A connection is closed (\"slow_consumer\") if one side has read none of the data that waits for it for this long, even if it \
              sends data itself. 0s: never. Default: 30s, but a client that pings within its keep-alive stays until limits.memory is \
-             reached. Set it to close such clients, and with them those that read slowly or sleep.",
+             reached. If you set it, such clients are closed, too, and that includes clients that only read slowly or sleep.",
         ),
         is_slow_timeout_set: table.has("slow_timeout"),
         idle_timeout: table.key(
             "idle_timeout",
             duration_or_zero(s(1)..=s(30 * DAY)).or(default.idle_timeout),
-            "Idle time after which a connection is closed with protocol = \"tcp\" and, if idle is \"strict\", with an MQTT keep-alive \
-             of 0. 0s: never. With protocol = \"tcp\" it also stands for the client's keep-alive in the defaults of slow_timeout and \
-             tcp_keepalive. Lower it when clients disappear without closing their connections.",
+            "Idle time after which a connection is closed with protocol = \"tcp\" and, if idle is \"strict\", with an MQTT keep-alive of \
+             0. 0s: never. With protocol = \"tcp\", tidegate cannot read the client's keep-alive, so slow_timeout and tcp_keepalive use \
+             this time in its place. Lower it when clients disappear without closing their connections.",
         ),
         half_closed_timeout: table.key(
             "half_closed_timeout",

@@ -47,12 +47,12 @@ const BANS: &str = "Automatic bans on the whole tier, for addresses that reach b
                     clients are not banned. `tidegate bans` lists the bans, and `tidegate unban` lifts one.";
 
 /// Text of `name_server`.
-const NAME_SERVER: &str = "Makes this instance a name server for the name that clients connect to. The answer has the members that are \
-                           alive, ready and not clearly fuller than the others. Members without this table are in no answer.";
+const NAME_SERVER: &str = "Makes this instance a name server for the name that clients connect to. The answer has the instances that are \
+                           alive, ready and not clearly fuller than the others. Instances without this table are in no answer.";
 
 /// Reads the whole file. The result is meaningful only when no mistake was reported.
 pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
-    let instance = root.section("instance", "This instance.", instance::instance);
+    let instance = root.section("instance", "Settings of this one instance.", instance::instance);
     let mut seen = ConflictIndex::default();
     let (pool_names, pools) = pools(root, &instance.name, &mut seen);
     let mut config = Config {
@@ -70,24 +70,24 @@ pub(super) fn resolve(root: &ConfigTable<'_>) -> Config {
         ),
         drain: root.section(
             "drain",
-            "What happens after SIGTERM: readiness fails, listeners close, connections end, the process exits.",
+            "How an instance stops after SIGTERM: readiness fails, listeners close, connections end, the process exits.",
             instance::drain,
         ),
         goodbye: root.section(
             "goodbye",
-            "Connections that are closed on purpose: an instance drains, a broker is emptied, connections are levelled, an operator \
-             disconnects a client.",
+            "What happens to connections that tidegate closes on purpose: an instance stops, a broker is emptied, connections are \
+             levelled, an operator disconnects a client.",
             goodbye::goodbye,
         ),
         dns: root.section(
             "dns",
-            "How names of brokers and members are looked up.",
+            "How names of brokers and instances are looked up.",
             instance::dns,
         ),
         cluster: root
             .option(
                 "cluster",
-                "The other instances. With this table, all members balance as one; without it, the instance is alone.",
+                "The other instances. With this table, all instances balance as one; without it, the instance is alone.",
                 cluster::cluster,
             )
             .flatten(),

@@ -137,15 +137,15 @@ fn read_limits(table: &ConfigTable<'_>) -> PacketLimits {
             .key(
                 "publishes_per_second",
                 integer(1..=1_000_000).option("100"),
-                "Average rate of PUBLISH packets. A burst may use up a second's worth. A new connection starts from zero, and \
-                 source.client_id_connects_per_second limits how often that happens. Default: no limit.",
+                "Average rate of PUBLISH packets. The packets of one second may come at once. Each connection is counted separately, so \
+                 also limit reconnects with source.client_id_connects_per_second. Default: no limit.",
             )
             .and_then(NonZeroU32::new),
         bytes_per_second: table
             .key(
                 "bytes_per_second",
                 size(64..=1 << 30).option("\"1MiB\""),
-                "Average rate of bytes in all packets. A burst may use up a second's worth. Default: no limit.",
+                "Average rate of bytes in all packets. The bytes of one second may come at once. Default: no limit.",
             )
             .and_then(NonZeroU32::new),
         topic_bytes_max: table.key(
@@ -211,8 +211,8 @@ fn deny(table: &ConfigTable<'_>) -> DenyRules {
             "keep_alive",
             word(&KEEP_ALIVE).or(true),
             "What happens to clients above keep_alive_max. \"clamp\": those of MQTT 5.0 get the maximum instead (Server Keep Alive). \
-             Clients of 3.x, and those whose authentication takes several steps, cannot be told and are refused. \"refuse\": all are \
-             refused.",
+             Clients of 3.x, and those whose authentication takes several steps, cannot be given another keep-alive, and are refused. \
+             \"refuse\": all are refused.",
         ),
     }
 }

@@ -45,8 +45,8 @@ pub(super) fn name_server(table: &ConfigTable<'_>) -> Option<NameServerSettings>
     let replies_per_second = table.key(
         "replies_per_second",
         integer(0..=10_000_000).or(1000),
-        "Complete replies by UDP to one /24 or /56 network. Further ones are truncated, so that forged queries amplify nothing and \
-         resolvers repeat theirs by TCP. 0: no limit.",
+        "Maximum number of complete replies per second that are sent by UDP to one /24 or /56 network. Further ones are truncated, so that \
+         forged queries cannot be used to flood that network. Real resolvers then repeat their queries by TCP. 0: no limit.",
     );
     let (zone, name_servers) = (zone?, name_servers?);
     if let Some(inside) = name_servers.iter().find(|server| zone.zone_of(server)) {
@@ -165,7 +165,8 @@ pub(super) fn apply(context: &ConfigContext<'_>, config: &mut Config, seen: &Con
     for (index, seed) in config.cluster.iter().flat_map(|cluster| &cluster.seeds).enumerate() {
         let (Seed::Host { host: name, .. } | Seed::Srv(name)) = seed;
         if absolute_name(name).is_some_and(|name| settings.zone.zone_of(&name)) {
-            let message = "is inside name_server.zone, which leaves members out and fails when all are down; write name_servers or addresses";
+            let message = "is inside name_server.zone, which leaves instances out and fails when all are down; write name_servers or \
+                           addresses";
             context.mistake_at(&format!("cluster.seeds[{index}]"), message);
         }
     }

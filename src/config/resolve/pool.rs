@@ -53,7 +53,7 @@ pub(super) fn pool(
     let source = source::source(table, seen);
     let health = table.section(
         "health",
-        "Health checks: how the brokers are probed, and what the results mean.",
+        "How the brokers are probed, and what the results mean.",
         |table| health::health(table, proxy_protocol, instance_name),
     );
     pool.empty_cut_off_after = health.routing.as_ref().and_then(|routing| routing.empty_after);
@@ -80,8 +80,8 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
         "policy",
         word(&POLICIES).or(pool.policy),
         "Which broker gets the next connection. \"least-connections\": the one with the fewest connections for its weight, counted over \
-         all members. \"round-robin\": each in turn, by weight. \"random-two\": the better of two random ones. \"source-hash\": always the \
-         same one for the same client address.",
+         all instances. \"round-robin\": each in turn, by weight. \"random-two\": the better of two random ones. \"source-hash\": always \
+         the same one for the same client address.",
     );
     pool.affinity = table.key(
         "affinity",
@@ -114,8 +114,8 @@ fn settings(table: &ConfigTable<'_>, name: &str) -> (Settings, Option<ProxyProto
     closing_delays(table, &mut pool);
     pool.outlier = table.section(
         "outlier",
-        "Passive health checks: brokers on which clients' attempts fail get no new connections for a while (\"ejected\"). The last broker \
-         is never ejected.",
+        "Ejection: brokers on which clients' attempts fail get no new connections for a while (\"ejected\"). The last broker is never \
+         ejected.",
         outlier,
     );
     let admission = table.option(
@@ -153,8 +153,8 @@ fn closing_delays(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.empty_evacuating_after = table.key(
         "empty_evacuating_after",
         duration(s(0)..=s(HOUR)).option("\"5s\""),
-        "Empty a broker whose probes have reported an evacuation to most members for this long, if the others have room: its clients move \
-         at drain.rate, and their wills are held. Otherwise EMQX closes them later, and publishes their wills. A donor of an EMQX \
+        "Empty a broker whose probes have reported an evacuation to most instances for this long, if the others have room: its clients \
+         move at drain.rate, and their wills are held. Otherwise EMQX closes them later, and publishes their wills. A donor of an EMQX \
          rebalance reports the same, and is emptied too unless the load table has an API key. Default: the connections stay.",
     );
 }
@@ -194,8 +194,9 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.max_connections = table.key(
         "max_connections",
         integer(1..=CONNECTIONS_MAX).option("100000"),
-        "Maximum number of connections per broker, over all members. Further clients go to the other brokers, and are refused when all are \
-         full. Default: no limit. Set it below the brokers' own limit, which in EMQX includes the sessions of absent clients.",
+        "Maximum number of connections per broker, over all instances. A burst at several instances can exceed it by a few connections. \
+         Further clients go to the other brokers, and are refused when all are full. Default: no limit. Set it below the brokers' own \
+         limit, which in EMQX includes the sessions of absent clients.",
     );
     pool.pending_max = table.key(
         "pending_max",
@@ -207,7 +208,7 @@ fn limits(table: &ConfigTable<'_>, pool: &mut Settings) {
     pool.join_rate = table.key(
         "join_rate",
         integer(0..=1_000_000).or(pool.join_rate),
-        "New connections per second, over all members, for a broker that has less than 80% of its share of the connections. 0: no limit. \
+        "New connections per second, over all instances, for a broker that has less than 80% of its share of the connections. 0: no limit. \
          It slows the start of a broker that has just joined, and never changes which broker a client gets. A client waits for it 1s at \
          most. For a hard limit, use `admission`.",
     );
@@ -223,8 +224,8 @@ fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let handshakes_per_second = table.key(
         "handshakes_per_second",
         integer(1..=1_000_000).option("1000"),
-        "TLS handshakes with clients per second, over the whole tier. One that resumes a session counts as a fifth, although it \
-         saves much only with an RSA key. Default: no limit.",
+        "TLS handshakes with clients per second, over the whole tier. A handshake that resumes a session counts as a fifth of a full one, \
+         although it is much cheaper only with an RSA key. Default: no limit.",
     );
     let is_adaptive = table.key(
         "mode",
@@ -363,12 +364,12 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         ejected_share_max: table.key(
             "ejected_share_max",
             number(0.0..=1.0).or(default.ejected_share_max),
-            "Maximum share of the brokers that are ejected at the same time. Lower it where the others cannot carry the load.",
+            "Maximum fraction of the brokers that are ejected at the same time. Lower it where the others cannot carry the load.",
         ),
         enabled: table.key(
             "enabled",
             boolean().or(default.enabled),
-            "Eject brokers on which clients' attempts fail. Without it, only the health checks take brokers out of use.",
+            "Eject brokers on which clients' attempts fail. Without it, only the probes take brokers out of use.",
         ),
         window: table.key(
             "window",
@@ -389,9 +390,8 @@ fn outlier(table: &ConfigTable<'_>) -> OutlierSettings {
         degrade: table.key(
             "degrade",
             boolean().or(default.degrade),
-            "Give a smaller share of new connections (\"degraded\") to a broker that is worse than the others: its CONNACKs take more \
-             than twice as long as the pool's median, it refuses more clients as busy, or it has more load. The load table requires \
-             this.",
+            "Give fewer new connections (\"degraded\") to a broker that is worse than the others: its CONNACKs take more than twice as \
+             long as the pool's median, it refuses more clients as busy, or it has more load. The load table requires this.",
         ),
     };
     if settings.ejection > settings.ejection_max {

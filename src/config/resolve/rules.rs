@@ -68,8 +68,8 @@ pub(super) fn rules(
             "[{ client_id = \"canary-*\", pool = \"emqx\" }, { percent = 10, pool = \"emqx\" }]",
         ),
         "Other pools for some of the clients. The first rule that matches decides; all other clients go to pool. Every condition of a rule \
-         has to hold. They compare what `tidegate clients` shows, so after mqtt.rewrite. A reload applies to new connections; `tidegate \
-         level --rules` moves the others.",
+         has to hold. The conditions compare the names as `tidegate clients` shows them, which is after mqtt.rewrite has changed them. A \
+         reload applies to new connections; `tidegate level --rules` moves the others.",
     );
     if rules.is_empty() {
         table.hide(&["rules"]);
@@ -99,9 +99,9 @@ fn rule(table: &ConfigTable<'_>, pool_names: &[String], known: ClientAttributes)
     let share = table.key(
         "percent",
         number(0.0..=100.0).option("10"),
-        "Share of the clients, by client id: the same clients on every instance, after a restart, and when the share grows. Shares of \
-         several rules are beside each other, so increase the last one to move no other clients. With protocol = \"tcp\", and without a \
-         client id, the address decides.",
+        "Percentage of the clients that this rule selects, by their client ids. It selects the same clients on every instance and after a \
+         restart, and a higher percentage only adds clients. The ranges of several such rules follow each other, so increase only the last \
+         one, or clients of the later rules move as well. With protocol = \"tcp\", and without a client id, the address decides.",
     );
     let pool = table.key(
         "pool",
@@ -125,16 +125,16 @@ fn rule(table: &ConfigTable<'_>, pool_names: &[String], known: ClientAttributes)
             "\"canary-*\"",
             "Pattern of the client id, or an array of patterns. * stands for any text, ? for one byte.",
         ),
-        username: patterns("username", "\"fleet-a*\"", "The same for the user name."),
+        username: patterns("username", "\"fleet-a*\"", "Pattern of the user name, or an array of patterns."),
         cn: patterns(
             "cn",
             "[\"gateway-1\", \"gateway-2\"]",
-            "The same for the common name of the client's certificate.",
+            "Pattern of the common name of the client's certificate, or an array of patterns.",
         ),
         sni: patterns(
             "sni",
             "\"*.eu.example\"",
-            "The same for the server name that the client requests in TLS, in upper or lower case.",
+            "Pattern of the server name that the client requests in TLS, or an array of patterns. Upper and lower case make no difference.",
         )
         .iter()
         .map(|pattern: &Pattern| Pattern::new(normalize_sni(pattern.as_str())))

@@ -162,7 +162,7 @@ impl Endpoints {
 fn endpoints(value: &ConfigValue<'_>, seen: &mut ConflictIndex) -> Option<Endpoints> {
     let items = value.items("write an array, [\"10.0.0.11:1883\", ...]")?;
     if items.is_empty() {
-        return value.mistake("is empty; write at least one endpoint, or use discover");
+        return value.mistake("is empty; write at least one broker, or use discover");
     }
     let mut taken = EndpointPaths::new();
     let mut endpoints = Endpoints::default();
@@ -208,12 +208,12 @@ fn endpoint(item: &ConfigValue<'_>, taken: &mut EndpointPaths, endpoints: &mut E
         let weight = table.key(
             "weight",
             integer(1..=u16::MAX).or(1),
-            "Share of the connections relative to the other brokers.",
+            "A broker with twice the weight of another gets twice as many connections.",
         );
         let max_connections = table.key(
             "max_connections",
             integer(1..=CONNECTIONS_MAX).option("5000"),
-            "Maximum number of connections of this broker, over all members. Default: max_connections of the pool.",
+            "Maximum number of connections of this broker, over all instances. Default: max_connections of the pool.",
         );
         let is_backup = table.key(
             "backup",

@@ -122,8 +122,8 @@ pub(super) fn find_own(context: &ConfigContext<'_>, config: &mut Config) {
             advertised.filter(|address| !address.is_unspecified() && zones.own.is_some());
         if let Some(address) = advertised.filter(|address| !zones.is_near(*address)) {
             let message = format_args!(
-                "the other members know this instance by {address}, which is not in its zone; add the address to the zone, or they count it \
-                 among the instances of other zones"
+                "the other instances know this instance by {address}, which is not in its zone; add the address to the zone, or they count \
+                 it among the instances of other zones"
             );
             context.warning_at(&path, message);
         }

@@ -108,7 +108,7 @@ pub enum InstanceObstacle {
     #[error("they are being levelled")]
     UnderWay,
     /// The mean is about to change, or has.
-    #[error("a member is starting, stopping or not ready, or is the old process of an upgrade")]
+    #[error("an instance is starting, stopping or not ready, or is the old process of an upgrade")]
     Members,
     /// Closing more would not move them.
     #[error(

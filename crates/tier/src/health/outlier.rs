@@ -254,7 +254,7 @@ impl Outlier {
             format!("failed on trial: {}", failure.with_hint())
         } else if (self.failures.len() as u64) < u64::from(settings.failures) {
             format!(
-                "most other members call it down, and clients fail here, too, last: {}",
+                "most other instances call it down, and clients fail here, too, last: {}",
                 failure.with_hint()
             )
         } else {

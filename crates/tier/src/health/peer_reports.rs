@@ -140,8 +140,8 @@ fn majority(reported_health: &[ReportedHealth]) -> ReportedHealth {
 
 fn describe(verdict: ReportedHealth, probers: usize) -> ProbeResult {
     let source = match probers {
-        1 => "the member that probes it".to_owned(),
-        _ => format!("most of the {probers} members that probe it"),
+        1 => "the instance that probes it".to_owned(),
+        _ => format!("most of the {probers} instances that probe it"),
     };
     match verdict {
         ReportedHealth::Evacuating => {
@@ -226,11 +226,11 @@ mod tests {
             results.dedup();
             results
         };
-        let source = "according to the member that probes it";
+        let source = "according to the instance that probes it";
         assert_eq!(
             receive(ReportedHealth::Unproven),
             [],
-            "a member without a result does not count"
+            "an instance without a result does not count"
         );
         assert_eq!(receive(ReportedHealth::Up), [ProbeResult::Up(Duration::ZERO)]);
         assert_eq!(receive(ReportedHealth::Up), [], "once");

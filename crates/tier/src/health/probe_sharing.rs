@@ -112,7 +112,7 @@ mod tests {
         for (count, k, expected) in [(50, 3, 3), (50, 1, 1), (3, 3, 3), (2, 3, 2), (1, 3, 1)] {
             let live = members(count);
             for endpoint in endpoints(100) {
-                assert_eq!(chosen(endpoint, &live, k).len(), expected, "{count} members, k {k}");
+                assert_eq!(chosen(endpoint, &live, k).len(), expected, "{count} instances, k {k}");
             }
         }
     }

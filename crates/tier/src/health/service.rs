@@ -122,7 +122,7 @@ mod tests {
     fn a_close_is_a_failure_until_brokers_have_accepted_the_settings_and_when_all_clients_are_gone()
     {
         let mut service = PoolService::default();
-        assert!(!is_refusal(&mut service, 0, true), "the clients are those of other members");
+        assert!(!is_refusal(&mut service, 0, true), "the clients are those of other instances");
         assert_eq!(service.proof(), SettingsProof::Untried);
         service.record_accepted(start());
         assert!(!is_refusal(&mut service, 0, false));

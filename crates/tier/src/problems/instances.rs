@@ -105,7 +105,7 @@ fn losses(members: &[&MemberFacts]) -> [Option<Problem>; 2] {
         level: Severity::Error,
         says: ("is lost: it has stopped, or the network to it is cut", "are lost"),
         advice: if is_only_one {
-            "no other member answers, so ask one of them, too: the fault may be in the network of this instance"
+            "no other instance answers, so ask one of them, too: the fault may be in the network of this instance"
         } else {
             "look at its host; its clients are not counted, so brokers may fill unevenly"
         },
@@ -154,7 +154,7 @@ fn missing(members: &[&MemberFacts]) -> Option<Problem> {
     });
     let labels: Vec<_> = labels.collect();
     labels.first()?;
-    let says = ("is missing: it is a seed, and no member answers there", "are missing");
+    let says = ("is missing: it is a seed, and no instance answers there", "are missing");
     let advice = "start it, or check UDP to it; if it is gone for good, remove it from cluster.seeds and from the DNS name of the clients";
     let text = sentence("instance", &labels, says);
     let problem = Problem::new(ProblemCause::InstanceMissing, Severity::Warn, text, advice);
@@ -166,15 +166,15 @@ fn membership(members: &[&MemberFacts]) -> [Option<Problem>; 4] {
         cause: ProblemCause::InstanceDeaf,
         level: Severity::Warn,
         says: (
-            "receives nothing from the other members: it gets no drains and bans",
-            "receive nothing from the other members",
+            "receives nothing from the other instances: it gets no drains and bans",
+            "receive nothing from the other instances",
         ),
         advice: "allow UDP to its cluster port, and check its cluster.advertise and its keys",
     };
     let alone = Wording {
         cause: ProblemCause::Alone,
         level: Severity::Warn,
-        says: ("is alone: no other member answers it", "are alone"),
+        says: ("is alone: no other instance answers it", "are alone"),
         advice: "DNS may take 30 s to list new seeds; if this lasts, check cluster.seeds, the keys, and UDP between the hosts",
     };
     let alone_s = members.iter().filter_map(|member| member.tier.alone_s).max();
@@ -182,8 +182,8 @@ fn membership(members: &[&MemberFacts]) -> [Option<Problem>; 4] {
         cause: ProblemCause::Indirect,
         level: Severity::Warn,
         says: (
-            "reaches some members only through others",
-            "reach some members only through others",
+            "reaches some instances only through others",
+            "reach some instances only through others",
         ),
         advice: "check the UDP port between them, and cluster.advertise",
     };
@@ -218,7 +218,7 @@ fn obstacles(members: &[&MemberFacts]) -> [Option<Problem>; 3] {
     let incompatible = Wording {
         cause: ProblemCause::Incompatible,
         level: Severity::Warn,
-        says: ("cannot be a member", "cannot be members"),
+        says: ("cannot join the tier", "cannot join the tier"),
         advice: first.map_or("", |(_, reason)| reason),
     };
     let skew_ms = |member: &MemberFacts| member.tier.clock_skew_ms.unsigned_abs();

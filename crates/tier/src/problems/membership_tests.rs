@@ -18,7 +18,7 @@ pub(super) const MEMBERSHIP: &[Incident] = &[
         &[(C::InstanceMissing, Warn, "instance 10.0.1.3:7946 is missing")],
     ),
     incident(
-        "one member remembers the name of a missing seed",
+        "one instance remembers the name of a missing seed",
         |tier| {
             miss_third(tier);
             tier[1].tier.missing[0].name = Some("lb-3".into());
@@ -26,7 +26,7 @@ pub(super) const MEMBERSHIP: &[Incident] = &[
         &[(C::InstanceMissing, Warn, "instance lb-3 at 10.0.1.3:7946 is missing")],
     ),
     incident(
-        "one member has seen the planned stop of a seed, and the other has restarted since",
+        "one instance has seen the planned stop of a seed, and the other has restarted since",
         |tier| {
             miss_third(tier);
             tier[1].tier.missing.clear();
@@ -44,7 +44,7 @@ pub(super) const MEMBERSHIP: &[Incident] = &[
         &[(C::InstanceMissing, Warn, "instance 10.0.1.3:7946")],
     ),
     incident(
-        "a pod was deleted by force, and one member has seen that in DNS",
+        "a pod was deleted by force, and one instance has seen that in DNS",
         |tier| {
             lose_third(tier);
             tier[1].tier.removed.push("lb-3".into());

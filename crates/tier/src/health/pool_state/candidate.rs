@@ -284,7 +284,7 @@ impl Candidate {
             }
             Cause::Operator => "drained by an operator".to_owned(),
             Cause::EvacuatingElsewhere => {
-                format!("evacuating, as {} of {} other members see", peers.evacuating, peers.seen)
+                format!("evacuating, as {} of {} other instances see", peers.evacuating, peers.seen)
             }
             Cause::CutOff => "does not exchange messages with its cluster".to_owned(),
             Cause::Awaited => "has not exchanged messages with its cluster yet".to_owned(),
@@ -292,7 +292,7 @@ impl Candidate {
             Cause::Trial => self.outlier.why_on_trial(),
             Cause::NoProbe => "no probe has answered yet".to_owned(),
             Cause::DownElsewhere => format!(
-                "{} of {} members call it down, this one does not",
+                "{} of {} instances call it down, this one does not",
                 peers.down,
                 u32::from(peers.seen) + 1
             ),

@@ -194,10 +194,10 @@ fn an_ejection_that_ends_early_shows_the_reason() {
 fn messages_about_peer_reports_give_the_number_of_peers() {
     let mut fixture = Fixture::up(2);
     fixture.apply(verdict(1, 3, 4));
-    assert_eq!(fixture.why(1), "for 0 s: 3 of 5 members call it down, this one does not");
+    assert_eq!(fixture.why(1), "for 0 s: 3 of 5 instances call it down, this one does not");
     let evacuating = PeerVerdict { endpoint: id(1), down: 0, evacuating: 3, seen: 4 };
     let lines = fixture.lines(PoolEvent::PeerVerdicts(vec![evacuating]));
-    let expected = "evacuating, as 3 of 4 other members see";
+    let expected = "evacuating, as 3 of 4 other instances see";
     assert_eq!(lines, [("draining", expected.to_owned())]);
 }
 
@@ -219,13 +219,13 @@ fn the_log_line_of_a_recovered_endpoint_names_what_ended_its_former_state() {
         (
             vec![PoolEvent::PeerVerdicts(vec![elsewhere])],
             PoolEvent::PeerVerdicts(Vec::new()),
-            "most members no longer see it evacuate",
+            "most instances no longer see it evacuate",
         ),
-        (vec![verdict(1, 3, 3)], verdict(1, 0, 3), "most members no longer call it down"),
+        (vec![verdict(1, 3, 3)], verdict(1, 0, 3), "most instances no longer call it down"),
         (
             vec![PoolEvent::ProbedByPeers(
                 id(1),
-                ProbeResult::Down("2 of 3 probing members".into()),
+                ProbeResult::Down("2 of 3 probing instances".into()),
             )],
             PoolEvent::ProbedByPeers(id(1), ProbeResult::Up(Duration::ZERO)),
             "its probes answer again",
