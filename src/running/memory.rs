@@ -339,15 +339,15 @@ mod tests {
     #[test]
     fn without_a_cgroup_the_sockets_of_the_connections_count_against_a_share() {
         let (memory, connection_limit) = (Memory::default(), ConnectionLimit::new(200));
-        let files =
-            [("/proc/self/status", "VmRSS: 100 kB"), ("/proc/meminfo", "MemTotal: 2048 kB")];
+        // 0.9 MB below 1 % of the host's memory.
+        let files = [("/proc/self/status", "VmRSS: 83000 kB")];
         let mut permits = Vec::new();
         for (connections, is_short) in [(100, false), (130, true)] {
             permits.resize_with(connections, || connection_limit.try_acquire().unwrap());
-            memory.check(MemoryMax::Percent(50), &connection_limit, reader(&files));
+            memory.check(MemoryMax::Percent(1), &connection_limit, reader(&files));
             assert_eq!(connection_limit.is_memory_short(), is_short, "{connections}");
         }
-        memory.check(MemoryMax::Bytes(1 << 20), &connection_limit, reader(&files));
+        memory.check(MemoryMax::Bytes(90_000_000), &connection_limit, reader(&files));
         assert!(!connection_limit.is_memory_short());
     }
 }

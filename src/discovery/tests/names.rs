@@ -99,10 +99,8 @@ async fn a_failing_cluster_name_is_not_replaced_by_a_public_one() {
     server.fail("emqx.dev.svc.cluster.local", InjectedFailure::ServFail);
     let status = pool.stays_quiet_through(Miss::ServFail).await;
     let error = status.last_error.unwrap();
-    assert!(
-        error.contains("emqx.dev.svc.cluster.local. (SERVFAIL); \"emqx.dev.\" with"),
-        "{error}"
-    );
+    // This name needs the search list, so a trailing dot is not advised.
+    assert!(error.ends_with("emqx.dev.svc.cluster.local. (SERVFAIL)"), "{error}");
     std::fs::remove_dir_all(&dir).unwrap();
 }
 
