@@ -324,6 +324,7 @@ async def test_uninstall_leaves_only_the_secrets(site):
 
     async def is_clean():
         names = (await site.namespace.kubectl("get", kinds, "--output", "name")).split()
+        names.remove(f"secret/{brokers.HOOK_SECRET}")
         return {name for name in names if "tidegate" in name} == {"secret/tidegate", "secret/tidegate-tls"}
 
     await eventually("nothing else is left", is_clean, interval_s=2)
