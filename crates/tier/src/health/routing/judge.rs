@@ -75,7 +75,8 @@ impl BrokerRounds {
 
     fn record_own_message(&mut self, round: &ProbeRound, broker: EndpointId) {
         self.dropping = streak(self.dropping, round.drops_own_message(broker));
-        if round.hears_itself(broker) {
+        // Not if the probe has left the broker since its message arrived.
+        if round.is_judged(broker) {
             self.obstacle = None;
         } else if self.dropping >= ROUNDS_OUTSIDE {
             self.obstruct(ProbeObstacle::Publish);

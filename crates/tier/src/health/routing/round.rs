@@ -116,7 +116,7 @@ impl ProbeRound {
         self.has_arrived(route) && self.has_arrived(route.reversed())
     }
 
-    pub(super) fn hears_itself(&self, broker: EndpointId) -> bool {
+    fn hears_itself(&self, broker: EndpointId) -> bool {
         self.has_arrived(ProbeRoute::local(broker))
     }
 
@@ -126,7 +126,7 @@ impl ProbeRound {
     }
 
     /// A broker that does not hear itself gives no verdict: it hangs, or an access rule drops the messages.
-    fn is_judged(&self, broker: EndpointId) -> bool {
+    pub(super) fn is_judged(&self, broker: EndpointId) -> bool {
         self.connected.contains(&broker) && self.hears_itself(broker)
     }
 

@@ -152,6 +152,17 @@ fn a_broker_that_does_not_hear_itself_is_used_and_named() {
 }
 
 #[test]
+fn an_obstacle_outlasts_the_round_in_which_the_probe_left() {
+    let mut probe = Probe::healthy(&[10]);
+    let mut round = ProbeRound::new([id(0)], start());
+    round.record_arrival(ProbeRoute { from: id(0), to: id(0) });
+    round.leave(id(0));
+    probe.judge.record_obstacle(id(0), ProbeObstacle::ForeignMessages);
+    probe.judge.end_round(&round, |_| 10);
+    assert_eq!(probe.judge.verdict().obstacles, [(id(0), ProbeObstacle::ForeignMessages)].into());
+}
+
+#[test]
 fn a_refused_probe_ends_the_wait_at_once() {
     let mut probe = Probe::healthy(&[10, 10]);
     probe.list(&[10, 10, 0]);
