@@ -29,6 +29,7 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.request
 from collections.abc import Iterator
 
 from .. import mqtt
@@ -37,9 +38,10 @@ from ..mqtt import DISCONNECT, Connect, Message, PacketType, Version
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 FIGURES = ROOT / "scripts/bench/instructions.json"
-# Counts of one binary differ by up to 1.5 %. Those of a plain connection differ by up to 4 %, with the order in which its sides close.
+# Counts of one binary differ by up to 1.5 %. Those of a plain connection differ by up to 2 %, with the order of the wake-ups, and those
+# of a record by up to 3 %, with the number of heartbeats among the records.
 GROWTH_MAX = 0.03
-GROWTH_MAX_BY_FIGURE = {"connection": 0.05}
+GROWTH_MAX_BY_FIGURE = {"connection": 0.05, "record of a member, 100 brokers": 0.06}
 
 CONNECT = mqtt.connect(Connect("meter", keep_alive_s=60))
 PUBLISH = mqtt.publish(Version.V3_1_1, Message("topic", bytes(253), qos=1), packet_id=1)
@@ -162,8 +164,13 @@ class Client:
             sys.exit(f"not the answer: {answer!r}")
 
     def leave(self) -> None:
+        """The DISCONNECT and the close arrive together, and the next client comes after the end, so that each run has the same wake-ups."""
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
         self.send(DISCONNECT)
-        self.socket.close()
+        self.socket.shutdown(socket.SHUT_WR)
+        with self.socket, contextlib.suppress(ConnectionResetError):
+            while self.socket.recv(4096):
+                pass
 
 
 def connected(address: str, port: int) -> socket.socket:
@@ -204,6 +211,7 @@ class Counted:
         configuration = folder / f"{self.address}.toml"
         configuration.write_text(f"""
 [instance]
+name = "{self.address}"
 workers = 1
 [admin]
 bind = "{self.address}:9090"
@@ -310,6 +318,9 @@ def record(folder: pathlib.Path, binary: str, tls: ssl.SSLContext) -> int:
         for _ in range(CHANGES):
             visit(sender.address, Load("plain", 1), tls)
             time.sleep(0.02)
+        with urllib.request.urlopen(f"http://{receiver.address}:9090/api/v1/members", timeout=TIMEOUT) as answer:
+            if len(json.load(answer)["members"]) != 2:
+                sys.exit("the two instances have not formed a tier")
     finally:
         sender.end()
         profiles = receiver.end()
