@@ -14,8 +14,14 @@ pub const MEMBER_ADDRESSES_MAX: usize = 4;
 /// The most ports of one member that the others check.
 pub const PORTS_MAX: usize = 8;
 
-/// A member gains clients if they have arrived within this time.
+/// Arrivals are reported as a count for this time, and older ones are forgotten.
 const ARRIVAL_WINDOW: Duration = Duration::from_secs(30);
+
+/// So many arrivals give their rate well enough. Where they take less than the window, a longer count would only hide a change.
+const SAMPLE: f64 = 32.0;
+
+/// Resolvers send arrivals in bursts, so the rate is never taken from less time than this.
+const SAMPLE_SPAN_MIN: Duration = Duration::from_secs(5);
 
 /// Its fields are its format on the wire. It travels with every count, so it is small and seldom changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,19 +104,32 @@ pub fn zone_tag(zone: &str) -> u32 {
     u32::try_from(xxh3_64(zone.as_bytes()) >> 32).unwrap_or(0)
 }
 
-/// Counts the clients that have lately reached a broker through this member.
+/// Measures the rate at which clients reach a broker through this member.
 #[derive(Debug, Default)]
 pub struct Arrivals(VecDeque<(Instant, u64)>);
 
 impl Arrivals {
-    /// `total`: all clients so far. The result is rounded down to a power of two, so that it is seldom news.
+    /// `total`: all clients so far. Returns how many arrive in half a minute at the latest rate, rounded down to a power of two, so that it is
+    /// seldom news.
     pub fn update(&mut self, total: u64, now: Instant) -> u32 {
         self.0.retain(|(at, earlier)| now <= *at + ARRIVAL_WINDOW && *earlier <= total);
         if self.0.back().is_none_or(|(at, _)| now >= *at + Duration::from_secs(1)) {
             self.0.push_back((now, total));
         }
-        let recent = self.0.front().map_or(0, |(_, earlier)| total - earlier);
-        recent.checked_ilog2().map_or(0, |power| 1 << power.min(31))
+        let in_window = self.count_since(total, ARRIVAL_WINDOW, now);
+        let span = ARRIVAL_WINDOW.mul_f64(SAMPLE / (in_window as f64).max(SAMPLE));
+        let count = self.count_since(total, span.max(SAMPLE_SPAN_MIN), now);
+        // The arrivals have ended, or come in bursts. Nothing tells how many the next TTL brings, and with none, no member is left out.
+        let count = if count < in_window / 4 { 0 } else { count.max(in_window) };
+        count.checked_ilog2().map_or(0, |power| 1 << power.min(31))
+    }
+
+    /// The arrivals of the last `span`, or of as much of it as is known, scaled to the window.
+    fn count_since(&self, total: u64, span: Duration, now: Instant) -> u64 {
+        self.0.iter().find(|(at, _)| now <= *at + span).map_or(0, |(at, earlier)| {
+            let known = now.saturating_duration_since(*at).max(SAMPLE_SPAN_MIN);
+            crate::balance::whole((total - earlier) as f64 * ARRIVAL_WINDOW.div_duration_f64(known))
+        })
     }
 
     /// The most clients that arrive within `span`, at the rate of a result of [`Self::update`].
@@ -124,13 +143,29 @@ impl Arrivals {
 mod tests {
     use super::*;
 
-    #[test]
-    fn arrivals_count_for_half_a_minute() {
+    /// What is reported in each second, if `total` gives the clients so far.
+    fn reported(total: impl Fn(u64) -> u64) -> Vec<u32> {
         let (start, mut arrivals) = (Instant::now(), Arrivals::default());
-        let total = |second| if second < 5 { 1000 } else { 1100 };
         let update = |second| arrivals.update(total(second), start + Duration::from_secs(second));
-        let counts: Vec<_> = (0..40).map(update).collect();
-        assert_eq!([counts[4], counts[5], counts[34], counts[35]], [0, 64, 64, 0]);
+        (0..100).map(update).collect()
+    }
+
+    #[test]
+    fn rare_arrivals_count_for_half_a_minute() {
+        let counts = reported(|second| if second < 40 { 1000 } else { 1010 });
+        assert_eq!([counts[39], counts[40], counts[69], counts[70]], [0, 8, 8, 0]);
+    }
+
+    #[test]
+    fn frequent_arrivals_are_noticed_within_seconds_when_they_begin_and_end() {
+        let counts = reported(|second| 10 * second.min(50));
+        assert_eq!([counts[5], counts[50], counts[56]], [256, 256, 0]);
+    }
+
+    #[test]
+    fn the_trickle_between_two_bursts_is_not_taken_for_the_rate() {
+        let counts = reported(|second| second + second / 20 * 300);
+        assert!(counts[20..].iter().all(|count| *count == 0 || *count >= 256), "{counts:?}");
     }
 
     #[test]

@@ -3,19 +3,16 @@
 //! Every seed plays a generated [`Scenario`] with both. A seed that is worse with the name is played again, with all addresses in exactly
 //! those answers that an [`Exception`] of docs/why.md covers. Then it has to pass, so an exception does not excuse the rest of a run.
 
-use super::scenario::{DURATION, Habit, Scenario};
+use super::scenario::{DURATION, FaultKind, Habit, Scenario};
 use super::tier::{Load, STEP, Tier, address};
 use super::{RETRY, TTL};
 use crate::fuzz::seeds;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tidegate_tier::name::answer::Standing;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SEEDS: u64 = 50;
-
-/// One of so many seeds may be worse beyond the exceptions that are modelled here. docs/contributors/design.md, "DNS", has the known causes.
-const SEEDS_PER_MISS: u64 = 400;
 
 /// The fullest instance is compared by its mean over each such span.
 const WINDOW: Duration = Duration::from_secs(20);
@@ -26,14 +23,17 @@ const RETURN_TIME: Duration = Duration::from_secs(4);
 /// Members know of a fault after this time, at the latest: one probe interval, and three probes that time out.
 const NOTICE_TIME: Duration = Duration::from_secs(5);
 
+/// That clients cannot reach an instance shows once so many have failed to arrive there, and after this time at the latest.
+const HIDDEN_NOTICE: (u32, Duration) = (32, Duration::from_secs(30));
+
 /// The rows about the name in the table of exceptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Exception {
-    /// A resolver keeps an answer for a TTL. It lacks an instance that has just returned, or one that was fuller before a fault.
+    /// A resolver keeps an answer for a TTL. It lacks an instance that has just returned, or one that was fuller or stopping before a fault.
     OldAnswer,
     /// An instance has started, and has not received the others.
     Stranger,
-    /// An instance has brokers, but no path to a member that serves, not even for a query.
+    /// An instance has no path to a member that runs, not even for a query, and has had a broker or a majority since it lost that path.
     NoPath,
     /// Clients that would have waited for an instance are at the others instead, and stay there when it is back.
     Diverted,
@@ -75,6 +75,8 @@ struct Outcome {
     failed: u64,
     /// For each [`WINDOW`], the mean clients of the fullest instance.
     fullest: Vec<f64>,
+    /// The same with the clients that [`Exception::Diverted`] leaves out.
+    fullest_in_all: Vec<f64>,
     /// The same for the clients that are not connected.
     waiting: Vec<f64>,
 }
@@ -82,7 +84,7 @@ struct Outcome {
 impl Outcome {
     /// Chance moves a count of n by about √n. Clients that static records keep out could be at the fullest instance.
     ///
-    /// `look_back`: the fullest instance may also be as full as with static records this long before.
+    /// `look_back`: the fullest instance may also be as full as this long before, with static records or with the diverted clients.
     fn fault_beside(&self, reference: &Self, look_back: Duration) -> Option<String> {
         let exceeds = |count: f64, limit: f64| count > limit + 3.0 * limit.max(1.0).sqrt();
         if exceeds(self.failed as f64, reference.failed as f64) {
@@ -96,7 +98,12 @@ impl Outcome {
         let window = (0..self.fullest.len()).find(|window| {
             let mut compared = window.saturating_sub(earlier)..=*window;
             compared.all(|at| {
-                exceeds(self.fullest[*window], reference.fullest[at] + reference.waiting[at])
+                let diverted =
+                    if at < *window { self.fullest_in_all[at] - self.fullest[at] } else { 0.0 };
+                exceeds(
+                    self.fullest[*window],
+                    reference.fullest[at] + reference.waiting[at].max(diverted),
+                )
             })
         })?;
         Some(format!(
@@ -116,8 +123,10 @@ struct Run<'a> {
     caches: Vec<Cache>,
     /// When each instance last had a fault of its own.
     useless_at: Vec<Option<Duration>>,
-    /// When each instance last missed a member that served.
+    /// When [`Exception::NoPath`] last applied to each instance.
     missed_at: Vec<Option<Duration>>,
+    /// The instances to which it applies now, each with the member that it misses.
+    missed: BTreeSet<(usize, usize)>,
     failed: u64,
 }
 
@@ -134,6 +143,7 @@ impl<'a> Run<'a> {
             caches: vec![Cache::default(); scenario.resolvers],
             useless_at: vec![None; instances],
             missed_at: vec![None; instances],
+            missed: BTreeSet::new(),
             failed: 0,
         };
         for (index, load) in scenario.loads.iter().enumerate() {
@@ -144,13 +154,16 @@ impl<'a> Run<'a> {
         while run.tier.time < DURATION {
             let end = run.tier.time + WINDOW;
             let mut fullest = 0;
+            let mut fullest_in_all = 0;
             let mut waiting = 0;
             while run.tier.time < end {
                 run.step();
                 fullest += run.fullest();
+                fullest_in_all += run.loads.iter().map(|load| load.connections).max().unwrap_or(0);
                 waiting += run.clients.iter().filter(|client| client.instance.is_none()).count();
             }
             outcome.fullest.push(fullest as f64 / steps);
+            outcome.fullest_in_all.push(fullest_in_all as f64 / steps);
             outcome.waiting.push(waiting as f64 / steps);
         }
         Outcome { failed: run.failed, ..outcome }
@@ -270,7 +283,8 @@ impl<'a> Run<'a> {
         let is_recent = |at: Option<Duration>| at.is_some_and(|at| time <= at + RETURN_TIME);
         let is_covered = excepted.iter().any(|exception| match exception {
             Exception::OldAnswer => {
-                answer.0.iter().any(|entry| entry.standing == Standing::Fuller)
+                let mut standings = answer.0.iter().map(|entry| entry.standing);
+                standings.any(|standing| matches!(standing, Standing::Fuller | Standing::Leaving))
                     && self.is_near_a_change()
             }
             Exception::Stranger => self.tier.is_stranger(server),
@@ -294,17 +308,32 @@ impl<'a> Run<'a> {
     /// Whether an answer of this moment is still in use when a fault begins or ends, or comes before the members know of that.
     fn is_near_a_change(&self) -> bool {
         let time = self.tier.time;
-        let mut changes =
-            self.scenario.faults.iter().flat_map(|fault| [fault.during.start, fault.during.end]);
-        changes.any(|change| change <= time + TTL && time <= change + NOTICE_TIME)
+        let is_near = |change: Duration, notice| change <= time + TTL && time <= change + notice;
+        let (arrivals, time_max) = HIDDEN_NOTICE;
+        let instances = u32::try_from(self.loads.len()).expect("tiers are small");
+        let missed = Duration::from_secs(1) * arrivals * instances;
+        let hidden_notice =
+            missed.checked_div(self.scenario.arrivals_per_second).unwrap_or(time_max);
+        let hidden_notice = hidden_notice.clamp(NOTICE_TIME, time_max);
+        self.scenario.faults.iter().any(|fault| {
+            let is_hidden = matches!(fault.kind, FaultKind::Hidden(_));
+            is_near(fault.during.start, if is_hidden { hidden_notice } else { NOTICE_TIME })
+                || is_near(fault.during.end, NOTICE_TIME)
+        })
     }
 
     fn note_exceptions(&mut self) {
         let time = self.tier.time;
         let renews = self.excepts(Exception::OldAnswer);
         for index in 0..self.loads.len() {
-            if self.tier.misses_a_member(index) {
-                self.missed_at[index] = Some(time);
+            for other in 0..self.loads.len() {
+                let was_missed = self.missed.remove(&(index, other));
+                if self.tier.misses(index, other)
+                    && (was_missed || self.tier.trusts_its_network(index))
+                {
+                    self.missed.insert((index, other));
+                    self.missed_at[index] = Some(time);
+                }
             }
             if self.tier.is_useless(index) {
                 self.useless_at[index] = Some(time);
@@ -355,7 +384,7 @@ fn the_name_is_no_worse_than_static_records() {
         println!("{fault}");
     }
     assert!(
-        faults.len() as u64 <= (seeds.end - seeds.start) / SEEDS_PER_MISS,
+        faults.is_empty(),
         "{} seeds are worse. Replay one: TIDEGATE_SIM_SEED=N cargo test -p tidegate-tier --test sim name::floor",
         faults.len()
     );

@@ -130,12 +130,20 @@ impl<'a> Tier<'a> {
         !self.scenario.has_nat || self.has_link(from, to) && self.has_link(to, from)
     }
 
-    /// Whether `index` has a working broker, and gets neither messages nor replies from a member that serves.
-    pub(super) fn misses_a_member(&self, index: usize) -> bool {
-        let is_missed = |other| !self.has_link(other, index) && !self.can_query(index, other);
-        (0..self.instances.len())
-            .any(|other| other != index && self.serves(other) && is_missed(other))
-            && self.has_path_to_brokers(index)
+    /// Whether `other` runs, and `index` gets neither messages nor replies from it.
+    pub(super) fn misses(&self, index: usize, other: usize) -> bool {
+        other != index
+            && self.runs(other)
+            && !self.has_link(other, index)
+            && !self.can_query(index, other)
+    }
+
+    /// Whether a broker or a majority of the members shows `index` that its own network works.
+    pub(super) fn trusts_its_network(&self, index: usize) -> bool {
+        let count = self.instances.len();
+        let heard = (0..count)
+            .filter(|other| self.runs(*other) && (*other == index || self.has_link(*other, index)));
+        2 * heard.count() > count || self.has_path_to_brokers(index) && !self.are_brokers_down()
     }
 
     /// Whether `index` has started without receiving the records of a member that runs.
@@ -268,13 +276,18 @@ impl<'a> Tier<'a> {
         for other in (0..own.len()).filter(|other| *other != index) {
             let has_link = self.has_link(other, index);
             let is_received = has_link && self.runs(other);
-            let is_answered = self.has_link(index, other);
+            let is_alone = self.instances[other]
+                .process
+                .members
+                .values()
+                .all(|(seen, _)| !seen.state.counts());
+            let is_answered = self.has_link(index, other) || is_alone;
             let has_ended = self.instances[other].life == Life::Ended;
             let members = &mut self.instances[index].process.members;
             if is_received {
                 let mut seen = own[other].clone();
                 seen.cluster_address = Some(address(100 + other));
-                // A member sends only heartbeats to one that it has lost.
+                // A member sends only heartbeats to one that it has lost, unless it has lost all.
                 seen.record = seen.record.filter(|_| is_answered);
                 members.insert(other, (seen, self.now));
             } else if let Some((seen, received_at)) = members.get_mut(&other) {
