@@ -24,6 +24,8 @@ pub(super) struct Grouping {
     pub(super) outside: BTreeSet<EndpointId>,
     /// The cluster is not known because brokers without a verdict could belong to either side.
     pub(super) is_uncertain: bool,
+    /// The cluster is not known because the sides of these brokers are equal.
+    pub(super) tied: BTreeSet<EndpointId>,
     pub(super) groups: Vec<BTreeSet<EndpointId>>,
 }
 
@@ -43,8 +45,12 @@ impl Grouping {
         let neutral = neutral_brokers(&groups, &partners);
         let sides = groups.iter().map(|group| Side::new(group - &neutral, connections));
         let mut sides: Vec<_> = sides.collect();
-        let Some(first) = take_largest(&mut sides) else {
-            return Self { groups, ..Self::default() };
+        let first = match <[Side; 1]>::try_from(take_largest(&mut sides)) {
+            Ok([first]) => first,
+            Err(equal) => {
+                let tied = equal.into_iter().flat_map(|side| side.brokers).collect();
+                return Self { tied, groups, ..Self::default() };
+            }
         };
         let silent = connections.iter().filter(|(broker, _)| !partners.contains_key(broker));
         let silent: u64 = silent.map(|(_, count)| count).sum();
@@ -55,7 +61,7 @@ impl Grouping {
         let unreached: BTreeSet<_> = unreached.copied().collect();
         sides.retain(|side| !side.brokers.is_disjoint(&unreached));
         let outside = sides.into_iter().flat_map(|side| side.brokers).collect();
-        Self { cluster: &first.brokers | &neutral, outside, is_uncertain: false, groups }
+        Self { cluster: &first.brokers | &neutral, outside, groups, ..Self::default() }
     }
 }
 
@@ -72,13 +78,12 @@ impl Side {
     }
 }
 
-/// Removes the side with the most connections, and among equal ones that with the most brokers. `None`: sides still tie.
-fn take_largest(sides: &mut Vec<Side>) -> Option<Side> {
-    let most = sides.iter().map(|side| side.connections).max()?;
+/// Removes the sides with the most connections, and of those only the ones with the most brokers. Several are a tie.
+fn take_largest(sides: &mut Vec<Side>) -> Vec<Side> {
+    let most = sides.iter().map(|side| side.connections).max().unwrap_or(0);
     let size = |side: &Side| (side.connections >= most - most / EQUAL_WITHIN, side.brokers.len());
-    sides.sort_by_key(size);
-    let largest = sides.pop()?;
-    sides.last().is_none_or(|second| size(second) < size(&largest)).then_some(largest)
+    let largest = sides.iter().map(size).max();
+    sides.extract_if(.., |side| Some(size(side)) == largest).collect()
 }
 
 /// The brokers that have no broken link, and exchange messages with another group. They are never at fault, and count for no side.

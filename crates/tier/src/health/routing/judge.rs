@@ -162,7 +162,10 @@ impl RoutingJudge {
     /// Judges a round after its last step. `connections`: those of a broker, over the tier.
     pub fn end_round(&mut self, round: &ProbeRound, connections: impl Fn(EndpointId) -> u64) {
         let judged = self.brokers.iter().filter(|(_, rounds)| !rounds.is_backup);
-        self.last = Grouping::of(round, &judged.map(|(id, _)| (*id, connections(*id))).collect());
+        let found = Grouping::of(round, &judged.map(|(id, _)| (*id, connections(*id))).collect());
+        if !self.outlasts(&found) {
+            self.last = found;
+        }
         let Grouping { cluster, outside, is_uncertain, .. } = &self.last;
         for (broker, rounds) in self.brokers.iter_mut().filter(|(_, rounds)| !rounds.is_backup) {
             rounds.record(if cluster.is_empty() && !is_uncertain {
@@ -178,6 +181,13 @@ impl RoutingJudge {
         }
         self.keep_cluster_usable();
         self.record_links(round);
+    }
+
+    /// Whether the choice of a side stands, because the groups are the same and another has merely drawn level. Counts at the edge of a tie would make it flap.
+    fn outlasts(&self, found: &Grouping) -> bool {
+        let is_tie = !found.tied.is_disjoint(&self.last.cluster);
+        let is_chosen = self.cut_off().any(|broker| self.last.outside.contains(&broker));
+        is_tie && is_chosen && found.groups == self.last.groups
     }
 
     /// If the side that was cut off has become the cluster and the other is cut off by now, the first need not wait for another round.

@@ -102,6 +102,25 @@ fn a_tie_and_independent_brokers_are_only_reported() {
 }
 
 #[test]
+fn a_later_tie_of_the_same_sides_changes_nothing() {
+    let mut probe = Probe::healthy(&[100, 100, 100, 80]);
+    let chosen = [Heard, Heard, CutOff, CutOff];
+    assert_eq!(probe.rounds(3, split_at(2)), chosen);
+    probe.connections[3] = 100;
+    assert_eq!(probe.rounds(20, split_at(2)), chosen);
+    assert_eq!(probe.rounds(2, |from, to| from % 2 == to % 2), [Unjudged; 4]);
+}
+
+#[test]
+fn a_tie_of_two_other_sides_ends_the_choice() {
+    let three_sides = |from: u8, to: u8| from == to || from.max(to) < 2;
+    let mut probe = Probe::healthy(&[100, 100, 90, 90]);
+    assert_eq!(probe.rounds(3, three_sides), [Heard, Heard, CutOff, CutOff]);
+    probe.connections = vec![10, 10, 90, 90];
+    assert_eq!(probe.rounds(2, three_sides), [Unjudged; 4]);
+}
+
+#[test]
 fn a_link_in_one_direction_costs_the_emptier_of_its_brokers_and_no_third() {
     let standings = Probe::healthy(&[10, 1000, 10]).rounds(3, |from, to| (from, to) != (0, 1));
     assert_eq!(standings, [CutOff, Heard, Heard]);
