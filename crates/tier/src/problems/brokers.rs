@@ -4,6 +4,7 @@
 //! on all nodes), so in its first minutes, nothing weaker is held against the others.
 
 use super::broker::{BrokerFault, TierBroker, grouped, take_faults};
+use super::clients::are_too_many_to_be_retired;
 use super::facts::{BrokerCondition, ClientFailures, MemberFacts, PoolCondition};
 use super::problem::{Problem, ProblemCause, Severity, is_young};
 use super::storm::WAITING_MIN;
@@ -348,18 +349,25 @@ impl<'f> TierPool<'f> {
         }
         let code = refused.iter().map(|(.., login)| login.code).max()?;
         let brokers = distinct(refused.iter().map(|(broker, ..)| broker.label.as_str()));
-        let who = match brokers[..] {
-            [broker] => format!("broker {broker} refuses all logins"),
-            _ => format!("the brokers of pool {} refuse all logins", self.name),
+        let connected =
+            self.brokers.iter().map(TierBroker::connections).fold(0, u64::saturating_add);
+        let (level, logins) = if are_too_many_to_be_retired(good.len(), connected) {
+            (Severity::Error, "all logins")
+        } else {
+            (Severity::Warn, "clients that were served before")
         };
-        let text = format!("{who}: {}", code_description(code));
+        let who = match brokers[..] {
+            [broker] => format!("broker {broker} refuses"),
+            _ => format!("the brokers of pool {} refuse", self.name),
+        };
+        let text = format!("{who} {logins}: {}", code_description(code));
         let advice = format!(
             "check the user database of {}; {} clients were refused in a row: {}",
             examples(&brokers),
             at_least(clients.len()),
             examples(&clients),
         );
-        let problem = Problem::new(ProblemCause::LoginsRefused, Severity::Error, text, &advice);
+        let problem = Problem::new(ProblemCause::LoginsRefused, level, text, &advice);
         Some(problem.seen_by(refused.iter().map(|(_, member, _)| *member)))
     }
 

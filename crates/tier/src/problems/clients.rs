@@ -95,9 +95,13 @@ fn refusals(members: &[&MemberFacts], causes: &[Problem]) -> Vec<Problem> {
             by_reason.entry(&refusal.reason).or_default().push((&member.name, refusal));
         }
     }
-    by_reason.retain(|reason, _| !causes.iter().any(|cause| cause.explains_refusals(reason)));
     let service = TierService::of(members);
-    let mut found: Vec<_> = by_reason.values().filter_map(|all| refusal(all, &service)).collect();
+    let found = by_reason.iter().filter_map(|(reason, all)| {
+        refusal(all, &service).filter(|(_, problem)| {
+            !causes.iter().any(|cause| cause.explains_refusals(reason, problem.level))
+        })
+    });
+    let mut found: Vec<_> = found.collect();
     found.sort_by_key(|(count, problem)| (problem.cause, problem.level, Reverse(*count)));
     found.dedup_by_key(|(_, problem)| problem.cause);
     found.into_iter().map(|(_, problem)| problem).collect()
@@ -126,13 +130,17 @@ impl TierService {
         service
     }
 
-    /// Whether refusals for a reason of the clients hit good ones. In a quiet tier, a few retired devices outnumber all other attempts,
-    /// and were once served, too. So the refused ones must be many, or more than are connected.
+    /// Whether refusals for a reason of the clients hit good ones.
     fn refuses_good_clients(&self, served_before: usize) -> bool {
         let is_unproven = !self.has_ever_accepted && self.connected == 0;
-        let is_majority = served_before >= ADDRESSES_MIN && served_before as u64 > self.connected;
-        is_unproven || is_majority || served_before >= NAMES_MAX
+        is_unproven || are_too_many_to_be_retired(served_before, self.connected)
     }
+}
+
+/// In a quiet tier, a few retired devices outnumber all other attempts, and were once served, too. So the refused clients that were served
+/// before must be many, or more than are connected.
+pub(super) fn are_too_many_to_be_retired(served_before: usize, connected: u64) -> bool {
+    served_before >= NAMES_MAX || served_before >= ADDRESSES_MIN && served_before as u64 > connected
 }
 
 fn refusal(all: &[(&str, &RefusalCount)], service: &TierService) -> Option<(u64, Problem)> {

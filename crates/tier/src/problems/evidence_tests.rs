@@ -35,6 +35,28 @@ const AT_LIMIT: (C, Severity, &str) =
 
 pub(super) const EVIDENCE: &[Incident] = &[
     incident(
+        "all refuse the logins of a small fleet",
+        |tier| {
+            brokers(tier, &[0, 1, 2], |broker| {
+                refusing(broker, 5);
+                broker.connections = 1;
+            });
+        },
+        &[LOGINS],
+    ),
+    incident(
+        "the passwords of five devices were revoked, and no other connects",
+        |tier| {
+            brokers(tier, &[0, 1, 2], |broker| refusing(broker, 5));
+            refusals(tier, "connect_refused", RefusalOrigin::Client, 60, 5);
+        },
+        &[(
+            C::LoginsRefused,
+            Warn,
+            "the brokers of pool emqx refuse clients that were served before",
+        )],
+    ),
+    incident(
         "retired devices and typing errors in a quiet tier",
         |tier| {
             brokers(tier, &[0, 1, 2], refusing_strangers);

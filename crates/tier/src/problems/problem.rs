@@ -200,15 +200,17 @@ impl Problem {
         Self { for_s, ..self }
     }
 
-    const fn stops_all(&self) -> bool {
+    fn stops_all(&self) -> bool {
         use ProblemCause as C;
-        matches!(self.cause, C::NoBroker | C::PoolBlocked | C::LoginsRefused | C::PoolFull)
+        matches!(self.cause, C::NoBroker | C::PoolBlocked | C::PoolFull)
+            || self.cause == C::LoginsRefused && self.level == Severity::Error
     }
 
-    /// Whether refusals with this close reason follow from this problem.
-    pub(super) fn explains_refusals(&self, reason: &str) -> bool {
+    /// Whether refusals with this close reason, which would be a problem of this `level`, follow from this problem.
+    pub(super) fn explains_refusals(&self, reason: &str, level: Severity) -> bool {
         use ProblemCause as C;
         let follows = match reason {
+            "connect_refused" if self.cause == C::LoginsRefused => return self.level <= level,
             "no_endpoint" | "connect_failed" | "overloaded" => {
                 self.stops_all()
                     || self.cause == C::LocalFailure

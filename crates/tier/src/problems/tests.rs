@@ -334,15 +334,15 @@ const OF_BROKERS: &[Incident] = &[
     incident(
         "all refuse logins",
         |tier| {
-            brokers(tier, &[0, 1, 2], |broker| refusing(broker, 15));
-            refusals(tier, "connect_refused", RefusalOrigin::Client, 616, 15);
+            brokers(tier, &[0, 1, 2], |broker| refusing(broker, 50));
+            refusals(tier, "connect_refused", RefusalOrigin::Client, 616, 50);
         },
         &[LOGINS],
     ),
     incident(
         "one refuses logins",
         |tier| {
-            brokers(tier, &[1], |broker| refusing(broker, 15));
+            brokers(tier, &[1], |broker| refusing(broker, 50));
         },
         &[(C::LoginsRefused, Error, "broker 10.0.0.2:1883 refuses all logins")],
     ),
@@ -511,7 +511,7 @@ const COMBINED: &[Incident] = &[
         "refused logins and a dead broker",
         |tier| {
             brokers(tier, &[0], dead);
-            brokers(tier, &[1, 2], |broker| refusing(broker, 9));
+            brokers(tier, &[1, 2], |broker| refusing(broker, 50));
         },
         &[LOGINS, BROKER_DOWN],
     ),
@@ -526,7 +526,7 @@ const COMBINED: &[Incident] = &[
     incident(
         "refused logins with an earlier release",
         |tier| {
-            brokers(tier, &[0, 1, 2], |broker| refusing(broker, 15));
+            brokers(tier, &[0, 1, 2], |broker| refusing(broker, 50));
             released(
                 tier,
                 &[
