@@ -262,6 +262,9 @@ pub struct MembersView {
     /// The addresses of seeds at which no member is.
     #[cfg_attr(test, schemars(extend("optional" = true)))]
     pub missing: Vec<MissingView>,
+    /// The addresses of seeds at which this instance has seen no member yet, and which it does not yet call missing.
+    #[cfg_attr(test, schemars(extend("optional" = true)))]
+    pub awaited: Vec<String>,
 }
 
 /// The address of a seed at which no member is.

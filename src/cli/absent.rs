@@ -24,6 +24,13 @@ pub(super) fn warn_of_absent(members: &MembersView) {
         let name = plain(&seed.label());
         eprint_line(&format!("warning: the seed {name} is missing, and is left out"));
     }
+    // After a start or an upgrade, this may be a member that was lost before, and that still serves clients.
+    for address in &members.awaited {
+        let address = plain(address);
+        eprint_line(&format!(
+            "warning: the seed {address} has not answered yet, and may be left out"
+        ));
+    }
 }
 
 /// For a command that each member executes once, such as `kick`. `counts` shows which members have answered it.

@@ -91,8 +91,25 @@ async fn commands_fail_for_a_silent_member_and_orders_wait_for_it() {
     for commands in orders(&broker) {
         check(&tier, &commands, 0).await;
     }
+    check(&tier, &["level --dry-run", "level --instances --dry-run"].map(String::from), 0).await;
     check(&tier, &immediate(&broker), 1).await;
     tier.signal(2, Signal::CONT);
+}
+
+/// The other seed may be a member that was lost before this instance started.
+#[tokio::test]
+async fn commands_warn_of_a_seed_that_has_not_answered_yet() {
+    let (_brokers, _, mut tier) = new_tier().await;
+    tier.spawn(0, |_| {});
+    tier.wait_eligible(0, 2).await;
+    let seed = format!("{}:7946", tier.ip(1));
+    let members = async || tier.json(0, "/api/v1/members").await;
+    // On a slow machine it is missing by now.
+    let is_known = |all: &Value| all["awaited"][0] == seed || all["missing"][0]["address"] == seed;
+    wait::for_value("the seed", members, is_known).await;
+    let output = tier.output(0, &["ban", "192.0.2.1"]).await;
+    let is_named = String::from_utf8_lossy(&output.stderr).contains(&seed);
+    assert!(output.status.success() && is_named, "{output:?}");
 }
 
 /// lb-2 lacks the key with which the others encrypt, and they have its key.

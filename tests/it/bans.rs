@@ -266,7 +266,7 @@ async fn a_command_warns_when_its_order_cannot_be_stored() {
     assert!(good && output.contains("warning: not stored"), "{output}");
     std::fs::remove_dir(in_the_way).unwrap();
     let (good, output) = run_cli(&tier, 0, &["ban", "127.7.0.6"]);
-    assert!(good && !output.contains("warning"), "{output}");
+    assert!(good && !output.contains("not stored"), "{output}");
 }
 
 #[tokio::test]

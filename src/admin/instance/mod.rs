@@ -205,7 +205,8 @@ impl AdminBackend for InstanceBackend {
         let others = others.map(|member| member_view(member, &attendance, now));
         let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
         members.sort_by(|a, b| a.id.cmp(&b.id));
-        MembersView { members, missing: missing_views(&attendance, now) }
+        let awaited = attendance.awaited().map(|address| address.to_string()).collect();
+        MembersView { members, missing: missing_views(&attendance, now), awaited }
     }
 
     fn own_name(&self) -> NameView {

@@ -165,7 +165,7 @@ impl AdminBackend for FakeBackend {
             is_self: true,
             ..MemberView::default()
         }];
-        MembersView { members, missing: Vec::new() }
+        MembersView { members, ..MembersView::default() }
     }
 
     fn history(&self, query: HistoryQuery) -> HistoryView {

@@ -88,6 +88,12 @@ impl Attendance {
         })
     }
 
+    /// The addresses at which no member was seen yet.
+    pub fn awaited(&self) -> impl Iterator<Item = SocketAddr> {
+        let awaited = self.expected.iter().filter(|member| member.state == SeedState::Awaited);
+        awaited.map(|member| member.address)
+    }
+
     /// Whether this lost member will not come back.
     pub fn is_removed(&self, name: &str) -> bool {
         self.removed.iter().any(|removed| **removed == *name)
