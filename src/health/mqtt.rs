@@ -287,6 +287,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_reset_of_a_probe_without_a_login_counts_as_a_close() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (endpoint, connect) = (listener.local_addr().unwrap().into(), plain());
+        let deadline = long_deadline();
+        // A socket that is closed with unread bytes sends a reset.
+        let reset = async { listener.accept().await.unwrap().0.peek(&mut [0]).await.unwrap() };
+        let (_, outcome) =
+            tokio::join!(reset, probe(endpoint, &connect, ProxyHeader::None, &deadline));
+        let outcome = ProbeOutcome::from(outcome);
+        let is_silent =
+            matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Silent(_), .. });
+        assert!(is_silent, "{outcome:?}");
+    }
+
+    #[tokio::test]
     async fn a_refused_login_is_a_warning_only_if_the_probe_has_one() {
         for (username, bytes) in [(None, CONNECT_V5.len()), (Some("me"), CONNECT_V5.len() + 4)] {
             let login = connect(5, "probe-1", username, None);

@@ -217,7 +217,8 @@ async fn a_lost_member_stays_listed_while_its_name_server_replies_also_after_an_
         tier.wait_members(index, 1).await;
         wait_answer(&tier, index, &[0, 1]).await;
     }
-    assert!(run(&tier, &["name"]).await.1.contains("it is lost, but may still serve clients"));
+    let is_explained = |output: &String| output.contains("it is lost, but may still serve clients");
+    wait::for_value("the reason", async || run(&tier, &["name"]).await.1, is_explained).await;
 
     let _new = crate::running::RunningBinary::start_with_log(
         &folder.join("lb-0.toml"),
