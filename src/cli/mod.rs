@@ -107,7 +107,7 @@ enum RemoteCommand {
     Pools(remote::PoolsArgs),
     /// Show the instances of the tier
     Members(remote::WideArgs),
-    /// Show the addresses of the tier's own name, and the records for its parent zone
+    /// Show the DNS records of a tier that is the name server for its clients' host name
     Name(name::NameArgs),
     /// Reload the configuration file of an instance or of all, and show what changed
     Reload(reload::ReloadArgs),

@@ -236,7 +236,7 @@ fn admission(table: &ConfigTable<'_>) -> Option<AdmissionSettings> {
     let queue = table.key(
         "queue",
         integer(0..=1_000_000_u32).or(10_000),
-        "Maximum number of clients that wait for their turn on this instance.",
+        "Maximum number of clients that wait for their turn on this instance. Further ones are refused as \"server busy\".",
     ) as usize;
     let max_wait = table.key(
         "max_wait",
