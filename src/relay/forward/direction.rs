@@ -13,6 +13,7 @@ use crate::relay::guard::ConnectionGuard;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::task::{Poll, ready};
+use tidegate_tier::closing::goodbye::{Flow, FlowState, PacketPosition};
 use tidegate_wire::buffers::{ReadBuffers, Scratch, with_scratch};
 use tidegate_wire::mqtt::DISCONNECT;
 use tidegate_wire::mqtt::guard::Framer;
@@ -127,6 +128,25 @@ impl Direction {
             return BrokerGoodbye::End;
         }
         planned
+    }
+
+    /// How a planned close sees it.
+    pub(crate) fn flow(&self) -> Flow {
+        let state = match self.state {
+            State::Open => FlowState::Open,
+            State::SourceEnded | State::Cut | State::Discarding => FlowState::Ended,
+            State::Over => FlowState::Over,
+        };
+        let position = if !self.is_followed() {
+            PacketPosition::Unknown
+        } else if !self.is_between_packets() {
+            PacketPosition::Inside
+        } else if self.ended_with_disconnect() {
+            PacketPosition::AfterDisconnect
+        } else {
+            PacketPosition::Between
+        };
+        Flow { state, position }
     }
 
     /// Whether the source has ended or is no longer forwarded.

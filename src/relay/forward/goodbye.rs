@@ -10,7 +10,7 @@
 //!    ([`crate::wills`]), or just ends.
 //!
 //! For this, both directions are followed packet by packet. MQTT 3.x clients without a will are not followed: a broker treats the end of
-//! their connection like a DISCONNECT.
+//! their connection like a DISCONNECT. [`ClosingConnection`] decides the steps; this file takes them, and keeps the time.
 
 use super::Relay;
 use super::direction::{BrokerGoodbye, RelayPath};
@@ -25,6 +25,7 @@ use crate::wills::{self, HeldConnection, HoldTicket, LostMessages};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
+use tidegate_tier::closing::goodbye::{CloseKind, CloseStep, ClosingConnection, HoldStage};
 use tidegate_tier::wills::ClosedClient;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::with_scratch;
@@ -220,61 +221,87 @@ impl Relay {
         self.leaving.as_ref().map_or(BrokerGoodbye::End, |leaving| leaving.goodbye)
     }
 
-    /// Notifies the client when that is possible. `true`: the connection is to end now, because the client has left, is back, or must not be
-    /// waited for.
+    /// Takes the steps that are possible now. `true`: the connection is to end, because the client has left, is back, or must not be waited
+    /// for.
     pub(super) fn continue_leaving(&mut self) -> bool {
         let (Some(leaving), Some(reason)) = (&mut self.leaving, self.guard.connection.order())
         else {
             return false;
         };
-        let now = self.guard.context.clock.now();
-        let mut may_notify = now >= leaving.notify_at && !self.down.has_ended();
-        let mut is_back = false;
-        if let Some(hold) = &mut leaving.hold {
+        let is_back = leaving.hold.as_mut().is_some_and(|hold| {
             let waker = Waker::from(Arc::clone(&self.guard.connection));
-            is_back = hold.ticket.poll_ending(&mut Context::from_waker(&waker)).is_ready();
-            may_notify &= self.up.is_between_packets();
-            if may_notify && hold.to_client.is_none() {
-                hold.to_broker.is_final = true;
-                hold.to_client = self.down.position().map(PacketGate::new);
+            hold.ticket.poll_ending(&mut Context::from_waker(&waker)).is_ready()
+        });
+        while let Some(leaving) = &self.leaving {
+            let connection = ClosingConnection {
+                kind: self.close_kind(leaving, is_back),
+                up: self.up.flow(),
+                down: self.down.flow(),
+                has_backlog: self.client.unsent() > 0,
+            };
+            match connection.next_step() {
+                CloseStep::Gate => self.close_gates(),
+                CloseStep::Notify => self.notify(reason),
+                CloseStep::CutOff => {
+                    self.up.cut_off();
+                    self.drive(RelayPath::ToBroker);
+                }
+                CloseStep::Dismiss => {
+                    self.send_close();
+                    return true;
+                }
+                CloseStep::Hold => return true,
+                CloseStep::Wait => break,
             }
+        }
+        false
+    }
+
+    fn close_kind(&self, leaving: &Leaving, is_back: bool) -> CloseKind {
+        let connection = &self.guard.connection;
+        let Some(hold) = &leaving.hold else {
+            let loses_messages = self.down.has_discarded() || connection.details().is_sharing;
+            return CloseKind::Plain {
+                // The event loop polls again if there is more to read.
+                has_unread: connection.is_scheduled(),
+                is_urgent: self.is_mqtt() && (leaving.has_will || loses_messages),
+            };
+        };
+        let stage = if hold.to_broker.is_final {
+            HoldStage::Gated
+        } else if self.guard.context.clock.now() < leaving.notify_at {
+            HoldStage::Announcing
         } else {
-            // The client first gets all that its broker has sent. The event loop polls again if there is more to read.
-            may_notify &= !self.guard.connection.is_scheduled();
-        }
-        let (is_plain, has_will) = (leaving.hold.is_none(), leaving.has_will);
-        if may_notify
-            && self.client.unsent() == 0
-            && (!self.down.is_followed() || self.down.is_between_packets())
-        {
-            leaving.leave_by =
-                leaving.leave_by.max(now.saturating_add(WorkerClock::ticks(STEP_TIME) - 1));
-            self.send_reason(reason);
-            self.down.cut_off();
-            self.drive(RelayPath::ToClient);
-        }
-        let is_harmful = self.down.has_ended()
-            && (has_will
-                || self.down.has_discarded()
-                || self.guard.connection.details().is_sharing);
-        let is_cut = is_plain && is_harmful && self.is_mqtt();
-        if is_cut && !self.up.has_ended() {
-            self.up.cut_off();
-            self.drive(RelayPath::ToBroker);
-        }
-        // Its broker has closed. As after a plain close, the client's sends must fail instead of being discarded.
-        let is_unheard = is_cut && self.down.is_over() && self.client.unsent() == 0;
-        // The hold has to see a message that ends it before more of them are lost.
-        let is_urgent = !is_plain
-            && self.down.has_ended()
+            HoldStage::Announced
+        };
+        CloseKind::Held { stage, is_decided: is_back || self.has_message_for_hold() }
+    }
+
+    /// Whether the broker has sent something that the client no longer gets, and that may end the hold.
+    fn has_message_for_hold(&self) -> bool {
+        self.down.has_ended()
             && self.broker.unsent() == 0
             && self.guard.connection.details().lost_in_hold() != LostMessages::None
-            && self.broker.has_input();
-        if is_back || is_urgent || is_unheard {
-            self.send_close();
-            return true;
+            && self.broker.has_input()
+    }
+
+    fn close_gates(&mut self) {
+        if let Some(hold) = self.leaving.as_mut().and_then(|leaving| leaving.hold.as_mut()) {
+            hold.to_broker.is_final = true;
+            hold.to_client = self.down.position().map(PacketGate::new);
         }
-        self.up.is_over() && self.up.goodbye(self.goodbye()) == BrokerGoodbye::Hold
+    }
+
+    /// Ends the stream to the client, which then has a whole step to notice that.
+    fn notify(&mut self, reason: CloseReason) {
+        let later =
+            self.guard.context.clock.now().saturating_add(WorkerClock::ticks(STEP_TIME) - 1);
+        if let Some(leaving) = &mut self.leaving {
+            leaving.leave_by = leaving.leave_by.max(later);
+        }
+        self.send_reason(reason);
+        self.down.cut_off();
+        self.drive(RelayPath::ToClient);
     }
 
     /// Sends the client the reason for the end, if the operator wants that.

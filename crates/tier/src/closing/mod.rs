@@ -1,7 +1,7 @@
 //! Decides which connections a member closes on purpose, and when.
 //!
 //! Each cause is a job in one table. The members publish which jobs they run, so all jobs of the tier share one rate without a leader.
-//! What happens to the client and its will after the close is not decided here.
+//! [`goodbye`] has the steps of a single close. What happens to the client's will afterwards is not decided here.
 //!
 //! Reading order: [`job`], [`table`], [`rate`]. Then the causes that have rules of their own: [`empty`], [`down`], [`vanished`], [`unfit`],
 //! [`level`] with [`brake`], [`instances`], [`stop`].
@@ -11,6 +11,7 @@ pub mod down;
 pub mod empty;
 #[cfg(test)]
 mod fixtures;
+pub mod goodbye;
 pub mod instances;
 pub mod job;
 pub mod level;

@@ -1,0 +1,141 @@
+//! The steps of one planned close: when the client is notified, and whether it is waited for.
+//!
+//! The relay describes the connection, takes the step that [`ClosingConnection::next_step`] names, and asks again, until it is to wait or to
+//! end. The deadlines are the relay's.
+
+/// Where the forwarding in one direction stands in the packets of its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PacketPosition {
+    /// The packets are not followed.
+    Unknown,
+    /// A part of a packet has been forwarded.
+    Inside,
+    /// The next byte begins a packet.
+    Between,
+    /// The same, and the last packet was a DISCONNECT.
+    AfterDisconnect,
+}
+
+/// How far one direction has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlowState {
+    /// It is forwarded.
+    Open,
+    /// Nothing more is forwarded, but the source may still send.
+    Ended,
+    /// The source has closed, and the sink knows that.
+    Over,
+}
+
+/// One direction of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flow {
+    /// See the type.
+    pub state: FlowState,
+    /// See the type.
+    pub position: PacketPosition,
+}
+
+/// How far a hold is prepared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldStage {
+    /// The other members may not know of it yet, and the client could be back there within a millisecond.
+    Announcing,
+    /// Packets are forwarded as usual.
+    Announced,
+    /// Only whole packets are forwarded, so that the hold begins between two.
+    Gated,
+}
+
+/// What becomes of the broker's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseKind {
+    /// It ends.
+    Plain {
+        /// The broker may have sent more than has been read. The client gets that first.
+        has_unread: bool,
+        /// Waiting for the client does harm: its will must come before it is back, or messages for it are lost meanwhile.
+        is_urgent: bool,
+    },
+    /// It is held for the client's will.
+    Held {
+        /// See the type.
+        stage: HoldStage,
+        /// The client is back, or a message waits that ends the hold and must not be followed by more.
+        is_decided: bool,
+    },
+}
+
+/// A connection in a planned close.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClosingConnection {
+    /// See the type.
+    pub kind: CloseKind,
+    /// From the client to the broker.
+    pub up: Flow,
+    /// From the broker to the client.
+    pub down: Flow,
+    /// The client's socket has not taken all that was forwarded to it.
+    pub has_backlog: bool,
+}
+
+/// What the relay does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseStep {
+    /// Forward only whole packets from now on.
+    Gate,
+    /// End the stream to the client.
+    Notify,
+    /// End the stream to the broker.
+    CutOff,
+    /// Close the client's socket without waiting for it.
+    Dismiss,
+    /// The client has left between two packets, so its hold begins.
+    Hold,
+    /// Nothing, until a socket or the time changes.
+    Wait,
+}
+
+impl ClosingConnection {
+    /// See the module.
+    pub fn next_step(self) -> CloseStep {
+        match self.kind {
+            CloseKind::Plain { has_unread, is_urgent } => self.plain_step(has_unread, is_urgent),
+            CloseKind::Held { stage, is_decided } => self.held_step(stage, is_decided),
+        }
+    }
+
+    fn plain_step(self, has_unread: bool, is_urgent: bool) -> CloseStep {
+        match self.down.state {
+            FlowState::Open if !has_unread && self.has_whole_packets() => CloseStep::Notify,
+            FlowState::Open => CloseStep::Wait,
+            _ if !is_urgent => CloseStep::Wait,
+            _ if self.up.state == FlowState::Open => CloseStep::CutOff,
+            // As after a plain proxy's close, the client's sends must fail instead of being discarded.
+            FlowState::Over if !self.has_backlog => CloseStep::Dismiss,
+            FlowState::Ended | FlowState::Over => CloseStep::Wait,
+        }
+    }
+
+    fn held_step(self, stage: HoldStage, is_decided: bool) -> CloseStep {
+        use PacketPosition::{AfterDisconnect, Between};
+        let is_ready = self.down.state == FlowState::Open
+            && matches!(self.up.position, Between | AfterDisconnect);
+        match stage {
+            HoldStage::Announced if is_ready => CloseStep::Gate,
+            HoldStage::Gated if is_ready && self.has_whole_packets() => CloseStep::Notify,
+            _ if is_decided => CloseStep::Dismiss,
+            _ if self.up == (Flow { state: FlowState::Over, position: Between }) => CloseStep::Hold,
+            _ => CloseStep::Wait,
+        }
+    }
+
+    /// Whether the client has received no part of a packet without its rest, as far as that is known.
+    fn has_whole_packets(self) -> bool {
+        !self.has_backlog && self.down.position != PacketPosition::Inside
+    }
+}
+
+#[cfg(test)]
+#[path = "goodbye_tests.rs"]
+mod tests;
