@@ -7,6 +7,9 @@ use crate::clock::now;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+/// The thread that sends heartbeats. It must do no work that grows with the number of connections.
+pub(crate) const CONTROL_THREAD: &str = "tidegate-control";
+
 /// A thread of this niceness gets a tenth of a saturated core.
 const NICENESS: i32 = 10;
 

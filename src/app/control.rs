@@ -1,4 +1,4 @@
-//! Builds the parts on the control thread: pools, cluster, closer, admin API, reloads and upgrades.
+//! Builds the parts that the control thread runs or starts: pools, cluster, closer, admin API, reloads and upgrades.
 
 use super::start::StartError;
 use crate::admin::AdminApi;
@@ -13,6 +13,7 @@ use crate::discovery::Resolver;
 use crate::metrics::Metrics;
 use crate::name_server::{NameServer, NameSocket, NameSources};
 use crate::orders::Orders;
+use crate::priority::CONTROL_THREAD;
 use crate::process::admin_server::AdminServer;
 use crate::process::control_loop::{ChangeLoop, ControlLoop, Shutdown};
 use crate::process::handover::OldProcess;
@@ -36,7 +37,7 @@ use crate::running::phase::InstancePhase;
 use crate::running::pool_set::{PoolSet, Pools};
 use crate::running::pools::PoolDependencies;
 use crate::running::tier::Tier;
-use crate::tasks::Tasks;
+use crate::tasks::{TaskThread, Tasks};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::io;
@@ -97,7 +98,7 @@ impl Control {
     pub(crate) fn start(self) -> Result<(JoinHandle<()>, PoolSet, Tier), StartError> {
         let (report, started) = sync_channel::<StartResult>(1);
         let thread = std::thread::Builder::new()
-            .name("tidegate-control".into())
+            .name(CONTROL_THREAD.into())
             .spawn(move || self.run(&report))
             .map_err(StartError::Thread)?;
         let lost = |_gone| StartError::Thread(io::ErrorKind::BrokenPipe.into());
@@ -145,7 +146,9 @@ impl Control {
             joined = self.join(&pool_deps, &cluster_tasks) => joined?,
         };
         let (pools, tier) = (joined.link.pools.clone(), joined.tier.clone());
-        let closer = self.start_closer(&pools, &pool_deps);
+        let closer_thread =
+            TaskThread::start("tidegate-closer", &tasks).map_err(StartError::Thread)?;
+        let closer = self.start_closer(&pools, &pool_deps, &closer_thread.tasks);
         let (reloads, requests) = mpsc::channel(RELOADS_MAX);
         let channels =
             ConfigChannels { active, drift: ConfigDrift::register(&self.metrics), reloads };
@@ -193,6 +196,7 @@ impl Control {
             stop: self.stop,
             cluster_tasks,
             reload_socket,
+            _closer_thread: closer_thread,
         })
     }
 
@@ -206,7 +210,7 @@ impl Control {
         let pools = PoolSet::default();
         pools.register(&self.metrics, Arc::clone(wills));
         let configured = config.pools.iter();
-        pools.store(Pools {
+        pools.change(|_| Pools {
             current: configured.map(|settings| pool_deps.start(config, settings)).collect(),
             leaving: Vec::new(),
         });
@@ -275,16 +279,22 @@ impl Control {
         Ok(names)
     }
 
-    fn start_closer(&self, pools: &PoolSet, pool_deps: &PoolDependencies) -> Arc<Closer> {
+    fn start_closer(
+        &self,
+        pools: &PoolSet,
+        pool_deps: &PoolDependencies,
+        tasks: &Tasks,
+    ) -> Arc<Closer> {
         let closer = Arc::new(Closer::new(
             self.listeners.worker_slots.as_slice().into(),
             pools.clone(),
             Arc::clone(&self.listeners.active),
             pool_deps.active_config.clone(),
             Arc::clone(&self.listeners.wills),
+            tasks.clone(),
         ));
         closer.register(&self.metrics);
-        pool_deps.tasks.spawn(Arc::clone(&closer).run());
+        tasks.spawn(Arc::clone(&closer).run());
         closer
     }
 
@@ -355,6 +365,7 @@ impl Control {
         closer: Arc<Closer>,
         pool_deps: &PoolDependencies,
     ) -> Upgrader {
+        let closer_tasks = closer.tasks.clone();
         Upgrader {
             socket: None,
             phase: self.phase.subscribe(),
@@ -372,7 +383,8 @@ impl Control {
                 active_config: pool_deps.active_config.clone(),
                 close_banned: Arc::new(move || closer.apply_bans()),
             },
-            ban_tasks: pool_deps.tasks.group(),
+            ban_tasks: closer_tasks.group(),
+            closer_tasks,
             tasks: pool_deps.tasks.clone(),
         }
     }

@@ -8,6 +8,7 @@ use crate::listener::WorkerSlot;
 use crate::running::active_config::ConfigReceiver;
 use crate::running::listeners::ActiveListeners;
 use crate::running::pool_set::PoolSet;
+use crate::tasks::Tasks;
 use crate::wills::Wills;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -48,6 +49,8 @@ pub(crate) struct Closer {
     pub(super) listeners: ActiveListeners,
     pub(super) active_config: ConfigReceiver,
     pub(crate) wills: Arc<Wills>,
+    /// Those of its own thread. A visit of a million connections takes longer than the pause between two heartbeats.
+    pub(crate) tasks: Tasks,
     /// Locked before any registry. The admin thread reads it, so no connections are visited under it.
     pub(super) table: Mutex<JobTable<SelectedConnection, JobRule>>,
     submitted: Notify,
@@ -70,6 +73,7 @@ impl Closer {
         listeners: ActiveListeners,
         active_config: ConfigReceiver,
         wills: Arc<Wills>,
+        tasks: Tasks,
     ) -> Self {
         let table = Mutex::new(JobTable::new(fastrand::u64(..)));
         Self {
@@ -78,6 +82,7 @@ impl Closer {
             listeners,
             active_config,
             wills,
+            tasks,
             table,
             submitted: Notify::new(),
         }

@@ -1,4 +1,4 @@
-//! Closes connections on purpose. One task runs a table of jobs, and each cause has a file that says what its job selects and when it ends.
+//! Closes connections on purpose. One task, on a thread of its own, runs a table of jobs, and each cause has a file that says what its job selects and when it ends.
 //!
 //! The decisions are in `tidegate_tier::closing`. What a close means for client, broker and will is in `relay`.
 //!

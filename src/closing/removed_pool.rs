@@ -4,7 +4,6 @@ use super::closer::{CloseJob, Closer, until_cancelled};
 use super::selection::{Selection, Selector};
 use crate::clock::now;
 use crate::listener::WorkerSlot;
-use crate::running::pool_set::Pools;
 use crate::running::pools::RunningPool;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,7 +35,7 @@ impl Closer {
             let since = *removed.entry(name.clone()).or_insert_with(now);
             let grace = self.active_config.borrow().config.drain.grace;
             if now() >= since + UNCOUNTED_FOR && !self.has_connections(running) {
-                self.end_pool(running);
+                self.end_pool(&name);
             } else if now() >= since + grace && !self.has_job(&key(&name)) {
                 self.submit(CloseJob {
                     key: key(&name),
@@ -59,13 +58,16 @@ impl Closer {
             || self.worker_slots.iter().any(has_one)
     }
 
-    fn end_pool(&self, running: &RunningPool) {
-        let pool = running.pool.name();
-        let closed = self.cancel(&key(pool));
-        tracing::info!(pool, closed, "removed pool drained");
-        let mut pools = Pools::clone(&self.pools.now());
-        pools.leaving.retain(|leaving| leaving.pool.name() != pool);
-        self.pools.store(pools);
-        running.tasks.end.cancel();
+    /// Does nothing if a reload has just added the pool again.
+    fn end_pool(&self, pool: &str) {
+        self.pools.change(|before| {
+            let mut pools = before.clone();
+            for running in pools.leaving.extract_if(.., |running| running.pool.name() == pool) {
+                let closed = self.cancel(&key(pool));
+                tracing::info!(pool, closed, "removed pool drained");
+                running.tasks.end.cancel();
+            }
+            pools
+        });
     }
 }

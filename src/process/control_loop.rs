@@ -12,7 +12,7 @@ use super::upgrade::upgrader::Upgrader;
 use super::watch::certificates;
 use crate::api::orders::ReloadOrder;
 use crate::running::active_config::ReloadRequest;
-use crate::tasks::Tasks;
+use crate::tasks::{TaskThread, Tasks};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +24,7 @@ pub(crate) struct ControlLoop {
     /// Ends after the cluster has announced that this instance leaves.
     pub(crate) cluster_tasks: Tasks,
     pub(crate) reload_socket: Option<ReloadSocket>,
+    pub(crate) _closer_thread: TaskThread,
 }
 
 /// Reloads and upgrades, and the servers that both change.

@@ -7,7 +7,7 @@ use super::forward::idle::{self, IdleWatch, NO_TIMEOUT};
 use super::migration::{MigratedConnection, MigrationGuard};
 use super::worker_clock::WorkerClock;
 use crate::close_reason::CloseReason;
-use crate::priority::give_way;
+use crate::priority::{CONTROL_THREAD, give_way};
 use crate::reactor::Reactor;
 use crate::reactor::waker::Waker;
 use crate::relay::busiest::{self, BusiestClients, ConnectStats, EndedConnection};
@@ -179,30 +179,23 @@ impl ConnectionRegistry {
         refused.collect()
     }
 
-    /// Calls `visitor` for the connections from index `from` on, in batches, until it returns `false`. Returns the index to continue from,
-    /// or `None` at the end.
-    fn walk(
+    /// Calls `visitor` for one batch of connections from index `from` on, until it returns `false`. Returns the index to continue from, or
+    /// `None` at the end.
+    fn walk_batch(
         &self,
         from: usize,
         mut visitor: impl FnMut(&Arc<Connection>) -> bool,
     ) -> Option<usize> {
-        let mut index = from;
-        loop {
-            let table = self.table.lock();
-            let connections = &table.connections;
-            let end = connections.capacity();
-            for key in index..end.min(index + BATCH) {
-                if let Some(connection) = connections.get(key)
-                    && !visitor(connection)
-                {
-                    return Some(key + 1);
-                }
-            }
-            index += BATCH;
-            if index >= end {
-                return None;
+        let table = self.table.lock();
+        let end = table.connections.capacity().min(from + BATCH);
+        for key in from..end {
+            if let Some(connection) = table.connections.get(key)
+                && !visitor(connection)
+            {
+                return Some(key + 1);
             }
         }
+        (end < table.connections.capacity()).then_some(end)
     }
 
     /// Calls `visitor` for the connections from index `from` on, until it returns `false`. Returns the index to continue from, or `None`
@@ -215,6 +208,7 @@ impl ConnectionRegistry {
         from: usize,
         mut visitor: impl FnMut(&ConnectionView<'_>) -> bool,
     ) -> Option<usize> {
+        debug_assert_ne!(std::thread::current().name(), Some(CONTROL_THREAD));
         let (mut first, mut piece) = (from, Vec::with_capacity(PIECE));
         loop {
             let table = self.table.lock();
@@ -303,7 +297,7 @@ impl ConnectionRegistry {
     }
 
     /// Requests that connections without TLS move to `sink` if `is_selected` is true for them, from index `from` on, until `count` of them
-    /// are joined ones. Returns that number, and the index to continue from, or `None` at the end. Connections that cannot move yet do so
+    /// are joined ones or a batch has ended. Returns that number, and the index to continue from, or `None` at the end. Connections that cannot move yet do so
     /// as soon as they can.
     pub fn migrate_some(
         &self,
@@ -315,7 +309,7 @@ impl ConnectionRegistry {
         self.supports_positions.store(sink.supports_positions, Relaxed);
         self.table.lock().migration_tx = Some(sink.to.clone());
         let mut requested = 0;
-        let next = self.walk(from, |connection| {
+        let next = self.walk_batch(from, |connection| {
             let details = connection.details();
             let (is_joined, has_tls) = (details.endpoint.is_some(), details.tls.is_some());
             drop(details);

@@ -9,12 +9,15 @@ use crate::metrics::{LiveCollector, Metrics};
 use crate::pool::{Pool, PoolCollector};
 use crate::wills::{WillCollector, Wills};
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PoolSet {
     pools: Arc<ArcSwap<Pools>>,
+    /// Reloads and the closer both change the list.
+    changing: Arc<Mutex<()>>,
     jobs: Arc<JobExchange>,
     name: Arc<NameExchange>,
 }
@@ -61,9 +64,10 @@ impl PoolSet {
         self.pools.load_full()
     }
 
-    /// Only for the control thread.
-    pub(crate) fn store(&self, pools: Pools) {
-        self.pools.store(Arc::new(pools));
+    /// Replaces the list with what `change` makes of it. No other change runs meanwhile.
+    pub(crate) fn change(&self, change: impl FnOnce(&Pools) -> Pools) {
+        let _changing = self.changing.lock();
+        self.pools.store(Arc::new(change(&self.now())));
     }
 
     /// The jobs that close connections, which travel in the records of the pools.

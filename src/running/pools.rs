@@ -248,7 +248,7 @@ impl PoolDependencies {
             }
         };
         let status = running.discovery.clone();
-        let Tasks { tracker, end } = &running.discovery_tasks;
+        let Tasks { tracker, end, .. } = &running.discovery_tasks;
         discovery::spawn(name, source, &self.resolver.load(), found, status, tracker, end);
     }
 }

@@ -215,7 +215,7 @@ impl Reloader {
             self.pool_deps.resolver.store(Arc::new(resolver));
         }
         self.limits.change(new);
-        self.change_pools(new, dns_changed);
+        self.pools.change(|before| self.change_pools(before, new, dns_changed));
         // Operators may have set another level in the meantime.
         log::change(level, *format);
         self.change_listeners(listeners, opened, new);
@@ -243,8 +243,7 @@ impl Reloader {
         self.pool_deps.own.set(accepting.chain([new.admin.bind]));
     }
 
-    fn change_pools(&self, new: &Config, dns_changed: bool) {
-        let before = self.pools.now();
+    fn change_pools(&self, before: &Pools, new: &Config, dns_changed: bool) -> Pools {
         let change = |settings: &crate::config::PoolConfig| {
             let name = &settings.pool.name;
             let known = before.counted().find(|running| running.pool.name() == name);
@@ -262,7 +261,7 @@ impl Reloader {
         };
         let leaving: Vec<_> = before.counted().filter(is_gone).cloned().collect();
         // The closer ends the pools that leave.
-        self.pools.store(Pools { current, leaving });
+        Pools { current, leaving }
     }
 }
 

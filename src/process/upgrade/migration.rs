@@ -99,6 +99,8 @@ impl MigrationSender {
                     connections.push(migrated);
                 }
                 self.send_connections(connections).await;
+                // Where all connections have TLS, nothing else in this loop lets heartbeats go out.
+                tokio::task::yield_now().await;
             }
         }
         if self.moved > 0 {

@@ -51,6 +51,8 @@ pub(crate) struct Upgrader {
     /// They start again in that cluster, in place of `ban_tasks`.
     pub(crate) bans: Bans,
     pub(crate) ban_tasks: Tasks,
+    /// Bans visit all connections, so they run on the closer's thread.
+    pub(crate) closer_tasks: Tasks,
     /// The tasks that end with this process.
     pub(crate) tasks: Tasks,
 }
@@ -279,7 +281,7 @@ impl Upgrader {
         // The cluster's bans now arrive here. They also apply to the remaining connections.
         let tier = Tier::new(self.link.orders.clone(), cluster.clone());
         self.ban_tasks.end.cancel();
-        Bans { tier: tier.clone(), ..self.bans.clone() }.start(&self.tasks);
+        Bans { tier: tier.clone(), ..self.bans.clone() }.start(&self.closer_tasks);
         // This fails if the cluster's queue is full, and does no harm.
         cluster.announce_leaving().ok();
         for running in &self.link.pools.now().current {
