@@ -3,10 +3,12 @@
 use super::api_client::Client;
 use super::eprint_line;
 use super::output::plain;
+use crate::api::lenient::Lenient;
 use crate::api::orders::MemberCountView;
 use crate::api::views::{MemberView, MembersView};
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use tidegate_tier::members::view::{MemberState, is_old_process};
+use tidegate_tier::problems::{ProblemCause, Severity};
 
 /// Whether a command can succeed without this member: it has ended, or will not come back.
 pub(super) fn is_excused(member: &MemberView) -> bool {
@@ -42,7 +44,25 @@ pub(super) fn require_all(client: &Client, counts: &[MemberCountView]) -> anyhow
         silent.is_empty(),
         "no answer from {silent}: the command has not reached the clients there; see `tidegate members`"
     );
-    Ok(())
+    require_none_lost_elsewhere(client, &members)
+}
+
+/// An instance that has started since a member was lost knows only a seed without an answer. The others still know the member.
+pub(super) fn require_none_lost_elsewhere(
+    client: &Client,
+    members: &MembersView,
+) -> anyhow::Result<()> {
+    if members.awaited.is_empty() && members.missing.is_empty() {
+        return Ok(());
+    }
+    let lost = Lenient::from(ProblemCause::InstanceLost).to_string();
+    let mut problems = client.tier_problems()?.view()?.problems.into_iter();
+    match problems.find(|problem| problem.cause == lost && problem.level == Severity::Error) {
+        Some(problem) => {
+            bail!("{}; the command has not reached the clients there", plain(&problem.text))
+        }
+        None => Ok(()),
+    }
 }
 
 fn silent_members(members: &MembersView, counts: &[MemberCountView]) -> Vec<String> {

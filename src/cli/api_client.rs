@@ -204,6 +204,11 @@ impl Client {
         self.request(Method::GET, "/api/v1/problems")
     }
 
+    /// The same over all members.
+    pub fn tier_problems(&self) -> Requested<ProblemsView> {
+        self.request(Method::GET, "/api/v1/problems?tier")
+    }
+
     /// `GET /api/v1/members`
     pub fn members(&self) -> Requested<MembersView> {
         self.request(Method::GET, "/api/v1/members")

@@ -1,6 +1,6 @@
 //! `tidegate reload`: of one instance, or of all members one by one. Mistakes in a file are a configuration error, as for `check`.
 
-use super::absent::{is_excused, warn_of_absent};
+use super::absent::{is_excused, require_none_lost_elsewhere, warn_of_absent};
 use super::api_client::{ApiResponse, Client, ClientError};
 use super::output::{plain, reload_lines};
 use super::remote::{AdminArgs, terminal_safe};
@@ -34,7 +34,9 @@ pub(super) struct ReloadArgs {
 pub(super) fn reload(args: &ReloadArgs, global: &AdminArgs) -> Result<(), CliError> {
     let admin = args.admin.or(global);
     if args.all {
-        return verdict(&reload_all(&admin, args.check)?);
+        let (reloads, lost) = reload_all(&admin, args.check)?;
+        verdict(&reloads)?;
+        return Ok(lost?);
     }
     let response = if args.service {
         match service::reload()? {
@@ -88,11 +90,15 @@ struct MemberReload {
 }
 
 /// The queried instance comes first: it is the one whose file the operator is most likely to have just changed. It comes last if its
-/// `[admin]` changes, because it passes on the requests.
-fn reload_all(admin: &AdminArgs, is_check: bool) -> anyhow::Result<Vec<MemberReload>> {
+/// `[admin]` changes, because it passes on the requests. The second result is an error if other members know of a lost one.
+fn reload_all(
+    admin: &AdminArgs,
+    is_check: bool,
+) -> anyhow::Result<(Vec<MemberReload>, anyhow::Result<()>)> {
     let client = admin.client()?;
     let listed = client.members()?.view()?;
     warn_of_absent(&listed);
+    let lost = require_none_lost_elsewhere(&client, &listed);
     let mut members = listed.members;
     members.retain(|member| !is_excused(member) && !is_old_process(&member.id));
     let changes = if is_check { Vec::new() } else { client.reload(true)?.view()?.changes };
@@ -115,7 +121,7 @@ fn reload_all(admin: &AdminArgs, is_check: bool) -> anyhow::Result<Vec<MemberRel
     if admin.json {
         print_line(&terminal_safe(&format_args!("{:#}", json!({ "members": reloads }))))?;
     }
-    Ok(reloads)
+    Ok((reloads, lost))
 }
 
 fn reload_member(client: &Client, member: &MemberView, is_check: bool) -> MemberReload {

@@ -1,6 +1,6 @@
 //! `tidegate drain --wait` and `empty`: wait until the endpoint has no connections, or for a timeout.
 
-use super::absent::warn_of_absent;
+use super::absent::{require_none_lost_elsewhere, warn_of_absent};
 use super::api_client::{Client, ClientError};
 use super::empty::{EmptyRequest, EmptyWatch};
 use super::output::plain;
@@ -120,7 +120,9 @@ impl<'a> DrainWait<'a> {
 
     /// Prints what the operator should know before the broker is stopped.
     fn conclude(&self, endpoint: &str, is_json: bool) -> anyhow::Result<()> {
-        warn_of_absent(&self.client.members()?.view()?);
+        let members = self.client.members()?.view()?;
+        warn_of_absent(&members);
+        require_none_lost_elsewhere(&self.client, &members)?;
         if self.request.is_none() {
             return Ok(());
         }

@@ -96,6 +96,28 @@ async fn commands_fail_for_a_silent_member_and_orders_wait_for_it() {
     tier.signal(2, Signal::CONT);
 }
 
+#[tokio::test]
+async fn commands_fail_for_a_member_that_was_lost_before_the_asked_instance_started() {
+    let (_brokers, broker, mut tier) = new_tier().await;
+    let (second, third) = (format!("\"{}:7946\"]", tier.ip(1)), tier.ip(2));
+    let all_seeds =
+        |text: &mut String| *text = text.replace(&second, &format!("\"{third}:7946\", {second}"));
+    tier.spawn(1, all_seeds);
+    tier.spawn(2, all_seeds);
+    tier.wait_members(1, 2).await;
+    tier.signal(2, Signal::STOP);
+    let problems = async || tier.json(1, "/api/v1/problems").await.to_string();
+    wait::for_value("the loss", problems, |all| all.contains("instance_lost")).await;
+    tier.spawn(0, all_seeds);
+    tier.wait_members(0, 2).await;
+    tier.wait_eligible(0, 2).await;
+    let commands = immediate(&broker).into_iter().map(|line| line.replace("5s", "1m"));
+    for command in commands.filter(|command| !command.starts_with("level")) {
+        check(&tier, &[command], 1).await;
+    }
+    tier.signal(2, Signal::CONT);
+}
+
 /// The other seed may be a member that was lost before this instance started.
 #[tokio::test]
 async fn commands_warn_of_a_seed_that_has_not_answered_yet() {
