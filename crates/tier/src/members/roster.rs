@@ -73,7 +73,7 @@ pub struct ExpectedMember {
 pub struct Attendance {
     /// One for each address of a seed, sorted.
     pub expected: Vec<ExpectedMember>,
-    /// Lost members that will not come back: DNS no longer lists them, or another member has their address.
+    /// Lost members that will not come back: the seeds no longer list them, or another member has their address.
     pub removed: Vec<Arc<str>>,
     /// A verdict waits for a fresh look-up of the seeds.
     pub needs_lookup: bool,
@@ -124,12 +124,18 @@ pub struct SeedRoster {
     looked_up_at: Option<Instant>,
     /// The members whose address DNS has listed at some time.
     named_by_dns: BTreeSet<Arc<str>>,
+    /// The lost members whose address an operator has taken out of the seeds since.
+    struck_off: BTreeMap<SocketAddr, Arc<str>>,
 }
 
 impl SeedRoster {
     /// Takes the result of a look-up, or new settings.
     pub fn set_seeds(&mut self, addresses: &SeedAddresses, now: Instant) {
         self.looked_up_at = addresses.looked_up_at;
+        let written = self.seeds.iter().filter(|(_, entry)| entry.origin == SeedOrigin::Written);
+        self.struck_off
+            .extend(written.filter_map(|(address, entry)| Some((*address, entry.holder.clone()?))));
+        self.struck_off.retain(|address, _| !addresses.origins.contains_key(address));
         self.seeds.retain(|address, _| addresses.origins.contains_key(address));
         for (address, origin) in &addresses.origins {
             let entry = self.seeds.entry(*address).or_insert_with(|| SeedEntry::new(*origin, now));
@@ -179,6 +185,9 @@ impl SeedRoster {
             attendance.expected.push(ExpectedMember { address: *address, name, state });
         }
         self.named_by_dns.retain(|name| instances(view).any(|member| member.id == *name));
+        self.struck_off.retain(|_, name| {
+            instances(view).any(|member| member.id == *name && member.state == MemberState::Lost)
+        });
         for member in instances(view) {
             if self.is_removed(member, view) {
                 attendance.removed.push(Arc::clone(&member.id));
@@ -196,7 +205,9 @@ impl SeedRoster {
         let is_replaced = view.counting().any(|other| other.addr == member.addr);
         let is_listed = self.seeds.values().any(|entry| entry.is_held_by(&member.id));
         let is_fresh = self.looked_up_at >= Some(member.since);
-        is_replaced || self.named_by_dns.contains(&member.id) && is_fresh && !is_listed
+        let is_struck_off = self.struck_off.values().any(|name| *name == member.id);
+        let has_left_dns = self.named_by_dns.contains(&member.id) && is_fresh;
+        is_replaced || (is_struck_off || has_left_dns) && !is_listed
     }
 
     /// DNS may drop a lost member at any time. A new one must be seen in DNS first, or its removal could not be noticed.

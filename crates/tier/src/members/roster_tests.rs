@@ -141,6 +141,19 @@ fn a_lost_member_is_removed_once_a_look_up_after_the_loss_does_not_list_it() {
 }
 
 #[test]
+fn a_member_is_removed_if_it_is_taken_out_of_the_seeds_after_its_loss_but_not_before() {
+    for (state, is_removed) in [(Lost, true), (Alive, false)] {
+        let mut scene = Scene::with_written_seeds();
+        scene.see(&[("b", Alive, 2)]);
+        scene.see(&[("b", state, 2)]);
+        let origins = [(address(1), SeedOrigin::Written)].into();
+        scene.roster.set_seeds(&SeedAddresses { origins, looked_up_at: None }, scene.now);
+        scene.review();
+        assert_eq!(scene.see(&[("b", Lost, 2)]).is_removed("b"), is_removed);
+    }
+}
+
+#[test]
 fn a_lost_member_that_dns_still_lists_is_removed_only_if_another_has_its_address() {
     let mut scene = Scene::new();
     scene.see(&[("b", Alive, 2)]);
