@@ -10,7 +10,7 @@
 //!
 //! A broker that refuses the probe's identity works, so this is a warning. If it meant down, a probe password changed on all brokers would
 //! take down the whole tier. A probe without a login expects the refusal, and gets no warning. Some brokers refuse by closing the
-//! connection, so a broker that does that to such a probe is still used when no other is left.
+//! connection, which a second connection tells from a broker at its limit.
 //!
 //! Not supported on purpose: properties, enhanced authentication, subscriptions.
 
@@ -26,9 +26,13 @@ use tidegate_wire::mqtt::{
     Connect, DISCONNECT, Decoded, FirstReply, Properties, Version, code_description,
     decode_first_reply, encode_connect,
 };
+use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const REPLY_BYTES_MAX: usize = 1024;
+
+/// A broker that closes every connection has done so by then, beyond twice the time that it took before.
+const CLOSE_TIME: Duration = Duration::from_millis(200);
 
 /// The broker drops a probe that disappeared after 1.5 times this.
 const KEEP_ALIVE_S: u16 = 10;
@@ -70,8 +74,8 @@ pub(super) async fn probe(
     if encode_connect(connect, &mut packet).is_err() {
         return Err(ProbeError::Local("a field of the probe's CONNECT is too long".to_owned()));
     }
-    let mut connection =
-        MqttConnection::open(endpoint.addr(), connect_options.into(), deadline).await?;
+    let connect_options = connect_options.into();
+    let mut connection = MqttConnection::open(endpoint.addr(), connect_options, deadline).await?;
     connection.send(&packet, deadline).await?;
     let has_login = connect.username.or(connect.password).is_some();
     let code = match read_code(&mut connection, &mut Vec::new(), connect.version, deadline).await {
@@ -80,7 +84,10 @@ pub(super) async fn probe(
         code => code?,
     };
     let Some(code) = code else {
-        // The broker is at its connection limit, has crashed, or refuses the probe; the probe cannot distinguish them.
+        let took = deadline.elapsed();
+        if !has_login && waits_for_connect(endpoint, connect_options, deadline).await {
+            return Ok(ProbeResult::Up(took).into());
+        }
         let result = if has_login { ProbeResult::Down } else { ProbeResult::Silent };
         return Ok(result("closed before CONNACK".to_owned()).into());
     };
@@ -97,6 +104,21 @@ pub(super) async fn probe(
     }
     connection.close(deadline).await;
     outcome
+}
+
+/// Tells a broker that closes to refuse a login from one that closes every connection, as at its limit: the first keeps a connection open
+/// on which nothing was sent.
+async fn waits_for_connect(
+    endpoint: EndpointId,
+    connect_options: ConnectOptions<'_>,
+    deadline: &ProbeDeadline,
+) -> bool {
+    let patience = deadline.elapsed() * 2 + CLOSE_TIME;
+    let Ok(mut connection) = MqttConnection::open(endpoint.addr(), connect_options, deadline).await
+    else {
+        return false;
+    };
+    timeout(patience, connection.read(&mut Vec::new(), 1, "CONNACK", deadline)).await.is_err()
 }
 
 /// Reads the CONNACK. `received` keeps the bytes behind it. `None`: the broker has closed the connection.
@@ -278,27 +300,37 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_broker_that_closes_at_a_probe_without_a_login_stays_a_last_resort() {
-        let (_, outcome) = exchange(plain(), ProxyHeader::None, CONNECT_V5.len(), b"").await;
-        let is_silent =
-            matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Silent(_), .. });
-        assert!(is_silent, "{outcome:?}");
-    }
-
-    #[tokio::test]
-    async fn a_reset_of_a_probe_without_a_login_counts_as_a_close() {
+    /// Probes a broker without a login. It closes each connection after `bytes` bytes, with a reset if more have arrived.
+    async fn probe_closing_after(bytes: usize) -> ProbeOutcome {
+        use tokio::io::AsyncReadExt as _;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (endpoint, connect) = (listener.local_addr().unwrap().into(), plain());
         let deadline = long_deadline();
-        // A socket that is closed with unread bytes sends a reset.
-        let reset = async { listener.accept().await.unwrap().0.peek(&mut [0]).await.unwrap() };
-        let (_, outcome) =
-            tokio::join!(reset, probe(endpoint, &connect, ProxyHeader::None, &deadline));
-        let outcome = ProbeOutcome::from(outcome);
-        let is_silent =
-            matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Silent(_), .. });
-        assert!(is_silent, "{outcome:?}");
+        let broker = async {
+            loop {
+                listener.accept().await.unwrap().0.read_exact(&mut vec![0; bytes]).await.ok();
+            }
+        };
+        tokio::select! {
+            outcome = probe(endpoint, &connect, ProxyHeader::None, &deadline) => outcome.into(),
+            () = broker => unreachable!(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_broker_that_refuses_a_probe_without_a_login_by_a_close_or_a_reset_is_up() {
+        for bytes in [CONNECT_V5.len(), 1] {
+            let outcome = probe_closing_after(bytes).await;
+            let is_up = matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Up(_), .. });
+            assert!(is_up, "{bytes}: {outcome:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_broker_that_closes_every_connection_is_not_up() {
+        let outcome = probe_closing_after(0).await;
+        let is_up = matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Up(_), .. });
+        assert!(!is_up, "{outcome:?}");
     }
 
     #[tokio::test]
