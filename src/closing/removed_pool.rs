@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tidegate_tier::closing::job::{JobCause, JobKey, JobPace};
 
-/// Clients that are connecting to a broker are not counted for a moment.
+/// Clients that are connecting to a broker are not counted for a moment, and a reload publishes its `drain.grace` after its pools.
 const UNCOUNTED_FOR: Duration = Duration::from_millis(200);
 
 /// When each pool was found removed, by name.
@@ -36,7 +36,7 @@ impl Closer {
             let grace = self.active_config.borrow().config.drain.grace;
             if now() >= since + UNCOUNTED_FOR && !self.has_connections(running) {
                 self.end_pool(&name);
-            } else if now() >= since + grace && !self.has_job(&key(&name)) {
+            } else if now() >= since + grace.max(UNCOUNTED_FOR) && !self.has_job(&key(&name)) {
                 self.submit(CloseJob {
                     key: key(&name),
                     selection: Selection::Repeated(Selector::Matching(Box::new(

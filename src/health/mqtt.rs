@@ -10,7 +10,7 @@
 //!
 //! A broker that refuses the probe's identity works, so this is a warning. If it meant down, a probe password changed on all brokers would
 //! take down the whole tier. A probe without a login expects the refusal, and gets no warning. Some brokers refuse by closing the
-//! connection, which a second connection tells from a broker at its limit.
+//! connection, which a second connection tells from a broker at its limit. That gets a warning, because a missing PROXY header looks the same.
 //!
 //! Not supported on purpose: properties, enhanced authentication, subscriptions.
 
@@ -86,7 +86,11 @@ pub(super) async fn probe(
     let Some(code) = code else {
         let took = deadline.elapsed();
         if !has_login && waits_for_connect(endpoint, connect_options, deadline).await {
-            return Ok(ProbeResult::Up(took).into());
+            let advice = "closed before CONNACK: check proxy_protocol, or give the probe a login";
+            return Ok(ProbeOutcome::Verdict {
+                result: ProbeResult::Up(took),
+                advice: Some(advice.to_owned()),
+            });
         }
         let result = if has_login { ProbeResult::Down } else { ProbeResult::Silent };
         return Ok(result("closed before CONNACK".to_owned()).into());
@@ -321,7 +325,10 @@ mod tests {
     async fn a_broker_that_refuses_a_probe_without_a_login_by_a_close_or_a_reset_is_up() {
         for bytes in [CONNECT_V5.len(), 1] {
             let outcome = probe_closing_after(bytes).await;
-            let is_up = matches!(outcome, ProbeOutcome::Verdict { result: ProbeResult::Up(_), .. });
+            let is_up = matches!(
+                outcome,
+                ProbeOutcome::Verdict { result: ProbeResult::Up(_), advice: Some(_) }
+            );
             assert!(is_up, "{bytes}: {outcome:?}");
         }
     }

@@ -135,7 +135,11 @@ impl SeedRoster {
         let written = self.seeds.iter().filter(|(_, entry)| entry.origin == SeedOrigin::Written);
         self.struck_off
             .extend(written.filter_map(|(address, entry)| Some((*address, entry.holder.clone()?))));
-        self.struck_off.retain(|address, _| !addresses.origins.contains_key(address));
+        // Without any address, a name that replaces them has not been resolved yet.
+        let is_unlisted = |address: &SocketAddr| {
+            !addresses.origins.is_empty() && !addresses.origins.contains_key(address)
+        };
+        self.struck_off.retain(|address, _| is_unlisted(address));
         self.seeds.retain(|address, _| addresses.origins.contains_key(address));
         for (address, origin) in &addresses.origins {
             let entry = self.seeds.entry(*address).or_insert_with(|| SeedEntry::new(*origin, now));
