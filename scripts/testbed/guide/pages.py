@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 VARYING = (
     (r"\(commit [^)]*\)|\b[0-9a-f]{8}\b|(?<=serial=)\w+|(?<=\.old-)[0-9a-f]{4}", "#"),
     (r"\b[A-Z][a-z]{2} +\d+ \d\d:", "#:"),
-    (r"\d+(\.\d+)? (ms|s|min|h|d)\b( \d+ (s|min|h)\b)?", "#"),
+    (r"<?\d+(\.\d+)? (ms|s|min|h|d)\b( \d+ (s|min|h)\b)?", "#"),
     (r"\d+(\.\d+)?", "#"),
     # An empty cell, such as the CONNACK time of a broker without recent clients.
     (r"(?<=  )-(?=  |$)", "#"),
