@@ -99,6 +99,16 @@ fn no_session_resumes_after_a_crl_has_expired() {
     assert!(keys.decrypt(&ticket).is_none());
 }
 
+#[test]
+fn no_session_resumes_by_its_id_after_a_crl_has_expired() {
+    for (good_until, resumes) in [(i64::MAX, true), (0, false)] {
+        let expiry = SessionExpiry { good_until: Some(good_until), ..SessionExpiry::default() };
+        let sessions = Sessions { cache: ServerSessionMemoryCache::new(8), expiry };
+        sessions.put(b"id".to_vec(), SESSION.to_vec());
+        assert_eq!([sessions.get(b"id").is_some(), sessions.take(b"id").is_some()], [resumes; 2]);
+    }
+}
+
 /// `tests/fixtures/released/ticket.txt` was sealed by the first release, with the secret and the hour of [`instance`].
 #[test]
 fn a_ticket_of_the_first_release_opens() {

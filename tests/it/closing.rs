@@ -315,6 +315,37 @@ async fn empty_waits_for_the_connections_of_a_renamed_pool() {
     assert!(is_ok && fleet.closed() == 20, "{} closed: {output}", fleet.closed());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_for_one_pool_leaves_the_clients_of_another_on_all_members() {
+    let [broker, _other] = brokers().await;
+    let endpoints = format!("endpoints = [\"{}\"]", broker.addr());
+    let mut tier = Tier::new(&endpoints);
+    let second = SocketAddr::from((tier.ip(1), 1884));
+    for index in 0..2 {
+        let ip = tier.ip(index);
+        let more = format!(
+            "[pools.second]\n{endpoints}\n[[listeners]]\nbind = \"{ip}:1884\"\npool = \"second\"\n"
+        );
+        tier.spawn(index, |text| {
+            *text = text.replace("protocol =", "pool = \"brokers\"\nprotocol =") + &more;
+        });
+    }
+    tier.wait_members(0, 2).await;
+    tier.wait_eligible(1, 1).await;
+    let (mut emptied, mut staying) = (Fleet::default(), Fleet::default());
+    emptied.join(&tier.dialer(1), "emptied", 1).await;
+    staying.join(&Dialer::plain(second), "staying", 1).await;
+    let address = broker.addr().to_string();
+    for command in
+        [&["drain", &address, "--force"][..], &["empty", &address, "--force", "--pool", "brokers"]]
+    {
+        let (is_ok, output) = run_cli(&tier, 0, command);
+        assert!(is_ok, "{output}");
+    }
+    emptied.wait_closed(1).await;
+    assert_eq!(staying.closed(), 0);
+}
+
 /// Lets the second broker refuse clients until it is ejected, and waits until it is half-open.
 async fn make_half_open(tier: &Tier, broker: &FakeBroker) {
     let state = |pools: &Value| {

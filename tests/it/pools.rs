@@ -154,6 +154,32 @@ async fn clients_of_a_pool_without_brokers_go_to_its_fallback_and_come_back_with
     back.disconnect().await.unwrap();
 }
 
+/// All of them would take a minute to come back.
+#[tokio::test]
+async fn clients_stay_at_the_fallback_if_their_pool_fails_again_while_they_return() {
+    let (spare, port) = (broker().await, ClosedPort::new(reserved()).unwrap());
+    let addr = port.addr();
+    let fallback = "fallback = \"brokers\"\nfallback_after = \"300ms\"\nfallback_return = \"300ms\"\nfallback_rate = 1";
+    let more = listener("new", "new", "") + &new_pool(addr, fallback);
+    let rig = Rig::start_with(&[spare.addr()], "", "", &more);
+    rig.wait_eligible(1).await;
+    let (dialer, mut clients) = (Dialer::plain(rig.addr("new")), Vec::new());
+    for number in 0..60 {
+        clients.push(join(&dialer, &format!("meter-{number}")).await);
+    }
+    drop(port);
+    let new = FakeBroker::start(addr, Script::Serve).await.unwrap();
+    let is_returning = async || rig.get("/api/v1/closing").await.1.contains("\"fallback\"");
+    wait::until_async("the return begins", async || {
+        drop(join(&dialer, "trial").await);
+        is_returning().await
+    })
+    .await;
+    new.stop().await;
+    wait::until_async("the return ends", async || !is_returning().await).await;
+    assert!(spare.open() > 30, "{} are left", spare.open());
+}
+
 #[tokio::test]
 async fn brokers_that_are_up_but_never_answer_count_as_an_outage() {
     let (own, new) = (broker().await, broker().await);

@@ -1,6 +1,7 @@
 //! `tidegate reload --all` on a tier of real processes. A member of an earlier release is in `scripts/testbed/acceptance/test_mixed_tier.py`.
 
 use crate::cluster::Tier;
+use crate::support::dns::DnsServer;
 use crate::support::fake::{FakeBroker, Script};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -83,4 +84,24 @@ async fn the_queried_instance_comes_last_if_its_api_moves() {
     std::fs::write(path, text.replace(":9090", ":9091")).unwrap();
     let (code, outcomes, _) = reload_all(&tier, 0, &[]).await;
     assert_eq!((code, outcomes.as_str()), (Some(0), "lb-1=reloaded lb-2=reloaded lb-0=reloaded"));
+}
+
+#[tokio::test]
+async fn running_pools_use_the_name_servers_of_a_reload() {
+    let broker = FakeBroker::start("127.0.0.1:0".parse().unwrap(), Script::Serve).await.unwrap();
+    let start = || DnsServer::start("127.0.0.1:0".parse().unwrap());
+    let (old, new) = (start().await.unwrap(), start().await.unwrap());
+    new.set_a("brokers.test", vec![[127, 0, 0, 1].into()], 1);
+    let mut tier =
+        Tier::new(&format!("discover = \"dns+a://brokers.test:{}\"", broker.addr().port()));
+    tier.spawn(0, |text| {
+        text.insert_str(0, &format!("dns = {{ servers = [\"{}\"] }}", old.addr()));
+    });
+    tier.wait_members(0, 1).await;
+    let text = std::fs::read_to_string(tier.folder().path().join("lb-0.toml")).unwrap();
+    tier.folder()
+        .write("lb-0.toml", &text.replace(&old.addr().to_string(), &new.addr().to_string()));
+    let (code, _, error) = reload_all(&tier, 0, &[]).await;
+    assert_eq!(code, Some(0), "{error}");
+    tier.wait_eligible(0, 1).await;
 }
