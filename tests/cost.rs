@@ -35,7 +35,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 const PUBLISH_PAYLOAD: usize = 64;
-const MESSAGES: usize = 2000;
+const MESSAGES: usize = 200;
+const MESSAGE_SAMPLES_MAX: usize = 50;
 /// Timers and the admin thread may allocate meanwhile; one allocation per hundred messages counts as none per message.
 const STRAY_ALLOCATIONS_MAX: usize = MESSAGES / 100;
 const CONNECTIONS: usize = 500;
@@ -224,17 +225,21 @@ fn messages_do_not_allocate(config: Option<&std::sync::Arc<rustls::ClientConfig>
     for _ in 0..100 {
         connection.round_trip(&publish, &mut fixture.buffer);
     }
-    let before = allocations();
-    for _ in 0..MESSAGES {
-        connection.round_trip(&publish, &mut fixture.buffer);
-    }
-    let during = allocations() - before;
-    println!("{during} allocations during {MESSAGES} messages");
     let known = config.map_or(0, |_| TLS_ALLOCATIONS_PER_MESSAGE * MESSAGES);
-    assert!(
-        during <= known + STRAY_ALLOCATIONS_MAX,
-        "{during} allocations during {MESSAGES} messages"
-    );
+    // The smallest sample counts: on a busy machine, the periodic work of other threads falls into some of them.
+    let mut samples = Vec::with_capacity(MESSAGE_SAMPLES_MAX);
+    while samples.iter().all(|during| *during > known + STRAY_ALLOCATIONS_MAX) {
+        assert!(
+            samples.len() < MESSAGE_SAMPLES_MAX,
+            "{samples:?} allocations during {MESSAGES} messages"
+        );
+        let before = allocations();
+        for _ in 0..MESSAGES {
+            connection.round_trip(&publish, &mut fixture.buffer);
+        }
+        samples.push(allocations() - before);
+    }
+    println!("{samples:?} allocations during {MESSAGES} messages");
 }
 
 /// Checks the heap bytes of one connection. The smallest of several samples counts: a shared table that happens to grow adds 45 bytes

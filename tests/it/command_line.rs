@@ -155,7 +155,7 @@ async fn status_names_the_pool_without_an_endpoint() {
     );
     let (code, stdout, _) = run_cli(rig.admin(), &["pools", "brokers"]);
     assert_eq!(code, Some(0));
-    assert_eq!(stdout.matches("drained by an operator").count(), 2, "{stdout}");
+    assert_eq!(stdout.matches("s: drained by an operator").count(), 2, "{stdout}");
 }
 
 #[test]
