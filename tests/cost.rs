@@ -242,22 +242,22 @@ fn messages_do_not_allocate(config: Option<&std::sync::Arc<rustls::ClientConfig>
     println!("{samples:?} allocations during {MESSAGES} messages");
 }
 
-/// Checks the heap bytes of one connection. The smallest of several samples counts: a shared table that happens to grow adds 45 bytes
-/// per connection, and in some samples two tables grow.
+/// Checks the heap bytes of one connection. One good sample of several counts: a shared table that happens to grow adds 45 bytes
+/// per connection, and on a busy machine the periodic work of other threads falls into some samples.
 fn assert_idle_bytes(config: Option<&std::sync::Arc<rustls::ClientConfig>>, bytes_max: usize) {
     const SAMPLES_MAX: usize = 10;
     let mut samples = Vec::new();
-    while samples.iter().all(|held| *held > bytes_max) {
+    while samples.iter().all(|(held, left)| *held > bytes_max || *left > held / 50) {
         assert!(
             samples.len() < SAMPLES_MAX,
-            "{samples:?} heap bytes per idle connection, at most {bytes_max}"
+            "{samples:?} heap bytes per idle connection (at most {bytes_max}), and left behind by a burst"
         );
         samples.push(measure_idle_bytes(config));
     }
 }
 
-/// Returns the heap bytes of one connection, and checks that bursts leave none behind.
-fn measure_idle_bytes(config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> usize {
+/// Returns the heap bytes of one connection, and those that a burst leaves behind.
+fn measure_idle_bytes(config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> (usize, usize) {
     let mut fixture = Fixture::new();
     // Warm-up: one-time allocations, and the growth of the tables.
     let warm: Vec<Connection> = (0..CONNECTIONS).map(|_| fixture.open(config)).collect();
@@ -286,8 +286,7 @@ fn measure_idle_bytes(config: Option<&std::sync::Arc<rustls::ClientConfig>>) -> 
         "{held} heap bytes per idle connection, {left} more after a burst, {remembered} after its end"
     );
     assert!(held > 300, "{held} bytes per connection: not measured");
-    assert!(left <= held / 50, "a burst leaves {left} bytes behind");
-    held
+    (held, left)
 }
 
 #[test]

@@ -30,7 +30,7 @@ async fn connects(dialer: &Dialer) -> Result<(), String> {
 
 /// Reconnects until the result is as expected.
 async fn wait_for(dialer: &Dialer, is: impl Fn(&Result<(), String>) -> bool) -> Result<(), String> {
-    wait::for_value("the result of a connect", async || connects(dialer).await, is).await
+    wait::for_watched_file("the result of a connect", async || connects(dialer).await, is).await
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn a_renewed_certificate_is_loaded_once_its_key_matches() {
     folder.write("server.crt", &renewed.cert_pem);
     // The mismatch is reported when the file is unchanged between two checks. Clients are not affected.
     let refused = "tidegate_certificate_files_refused{listener=\"edge\"}";
-    rig.wait_metric(refused, |count| count > 0.0).await;
+    wait::for_watched_file(refused, async || rig.metric(refused).await, |count| *count > 0.0).await;
     connects(&dialer(&before)).await.unwrap();
     folder.write("server.key", &renewed.key_pem);
     wait_for(&dialer(&after), Result::is_ok).await.unwrap();

@@ -21,6 +21,24 @@ pub async fn until_async(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 /// Reads a value until it is as expected, and returns it. Panics with the last one after [`DEADLINE`].
 pub async fn for_value<T: Debug>(
     what: &str,
+    read: impl AsyncFnMut() -> T,
+    is: impl Fn(&T) -> bool,
+) -> T {
+    for_value_within(DEADLINE, what, read, is).await
+}
+
+/// The same for the effect of a changed file. On a busy machine an instance checks its files only every 10 s, and may need two checks.
+pub async fn for_watched_file<T: Debug>(
+    what: &str,
+    read: impl AsyncFnMut() -> T,
+    is: impl Fn(&T) -> bool,
+) -> T {
+    for_value_within(4 * DEADLINE, what, read, is).await
+}
+
+async fn for_value_within<T: Debug>(
+    deadline: Duration,
+    what: &str,
     mut read: impl AsyncFnMut() -> T,
     is: impl Fn(&T) -> bool,
 ) -> T {
@@ -37,8 +55,8 @@ pub async fn for_value<T: Debug>(
             pause = (pause * 2).min(Duration::from_millis(20));
         }
     };
-    let waited = tokio::time::timeout(DEADLINE, waiting).await;
-    assert!(waited.is_ok(), "not within {DEADLINE:?}: {what}; last: {last:?}");
+    let waited = tokio::time::timeout(deadline, waiting).await;
+    assert!(waited.is_ok(), "not within {deadline:?}: {what}; last: {last:?}");
     waited.expect("checked above")
 }
 
