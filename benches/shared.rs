@@ -20,12 +20,11 @@ use tidegate::listener::{self, ConnectionLimit, ListenerLimits, ListenerProtocol
 use tidegate::metrics::Metrics;
 use tidegate::pool::{PickRequest, Pool, Settings};
 use tidegate::relay;
+use tidegate::tasks::Tasks;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::{PoolEvent, ProbeResult};
 use tidegate_tier::health::probe_verdict::Thresholds;
 use tidegate_tier::health::snapshot::EndpointState;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 const THREADS: [usize; 5] = [1, 2, 4, 8, 16];
 const ENDPOINTS: u8 = 100;
@@ -145,11 +144,10 @@ fn pool() -> Arc<Pool> {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
-            let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
             let (recheck, _unused) = tokio::sync::mpsc::channel(16);
             let settings = Settings { join_rate: 0, ..Settings::named("emqx") };
             let thresholds = Thresholds { rise: 1, fall: 3 };
-            let pool = Pool::spawn(settings, thresholds, recheck, 1, &tracker, &cancel);
+            let pool = Pool::spawn(settings, thresholds, recheck, 1, &Tasks::default());
             let ids: Vec<_> = (1..=ENDPOINTS)
                 .map(|last| EndpointId(SocketAddr::from(([10, 0, 0, last], 1883))))
                 .collect();

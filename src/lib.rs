@@ -51,5 +51,5 @@ pub mod error_chain;
 pub mod reactor;
 mod release;
 pub mod secret;
-mod tasks;
+pub mod tasks;
 pub mod units;

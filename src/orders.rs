@@ -103,6 +103,7 @@ impl Orders {
                 .next_end_in(self.wall_ms())
                 .map_or(POLL_INTERVAL_MAX, |next| next.min(POLL_INTERVAL_MAX));
             tokio::select! {
+                biased;
                 () = tokio::time::sleep(next) => {}
                 () = self.written() => {}
             }

@@ -1,21 +1,53 @@
-//! Tasks that end together.
+//! Tasks that end together, and the thread that runs them.
 
+use std::fmt::Debug;
 use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+/// A thread that runs tasks: that of a tokio runtime, or a simulated one.
+pub trait TaskRunner: Debug + Send + Sync {
+    /// Starts a task.
+    fn run(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>);
+
+    /// Starts work that would keep this thread from its tasks for too long, on another one.
+    fn run_aside(&self, work: Box<dyn FnOnce() + Send>);
+}
+
+impl TaskRunner for Handle {
+    fn run(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.spawn(task);
+    }
+
+    fn run_aside(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn_blocking(work);
+    }
+}
+
 /// A group of tasks. Clones are the same group.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tasks {
+pub struct Tasks {
     pub(crate) tracker: TaskTracker,
     pub(crate) end: CancellationToken,
     /// `None`: the tasks run on the thread that spawns them.
-    pub(crate) runtime: Option<Handle>,
+    runner: Option<Arc<dyn TaskRunner>>,
 }
 
 impl Tasks {
+    /// A group on the thread that spawns its tasks.
+    pub(crate) fn until(end: CancellationToken) -> Self {
+        Self { end, ..Self::default() }
+    }
+
+    /// The same group on another thread.
+    pub(crate) fn on(self, runner: impl TaskRunner + 'static) -> Self {
+        Self { runner: Some(Arc::new(runner)), ..self }
+    }
+
     /// A group that ends with this one, if not before.
     pub(crate) fn group(&self) -> Self {
         Self { end: self.end.child_token(), ..self.clone() }
@@ -24,8 +56,30 @@ impl Tasks {
     /// Runs a task until the group ends.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let end = self.end.clone();
-        let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
-        self.tracker.spawn_on(async move { end.run_until_cancelled(task).await }, &runtime);
+        self.spawn_to_completion(async move { end.run_until_cancelled(task).await.unwrap_or(()) });
+    }
+
+    /// Runs a task that ends by itself, or with its thread.
+    pub(crate) fn spawn_to_completion(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.tracker.track_future(task);
+        match &self.runner {
+            Some(runner) => runner.run(Box::pin(task)),
+            None => drop(Handle::current().spawn(task)),
+        }
+    }
+
+    /// Runs work that may block on another thread. `None`: it has panicked.
+    pub(crate) async fn aside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (reply, result) = tokio::sync::oneshot::channel();
+        let work = Box::new(move || drop(reply.send(work())));
+        match &self.runner {
+            Some(runner) => runner.run_aside(work),
+            None => Handle::current().run_aside(work),
+        }
+        result.await.ok()
     }
 }
 
@@ -39,7 +93,7 @@ impl TaskThread {
     /// The group ends with `parent`, if not before. Fails if the system has no thread.
     pub(crate) fn start(name: &str, parent: &Tasks) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let tasks = Tasks { runtime: Some(runtime.handle().clone()), ..parent.group() };
+        let tasks = parent.group().on(runtime.handle().clone());
         let end = tasks.end.clone();
         let thread = std::thread::Builder::new().name(name.to_owned());
         let thread = thread.spawn(move || runtime.block_on(end.cancelled()))?;

@@ -42,16 +42,22 @@ impl fmt::Debug for AdminApi {
 impl AdminApi {
     /// Starts the thread. Fails if the system has none.
     pub fn start(backend: Arc<dyn WalkingBackend>) -> io::Result<Self> {
-        let (orders, order_queue) = mpsc::channel(QUEUED_MAX);
-        let (looks, look_queue) = mpsc::channel(QUEUED_MAX);
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-        // The sockets of an instance that has stopped must not stay open until this thread runs again.
-        let walked = Arc::downgrade(&backend);
+        let (api, walker) = Self::new(backend);
         std::thread::Builder::new().name("tidegate-walker".to_owned()).spawn(move || {
             priority::lower();
-            runtime.block_on(run_jobs(&walked, order_queue, look_queue));
+            runtime.block_on(walker);
         })?;
-        Ok(Self { backend, orders, looks, clients: Arc::default() })
+        Ok(api)
+    }
+
+    /// Also returns what that thread runs.
+    pub(crate) fn new(backend: Arc<dyn WalkingBackend>) -> (Self, impl Future<Output = ()> + Send) {
+        let (orders, order_queue) = mpsc::channel(QUEUED_MAX);
+        let (looks, look_queue) = mpsc::channel(QUEUED_MAX);
+        // The sockets of an instance that has stopped must not stay open until this thread runs again.
+        let walker = run_jobs(Arc::downgrade(&backend), order_queue, look_queue);
+        (Self { backend, orders, looks, clients: Arc::default() }, walker)
     }
 
     /// Runs an operator's order before all looks that wait. Once queued, it runs even if the future is dropped.
@@ -123,7 +129,7 @@ fn answer_all(waiting: &WaitingLooks, query: &ClientQuery, backend: &Walked) {
 }
 
 async fn run_jobs(
-    backend: &Weak<Walked>,
+    backend: Weak<Walked>,
     mut orders: mpsc::Receiver<WalkJob>,
     mut looks: mpsc::Receiver<WalkJob>,
 ) {

@@ -236,6 +236,7 @@ impl Control {
             wills: Arc::clone(wills),
             orders: orders.clone(),
             resolver: Arc::clone(&pool_deps.resolver),
+            network: None,
         };
         let tier = if let Some(settings) = &config.cluster {
             let joined = link.join(settings.clone(), name, self.gossip.take(), tasks);
@@ -398,7 +399,8 @@ impl Control {
             resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&self.config.dns))),
             own: OwnSockets::new(own.chain(self.admin_socket.local_addr())),
             active_config: active_config.subscribe(),
-            tasks: Tasks { end: self.stop.child_token(), ..Tasks::default() },
+            prober: None,
+            tasks: Tasks::until(self.stop.child_token()),
         }
     }
 }

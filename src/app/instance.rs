@@ -191,12 +191,7 @@ fn start_wills(
         has_waiting_client: Box::new(move || connection_limit.has_waiting()),
         scan_clients: Box::new(move |visit| {
             for WorkerSlot { registry, clock } in &workers {
-                registry.scan(clock, 0, |connection| {
-                    if connection.is_accepted() {
-                        visit(connection.comeback_keys(), connection.age());
-                    }
-                    true
-                });
+                registry.scan_accepted(clock, visit);
             }
         }),
     };

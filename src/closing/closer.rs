@@ -106,6 +106,7 @@ impl Closer {
             self.watch_levels(&mut level_timer);
             let pause = if self.step() { STEP } else { IDLE_STEP };
             tokio::select! {
+                biased;
                 () = tokio::time::sleep(pause.min(level_timer.due_in())) => {}
                 () = self.submitted.notified() => {}
             }

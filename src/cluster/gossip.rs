@@ -9,6 +9,7 @@
 
 use super::datagram::{DatagramKind, RejectReason};
 use super::transport::ClusterTransport;
+use super::virtual_network::VirtualSocket;
 use crate::clock::{WallClock, unix_nanos};
 use chitchat::transport::{Socket, Transport};
 use chitchat::{
@@ -91,6 +92,10 @@ impl Gossip {
     pub(super) async fn run(mut self) {
         // The cluster's other tasks end with this one, because no new members would be found.
         let _guard = self.cancel.clone().drop_guard();
+        if let Some(socket) = &self.transport.virtual_socket {
+            self.cancel.run_until_cancelled(self.report_neighbours(&**socket)).await;
+            return;
+        }
         let mut number = generation(&self.transport.clock);
         let mut wait = RESTART_WAIT.0;
         loop {
@@ -116,6 +121,17 @@ impl Gossip {
                 () = self.cancel.cancelled() => return,
                 () = tokio::time::sleep(wait) => wait = (wait * 2).min(RESTART_WAIT.1),
             }
+        }
+    }
+
+    /// What chitchat does for the rest, in the simulation.
+    async fn report_neighbours(&self, socket: &dyn VirtualSocket) {
+        loop {
+            for addr in socket.neighbours() {
+                self.found.try_send(addr).ok();
+            }
+            let is_alone = self.view.borrow().is_alone();
+            tokio::time::sleep(if is_alone { ALONE_ROUND } else { SEED_ROUND }).await;
         }
     }
 

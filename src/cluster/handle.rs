@@ -13,9 +13,11 @@ use super::settings::{Seed, Settings};
 use super::signal::ChangeSignal;
 use super::stats::{ClusterCollector, ClusterStats};
 use super::transport::ClusterTransport;
+use super::virtual_network::VirtualNetwork;
 use crate::clock::{WallClock, unix_nanos};
 use crate::orders::Orders;
 use crate::secret::Secret;
+use crate::tasks::Tasks;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -24,8 +26,6 @@ use tidegate_tier::members::own_record::OwnRecord;
 use tidegate_tier::members::roster::{Attendance, SeedAddresses};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 /// Opened gossip messages that may wait for chitchat. More are dropped and counted.
 const GOSSIP_QUEUE: usize = 256;
@@ -52,6 +52,8 @@ pub struct OwnInfo {
     pub orders: Orders,
     /// The socket of the old process that this one replaces. `None`: bind a new one.
     pub socket: Option<Arc<UdpSocket>>,
+    /// Takes the place of UDP. `None` outside the simulation.
+    pub network: Option<Arc<dyn VirtualNetwork>>,
 }
 
 /// Reads the addresses by which clients reach this instance, as far as it knows them.
@@ -97,7 +99,7 @@ impl fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Binds the socket and starts the tasks on the current runtime. `cancel` ends them without a goodbye. Unreachable peers are no error:
+    /// Binds the socket and starts the tasks. The end of `tasks` ends them without a goodbye. Unreachable peers are no error:
     /// the instance serves alone, and its view shows that.
     ///
     /// # Errors
@@ -107,19 +109,22 @@ impl Cluster {
         mut own: OwnInfo,
         seeds: SeedResolver,
         pools: PoolSide,
-        tracker: &TaskTracker,
-        cancel: CancellationToken,
+        tasks: &Tasks,
     ) -> Result<Self, ClusterError> {
         let (clock, socket) = (Arc::clone(&own.clock), own.socket.take());
-        let transport =
-            ClusterTransport::bind(settings.bind, &settings.id, &settings.keys, clock, socket)?;
+        let Settings { bind, id, keys, .. } = &settings;
+        let transport = match &own.network {
+            Some(network) => {
+                ClusterTransport::on_virtual_socket(network.bind(*bind), id, keys, clock)
+            }
+            None => ClusterTransport::bind(*bind, id, keys, clock, socket),
+        }?;
         let advertised = AdvertisedAddress::new(&settings, transport.bound);
         let addr = advertised.find_first(&settings.seeds, &seeds).await;
         tracing::info!(name = own.name, bound = %transport.bound, advertise = %addr, "cluster");
-        // Ends with the given token. A task that ends by itself ends the others.
-        let cancel = cancel.child_token();
         let startup = Startup { settings, own, addr, advertised, transport: Arc::new(transport) };
-        Ok(startup.tasks(seeds, pools, tracker, &cancel))
+        // In a group of their own, because a task that ends by itself ends the others.
+        Ok(startup.tasks(seeds, pools, &tasks.group()))
     }
 
     /// The tier as this instance sees it. The last value stays readable.
@@ -309,13 +314,8 @@ impl Startup {
     }
 
     #[expect(clippy::too_many_lines, reason = "only connects the channels of the four tasks")]
-    fn tasks(
-        self,
-        resolver: SeedResolver,
-        pools: PoolSide,
-        tracker: &TaskTracker,
-        cancel: &CancellationToken,
-    ) -> Cluster {
+    fn tasks(self, resolver: SeedResolver, pools: PoolSide, tasks: &Tasks) -> Cluster {
+        let cancel = &tasks.end;
         let now = tokio::time::Instant::now().into_std();
         let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE + QueryBudgets::total());
         let (gossip_messages, inbox) = mpsc::channel(GOSSIP_QUEUE);
@@ -374,9 +374,9 @@ impl Startup {
             view: view_reader.clone(),
             cancel: cancel.clone(),
         };
-        tracker.spawn(core.run(cancel.clone()));
-        tracker.spawn(gossip.run());
-        tracker.spawn(seeds.run());
+        tasks.spawn_to_completion(core.run(cancel.clone()));
+        tasks.spawn_to_completion(gossip.run());
+        tasks.spawn_to_completion(seeds.run());
         let cluster = Cluster {
             inner: Arc::new(Inner {
                 addr: own_addr,
@@ -393,7 +393,7 @@ impl Startup {
             }),
         };
         let roll_call = cluster.roll_call(seed_origins, attendance, pools.published);
-        tracker.spawn(roll_call.run(cancel.clone()));
+        tasks.spawn_to_completion(roll_call.run(cancel.clone()));
         cluster
     }
 }

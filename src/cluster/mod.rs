@@ -3,7 +3,7 @@
 //! Reading order: `handle` ([`Cluster`]), `core` (the one task), `reader` and `read_pace` (when it reads), `gossip` (finds members; the
 //! only file that uses chitchat), `transport`, `datagram`, `keyring` and `parts` (sealing), `inquiry` and `exchange` (queries to other
 //! members), `ping` (queries without joining), `incompatible` (members that cannot be understood), `roll_call` (members that should be
-//! there). `tidegate_tier::members` makes the decisions.
+//! there), `virtual_network` (for the simulation). `tidegate_tier::members` makes the decisions.
 //!
 //! Invariant: no message is interpreted before it was opened with a key of the ring, and no connection depends on an answer. The
 //! cluster is advisory: a client of a burst waits 20 ms at most for its news, and an instance without members serves.
@@ -30,6 +30,7 @@ mod settings;
 mod signal;
 mod stats;
 mod transport;
+mod virtual_network;
 
 pub use budget::QueryPurpose;
 pub use core::{CountSink, FactSource};
@@ -42,6 +43,7 @@ pub use ping::{PingReply, ping_members};
 pub use seeds::{SeedError, SeedFuture, SeedResolver};
 pub use settings::{Seed, Settings};
 pub use stats::{ClusterCollector, ClusterStats};
+pub use virtual_network::{VirtualNetwork, VirtualSocket};
 
 #[cfg(test)]
 mod tests;

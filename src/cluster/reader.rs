@@ -46,7 +46,7 @@ impl DatagramReader {
     pub(super) fn update_watch(&mut self, now: Instant) {
         if self.pace.poll_at().is_some() {
             self.spare = self.watch.take().map(AsyncFd::into_inner).or_else(|| self.spare.take());
-        } else if self.watch.is_none() {
+        } else if self.watch.is_none() && self.transport.virtual_socket.is_none() {
             match watch(&self.transport, self.spare.take()) {
                 Ok(watch) => self.watch = Some(watch),
                 Err(error) => {
@@ -59,6 +59,11 @@ impl DatagramReader {
 
     /// Returns when there is something to read, and never while the socket is read at intervals. Cancel-safe.
     pub(super) async fn readable(&self) {
+        if let Some(socket) = &self.transport.virtual_socket
+            && self.pace.poll_at().is_none()
+        {
+            return std::future::poll_fn(|task| socket.poll_readable(task)).await;
+        }
         let Some(watch) = &self.watch else {
             return std::future::pending().await;
         };

@@ -41,6 +41,7 @@ impl RollCall {
         let mut queries = Vec::new();
         loop {
             tokio::select! {
+                biased;
                 () = cancel.cancelled() => return,
                 Ok(()) = self.seeds.changed() => {
                     let mut seeds = self.seeds.borrow_and_update().clone();

@@ -67,6 +67,7 @@ impl Seeds {
     pub(super) async fn run(mut self) {
         let cancel = self.cancel.clone();
         tokio::select! {
+            biased;
             () = cancel.cancelled() => {}
             () = self.keep_fresh() => {}
         }
@@ -160,6 +161,7 @@ impl Seeds {
             };
             let until = from + interval.min(longest);
             tokio::select! {
+                biased;
                 () = tokio::time::sleep_until(until) => return true,
                 changed = self.view.changed() => if changed.is_err() { return false },
                 Ok(()) = self.attendance.changed() => {}

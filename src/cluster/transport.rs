@@ -11,6 +11,7 @@ use super::error::ClusterError;
 use super::keyring::Keyring;
 use super::parts::{self, Assembler};
 use super::stats::ClusterStats;
+use super::virtual_network::VirtualSocket;
 use crate::clock::{WallClock, unix_ms};
 use crate::secret::Secret;
 use arc_swap::ArcSwapOption;
@@ -32,6 +33,8 @@ const HINTS_MAX: usize = 64;
 pub(super) struct ClusterTransport {
     /// Non-blocking. Without it nothing is sent or read, because a new process does so.
     pub(super) socket: ArcSwapOption<UdpSocket>,
+    /// Takes the place of `socket`.
+    pub(super) virtual_socket: Option<Arc<dyn VirtualSocket>>,
     /// Where the socket was bound.
     pub(super) bound: SocketAddr,
     pub(super) keyring: Keyring,
@@ -54,15 +57,41 @@ impl ClusterTransport {
         clock: WallClock,
         inherited: Option<Arc<UdpSocket>>,
     ) -> Result<Self, ClusterError> {
-        let keyring = Keyring::new(keys)?;
+        let unbound = Self::unbound(addr, cluster_id, keys, clock)?;
         let failed = |source| ClusterError::Bind { addr, source };
         let socket = inherited.map_or_else(|| bind(addr).map(Arc::new), Ok).map_err(failed)?;
+        Ok(Self {
+            bound: socket.local_addr().map_err(failed)?,
+            socket: ArcSwapOption::new(Some(socket)),
+            ..unbound
+        })
+    }
+
+    pub(super) fn on_virtual_socket(
+        socket: Arc<dyn VirtualSocket>,
+        cluster_id: &str,
+        keys: &[Secret],
+        clock: WallClock,
+    ) -> Result<Self, ClusterError> {
+        let unbound = Self::unbound(socket.addr(), cluster_id, keys, clock)?;
+        Ok(Self { virtual_socket: Some(socket), ..unbound })
+    }
+
+    fn unbound(
+        addr: SocketAddr,
+        cluster_id: &str,
+        keys: &[Secret],
+        clock: WallClock,
+    ) -> Result<Self, ClusterError> {
+        let keyring = Keyring::new(keys)?;
+        let failed = |source| ClusterError::Bind { addr, source };
         let mut session = SenderSession::default();
         getrandom::fill(&mut session)
             .map_err(|error| failed(io::Error::other(error.to_string())))?;
         Ok(Self {
-            bound: socket.local_addr().map_err(failed)?,
-            socket: ArcSwapOption::new(Some(socket)),
+            bound: addr,
+            socket: ArcSwapOption::empty(),
+            virtual_socket: None,
             keyring,
             cluster: ClusterTag::new(cluster_id),
             session,
@@ -107,11 +136,16 @@ impl ClusterTransport {
             return;
         }
         let socket = self.socket.load();
-        let Some(socket) = socket.as_deref() else {
-            return;
-        };
         for datagram in datagrams {
-            match socket.send_to(datagram, to) {
+            let sent = match (socket.as_deref(), &self.virtual_socket) {
+                (Some(socket), _) => socket.send_to(datagram, to),
+                (None, Some(socket)) => {
+                    socket.send_to(datagram, to);
+                    Ok(datagram.len())
+                }
+                (None, None) => return,
+            };
+            match sent {
                 Ok(bytes) => self.stats.sent[kind.index()].add(bytes),
                 Err(_) => {
                     self.stats.send_errors.fetch_add(1, Relaxed);
@@ -121,6 +155,9 @@ impl ClusterTransport {
     }
 
     pub(super) fn try_receive(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
+        if let Some(socket) = &self.virtual_socket {
+            return socket.try_receive(buffer);
+        }
         self.socket.load().as_deref()?.recv_from(buffer).ok()
     }
 

@@ -33,28 +33,22 @@ pub use settings::{DnsSettings, DnsSource, FixedEndpoint, NamedSource, Source};
 pub use status::{DiscoveryCollector, Status};
 
 use crate::discovery::published::{ENDPOINTS_MAX, PublishedEndpoints};
+use crate::tasks::Tasks;
 use tidegate_tier::event::PoolEvent;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
-/// Starts the discovery of one pool on the current runtime. It ends with `cancel`, or when the pool's queue is closed; for a fixed list
+/// Starts the discovery of one pool among `tasks`. It ends with them, or when the pool's queue is closed; for a fixed list
 /// after one event. `pool` is the name for logs. When the queue is full, discovery waits.
-#[expect(
-    clippy::too_many_arguments,
-    reason = "app connects these ends once; a struct would only name them again"
-)]
 pub fn spawn(
     pool: &str,
     source: Source,
     dns: &Resolver,
     events: mpsc::Sender<PoolEvent>,
     status: watch::Sender<Status>,
-    tracker: &TaskTracker,
-    cancel: &CancellationToken,
+    tasks: &Tasks,
 ) {
-    let (pool, dns, cancel) = (pool.to_owned(), dns.clone(), cancel.clone());
-    let running = async move {
+    let (pool, dns) = (pool.to_owned(), dns.clone());
+    tasks.spawn(async move {
         match source {
             Source::Fixed(endpoints) => send_fixed(&endpoints, events, status).await,
             Source::Several { names, fixed } => {
@@ -64,8 +58,7 @@ pub fn spawn(
                 dns::LookupTask::new(&pool, source, &dns, events, status).run().await;
             }
         }
-    };
-    tracker.spawn(async move { cancel.run_until_cancelled(running).await });
+    });
 }
 
 async fn send_fixed(

@@ -54,6 +54,7 @@ impl<P: Prober> Checker<P> {
             let earliest = ended + self.pace.pause();
             sleep_until(earliest).await;
             tokio::select! {
+                biased;
                 () = sleep_until(next) => {}
                 () = self.recheck.notified() => {}
             }

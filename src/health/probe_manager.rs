@@ -6,18 +6,18 @@
 use super::Settings;
 use super::checker::Checker;
 use super::pace::ProbePace;
-use super::prober::{NetworkProber, Prober};
+use super::prober::{NetworkProber, Prober, VirtualProber};
 use super::stats::ProbeStats;
 use crate::dual_stack::DualStack;
-use std::collections::HashMap;
+use crate::tasks::Tasks;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::probe_sharing::{ProberSet, endpoint_key};
 use tidegate_tier::health::snapshot::{EndpointState, PoolSnapshot};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
+use tokio_util::sync::DropGuard;
 
 /// The inputs and outputs of one pool's checkers.
 #[derive(Debug)]
@@ -42,39 +42,37 @@ pub struct ProbeManager {
 }
 
 impl ProbeManager {
-    /// Starts the checkers and returns their metrics. All tasks end with `cancel`.
-    pub fn spawn(self, tracker: &TaskTracker, cancel: &CancellationToken) -> Arc<ProbeStats> {
+    /// Starts the checkers and returns their metrics. They end with `tasks`. `stand_in` replaces the network.
+    pub fn spawn(self, stand_in: Option<VirtualProber>, tasks: &Tasks) -> Arc<ProbeStats> {
+        if let Some(prober) = stand_in {
+            return self.spawn_with(move |_| prober.clone(), tasks);
+        }
         let (pool, dual_stack) = (self.pool.clone(), self.dual_stack.clone());
         let prober = move |settings: &Settings| NetworkProber {
             pool: pool.clone(),
             settings: settings.clone(),
             dual_stack: dual_stack.clone(),
         };
-        self.spawn_with(prober, tracker, cancel)
+        self.spawn_with(prober, tasks)
     }
 
     fn spawn_with<P: Prober>(
         self,
         make: impl Fn(&Settings) -> P + Send + 'static,
-        tracker: &TaskTracker,
-        cancel: &CancellationToken,
+        tasks: &Tasks,
     ) -> Arc<ProbeStats> {
         let stats = Arc::new(ProbeStats::new(self.pool.clone()));
-        let cancel = cancel.child_token();
         let initial = Arc::new(make(&self.settings.borrow()));
         let probes = Probes {
             manager: self,
             make,
             prober: initial,
             stats: Arc::clone(&stats),
-            tracker: tracker.clone(),
-            cancel: cancel.clone(),
-            checkers: HashMap::new(),
+            tasks: tasks.clone(),
+            checkers: BTreeMap::new(),
         };
-        tracker.spawn(async move {
-            // Checkers end with `probes`, which holds their guards.
-            cancel.run_until_cancelled(probes.follow()).await.unwrap_or(());
-        });
+        // Checkers end with `probes`, which holds their guards.
+        tasks.spawn(probes.follow());
         stats
     }
 }
@@ -84,9 +82,8 @@ struct Probes<P, F> {
     make: F,
     prober: Arc<P>,
     stats: Arc<ProbeStats>,
-    tracker: TaskTracker,
-    cancel: CancellationToken,
-    checkers: HashMap<EndpointId, CheckerHandle>,
+    tasks: Tasks,
+    checkers: BTreeMap<EndpointId, CheckerHandle>,
 }
 
 struct CheckerHandle {
@@ -101,6 +98,7 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
         loop {
             self.reconcile();
             tokio::select! {
+                biased;
                 changed = self.manager.snapshot.changed() => if changed.is_err() { return },
                 // The other branches are disabled when their senders are dropped.
                 Ok(()) = self.manager.shared.changed() => {}
@@ -125,7 +123,7 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
     fn reconcile(&mut self) {
         let snapshot = Arc::clone(&self.manager.snapshot.borrow_and_update());
         let probers = self.manager.shared.borrow_and_update().clone();
-        let wanted: HashMap<EndpointId, &Target> = snapshot
+        let wanted: BTreeMap<EndpointId, &Target> = snapshot
             .endpoints
             .iter()
             .filter(|view| view.state != EndpointState::Vanished)
@@ -147,7 +145,7 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
     }
 
     fn start(&self, target: &Target) -> CheckerHandle {
-        let cancel = self.cancel.child_token();
+        let cancel = self.tasks.end.child_token();
         let recheck = Arc::new(Notify::new());
         let seed = self.manager.seed ^ endpoint_key(target.id);
         let checker = Checker {
@@ -159,7 +157,7 @@ impl<P: Prober, F: Fn(&Settings) -> P> Probes<P, F> {
             recheck: Arc::clone(&recheck),
             stats: Arc::clone(&self.stats),
         };
-        self.tracker.spawn(checker.run(cancel.clone()));
+        self.tasks.spawn_to_completion(checker.run(cancel.clone()));
         CheckerHandle { name: target.name.clone(), recheck, _end: cancel.drop_guard() }
     }
 }

@@ -9,6 +9,8 @@ use tidegate_tier::event::ProbeResult;
 use tidegate_tier::health::snapshot::EndpointSnapshot;
 use tidegate_tier::members::counts::EndpointList;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Returns the results of a script, then repeats the last one. Records the time of each probe.
 #[derive(Clone, Default)]
@@ -101,8 +103,7 @@ impl Bench {
         let (recheck, recheck_receiver) = mpsc::channel(1024);
         let (shared, shared_receiver) = watch::channel(set);
         let (settings, settings_receiver) = watch::channel(settings());
-        let tracker = TaskTracker::new();
-        let cancel = CancellationToken::new();
+        let tasks = Tasks::default();
         let manager = ProbeManager {
             dual_stack: DualStack::default(),
             pool: "emqx".to_owned(),
@@ -114,7 +115,8 @@ impl Bench {
             seed: 42,
         };
         let cloned = prober.clone();
-        manager.spawn_with(move |_| cloned.clone(), &tracker, &cancel);
+        manager.spawn_with(move |_| cloned.clone(), &tasks);
+        let Tasks { tracker, end: cancel, .. } = tasks;
         let started = Instant::now();
         Self { prober, snapshot, events, recheck, settings, shared, tracker, cancel, started }
     }

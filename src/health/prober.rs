@@ -5,12 +5,31 @@ use super::http::HttpProbe;
 use super::outcome::ProbeOutcome;
 use super::{MqttLogin, Probe, Settings, addresses, http, mqtt, tcp};
 use crate::dual_stack::DualStack;
+use std::fmt;
 use std::net::SocketAddr;
-use tidegate_tier::endpoint::Target;
+use std::sync::Arc;
+use tidegate_tier::endpoint::{EndpointId, Target};
+use tidegate_tier::event::ProbeResult;
 
 /// Probes an endpoint once. Ends by itself; dropping the future abandons the probe.
 pub(super) trait Prober: Send + Sync + 'static {
     fn probe(&self, target: &Target) -> impl Future<Output = ProbeOutcome> + Send;
+}
+
+/// Answers probes without a network, for the simulation.
+#[derive(Clone)]
+pub struct VirtualProber(pub Arc<dyn Fn(EndpointId) -> ProbeResult + Send + Sync>);
+
+impl fmt::Debug for VirtualProber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("VirtualProber")
+    }
+}
+
+impl Prober for VirtualProber {
+    async fn probe(&self, target: &Target) -> ProbeOutcome {
+        self.0(target.id).into()
+    }
 }
 
 #[derive(Debug)]

@@ -178,7 +178,7 @@ impl<'p> Rounds<'p> {
             reports: self.reports.0.clone(),
             end: end.clone(),
         };
-        self.probe.tasks.tracker.spawn(session.run());
+        self.probe.tasks.spawn_to_completion(session.run());
         SessionHandle {
             name,
             orders,

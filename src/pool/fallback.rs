@@ -79,6 +79,7 @@ impl BrokerRequest<'_> {
                 return;
             }
             tokio::select! {
+                biased;
                 () = changed => {}
                 () = sleep(REPORT_INTERVAL) => self.unserved(UnservedCause::Waiting),
             }

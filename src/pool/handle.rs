@@ -11,6 +11,7 @@ use super::sources::{Lease, SourceAddresses};
 use super::turns::Turns;
 use super::{ClientIdConflicts, Fallback, PickContext, PickReason, Settings, Slot, Zones};
 use crate::dual_stack::DualStack;
+use crate::tasks::Tasks;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,8 +32,6 @@ use tidegate_tier::health::snapshot::{EndpointSnapshot, EndpointState, PoolSnaps
 use tidegate_tier::members::peer::{PeerCounts, PoolFacts, ReportedHealth};
 use tidegate_tier::members::view::ClusterView;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 /// Events in the actor's queue. Probes and look-ups wait for capacity; relays drop events and count them.
 const EVENTS_MAX: usize = 1024;
@@ -124,7 +123,7 @@ impl Pool {
         *self.blocked.lock()
     }
 
-    /// Creates a pool without endpoints and starts its actor on the current tokio runtime (the control runtime). `recheck` receives
+    /// Creates a pool without endpoints and starts its actor among `tasks`, those of the control thread. `recheck` receives
     /// endpoints to probe at once; they are dropped when it is full, as the regular probe is near. `seed` is for jitter and the random
     /// policies.
     pub fn spawn(
@@ -132,8 +131,7 @@ impl Pool {
         thresholds: Thresholds,
         recheck: mpsc::Sender<EndpointId>,
         seed: u64,
-        tracker: &TaskTracker,
-        cancel: &CancellationToken,
+        tasks: &Tasks,
     ) -> Arc<Self> {
         let now = tokio::time::Instant::now().into_std();
         let (settings_tx, _) = watch::channel(state_settings(&settings, thresholds));
@@ -172,9 +170,9 @@ impl Pool {
         pool.comparison.set_enabled(degrades);
         pool.fallback.configure(pool.settings.load().fallback.as_ref());
         let actor = Actor::new(Arc::clone(&pool), state, publish, recheck);
-        tracker.spawn(actor.run(inbox, cancel.clone()));
-        let (serving, cancel) = (Arc::clone(&pool), cancel.clone());
-        tracker.spawn(async move {
+        tasks.spawn_to_completion(actor.run(inbox, tasks.end.clone()));
+        let serving = Arc::clone(&pool);
+        tasks.spawn(async move {
             let (name, changed) = (&serving.name, &serving.changed);
             let serve = serving.intake.run(name, "connections", changed);
             let serve_handshakes = serving.handshakes.run(name, "handshakes", changed);
@@ -183,10 +181,7 @@ impl Pool {
             let wake = serving.run_turns();
             let fall_back = serving.fallback.run(&serving);
             let watch = Box::pin(serving.run_late_answers());
-            let all = async {
-                tokio::join!(serve, serve_handshakes, report_usage, compare, wake, fall_back, watch)
-            };
-            cancel.run_until_cancelled(all).await;
+            tokio::join!(serve, serve_handshakes, report_usage, compare, wake, fall_back, watch);
         });
         pool
     }

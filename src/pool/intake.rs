@@ -121,6 +121,7 @@ impl Intake {
             (AdmissionDecision::Queued { id, max_wait, .. }, Some(turn)) => {
                 let _guard = QueueGuard { intake: self, id };
                 tokio::select! {
+                    biased;
                     // The sender is dropped when another client displaces this one.
                     turn = turn => turn.is_ok(),
                     () = sleep(max_wait) => false,

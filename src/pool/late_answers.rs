@@ -51,6 +51,7 @@ impl Pool {
         let mut watches = JoinSet::new();
         loop {
             tokio::select! {
+                biased;
                 () = late.work.notified() => {
                     for connect in late.new.lock().drain(..) {
                         watches.spawn(Arc::clone(self).watch(connect));

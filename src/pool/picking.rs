@@ -153,6 +153,7 @@ impl Pool {
             }
             // Both branches repeat the loop, which ends when the time is over.
             tokio::select! {
+                biased;
                 () = capacity_freed => {}
                 () = sleep_until(until.min(now + RETRY_INTERVAL)) => {}
             }

@@ -10,6 +10,7 @@ use crate::pool::{PickContext, PickReason};
 use crate::reactor::Side;
 use crate::reactor::readiness::SocketReadiness;
 use crate::reactor::waker::Waker;
+use crate::wills::Wills;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -24,7 +25,7 @@ use tidegate_tier::endpoint::EndpointId;
 use tidegate_tier::event::ConnectFailure;
 use tidegate_tier::rules::ClientFacts;
 use tidegate_tier::wills::{ClientKeys, Tenant, TenantNames, WillKey};
-use tidegate_wire::mqtt::Will;
+use tidegate_wire::mqtt::{Connect, Will};
 use tidegate_wire::websocket::CloseCode;
 
 /// Check for what no read reports: a failed side that is not being read, or a slow peer.
@@ -146,7 +147,7 @@ pub(super) struct AwaitedBroker {
 /// What a hold needs to know about a client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WillRecord {
-    /// `None`: a later CONNECT would not show that it is the same client.
+    /// `None`: a later CONNECT would not show that it is the same client, because it has no client id, or uses enhanced authentication.
     #[serde(rename = "will_key")]
     pub(super) login: Option<WillKey>,
     /// Required, so that a connection from an earlier release has no record and is not held.
@@ -300,6 +301,35 @@ impl Details {
         if let Some(will) = &mut self.will {
             will.may_have_subscribed = true;
         }
+    }
+
+    pub(super) fn record_connect(&mut self, connect: &Connect<'_>) {
+        self.set_client_id(connect.client_id);
+        self.level = Some(connect.level());
+        self.keep_alive_s = connect.keep_alive;
+        self.session_and_will =
+            SessionAndWill::new(connect.keeps_session(), connect.will_delay_s());
+        if let Some(user) = connect.username {
+            self.identity.set(NameField::User, &String::from_utf8_lossy(user));
+        }
+    }
+
+    /// Adds the [`WillRecord`], if a hold may need it.
+    pub(super) fn record_will(&mut self, connect: &Connect<'_>, wills: &Wills) {
+        if connect.will.is_none() && !wills.is_any() {
+            return;
+        }
+        let Connect { client_id, username, password, .. } = *connect;
+        let common_name = self.identity.get(NameField::Certificate).map(str::as_bytes);
+        let is_identified =
+            !client_id.is_empty() && !connect.properties.has_authentication_method();
+        self.will = Some(Box::new(WillRecord {
+            login: is_identified
+                .then(|| WillKey::of([Some(client_id), username, password, common_name])),
+            topic: connect.will.as_ref().map(WillTopic::of),
+            is_known: false,
+            may_have_subscribed: false,
+        }));
     }
 
     pub(super) fn set_client_id(&mut self, client_id: &[u8]) {

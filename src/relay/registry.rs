@@ -20,6 +20,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tidegate_tier::wills::ClientKeys;
 use tidegate_wire::network::Network;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::Instant;
@@ -230,7 +231,17 @@ impl ConnectionRegistry {
         }
     }
 
-    /// The same for the connections that ended last, newest first. Leaves out those that end meanwhile.
+    /// Visits the keys and the age of each client that a broker has accepted.
+    pub fn scan_accepted(&self, clock: &WorkerClock, visit: &mut dyn FnMut(ClientKeys, Duration)) {
+        self.scan(clock, 0, |connection| {
+            if connection.is_accepted() {
+                visit(connection.comeback_keys(), connection.age());
+            }
+            true
+        });
+    }
+
+    /// Like [`Self::scan`], for the connections that ended last, newest first. Leaves out those that end meanwhile.
     pub fn scan_ended(
         &self,
         clock: &WorkerClock,

@@ -30,6 +30,8 @@ pub(crate) struct ClusterLink {
     pub(crate) wills: Arc<Wills>,
     pub(crate) orders: Orders,
     pub(crate) resolver: SharedResolver,
+    /// `None` outside the simulation.
+    pub(crate) network: Option<Arc<dyn cluster::VirtualNetwork>>,
 }
 
 impl ClusterLink {
@@ -41,7 +43,7 @@ impl ClusterLink {
         socket: Option<UdpSocket>,
         tasks: &Tasks,
     ) -> Result<Cluster, ClusterError> {
-        let Self { pools, abuse_tracker, wills, orders, resolver } = self;
+        let Self { pools, abuse_tracker, wills, orders, resolver, network } = self;
         let serving = Arc::clone(wills);
         orders.book().set_member(name);
         let own = OwnInfo {
@@ -51,6 +53,7 @@ impl ClusterLink {
             clock: system_clock(),
             orders: orders.clone(),
             socket: socket.map(Arc::new),
+            network: network.clone(),
         };
         let cluster = Cluster::spawn(
             settings,
@@ -62,8 +65,7 @@ impl ClusterLink {
                 urgent: Arc::new(move |inquiry| serving.serve(inquiry)),
                 published: published_addresses(pools.clone()),
             },
-            &tasks.tracker,
-            tasks.end.clone(),
+            tasks,
         )
         .await?;
         wills.join(cluster.clone());
@@ -226,6 +228,7 @@ async fn publish_changes(pool: Arc<Pool>, cluster: Cluster) {
     };
     // After a takeover, the old process joins again, and another task waits for the same changes.
     tokio::select! {
+        biased;
         () = cluster.ended() => {}
         () = publish => {}
         () = claim => {}

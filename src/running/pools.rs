@@ -59,6 +59,8 @@ pub(crate) struct PoolDependencies {
     pub(crate) resolver: SharedResolver,
     pub(crate) own: OwnSockets,
     pub(crate) active_config: ConfigReceiver,
+    /// `None` outside the simulation.
+    pub(crate) prober: Option<health::VirtualProber>,
     pub(crate) tasks: Tasks,
 }
 
@@ -125,12 +127,10 @@ impl PoolDependencies {
     /// Starts a pool with its discovery and probes. Call this on the control runtime.
     pub(crate) fn start(&self, config: &Config, settings: &PoolConfig) -> RunningPool {
         let tasks = self.tasks.group();
-        let (tracker, end) = (&tasks.tracker, &tasks.end);
         let (recheck, rechecks) = mpsc::channel(RECHECKS);
         // The seed only affects ties and jitter, which should differ between instances.
         let seed = fastrand::u64(..);
-        let pool =
-            Pool::spawn(settings.pool.clone(), thresholds(settings), recheck, seed, tracker, end);
+        let pool = Pool::spawn(settings.pool.clone(), thresholds(settings), recheck, seed, &tasks);
         let (health, health_rx) = watch::channel(probe_settings(config, settings));
         let sharing = shared_probing(config, settings);
         let (probers, shared) = watch::channel(sharing.clone());
@@ -155,7 +155,7 @@ impl PoolDependencies {
             fingerprint: pool_fingerprint(settings),
             listeners: listeners_fingerprint(config, &settings.pool.name),
             discovery: watch::Sender::default(),
-            probes: probe_manager.spawn(tracker, end),
+            probes: probe_manager.spawn(self.prober.clone(), &tasks),
             health,
             load,
             sharing: watch::Sender::new(sharing),
@@ -248,8 +248,8 @@ impl PoolDependencies {
             }
         };
         let status = running.discovery.clone();
-        let Tasks { tracker, end, .. } = &running.discovery_tasks;
-        discovery::spawn(name, source, &self.resolver.load(), found, status, tracker, end);
+        let tasks = &running.discovery_tasks;
+        discovery::spawn(name, source, &self.resolver.load(), found, status, tasks);
     }
 }
 

@@ -92,6 +92,7 @@ pub(super) async fn watch(wills: Arc<Wills>) {
             continue;
         }
         tokio::select! {
+            biased;
             () = sleep(SLOW_TICK), if !is_empty => {}
             () = wills.signals.for_watch.notified() => {}
         }
@@ -159,10 +160,10 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tasks::Tasks;
     use crate::wills::{Settings, WillHost};
     use std::task::{Context, Poll, Waker};
     use tidegate_tier::wills::{ClientKeys, ClosedClient};
-    use tokio::runtime::Handle;
     use tokio::sync::mpsc;
     use tokio::time::advance;
 
@@ -173,7 +174,7 @@ mod tests {
     async fn ending_after(queries: &[(bool, bool)]) -> (Poll<HoldEnding>, usize) {
         let host =
             WillHost { has_waiting_client: Box::new(|| false), scan_clients: Box::new(|_| {}) };
-        let wills = Wills::new(Settings::default(), host, Handle::current(), mpsc::channel(1).0);
+        let wills = Wills::new(Settings::default(), host, Tasks::default(), mpsc::channel(1).0);
         let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
         let client = ClosedClient { keys, is_retained: false, has_delay: false };
         let mut ticket = wills.expect("pool", client, Some(now())).unwrap();

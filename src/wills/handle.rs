@@ -1,11 +1,12 @@
 //! The table of an instance's holds, shared by all threads.
 
 use super::expiry::{self, StallWatch};
-use super::held::HeldConnection;
+use super::held::{HeldConnection, HeldSocket};
 use super::sealed::ExportedWill;
 use super::{Settings, members};
 use crate::clock::now;
 use crate::cluster::Cluster;
+use crate::tasks::Tasks;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -26,7 +27,6 @@ use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, WillTab
 use tidegate_tier::wills::{
     ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey,
 };
-use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +60,8 @@ pub struct Wills {
     pub(super) host: WillHost,
     /// Limits the scans for other members.
     pub(super) scans: Semaphore,
-    pub(super) runtime: Handle,
+    /// Those of its thread.
+    pub(super) tasks: Tasks,
     pub(super) signals: WillSignals,
     to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
 }
@@ -176,22 +177,28 @@ impl Wills {
     ) -> io::Result<Arc<Self>> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
-        let (to_members, requests) = mpsc::channel(QUEUED_MAX);
-        let wills = Self::new(settings, host, runtime.handle().clone(), to_members);
-        runtime.spawn(expiry::watch(Arc::clone(&wills)));
-        runtime.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
-        runtime.spawn(members::publish_filters(Arc::clone(&wills)));
-        runtime.spawn(members::send_comebacks(Arc::clone(&wills), requests));
+        let wills = Self::spawn(settings, host, &Tasks::default().on(runtime.handle().clone()));
         let thread = std::thread::Builder::new().name("tidegate-wills".into());
         thread.spawn(move || runtime.block_on(stop.cancelled()))?;
         Ok(wills)
+    }
+
+    /// Starts the tasks on a thread that is there.
+    pub(crate) fn spawn(settings: Settings, host: WillHost, tasks: &Tasks) -> Arc<Self> {
+        let (to_members, requests) = mpsc::channel(QUEUED_MAX);
+        let wills = Self::new(settings, host, tasks.clone(), to_members);
+        tasks.spawn(expiry::watch(Arc::clone(&wills)));
+        tasks.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
+        tasks.spawn(members::publish_filters(Arc::clone(&wills)));
+        tasks.spawn(members::send_comebacks(Arc::clone(&wills), requests));
+        wills
     }
 
     /// An empty table, without the tasks that watch it.
     pub(super) fn new(
         settings: Settings,
         host: WillHost,
-        runtime: Handle,
+        tasks: Tasks,
         to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -204,7 +211,7 @@ impl Wills {
             cluster: ArcSwapOption::empty(),
             host,
             scans: Semaphore::new(members::SCANS_MAX),
-            runtime,
+            tasks,
             signals: WillSignals::default(),
             to_members,
         })
@@ -337,7 +344,7 @@ impl Wills {
         let mut release = self.report(comeback, at);
         if keys.topic.is_some() {
             let wills = Arc::clone(self);
-            self.runtime.spawn(async move {
+            self.tasks.spawn_to_completion(async move {
                 wills.complete(&mut release, comeback, at).await;
                 if release.recognition.is_known {
                     on_known();
@@ -478,13 +485,14 @@ impl HoldTicket {
     }
 
     /// The client has left: holds its broker's connection for `span`.
-    pub fn hold(mut self, connection: HeldConnection, span: Duration) {
-        let (until, runtime) = (now() + span, self.wills.runtime.clone());
-        if let Some(hold) = self.wills.state.lock().holds.get_mut(&self.number) {
+    pub fn hold(mut self, connection: HeldConnection<impl HeldSocket>, span: Duration) {
+        let until = now() + span;
+        let wills = Arc::clone(&self.wills);
+        if let Some(hold) = wills.state.lock().holds.get_mut(&self.number) {
             hold.until = Some(until);
         }
         self.outcome = Some(HoldOutcome::Published);
-        runtime.spawn(connection.run(self, until));
+        wills.tasks.spawn_to_completion(connection.run(self, until));
     }
 
     /// Lets CONNECTs go on although the connection has not ended.

@@ -20,7 +20,7 @@ use tidegate_tier::wills::HoldEnding;
 use tidegate_tier::wills::table::HoldOutcome;
 use tidegate_wire::buffers::{ReadBuffers, with_scratch};
 use tidegate_wire::mqtt::{Framer, PacketPart};
-use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
 use tokio::time::{sleep_until, timeout};
@@ -60,6 +60,38 @@ pub trait BrokerTransport: Debug + Send {
     ) -> io::Result<Range<usize>>;
 }
 
+/// The socket of a held connection: a descriptor, or one of the simulation.
+pub trait HeldSocket: Send + 'static {
+    /// The socket while it is held.
+    type Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin;
+
+    /// Runs on the thread that will read it.
+    fn open(self) -> io::Result<Self::Stream>;
+
+    /// Whether the broker has ended the connection, even if that has not been read yet.
+    fn has_ended(stream: &Self::Stream) -> bool;
+
+    /// For another process. `None`: it cannot move.
+    fn into_descriptor(stream: Self::Stream) -> Option<OwnedFd>;
+}
+
+impl HeldSocket for OwnedFd {
+    type Stream = TcpStream;
+
+    fn open(self) -> io::Result<TcpStream> {
+        TcpStream::from_std(self.into())
+    }
+
+    fn has_ended(stream: &TcpStream) -> bool {
+        let mut polled = [PollFd::new(stream, PollFlags::RDHUP)];
+        rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
+    fn into_descriptor(stream: TcpStream) -> Option<OwnedFd> {
+        stream.into_std().ok().map(Into::into)
+    }
+}
+
 /// The messages for a held client that a plain close might have delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LostMessages {
@@ -84,9 +116,9 @@ impl LostMessages {
 
 /// A broker's connection without its client. The broker has only got whole packets.
 #[derive(Debug)]
-pub struct HeldConnection {
+pub struct HeldConnection<S = OwnedFd> {
     /// Non-blocking.
-    pub socket: OwnedFd,
+    pub socket: S,
     /// Its layers.
     pub transport: Box<dyn BrokerTransport>,
     /// Zero: the broker expects no pings.
@@ -101,8 +133,8 @@ pub struct HeldConnection {
     pub permit: Option<BoxedPermit>,
 }
 
-struct BrokerSocket {
-    socket: TcpStream,
+struct BrokerSocket<S: HeldSocket> {
+    socket: S::Stream,
     transport: Box<dyn BrokerTransport>,
     position: Framer,
     lost: LostMessages,
@@ -134,13 +166,13 @@ enum KeptUntil {
     Export,
 }
 
-impl HeldConnection {
+impl<S: HeldSocket> HeldConnection<S> {
     pub(super) async fn run(self, mut ticket: HoldTicket, until: Instant) {
         let Self { socket, transport, keep_alive, position, lost, slot, permit } = self;
-        let Ok(socket) = TcpStream::from_std(socket.into()) else {
+        let Ok(socket) = socket.open() else {
             return;
         };
-        let mut broker = BrokerSocket {
+        let mut broker = BrokerSocket::<S> {
             socket,
             transport,
             position,
@@ -153,10 +185,17 @@ impl HeldConnection {
             KeptUntil::Ending(ending) => ending,
             KeptUntil::Export if broker.unsent.is_empty() => {
                 let BrokerSocket { socket, transport, .. } = broker;
-                if let Ok(socket) = socket.into_std() {
-                    let socket = socket.into();
+                if let Some(socket) = S::into_descriptor(socket) {
                     sealed::export(
-                        Self { socket, transport, keep_alive, position, lost, slot, permit },
+                        HeldConnection {
+                            socket,
+                            transport,
+                            keep_alive,
+                            position,
+                            lost,
+                            slot,
+                            permit,
+                        },
                         ticket,
                         until,
                     );
@@ -188,7 +227,7 @@ impl HeldConnection {
     }
 }
 
-impl BrokerSocket {
+impl<S: HeldSocket> BrokerSocket<S> {
     async fn keep(
         &mut self,
         ticket: &mut HoldTicket,
@@ -205,7 +244,7 @@ impl BrokerSocket {
                 // A client that waits comes first.
                 biased;
                 ending = poll_fn(|task| ticket.poll_ending(task)) => {
-                    return if self.has_ended() { KeptUntil::BrokerClosed } else { KeptUntil::Ending(ending) };
+                    return if S::has_ended(&self.socket) { KeptUntil::BrokerClosed } else { KeptUntil::Ending(ending) };
                 }
                 () = wills.signals.exporting.cancelled() => return KeptUntil::Export,
                 () = sleep_until(wake_at.unwrap_or(until).into()), if wake_at.is_some() => {
@@ -230,12 +269,6 @@ impl BrokerSocket {
                 }
             }
         }
-    }
-
-    /// Whether the broker has ended the connection, even if that has not been read yet.
-    fn has_ended(&self) -> bool {
-        let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
-        rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// Cancel-safe.
@@ -290,8 +323,8 @@ impl BrokerSocket {
         }
         if self.sending == Sending::Closing {
             self.sending = Sending::Closed;
-            // A broker may have closed since it read the last bytes.
-            rustix::net::shutdown(&self.socket, rustix::net::Shutdown::Write).ok();
+            // It never waits. A broker may have closed since it read the last bytes.
+            drop(Pin::new(&mut self.socket).poll_shutdown(task));
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use super::Wills;
 use super::handle::{ComebackRequest, QUEUED_MAX};
 use super::request::AgedComeback;
 use crate::clock::now;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,11 +17,12 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use tidegate_tier::wills::table::{EntryNumber, KeyChange, Recognition};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, Lines,
+};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
 
 /// From the old process. The new one sends a number and an [`AgedComeback`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,20 +33,32 @@ enum LinkMessage {
     Ended(u64, Recognition),
 }
 
-type LinkReader = Lines<BufReader<OwnedReadHalf>>;
+/// One end of the link: a descriptor, or one of the simulation.
+pub trait LinkSocket: Send + 'static {
+    /// Runs on the thread that will read it.
+    fn open(self) -> io::Result<impl AsyncRead + AsyncWrite + Send>;
+}
+
+impl LinkSocket for OwnedFd {
+    fn open(self) -> io::Result<impl AsyncRead + AsyncWrite + Send> {
+        let socket = std::os::unix::net::UnixStream::from(self);
+        socket.set_nonblocking(true)?;
+        UnixStream::from_std(socket)
+    }
+}
 
 /// The old process's end of the link. Dropping it ends the link.
 #[derive(Debug)]
 pub struct SuccessorLink {
     wills: Arc<Wills>,
-    task: JoinHandle<()>,
+    /// Ends the task, which cancels it when it ends by itself.
+    end: CancellationToken,
 }
 
 impl SuccessorLink {
     /// Returns when the new process has ended. From then on, wills are held only if members can find this process.
-    pub async fn run(mut self) {
-        // It is only aborted on drop.
-        (&mut self.task).await.ok();
+    pub async fn run(self) {
+        self.end.cancelled().await;
         let cluster = self.wills.cluster.load_full();
         if cluster.is_none_or(|cluster| cluster.view().borrow().is_alone()) {
             self.wills.stop_holding();
@@ -54,27 +68,32 @@ impl SuccessorLink {
 
 impl Drop for SuccessorLink {
     fn drop(&mut self) {
-        self.task.abort();
+        self.end.cancel();
         self.wills.state.lock().table.record_changes(false);
     }
 }
 
 impl Wills {
     /// Lets a new process stand in for the holds of this one.
-    pub fn link_successor(self: &Arc<Self>, socket: OwnedFd) -> SuccessorLink {
+    pub fn link_successor(self: &Arc<Self>, socket: impl LinkSocket) -> SuccessorLink {
         self.state.lock().table.record_changes(true);
         let wills = Arc::clone(self);
-        // Any error means that the other process has ended.
-        let task = self.runtime.spawn(async move { drop(serve_successor(&wills, socket).await) });
-        SuccessorLink { wills: Arc::clone(self), task }
+        let tasks = self.tasks.group();
+        let guard = tasks.end.clone().drop_guard();
+        tasks.spawn(async move {
+            // Any error means that the other process has ended.
+            drop(serve_successor(&wills, socket).await);
+            drop(guard);
+        });
+        SuccessorLink { wills: Arc::clone(self), end: tasks.end }
     }
 
     /// Stands in for the holds of the old process, until it ends. The result is ready when their keys are here.
-    pub fn link_predecessor(self: &Arc<Self>, socket: OwnedFd) -> oneshot::Receiver<()> {
+    pub fn link_predecessor(self: &Arc<Self>, socket: impl LinkSocket) -> oneshot::Receiver<()> {
         let (synced, has_keys) = oneshot::channel();
         let (to_predecessor, requests) = mpsc::channel(QUEUED_MAX);
         self.state.lock().to_predecessor = Some(to_predecessor);
-        self.runtime.spawn(follow_predecessor(Arc::clone(self), socket, requests, synced));
+        self.tasks.spawn(follow_predecessor(Arc::clone(self), socket, requests, synced));
         has_keys
     }
 
@@ -104,36 +123,39 @@ impl Wills {
     }
 }
 
-fn open(socket: OwnedFd) -> io::Result<(LinkReader, OwnedWriteHalf)> {
-    let socket = std::os::unix::net::UnixStream::from(socket);
-    socket.set_nonblocking(true)?;
-    let (reader, writer) = UnixStream::from_std(socket)?.into_split();
+fn open(
+    socket: impl LinkSocket,
+) -> io::Result<(Lines<BufReader<impl AsyncRead + Send + Unpin>>, impl AsyncWrite + Send + Unpin)> {
+    let (reader, writer) = tokio::io::split(socket.open()?);
     Ok((BufReader::new(reader).lines(), writer))
 }
 
 /// Cancel-safe.
-async fn receive<T: DeserializeOwned>(lines: &mut LinkReader) -> io::Result<T> {
+async fn receive<T: DeserializeOwned>(
+    lines: &mut Lines<BufReader<impl AsyncRead + Unpin>>,
+) -> io::Result<T> {
     let line = lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok(serde_json::from_str(&line)?)
 }
 
-async fn send(writer: &mut OwnedWriteHalf, message: impl Serialize) -> io::Result<()> {
+async fn send(writer: &mut (impl AsyncWrite + Unpin), message: impl Serialize) -> io::Result<()> {
     let mut line = serde_json::to_vec(&message)?;
     line.push(b'\n');
     writer.write_all(&line).await
 }
 
-async fn serve_successor(wills: &Arc<Wills>, socket: OwnedFd) -> io::Result<()> {
+async fn serve_successor(wills: &Wills, socket: impl LinkSocket) -> io::Result<()> {
     let (mut lines, mut writer) = open(socket)?;
-    let mut releases = JoinSet::new();
+    let mut releases = FuturesUnordered::new();
     wills.signals.for_successor.notify_one();
     loop {
         let message = tokio::select! {
+            biased;
             () = wills.signals.for_successor.notified() => LinkMessage::Keys(wills.state.lock().table.take_changes()),
-            Some(ended) = releases.join_next() => ended?,
+            Some(ended) = releases.next() => ended,
             received = receive::<(u64, AgedComeback)>(&mut lines) => {
-                let ((number, comeback), wills) = (received?, Arc::clone(wills));
-                releases.spawn(async move {
+                let (number, comeback) = received?;
+                releases.push(async move {
                     LinkMessage::Ended(number, wills.receive(vec![comeback]).await.pop().unwrap_or_default())
                 });
                 continue;
@@ -145,7 +167,7 @@ async fn serve_successor(wills: &Arc<Wills>, socket: OwnedFd) -> io::Result<()> 
 
 async fn follow_predecessor(
     wills: Arc<Wills>,
-    socket: OwnedFd,
+    socket: impl LinkSocket,
     mut requests: mpsc::Receiver<ComebackRequest>,
     synced: oneshot::Sender<()>,
 ) {
@@ -185,6 +207,7 @@ async fn follow_predecessor(
         }
     };
     tokio::select! {
+        biased;
         _ = write => {}
         () = read => {}
     }

@@ -4,6 +4,8 @@ use super::Wills;
 use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX, RELEASE_TIMEOUT};
 use super::request::{AgedComeback, FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms, json};
 use crate::cluster::{Inquiry, QueryPurpose};
+use futures_util::future::Either;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +15,6 @@ use tidegate_tier::wills::holders::{HolderFilter, WillHolder};
 use tidegate_tier::wills::table::Recognition;
 use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, WillKey};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Comebacks in one query: some six datagrams.
@@ -43,6 +44,7 @@ pub(super) async fn publish_filters(wills: Arc<Wills>) {
         wills.signals.for_members.notified().await;
         if let Some(cluster) = wills.cluster.load_full() {
             tokio::select! {
+                biased;
                 () = cluster.notify_change() => {}
                 () = cluster.ended() => {}
             }
@@ -66,7 +68,7 @@ pub(super) async fn send_comebacks(
         }
         let queue = queues.entry(addr).or_insert_with(|| {
             let (queue, requests) = mpsc::channel(QUEUED_MAX);
-            wills.runtime.spawn(send_to_holder(Arc::clone(&wills), addr, requests));
+            wills.tasks.spawn(send_to_holder(Arc::clone(&wills), addr, requests));
             queue
         });
         // As for the queue before this one.
@@ -80,31 +82,32 @@ async fn send_to_holder(
     addr: SocketAddr,
     mut requests: mpsc::Receiver<ComebackRequest>,
 ) {
-    let (mut in_flight, mut unconfirmed) = (JoinSet::<Vec<Report>>::new(), Vec::<Report>::new());
+    let (mut in_flight, mut unconfirmed) = (FuturesUnordered::new(), Vec::<Report>::new());
     let mut repeat = interval(REPEAT_INTERVAL);
     repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let holder = || wills.holders.load().iter().find(|holder| holder.addr == addr).cloned();
     loop {
         let (mut batch, has_room) = (Vec::new(), in_flight.len() < IN_FLIGHT_MAX);
         tokio::select! {
-            count = requests.recv_many(&mut batch, BATCH_MAX), if has_room => {
-                if count == 0 {
-                    return;
-                }
-                if let Some(holder) = holder() {
-                    in_flight.spawn(send_batch(Arc::clone(&wills), holder, batch));
-                }
-            }
-            Some(sent) = in_flight.join_next() => {
+            biased;
+            Some(sent) = in_flight.next() => {
                 // A later stage follows every CONNECT, so only that is repeated. A repeated topic could cancel a second will.
                 let is_final = |(comeback, _): &Report| comeback.stage != ComebackStage::Connecting && comeback.keys.id.is_some();
-                unconfirmed.extend(sent.unwrap_or_default().into_iter().filter(is_final));
+                unconfirmed.extend(Vec::into_iter(sent).filter(is_final));
                 unconfirmed.truncate(QUEUED_MAX);
             }
             _ = repeat.tick(), if has_room && !unconfirmed.is_empty() => {
                 let reports = std::mem::take(&mut unconfirmed);
                 if let Some(holder) = holder() {
-                    in_flight.spawn(send_again(Arc::clone(&wills), holder, reports));
+                    in_flight.push(Either::Left(send_again(Arc::clone(&wills), holder, reports)));
+                }
+            }
+            count = requests.recv_many(&mut batch, BATCH_MAX), if has_room => {
+                if count == 0 {
+                    return;
+                }
+                if let Some(holder) = holder() {
+                    in_flight.push(Either::Right(send_batch(Arc::clone(&wills), holder, batch)));
                 }
             }
         }
@@ -215,7 +218,7 @@ impl Wills {
             return Some(inquiry);
         };
         let wills = Arc::clone(self);
-        self.runtime.spawn(async move {
+        self.tasks.spawn_to_completion(async move {
             if let Some(reply) = wills.execute(request).await {
                 inquiry.reply(reply).await;
             }
@@ -290,7 +293,7 @@ impl Wills {
             }
             found
         };
-        let found = tokio::task::spawn_blocking(scan).await.ok()?;
+        let found = self.tasks.aside(scan).await?;
         let entries = found.into_iter().map(|(_, age_ms, key, tenant)| {
             if wants_connections {
                 FoundClient::Connection(key, tenant, age_ms)

@@ -23,8 +23,10 @@ mod settings;
 
 pub use collector::WillCollector;
 pub use handle::{HoldTicket, PendingRelease, RELEASE_TIMEOUT, WillHost, Wills};
-pub use held::{BoxedPermit, BrokerTransport, HeldConnection, LostMessages, SocketReader};
-pub use link::SuccessorLink;
+pub use held::{
+    BoxedPermit, BrokerTransport, HeldConnection, HeldSocket, LostMessages, SocketReader,
+};
+pub use link::{LinkSocket, SuccessorLink};
 pub use sealed::{ExportedWill, SealedWill};
 pub use settings::{HoldException, Settings};
 pub use tidegate_tier::wills::sessions::SessionsAway;

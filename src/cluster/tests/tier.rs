@@ -6,6 +6,7 @@ use crate::cluster::{
 };
 use crate::orders::Orders;
 use crate::secret::Secret;
+use crate::tasks::Tasks;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -100,10 +101,11 @@ impl TestCluster {
             release: "test".into(),
             commit: "0123456789ab".into(),
             socket: None,
+            network: None,
             clock,
             orders: orders.clone(),
         };
-        let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = Tasks::default();
         let cluster = Cluster::spawn(
             settings,
             own,
@@ -114,11 +116,11 @@ impl TestCluster {
                 urgent: Arc::new(Some),
                 published: Arc::new(Vec::new),
             },
-            &tracker,
-            cancel.clone(),
+            &tasks,
         )
         .await
         .unwrap();
+        let Tasks { tracker, end: cancel, .. } = tasks;
         tracker.close();
         self.addrs.lock().unwrap().push(cluster.addr());
         TestMember { orders, cluster, facts, tracker, cancel }

@@ -13,6 +13,7 @@ use crate::discovery::{
     DnsQuestion, DnsSettings, DnsSource, FixedEndpoint, LookupError, Resolver, Source, Status,
     spawn,
 };
+use crate::tasks::Tasks;
 use dns_server::{DnsServer, Edns, InjectedFailure, RecordType, SrvRecord};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -66,8 +67,9 @@ impl FakePool {
     fn resuming(source: Source, dns: &Resolver, known: Status) -> Self {
         let (to_pool, events) = mpsc::channel(8);
         let (status_sender, status) = watch::channel(known);
-        let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
-        spawn("test", source, dns, to_pool, status_sender, &tracker, &cancel);
+        let tasks = Tasks::default();
+        spawn("test", source, dns, to_pool, status_sender, &tasks);
+        let Tasks { tracker, end: cancel, .. } = tasks;
         tracker.close();
         Self { events, status, tracker, cancel }
     }

@@ -1,6 +1,7 @@
 //! The pool through its public interface, on paused time.
 
 use super::*;
+use crate::tasks::Tasks;
 use prometheus_client::registry::Registry;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -12,8 +13,6 @@ use tidegate_tier::health::snapshot::EndpointState;
 use tidegate_tier::members::peer::{PeerCounts, ReportedHealth};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 mod claims;
 mod failing_endpoint;
@@ -35,17 +34,16 @@ fn request() -> PickRequest<'static> {
 struct Fixture {
     pool: Arc<Pool>,
     recheck: mpsc::Receiver<EndpointId>,
-    tracker: TaskTracker,
-    cancel: CancellationToken,
+    tasks: Tasks,
 }
 
 impl Fixture {
     async fn up(endpoints: u8, settings: Settings) -> Self {
-        let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = Tasks::default();
         let (sender, recheck) = mpsc::channel(16);
         let thresholds = Thresholds { rise: 2, fall: 3 };
-        let pool = Pool::spawn(settings, thresholds, sender, 1, &tracker, &cancel);
-        let fixture = Self { pool, recheck, tracker, cancel };
+        let pool = Pool::spawn(settings, thresholds, sender, 1, &tasks);
+        let fixture = Self { pool, recheck, tasks };
         fixture.resolve(endpoints).await;
         for index in 1..=endpoints {
             fixture.probe(index, ProbeResult::Up(Duration::from_millis(1))).await;
@@ -378,10 +376,10 @@ async fn peers_connections_steer_picks_and_show_in_the_report() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_drops_and_counts_without_losing_the_connection_count() {
-    let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());
+    let tasks = Tasks::default();
     let (sender, _recheck) = mpsc::channel(1);
     let thresholds = Thresholds { rise: 1, fall: 1 };
-    let pool = Pool::spawn(settings(), thresholds, sender, 1, &tracker, &cancel);
+    let pool = Pool::spawn(settings(), thresholds, sender, 1, &tasks);
     pool.events().send(PoolEvent::Resolved(vec![Target::plain(id(1))])).await.unwrap();
     settle().await;
     // The actor does not run meanwhile, because nothing here awaits.
@@ -398,9 +396,9 @@ async fn a_full_queue_drops_and_counts_without_losing_the_connection_count() {
 async fn the_actor_ends_when_cancelled_and_slots_outlive_it() {
     let fixture = Fixture::up(1, settings()).await;
     let slot = fixture.pick().unwrap();
-    fixture.cancel.cancel();
-    fixture.tracker.close();
-    fixture.tracker.wait().await;
+    fixture.tasks.end.cancel();
+    fixture.tasks.tracker.close();
+    fixture.tasks.tracker.wait().await;
     slot.failed(ConnectFailure::Refused);
     assert_eq!(fixture.pool.report()[0].cluster, 0);
 }

@@ -259,7 +259,11 @@ impl Upgrader {
     }
 
     /// Joins the cluster as a member that leaves, with the new process as a seed.
-    async fn join_as_old_process(&self, api: &AdminApi, tasks: &Tasks) -> Option<Cluster> {
+    pub(crate) async fn join_as_old_process(
+        &self,
+        api: &AdminApi,
+        tasks: &Tasks,
+    ) -> Option<Cluster> {
         let config = self.active_config.borrow().config.clone();
         let mut settings = config.cluster?;
         let new_process = self.cluster.as_ref()?.addr();

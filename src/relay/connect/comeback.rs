@@ -3,10 +3,10 @@
 use super::attempt::KeepAlive;
 use super::pending_client::JoinRefusal;
 use super::search::FoundBroker;
-use crate::relay::connection::Connection;
+use crate::relay::connection::{Connection, ConnectionOrigin};
 use crate::relay::context::ListenerContext;
 use crate::relay::guard::ConnectionGuard;
-use crate::wills::RELEASE_TIMEOUT;
+use crate::wills::{RELEASE_TIMEOUT, Wills};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,62 +29,93 @@ impl ComebackState {
         context: &ListenerContext,
         connection: &Connection,
     ) -> Duration {
-        let wills = &context.wills;
+        let sleep_until = |at| connection.waker.sleep_until(at);
+        self.release_with(&context.wills, &context.origin, connection, sleep_until).await
+    }
+
+    /// The same with the caller's timer.
+    pub(crate) async fn release_with<S: Future<Output = ()>>(
+        &self,
+        wills: &Wills,
+        origin: &ConnectionOrigin,
+        connection: &Connection,
+        sleep_until: impl FnOnce(Instant) -> S,
+    ) -> Duration {
         if !wills.is_any() || self.0.lock().is_some() {
             return Duration::ZERO;
         }
-        let keys = connection.details().keys(&context.origin);
+        let keys = connection.details().keys(origin);
         if keys.topic.is_none() {
             return Duration::ZERO;
         }
-        let begun = Instant::now();
-        let comeback = Comeback { keys, stage: ComebackStage::Connecting };
-        let mut release = wills.report(comeback, connection.accepted);
-        *self.0.lock() = Some(release.recognition);
         // Boxed, because few connections get here and all have room for this future.
-        let ended = Box::pin(wills.complete(&mut release, comeback, connection.accepted));
-        let _late = connection.waker.timeout_at(begun + RELEASE_TIMEOUT, ended).await;
-        *self.0.lock() = Some(release.recognition);
-        begun.elapsed()
+        Box::pin(async move {
+            let begun = Instant::now();
+            let comeback = Comeback { keys, stage: ComebackStage::Connecting };
+            let mut release = wills.report(comeback, connection.accepted);
+            *self.0.lock() = Some(release.recognition);
+            tokio::select! {
+                biased;
+                () = wills.complete(&mut release, comeback, connection.accepted) => {}
+                () = sleep_until(begun + RELEASE_TIMEOUT) => {}
+            }
+            *self.0.lock() = Some(release.recognition);
+            begun.elapsed()
+        })
+        .await
     }
 
-    /// Reports whether a broker has accepted the client.
+    /// Reports whether a broker has accepted the client. `stage` is `None` if the search has failed. Returns whether its will is cancelled.
+    pub(crate) fn report(
+        self,
+        stage: Option<ComebackStage>,
+        wills: &Arc<Wills>,
+        origin: &ConnectionOrigin,
+        connection: &Arc<Connection>,
+    ) -> bool {
+        let recognition = self.0.into_inner();
+        if recognition.is_none() && !wills.is_any() {
+            return false;
+        }
+        let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
+        let mut details = connection.details();
+        if is_known {
+            details.set_known();
+        }
+        let keys = details.comeback_keys(origin);
+        drop(details);
+        match stage {
+            Some(ComebackStage::Accepted) => {
+                let weak = Arc::downgrade(connection);
+                wills.report_accepted(keys, connection.accepted, move || {
+                    if let Some(connection) = weak.upgrade() {
+                        connection.details().set_known();
+                    }
+                });
+            }
+            // No broker was there to try. The hold goes on, because the client will try again.
+            None if keys.topic.is_some() && recognition.is_none() => {}
+            _ => {
+                let stage = ComebackStage::Refused;
+                drop(wills.report(Comeback { keys, stage }, connection.accepted));
+            }
+        }
+        is_cancelled
+    }
+
+    /// Reports the outcome of the search for a broker, and explains a will that is gone.
     pub(crate) fn conclude(
         self,
         outcome: &mut Result<FoundBroker, JoinRefusal>,
         guard: &ConnectionGuard,
     ) {
-        let (wills, recognition) = (&guard.context.wills, self.0.into_inner());
-        if !guard.context.parse_mqtt || recognition.is_none() && !wills.is_any() {
-            return;
-        }
-        let Recognition { is_known, is_cancelled } = recognition.unwrap_or_default();
-        let mut details = guard.connection.details();
-        if is_known {
-            details.set_known();
-        }
-        let keys = details.comeback_keys(&guard.context.origin);
-        drop(details);
-        let stage = match outcome {
+        let ListenerContext { wills, origin, parse_mqtt, .. } = &*guard.context;
+        let stage = outcome.as_ref().ok().map(|found| match found.answer.keep_alive {
             // Enhanced authentication goes on, and may fail.
-            Ok(found) if matches!(found.answer.keep_alive, KeepAlive::Unknown) => {
-                ComebackStage::Refused
-            }
-            Ok(_) => ComebackStage::Accepted,
-            // No broker was there to try. The hold goes on, because the client will try again.
-            Err(_) if keys.topic.is_some() && recognition.is_none() => return,
-            Err(_) => ComebackStage::Refused,
-        };
-        if stage == ComebackStage::Accepted {
-            let connection = Arc::downgrade(&guard.connection);
-            wills.report_accepted(keys, guard.connection.accepted, move || {
-                if let Some(connection) = connection.upgrade() {
-                    connection.details().set_known();
-                }
-            });
-        } else {
-            drop(wills.report(Comeback { keys, stage }, guard.connection.accepted));
-        }
+            KeepAlive::Unknown => ComebackStage::Refused,
+            KeepAlive::Server(_) => ComebackStage::Accepted,
+        });
+        let is_cancelled = *parse_mqtt && self.report(stage, wills, origin, &guard.connection);
         if let Err(JoinRefusal { end, .. }) = outcome
             && is_cancelled
         {

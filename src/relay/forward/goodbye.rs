@@ -18,10 +18,10 @@ use super::gate::PacketGate;
 use super::position::Boundaries;
 use crate::close_reason::CloseReason;
 use crate::relay::admission::Admission;
-use crate::relay::connection::{ConnectionOrigin, Details};
+use crate::relay::connection::{Connection, ConnectionOrigin, Details};
 use crate::relay::identity::NameField;
 use crate::relay::worker_clock::WorkerClock;
-use crate::wills::{self, HeldConnection, HoldTicket, LostMessages};
+use crate::wills::{self, HeldConnection, HoldTicket, LostMessages, Wills};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -36,7 +36,7 @@ use tidegate_wire::mqtt::{self, DISCONNECT, Subscription};
 const STEP_TIME: Duration = Duration::from_secs(1);
 
 /// Time for the other members to learn that the will is held, before the client is notified: it may be back within a millisecond.
-const WILL_PROPAGATION: Duration = Duration::from_millis(250);
+pub(crate) const WILL_PROPAGATION: Duration = Duration::from_millis(250);
 
 impl Boundaries {
     /// After the CONNECT and before the CONNACK.
@@ -100,7 +100,7 @@ impl Details {
     }
 
     /// The messages that a hold of this client would lose.
-    fn lost_in_hold(&self) -> LostMessages {
+    pub(crate) fn lost_in_hold(&self) -> LostMessages {
         if self.session_and_will.has_session() {
             LostMessages::AtMostOnce
         } else if self.will.as_ref().is_none_or(|will| will.may_have_subscribed) {
@@ -129,6 +129,26 @@ impl Details {
             is_retained: will.is_retained,
             has_delay: will.has_delay,
         })
+    }
+}
+
+impl Connection {
+    /// Tells the holds that a planned close begins. `None`: the will is not going to be held.
+    pub(crate) fn expect_return(
+        &self,
+        wills: &Arc<Wills>,
+        reason: CloseReason,
+        can_hold: bool,
+    ) -> Option<HoldTicket> {
+        let details = self.details();
+        let client = details.to_hold(&wills.settings(), self.origin()).filter(|_| can_hold);
+        let is_awaited = reason == CloseReason::Emptied && details.session_and_will.has_session();
+        let session = details.keys(self.origin()).id.zip(details.endpoint).filter(|_| is_awaited);
+        drop(details);
+        if let Some((id, endpoint)) = session {
+            wills.expect_session(id, endpoint, self.accepted);
+        }
+        wills.expect(&self.origin().pool, client?, Some(self.accepted))
     }
 }
 
@@ -173,30 +193,15 @@ impl Relay {
             self.phase.close(reason);
         }
         let (connection, wills) = (&self.guard.connection, &self.guard.context.wills);
-        let (settings, details) = (wills.settings(), connection.details());
-        let (client, has_will) = (
-            details.to_hold(&settings, connection.origin()),
-            details.session_and_will.will_delay_s().is_some(),
-        );
-        let has_session = details.session_and_will.has_session();
-        let session =
-            details.keys(connection.origin()).id.zip(details.endpoint).filter(|_| has_session);
-        drop(details);
-        if let Some((id, endpoint)) = session.filter(|_| reason == CloseReason::Emptied) {
-            wills.expect_session(id, endpoint, connection.accepted);
-        }
-        let hold = client.zip(self.up.position()).and_then(|(client, position)| {
-            Some(PlannedHold {
-                ticket: wills.expect(
-                    &connection.origin().pool,
-                    client,
-                    Some(connection.accepted),
-                )?,
-                span: settings.hold,
-                complete_by: now.saturating_add(WorkerClock::ticks(settings.hold)),
-                to_broker: PacketGate::new(position),
-                to_client: None,
-            })
+        let (settings, position) = (wills.settings(), self.up.position());
+        let has_will = connection.details().session_and_will.will_delay_s().is_some();
+        let ticket = connection.expect_return(wills, reason, position.is_some());
+        let hold = ticket.zip(position).map(|(ticket, position)| PlannedHold {
+            ticket,
+            span: settings.hold,
+            complete_by: now.saturating_add(WorkerClock::ticks(settings.hold)),
+            to_broker: PacketGate::new(position),
+            to_client: None,
         });
         let (goodbye, notify_at, first_check) = match hold {
             Some(_) => (

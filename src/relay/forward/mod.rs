@@ -12,7 +12,7 @@ pub(super) mod framing;
 mod gate;
 pub(super) mod goodbye;
 pub(super) mod idle;
-mod layers;
+pub(super) mod layers;
 pub(super) mod packets;
 mod phase;
 pub(super) mod pipe;

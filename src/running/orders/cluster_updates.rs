@@ -44,6 +44,7 @@ pub(crate) async fn apply(
         }
         let is_shared = peer_reports.probers().is_some();
         tokio::select! {
+            biased;
             // The cluster has stopped. Its last view counts no connections of other members.
             changed = view.changed() => if changed.is_err() { return },
             changed = orders.changed() => if changed.is_err() { return },

@@ -5,12 +5,9 @@ use crate::relay::admission::Admission;
 use crate::relay::connect::pending_client::{ConnectInfo, JoinRefusal, PendingClient, route_key};
 use crate::relay::connect::preface::closed_in_backlog;
 use crate::relay::connect::route;
-use crate::relay::connection::{SessionAndWill, WillRecord, WillTopic};
 use crate::relay::end::ConnectionEnd;
 use crate::relay::guard::ConnectionGuard;
-use crate::relay::identity::NameField;
 use std::io;
-use tidegate_tier::wills::WillKey;
 use tidegate_wire::mqtt;
 use tidegate_wire::mqtt::{
     Connect, ConnectError, Decoded, RewriteContext, Version, decode_connect, packet_bytes_max,
@@ -130,16 +127,7 @@ fn handle_connect(
 ) -> Result<(), JoinRefusal> {
     record_connect(guard, connect);
     route::by_rules(client, guard)?;
-    if connect.will.is_some() || guard.context.wills.is_any() {
-        let mut details = guard.connection.details();
-        let login = will_key(connect, details.identity.get(NameField::Certificate));
-        details.will = Some(Box::new(WillRecord {
-            login,
-            topic: connect.will.as_ref().map(WillTopic::of),
-            is_known: false,
-            may_have_subscribed: false,
-        }));
-    }
+    guard.connection.details().record_will(connect, &guard.context.wills);
     client.connect_info = Some(ConnectInfo {
         version: connect.version,
         keep_alive_s: connect.keep_alive,
@@ -163,23 +151,7 @@ fn check_limits(connect: &Connect<'_>, admitted: &mut impl Admission) -> Result<
 
 fn record_connect(guard: &ConnectionGuard, connect: &Connect<'_>) {
     guard.context.tallies.connects[version_index(connect.version)].add(1);
-    let mut details = guard.connection.details();
-    details.set_client_id(connect.client_id);
-    details.level = Some(connect.level());
-    details.keep_alive_s = connect.keep_alive;
-    details.session_and_will = SessionAndWill::new(connect.keeps_session(), connect.will_delay_s());
-    if let Some(user) = connect.username {
-        details.identity.set(NameField::User, &String::from_utf8_lossy(user));
-    }
-}
-
-/// The client's login. `None`: a later CONNECT would not show that it is the same client, because it has no client id, or proves who it is
-/// by enhanced authentication.
-fn will_key(connect: &Connect<'_>, common_name: Option<&str>) -> Option<WillKey> {
-    let Connect { client_id, username, password, .. } = *connect;
-    let common_name = common_name.map(str::as_bytes);
-    let is_identified = !client_id.is_empty() && !connect.properties.has_authentication_method();
-    is_identified.then(|| WillKey::of([Some(client_id), username, password, common_name]))
+    guard.connection.details().record_connect(connect);
 }
 
 fn refuse(error: ConnectError, bytes: &[u8]) -> JoinRefusal {
