@@ -23,8 +23,18 @@ pub(crate) fn paused_clock() -> WallClock {
     Arc::new(move || wall + (now() - begun))
 }
 
+#[cfg(test)]
+thread_local! {
+    /// While it is set, this thread's wall time follows its paused clock, and is the same in every run.
+    pub(crate) static SIMULATION_START: std::cell::Cell<Option<Instant>> = const { std::cell::Cell::new(None) };
+}
+
 /// The system's time since the Unix epoch.
 pub fn wall_time() -> Duration {
+    #[cfg(test)]
+    if let Some(start) = SIMULATION_START.get() {
+        return Duration::from_secs(1_800_000_000) + now().duration_since(start);
+    }
     #[expect(clippy::disallowed_methods, reason = "the one place that reads wall time")]
     let now = SystemTime::now();
     now.duration_since(UNIX_EPOCH).unwrap_or_default()

@@ -9,6 +9,9 @@
 // The composition root and the command line.
 pub mod app;
 pub mod cli;
+// Several instances in one process, on a virtual clock.
+#[cfg(test)]
+mod simulation;
 // Reloads, upgrades and the end of the process.
 pub mod process;
 // Serving operators.

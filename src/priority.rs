@@ -24,6 +24,9 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 
 thread_local! {
     static PAUSED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// What the simulation does instead of [`give_way`]: it counts the time of the piece of work.
+    #[cfg(test)]
+    pub(crate) static SIMULATED_PAUSE: Cell<Option<fn()>> = const { Cell::new(None) };
 }
 
 /// Lowers the priority of the calling thread; on Linux, niceness is per thread. If a sandbox refuses that, the priority stays.
@@ -33,6 +36,10 @@ pub(crate) fn lower() {
 
 /// Runs the threads that wait for this core. Call it between short pieces of work, and without a lock that workers need.
 pub(crate) fn give_way() {
+    #[cfg(test)]
+    if let Some(pause) = SIMULATED_PAUSE.get() {
+        return pause();
+    }
     let began = now();
     if PAUSED_UNTIL.get().is_none_or(|until| began >= until) {
         std::thread::yield_now();

@@ -40,6 +40,11 @@ impl ClusterStats {
         self.rejected[reason.index()].fetch_add(1, Relaxed);
     }
 
+    #[cfg(test)]
+    pub(crate) fn heartbeats_sent(&self) -> u64 {
+        self.sent[DatagramKind::Heartbeat.index()].datagrams.load(Relaxed)
+    }
+
     /// Datagrams and messages dropped for one reason.
     pub fn rejected(&self, reason: RejectReason) -> u64 {
         self.rejected[reason.index()].load(Relaxed)

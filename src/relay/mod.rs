@@ -29,6 +29,8 @@ mod registry;
 mod session;
 mod settings;
 mod socket;
+#[cfg(test)]
+pub(crate) mod socketless;
 mod worker_clock;
 
 pub use abuse_tracker::AbuseTracker;

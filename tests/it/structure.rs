@@ -70,6 +70,10 @@ fn sources(folder: &Path, found: &mut Vec<(PathBuf, String)>) {
     }
 }
 
+fn is_test_code(path: &Path) -> bool {
+    path.to_str().unwrap().contains("test") || path.starts_with("src/simulation")
+}
+
 fn layer(module: &str) -> Option<usize> {
     LAYERS.iter().position(|line| line.contains(&module))
 }
@@ -99,7 +103,7 @@ fn modules_import_what_is_below_them() {
         let name = path.to_str().unwrap();
         let module = path.iter().nth(1).unwrap().to_str().unwrap();
         let module = module.trim_end_matches(".rs");
-        if ["lib", "main"].contains(&module) || name.contains("test") {
+        if ["lib", "main"].contains(&module) || is_test_code(path) {
             continue;
         }
         let own = layer(module).unwrap_or_else(|| panic!("{name} is in no layer"));
@@ -165,7 +169,7 @@ fn imports_between_parts() -> BTreeMap<ItemPath, BTreeSet<ItemPath>> {
     let mut files = Vec::new();
     sources(Path::new("src"), &mut files);
     let mut modules = BTreeMap::new();
-    for (path, text) in files.iter().filter(|(path, _)| !path.to_str().unwrap().contains("test")) {
+    for (path, text) in files.iter().filter(|(path, _)| !is_test_code(path)) {
         let name = path.to_str().unwrap().trim_end_matches(".rs").trim_end_matches("/mod");
         let module: ItemPath = name.split('/').skip(1).map(str::to_owned).collect();
         let items = used_items(&module, text);
@@ -229,7 +233,7 @@ fn app_only_builds() {
     let lines: usize = app.map(|(_, text)| text.lines().count()).sum();
     assert!((1..=APP_LINES_MAX).contains(&lines), "{lines}");
     // Each part is given what it needs, and does not find it through the backend of the API.
-    files.retain(|(path, _)| !path.starts_with("src/admin/instance"));
+    files.retain(|(path, _)| !path.starts_with("src/admin/instance") && !is_test_code(path));
     files.retain(|(_, text)| text.contains("InstanceBackend"));
     let paths: Vec<_> = files.iter().map(|(path, _)| path.to_str().unwrap()).collect();
     assert_eq!(paths, ["src/app/control.rs"]);
@@ -259,7 +263,7 @@ fn types_that_other_modules_see_have_names_of_their_own() {
     let definition =
         regex_lite::Regex::new(r"(?m)^pub\S* (?:struct|enum|trait|type) (\w+)").unwrap();
     let mut paths = BTreeMap::<&str, Vec<&Path>>::new();
-    for (path, text) in files.iter().filter(|(path, _)| !path.to_str().unwrap().contains("test")) {
+    for (path, text) in files.iter().filter(|(path, _)| !is_test_code(path)) {
         for found in definition.captures_iter(text) {
             paths.entry(found.get(1).unwrap().as_str()).or_default().push(path);
         }

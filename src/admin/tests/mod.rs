@@ -538,3 +538,23 @@ pub(crate) fn client() -> ClientView {
         }),
     }
 }
+
+/// Executes a request without a server, and returns its status and body. An operator's order is a POST.
+pub(crate) async fn execute(
+    api: &AdminApi,
+    settings: &AdminSettings,
+    method: hyper::Method,
+    target: &str,
+) -> (hyper::StatusCode, Value) {
+    use http_body_util::BodyExt as _;
+    let request = hyper::Request::builder().method(method).uri(target);
+    let request = request.header("host", "localhost").header("content-type", "application/json");
+    let (parts, ()) = request.body(()).unwrap().into_parts();
+    let reply = match handlers::admit(&*api.backend, settings, &parts) {
+        Ok(admitted) => handlers::respond(api, admitted, &parts, ([127, 0, 0, 1], 1).into()).await,
+        Err(refusal) => *refusal,
+    };
+    let status = reply.status();
+    let body = reply.into_body().collect().await.unwrap().to_bytes();
+    (status, serde_json::from_slice(&body).unwrap())
+}

@@ -1,0 +1,137 @@
+//! A connection without sockets, for the simulation. It is in a real registry, and takes the relay's steps towards the holds.
+
+use super::connect::comeback::ComebackState;
+use super::connection::{Connection, ConnectionOrigin};
+use super::forward::buffered::BufferCharge;
+pub(crate) use super::forward::goodbye::WILL_PROPAGATION;
+use super::forward::layers::TransportLayers;
+use super::registry::ConnectionRegistry;
+use super::worker_clock::WorkerClock;
+use crate::clock::now;
+use crate::close_reason::CloseReason;
+use crate::pool::Slot;
+use crate::wills::{HeldConnection, HoldTicket, Wills};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_tier::wills::ComebackStage;
+use tidegate_wire::mqtt::{Connect, Framer};
+
+/// What the connections of a process share.
+pub(crate) struct SocketlessListener {
+    pub(crate) registry: Arc<ConnectionRegistry>,
+    pub(crate) clock: WorkerClock,
+    pub(crate) origin: Arc<ConnectionOrigin>,
+    pub(crate) wills: Arc<Wills>,
+}
+
+/// Leaves the registry when it is dropped.
+pub(crate) struct SocketlessConnection {
+    listener: Arc<SocketlessListener>,
+    connection: Arc<Connection>,
+    comeback: ComebackState,
+}
+
+impl SocketlessListener {
+    fn enter(self: &Arc<Self>, peer: SocketAddr, accepted: Instant) -> SocketlessConnection {
+        let connection = self.registry.enter(|waker| {
+            Connection::new(waker, Arc::clone(&self.origin), peer, accepted, &self.clock)
+        });
+        SocketlessConnection {
+            listener: Arc::clone(self),
+            connection,
+            comeback: ComebackState::default(),
+        }
+    }
+
+    pub(crate) fn accept(
+        self: &Arc<Self>,
+        peer: SocketAddr,
+        connect: &Connect<'_>,
+    ) -> SocketlessConnection {
+        let accepted = self.enter(peer, now());
+        let mut details = accepted.connection.details();
+        details.record_connect(connect);
+        details.record_will(connect, &self.wills);
+        drop(details);
+        accepted
+    }
+
+    /// Takes over a connection of another process.
+    pub(crate) fn adopt(self: &Arc<Self>, old: &SocketlessConnection) -> SocketlessConnection {
+        let adopted = self.enter(old.connection.peer, old.connection.accepted);
+        adopted.connection.restore_details(&old.connection.details());
+        adopted
+    }
+
+    /// The keys of the connections that have got an order since the last call.
+    pub(crate) fn take_woken(&self) -> Vec<u32> {
+        let mut keys = Vec::new();
+        self.registry.reactor().unpark(&mut keys);
+        keys
+    }
+}
+
+impl SocketlessConnection {
+    pub(crate) fn key(&self) -> u32 {
+        self.connection.waker.key
+    }
+
+    pub(crate) fn order(&self) -> Option<CloseReason> {
+        self.connection.clear_scheduled();
+        self.connection.order()
+    }
+
+    /// Whether an upgrade may move it.
+    pub(crate) fn may_move(&self) -> bool {
+        self.connection.request_migration() && self.connection.should_migrate()
+    }
+
+    /// Ends the client's hold, and returns how long that took.
+    pub(crate) async fn release(&self) -> Duration {
+        let SocketlessListener { wills, origin, .. } = &*self.listener;
+        self.comeback.release_with(wills, origin, &self.connection, tokio::time::sleep_until).await
+    }
+
+    /// `broker` has accepted the client, or none has.
+    pub(crate) fn conclude(&mut self, broker: Option<EndpointId>, has_subscribed: bool) {
+        let mut details = self.connection.details();
+        details.endpoint = broker;
+        if has_subscribed {
+            details.set_subscribed();
+        }
+        drop(details);
+        let SocketlessListener { wills, origin, .. } = &*self.listener;
+        let stage = broker.map(|_| ComebackStage::Accepted);
+        std::mem::take(&mut self.comeback).report(stage, wills, origin, &self.connection);
+    }
+
+    pub(crate) fn expect_return(&self, reason: CloseReason) -> Option<HoldTicket> {
+        self.connection.expect_return(&self.listener.wills, reason, true)
+    }
+
+    pub(crate) fn hold_span(&self) -> Duration {
+        self.listener.wills.settings().hold
+    }
+
+    /// What is left when the client has gone.
+    pub(crate) fn into_held<S>(self, socket: S, slot: Slot) -> HeldConnection<S> {
+        let details = self.connection.details();
+        HeldConnection {
+            socket,
+            transport: Box::new(TransportLayers::default()),
+            keep_alive: Duration::from_secs(details.keep_alive_s.into()),
+            position: Framer::begin(),
+            lost: details.lost_in_hold(),
+            slot: Some(slot),
+            permit: None,
+        }
+    }
+}
+
+impl Drop for SocketlessConnection {
+    fn drop(&mut self) {
+        self.listener.registry.leave(self.key(), &mut BufferCharge::default(), None);
+    }
+}

@@ -1,0 +1,320 @@
+//! The brokers: one cluster with takeover, wills and share groups, which behaves like EMQX. It keeps a record of every connection.
+
+use super::devices::{Change, Device, Feed};
+use super::threads::{Ms, now_ms};
+use crate::close_reason::CloseReason;
+use crate::wills::HeldSocket;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tidegate_tier::endpoint::EndpointId;
+use tidegate_wire::mqtt::DISCONNECT;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// The time between two messages of a [`Feed`].
+pub(super) const FEED_INTERVAL: Ms = 20;
+
+/// The brokers take turns among this many zones, as the instances do.
+pub(super) const ZONES: usize = 2;
+
+pub(super) fn endpoint(broker: usize) -> EndpointId {
+    let zone = u8::try_from(broker % ZONES).unwrap();
+    EndpointId(SocketAddr::from(([10, zone, 1, u8::try_from(broker).unwrap()], 1883)))
+}
+
+pub(super) fn broker_at(endpoint: EndpointId) -> usize {
+    match endpoint.addr() {
+        SocketAddr::V4(addr) => addr.ip().octets()[3].into(),
+        SocketAddr::V6(_) => unreachable!("brokers have IPv4 addresses"),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum LinkEnd {
+    /// After a DISCONNECT, which cancels the will.
+    InOrder,
+    /// Without one.
+    Cut,
+    /// The device has connected again with the same id.
+    TakenOver,
+    /// A broker that dies publishes no wills.
+    BrokerDied,
+}
+
+/// One connection of a device, as its broker and the device saw it.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Link {
+    pub(super) device: usize,
+    pub(super) broker: usize,
+    /// The number of the process that has it, and its key there.
+    pub(super) process: usize,
+    pub(super) key: u32,
+    /// When the device reached that process, and how long its CONNECT waited there for a hold.
+    pub(super) began_at: Ms,
+    pub(super) waited: Ms,
+    pub(super) accepted_at: Ms,
+    /// When the process began to close it, and why.
+    pub(super) close: Option<(Ms, CloseReason)>,
+    /// When the device lost its side.
+    pub(super) left_at: Option<Ms>,
+    pub(super) was_held: bool,
+    pub(super) end: Option<(Ms, LinkEnd)>,
+    /// A delayed will has a time in the future, and may still be cancelled.
+    pub(super) will_at: Option<Ms>,
+    pub(super) lost_messages: u32,
+    /// The device's next connection.
+    pub(super) next: Option<usize>,
+}
+
+impl Link {
+    pub(super) const fn new(device: usize, broker: usize, process: usize, key: u32) -> Self {
+        Self {
+            device,
+            broker,
+            process,
+            key,
+            began_at: 0,
+            waited: 0,
+            accepted_at: 0,
+            close: None,
+            left_at: None,
+            was_held: false,
+            end: None,
+            will_at: None,
+            lost_messages: 0,
+            next: None,
+        }
+    }
+}
+
+/// What the broker has for a held connection.
+#[derive(Default)]
+struct HeldBytes {
+    unread: Vec<u8>,
+    reader: Option<Waker>,
+}
+
+#[derive(Default)]
+pub(super) struct Brokers {
+    pub(super) devices: Vec<Device>,
+    /// By device.
+    last_links: Vec<Option<usize>>,
+    pub(super) links: Vec<Link>,
+    pub(super) down: BTreeSet<usize>,
+    /// From a CONNECT to its CONNACK, and from our close to the broker's.
+    pub(super) latency: Ms,
+    held: BTreeMap<usize, HeldBytes>,
+    /// Open links without their device, which has a feed.
+    orphans: BTreeSet<usize>,
+    /// By process: links that a broker has ended, and that the worker has not noticed yet.
+    unnoticed: BTreeMap<usize, Vec<usize>>,
+}
+
+impl Brokers {
+    pub(super) fn add_device(&mut self, device: Device) -> usize {
+        self.devices.push(device);
+        self.last_links.push(None);
+        self.devices.len() - 1
+    }
+
+    /// A CONNECT arrives. Returns the number of the link.
+    fn accept(&mut self, link: Link) -> usize {
+        let (number, device) = (self.links.len(), self.devices[link.device]);
+        if let Some(former) = self.last_links[link.device].replace(number) {
+            self.links[former].next = Some(number);
+            if device.change != Change::ClientId {
+                self.end_by_broker(former, LinkEnd::TakenOver);
+                // A resumed session cancels a delayed will, and Clean Start ends its delay.
+                let will_at = &mut self.links[former].will_at;
+                if *will_at > Some(now_ms()) {
+                    *will_at = (!device.keeps_session).then(now_ms);
+                }
+            }
+        }
+        self.links.push(Link { accepted_at: now_ms(), ..link });
+        number
+    }
+
+    /// Returns whether it was open.
+    fn end(&mut self, number: usize, how: LinkEnd) -> bool {
+        let link = &mut self.links[number];
+        if link.end.is_some() {
+            return false;
+        }
+        link.end = Some((now_ms(), how));
+        let will = self.devices[link.device]
+            .will
+            .filter(|_| matches!(how, LinkEnd::Cut | LinkEnd::TakenOver));
+        link.will_at = will.map(|will| now_ms() + 1000 * Ms::from(will.delay_s));
+        self.orphans.remove(&number);
+        self.send(number, &[]);
+        true
+    }
+
+    fn end_by_broker(&mut self, number: usize, how: LinkEnd) {
+        if self.end(number, how) && self.links[number].left_at.is_none() {
+            self.unnoticed.entry(self.links[number].process).or_default().push(number);
+        }
+    }
+
+    fn send(&mut self, number: usize, bytes: &[u8]) {
+        if let Some(held) = self.held.get_mut(&number) {
+            held.unread.extend(bytes);
+            held.reader.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    pub(super) fn kill(&mut self, broker: usize) {
+        self.down.insert(broker);
+        for number in 0..self.links.len() {
+            if self.links[number].broker == broker {
+                self.end_by_broker(number, LinkEnd::BrokerDied);
+            }
+        }
+    }
+
+    /// The keys and numbers of the links that brokers have ended since the last call.
+    pub(super) fn take_ended(&mut self, process: usize) -> Vec<(u32, usize)> {
+        let ended = self.unnoticed.remove(&process).unwrap_or_default();
+        ended.into_iter().map(|number| (self.links[number].key, number)).collect()
+    }
+
+    pub(super) fn record_departure(&mut self, number: usize) {
+        let link = &mut self.links[number];
+        link.left_at = Some(now_ms());
+        if link.end.is_none() && self.devices[link.device].feed.is_some() {
+            self.orphans.insert(number);
+        }
+    }
+
+    /// Sends the next message of each feed. Those for devices that are there need no record.
+    pub(super) fn feed(&mut self) {
+        for number in self.orphans.clone() {
+            let link = &mut self.links[number];
+            link.lost_messages += 1;
+            let publish: &[u8] = match self.devices[link.device].feed {
+                Some(Feed::BrokerMadeShare) => b"\x32\x06\0\x01t\0\x01\0",
+                _ => b"\x30\x04\0\x01t\0",
+            };
+            self.send(number, publish);
+        }
+    }
+
+    pub(super) fn open_links(&self) -> impl Iterator<Item = &Link> {
+        self.links.iter().filter(|link| link.end.is_none())
+    }
+}
+
+/// An instance's socket to a broker. Dropping it ends the connection without a DISCONNECT.
+pub(super) struct BrokerSide {
+    brokers: Arc<Mutex<Brokers>>,
+    pub(super) number: usize,
+    /// Runs from the end of the connection until this side sees it.
+    closing: Option<Pin<Box<Sleep>>>,
+}
+
+impl BrokerSide {
+    /// Sends the CONNECT.
+    pub(super) fn connect(brokers: &Arc<Mutex<Brokers>>, link: Link) -> Self {
+        let number = brokers.lock().accept(link);
+        Self { brokers: Arc::clone(brokers), number, closing: None }
+    }
+
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Link) -> T) -> T {
+        change(&mut self.brokers.lock().links[self.number])
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.change(|link| link.end.is_none())
+    }
+
+    /// From now on, the broker's messages wait to be read.
+    pub(super) fn hold(&self) {
+        self.change(|link| link.was_held = true);
+        self.brokers.lock().held.insert(self.number, HeldBytes::default());
+    }
+}
+
+impl Drop for BrokerSide {
+    fn drop(&mut self) {
+        let mut brokers = self.brokers.lock();
+        brokers.held.remove(&self.number);
+        brokers.end(self.number, LinkEnd::Cut);
+    }
+}
+
+impl HeldSocket for BrokerSide {
+    type Stream = Self;
+
+    fn open(self) -> io::Result<Self> {
+        Ok(self)
+    }
+
+    fn has_ended(stream: &Self) -> bool {
+        !stream.is_open()
+    }
+
+    fn into_descriptor(_: Self) -> Option<OwnedFd> {
+        None
+    }
+}
+
+impl AsyncRead for BrokerSide {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { brokers, number, closing } = self.get_mut();
+        let mut brokers = brokers.lock();
+        let (is_open, latency) = (brokers.links[*number].end.is_none(), brokers.latency);
+        let held = brokers.held.get_mut(number).expect("it is held");
+        if !held.unread.is_empty() {
+            let length = held.unread.len().min(buffer.remaining());
+            buffer.put_slice(held.unread.drain(..length).as_slice());
+        } else if is_open {
+            held.reader = Some(task.waker().clone());
+            return Poll::Pending;
+        } else {
+            let closing = closing
+                .get_or_insert_with(|| Box::pin(sleep(Duration::from_millis(latency.into()))));
+            ready!(closing.as_mut().poll(task));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for BrokerSide {
+    /// A hold sends only PINGREQ and DISCONNECT, which have two bytes each.
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let mut brokers = self.brokers.lock();
+        for packet in bytes.chunks(2) {
+            if packet == DISCONNECT {
+                brokers.end(self.number, LinkEnd::InOrder);
+            } else {
+                brokers.send(self.number, b"\xd0\0");
+            }
+        }
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.brokers.lock().end(self.number, LinkEnd::Cut);
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,278 @@
+//! Compares what happened with the guarantees of docs/wills.md, and with a plain proxy, which ends both sides of a connection at once.
+//!
+//! It reads only the record of the brokers and the list of faults. A fault excuses what the manual says that it may cause, and no more.
+
+use super::brokers::{Brokers, Link, LinkEnd};
+use super::devices::{Change, Device};
+use super::process::name;
+use super::threads::{Ms, ms};
+use super::world::{Fault, FaultKind, ProcessEntry, World};
+use crate::close_reason::CloseReason;
+use crate::wills::RELEASE_TIMEOUT;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// How long members need to recover from a fault: they find each other within two seconds.
+const AFTERMATH: Ms = 3500;
+
+/// By this much a will may come later than `goodbye.hold`, because the members are asked for its client first.
+const EXPIRY_SLACK: Ms = 2000;
+
+/// A message that was under way, and the one that ends the hold.
+const LOST_MESSAGES_MAX: u32 = 2;
+
+/// The promises, and the states that a run has to reach to test them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Finding {
+    /// Guarantee 1.
+    MessagesLost,
+    /// Guarantee 2.
+    WillAfterReturn,
+    WillLost,
+    WillOverdue,
+    /// Guarantee 3.
+    ConnectWaited,
+    ClientLockedOut,
+    /// Guarantee 4.
+    FalseWill,
+    RateExceeded,
+    FalseDeath,
+    OrderUnanswered,
+    Uneven,
+
+    /// A will was cancelled by the same CONNECT, by a new client id, or in the old process of an upgrade.
+    Released,
+    ReleasedByTopic,
+    ReleasedByOldProcess,
+    /// A will of a device that stays away was published, also beside a device with its topic or its id.
+    Expired,
+    ExpiredOnSharedTopic,
+    ExpiredBesideTwin,
+    EndedByMessage,
+    /// A fault or a lost datagram has caused a will for a client that came back.
+    ExcusedWill,
+    MemberLost,
+    FloorCompared,
+}
+
+impl Finding {
+    pub(super) fn is_broken_promise(self) -> bool {
+        self < Self::Released
+    }
+}
+
+/// How often each was found, with the first example.
+#[derive(Debug, Default)]
+pub(super) struct Verdict(pub(super) BTreeMap<Finding, (usize, String)>);
+
+impl Verdict {
+    pub(super) fn add(&mut self, finding: Finding, example: impl FnOnce() -> String) {
+        self.0.entry(finding).or_insert_with(|| (0, example())).0 += 1;
+    }
+
+    pub(super) fn broken(&self) -> Vec<String> {
+        let broken = self.0.iter().filter(|(finding, _)| finding.is_broken_promise());
+        broken
+            .map(|(finding, (count, example))| format!("{count} × {finding:?}, such as {example}"))
+            .collect()
+    }
+}
+
+struct Judge<'w> {
+    brokers: &'w Brokers,
+    processes: &'w [ProcessEntry],
+    faults: &'w [Fault],
+    is_lossy: bool,
+    hold: Ms,
+    verdict: Verdict,
+}
+
+/// Call it when the world has settled.
+pub(super) fn judge(world: &World) -> Verdict {
+    let config = world.running(None)[0].lifecycle.active_config.borrow().config.clone();
+    let (brokers, processes, faults) =
+        (world.brokers.lock(), world.processes.lock(), world.faults.lock());
+    let mut judge = Judge {
+        brokers: &brokers,
+        processes: &processes,
+        faults: &faults,
+        is_lossy: world.setup.loss > 0.0,
+        hold: ms(config.goodbye.hold),
+        verdict: Verdict::default(),
+    };
+    brokers.links.iter().for_each(|link| judge.judge_link(link));
+    judge.judge_lost_wills();
+    judge.judge_rate(config.drain.rate as usize, world.setup.instances);
+    for loss in world.losses.lock().iter() {
+        let explains = |kind| match kind {
+            FaultKind::Kill(instance) => loss.member.starts_with(&name(instance)),
+            FaultKind::Stall(instance) => loss.member.starts_with(&name(instance)),
+            FaultKind::Partition => true,
+            FaultKind::BrokerDeath => false,
+        };
+        // An observer that has stalled notices a death later.
+        let stalled = faults.iter().filter(|fault| fault.kind == FaultKind::Stall(loss.observer));
+        let stalled: Ms = stalled.map(|fault| fault.during.end() - fault.during.start()).sum();
+        let is_true = judge.had_fault(loss.at.saturating_sub(stalled), loss.at, explains);
+        judge.verdict.add(if is_true { Finding::MemberLost } else { Finding::FalseDeath }, || {
+            format!("{loss:?}")
+        });
+    }
+    let away = world.away.load(Relaxed);
+    if away > 0 {
+        judge.verdict.add(Finding::ClientLockedOut, || format!("{away} devices"));
+    }
+    judge.verdict
+}
+
+/// The most of these times that lie within one second, and where that begins.
+pub(super) fn busiest_second(mut times: Vec<Ms>) -> (usize, Ms) {
+    times.sort_unstable();
+    let within = |(index, first): (usize, &Ms)| {
+        (times.partition_point(|at| *at < first + 1000) - index, *first)
+    };
+    times.iter().enumerate().map(within).max().unwrap_or_default()
+}
+
+impl Judge<'_> {
+    fn had_fault(&self, from: Ms, until: Ms, is_meant: impl Fn(FaultKind) -> bool) -> bool {
+        self.faults.iter().any(|Fault { kind, during }| {
+            is_meant(*kind) && *during.start() <= until && from <= during.end() + AFTERMATH
+        })
+    }
+
+    fn add(&mut self, finding: Finding, link: &Link) {
+        let (device, next) =
+            (self.brokers.devices[link.device], link.next.map(|next| &self.brokers.links[next]));
+        self.verdict.add(finding, || format!("{device:?}\n  with {link:?}\n  then {next:?}"));
+    }
+
+    fn instance(&self, link: &Link) -> usize {
+        self.processes[link.process].instance
+    }
+
+    fn judge_link(&mut self, link: &Link) {
+        let device = self.brokers.devices[link.device];
+        let own_stall = |kind| kind == FaultKind::Stall(self.processes[link.process].instance);
+        if link.waited > ms(RELEASE_TIMEOUT + Duration::from_millis(50))
+            && !self.had_fault(link.began_at, link.accepted_at, own_stall)
+        {
+            self.add(Finding::ConnectWaited, link);
+        }
+        let Some(left_at) =
+            link.left_at.filter(|_| link.close.is_some_and(|(_, reason)| reason.is_planned()))
+        else {
+            return;
+        };
+        let ended_at = link.end.map_or(Ms::MAX / 2, |(at, _)| at);
+        let holder = self.instance(link);
+        if link.lost_messages > LOST_MESSAGES_MAX
+            && !self.had_fault(left_at, ended_at, |kind| kind == FaultKind::Stall(holder))
+        {
+            self.add(Finding::MessagesLost, link);
+        } else if link.lost_messages > 0 {
+            self.add(Finding::EndedByMessage, link);
+        }
+        if device.will.is_none() || matches!(link.end, Some((_, LinkEnd::BrokerDied))) {
+            return;
+        }
+        let is_overdue = ended_at > left_at + self.hold + EXPIRY_SLACK;
+        if link.end.is_none()
+            || is_overdue && !self.is_lossy && !self.had_fault(left_at, ended_at, |_| true)
+        {
+            self.add(Finding::WillOverdue, link);
+        }
+        match link.next {
+            Some(next) => self.judge_return(&device, link, &self.brokers.links[next]),
+            None if link.will_at.is_none() || !link.was_held => {}
+            None if device.has_twin => self.add(Finding::ExpiredBesideTwin, link),
+            None if device.will.is_some_and(|will| will.topic != device.id) => {
+                self.add(Finding::ExpiredOnSharedTopic, link)
+            }
+            None => self.add(Finding::Expired, link),
+        }
+    }
+
+    fn judge_return(&mut self, device: &Device, link: &Link, next: &Link) {
+        let ((closed_at, _), left_at) = (link.close.unwrap(), link.left_at.unwrap());
+        let Some(will_at) = link.will_at else {
+            let is_old = self.processes[link.process].signal.is_none()
+                && link.close.unwrap().1 == CloseReason::Drained;
+            return match device.change {
+                _ if is_old => self.add(Finding::ReleasedByOldProcess, link),
+                Change::ClientId => self.add(Finding::ReleasedByTopic, link),
+                _ => self.add(Finding::Released, link),
+            };
+        };
+        let (holder, receiver) = (self.instance(link), self.instance(next));
+        let plain_will_at = left_at + 1000 * Ms::from(device.will.unwrap().delay_s);
+        if will_at > next.accepted_at && plain_will_at <= next.accepted_at {
+            let is_cut_off = |kind| {
+                kind == FaultKind::Partition
+                    || kind == FaultKind::Kill(receiver)
+                    || kind == FaultKind::Kill(holder)
+            };
+            let is_excused = self.had_fault(closed_at, will_at, is_cut_off);
+            return self.add(
+                if is_excused { Finding::ExcusedWill } else { Finding::WillAfterReturn },
+                link,
+            );
+        }
+        let is_promised = device.change != Change::Password
+            && device.feed.is_none()
+            && !device.has_twin
+            && next.accepted_at < left_at + self.hold
+            && self.processes[link.process].exited_at.is_none_or(|at| next.accepted_at + 50 < at);
+        if is_promised {
+            let is_concerned = |kind| match kind {
+                FaultKind::Kill(instance) | FaultKind::Stall(instance) => {
+                    instance == holder || instance == receiver
+                }
+                FaultKind::Partition | FaultKind::BrokerDeath => true,
+            };
+            let is_excused =
+                self.is_lossy || self.had_fault(closed_at, next.accepted_at, is_concerned);
+            self.add(if is_excused { Finding::ExcusedWill } else { Finding::FalseWill }, link);
+        }
+    }
+
+    /// A will is lost if it was cancelled for a device that stayed away. Where devices share a topic, each connection that has cancelled no
+    /// will of its own may cancel one of another device.
+    fn judge_lost_wills(&mut self) {
+        let Brokers { links, devices, .. } = self.brokers;
+        let topic =
+            |link: &Link| Some((devices[link.device].tenant, devices[link.device].will?.topic));
+        let is_cancelled = |link: &Link| matches!(link.end, Some((_, LinkEnd::InOrder)));
+        let mut lost = BTreeMap::<_, Vec<_>>::new();
+        for link in links.iter().filter(|link| is_cancelled(link) && link.next.is_none()) {
+            lost.entry(topic(link)).or_default().push(link);
+        }
+        for (of_topic, lost) in lost {
+            let on_topic = || links.iter().filter(|link| topic(link) == of_topic);
+            let first_close = on_topic().filter_map(|link| Some(link.close?.0)).min();
+            let arrivals = on_topic().filter(|link| Some(link.accepted_at) >= first_close).count();
+            let cancelled = on_topic().filter(|link| is_cancelled(link)).count();
+            // "It can cancel more than one if an instance was unreachable at that moment."
+            let is_excused = arrivals > 0
+                && (self.is_lossy
+                    || self.had_fault(0, Ms::MAX / 2, |kind| kind != FaultKind::BrokerDeath));
+            if cancelled > arrivals && !is_excused {
+                self.add(Finding::WillLost, lost[0]);
+            }
+        }
+    }
+
+    /// A stop may exceed the rate, to meet its deadline.
+    fn judge_rate(&mut self, rate: usize, instances: usize) {
+        let closes = self.brokers.links.iter().filter_map(|link| link.close);
+        let times = closes.filter(|(_, reason)| *reason != CloseReason::Drained).map(|(at, _)| at);
+        let splits = |kind| matches!(kind, FaultKind::Partition | FaultKind::Stall(_));
+        let (most, at) =
+            busiest_second(times.filter(|at| !self.had_fault(*at, *at, splits)).collect());
+        // A second may contain eleven steps, and a member that has finished leaves its part to the others.
+        if most > rate * 5 / 4 + 2 * instances {
+            self.verdict.add(Finding::RateExceeded, || format!("{most} closes from {at} ms on"));
+        }
+    }
+}

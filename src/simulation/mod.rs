@@ -1,0 +1,21 @@
+//! Several instances in one process, on a virtual clock. A seed replays exactly.
+//!
+//! `cluster`, `pool`, `closing`, `wills`, `running`, the registry of connections and the routes of the admin API run as they ship. Threads,
+//! datagrams, probes and the sockets of holds are replaced at their seams. The workers' event loop and chitchat stay outside.
+//!
+//! Reading order: `threads` (time and its cost), `network`, `devices` and `brokers` (the surroundings), `worker` and `process` (an
+//! instance), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `jobs`, `scale`.
+//!
+//! `TIDEGATE_SIM_SEED=17 cargo test --lib simulation::generated` replays one seed. `scripts/sim.sh` runs everything in full size.
+
+mod brokers;
+mod devices;
+mod generated;
+mod jobs;
+mod judge;
+mod network;
+mod process;
+mod scale;
+mod threads;
+mod worker;
+mod world;

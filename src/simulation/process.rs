@@ -1,0 +1,422 @@
+//! One process of an instance, built like that of `app`: its threads, its start, its stop, and an upgrade.
+
+use super::brokers::{ZONES, broker_at, endpoint};
+use super::threads::{Role, SimulatedThread, sleep_ms};
+use super::worker::Worker;
+use super::world::{Setup, World};
+use crate::admin::instance::InstanceBackend;
+use crate::admin::instance::clients::LiveClients;
+use crate::admin::members::serve_members;
+use crate::admin::{self, AdminApi};
+use crate::clock::system_clock;
+use crate::closing::Closer;
+use crate::cluster::Cluster;
+use crate::config::{self, Config, Environment};
+use crate::discovery::Resolver;
+use crate::health::VirtualProber;
+use crate::listener::{ConnectionLimit, WorkerSlot};
+use crate::metrics::Metrics;
+use crate::orders::Orders;
+use crate::process::lifecycle::Lifecycle;
+use crate::process::upgrade::upgrader::Upgrader;
+use crate::relay::socketless::SocketlessListener;
+use crate::relay::{BufferBudget, ConnectionOrigin, ConnectionRegistry, WorkerClock};
+use crate::running::active_config::{ActiveConfig, ConfigDrift};
+use crate::running::bans::Bans;
+use crate::running::cluster_link::{self, ClusterLink};
+use crate::running::own_sockets::OwnSockets;
+use crate::running::phase::InstancePhase;
+use crate::running::pool_set::{PoolSet, Pools};
+use crate::running::pools::PoolDependencies;
+use crate::running::tier::Tier;
+use crate::tasks::Tasks;
+use crate::wills::{LinkSocket, WillHost, Wills};
+use arc_swap::ArcSwap;
+use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tidegate_tier::event::ProbeResult;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub(super) const POOL: &str = "brokers";
+
+pub(super) fn name(instance: usize) -> String {
+    format!("lb-{instance:02}")
+}
+
+pub(super) fn addr(instance: usize) -> SocketAddr {
+    let [zone, host] = [instance % ZONES, instance + 1].map(|part| u8::try_from(part).unwrap());
+    SocketAddr::from(([10, zone, 0, host], 7946))
+}
+
+/// A host with two files: the configuration, and the cluster's key.
+struct Host(String);
+
+impl Environment for Host {
+    fn variable(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        Ok(if path.ends_with("keys") { format!("{}=\n", "E".repeat(43)) } else { self.0.clone() }
+            .into())
+    }
+
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+
+    fn host_name(&self) -> String {
+        "host".to_owned()
+    }
+
+    fn is_folder(&self, _: &Path) -> bool {
+        true
+    }
+
+    fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH
+    }
+
+    fn exposed(&self, _: &Path) -> Option<u32> {
+        None
+    }
+
+    fn is_own_address(&self, _: IpAddr) -> bool {
+        false
+    }
+
+    fn descriptors_max(&self) -> u64 {
+        1 << 22
+    }
+}
+
+fn configuration(setup: &Setup, instance: usize) -> Config {
+    let seeds: Vec<_> = (0..setup.instances).map(|other| addr(other).to_string()).collect();
+    let endpoints: Vec<_> = (0..setup.brokers).map(|broker| endpoint(broker).to_string()).collect();
+    let zones = r#"zones.networks = { z0 = ["10.0.0.0/16"], z1 = ["10.1.0.0/16"] }"#;
+    let text = format!(
+        "instance.name = {name:?}
+        instance.zone = 'z{zone}'
+        {settings}
+        dns.servers = ['10.0.0.253']
+        cluster = {{ bind = '{bind}', seeds = {seeds:?}, keys_file = 'keys' }}
+        listeners = [{{ bind = '0.0.0.0:1883' }}]
+        [pools.{POOL}]
+        endpoints = {endpoints:?}
+        {zones}",
+        name = name(instance),
+        zone = instance % ZONES,
+        settings = setup.settings,
+        bind = addr(instance),
+        zones = if setup.has_zones { zones } else { "" },
+    );
+    let loaded = config::load_with(Path::new("/tidegate.toml"), &Host(text));
+    loaded.unwrap_or_else(|errors| panic!("{errors}")).config
+}
+
+impl LinkSocket for DuplexStream {
+    fn open(self) -> io::Result<impl AsyncRead + AsyncWrite + Send> {
+        Ok(self)
+    }
+}
+
+struct ProcessThreads {
+    control: SimulatedThread,
+    closer: SimulatedThread,
+    wills: SimulatedThread,
+    admin: SimulatedThread,
+    walker: SimulatedThread,
+    /// Visits the connections for the holds of other members.
+    aside: SimulatedThread,
+    /// As fast as all workers together.
+    worker: SimulatedThread,
+}
+
+impl ProcessThreads {
+    fn new(world: &World) -> Self {
+        let (scheduler, slowness) = (&world.outside.scheduler, world.setup.slowness);
+        let thread = |role| scheduler.thread(role, slowness);
+        let aside = thread(Role::Visitor);
+        Self {
+            control: thread(Role::Control),
+            closer: thread(Role::Other),
+            wills: thread(Role::Other).with_aside(&aside),
+            admin: thread(Role::Other),
+            walker: thread(Role::Visitor),
+            aside,
+            worker: scheduler.thread(Role::Other, slowness / f64::from(world.setup.workers)),
+        }
+    }
+
+    const fn all(&self) -> [&SimulatedThread; 7] {
+        let Self { control, closer, wills, admin, walker, aside, worker } = self;
+        [worker, wills, closer, admin, walker, aside, control]
+    }
+}
+
+pub(super) struct Process {
+    world: Arc<World>,
+    /// Counts the processes of all instances.
+    pub(super) number: usize,
+    threads: ProcessThreads,
+    pub(super) worker: Arc<Worker>,
+    api: AdminApi,
+    pub(super) lifecycle: Lifecycle,
+    pub(super) upgrader: Upgrader,
+    cluster_tasks: Tasks,
+    /// The address that it releases when it ends.
+    bound: Mutex<Option<SocketAddr>>,
+}
+
+/// The parts that exist before the process joins the cluster.
+struct Starting {
+    world: Arc<World>,
+    threads: ProcessThreads,
+    slot: WorkerSlot,
+    pool_deps: PoolDependencies,
+    link: ClusterLink,
+    /// Pools and closer read it for as long as it exists.
+    active: watch::Sender<Arc<ActiveConfig>>,
+}
+
+impl Starting {
+    fn new(world: &Arc<World>, instance: usize) -> Self {
+        let config = configuration(&world.setup, instance);
+        let threads = ProcessThreads::new(world);
+        let registry = ConnectionRegistry::new(Arc::new(BufferBudget::new(0, 1))).unwrap();
+        let slot = WorkerSlot { registry: Arc::new(registry), clock: WorkerClock::default() };
+        let scanned = slot.clone();
+        let host = WillHost {
+            has_waiting_client: Box::new(|| false),
+            scan_clients: Box::new(move |visit| {
+                scanned.registry.scan_accepted(&scanned.clock, visit)
+            }),
+        };
+        let wills =
+            Wills::spawn(config.goodbye.clone(), host, &Tasks::default().on(threads.wills.clone()));
+        let brokers = Arc::clone(&world.brokers);
+        let probe = move |endpoint| {
+            let is_down = brokers.lock().down.contains(&broker_at(endpoint));
+            if is_down { ProbeResult::Refused } else { ProbeResult::Up(Duration::from_millis(1)) }
+        };
+        let active = watch::Sender::new(ActiveConfig::new(&config, None));
+        let pool_deps = PoolDependencies {
+            resolver: Arc::new(ArcSwap::from_pointee(Resolver::new(&config.dns))),
+            own: OwnSockets::new([]),
+            active_config: active.subscribe(),
+            prober: Some(VirtualProber(Arc::new(probe))),
+            tasks: Tasks::default().on(threads.control.clone()),
+        };
+        let pools = PoolSet::default();
+        pools.change(|_| Pools {
+            current: vec![pool_deps.start(&config, &config.pools[0])],
+            leaving: Vec::new(),
+        });
+        let link = ClusterLink {
+            pools,
+            abuse_tracker: Arc::default(),
+            wills,
+            orders: Orders::new(&config.instance.name, Vec::new(), system_clock()),
+            resolver: Arc::clone(&pool_deps.resolver),
+            network: Some(Arc::new(world.network.clone())),
+        };
+        Self { world: Arc::clone(world), threads, slot, pool_deps, link, active }
+    }
+
+    async fn join(self, number: usize, replaces: bool) -> Process {
+        let config = self.active.borrow().config.clone();
+        let cluster_tasks = Tasks::default().on(self.threads.control.clone());
+        let joining =
+            self.link.join(config.cluster.unwrap(), &config.instance.name, None, &cluster_tasks);
+        let cluster = joining.await.unwrap();
+        if replaces {
+            cluster_link::wait_for_members(&cluster).await;
+        }
+        let tier = Tier::new(self.link.orders.clone(), cluster.clone());
+        let running = self.link.pools.now().current[0].clone();
+        cluster_link::connect(&running, &tier);
+        running.wait_for_fixed_endpoints().await;
+        let closer = Arc::new(Closer::new(
+            [self.slot.clone()].into(),
+            self.link.pools.clone(),
+            Arc::default(),
+            self.active.subscribe(),
+            Arc::clone(&self.link.wills),
+            Tasks::default().on(self.threads.closer.clone()),
+        ));
+        closer.tasks.spawn(Arc::clone(&closer).run());
+        let lifecycle = Lifecycle {
+            active_config: self.active.subscribe(),
+            tier,
+            closer,
+            wills: Arc::clone(&self.link.wills),
+            phase: watch::Sender::new(InstancePhase::Ready),
+            registries: vec![Arc::clone(&self.slot.registry)],
+            stop_accepting: CancellationToken::new(),
+        };
+        let (api, walker) = AdminApi::new(Arc::new(self.backend(&lifecycle)));
+        self.threads.walker.spawn(walker);
+        serve_members(&cluster, &api, &cluster_tasks).await;
+        let upgrader = self.upgrader(&lifecycle);
+        let Self { world, threads, slot: WorkerSlot { registry, clock }, link, active, .. } = self;
+        threads.control.spawn(async move { active.closed().await });
+        let origin =
+            Arc::new(ConnectionOrigin { pool: POOL.to_owned(), ..ConnectionOrigin::default() });
+        let listener = SocketlessListener { registry, clock, origin, wills: link.wills };
+        let worker = Worker::start(&world, number, threads.worker.clone(), listener, running.pool);
+        let bound = Mutex::new(Some(cluster.addr()));
+        Process { world, number, threads, worker, api, lifecycle, upgrader, cluster_tasks, bound }
+    }
+
+    fn backend(&self, lifecycle: &Lifecycle) -> InstanceBackend {
+        let name = self.active.borrow().config.instance.name.clone();
+        InstanceBackend {
+            active_config: self.active.subscribe(),
+            started: tokio::time::Instant::now(),
+            phase: lifecycle.phase.subscribe(),
+            metrics: Metrics::new("", "", &name),
+            pools: self.link.pools.clone(),
+            tier: lifecycle.tier.clone(),
+            store_error: None,
+            listeners: Arc::default(),
+            reloads: None,
+            file_differs: ConfigDrift::default(),
+            clients: LiveClients {
+                instance: name.clone(),
+                worker_slots: [self.slot.clone()].into(),
+                pools: self.link.pools.clone(),
+                closer: Arc::clone(&lifecycle.closer),
+            },
+            closer: Arc::clone(&lifecycle.closer),
+            connection_limit: ConnectionLimit::new(1 << 21),
+            history: Arc::default(),
+            facts: Mutex::default(),
+            name,
+        }
+    }
+
+    fn upgrader(&self, lifecycle: &Lifecycle) -> Upgrader {
+        Upgrader {
+            socket: None,
+            phase: lifecycle.phase.subscribe(),
+            active_config: self.active.subscribe(),
+            cluster: lifecycle.tier.cluster().cloned(),
+            link: self.link.clone(),
+            metrics: Metrics::new("", "", ""),
+            history: Arc::default(),
+            bans: Bans {
+                banned: Arc::default(),
+                abuse_tracker: Arc::clone(&self.link.abuse_tracker),
+                listeners: Arc::default(),
+                worker_slots: [self.slot.clone()].into(),
+                tier: lifecycle.tier.clone(),
+                active_config: self.active.subscribe(),
+                close_banned: Arc::new(|| {}),
+            },
+            ban_tasks: Tasks::default(),
+            closer_tasks: lifecycle.closer.tasks.clone(),
+            tasks: self.pool_deps.tasks.clone(),
+        }
+    }
+}
+
+impl Process {
+    pub(super) async fn start(world: &Arc<World>, instance: usize, number: usize) -> Arc<Self> {
+        Arc::new(Starting::new(world, instance).join(number, false).await)
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        self.lifecycle.tier.cluster().unwrap()
+    }
+
+    pub(super) fn accepts(&self) -> bool {
+        !self.lifecycle.stop_accepting.is_cancelled()
+    }
+
+    /// A request to its admin API, which is given up after `patience`. `None`: that has happened, or the process has ended.
+    pub(super) async fn request(
+        self: &Arc<Self>,
+        method: Method,
+        target: String,
+        patience: Duration,
+    ) -> Option<(StatusCode, Value)> {
+        let (api, settings) =
+            (self.api.clone(), self.lifecycle.active_config.borrow().config.admin.clone());
+        let request = async move {
+            tokio::time::timeout(patience, admin::tests::execute(&api, &settings, method, &target))
+                .await
+                .ok()
+        };
+        self.threads.admin.call(request).await?
+    }
+
+    pub(super) fn stall(&self, span: Duration) {
+        self.threads.all().into_iter().for_each(|thread| thread.stall(span));
+    }
+
+    pub(super) fn kill(&self) {
+        self.lifecycle.stop_accepting.cancel();
+        self.worker.kill();
+        self.threads.all().into_iter().for_each(SimulatedThread::kill);
+        self.bound.lock().take().into_iter().for_each(|addr| self.world.network.unbind(addr));
+        self.world.record_exit(self.number);
+    }
+
+    /// SIGTERM, as in `process::control_loop`. Returns when the process has ended.
+    pub(super) async fn stop(self: &Arc<Self>) {
+        let process = Arc::clone(self);
+        let stop = async move {
+            process.cluster().announce_leaving().unwrap();
+            process.lifecycle.drain().await;
+            process.lifecycle.stopping();
+            process.exit(process.cluster()).await;
+        };
+        self.threads.control.call(stop).await;
+    }
+
+    async fn exit(&self, cluster: &Cluster) {
+        self.worker.kill();
+        self.threads.wills.kill();
+        cluster.leave().await;
+        self.kill();
+    }
+
+    /// Starts a new process that takes over, as in `process::upgrade`. This one goes on for the connections that cannot move.
+    pub(super) async fn upgrade(self: &Arc<Self>, instance: usize, number: usize) -> Arc<Self> {
+        let starting = Starting::new(&self.world, instance);
+        let (own_end, new_end) = tokio::io::duplex(200 * 1024);
+        let has_keys = starting.link.wills.link_predecessor(new_end);
+        let link = self.lifecycle.wills.link_successor(own_end);
+        self.upgrader.tasks.spawn(link.run());
+        // The first probes.
+        sleep_ms(10).await;
+        drop(has_keys.await);
+        self.lifecycle.stop_accepting.cancel();
+        self.bound.lock().take();
+        starting
+            .link
+            .orders
+            .restore(Vec::clone(&self.upgrader.link.orders.now().all), &Default::default());
+        let new = Arc::new(starting.join(number, true).await);
+        self.cluster_tasks.end.cancel();
+        let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));
+        self.threads.control.spawn(async move {
+            let tasks = Tasks::default().on(old.threads.control.clone());
+            let cluster = old.upgrader.join_as_old_process(&old.api, &tasks).await.unwrap();
+            *old.bound.lock() = Some(cluster.addr());
+            old.worker.move_to(&successor).await;
+            let over = old.lifecycle.active_config.borrow().config.instance.handover_drain;
+            old.lifecycle.close_remaining(over).await;
+            old.exit(&cluster).await;
+        });
+        new
+    }
+}
