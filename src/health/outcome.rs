@@ -2,6 +2,7 @@
 
 use std::io;
 use std::time::Duration;
+use strum::{IntoStaticStr, VariantArray};
 use tidegate_tier::event::ProbeResult;
 
 /// Maximum length of a reason in bytes: it goes into logs, the API and gossip.
@@ -120,7 +121,8 @@ pub(super) fn printable(bytes: &[u8]) -> String {
 }
 
 /// The kind of an outcome, for pace and metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum OutcomeKind {
     Up,
     Draining,
@@ -131,8 +133,8 @@ pub(super) enum OutcomeKind {
 
 impl OutcomeKind {
     /// All kinds, each at its own number.
-    pub(super) const ALL: [Self; 5] =
-        [Self::Up, Self::Draining, Self::Full, Self::Down, Self::Local];
+    pub(super) const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     pub(super) const fn of(outcome: &ProbeOutcome) -> Self {
         match outcome {
@@ -153,14 +155,8 @@ impl OutcomeKind {
         }
     }
 
-    pub(super) const fn label(self) -> &'static str {
-        match self {
-            Self::Up => "up",
-            Self::Draining => "draining",
-            Self::Full => "full",
-            Self::Down => "down",
-            Self::Local => "local",
-        }
+    pub(super) fn label(self) -> &'static str {
+        self.into()
     }
 }
 

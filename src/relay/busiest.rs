@@ -9,6 +9,7 @@ use crate::close_reason::CloseReason;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+use strum::IntoStaticStr;
 use tidegate_wire::network::Network;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -24,7 +25,8 @@ const ROWS: usize = 128;
 pub(super) const PIECES: usize = 32;
 
 /// What identifies a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum BusiestKind {
     /// Its client id.
     ClientId,
@@ -36,12 +38,8 @@ pub enum BusiestKind {
 
 impl BusiestKind {
     /// The label in the API.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::ClientId => "client_id",
-            Self::User => "user",
-            Self::Address => "address",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -1,10 +1,12 @@
 //! The phases of an instance, from serving to its exit.
 
+use strum::IntoStaticStr;
 use tokio::sync::watch;
 
 /// The phase of an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum InstancePhase {
     /// Serving.
     Ready,
@@ -22,13 +24,8 @@ impl InstancePhase {
     }
 
     /// The name in API and log.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Leaving => "leaving",
-            Self::Draining => "draining",
-            Self::Stopping => "stopping",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

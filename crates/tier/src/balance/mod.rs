@@ -59,6 +59,7 @@ use crate::endpoint::EndpointId;
 use crate::health::slowness::ShareFactor;
 use std::net::IpAddr;
 use std::time::Duration;
+use strum::IntoStaticStr;
 
 /// The longest wait of a client for its turn at an endpoint, and for the answer. It frees the connections of clients that have vanished.
 pub const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -194,7 +195,10 @@ pub enum PickRefusal {
 }
 
 /// Why an endpoint was picked, for the access log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize, IntoStaticStr,
+)]
+#[strum(serialize_all = "snake_case")]
 pub enum PickReason {
     /// Least connections per weight over the tier.
     LeastConnections,
@@ -224,20 +228,8 @@ pub enum PickReason {
 
 impl PickReason {
     /// The value in the access log.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::LeastConnections => "least_connections",
-            Self::OwnZone => "own_zone",
-            Self::RoundRobin => "round_robin",
-            Self::RandomTwo => "random_two",
-            Self::Hash => "hash",
-            Self::Affinity => "affinity",
-            Self::OnlyOne => "only_one",
-            Self::JoinCapped => "join_capped",
-            Self::Unproven => "unproven",
-            Self::HalfOpen => "half_open",
-            Self::LastResort => "last_resort",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -1,10 +1,12 @@
 //! What identifies a job, how fast it may close, and the phases that it goes through.
 
 use std::time::{Duration, Instant};
+use strum::{IntoStaticStr, VariantArray};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Why a job closes connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum JobCause {
     /// The instance stops.
     Drain,
@@ -40,43 +42,12 @@ pub enum JobCause {
 
 impl JobCause {
     /// All causes, in label order.
-    pub const ALL: [Self; 15] = [
-        Self::Drain,
-        Self::Upgrade,
-        Self::Empty,
-        Self::Kick,
-        Self::Ban,
-        Self::Level,
-        Self::Instances,
-        Self::Rules,
-        Self::Fallback,
-        Self::FallbackTrial,
-        Self::EndpointDown,
-        Self::RemovedPool,
-        Self::Vanished,
-        Self::CutOff,
-        Self::Evacuating,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// The label in API and metrics, and in the tags that members exchange.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Drain => "drain",
-            Self::Upgrade => "upgrade",
-            Self::Empty => "empty",
-            Self::Kick => "kick",
-            Self::Ban => "ban",
-            Self::Level => "level",
-            Self::Instances => "instances",
-            Self::Rules => "rules",
-            Self::Fallback => "fallback",
-            Self::FallbackTrial => "fallback_trial",
-            Self::EndpointDown => "endpoint_down",
-            Self::RemovedPool => "removed_pool",
-            Self::Vanished => "vanished",
-            Self::CutOff => "cut_off",
-            Self::Evacuating => "evacuating",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 
@@ -133,7 +104,8 @@ pub enum JobPace {
 }
 
 /// What a job does now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum JobPhase {
     /// It closes at its share of the rate.
     Closing,
@@ -153,16 +125,8 @@ pub enum JobPhase {
 
 impl JobPhase {
     /// The label in the API.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Closing => "closing",
-            Self::Trial => "trial",
-            Self::AwaitingDrain => "awaiting_drain",
-            Self::AwaitingResolvers => "awaiting_resolvers",
-            Self::AwaitingClients => "awaiting_clients",
-            Self::Resting => "resting",
-            Self::Ended => "ended",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 
     /// [`Self::Closing`] as long as the condition holds.

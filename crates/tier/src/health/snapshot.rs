@@ -10,6 +10,7 @@ use crate::members::peer::ReportedHealth;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use strum::{IntoStaticStr, VariantArray};
 
 /// A pool at one point in time. Endpoints are sorted by id.
 #[derive(Clone, Debug, Default)]
@@ -181,8 +182,20 @@ impl fmt::Display for FailureStreak {
 }
 
 /// Whether and why an endpoint takes new connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+    IntoStaticStr,
+    VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum EndpointState {
     /// New in the pool, without a finished probe, or not heard by the routing probe yet. It takes connections only when no proven endpoint does, backups aside.
     Unproven,
@@ -208,31 +221,12 @@ pub enum EndpointState {
 
 impl EndpointState {
     /// Every state.
-    pub const ALL: [Self; 9] = [
-        Self::Unproven,
-        Self::Up,
-        Self::Degraded,
-        Self::HalfOpen,
-        Self::Draining,
-        Self::Full,
-        Self::Ejected,
-        Self::Down,
-        Self::Vanished,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// The label in API, metrics and logs.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Unproven => "unproven",
-            Self::Up => "up",
-            Self::Degraded => "degraded",
-            Self::HalfOpen => "half_open",
-            Self::Draining => "draining",
-            Self::Full => "full",
-            Self::Ejected => "ejected",
-            Self::Down => "down",
-            Self::Vanished => "vanished",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
+use strum::{IntoStaticStr, VariantArray};
 
 /// Part of the name of an old process that keeps the connections it could not hand over to the new process. Four hexadecimal digits follow.
 pub const OLD_PROCESS_INFIX: &str = ".old-";
@@ -25,9 +26,21 @@ pub fn is_old_process(name: &str) -> bool {
 
 /// Whether and how a member counts.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+    IntoStaticStr,
+    VariantArray,
 )]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum MemberState {
     /// It serves.
     Alive,
@@ -43,17 +56,12 @@ pub enum MemberState {
 
 impl MemberState {
     /// All states, in label order.
-    pub const ALL: [Self; 5] = [Self::Alive, Self::Indirect, Self::Leaving, Self::Gone, Self::Lost];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// The label in API, metrics and logs.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Alive => "alive",
-            Self::Indirect => "indirect",
-            Self::Leaving => "leaving",
-            Self::Gone => "gone",
-            Self::Lost => "lost",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 
     /// Whether its connections are real load, as far as known.

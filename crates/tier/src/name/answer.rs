@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use strum::{IntoStaticStr, VariantArray};
 
 /// However few clients arrive, a member is not fuller unless it is above the mean by this fraction, and by [`FULLER_BY_MIN`] clients.
 const FULLER_BY: f64 = 0.05;
@@ -48,7 +49,8 @@ pub enum Fitness {
 }
 
 /// How fit an address is for new clients, the best first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Standing {
     /// Nothing speaks against it.
     Ready,
@@ -72,31 +74,12 @@ pub enum Standing {
 
 impl Standing {
     /// All values, in label order.
-    pub const ALL: [Self; 9] = [
-        Self::Ready,
-        Self::Fuller,
-        Self::Levelling,
-        Self::Unreachable,
-        Self::NotReady,
-        Self::Leaving,
-        Self::Lost,
-        Self::OtherZone,
-        Self::NoNameServer,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// The label in API and metrics.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Fuller => "fuller",
-            Self::Levelling => "levelling",
-            Self::Unreachable => "unreachable",
-            Self::NotReady => "not_ready",
-            Self::Leaving => "leaving",
-            Self::Lost => "lost",
-            Self::OtherZone => "other_zone",
-            Self::NoNameServer => "no_name_server",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
+use strum::IntoStaticStr;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The most addresses of one member.
@@ -60,7 +61,8 @@ impl NameReport {
 }
 
 /// Whether a member takes clients, by its own account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Readiness {
     /// See [`NameReport::is_ready`].
     Ready,
@@ -83,13 +85,8 @@ impl Readiness {
     }
 
     /// The word that a name server gives to members that query it. The same in every release.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::NotReady => "not_ready",
-            Self::Leaving => "leaving",
-            Self::Unknown => "unknown",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 
     /// The reverse of [`Self::label`].

@@ -4,6 +4,7 @@ use super::query::{DecodedQuery, QUERY_BYTES_MAX, decode};
 use super::zone::{DnsZone, ZoneLookup};
 use hickory_proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RData, RecordType};
+use strum::{IntoStaticStr, VariantArray};
 
 /// The longest chain of aliases that a reply follows. It ends a loop in the operator's records.
 const ALIASES_MAX: usize = 8;
@@ -23,7 +24,8 @@ pub enum DnsTransport {
 }
 
 /// What has become of a query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum DnsOutcome {
     /// Records, or the statement that there are none.
     Answered,
@@ -39,18 +41,12 @@ pub enum DnsOutcome {
 
 impl DnsOutcome {
     /// All outcomes, in the order of their discriminants.
-    pub const ALL: [Self; 5] =
-        [Self::Answered, Self::Limited, Self::Refused, Self::Failed, Self::Malformed];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// The label in metrics.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Answered => "answered",
-            Self::Limited => "limited",
-            Self::Refused => "refused",
-            Self::Failed => "failed",
-            Self::Malformed => "malformed",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

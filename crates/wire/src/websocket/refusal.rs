@@ -1,9 +1,11 @@
 //! HTTP responses to requests that do not become a WebSocket connection.
 
 use std::fmt::Write as _;
+use strum::{IntoStaticStr, VariantArray};
 
 /// Why a request is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum UpgradeRefusal {
     /// Not an HTTP/1.1 request, or one with a body.
     #[error("malformed request; send HTTP/1.1 without a body")]
@@ -36,17 +38,8 @@ pub enum UpgradeRefusal {
 
 impl UpgradeRefusal {
     /// All reasons, in the order of [`UpgradeRefusal::index`].
-    pub const ALL: [Self; 9] = [
-        Self::Malformed,
-        Self::TooLarge,
-        Self::Path,
-        Self::Method,
-        Self::NoUpgrade,
-        Self::Version,
-        Self::Key,
-        Self::Protocol,
-        Self::Origin,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// Index in tables and metrics.
     pub const fn index(self) -> usize {
@@ -54,18 +47,8 @@ impl UpgradeRefusal {
     }
 
     /// The metric label.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Malformed => "malformed",
-            Self::TooLarge => "too_large",
-            Self::Path => "path",
-            Self::Method => "method",
-            Self::NoUpgrade => "no_upgrade",
-            Self::Version => "version",
-            Self::Key => "key",
-            Self::Protocol => "protocol",
-            Self::Origin => "origin",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 
     const fn status(self) -> (&'static str, &'static str) {

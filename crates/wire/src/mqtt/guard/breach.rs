@@ -1,9 +1,11 @@
 //! The rules that end a connection when a packet breaks one, and their names in logs, metrics and DISCONNECT.
 
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 
 /// The rule that a packet broke.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Breach {
     /// Inconsistent lengths, or a PUBLISH with QoS 3. This rule is always active, because such a packet cannot be checked for the others.
     MalformedPacket,
@@ -23,27 +25,12 @@ pub enum Breach {
 
 impl Breach {
     /// All rules.
-    pub const ALL: [Self; 7] = [
-        Self::MalformedPacket,
-        Self::PacketTooLarge,
-        Self::TopicTooLong,
-        Self::TopicTooDeep,
-        Self::TopicAliasTooHigh,
-        Self::RetainNotAllowed,
-        Self::QosTooHigh,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("all of them");
 
     /// The name in logs and the metric label.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::MalformedPacket => "malformed_packet",
-            Self::PacketTooLarge => "packet_too_large",
-            Self::TopicTooLong => "topic_too_long",
-            Self::TopicTooDeep => "topic_too_deep",
-            Self::TopicAliasTooHigh => "topic_alias_too_high",
-            Self::RetainNotAllowed => "retain_not_allowed",
-            Self::QosTooHigh => "qos_too_high",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 
     /// The reason code in the DISCONNECT to a client of MQTT 5.0 (§3.14.2.1).
