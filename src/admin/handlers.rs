@@ -15,6 +15,7 @@ use crate::api::closing::{ClosingView, JobView, SessionsView};
 use crate::api::events::{self, EventQuery};
 use crate::api::listeners::ListenersView;
 use crate::api::member_request::MemberRequest;
+use crate::api::members::MemberResponse;
 use crate::api::orders::LogView;
 use crate::api::route::{self, NO_SUCH_PATH, Route, RouteAccess};
 use crate::api::url::decoded;
@@ -25,7 +26,6 @@ use crate::log::journal::Event;
 use crate::metrics;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, header};
-use serde::Deserialize as _;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -347,8 +347,7 @@ async fn closing_of_tier(backend: &dyn AdminBackend) -> ClosingView {
     let mut all = ClosingView { members: backend.closing_members(), ..backend.closing() };
     for member in &mut all.members {
         let response = responses.iter().find(|response| response.member == member.member);
-        let response = response.and_then(|response| response.response.as_ref());
-        if let Some(view) = response.and_then(|response| ClosingView::deserialize(response).ok()) {
+        if let Some(view) = response.and_then(MemberResponse::read::<ClosingView>) {
             (member.answered, member.is_cut) = (true, view.is_cut);
             // An old process has the name of its instance, and another one as a member.
             let instance = || member.member.clone();

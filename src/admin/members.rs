@@ -3,8 +3,9 @@
 use super::backend::WalkingBackend;
 use super::handlers::matching_events;
 use super::reconnects::level_here;
-use super::reloads::{RELOADS, reload_for_member};
+use super::reloads::reload_for_member;
 use super::walker::AdminApi;
+use crate::api::member_reply::{CountReply, StatusReply};
 use crate::api::member_request::MemberRequest;
 use crate::api::{clients, closing, events, history, problems};
 use crate::cluster::{Cluster, Inquiry, QueryPurpose, REPLY_BYTES_MAX};
@@ -78,11 +79,13 @@ pub(super) fn respond_to_member(
     request: MemberRequest,
     bytes_max: usize,
 ) -> Option<String> {
-    let closes = |connections: usize| Some(json!({ "connections": connections }).to_string());
+    let closes = |connections: usize| {
+        Some(json!(CountReply { connections: connections as u64 }).to_string())
+    };
     match request {
-        MemberRequest::Status => {
-            Some(json!({ "instance": backend.name(), RELOADS: true }).to_string())
-        }
+        MemberRequest::Status => Some(
+            json!(StatusReply { instance: backend.name().to_owned(), reloads: true }).to_string(),
+        ),
         // `respond` awaits it.
         MemberRequest::Reload(_) => None,
         MemberRequest::Problems => problems::fitted(backend.facts(), bytes_max),

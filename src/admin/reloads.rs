@@ -2,11 +2,11 @@
 
 use super::backend::AdminBackend;
 use super::reply::{ApiReply, failure, json};
+use crate::api::member_reply::{ReloadReply, StatusReply};
 use crate::api::member_request::MemberRequest;
 use crate::api::orders::ReloadOrder;
-use crate::api::views::{ErrorView, ReloadView};
+use crate::api::views::ReloadView;
 use hyper::StatusCode;
-use serde::Deserialize as _;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,9 +14,6 @@ use tokio::time::timeout;
 
 /// How long a result is awaited: less than a request may take.
 const TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The key in a member's status which shows that it accepts [`MemberRequest::Reload`]. Earlier releases ignore that request.
-pub(super) const RELOADS: &str = "reloads";
 
 /// Why there is no result of a reload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,15 +89,14 @@ async fn reload_there(
 ) -> Result<ReloadView, NoResult> {
     let status = backend.query_member(member, &MemberRequest::Status).await.pop();
     let status = status.ok_or_else(|| NoResult::UnknownMember(member.to_owned()))?;
-    if status.response.ok_or(NoResult::Silent)?[RELOADS] != true {
+    if !status.read::<StatusReply>().ok_or(NoResult::Silent)?.reloads {
         return Err(NoResult::TooOld);
     }
-    let reply = backend.query_member(member, &MemberRequest::Reload(order)).await.pop();
-    let response = reply.and_then(|reply| reply.response).ok_or(NoResult::Unconfirmed)?;
-    if let Some(error) = response["error"].as_str() {
-        return Err(NoResult::OfMember(error.to_owned()));
+    let response = backend.query_member(member, &MemberRequest::Reload(order)).await.pop();
+    match response.and_then(|response| response.read()).ok_or(NoResult::Unconfirmed)? {
+        ReloadReply::Failed { error } => Err(NoResult::OfMember(error)),
+        ReloadReply::Done(view) => Ok(view),
     }
-    ReloadView::deserialize(&response).map_err(|_| NoResult::Unconfirmed)
 }
 
 /// Reloads for another member. The response has at most `bytes_max`.
@@ -112,7 +108,7 @@ pub(super) async fn reload_for_member(
     tracing::info!(?order, "a member requests a reload");
     match reload_here(backend, order).await {
         Ok(view) => fitted(view, bytes_max),
-        Err(error) => json!(ErrorView { error: error.to_string(), hints: Vec::new() }).to_string(),
+        Err(error) => json!(ReloadReply::Failed { error: error.to_string() }).to_string(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `GET /api/v1/clients?sort=connects`: the clients that connected most often lately.
 
+use super::member_reply::ClientsReply;
 use super::members::MemberResponse;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -71,9 +72,10 @@ pub fn busiest(all: impl IntoIterator<Item = BusiestView>, limit: usize) -> Vec<
 
 /// Adds the lists of the other members. Earlier releases send none.
 pub(crate) fn merge(own: &mut Value, others: &[MemberResponse], limit: usize) {
-    let responses = others.iter().filter_map(|member| member.response.as_ref());
-    let lists = responses.map(|response| &response["busiest"]).chain([&own["busiest"]]);
-    let all = lists.filter_map(Value::as_array).flatten();
+    let replies = others.iter().filter_map(MemberResponse::read::<ClientsReply>);
+    let all = replies
+        .flat_map(|reply| reply.busiest)
+        .chain(own["busiest"].as_array().cloned().unwrap_or_default());
     let all = all.filter_map(|one| BusiestView::deserialize(one).ok());
     own["busiest"] = serde_json::to_value(busiest(all, limit)).unwrap_or_default();
 }

@@ -5,6 +5,7 @@ use super::client_query::{
     ClientQuery, ClientSort, ID_BYTES, LIMIT_MAX, NAME_BYTES, SORTS, beginning,
 };
 use super::lenient::Lenient;
+use super::member_reply::ClientsReply;
 use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::{encoded, parse_query};
 use crate::units::parse_duration;
@@ -255,12 +256,13 @@ pub(crate) fn merge(mut own: Value, others: &[MemberResponse], query: &ClientQue
     let mut members = Vec::new();
     let mut has_more = own["cursor"].is_string() || own["is_cut"] == true;
     for other in others {
-        has_more |= other.response.as_ref().is_some_and(|response| response["cursor"].is_string());
-        members.push(other.list("clients").1);
-        // Earlier releases do not send refusals.
-        for key in ["clients", "refused"] {
+        let (reply, status) = other.read_listed(|reply: &ClientsReply| reply.is_cut);
+        members.push(status);
+        let ClientsReply { clients, refused, cursor, .. } = reply.unwrap_or_default();
+        has_more |= cursor.is_some();
+        for (key, list) in [("clients", clients), ("refused", refused)] {
             if let Some(all) = own[key].as_array_mut() {
-                all.extend_from_slice(other.list(key).0);
+                all.extend(list);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! `GET /api/v1/events`: query, response, and the joined response of all members.
 
+use super::member_reply::EventsReply;
 use super::members::{AnsweredView, MemberResponse, QueryScope};
 use super::url::parse_query;
 use crate::log::journal::Event;
@@ -89,10 +90,10 @@ pub(crate) fn fitted_events(instance: &str, mut kept: Vec<Event>, bytes_max: usi
 pub(crate) fn merge_events(mut own: Value, others: &[MemberResponse], limit: usize) -> Value {
     let mut members = Vec::new();
     for other in others {
-        let (events, status) = other.list("events");
+        let (reply, status) = other.read_listed(|reply: &EventsReply| reply.is_cut);
         members.push(status);
         if let Some(all) = own["events"].as_array_mut() {
-            all.extend_from_slice(events);
+            all.extend(reply.into_iter().flat_map(|reply| reply.events));
         }
     }
     if let Some(all) = own["events"].as_array_mut() {

@@ -147,11 +147,10 @@ pub(crate) fn merge(mut own: HistoryView, others: Vec<MemberResponse>) -> Value 
     // For each broker, the connect rate of the member whose median is used.
     let rate = |endpoint: &EndpointHistory| endpoint.connects_per_s.clone();
     let mut median_of: Vec<_> = own.endpoints.iter().map(rate).collect();
-    for MemberResponse { member, response } in others {
-        let is_cut = response.as_ref().is_some_and(|response| response["is_cut"] == true);
-        let view = response.and_then(|response| HistoryView::deserialize(&response).ok());
-        members.push(AnsweredView { member, answered: view.is_some(), is_cut });
-        if let Some(view) = view {
+    for other in others {
+        let (reply, status) = other.read_listed(|reply: &HistoryReply| reply.is_cut);
+        members.push(status);
+        if let Some(HistoryReply { view, .. }) = reply {
             own.add(view, &mut median_of);
         }
     }
@@ -270,6 +269,15 @@ impl EndpointHistory {
 /// Adds numbers with three decimals, and rounds off the floating-point error.
 fn sum(one: f64, other: f64) -> f64 {
     (1000.0 * (one + other)).round() / 1000.0
+}
+
+/// What another member replies.
+#[derive(Clone, Debug, Deserialize)]
+struct HistoryReply {
+    #[serde(flatten)]
+    view: HistoryView,
+    #[serde(default)]
+    is_cut: bool,
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Requests to the other members of the tier, and their responses.
 
 use super::client_query::ClientSelector;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::pin::Pin;
@@ -44,12 +45,21 @@ pub struct MemberResponse {
 }
 
 impl MemberResponse {
-    /// A list in its response, and the member's entry in the merged response.
-    pub(crate) fn list(&self, key: &str) -> (&[Value], AnsweredView) {
-        let response = self.response.as_ref().unwrap_or(&Value::Null);
-        let (list, is_cut) = (response[key].as_array(), response["is_cut"] == true);
-        let status = AnsweredView { member: self.member.clone(), answered: list.is_some(), is_cut };
-        (list.map_or(&[], Vec::as_slice), status)
+    /// Its reply as a type of [`super::member_reply`]. `None`: there is none, or it has another form.
+    pub(crate) fn read<R: DeserializeOwned>(&self) -> Option<R> {
+        R::deserialize(self.response.as_ref()?).ok()
+    }
+
+    /// The same, with the member's entry in the merged response.
+    pub(crate) fn read_listed<R: DeserializeOwned>(
+        &self,
+        is_cut: impl Fn(&R) -> bool,
+    ) -> (Option<R>, AnsweredView) {
+        let reply = self.read();
+        let is_cut = reply.as_ref().is_some_and(is_cut);
+        let status =
+            AnsweredView { member: self.member.clone(), answered: reply.is_some(), is_cut };
+        (reply, status)
     }
 }
 

@@ -15,6 +15,7 @@ pub mod history;
 pub mod lenient;
 pub mod level;
 pub mod listeners;
+pub(crate) mod member_reply;
 pub mod member_request;
 pub mod members;
 pub mod name;

@@ -1,7 +1,8 @@
 //! Requests that change an instance, their results, and why they fail.
 
 use super::lenient::Lenient;
-use super::members::{MemberResponse, PendingResponses};
+use super::member_reply::CountReply;
+use super::members::PendingResponses;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tidegate_tier::endpoint::EndpointId;
@@ -123,10 +124,11 @@ pub enum OverrideError {
 pub(crate) async fn sum_counts(name: &str, own: usize, queries: Vec<PendingResponses>) -> KickView {
     let mut others: BTreeMap<String, (bool, u64)> = BTreeMap::new();
     for responses in queries {
-        for MemberResponse { member, response } in responses.await {
-            let (answered, connections) = others.entry(member).or_insert((true, 0));
-            *answered &= response.is_some();
-            *connections += response.and_then(|body| body["connections"].as_u64()).unwrap_or(0);
+        for response in responses.await {
+            let reply = response.read::<CountReply>();
+            let (answered, connections) = others.entry(response.member).or_insert((true, 0));
+            *answered &= reply.is_some();
+            *connections += reply.unwrap_or_default().connections;
         }
     }
     let mut members =

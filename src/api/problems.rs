@@ -1,6 +1,7 @@
 //! `GET /api/v1/problems`: what is wrong with the tier, in sentences.
 
 use super::lenient::Lenient;
+use super::member_reply::ProblemsReply;
 use super::members::{AnsweredView, MemberResponse};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -102,9 +103,9 @@ pub(crate) fn fitted(facts: MemberFacts, bytes_max: usize) -> Option<String> {
 pub(crate) fn of_tier(own: MemberFacts, others: &[MemberResponse]) -> Value {
     let (mut facts, mut members) = (vec![own], Vec::new());
     for other in others {
-        let (problems, status) = other.list("problems");
-        if let Some(response) = other.response.as_ref().filter(|_| status.answered) {
-            facts.push(MemberFacts::deserialize(&response["facts"]).unwrap_or_else(|_| {
+        let (reply, status) = other.read_listed(|reply: &ProblemsReply| reply.is_cut);
+        if let Some(ProblemsReply { problems, facts: stated, .. }) = reply {
+            facts.push(MemberFacts::deserialize(&stated).unwrap_or_else(|_| {
                 let problems = problems.iter().filter_map(|one| ProblemView::deserialize(one).ok());
                 released::facts_of(
                     &other.member,

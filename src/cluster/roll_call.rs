@@ -1,6 +1,7 @@
 //! Compares the seeds with the members once a second, and queries the addresses that no member advertises. [`SeedRoster`] decides.
 
 use super::inquiry::InquiryReply;
+use crate::api::member_reply::StatusReply;
 use crate::api::member_request::MemberRequest;
 use crate::clock::now;
 use std::net::SocketAddr;
@@ -89,8 +90,8 @@ impl SeedQuery {
             Ok(reply) => reply,
             Err(error) => return error == TryRecvError::Empty,
         };
-        let status: serde_json::Value = serde_json::from_str(&reply.text).unwrap_or_default();
-        roster.record_answer(self.address, status["instance"].as_str().unwrap_or_default(), now());
+        let status: StatusReply = serde_json::from_str(&reply.text).unwrap_or_default();
+        roster.record_answer(self.address, &status.instance, now());
         false
     }
 }

@@ -1,6 +1,7 @@
 //! Checks whether the other members answer and whether their clocks agree, for `tidegate check --host`.
 
 use super::host::HostFinding;
+use crate::api::member_reply::StatusReply;
 use crate::api::member_request::MemberRequest;
 use crate::clock::system_clock;
 use crate::cluster::{self, Seed, SeedError};
@@ -76,8 +77,8 @@ fn resolve(config: &Config, seeds: &[Seed]) -> Vec<SeedLookup> {
 
 fn reply_finding(reply: &cluster::PingReply) -> HostFinding {
     let ahead = reply.clock_ahead_ms;
-    let status: Option<serde_json::Value> = serde_json::from_str(&reply.text).ok();
-    let name = status.as_ref().and_then(|status| status["instance"].as_str());
+    let status: Option<StatusReply> = serde_json::from_str(&reply.text).ok();
+    let name = status.as_ref().map(|status| &*status.instance);
     let side = if ahead < 0 { "behind" } else { "ahead" };
     HostFinding {
         description: format!(

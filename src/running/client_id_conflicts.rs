@@ -4,11 +4,12 @@
 use super::member_queries;
 use super::tier::Tier;
 use crate::api::client_query::{ClientQuery, ClientSelector};
+use crate::api::clients::ClientView;
+use crate::api::member_reply::ClientsReply;
 use crate::api::member_request::MemberRequest;
-use crate::api::members::MemberResponse;
 use crate::pool::Pool;
 use crate::pool::client_id_conflicts::{OtherClient, SuspectedConflict};
-use serde_json::Value;
+use serde::Deserialize as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -43,12 +44,13 @@ async fn find_on_other_members(
         MemberRequest::Clients(Box::new(ClientQuery { selector, ..ClientQuery::default() }));
     let responses = member_queries::query(tier.cluster(), &request).await;
     responses.into_iter().find_map(|response| {
-        let MemberResponse { member, response } = response;
-        let response = response?;
-        let mut clients = response["clients"].as_array()?.iter();
-        let is_live = |client: &&Value| client["ended"].is_null() && client["pool"] == pool;
-        let client = clients.find(is_live)?["address"].as_str()?.parse().ok()?;
-        let member = Some(member);
+        let clients = response.read::<ClientsReply>()?.clients;
+        let mut clients = clients.iter().filter_map(|client| ClientView::deserialize(client).ok());
+        let client = clients
+            .find(|client| client.ended.is_none() && client.pool == pool)?
+            .address
+            .known()?;
+        let member = Some(response.member);
         Some(OtherClient { client, member })
     })
 }

@@ -1,0 +1,66 @@
+//! What a member replies to each [`super::member_request::MemberRequest`]. The text is JSON, which all releases read.
+//!
+//! Entries of lists stay JSON values, so that the fields of a later release pass through this one. The reply about jobs is
+//! [`super::closing::ClosingView`], and that about the history is in [`super::history`].
+
+use super::views::ReloadView;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// To `Status`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StatusReply {
+    pub(crate) instance: String,
+    /// It accepts `Reload`. Earlier releases ignore that request.
+    pub(crate) reloads: bool,
+}
+
+/// To the requests that close connections, or count them.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CountReply {
+    pub(crate) connections: u64,
+}
+
+/// To `Clients`: the part of [`super::clients::ClientsView`] that is merged. Earlier releases send neither `refused` nor `busiest`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ClientsReply {
+    pub(crate) clients: Vec<Value>,
+    pub(crate) refused: Vec<Value>,
+    pub(crate) busiest: Vec<Value>,
+    pub(crate) cursor: Option<String>,
+    pub(crate) is_cut: bool,
+}
+
+/// To `Events`.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct EventsReply {
+    pub(crate) events: Vec<Value>,
+    #[serde(default)]
+    pub(crate) is_cut: bool,
+}
+
+/// To `Problems`.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct ProblemsReply {
+    /// For a release that reads no facts.
+    pub(crate) problems: Vec<Value>,
+    /// Null from an earlier release, and if they were too long.
+    #[serde(default)]
+    pub(crate) facts: Value,
+    #[serde(default)]
+    pub(crate) is_cut: bool,
+}
+
+/// To `Reload`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum ReloadReply {
+    /// There is no result.
+    Failed {
+        error: String,
+    },
+    Done(ReloadView),
+}
