@@ -49,7 +49,7 @@ pub(super) enum LinkEnd {
 }
 
 /// One connection of a device, as its broker and the device saw it.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Link {
     pub(super) device: usize,
     pub(super) broker: usize,

@@ -3,6 +3,7 @@
 use super::brokers::endpoint;
 use super::devices::{Change, Device, DeviceWill, Feed};
 use super::judge::{Finding, Verdict, judge};
+use super::limits::{Storm, budget, fill_up};
 use super::process::POOL;
 use super::threads::{Ms, now_ms, sleep_ms};
 use super::world::{Setup, World, spread};
@@ -13,6 +14,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const SEEDS: u64 = 16;
+
+/// New connections a second, in the tiers that have a budget.
+const BUDGET: u32 = 200;
 
 /// Topics from here on are those of several devices.
 const SHARED_TOPICS: u32 = 1 << 20;
@@ -54,6 +58,7 @@ impl Scenario {
         );
         let setup = Setup {
             settings,
+            pool_settings: if rng.u8(..4) == 0 { budget(BUDGET, 3000) } else { String::new() },
             has_zones: rng.u8(..6) == 0,
             delay: 1..=[1, 2, 5, 20][rng.usize(..4)],
             loss: [0.0, 0.0, 0.0, 0.02][rng.usize(..4)],
@@ -164,7 +169,7 @@ fn generate_devices(id: u32) -> Vec<Device> {
 /// Returns the reply to an order that a member has not answered, although it could have.
 async fn take(world: Arc<World>, step: Step, asked: usize) -> Option<String> {
     let route = match step {
-        Step::Empty(broker) => format!("endpoints/{}/empty?for=20s", endpoint(broker)),
+        Step::Empty(broker) => format!("endpoints/{}/empty?for=10s", endpoint(broker)),
         Step::Level => format!("pools/{POOL}/level"),
         Step::Kick(network) => format!("clients/172.16.0.{}%2F27/kick", 32 * network),
         _ => {
@@ -213,17 +218,38 @@ async fn disturb(world: &Arc<World>, step: Step) {
     }
 }
 
+/// After any history, the tier balances and limits as one.
 async fn conclude(world: &Arc<World>) -> Verdict {
     world.settle(120_000).await;
     let mut verdict = judge(world);
-    let Setup { instances, has_zones, loss, ref delay, .. } = world.setup;
-    if has_zones
-        || loss > 0.0
-        || *delay.end() > 5
-        || !world.wait_until(30_000, || world.is_whole()).await
-    {
+    if !world.wait_until(30_000, || world.is_whole()).await {
+        verdict.add(Finding::NotHealed, String::new);
         return verdict;
     }
+    let Setup { instances, has_zones, loss, ref delay, ref pool_settings, .. } = world.setup;
+    if !pool_settings.is_empty() {
+        let mut offered = vec![BUDGET / u32::try_from(instances).unwrap(); instances];
+        offered[fastrand::usize(..instances)] += BUDGET;
+        let storm = Storm::new(world, BUDGET);
+        storm.offer(&offered, 2000).await;
+        let [percent, _] = storm.admitted(0..instances, now_ms() - 1000..now_ms());
+        verdict.add(
+            if (90..=115).contains(&percent) { Finding::BudgetKept } else { Finding::BudgetMissed },
+            || format!("{percent} %"),
+        );
+    } else if !has_zones && loss == 0.0 && *delay.end() <= 5 {
+        compare_balance(world, &mut verdict).await;
+    } else {
+        let opened = fill_up(world, 0..instances, 40).await;
+        if !(40..=60).contains(&opened.iter().sum::<u32>()) {
+            verdict.add(Finding::SourceLimitMissed, || format!("{opened:?}"));
+        }
+    }
+    verdict
+}
+
+async fn compare_balance(world: &Arc<World>, verdict: &mut Verdict) {
+    let instances = world.setup.instances;
     // New clients arrive at some instances. Behind independent proxies, each would go to the broker with the fewest of its instance.
     let (mut independent, used) = (world.counts(), fastrand::usize(1..=instances));
     let arrivals: Vec<_> = (0..fastrand::u32(20..200))
@@ -238,7 +264,6 @@ async fn conclude(world: &Arc<World>) -> Verdict {
     verdict.add(if is_even { Finding::FloorCompared } else { Finding::Uneven }, || {
         format!("{counts:?}, and {independent:?} behind proxies")
     });
-    verdict
 }
 
 /// `TIDEGATE_SIM_SEED` names one seed. Otherwise there are `TIDEGATE_SIM_SEEDS` from `TIDEGATE_SIM_FROM` on.
@@ -277,6 +302,7 @@ fn no_promise_is_broken() {
         Finding::EndedByMessage,
         Finding::MemberLost,
         Finding::FloorCompared,
+        Finding::BudgetKept,
     ];
     for state in rare.iter().filter(|_| seeds().count() as u64 >= SEEDS) {
         assert!(reached.contains_key(state), "no seed has reached {state:?}");

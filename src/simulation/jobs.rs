@@ -1,5 +1,6 @@
 //! Tests: jobs that close connections, on several members.
 
+use super::brokers::endpoint;
 use super::devices::Device;
 use super::process::POOL;
 use super::threads::{Ms, sleep_ms};
@@ -144,5 +145,17 @@ fn readers_keep_no_order_and_no_return_from_another_member() {
         }
         assert!(world.settle(10_000).await);
         assert!(world.brokers.lock().links.iter().all(|link| link.will_at.is_none()));
+    });
+}
+
+#[test]
+fn a_silent_member_is_remembered_with_the_brokers_that_it_used() {
+    Setup::new(43, 3, 3).run(|world| async move {
+        populate(&world, Device::plain, &[0, 10], 1).await;
+        world.partition(0..1, 5000).await;
+        let view = Arc::clone(&world.process(0).cluster().view().borrow());
+        assert_eq!(view.counting().count(), 0);
+        let uses = |broker| view.members.iter().map(move |member| member.uses(endpoint(broker)));
+        assert_eq!(uses(0).chain(uses(1)).collect::<Vec<_>>(), [true, false, false, false]);
     });
 }

@@ -38,8 +38,12 @@ pub(super) enum Finding {
     FalseWill,
     RateExceeded,
     FalseDeath,
+    /// Long after the last fault, a member or a broker is still not used.
+    NotHealed,
     OrderUnanswered,
     Uneven,
+    BudgetMissed,
+    SourceLimitMissed,
 
     /// A will was cancelled by the same CONNECT, by a new client id, or in the old process of an upgrade.
     Released,
@@ -54,6 +58,7 @@ pub(super) enum Finding {
     ExcusedWill,
     MemberLost,
     FloorCompared,
+    BudgetKept,
 }
 
 impl Finding {
@@ -106,8 +111,9 @@ pub(super) fn judge(world: &World) -> Verdict {
     judge.judge_rate(config.drain.rate as usize, world.setup.instances);
     for loss in world.losses.lock().iter() {
         let explains = |kind| match kind {
-            FaultKind::Kill(instance) => loss.member.starts_with(&name(instance)),
-            FaultKind::Stall(instance) => loss.member.starts_with(&name(instance)),
+            FaultKind::Kill(instance) | FaultKind::Stall(instance) => {
+                loss.member.starts_with(&name(instance))
+            }
             FaultKind::Partition => true,
             FaultKind::BrokerDeath => false,
         };
@@ -188,7 +194,7 @@ impl Judge<'_> {
             None if link.will_at.is_none() || !link.was_held => {}
             None if device.has_twin => self.add(Finding::ExpiredBesideTwin, link),
             None if device.will.is_some_and(|will| will.topic != device.id) => {
-                self.add(Finding::ExpiredOnSharedTopic, link)
+                self.add(Finding::ExpiredOnSharedTopic, link);
             }
             None => self.add(Finding::Expired, link),
         }
@@ -207,7 +213,10 @@ impl Judge<'_> {
         };
         let (holder, receiver) = (self.instance(link), self.instance(next));
         let plain_will_at = left_at + 1000 * Ms::from(device.will.unwrap().delay_s);
-        if will_at > next.accepted_at && plain_will_at <= next.accepted_at {
+        let links = &self.brokers.links;
+        let is_connected = std::iter::successors(Some(next), |link| Some(&links[link.next?]))
+            .any(|link| link.accepted_at < will_at && link.left_at.is_none_or(|at| will_at < at));
+        if is_connected && plain_will_at <= next.accepted_at {
             let is_cut_off = |kind| {
                 kind == FaultKind::Partition
                     || kind == FaultKind::Kill(receiver)

@@ -4,7 +4,7 @@
 //! datagrams, probes and the sockets of holds are replaced at their seams. The workers' event loop and chitchat stay outside.
 //!
 //! Reading order: `threads` (time and its cost), `network`, `devices` and `brokers` (the surroundings), `worker` and `process` (an
-//! instance), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `jobs`, `scale`.
+//! instance), `world` (what a test can do), `judge` (what was promised). Then the tests: `generated`, `jobs`, `limits`, `scale`.
 //!
 //! `TIDEGATE_SIM_SEED=17 cargo test --lib simulation::generated` replays one seed. `scripts/sim.sh` runs everything in full size.
 
@@ -13,6 +13,7 @@ mod devices;
 mod generated;
 mod jobs;
 mod judge;
+mod limits;
 mod network;
 mod process;
 mod scale;

@@ -17,6 +17,7 @@ use crate::health::VirtualProber;
 use crate::listener::{ConnectionLimit, WorkerSlot};
 use crate::metrics::Metrics;
 use crate::orders::Orders;
+use crate::pool::Pool;
 use crate::process::lifecycle::Lifecycle;
 use crate::process::upgrade::upgrader::Upgrader;
 use crate::relay::socketless::SocketlessListener;
@@ -41,6 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tidegate_tier::event::ProbeResult;
+use tidegate_tier::orders::lifted::LiftedOrders;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -111,10 +113,12 @@ fn configuration(setup: &Setup, instance: usize) -> Config {
         listeners = [{{ bind = '0.0.0.0:1883' }}]
         [pools.{POOL}]
         endpoints = {endpoints:?}
+        {pool_settings}
         {zones}",
         name = name(instance),
         zone = instance % ZONES,
         settings = setup.settings,
+        pool_settings = setup.pool_settings,
         bind = addr(instance),
         zones = if setup.has_zones { zones } else { "" },
     );
@@ -170,7 +174,7 @@ pub(super) struct Process {
     pub(super) worker: Arc<Worker>,
     api: AdminApi,
     pub(super) lifecycle: Lifecycle,
-    pub(super) upgrader: Upgrader,
+    upgrader: Upgrader,
     cluster_tasks: Tasks,
     /// The address that it releases when it ends.
     bound: Mutex<Option<SocketAddr>>,
@@ -197,7 +201,7 @@ impl Starting {
         let host = WillHost {
             has_waiting_client: Box::new(|| false),
             scan_clients: Box::new(move |visit| {
-                scanned.registry.scan_accepted(&scanned.clock, visit)
+                scanned.registry.scan_accepted(&scanned.clock, visit);
             }),
         };
         let wills =
@@ -337,6 +341,10 @@ impl Process {
         self.lifecycle.tier.cluster().unwrap()
     }
 
+    pub(super) fn pool(&self) -> Arc<Pool> {
+        Arc::clone(&self.upgrader.link.pools.now().current[0].pool)
+    }
+
     pub(super) fn accepts(&self) -> bool {
         !self.lifecycle.stop_accepting.is_cancelled()
     }
@@ -404,7 +412,7 @@ impl Process {
         starting
             .link
             .orders
-            .restore(Vec::clone(&self.upgrader.link.orders.now().all), &Default::default());
+            .restore(Vec::clone(&self.upgrader.link.orders.now().all), &LiftedOrders::default());
         let new = Arc::new(starting.join(number, true).await);
         self.cluster_tasks.end.cancel();
         let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));

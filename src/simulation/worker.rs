@@ -85,6 +85,9 @@ impl Worker {
         };
         let source = Ipv4Addr::from_bits(0xac10_0000 + u32::try_from(client.device).unwrap());
         let mut connection = self.listener.accept(SocketAddr::from((source, 40_000)), &connect);
+        if self.pool.admit(source.into(), || None, sleep).await.is_err() {
+            return connection.conclude(None, false);
+        }
         let mut waited = Duration::ZERO;
         if self.pool.has_open_endpoint() {
             waited += connection.release().await;

@@ -3,7 +3,7 @@
 use super::brokers::{Brokers, FEED_INTERVAL, endpoint};
 use super::devices::Device;
 use super::network::Network;
-use super::process::{self, POOL, Process};
+use super::process::{self, Process};
 use super::threads::{Ms, Scheduler, SimulatedThread, now_ms, sleep_ms};
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ pub(super) struct Setup {
     pub(super) brokers: usize,
     /// Lines of TOML with dotted keys, for all instances.
     pub(super) settings: String,
+    /// The same for their pool.
+    pub(super) pool_settings: String,
     pub(super) has_zones: bool,
     /// Of each instance.
     pub(super) workers: u32,
@@ -44,6 +46,7 @@ impl Setup {
             instances,
             brokers,
             settings: String::new(),
+            pool_settings: String::new(),
             has_zones: false,
             workers: 4,
             slowness: 1.0,
@@ -388,8 +391,7 @@ impl World {
     /// Whether every instance counts all others, and sends clients to every broker.
     pub(super) fn is_whole(&self) -> bool {
         self.running(None).iter().all(|process| {
-            let pools = process.upgrader.link.pools.now();
-            let snapshot = Arc::clone(&pools.get(POOL).unwrap().pool.snapshot().borrow());
+            let snapshot = Arc::clone(&process.pool().snapshot().borrow());
             process.cluster().view().borrow().members() as usize == self.setup.instances
                 && snapshot.endpoints.iter().all(|view| view.eligibility() == Eligibility::Open)
         })

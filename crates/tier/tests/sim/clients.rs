@@ -32,8 +32,6 @@ pub(crate) struct Attempt {
     pub(crate) via: Option<usize>,
     pub(crate) excluded: Vec<EndpointId>,
     pub(crate) since: Option<Duration>,
-    /// It does not come back when refused.
-    pub(crate) gives_up: bool,
 }
 
 /// A client that is counted on an endpoint.
@@ -69,10 +67,8 @@ pub(crate) struct Clients {
     pub(crate) overdue: u64,
     /// The longest wait for capacity or for an eligible endpoint.
     pub(crate) waited_max: Duration,
-    /// Clients that are about to return, or wait for admission or an endpoint.
+    /// Clients that are about to return, or wait for an endpoint.
     pub(crate) away: usize,
-    /// Admissions under a budget: when, and by which instance.
-    pub(crate) admissions: Vec<(Duration, usize)>,
     /// The endpoint whose dispatches are recorded in `trace`.
     pub(crate) traced: Option<usize>,
     pub(crate) trace: Vec<Duration>,
@@ -153,11 +149,9 @@ impl World {
         let alive = self.alive();
         let via = attempt.via.filter(|via| alive.contains(via));
         let Some(via) = via.or_else(|| self.rng.choice(alive)) else {
-            return self.reject(attempt);
+            return self.reject();
         };
-        if let Some(attempt) = self.request_admission(via, attempt) {
-            self.pick_or_wait(via, attempt);
-        }
+        self.pick_or_wait(via, attempt);
     }
 
     pub(crate) fn pick_or_wait(&mut self, via: usize, attempt: Attempt) {
@@ -320,8 +314,8 @@ impl World {
             if let Some((process, _)) = self.process(instance) {
                 process.queued.remove(&ticket);
             }
-            if let Some(attempt) = self.leave_queue(at, ticket) {
-                self.reject(attempt);
+            if self.leave_queue(at, ticket).is_some() {
+                self.reject();
             }
         }
     }
@@ -354,7 +348,7 @@ impl World {
             PickRefusal::NoEndpoint | PickRefusal::Full => GRACE,
         };
         if waited >= timeout {
-            return self.reject(attempt);
+            return self.reject();
         }
         if let Some((process, _)) = self.process(via) {
             let first = process.waiting.is_empty();
@@ -366,12 +360,10 @@ impl World {
         }
     }
 
-    /// Refuses a client. It returns later through any instance, unless it gives up.
-    pub(crate) fn reject(&mut self, Attempt { gives_up, .. }: Attempt) {
+    /// Refuses a client. It returns later through any instance.
+    fn reject(&mut self) {
         self.clients.refused += 1;
-        if !gives_up {
-            self.reconnect_later();
-        }
+        self.reconnect_later();
     }
 
     /// Lets a disconnected client return after a while.
@@ -491,7 +483,7 @@ impl World {
         self.retry_waiting(instance);
         attempt.excluded.push(endpoint(index));
         if attempt.excluded.len() >= ATTEMPTS_MAX {
-            self.reject(attempt);
+            self.reject();
         } else {
             self.pick_or_wait(instance, attempt);
         }

@@ -32,8 +32,7 @@ impl World {
             return;
         };
         self.disturb(self.now);
-        let waiting = process.intake.map_or(0, |intake| intake.waiting.len());
-        for _ in 0..process.waiting.len() + process.claiming.len() + waiting {
+        for _ in 0..process.waiting.len() + process.claiming.len() {
             self.clients.away -= 1;
             self.reconnect_later();
         }

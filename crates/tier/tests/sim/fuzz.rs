@@ -1,7 +1,6 @@
 //! Random faults on a small tier. Every invariant is checked after every event, and all members must agree at the end.
 
 use crate::bans::ban;
-use crate::intake::budget;
 use crate::world::{Behaviour, Setup, World};
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -12,10 +11,6 @@ use tidegate_tier::orders::OrderEntry;
 const SEEDS: u64 = 256;
 
 const STEPS: u32 = 40;
-
-const HOLDS_MAX: u32 = 20;
-
-const SOURCES: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
@@ -33,13 +28,6 @@ enum Action {
         is_automatic: bool,
         on: bool,
         lasts: Option<Duration>,
-    },
-    /// A source opens and closes connections.
-    Hold {
-        at: usize,
-        source: u64,
-        opens: u32,
-        closes: u32,
     },
     /// An endpoint behaves like this towards one instance only.
     Seem {
@@ -75,18 +63,12 @@ fn action(world: &mut World) -> Action {
     match rng.u32(..100) {
         0..25 => Action::Connect(rng.u32(1..60)),
         25..40 => Action::Close(rng.u32(1..40)),
-        40..44 => Action::Ban {
+        40..48 => Action::Ban {
             said_by: instance,
             network: rng.u8(..3),
             is_automatic: rng.bool(),
             on: rng.u8(..3) > 0,
             lasts: rng.bool().then(|| Duration::from_millis(rng.u64(..9000))),
-        },
-        44..48 => Action::Hold {
-            at: instance,
-            source: rng.u64(..SOURCES),
-            opens: rng.u32(..30),
-            closes: rng.u32(..20),
         },
         48..60 => {
             let behaviours = [
@@ -131,12 +113,6 @@ fn act(world: &mut World, action: Action) {
             let order = ban(network, is_automatic, on);
             world.order(said_by, &OrderEntry { lasts, ..order });
         }
-        Action::Hold { at, source, opens, closes } => {
-            (0..opens).for_each(|_| {
-                world.hold(at, source, HOLDS_MAX);
-            });
-            (0..closes).for_each(|_| world.release(at, source));
-        }
         Action::Seem { to, endpoint, behaviour } => {
             world.behaviour_overrides.insert((to, endpoint), behaviour);
         }
@@ -170,8 +146,6 @@ fn setup(seed: u64) -> Setup {
     setup.picker.pending_max = [Some(1), Some(8), Some(64), None, None][rng.usize(..5)];
     setup.probers = [None, None, Some(1), Some(2)][rng.usize(..4)];
     setup.evaluate_every = rng.bool().then(|| Duration::from_secs(1));
-    setup.budget = [None, None, Some(60), Some(200)][rng.usize(..4)]
-        .map(|per_second| budget(per_second, Duration::from_secs(rng.u64(..4))));
     setup
 }
 
@@ -188,12 +162,6 @@ fn run(seed: u64, log: &mut String) -> World {
     world.settle();
     world.check_agreement();
     world.check_idle_traffic();
-    // Not for every seed: a storm takes as long as everything before it.
-    match seed % 4 {
-        0 => world.check_source(0, HOLDS_MAX),
-        1 => {}
-        _ => world.check_budget(),
-    }
     world
 }
 

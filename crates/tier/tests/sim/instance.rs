@@ -2,15 +2,12 @@
 
 use crate::clients::Attempt;
 use crate::clock::Clock;
-use crate::intake::Intake;
-use crate::source_limiter::SourceLimiter;
 use crate::world::Setup;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tidegate_tier::balance::{EndpointTraffic, Picker, Ticket};
-use tidegate_tier::closing::rate::JobReport;
 use tidegate_tier::endpoint::{EndpointId, Target};
 use tidegate_tier::event::PoolEvent;
 use tidegate_tier::health::peer_reports::PeerReports;
@@ -91,16 +88,12 @@ pub(crate) struct Process {
     pub(crate) queued: BTreeMap<Ticket, usize>,
     /// The current chain of probes by endpoint.
     pub(crate) probe_chains: Vec<u64>,
-    pub(crate) intake: Option<Intake>,
-    pub(crate) source_limiter: SourceLimiter,
     /// Compares endpoints by their latency to clients of this instance, if enabled.
     pub(crate) slowness: Option<Slowness>,
     /// The clients whose wills it holds.
     pub(crate) wills: WillTable,
     /// The other members that hold some.
     pub(crate) holders: Vec<WillHolder>,
-    /// The jobs that it publishes; `None`: it acts as a release that publishes none.
-    pub(crate) jobs: Option<Vec<JobReport>>,
     traffic: Vec<EndpointTraffic>,
 }
 
@@ -144,12 +137,9 @@ impl Instance {
             claiming: VecDeque::new(),
             queued: BTreeMap::new(),
             probe_chains: vec![0; setup.endpoints],
-            intake: setup.budget.map(|budget| Intake::new(budget, setup.seed, at)),
-            source_limiter: SourceLimiter::default(),
             slowness: setup.evaluate_every.map(|_| Slowness::default()),
             wills: WillTable::default(),
             holders: Vec::new(),
-            jobs: Some(Vec::new()),
             traffic: Vec::new(),
         });
     }
@@ -209,7 +199,6 @@ impl Process {
 
     /// The pool's report, as in `Pool::facts`.
     pub(crate) fn reports(&mut self, now: Instant) -> Vec<PoolReport> {
-        let demand = self.intake.as_mut().map(|intake| intake.admission_queue.report(now));
         let claims = Some(self.picker.publish_claims(now));
         let views = self.views().iter();
         let reported_health = views.map(|view| (view.id(), view.reported_health));
@@ -217,7 +206,7 @@ impl Process {
             pool: POOL.to_owned(),
             fingerprint: 1,
             listeners: 0,
-            jobs: self.jobs.clone(),
+            jobs: None,
             name: None,
             facts: PoolFacts {
                 counts: self.picker.counts(),
@@ -225,24 +214,18 @@ impl Process {
                 reported_health: reported_health
                     .filter(|(_, reported_health)| *reported_health != ReportedHealth::Up)
                     .collect(),
-                demand,
-                handshakes: None,
-                source_usage: self.source_limiter.report(now),
                 wills: self.wills.login_filter(),
                 will_keys: self.wills.key_filter(),
                 claims,
+                ..PoolFacts::default()
             },
         }]
     }
 
-    /// Applies the cluster view: counts for the picker, demands and sources for the limits, the rest as events for the pool.
+    /// Applies the cluster view: counts for the picker, the rest as events for the pool.
     pub(crate) fn read_view(&mut self, view: &ClusterView, now: Instant) -> Vec<PoolEvent> {
         self.holders = WillHolder::all(view, &self.holders, now);
         self.picker.set_peers(&view.own_id, view.peer_counts(POOL));
-        if let Some(intake) = &mut self.intake {
-            intake.admission_queue.apply_reports(&view.demands(POOL, |facts| facts.demand), now);
-        }
-        self.source_limiter.receive(view.members(), &view.source_usages(POOL), now);
         let orders = self.orders.view();
         self.peer_reports.update(view, &orders, &self.snapshot)
     }

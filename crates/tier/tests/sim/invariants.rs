@@ -161,37 +161,6 @@ impl World {
         }
     }
 
-    /// After any history, the tier admits its budget in a storm, whichever members it hits.
-    pub(crate) fn check_budget(&mut self) {
-        let Some(budget) = self.setup.budget else {
-            return;
-        };
-        // Checks after every event would take too long with thousands of clients.
-        self.setup.strict = false;
-        let members = self.instances.len();
-        let per_second = f64::from(budget.per_second);
-        let mut offered = vec![per_second / members as f64; members];
-        offered[self.rng.usize(..members)] += per_second;
-        self.offer(&offered, Duration::from_secs(1));
-        let since = self.now;
-        self.offer(&offered, Duration::from_secs(1));
-        let admitted = self.clients.admissions.iter().rev();
-        let admitted = admitted.take_while(|(at, _)| *at >= since).count() as f64;
-        let part = admitted / per_second;
-        // A small budget deviates more, and without a queue, gaps between clients are lost.
-        let least = if budget.max_wait.is_zero() { 0.75 } else { 0.9 };
-        assert!((least..=1.15).contains(&part), "{admitted} of {budget:?} by {members} members");
-    }
-
-    /// After any history, a source that opens all it can gets its limit, and at most half as much again.
-    pub(crate) fn check_source(&mut self, source: u64, max: u32) {
-        let before: u32 = self.held_by(source).iter().sum();
-        let members: Vec<usize> = (0..self.instances.len()).collect();
-        self.fill_up(&members, source, max, Duration::from_millis(25));
-        let held: u32 = self.held_by(source).iter().sum();
-        assert!(held >= max && held <= before.max(max * 3 / 2), "{held} of {max}, {before} before");
-    }
-
     /// Once the tier is quiet, all members have the correct counts and use all healthy endpoints.
     pub(crate) fn check_agreement(&self) {
         self.check();

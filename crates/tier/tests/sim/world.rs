@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::admission::Budget;
 use tidegate_tier::balance::{Affinity, PickerSettings, Policy};
 use tidegate_tier::event::{PoolEvent, ProbeResult};
 use tidegate_tier::health::outlier::OutlierSettings;
@@ -45,8 +44,6 @@ pub(crate) struct Setup {
     pub(crate) peers: bool,
     /// Members that probe each endpoint; `None`: all.
     pub(crate) probers: Option<u32>,
-    /// For new connections; `None`: all are admitted.
-    pub(crate) budget: Option<Budget>,
     /// Interval between comparisons of the endpoints, which reduce the share of slow ones. `None`: never.
     pub(crate) evaluate_every: Option<Duration>,
     pub(crate) counts_bytes: bool,
@@ -76,7 +73,6 @@ impl Setup {
             reconnect_ms: 1000..5000,
             peers: true,
             probers: None,
-            budget: None,
             evaluate_every: None,
             counts_bytes: false,
             strict: false,
@@ -123,12 +119,8 @@ pub(crate) enum Task {
     Timer,
     /// Clients without an endpoint try again.
     RetryWaiting,
-    /// Run the admission queue.
-    Admit,
     /// Serve clients that wait for capacity at their endpoint.
     ServeQueue,
-    /// Report busy sources to the other members.
-    ReportSources,
     EvaluateSlowness,
 }
 
@@ -318,9 +310,7 @@ impl World {
             Task::Probe { endpoint, chain } => self.probe(instance, endpoint, chain),
             Task::Timer => self.timer(instance),
             Task::RetryWaiting => self.retry_all_waiting(instance),
-            Task::Admit => self.admit(instance),
             Task::ServeQueue => self.tick_queue(instance),
-            Task::ReportSources => self.report_sources(instance),
             Task::EvaluateSlowness => self.evaluate_slowness(instance),
         }
     }
