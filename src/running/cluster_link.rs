@@ -19,6 +19,7 @@ use crate::tasks::Tasks;
 use crate::wills::Wills;
 use std::net::UdpSocket;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tidegate_tier::members::own_record::PoolReport;
 
@@ -103,6 +104,8 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Will
         jobs: None,
         name: None,
     };
+    // That record stays. A member that missed its withdrawal would go on using the old filter.
+    let has_holds_record = AtomicBool::new(false);
     Arc::new(move || {
         let mut reports: Vec<_> = pools.load().counted().map(report).collect();
         let bans = abuse_tracker.is_on();
@@ -118,7 +121,11 @@ fn fact_source(pools: PoolSet, abuse_tracker: Arc<AbuseTracker>, wills: Arc<Will
             first.facts.source_usage.violations = abuse_tracker.reports();
             first.jobs = Some(pools.jobs().own());
             first.name = pools.name().own();
-            first.facts.will_keys = keys;
+            if keys.is_large() | has_holds_record.fetch_or(keys.is_large(), Relaxed) {
+                reports.push(PoolReport::of_holds(keys));
+            } else {
+                first.facts.will_keys = keys;
+            }
         }
         reports
     })

@@ -10,6 +10,7 @@ use crate::members::record::{
 };
 use crate::name::report::NameReport;
 use crate::orders::Order;
+use crate::wills::filter::KeyFilter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,6 +37,19 @@ pub struct PoolReport {
 }
 
 impl PoolReport {
+    /// The record of a large filter of holds. In that of a pool, it would be sent with every change of a count and every answer to a claim.
+    /// Members take the filter from any record, and ignore a pool that they do not have. The fingerprints leave a sum of them unchanged.
+    pub fn of_holds(will_keys: KeyFilter) -> Self {
+        Self {
+            pool: "(holds)".to_owned(),
+            fingerprint: 0,
+            listeners: 0,
+            facts: PoolFacts { will_keys, ..PoolFacts::default() },
+            jobs: None,
+            name: None,
+        }
+    }
+
     fn into_record(self, version: u64) -> (String, PoolRecord) {
         let (fingerprint, facts) = (self.fingerprint, normalized(self.facts));
         let mut sections = PoolRecord::listeners_section(self.listeners);

@@ -51,7 +51,7 @@ pub struct PoolFacts {
     pub source_usage: SourceUsage,
     /// The logins of the clients whose wills the member holds after a planned close, for earlier releases.
     pub wills: WillFilter,
-    /// Their client ids and topics, for all pools; sent with the member's first pool only.
+    /// Their client ids and topics, for all pools; sent in one record of the member only.
     pub will_keys: KeyFilter,
     /// Its clients that wait for the answers of the other members, oldest first. `None`: its release makes and answers no claims.
     pub claims: Option<Vec<Claim>>,

@@ -11,7 +11,10 @@ const SIZE_PER_SET_BIT: usize = 3;
 
 const BYTES_MIN: usize = 64;
 
-/// Every push of the record carries the filter. This is enough for 9000 retained wills; at 20 000, one client id in eight is found.
+/// A larger filter would not share a datagram with a pool's record. This is enough for 190 retained wills.
+const SMALL_BYTES_MAX: usize = 512;
+
+/// Twelve datagrams to each member. This is enough for 9000 retained wills; at 20 000, one client id in eight is found.
 const BYTES_MAX: usize = 16 * 1024;
 
 /// A key, and what it stands for.
@@ -58,6 +61,11 @@ impl KeyFilter {
         self.0.as_deref()
     }
 
+    /// Whether it is too large to be sent with every change of a count. See [`crate::members::own_record::PoolReport::of_holds`].
+    pub fn is_large(&self) -> bool {
+        self.as_bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX)
+    }
+
     /// Whether the member may have this key.
     pub fn may_have(&self, key: FilterKey) -> bool {
         self.as_bytes().is_some_and(|bytes| {
@@ -74,7 +82,8 @@ pub struct KeyFilterBuilder {
     /// The bitmap at its largest size, and the number of keys for each of its bits.
     bitmap: Vec<u8>,
     counts: Vec<u32>,
-    built: Option<KeyFilter>,
+    /// With `set_bits` at that time.
+    built: Option<(KeyFilter, usize)>,
 }
 
 impl KeyFilterBuilder {
@@ -90,7 +99,8 @@ impl KeyFilterBuilder {
         self.built = None;
     }
 
-    /// Removes a key that was added.
+    /// Removes a key that was added. A large filter keeps it until a key is added or half of them are gone: closes come in steps, but
+    /// clients return one by one, and each change is sent to all members.
     pub fn remove(&mut self, key: FilterKey) {
         for bit in key.bits(BYTES_MAX) {
             self.counts[bit] -= 1;
@@ -99,7 +109,7 @@ impl KeyFilterBuilder {
             }
             self.set_bits -= 1;
         }
-        self.built = None;
+        self.built.take_if(|(filter, bits)| !filter.is_large() || self.set_bits <= *bits / 2);
     }
 
     /// The filter of the current set.
@@ -114,9 +124,9 @@ impl KeyFilterBuilder {
             for part in self.bitmap.chunks(folded.len()) {
                 folded.iter_mut().zip(part).for_each(|(byte, other)| *byte |= other);
             }
-            KeyFilter::from_bytes(&folded)
+            (KeyFilter::from_bytes(&folded), self.set_bits)
         };
-        self.built.get_or_insert_with(fold).clone()
+        self.built.get_or_insert_with(fold).0.clone()
     }
 }
 
@@ -127,6 +137,21 @@ mod tests {
     fn keys(number: usize) -> impl Iterator<Item = FilterKey> {
         let name = number.to_string();
         FilterKey::of(WillKey::of_id(&name), Some(WillKey::of_topic(name.as_bytes())))
+    }
+
+    #[test]
+    fn a_large_filter_changes_with_each_new_key_but_seldom_when_keys_go() {
+        let mut builder = KeyFilterBuilder::default();
+        (0..3200).flat_map(keys).for_each(|key| builder.add(key));
+        let mut filters = vec![builder.filter()];
+        for number in 0..3000 {
+            keys(number).for_each(|key| builder.remove(key));
+            filters.push(builder.filter());
+        }
+        filters.dedup();
+        assert_eq!(filters.len(), 5, "with 3200, 1600, 800, 400 and 200 holds");
+        keys(9999).for_each(|key| builder.add(key));
+        assert!(keys(9999).all(|key| builder.filter().may_have(key)));
     }
 
     #[test]
