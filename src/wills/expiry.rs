@@ -5,13 +5,15 @@
 
 use super::handle::ComebackSource;
 use super::request::FoundClient;
-use super::{RELEASE_TIMEOUT, Wills, members};
+use super::{RELEASE_TIMEOUT, Wills, lookup};
 use crate::clock::now;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tidegate_tier::wills::table::EntryNumber;
 use tidegate_tier::wills::{HoldEnding, WillKey};
-use tokio::time::sleep;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, sleep_until};
 
 /// The interval of [`watch`] while wills are held, and while there are only other entries.
 const TICK: Duration = Duration::from_millis(50);
@@ -23,8 +25,11 @@ const BACKLOG_TIME: Duration = Duration::from_secs(1);
 /// Most holds that end in one tick to make room for clients.
 const YIELDED_MAX: usize = 64;
 
-/// Each query makes the members visit all their connections, so there is a pause between two.
+/// Each query makes the members visit all their connections, so there is a pause before one that is not full.
 const QUERY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Queries that wait for replies at a time.
+const QUERIES_MAX: usize = 8;
 
 /// Notices that this process did not run for so long that a CONNECT has stopped waiting for it.
 #[derive(Debug, Default)]
@@ -99,36 +104,49 @@ pub(super) async fn watch(wills: Arc<Wills>) {
     }
 }
 
-/// Ends doubtful holds with the will, unless a member has a connection that ends them otherwise.
+/// Ends doubtful holds with the will, unless a member has a connection that ends them otherwise. Up to 10 000 a second.
 pub(super) async fn publish_doubtful(wills: Arc<Wills>) {
-    loop {
+    let queries = Arc::new(Semaphore::new(QUERIES_MAX));
+    while let Ok(place) = Arc::clone(&queries).acquire_owned().await {
         while wills.state.lock().doubtful.is_empty() {
             wills.signals.doubted.notified().await;
         }
-        end_doubtful(&wills, |keys| members::find_clients(&wills, keys)).await;
-        sleep(QUERY_PAUSE).await;
+        // After a stall, the comebacks that have waited or are repeated come first.
+        let has_stalled = wills.state.lock().stall.has_stalled(now());
+        sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
+        let (due_at, numbers, left) = {
+            let doubtful = &mut wills.state.lock().doubtful;
+            let due_at = doubtful[0].1;
+            let taken = doubtful.drain(..doubtful.len().min(lookup::CLIENTS_MAX));
+            (due_at, taken.map(|(number, _)| number).collect(), doubtful.len())
+        };
+        let own = Arc::clone(&wills);
+        wills.tasks.spawn(async move {
+            end_doubtful(&own, numbers, has_stalled, |keys| {
+                lookup::find_clients(&own, keys, due_at)
+            })
+            .await;
+            drop(place);
+        });
+        if left < lookup::CLIENTS_MAX {
+            sleep(QUERY_PAUSE).await;
+        }
     }
 }
 
-/// Ends as many doubtful holds as fit into one query. `find_clients` asks the members.
+/// Ends these holds. `has_stalled`: they have waited for a stall already. `find_clients` asks the members.
 async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
     wills: &Wills,
+    numbers: Vec<EntryNumber>,
+    has_stalled: bool,
     mut find_clients: impl FnMut(Vec<(WillKey, Instant)>) -> F,
 ) {
-    // After a stall, the comebacks that have waited or are repeated come first.
-    let has_stalled = wills.state.lock().stall.has_stalled(now());
-    sleep(if has_stalled { BACKLOG_TIME } else { TICK }).await;
     let (mut clients, mut topics) = (Vec::new(), HashSet::new());
-    let numbers: Vec<_> = {
-        let state = &mut *wills.state.lock();
-        let taken = state.doubtful.drain(..state.doubtful.len().min(members::CLIENTS_MAX));
-        let numbers: Vec<_> = taken.collect();
-        for [id, topic] in numbers.iter().map(|number| state.table.keys_of(*number)) {
-            clients.extend(id.into_iter().chain(topic));
-            topics.extend(topic.map(|(key, _)| key));
-        }
-        numbers
-    };
+    for number in &numbers {
+        let [id, topic] = wills.state.lock().table.keys_of(*number);
+        clients.extend(id.into_iter().chain(topic));
+        topics.extend(topic.map(|(key, _)| key));
+    }
     let mut connected = find_clients(clients.clone()).await;
     // The replies may be from before a stall. Only once, so that a starved process still publishes wills.
     if !has_stalled && wills.state.lock().stall.has_stalled(now()) {
@@ -144,9 +162,18 @@ async fn end_doubtful<F: Future<Output = Vec<FoundClient>>>(
         let aged = found.comeback(|key| topics.contains(&key));
         drop(wills.report_here(aged.0, aged.at(), ComebackSource::LastQuery));
     }
+    // A will that left now could reach the broker just after the client that is connecting.
+    let with_time = |number| (wills.state.lock().table.verdict_due_at(number), number);
+    let mut ending: Vec<_> = numbers.into_iter().map(with_time).collect();
+    ending.sort_unstable();
     let mut published = BTreeMap::new();
-    for pool in numbers.into_iter().filter_map(|number| wills.end(number, HoldEnding::Will)) {
-        *published.entry(pool).or_insert(0_u64) += 1;
+    for (due_at, number) in ending {
+        if let Some(due_at) = due_at {
+            sleep_until(due_at.into()).await;
+        }
+        if let Some(pool) = wills.end(number, HoldEnding::Will) {
+            *published.entry(pool).or_insert(0_u64) += 1;
+        }
     }
     for (pool, wills) in published {
         tracing::info!(
@@ -174,11 +201,16 @@ mod tests {
     async fn ending_after(queries: &[(bool, bool)]) -> (Poll<HoldEnding>, usize) {
         let host =
             WillHost { has_waiting_client: Box::new(|| false), scan_clients: Box::new(|_| {}) };
-        let wills = Wills::new(Settings::default(), host, Tasks::default(), mpsc::channel(1).0);
+        let wills = Wills::new(
+            Settings::default(),
+            host,
+            Tasks::default(),
+            mpsc::channel(1).0,
+            mpsc::channel(1).0,
+        );
         let keys = ClientKeys { id: WillKey::of_id("meter"), ..ClientKeys::default() };
         let client = ClosedClient { keys, is_retained: false, has_delay: false };
         let mut ticket = wills.expect("pool", client, Some(now())).unwrap();
-        wills.doubt(ticket.number);
         let mut asked = 0;
         let find_clients = |keys: Vec<(WillKey, Instant)>| {
             let (stalls, is_back) = queries[asked];
@@ -192,7 +224,7 @@ mod tests {
         tokio::select! {
             biased;
             () = watch(Arc::clone(&wills)) => {}
-            () = end_doubtful(&wills, find_clients) => {}
+            () = end_doubtful(&wills, vec![ticket.number], false, find_clients) => {}
         }
         (ticket.poll_ending(&mut Context::from_waker(Waker::noop())), asked)
     }

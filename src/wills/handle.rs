@@ -2,6 +2,7 @@
 
 use super::expiry::{self, StallWatch};
 use super::held::{HeldConnection, HeldSocket};
+use super::lookup::{self, ClientLookup};
 use super::sealed::ExportedWill;
 use super::{Settings, members};
 use crate::clock::now;
@@ -27,7 +28,7 @@ use tidegate_tier::wills::table::{EntryNumber, HoldOutcome, Recognition, WillTab
 use tidegate_tier::wills::{
     ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey,
 };
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// The longest that a CONNECT waits for the end of its client's hold.
@@ -58,8 +59,7 @@ pub struct Wills {
     pub(super) holders: ArcSwap<Vec<WillHolder>>,
     pub(super) cluster: ArcSwapOption<Cluster>,
     pub(super) host: WillHost,
-    /// Limits the scans for other members.
-    pub(super) scans: Semaphore,
+    pub(super) lookups: mpsc::Sender<ClientLookup>,
     /// Those of its thread.
     pub(super) tasks: Tasks,
     pub(super) signals: WillSignals,
@@ -84,8 +84,8 @@ pub(super) struct WillSignals {
 pub(super) struct HoldState {
     pub(super) table: WillTable,
     holds: BTreeMap<EntryNumber, HoldChannels>,
-    /// Holds that end with the will, unless another member has their client.
-    pub(super) doubtful: Vec<EntryNumber>,
+    /// Holds that end with the will, unless another member has their client, and since when.
+    pub(super) doubtful: Vec<(EntryNumber, Instant)>,
     pub(super) stall: StallWatch,
     pub(super) to_predecessor: Option<mpsc::Sender<ComebackRequest>>,
     pub(super) exported: Vec<ExportedWill>,
@@ -186,11 +186,13 @@ impl Wills {
     /// Starts the tasks on a thread that is there.
     pub(crate) fn spawn(settings: Settings, host: WillHost, tasks: &Tasks) -> Arc<Self> {
         let (to_members, requests) = mpsc::channel(QUEUED_MAX);
-        let wills = Self::new(settings, host, tasks.clone(), to_members);
+        let (lookups, waiting) = mpsc::channel(lookup::WAITING_MAX);
+        let wills = Self::new(settings, host, tasks.clone(), to_members, lookups);
         tasks.spawn(expiry::watch(Arc::clone(&wills)));
         tasks.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
         tasks.spawn(members::publish_filters(Arc::clone(&wills)));
         tasks.spawn(members::send_comebacks(Arc::clone(&wills), requests));
+        tasks.spawn(lookup::answer_lookups(Arc::clone(&wills), waiting));
         wills
     }
 
@@ -200,6 +202,7 @@ impl Wills {
         host: WillHost,
         tasks: Tasks,
         to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
+        lookups: mpsc::Sender<ClientLookup>,
     ) -> Arc<Self> {
         Arc::new(Self {
             settings: ArcSwap::from_pointee(settings),
@@ -210,7 +213,7 @@ impl Wills {
             holders: ArcSwap::default(),
             cluster: ArcSwapOption::empty(),
             host,
-            scans: Semaphore::new(members::SCANS_MAX),
+            lookups,
             tasks,
             signals: WillSignals::default(),
             to_members,
@@ -413,7 +416,7 @@ impl Wills {
 
     /// Ends a hold with the will, unless another member has its client.
     pub(super) fn doubt(&self, number: EntryNumber) {
-        self.state.lock().doubtful.push(number);
+        self.state.lock().doubtful.push((number, now()));
         self.signals.doubted.notify_one();
     }
 

@@ -1,8 +1,8 @@
-//! Holds on other members: sends them comebacks, asks them for clients, and replies to the same from them.
+//! Holds on other members: sends them comebacks, and replies to their queries.
 
 use super::Wills;
 use super::handle::{ComebackRequest, ComebackSource, QUEUED_MAX, RELEASE_TIMEOUT};
-use super::request::{AgedComeback, FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms, json};
+use super::request::{AgedComeback, WillRequest, json};
 use crate::cluster::{Inquiry, QueryPurpose};
 use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -10,33 +10,20 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tidegate_tier::members::view::MemberState;
 use tidegate_tier::wills::holders::{HolderFilter, WillHolder};
 use tidegate_tier::wills::table::Recognition;
-use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage, WillKey};
+use tidegate_tier::wills::{ClientKeys, Comeback, ComebackStage};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Comebacks in one query: some six datagrams.
 const BATCH_MAX: usize = 64;
 
-/// Clients in one query, with up to two keys each.
-pub(super) const CLIENTS_MAX: usize = 512;
-
-/// Connections in a reply about them. Client ids come before topics, and the youngest first: a client that is back came after its close.
-pub(super) const FOUND_MAX: usize = 576;
-
 /// Queries in flight to one holder. A reply can take as long as its slowest broker.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Queries of other members for which connections are visited at a time. Further ones get no reply.
-pub(super) const SCANS_MAX: usize = 8;
-
 /// How often comebacks without a reply are sent again.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How long a will waits for members that do not reply whether they have its client.
-const FIND_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Has the cluster push the filters when they change.
 pub(super) async fn publish_filters(wills: Arc<Wills>) {
@@ -182,35 +169,6 @@ async fn query(wills: &Wills, holder: &WillHolder, reports: &[Report]) -> Option
     Some(recognitions)
 }
 
-/// The connections with these keys that other members have accepted since the given times. Lost members are asked, too: after a stall of this
-/// process, all seem lost.
-pub(super) async fn find_clients(
-    wills: &Wills,
-    clients: Vec<(WillKey, Instant)>,
-) -> Vec<FoundClient> {
-    let mut connected = Vec::new();
-    let Some(cluster) = wills.cluster.load_full().filter(|_| !clients.is_empty()) else {
-        return connected;
-    };
-    let aged = clients.into_iter().map(|(key, since)| (key, age_ms(since)));
-    let clients = aged.chain([WANTS_CONNECTIONS]).collect();
-    let view = Arc::clone(&cluster.view().borrow());
-    let members = view.members.iter().filter(|member| member.state != MemberState::Gone);
-    let to = members.map(|member| member.addr).collect();
-    if let Ok(mut replies) = cluster.inquire(
-        QueryPurpose::Will,
-        WillRequest::Connected(clients).encode(),
-        to,
-        FIND_TIMEOUT,
-    ) {
-        while let Ok(Some(reply)) = timeout(FIND_TIMEOUT, replies.recv()).await {
-            connected
-                .extend(serde_json::from_str::<Vec<FoundClient>>(&reply.text).unwrap_or_default());
-        }
-    }
-    connected
-}
-
 impl Wills {
     /// Replies to another member's query. Returns it if it is not about wills.
     pub fn serve(self: &Arc<Self>, inquiry: Inquiry) -> Option<Inquiry> {
@@ -258,49 +216,5 @@ impl Wills {
         // The clients have stopped waiting by then.
         drop(timeout(RELEASE_TIMEOUT, ended).await);
         releases.iter().map(|(_, release)| release.recognition).collect()
-    }
-
-    /// The connections here that have one of these keys, and are younger than its milliseconds. The holder judges them.
-    async fn connected(self: &Arc<Self>, clients: Vec<(WillKey, u64)>) -> Option<Vec<FoundClient>> {
-        let _permit = self.scans.try_acquire().ok()?;
-        let wants_connections = clients.contains(&WANTS_CONNECTIONS);
-        let mut asked = HashMap::new();
-        for (key, age_ms) in clients {
-            let (oldest, holds) = asked.entry(key).or_insert((0, 0));
-            *oldest = age_ms.max(*oldest);
-            *holds += 1;
-        }
-        let wills = Arc::clone(self);
-        let scan = move || {
-            let mut found = Vec::new();
-            (wills.host.scan_clients)(&mut |keys, age| {
-                let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-                let is_younger =
-                    |key: &WillKey| asked.get(key).is_some_and(|(max, _)| age_ms < *max);
-                let key = [keys.id, keys.topic].into_iter().flatten().find(is_younger);
-                found.extend(key.map(|key| (Some(key) != keys.id, age_ms, key, keys.tenant)));
-            });
-            found.sort_unstable_by_key(|(is_topic, age_ms, ..)| (*is_topic, *age_ms));
-            // No more connections than there are holds, so that a busy topic does not displace the others.
-            let mut counts = HashMap::new();
-            found.retain(|(_, _, key, tenant)| {
-                let count = counts.entry((*key, tenant.filter(|_| wants_connections))).or_insert(0);
-                *count += 1;
-                *count <= asked[key].1
-            });
-            if wants_connections {
-                found.truncate(FOUND_MAX);
-            }
-            found
-        };
-        let found = self.tasks.aside(scan).await?;
-        let entries = found.into_iter().map(|(_, age_ms, key, tenant)| {
-            if wants_connections {
-                FoundClient::Connection(key, tenant, age_ms)
-            } else {
-                FoundClient::Key(key)
-            }
-        });
-        Some(entries.collect())
     }
 }

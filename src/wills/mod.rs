@@ -8,14 +8,15 @@
 //! it, and its lock is never held over a system call.
 //!
 //! Reading order: `handle` (the table), `held` (one connection), `expiry` (wills of clients that stay away), `members` (holds on other
-//! members), `request` (what is sent to them), `link` (holds in the old process of an upgrade), `sealed` (the same with an earlier
-//! release), `settings`, `collector`.
+//! members), `lookup` (clients on other members), `request` (what is sent to them), `link` (holds in the old process of an upgrade),
+//! `sealed` (the same with an earlier release), `settings`, `collector`.
 
 mod collector;
 mod expiry;
 mod handle;
 mod held;
 mod link;
+mod lookup;
 mod members;
 mod request;
 mod sealed;

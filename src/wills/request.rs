@@ -65,6 +65,16 @@ impl FoundClient {
         key
     }
 
+    /// The same connection, so much later.
+    pub(super) const fn older_by(self, ms: u64) -> Self {
+        match self {
+            Self::Key(_) => self,
+            Self::Connection(key, tenant, age_ms) => {
+                Self::Connection(key, tenant, age_ms.saturating_add(ms))
+            }
+        }
+    }
+
     /// `is_topic`: whether a key was asked for as a topic.
     pub(super) fn comeback(self, is_topic: impl Fn(WillKey) -> bool) -> AgedComeback {
         let (key, tenant, age_ms) = match self {
@@ -147,7 +157,7 @@ mod tests {
         let anonymous = Tenant::of(TenantNames::default());
         for tenant in [tenant, anonymous] {
             let found = FoundClient::Connection(key(u64::MAX), Some(tenant), 1 << 39);
-            let reply = vec![found; crate::wills::members::FOUND_MAX];
+            let reply = vec![found; crate::wills::lookup::FOUND_MAX];
             assert!(json(&reply).len() <= crate::cluster::REPLY_BYTES_MAX);
             assert_eq!(serde_json::from_str::<Vec<FoundClient>>(&json(&reply)).unwrap(), reply);
         }

@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 /// How long a cancelled will waits for the broker's answer to its client. Without one it counts as released.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a will that is due waits for the broker's answer to a client that may replace it.
+const ATTEMPT_TIME: Duration = Duration::from_secs(1);
+
 /// How long a session is remembered after its client was due.
 const OVERDUE_FOR: Duration = Duration::from_secs(600);
 
@@ -116,6 +119,8 @@ struct Hold {
     ending: Option<HoldEnding>,
     /// How far the client has come whose CONNECT cancelled the will.
     verdict: Option<ComebackStage>,
+    /// When the latest connection began that ends the hold if a broker accepts it.
+    attempt_at: Option<Instant>,
 }
 
 /// See the module.
@@ -148,7 +153,8 @@ impl WillTable {
             .get_key_value(pool)
             .map_or_else(|| pool.into(), |(pool, _)| Arc::clone(pool));
         self.counts_of(&pool).held += 1;
-        let kind = EntryKind::Hold(Hold { pool, client, ending: None, verdict: None });
+        let kind =
+            EntryKind::Hold(Hold { pool, client, ending: None, verdict: None, attempt_at: None });
         let (connected_at, closed_at) = lasted.map(|lasted| (lasted.start, lasted.end)).unzip();
         self.insert(Entry { keys: client.lookup_keys(), connected_at, closed_at, kind })
     }
@@ -240,7 +246,7 @@ impl WillTable {
         }
         let mut effects = ComebackEffects::default();
         for number in found {
-            self.apply(number, comeback, is_fresh, &mut effects);
+            self.apply(number, comeback, at, is_fresh, &mut effects);
         }
         effects
     }
@@ -280,6 +286,7 @@ impl WillTable {
         &mut self,
         number: EntryNumber,
         comeback: &Comeback,
+        at: Instant,
         is_fresh: bool,
         effects: &mut ComebackEffects,
     ) {
@@ -311,7 +318,8 @@ impl WillTable {
                             stage == ComebackStage::Connecting && comeback.keys.id.is_some();
                         hold.verdict = awaits_verdict.then_some(stage);
                     }
-                    _ => {}
+                    (None, None) => hold.attempt_at = Some(at),
+                    (Some(_), _) => {}
                 }
                 effects.recognition.is_cancelled |=
                     has_login && hold.ending == Some(HoldEnding::Disconnect);
@@ -398,6 +406,16 @@ impl WillTable {
         self.entries.get(&number).map_or([None; 2], |entry| {
             [entry.keys.id.zip(entry.connected_at), entry.keys.topic.zip(entry.closed_at)]
         })
+    }
+
+    /// Until when the will of an open hold should wait for a client that is connecting.
+    pub fn verdict_due_at(&self, number: EntryNumber) -> Option<Instant> {
+        match self.entries.get(&number)?.kind {
+            EntryKind::Hold(Hold { ending: None, attempt_at, .. }) => {
+                Some(attempt_at? + ATTEMPT_TIME)
+            }
+            _ => None,
+        }
     }
 
     /// The pool of a hold, and its client's login.

@@ -1,0 +1,170 @@
+//! The last query before wills are published: whether a client is connected to another member. Both sides of it.
+
+use super::Wills;
+use super::request::{FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms};
+use crate::clock::now;
+use crate::cluster::QueryPurpose;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tidegate_tier::members::view::{Member, MemberState};
+use tidegate_tier::wills::{ClientKeys, Tenant, WillKey};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, sleep_until, timeout};
+
+/// Clients in one query, with up to two keys each.
+pub(super) const CLIENTS_MAX: usize = 512;
+
+/// Connections in a reply about them. Client ids come before topics, and the youngest first: a client that is back came after its close.
+pub(super) const FOUND_MAX: usize = 576;
+
+/// Queries of other members that wait for a visit of the connections. Further ones get no reply.
+pub(super) const WAITING_MAX: usize = 64;
+
+/// How long the first query waits for replies. Each further one waits twice as long.
+const FIRST_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How long a will that is due waits for a member that is alive and does not reply.
+const PATIENCE: Duration = Duration::from_secs(6);
+
+/// The connections with these keys that other members have accepted since the given times. Lost members are asked, too: after a stall of this
+/// process, all seem lost. A member that is known to be alive is asked again, because a busy one may have the client.
+/// `due_at`: when the first of their wills was due.
+pub(super) async fn find_clients(
+    wills: &Wills,
+    clients: Vec<(WillKey, Instant)>,
+    due_at: Instant,
+) -> Vec<FoundClient> {
+    let Some(cluster) = wills.cluster.load_full().filter(|_| !clients.is_empty()) else {
+        return Vec::new();
+    };
+    let addresses = |is_meant: fn(&Member) -> bool| -> Vec<SocketAddr> {
+        let view = Arc::clone(&cluster.view().borrow());
+        view.members.iter().filter(|member| is_meant(member)).map(|member| member.addr).collect()
+    };
+    let mut silent = addresses(|member| member.state != MemberState::Gone);
+    let (mut connected, mut span) = (Vec::new(), FIRST_TIMEOUT);
+    loop {
+        let ends_at = now() + span;
+        let aged = clients.iter().map(|(key, since)| (*key, age_ms(*since)));
+        let request = WillRequest::Connected(aged.chain([WANTS_CONNECTIONS]).collect()).encode();
+        if let Ok(mut replies) = cluster.inquire(QueryPurpose::Will, request, silent.clone(), span)
+        {
+            while let Ok(Some(reply)) = timeout(span, replies.recv()).await {
+                silent.retain(|addr| *addr != reply.from);
+                let found = serde_json::from_str::<Vec<FoundClient>>(&reply.text);
+                connected.extend(found.into_iter().flatten().map(|found| (found, now())));
+            }
+        }
+        let able = addresses(can_reply);
+        silent.retain(|addr| able.contains(addr));
+        span = (span * 2).min((due_at + PATIENCE).saturating_duration_since(ends_at));
+        if silent.is_empty() || span < FIRST_TIMEOUT {
+            break;
+        }
+        // The query may have been refused at once.
+        sleep_until(ends_at.into()).await;
+    }
+    connected.into_iter().map(|(found, at)| found.older_by(age_ms(at))).collect()
+}
+
+/// Releases that report no jobs do not know the query.
+fn can_reply(member: &Member) -> bool {
+    matches!(member.state, MemberState::Alive | MemberState::Leaving)
+        && !member.is_deaf
+        && member.jobs().is_some()
+}
+
+/// A query of another member.
+#[derive(Debug)]
+pub(super) struct ClientLookup {
+    /// For each key: the greatest age that was asked for in milliseconds, and the number of holds.
+    asked: HashMap<WillKey, (u64, usize)>,
+    wants_connections: bool,
+    found: Vec<Match>,
+    reply: oneshot::Sender<Vec<FoundClient>>,
+}
+
+#[derive(Debug)]
+struct Match {
+    is_topic: bool,
+    age_ms: u64,
+    key: WillKey,
+    tenant: Option<Tenant>,
+}
+
+impl ClientLookup {
+    fn offer(&mut self, keys: ClientKeys, age_ms: u64) {
+        let is_younger = |key: &WillKey| self.asked.get(key).is_some_and(|(max, _)| age_ms < *max);
+        if let Some(key) = [keys.id, keys.topic].into_iter().flatten().find(is_younger) {
+            let is_topic = Some(key) != keys.id;
+            self.found.push(Match { is_topic, age_ms, key, tenant: keys.tenant });
+        }
+    }
+
+    fn finish(self) {
+        let Self { asked, wants_connections, mut found, reply } = self;
+        found.sort_unstable_by_key(|found| (found.is_topic, found.age_ms));
+        // No more connections than there are holds, so that a busy topic does not displace the others.
+        let mut counts = HashMap::new();
+        found.retain(|Match { key, tenant, .. }| {
+            let count = counts.entry((*key, tenant.filter(|_| wants_connections))).or_insert(0);
+            *count += 1;
+            *count <= asked[key].1
+        });
+        let found = found.into_iter();
+        let entries = if wants_connections {
+            let entry =
+                |found: Match| FoundClient::Connection(found.key, found.tenant, found.age_ms);
+            found.take(FOUND_MAX).map(entry).collect()
+        } else {
+            found.map(|found| FoundClient::Key(found.key)).collect()
+        };
+        // The thread may be ending.
+        reply.send(entries).ok();
+    }
+}
+
+impl Wills {
+    /// The connections here that have one of these keys, and are younger than its milliseconds. The holder judges them.
+    pub(super) async fn connected(&self, clients: Vec<(WillKey, u64)>) -> Option<Vec<FoundClient>> {
+        let wants_connections = clients.contains(&WANTS_CONNECTIONS);
+        let mut asked = HashMap::new();
+        for (key, age_ms) in clients {
+            let (oldest, holds) = asked.entry(key).or_insert((0, 0));
+            *oldest = age_ms.max(*oldest);
+            *holds += 1;
+        }
+        let (reply, found) = oneshot::channel();
+        let lookup = ClientLookup { asked, wants_connections, found: Vec::new(), reply };
+        self.lookups.try_send(lookup).ok()?;
+        found.await.ok()
+    }
+}
+
+/// One visit of the connections serves all queries that wait. Visits take half of a core at most, however many members ask.
+pub(super) async fn answer_lookups(wills: Arc<Wills>, mut queue: mpsc::Receiver<ClientLookup>) {
+    let mut waiting = Vec::new();
+    while queue.recv_many(&mut waiting, WAITING_MAX).await > 0 {
+        let (lookups, host, began_at) = (std::mem::take(&mut waiting), Arc::clone(&wills), now());
+        wills.tasks.aside(move || visit_connections(&host, lookups)).await;
+        sleep(now().saturating_duration_since(began_at)).await;
+    }
+}
+
+fn visit_connections(wills: &Wills, mut lookups: Vec<ClientLookup>) {
+    let mut by_key = HashMap::<_, Vec<_>>::new();
+    for (index, lookup) in lookups.iter().enumerate() {
+        lookup.asked.keys().for_each(|key| by_key.entry(*key).or_default().push(index));
+    }
+    (wills.host.scan_clients)(&mut |keys, age| {
+        let [by_id, by_topic] = [keys.id, keys.topic]
+            .map(|key| key.and_then(|key| by_key.get(&key)).map_or(&[][..], Vec::as_slice));
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        for index in by_id.iter().chain(by_topic.iter().filter(|index| !by_id.contains(index))) {
+            lookups[*index].offer(keys, age_ms);
+        }
+    });
+    lookups.into_iter().for_each(ClientLookup::finish);
+}
