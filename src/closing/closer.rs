@@ -116,12 +116,15 @@ impl Closer {
     /// Closes what is due. Returns whether there are jobs.
     fn step(&self) -> bool {
         self.select_batches();
+        let hold_share = self.wills.hold_share();
         let mut table = self.table.lock();
         let has_jobs = table.iter().next().is_some();
         if has_jobs {
             let (peers, now) = (self.peers(), now());
             table.review(&peers, now, |rule, progress| (rule.until)(progress));
-            table.close_due(&peers, now, |key, connection| self.close(key.cause, &connection));
+            table.close_due(&peers, hold_share, now, |key, connection| {
+                self.close(key.cause, &connection)
+            });
         }
         self.pools.jobs().publish(table.reports().collect());
         has_jobs

@@ -122,9 +122,10 @@ impl Lifecycle {
         self.registries.iter().map(|registry| registry.open()).sum()
     }
 
-    /// Whether there are connections, or brokers' connections that are held for wills.
+    /// Whether there are connections, or brokers' connections that are held for wills. An instance that is about to stop, too, may
+    /// still take a client back.
     fn is_needed(&self, others_serve: bool) -> bool {
-        self.open() > 0 || others_serve && self.wills.held() > 0
+        self.open() > 0 || self.wills.held() > 0 && (others_serve || self.wills.awaits_verdict())
     }
 
     fn enter(&self, phase: InstancePhase) {

@@ -78,8 +78,15 @@ impl RoomMaker {
 
 /// Watches for stalls, forgets old entries, and makes room for clients. Sleeps while the table is empty.
 pub(super) async fn watch(wills: Arc<Wills>) {
-    let mut room = RoomMaker::default();
+    let (mut room, mut was_giving_way) = (RoomMaker::default(), false);
     loop {
+        let is_giving_way = wills.hold_share() < 1.0;
+        if is_giving_way && !was_giving_way {
+            tracing::warn!(
+                "the instances report returning clients too late to cancel their wills: a stop holds fewer wills, and other planned closes slow down; check their CPU and the network between them"
+            );
+        }
+        was_giving_way = is_giving_way;
         let held = wills.held();
         let is_holding = held > 0;
         let is_empty = wills.change(|state| {

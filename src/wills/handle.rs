@@ -3,6 +3,7 @@
 use super::expiry::{self, StallWatch};
 use super::held::{HeldConnection, HeldSocket};
 use super::lookup::{self, ClientLookup};
+use super::members::HolderMessage;
 use super::sealed::ExportedWill;
 use super::{Settings, members};
 use crate::clock::now;
@@ -63,7 +64,7 @@ pub struct Wills {
     /// Those of its thread.
     pub(super) tasks: Tasks,
     pub(super) signals: WillSignals,
-    to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
+    to_members: mpsc::Sender<(SocketAddr, HolderMessage)>,
 }
 
 /// Each wakes one task.
@@ -201,7 +202,7 @@ impl Wills {
         settings: Settings,
         host: WillHost,
         tasks: Tasks,
-        to_members: mpsc::Sender<(SocketAddr, ComebackRequest)>,
+        to_members: mpsc::Sender<(SocketAddr, HolderMessage)>,
         lookups: mpsc::Sender<ClientLookup>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -292,6 +293,16 @@ impl Wills {
         Some(HoldTicket { wills: Arc::clone(self), number, ending, decided: None, outcome: None })
     }
 
+    /// Whether a close that cannot wait gets a hold now.
+    pub fn admits(&self, pool: &str) -> bool {
+        self.state.lock().table.admits(pool, now())
+    }
+
+    /// The part of their rate that closes may use if they can wait.
+    pub fn hold_share(&self) -> f64 {
+        self.state.lock().table.share.at(now())
+    }
+
     /// A client with a kept session is about to be closed, because its broker is being emptied.
     pub fn expect_session(&self, id: WillKey, endpoint: EndpointId, connected_at: Instant) {
         let due_at = now() + self.settings.load().hold;
@@ -313,6 +324,18 @@ impl Wills {
             release.of_members.push(self.report_to(holder, comeback, at));
         }
         release
+    }
+
+    /// Reports the verdict on a client whose will is cancelled. That only settles counts, so members get many in one query.
+    pub fn report_settled(&self, comeback: Comeback, at: Instant) {
+        let Some(comeback) = comeback.by_id() else {
+            return;
+        };
+        drop(self.report_here(comeback, at, ComebackSource::Here));
+        for holder in self.holders.load().iter().filter(|holder| holder.is_concerned(&comeback)) {
+            // As in `report_to`.
+            self.to_members.try_send((holder.addr, HolderMessage::Later(comeback, at))).ok();
+        }
     }
 
     /// Waits for the result of [`Self::report`]. If no hold knew the client id, reports the will's topic to one holder after the other,
@@ -364,7 +387,8 @@ impl Wills {
     ) -> oneshot::Receiver<Recognition> {
         let (reply, pending) = oneshot::channel();
         // If the queue is full, the client does not wait. The holder asks for it before it publishes the will.
-        self.to_members.try_send((holder.addr, ComebackRequest { comeback, at, reply })).ok();
+        let request = HolderMessage::Now(ComebackRequest { comeback, at, reply });
+        self.to_members.try_send((holder.addr, request)).ok();
         pending
     }
 
@@ -439,6 +463,11 @@ impl Wills {
         // Dropping them locks the table.
         let exported = std::mem::take(&mut self.state.lock().exported);
         drop(exported);
+    }
+
+    /// Whether a client is connecting whose will a broker's answer would cancel.
+    pub fn awaits_verdict(&self) -> bool {
+        self.state.lock().table.awaits_verdict(now())
     }
 
     /// The connections that this process holds, or is about to.

@@ -42,10 +42,18 @@ pub(super) async fn publish_filters(wills: Arc<Wills>) {
 /// A comeback, and when its connection began.
 type Report = (Comeback, Instant);
 
+/// A comeback for another member.
+#[derive(Debug)]
+pub(super) enum HolderMessage {
+    Now(ComebackRequest),
+    /// It goes with those that are repeated.
+    Later(Comeback, Instant),
+}
+
 /// Passes each request to the task of its holder, so that a silent holder delays no client of another.
 pub(super) async fn send_comebacks(
     wills: Arc<Wills>,
-    mut requests: mpsc::Receiver<(SocketAddr, ComebackRequest)>,
+    mut requests: mpsc::Receiver<(SocketAddr, HolderMessage)>,
 ) {
     let mut queues = HashMap::new();
     while let Some((addr, request)) = requests.recv().await {
@@ -67,14 +75,14 @@ pub(super) async fn send_comebacks(
 async fn send_to_holder(
     wills: Arc<Wills>,
     addr: SocketAddr,
-    mut requests: mpsc::Receiver<ComebackRequest>,
+    mut requests: mpsc::Receiver<HolderMessage>,
 ) {
     let (mut in_flight, mut unconfirmed) = (FuturesUnordered::new(), Vec::<Report>::new());
     let mut repeat = interval(REPEAT_INTERVAL);
     repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let holder = || wills.holders.load().iter().find(|holder| holder.addr == addr).cloned();
     loop {
-        let (mut batch, has_room) = (Vec::new(), in_flight.len() < IN_FLIGHT_MAX);
+        let (mut messages, has_room) = (Vec::new(), in_flight.len() < IN_FLIGHT_MAX);
         tokio::select! {
             biased;
             Some(sent) = in_flight.next() => {
@@ -89,11 +97,19 @@ async fn send_to_holder(
                     in_flight.push(Either::Left(send_again(Arc::clone(&wills), holder, reports)));
                 }
             }
-            count = requests.recv_many(&mut batch, BATCH_MAX), if has_room => {
+            count = requests.recv_many(&mut messages, BATCH_MAX), if has_room => {
                 if count == 0 {
                     return;
                 }
-                if let Some(holder) = holder() {
+                let mut batch = Vec::new();
+                for message in messages {
+                    match message {
+                        HolderMessage::Now(request) => batch.push(request),
+                        HolderMessage::Later(comeback, at) => unconfirmed.push((comeback, at)),
+                    }
+                }
+                unconfirmed.truncate(QUEUED_MAX);
+                if let Some(holder) = holder().filter(|_| !batch.is_empty()) {
                     in_flight.push(Either::Right(send_batch(Arc::clone(&wills), holder, batch)));
                 }
             }

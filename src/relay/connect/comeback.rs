@@ -85,6 +85,9 @@ impl ComebackState {
         let keys = details.comeback_keys(origin);
         drop(details);
         match stage {
+            Some(stage @ ComebackStage::Accepted) if is_cancelled => {
+                wills.report_settled(Comeback { keys, stage }, connection.accepted);
+            }
             Some(ComebackStage::Accepted) => {
                 let weak = Arc::downgrade(connection);
                 wills.report_accepted(keys, connection.accepted, move || {

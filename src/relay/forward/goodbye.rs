@@ -148,7 +148,9 @@ impl Connection {
         if let Some((id, endpoint)) = session {
             wills.expect_session(id, endpoint, self.accepted);
         }
-        wills.expect(&self.origin().pool, client?, Some(self.accepted))
+        let pool = &self.origin().pool;
+        let client = client.filter(|_| reason != CloseReason::Drained || wills.admits(pool))?;
+        wills.expect(pool, client, Some(self.accepted))
     }
 }
 

@@ -45,6 +45,14 @@ impl JobCause {
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("all of them");
 
+    /// Whether its closes can wait while the tier is too busy to hold wills. The others have a deadline, or clients that are not served.
+    pub const fn can_wait(self) -> bool {
+        !matches!(
+            self,
+            Self::Drain | Self::Upgrade | Self::RemovedPool | Self::Ban | Self::EndpointDown
+        )
+    }
+
     /// The label in API and metrics, and in the tags that members exchange.
     pub fn label(self) -> &'static str {
         self.into()

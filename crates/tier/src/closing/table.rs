@@ -210,10 +210,12 @@ impl<C, R> JobTable<C, R> {
         });
     }
 
-    /// Passes the connections that are due to `close`. If that returns `false`, the connection had ended and does not count.
+    /// Passes the connections that are due to `close`. If that returns `false`, the connection had ended and does not count. Jobs that
+    /// can wait keep to `hold_share` of their rate: see [`crate::wills::load`].
     pub fn close_due(
         &mut self,
         peers: &PeerJobs,
+        hold_share: f64,
         now: Instant,
         mut close: impl FnMut(&JobKey, C) -> bool,
     ) {
@@ -224,7 +226,8 @@ impl<C, R> JobTable<C, R> {
                 continue;
             }
             let sharers = peers.sharers(key, job.is_new(now));
-            let mut due = job.due(rate_max.min(f64::from(job.rate)) / f64::from(sharers), now);
+            let share = if key.cause.can_wait() { hold_share } else { 1.0 } / f64::from(sharers);
+            let mut due = job.due(rate_max.min(f64::from(job.rate)) * share, now);
             while due > 0
                 && let Some(connection) = job.connections.pop_front()
             {

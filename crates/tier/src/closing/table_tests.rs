@@ -12,12 +12,13 @@ const BAN: JobKey = JobKey::new(JobCause::Ban);
 struct Member {
     table: JobTable<Rc<bool>, JobPhase>,
     peers: PeerJobs,
+    hold_share: f64,
     now: Instant,
 }
 
 impl Member {
     fn new() -> Self {
-        Self { table: JobTable::new(1), peers: PeerJobs::default(), now: start() }
+        Self { table: JobTable::new(1), peers: PeerJobs::default(), hold_share: 1.0, now: start() }
     }
 
     fn submit(&mut self, key: JobKey, pace: JobPace, count: usize, rule: JobPhase) -> Rc<bool> {
@@ -34,7 +35,7 @@ impl Member {
         self.table.review(&self.peers, self.now, |rule, progress| {
             if progress.is_finished { JobPhase::Ended } else { *rule }.into()
         });
-        self.table.close_due(&self.peers, self.now, |_, is_open| {
+        self.table.close_due(&self.peers, self.hold_share, self.now, |_, is_open| {
             closed += usize::from(*is_open);
             *is_open
         });
@@ -48,6 +49,15 @@ impl Member {
     fn add_peers(&mut self, count: usize, key: &JobKey, rate: u32) {
         let reports = Some(vec![JobReport { tag: key.tag(), rate, held: 0 }]);
         self.peers.0.extend(vec![MemberJobs { reports, is_shutting_down: false }; count]);
+    }
+}
+
+#[test]
+fn only_jobs_that_can_wait_slow_down_for_the_holds() {
+    for (key, closed) in [(KICK, 250), (BAN, 1000)] {
+        let mut member = Member { hold_share: 0.25, ..Member::new() };
+        member.submit(key, JobPace::Rate(100), 5000, JobPhase::Closing);
+        assert_eq!(member.run(10), closed);
     }
 }
 

@@ -14,10 +14,11 @@
 //! matches only a connection that came after the close began and found no hold of its own, and it cancels one will.
 //!
 //! Reading order: [`ClosedClient::ending`] (this rule), [`table`] (the holds of one instance), [`filter`] (what it publishes about them),
-//! [`holders`] (which members to query).
+//! [`holders`] (which members to query), [`load`] (how many closes get a hold).
 
 pub mod filter;
 pub mod holders;
+pub mod load;
 pub mod sessions;
 pub mod table;
 

@@ -3,6 +3,7 @@
 //! During an upgrade, the table also has the keys of the old process's entries, so that members and clients find those here.
 
 use super::filter::{FilterKey, KeyFilter, KeyFilterBuilder};
+use super::load::HoldShare;
 use super::sessions::{SessionCounts, SessionsAway};
 use super::{ClientKeys, ClosedClient, Comeback, ComebackStage, HoldEnding, WillKey, is_same};
 use crate::endpoint::EndpointId;
@@ -18,6 +19,12 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a will that is due waits for the broker's answer to a client that may replace it.
 const ATTEMPT_TIME: Duration = Duration::from_secs(1);
+
+/// How long a lost hold waits for the report that came too late for it.
+const LATE_REPORT_TIME: Duration = Duration::from_secs(2);
+
+/// A connection seems younger by the time that its report was under way. One that began later than this did not end the hold.
+const TRANSIT_TIME: Duration = Duration::from_millis(500);
 
 /// How long a session is remembered after its client was due.
 const OVERDUE_FOR: Duration = Duration::from_secs(600);
@@ -105,6 +112,8 @@ enum EntryKind {
     Hold(Hold),
     /// A hold of this pool has ended with a DISCONNECT, and the client waits for its broker's answer.
     Cancelled(Arc<str>),
+    /// The broker has ended a hold at this time, perhaps because the client is back.
+    Lost(Instant),
     Session {
         endpoint: EndpointId,
         due_at: Instant,
@@ -136,6 +145,10 @@ pub struct WillTable {
     logins: CountedFilter,
     sessions: SessionCounts,
     counts: BTreeMap<Arc<str>, WillCounts>,
+    /// The latest [`Hold::attempt_at`].
+    attempt_at: Option<Instant>,
+    /// Learns from the returns.
+    pub share: HoldShare,
     /// `None`: no other process follows this table.
     changes: Option<Vec<KeyChange>>,
 }
@@ -157,6 +170,15 @@ impl WillTable {
             EntryKind::Hold(Hold { pool, client, ending: None, verdict: None, attempt_at: None });
         let (connected_at, closed_at) = lasted.map(|lasted| (lasted.start, lasted.end)).unzip();
         self.insert(Entry { keys: client.lookup_keys(), connected_at, closed_at, kind })
+    }
+
+    /// Whether a close of this pool that cannot wait gets a hold. If not, its will counts as published.
+    pub fn admits(&mut self, pool: &str, now: Instant) -> bool {
+        let is_admitted = self.share.admits(now);
+        if !is_admitted {
+            self.counts_of(&pool.into()).published += 1;
+        }
+        is_admitted
     }
 
     /// Adds a kept session whose client should be back by `due_at`.
@@ -290,7 +312,7 @@ impl WillTable {
         is_fresh: bool,
         effects: &mut ComebackEffects,
     ) {
-        let Some(Entry { keys, kind, .. }) = self.entries.get_mut(&number) else {
+        let Some(Entry { keys, kind, closed_at, .. }) = self.entries.get_mut(&number) else {
             return;
         };
         let (stage, has_login) = (comeback.stage, is_same(keys.login, comeback.keys.login));
@@ -300,6 +322,10 @@ impl WillTable {
             EntryKind::Predecessor => effects.concerns_predecessor = true,
             EntryKind::Session { .. } if stage == ComebackStage::Accepted => {
                 drop(self.remove(number));
+            }
+            EntryKind::Lost(lost_at) => {
+                self.share.record_return(*closed_at, at < *lost_at + TRANSIT_TIME);
+                self.remove(number);
             }
             EntryKind::Cancelled(_) if is_verdict => self.settle(number, stage),
             EntryKind::Session { .. } | EntryKind::Cancelled(_) => {}
@@ -318,7 +344,10 @@ impl WillTable {
                             stage == ComebackStage::Connecting && comeback.keys.id.is_some();
                         hold.verdict = awaits_verdict.then_some(stage);
                     }
-                    (None, None) => hold.attempt_at = Some(at),
+                    (None, None) => {
+                        hold.attempt_at = Some(at);
+                        self.attempt_at = self.attempt_at.max(hold.attempt_at);
+                    }
                     (Some(_), _) => {}
                 }
                 effects.recognition.is_cancelled |=
@@ -351,23 +380,31 @@ impl WillTable {
 
     /// Removes a hold whose connection has ended, or an entry of the old process. Without an outcome, nothing is counted.
     pub fn finish(&mut self, number: EntryNumber, outcome: Option<HoldOutcome>, now: Instant) {
-        let Some(Entry { kind, .. }) = self.entries.get_mut(&number) else {
+        let Some(Entry { kind, closed_at, .. }) = self.entries.get_mut(&number) else {
             return;
         };
-        let EntryKind::Hold(Hold { pool, verdict, .. }) = kind else {
+        let EntryKind::Hold(Hold { pool, verdict, ending, .. }) = kind else {
             return drop(self.remove(number));
         };
-        let (pool, verdict) = (Arc::clone(pool), *verdict);
-        *kind = EntryKind::Cancelled(Arc::clone(&pool));
+        let (pool, verdict, ending) = (Arc::clone(pool), *verdict, *ending);
+        let is_lost = outcome == Some(HoldOutcome::Lost);
+        *kind =
+            if is_lost { EntryKind::Lost(now) } else { EntryKind::Cancelled(Arc::clone(&pool)) };
+        if outcome.is_some() && ending == Some(HoldEnding::Disconnect) {
+            self.share.record_return(*closed_at, is_lost);
+        }
         let counts = self.counts_of(&pool);
         counts.held -= 1;
         counts.published += u64::from(outcome == Some(HoldOutcome::Published));
-        counts.lost += u64::from(outcome == Some(HoldOutcome::Lost));
+        counts.lost += u64::from(is_lost);
         match (outcome, verdict.unwrap_or(ComebackStage::Accepted)) {
             (Some(HoldOutcome::Released), ComebackStage::Connecting) => {
                 self.expiries.insert((now + VERDICT_TIMEOUT, number));
             }
             (Some(HoldOutcome::Released), verdict) => self.settle(number, verdict),
+            (Some(HoldOutcome::Lost), _) if ending.is_none() => {
+                self.expiries.insert((now + LATE_REPORT_TIME, number));
+            }
             _ => drop(self.remove(number)),
         }
     }
@@ -375,6 +412,7 @@ impl WillTable {
     /// Forgets what has been waited for long enough.
     pub fn expire(&mut self, now: Instant) {
         self.sessions.advance(now);
+        self.share.at(now);
         while let Some((_, number)) = self.expiries.first().copied().filter(|(at, _)| *at <= now) {
             self.expiries.pop_first();
             self.settle(number, ComebackStage::Accepted);
@@ -416,6 +454,11 @@ impl WillTable {
             }
             _ => None,
         }
+    }
+
+    /// Whether that may be so for any hold now.
+    pub fn awaits_verdict(&self, now: Instant) -> bool {
+        self.attempt_at.is_some_and(|at| now < at + ATTEMPT_TIME)
     }
 
     /// The pool of a hold, and its client's login.

@@ -56,6 +56,33 @@ fn counts(table: &WillTable) -> WillCounts {
 }
 
 #[test]
+fn only_a_client_that_was_back_when_its_hold_was_lost_shows_that_returns_are_late() {
+    for (back_after, share) in [(None, 1.0), (Some(SECOND), 1.0), (Some(Duration::ZERO), 0.5)] {
+        let (mut table, now) = (WillTable::default(), Instant::now());
+        table.expire(now);
+        for id in (0..20).map(|id| id.to_string()) {
+            let number = table.add_hold("p", retained(&id, &id), None);
+            table.finish(number, Some(HoldOutcome::Lost), now);
+            if let Some(span) = back_after {
+                assert_eq!(connect(&mut table, keys(&id, "pw", &id), now + span), []);
+            }
+        }
+        table.expire(now + 2 * SECOND);
+        assert!(table.is_empty() && (table.share.at(now + 2 * SECOND) - share).abs() < 1e-9);
+    }
+}
+
+#[test]
+fn a_will_waits_for_the_verdict_on_a_client_that_would_replace_it() {
+    let (mut table, now) = (WillTable::default(), Instant::now());
+    let number = table.add_hold("p", retained("a", "t"), None);
+    assert_eq!(table.verdict_due_at(number), None);
+    let comeback = Comeback { keys: keys("b", "pw", "t"), stage: Connecting };
+    table.on_comeback(&comeback.by_topic().unwrap(), now, true);
+    assert_eq!(table.verdict_due_at(number), Some(now + SECOND));
+}
+
+#[test]
 fn a_hold_ends_as_the_table_of_the_module_says() {
     let plain = ClosedClient { is_retained: false, ..retained("a", "t") };
     let delayed = ClosedClient { has_delay: true, ..plain };
