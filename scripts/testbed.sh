@@ -249,6 +249,15 @@ command_problems() {
     launch "problems.$1" "${@:2}"
 }
 
+# Empties a broker, levels, and stops an instance in a tier of twelve with 96 000 clients that have wills.
+#
+#   testbed.sh scale [--instances N] [--clients N]
+#
+# Exits with 1 if a member was lost or a will followed its client. Takes about three minutes and 3 GB.
+command_scale() {
+    launch_under_load experiments.scale "$@"
+}
+
 # Plays seeded faults and planned closes against a tier with many kinds of clients, for an hour or for SECONDS.
 #
 #   testbed.sh soak [SECONDS] [--seed N] [--clients N] [--only FAULT]...

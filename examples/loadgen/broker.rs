@@ -8,6 +8,7 @@
 //! | `serve ADDRESS` | replies again |
 //! | `delay MS ADDRESS` | delays each CONNACK |
 //! | `counts` | clients per address, from CONNACK to the end of the connection |
+//! | `wills` | takes the events of clients with a will: `ID,BEGAN,AT,KIND` in Unix microseconds, for `connect`, `disconnect` and `will` |
 //!
 //! The time series is a CSV of `t_ms,address,count` in Unix milliseconds, with a row per address every 50 ms. Times are multiples of 50, so
 //! that the rows of several processes can be added up.
@@ -29,22 +30,46 @@ struct Endpoint {
     hangs: AtomicBool,
     /// From CONNECT to CONNACK.
     delay_ms: AtomicU32,
+    events: parking_lot::Mutex<Vec<String>>,
 }
 
 /// Counts a client until it is dropped.
-struct CountGuard(Arc<Endpoint>);
+struct CountGuard {
+    endpoint: Arc<Endpoint>,
+    /// Of a client with a will: its id, and when it connected.
+    with_will: Option<String>,
+    has_disconnected: bool,
+}
 
 impl CountGuard {
-    fn new(endpoint: &Arc<Endpoint>) -> Self {
+    fn new(endpoint: &Arc<Endpoint>, connect: &[u8]) -> Self {
         endpoint.count.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(endpoint))
+        let with_will =
+            packet::id_with_will(connect).map(|id| format!("{id},{}", unix_time().as_micros()));
+        let guard = Self { endpoint: Arc::clone(endpoint), with_will, has_disconnected: false };
+        guard.record("connect");
+        guard
+    }
+
+    fn record(&self, kind: &str) {
+        if let Some(client) = &self.with_will {
+            self.endpoint
+                .events
+                .lock()
+                .push(format!("{client},{},{kind}", unix_time().as_micros()));
+        }
     }
 }
 
 impl Drop for CountGuard {
     fn drop(&mut self) {
-        self.0.count.fetch_sub(1, Ordering::Relaxed);
+        self.endpoint.count.fetch_sub(1, Ordering::Relaxed);
+        self.record(if self.has_disconnected { "disconnect" } else { "will" });
     }
+}
+
+fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 struct Broker {
@@ -95,6 +120,11 @@ fn execute(line: &str, brokers: &mut [Broker]) -> String {
         };
         return brokers.iter().map(count).collect::<Vec<_>>().join(" ");
     }
+    if verb == "wills" {
+        let events =
+            brokers.iter().flat_map(|one| std::mem::take(&mut *one.endpoint.events.lock()));
+        return format!("events {}", events.collect::<Vec<_>>().join(" "));
+    }
     let Some(one) = brokers.iter_mut().find(|one| one.addr.to_string() == addr) else {
         return format!("error: no such address in {line:?}");
     };
@@ -138,7 +168,7 @@ async fn accept(listener: TcpListener, endpoint: Arc<Endpoint>, cancel: Cancella
 /// Serves a client until it disconnects. Between packets it only holds the rest of an incomplete one.
 async fn serve(stream: TcpStream, endpoint: Arc<Endpoint>) {
     let mut unread = Vec::new();
-    let mut guard = None;
+    let mut guard: Option<CountGuard> = None;
     loop {
         if stream.readable().await.is_err() {
             return;
@@ -160,11 +190,11 @@ async fn serve(stream: TcpStream, endpoint: Arc<Endpoint>) {
                         tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
                     }
                     replies.extend(packet::connack(packet));
-                    guard = Some(CountGuard::new(&endpoint));
+                    guard = Some(CountGuard::new(&endpoint, packet));
                 }
                 3 => replies.extend(packet::puback(packet).into_iter().flatten()),
                 12 => replies.extend([0xd0, 0]),
-                14 => return,
+                14 => return guard.iter_mut().for_each(|guard| guard.has_disconnected = true),
                 _ => {}
             }
             unread = rest.to_vec();
@@ -186,8 +216,7 @@ async fn sample(
     endpoints: Vec<(SocketAddr, Arc<Endpoint>)>,
 ) {
     loop {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let millis = u64::try_from(since.as_millis()).unwrap_or(0);
+        let millis = u64::try_from(unix_time().as_millis()).unwrap_or(0);
         tokio::time::sleep(Duration::from_millis(SAMPLE_MS - millis % SAMPLE_MS)).await;
         let at = (millis / SAMPLE_MS + 1) * SAMPLE_MS;
         for (addr, endpoint) in &endpoints {

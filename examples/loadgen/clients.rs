@@ -5,6 +5,7 @@
 //! | `targets ADDRESS[*WEIGHT] ...` | where to connect | `ok` |
 //! | `choose cycle` or `choose random` | selects targets in turn or at random, by weight | `ok` |
 //! | `reconnect MIN MAX` or `reconnect off` | clients reconnect after MIN to MAX ms | `ok` |
+//! | `wills` | further clients have a will, and keep their id when they reconnect | `ok` |
 //! | `open COUNT RATE` | opens connections, RATE per second, 0 = all at once | `open ok= failed= ms= p50_us= p99_us=` |
 //! | `churn RATE SECONDS` | closes a random one and opens another, RATE pairs per second | `churn ok= failed= ...` |
 //! | `close COUNT` | closes the oldest, or all if COUNT is larger | `ok` |
@@ -40,6 +41,7 @@ struct State {
     /// Each as often as its weight, interleaved.
     targets: Vec<SocketAddr>,
     random: bool,
+    has_wills: bool,
     turn: usize,
     /// Range in milliseconds; `None`: clients do not reconnect.
     reconnect: Option<(u64, u64)>,
@@ -78,6 +80,7 @@ impl Clients {
             ["choose", how @ ("cycle" | "random")] => {
                 self.change(|state| state.random = *how == "random");
             }
+            ["wills"] => self.change(|state| state.has_wills = true),
             ["reconnect", "off"] => self.change(|state| state.reconnect = None),
             ["reconnect", min, max] => {
                 let range = (min.parse().ok()?, max.parse().ok()?);
@@ -180,17 +183,22 @@ impl Clients {
 
     /// Connects, and spawns a task that lives as long as the client.
     async fn start_client(self: Arc<Self>, target: SocketAddr) -> bool {
-        let connected = self.connect(target).await;
+        let with_will = self.change(|state| state.has_wills).then(|| self.next_id());
+        let connected = self.connect(target, with_will.as_deref()).await;
         let is_connected = connected.is_some();
         if is_connected || self.change(|state| state.reconnect.is_some()) {
-            let client = tokio::spawn(Arc::clone(&self).stay_connected(connected));
+            let client = tokio::spawn(Arc::clone(&self).stay_connected(with_will, connected));
             self.change(|state| state.clients.push_back(client.abort_handle()));
         }
         is_connected
     }
 
     /// Keeps a client connected: waits until its connection is lost, then reconnects.
-    async fn stay_connected(self: Arc<Self>, mut connected: Option<(TcpStream, OpenGuard)>) {
+    async fn stay_connected(
+        self: Arc<Self>,
+        with_will: Option<String>,
+        mut connected: Option<(TcpStream, OpenGuard)>,
+    ) {
         loop {
             if let Some((stream, _open)) = connected.take() {
                 until_closed(&stream).await;
@@ -200,14 +208,23 @@ impl Clients {
                 return;
             };
             tokio::time::sleep(Duration::from_millis(fastrand::u64(min..=max))).await;
-            connected = self.connect(self.next_target()).await;
+            connected = self.connect(self.next_target(), with_will.as_deref()).await;
         }
     }
 
-    async fn connect(self: &Arc<Self>, target: SocketAddr) -> Option<(TcpStream, OpenGuard)> {
-        let number = self.number.fetch_add(1, Ordering::Relaxed);
-        let id = format!("{}-{number}", self.prefix);
-        match tokio::time::timeout(CONNECT_TIMEOUT, connect(target, &id)).await {
+    fn next_id(&self) -> String {
+        format!("{}-{}", self.prefix, self.number.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// `with_will`: the id of a client that has one.
+    async fn connect(
+        self: &Arc<Self>,
+        target: SocketAddr,
+        with_will: Option<&str>,
+    ) -> Option<(TcpStream, OpenGuard)> {
+        let packet = with_will
+            .map_or_else(|| packet::connect(&self.next_id(), 0), packet::connect_with_will);
+        match tokio::time::timeout(CONNECT_TIMEOUT, connect(target, &packet)).await {
             Ok(Ok(Some(stream))) => {
                 self.open.fetch_add(1, Ordering::Relaxed);
                 return Some((stream, OpenGuard(Arc::clone(self))));
@@ -231,11 +248,11 @@ async fn until_closed(stream: &TcpStream) {
     }
 }
 
-/// MQTT 3.1.1, clean session, no keep-alive. `None`: the CONNACK refused the client.
-async fn connect(target: SocketAddr, id: &str) -> io::Result<Option<TcpStream>> {
+/// `None`: the CONNACK refused the client.
+async fn connect(target: SocketAddr, packet: &[u8]) -> io::Result<Option<TcpStream>> {
     let mut stream = TcpSocket::new_v4()?.connect(target).await?;
     stream.set_nodelay(true)?;
-    stream.write_all(&packet::connect(id, 0)).await?;
+    stream.write_all(packet).await?;
     let mut connack = [0; 4];
     stream.read_exact(&mut connack).await?;
     Ok((connack[3] == 0).then_some(stream))

@@ -37,6 +37,15 @@ pub(crate) fn client_id(packet: &[u8]) -> &[u8] {
     body(packet).get(12..).unwrap_or_default()
 }
 
+/// The client id of a CONNECT of MQTT 3.1.1, if it has a will.
+pub(crate) fn id_with_will(packet: &[u8]) -> Option<&str> {
+    let [_, _, _, _, _, _, 4, flags, _, _, high, low, rest @ ..] = body(packet) else {
+        return None;
+    };
+    let id = rest.get(..u16::from_be_bytes([*high, *low]).into()).filter(|_| flags & 4 != 0)?;
+    str::from_utf8(id).ok()
+}
+
 /// The reply to a PUBLISH; none for QoS 0.
 pub(crate) fn puback(packet: &[u8]) -> Option<[u8; 4]> {
     let body = body(packet);
@@ -55,6 +64,18 @@ pub(crate) fn connect(id: &str, keep_alive: u16) -> Vec<u8> {
     packet.extend([0, 4, b'M', b'Q', b'T', b'T', 4, 2]);
     packet.extend(keep_alive.to_be_bytes());
     string(&mut packet, id);
+    packet
+}
+
+/// MQTT 3.1.1, clean session, no keep-alive, and a retained will on a topic of its own.
+pub(crate) fn connect_with_will(id: &str) -> Vec<u8> {
+    let mut body = vec![0, 4, b'M', b'Q', b'T', b'T', 4, 0x26, 0, 0];
+    for text in [id, &format!("state/{id}"), "offline"] {
+        string(&mut body, text);
+    }
+    let mut packet = vec![0x10];
+    length(&mut packet, body.len());
+    packet.extend(body);
     packet
 }
 

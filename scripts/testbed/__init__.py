@@ -25,7 +25,7 @@ scripts/testbed.sh lists and runs the commands. Their modules, and those that on
                                       outcomes and balance compare two sites
     closing      compare closes
     bench/       bench, instructions
-    experiments/ fairness, storm, split, cluster-cost
+    experiments/ fairness, storm, scale, split, cluster-cost
     containers/  cluster              also for test-deb.sh
     test_page    page
     guide/       guide

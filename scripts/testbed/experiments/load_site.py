@@ -118,6 +118,11 @@ class LoadSite:
         found = dict(word.rsplit("=", 1) for broker in self._brokers for word in broker.request("counts").split())
         return [int(found[endpoint]) for endpoint in self.endpoints]
 
+    def will_events(self) -> list[tuple[str, int, int, str]]:
+        """Takes the new events of clients with a will: the id, when its connection began, when the event was, and its kind."""
+        events = (word.split(",") for broker in self._brokers for word in broker.request("wills").split()[1:])
+        return [(client, int(began), int(at), kind) for client, began, at, kind in events]
+
     async def settle(self, count: int) -> list[int]:
         """Waits until so many clients are connected, also by the brokers' counts, and returns those."""
         if not await until(lambda: sum(self.counts()) == count, SETUP_TIMEOUT_S, interval_s=0.02):
