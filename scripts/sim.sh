@@ -1,11 +1,22 @@
 #!/usr/bin/env bash
-# Runs the simulation in full size, with optimisations, and prints its results: ./scripts/sim.sh [SEEDS [FILTER]]
+# Runs the simulations in full size, with optimisations, and prints their results: ./scripts/sim.sh [SEEDS [FILTER]]
 #
-# SEEDS: random runs (default 5000; `cargo test` runs 256). FILTER: a part of a test's name.
+# SEEDS: random runs (default 5000; `cargo test` runs far fewer). FILTER: a part of a test's name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 export TIDEGATE_SIM_SEEDS=${1:-5000}
 # Debug assertions stay on, because they check the invariants.
 export CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true
-exec cargo test --locked --release --package tidegate-tier --test sim ${2:+"$2"} -- --nocapture
+filter=${2:-}
+
+# The pure rules.
+cargo test --locked --release --package tidegate-tier --test sim -- --nocapture "$filter"
+
+# Whole instances. Their build takes minutes, so it is left out if the filter names none of their tests.
+grep -rnE '^fn ' src/simulation | grep -qF -- "${filter##*::}" || exit 0
+instances=(cargo test --locked --release --no-default-features --lib --)
+mapfile -t tests < <("${instances[@]}" --list simulation:: | sed -n 's/: test$//p' | grep -F -- "$filter")
+((${#tests[@]})) || { printf 'no test of whole instances has run\n' >&2 && exit 1; }
+# Seeds that no change was tuned on.
+TIDEGATE_SIM_FROM=${TIDEGATE_SIM_FROM:-$(date +%s)000} exec "${instances[@]}" --exact --include-ignored --nocapture --test-threads 1 "${tests[@]}"

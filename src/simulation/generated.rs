@@ -222,7 +222,13 @@ async fn disturb(world: &Arc<World>, step: Step) {
 async fn conclude(world: &Arc<World>) -> Verdict {
     world.settle(120_000).await;
     let mut verdict = judge(world);
-    if !world.wait_until(30_000, || world.is_whole()).await {
+    // A broker that was ejected needs a client to show that it works again.
+    for id in (2 * SHARED_TOPICS..).take(1200).take_while(|_| !world.is_whole()) {
+        world.arrive(Device::plain(id), None);
+        sleep_ms(100).await;
+    }
+    world.settle(10_000).await;
+    if !world.is_whole() {
         verdict.add(Finding::NotHealed, String::new);
         return verdict;
     }

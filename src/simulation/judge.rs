@@ -19,6 +19,9 @@ const AFTERMATH: Ms = 3500;
 /// By this much a will may come later than `goodbye.hold`, because the members are asked for its client first.
 const EXPIRY_SLACK: Ms = 2000;
 
+/// By so much more if one of them does not answer.
+const SILENT_MEMBER_SLACK: Ms = 6000;
+
 /// A message that was under way, and the one that ends the hold.
 const LOST_MESSAGES_MAX: u32 = 2;
 
@@ -121,6 +124,14 @@ pub(super) fn judge(world: &World) -> Verdict {
         let stalled = faults.iter().filter(|fault| fault.kind == FaultKind::Stall(loss.observer));
         let stalled: Ms = stalled.map(|fault| fault.during.end() - fault.during.start()).sum();
         let is_true = judge.had_fault(loss.at.saturating_sub(stalled), loss.at, explains);
+        // Its goodbye may have found the socket of a stalled observer full.
+        let has_left = processes.iter().any(|entry| {
+            loss.member.starts_with(&name(entry.instance))
+                && entry
+                    .exited_at
+                    .is_some_and(|at| at <= loss.at && loss.at <= at + stalled + AFTERMATH)
+        });
+        let is_true = is_true || has_left && (stalled > 0 || judge.is_lossy);
         judge.verdict.add(if is_true { Finding::MemberLost } else { Finding::FalseDeath }, || {
             format!("{loss:?}")
         });
@@ -183,10 +194,14 @@ impl Judge<'_> {
         if device.will.is_none() || matches!(link.end, Some((_, LinkEnd::BrokerDied))) {
             return;
         }
-        let is_overdue = ended_at > left_at + self.hold + EXPIRY_SLACK;
-        if link.end.is_none()
-            || is_overdue && !self.is_lossy && !self.had_fault(left_at, ended_at, |_| true)
-        {
+        let mut slack = EXPIRY_SLACK;
+        if self.is_lossy || self.had_fault(left_at, ended_at, |_| true) {
+            // After each stall, the holder first reads what has waited.
+            let stalls = self.faults.iter().filter(|fault| fault.kind == FaultKind::Stall(holder));
+            let stalled = stalls.map(|fault| fault.during.end() - fault.during.start() + 1000);
+            slack += SILENT_MEMBER_SLACK + stalled.sum::<Ms>();
+        }
+        if link.end.is_none() || ended_at > left_at + self.hold + slack {
             self.add(Finding::WillOverdue, link);
         }
         match link.next {
@@ -238,7 +253,8 @@ impl Judge<'_> {
                 FaultKind::Kill(instance) | FaultKind::Stall(instance) => {
                     instance == holder || instance == receiver
                 }
-                FaultKind::Partition | FaultKind::BrokerDeath => true,
+                FaultKind::Partition => true,
+                FaultKind::BrokerDeath => false,
             };
             let is_excused =
                 self.is_lossy || self.had_fault(closed_at, next.accepted_at, is_concerned);
@@ -260,13 +276,20 @@ impl Judge<'_> {
         for (of_topic, lost) in lost {
             let on_topic = || links.iter().filter(|link| topic(link) == of_topic);
             let first_close = on_topic().filter_map(|link| Some(link.close?.0)).min();
-            let arrivals = on_topic().filter(|link| Some(link.accepted_at) >= first_close).count();
+            let arrivals: Vec<_> =
+                on_topic().filter(|link| Some(link.accepted_at) >= first_close).collect();
             let cancelled = on_topic().filter(|link| is_cancelled(link)).count();
             // "It can cancel more than one if an instance was unreachable at that moment."
-            let is_excused = arrivals > 0
-                && (self.is_lossy
-                    || self.had_fault(0, Ms::MAX / 2, |kind| kind != FaultKind::BrokerDeath));
-            if cancelled > arrivals && !is_excused {
+            let is_unreachable = |kind| kind != FaultKind::BrokerDeath;
+            let is_excused = arrivals.iter().any(|link| {
+                self.is_lossy
+                    || self.had_fault(
+                        link.began_at,
+                        link.accepted_at + ms(RELEASE_TIMEOUT),
+                        is_unreachable,
+                    )
+            });
+            if cancelled > arrivals.len() && !is_excused {
                 self.add(Finding::WillLost, lost[0]);
             }
         }

@@ -159,12 +159,11 @@ fn million_on_20() {
     play_all_events(1_000_000, 20);
 }
 
-/// Twelve instances that share too few cores. All clients have wills.
+/// Twelve instances that have a twenty-fifth of a core each. All clients have wills.
 #[test]
 #[ignore = "scripts/sim.sh"]
 fn starved_tier() {
-    let slowness = std::env::var("SLOW").map_or(12.0, |value| value.parse().unwrap());
-    Setup { slowness, workers: 1, ..Setup::new(1, 12, BROKERS) }.run(|world| async move {
+    Setup { slowness: 25.0, workers: 1, ..Setup::new(1, 12, BROKERS) }.run(|world| async move {
         let device = |id| (Device { absence: Some((1000, 2000)), ..Device::with_will(id) }, None);
         world.populate((0..96_000).map(device), 2).await;
         let mut meter = Meter::start(&world);

@@ -388,12 +388,18 @@ impl World {
         now_ms() < deadline
     }
 
-    /// Whether every instance counts all others, and sends clients to every broker.
+    /// Whether every instance counts all others, and sends clients to every broker. With zones, a distant broker may never get
+    /// the client that ends its trial.
     pub(super) fn is_whole(&self) -> bool {
+        let is_used = |eligibility: Eligibility| {
+            eligibility == Eligibility::Open
+                || self.setup.has_zones
+                    && matches!(eligibility, Eligibility::Trial | Eligibility::Expected)
+        };
         self.running(None).iter().all(|process| {
             let snapshot = Arc::clone(&process.pool().snapshot().borrow());
             process.cluster().view().borrow().members() as usize == self.setup.instances
-                && snapshot.endpoints.iter().all(|view| view.eligibility() == Eligibility::Open)
+                && snapshot.endpoints.iter().all(|view| is_used(view.eligibility()))
         })
     }
 
