@@ -2,13 +2,14 @@
 //!
 //! [`Picker`] combines this instance's own connection counts, which are exact, the peers' last records, and one policy.
 //!
-//! Reading order: `row`, `table` and `silence` (eligibility); `queue` (clients that wait for their turn) and `login_queue` (why
-//! they do in a storm); `peers` (their records);
+//! Reading order: `row`, `table`, `silence` and `ration` (eligibility); `backlog` and `queue` (clients that wait for their turn) and
+//! `login_queue` (why they do in a storm); `peers` (their records);
 //! `least_connections`, the default policy, with `share`, `unevenness`, `claims` and `placement`; `zone`, which prefers near endpoints;
 //! `join_pace` with `rate`; the policies `round_robin`, `random_two` and `rendezvous`; `picker`, which joins them. `level` is for connections
 //! that exist, `answer_times` for operators. Locks are in `pool`, verdicts in `health`.
 
 mod answer_times;
+mod backlog;
 mod claims;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "any instant does as a beginning")]
@@ -24,6 +25,7 @@ mod placement;
 mod queue;
 mod random_two;
 mod rate;
+mod ration;
 mod rendezvous;
 mod round_robin;
 mod row;

@@ -85,7 +85,7 @@ impl Peer {
     fn count_joins(&self, earlier: &Self, rows: &mut [Row]) {
         for ((row, count), before) in rows.iter_mut().zip(&self.by_row).zip(&earlier.by_row) {
             if count > before {
-                row.pace.count_peers((count - before).into(), self.taken_at);
+                row.backlog.pace.count_peers((count - before).into(), self.taken_at);
             }
         }
     }

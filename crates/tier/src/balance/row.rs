@@ -1,12 +1,8 @@
-//! One endpoint as the picker sees it: whether it is eligible, and whether it has capacity for another unanswered CONNECT.
-//!
-//! The two are separate on purpose. Lack of capacity delays a client but never changes its endpoint: connections live for weeks, so an
-//! imbalance left by a storm would last.
+//! One endpoint as the picker sees it: its connections, and whether it is eligible. `backlog` says whether its clients have to wait.
 
-use super::join_pace::{JoinPace, JoinRate};
+use super::backlog::{EndpointBacklog, Limits};
 use super::login_queue::LoginQueue;
-use super::queue::TicketQueue;
-use super::silence::Silence;
+use super::ration::Ration;
 use super::{Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
 
@@ -37,23 +33,9 @@ const UNPROVEN: u32 = 2;
 pub(super) const SILENT: u32 = 1 << 18;
 const LAST_RESORT: u32 = 1 << 19;
 
-/// Most times its share that a recovered endpoint gets until it has caught up. As the emptiest one it would otherwise get every client.
-const CATCHING_UP: f64 = 2.0;
-
-const CREDIT_MAX: f64 = 2.0;
-
 /// Among endpoints with equal counts, a member prefers the one where it has fewer than its part. So its own connections are spread like
 /// those of the tier, and its death leaves no gap. Less than half a connection.
 const SHAPE_MAX: f64 = 0.45;
-
-/// Limits on sending clients that do not depend on the endpoint itself.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Limits {
-    pub(super) pending_max: Option<u32>,
-    pub(super) join_rate: JoinRate,
-    /// The least [`Row::answer_time`] of the proven endpoints. Only kept current while an endpoint is on trial.
-    pub(super) quickest: f64,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Row {
@@ -68,20 +50,8 @@ pub(super) struct Row {
     pub(super) max_connections: f64,
     /// Own connections: queued, pending and established.
     pub(super) own: u32,
-    /// Unanswered, and part of `own`.
-    pub(super) pending: u32,
-    /// Clients that wait for capacity here, also part of `own`.
-    pub(super) queue: TicketQueue,
-    /// When the current wait for an answer began, on the picker's clock.
-    waiting_since: f64,
-    /// When it last answered a client, if only with a refusal.
-    pub(super) answered_at: f64,
-    /// Seconds that its last accepted client waited for the CONNACK, where measured.
-    pub(super) latency: f64,
-    pub(super) silence: Silence,
-    /// Boxed, because a pick visits all rows.
-    pub(super) logins: Box<LoginQueue>,
-    pub(super) pace: JoinPace,
+    /// Its clients are part of `own`.
+    pub(super) backlog: EndpointBacklog,
     /// The precedence without temporary obstacles; [`INELIGIBLE`] if closed.
     base_precedence: u32,
     /// Its next turn among endpoints that are level; see [`super::table::RowTable::last_turn`].
@@ -97,10 +67,7 @@ pub(super) struct Row {
     pub(super) hash: u64,
     /// Failed attempts since the last success.
     pub(super) failure_streak: u32,
-    /// The part of its share that it gets, if not all.
-    pub(super) part: Option<f64>,
-    /// Dispatches it may get under `part`; every dispatch of the pool adds to it.
-    credit: f64,
+    pub(super) ration: Ration,
     /// The current precedence. [`Row::update_precedence`] updates it at every change, so that a pick only reads it.
     pub(super) precedence: u32,
 }
@@ -147,7 +114,7 @@ impl Row {
             Err(PickRefusal::Full)
         } else if self.is_silent() {
             Ok(SILENT | self.base_precedence)
-        } else if self.part.is_some() && self.credit < 1.0 {
+        } else if self.ration.is_spent() {
             Ok(CREDIT_SPENT | self.base_precedence)
         } else {
             Ok(self.base_precedence)
@@ -156,56 +123,31 @@ impl Row {
 
     /// Whether the first of the waiting clients, or else the one that has just been dispatched, may be sent to it now.
     pub(super) fn has_capacity(&self, now: f64, limits: &Limits) -> bool {
-        let waited = self.queue.since().map_or(0.0, |since| now - since);
-        !self.awaits_trial(limits)
-            && self.pace.admits(self.queue.len().max(1), waited)
-            && self.pending_max(now, limits).is_none_or(|max| f64::from(self.pending) < max)
-    }
-
-    /// The limit of its unanswered CONNECTs. One that an operator has set is the only one.
-    pub(super) fn pending_max(&self, now: f64, limits: &Limits) -> Option<f64> {
-        limits.pending_max.map(f64::from).or_else(|| self.logins.window(now))
+        !self.awaits_trial(limits) && self.backlog.has_capacity(now, limits)
     }
 
     /// Whether its clients wait for the result of the one that tries it.
     fn awaits_trial(&self, limits: &Limits) -> bool {
         self.eligibility.is_on_trial()
-            && self.pending > 0
+            && self.backlog.pending > 0
             && !self.is_silent()
             && limits.quickest < QUICK_S
     }
 
     /// Whether they have waited for so long that the other endpoints should serve them.
     pub(super) fn is_trial_overdue(&self, now: f64, limits: &Limits) -> bool {
-        let is_known = self.eligibility == Eligibility::Trial && self.answered_at.is_finite();
+        let is_known =
+            self.eligibility == Eligibility::Trial && self.backlog.answered_at.is_finite();
         let usual = if is_known { TRIAL_WAIT_FACTOR * limits.quickest } else { f64::INFINITY };
         let patience = usual.clamp(*TRIAL_WAIT_S.start(), *TRIAL_WAIT_S.end());
-        self.awaits_trial(limits) && self.stalled_for(now) >= patience
+        self.awaits_trial(limits) && self.backlog.stalled_for(now) >= patience
     }
 
     /// Seconds that a client has to expect here, at least. `None`: the endpoint is not proven, or takes no clients now.
     pub(super) fn answer_time(&self, now: f64) -> Option<f64> {
         let is_proven = matches!(self.eligibility, Eligibility::Open | Eligibility::Degraded(_));
-        (is_proven && self.precedence < SILENT).then(|| self.latency.max(self.stalled_for(now)))
-    }
-
-    pub(super) fn add_pending(&mut self, now: f64) {
-        if self.pending == 0 {
-            self.waiting_since = now;
-        }
-        self.pending += 1;
-        self.silence.record_sent(now);
-    }
-
-    /// It has accepted or refused a client. Returns whether that ends its silence.
-    pub(super) fn record_answer(&mut self, now: f64) -> bool {
-        (self.waiting_since, self.answered_at) = (now, now);
-        self.silence.end()
-    }
-
-    pub(super) fn remove_pending(&mut self) {
-        self.pending = self.pending.saturating_sub(1);
-        self.silence.record_left(self.pending);
+        (is_proven && self.precedence < SILENT)
+            .then(|| self.backlog.latency.max(self.backlog.stalled_for(now)))
     }
 
     /// Endpoints of the same group share new clients. The lowest one gets them.
@@ -213,68 +155,48 @@ impl Row {
         self.precedence >> 1
     }
 
-    /// Seconds for which it has had clients that wait, and has answered none.
-    pub(super) fn stalled_for(&self, now: f64) -> f64 {
-        if self.pending > 0 { now - self.waiting_since } else { 0.0 }
-    }
-
     /// It serves clients, and few wait for it.
     pub(super) fn is_calm(&self) -> bool {
-        self.precedence < SILENT && self.queue.is_empty() && self.pending <= FEW_WAITING
+        self.precedence < SILENT
+            && self.backlog.queue.is_empty()
+            && self.backlog.pending <= FEW_WAITING
     }
 
     /// Whether clients should go elsewhere while it answers nobody. A broker with a queue may be busy with the logins of clients that
     /// have gone. If all are, the first to finish would get the clients of the others. So that takes an endpoint with time to spare.
     pub(super) fn is_worth_avoiding(&self, has_spare: bool, now: f64) -> bool {
-        has_spare || self.logins.window(now).is_none()
+        has_spare || self.backlog.logins.window(now).is_none()
     }
 
     /// Sends later clients, and those that wait here, to other endpoints until this one answers. Returns whether it is silent now.
     pub(super) fn mark_silent(&mut self) -> bool {
-        if self.silence.begin(self.pending) {
-            self.queue.abandon();
+        if self.backlog.silence.begin(self.backlog.pending) {
+            self.backlog.queue.abandon();
             self.update_precedence();
         }
         self.is_silent()
     }
 
     pub(super) fn is_silent(&self) -> bool {
-        self.silence.is_avoided()
+        self.backlog.silence.is_avoided()
     }
 
     /// The pool dispatched a client, to this endpoint or another. `weights`: sum over the eligible; `mean`: connections per weight;
-    /// `backlog`: the least [`Row::backlog`] of the endpoints with a whole share.
+    /// `backlog`: the least [`Row::backlog_per_weight`] of the endpoints with a whole share.
     pub(super) fn earn(&mut self, weights: f64, mean: f64, backlog: f64) {
-        let Some(part) = self.part else {
+        if !self.ration.applies() {
             return;
-        };
-        // A slow endpoint has more clients waiting than the others. If they have more, or many, a burst has begun, and its past says nothing
-        // about this load.
-        let own = f64::from(self.waiting().min(FEW_WAITING)) * self.weight_inverse;
-        let is_burst = backlog > own;
-        let earned =
-            if is_burst { 1.0 - self.credit.min(1.0) } else { part * self.weight / weights };
-        self.credit = (self.credit + earned).min(CREDIT_MAX);
-        let has_caught_up = self.total_reported() * self.weight_inverse >= mean;
-        if part >= CATCHING_UP && has_caught_up {
-            (self.part, self.credit) = (None, 0.0);
         }
+        // A slow endpoint has more clients waiting than the others. If they have more, or many, a burst has begun.
+        let own = f64::from(self.backlog.clients().min(FEW_WAITING)) * self.weight_inverse;
+        let has_caught_up = self.total_reported() * self.weight_inverse >= mean;
+        self.ration.earn(self.weight / weights, backlog > own, has_caught_up);
         self.update_precedence();
     }
 
-    /// Clients that wait for its answer or for its capacity.
-    fn waiting(&self) -> u32 {
-        self.pending + self.queue.len()
-    }
-
     /// Waiting clients per weight, less the one that may just have been dispatched.
-    pub(super) fn backlog(&self) -> f64 {
-        f64::from(self.waiting().saturating_sub(1)) * self.weight_inverse
-    }
-
-    /// Pays for a dispatch. An endpoint that gets more than its part, because no other takes clients, owes nothing.
-    pub(super) fn spend(&mut self) {
-        self.credit = (self.credit - 1.0).max(0.0);
+    pub(super) fn backlog_per_weight(&self) -> f64 {
+        f64::from(self.backlog.clients().saturating_sub(1)) * self.weight_inverse
     }
 
     /// Open, degraded or unproven, not silent, and excluded for this client only.
@@ -294,14 +216,7 @@ impl Row {
             is_near: false,
             max_connections: f64::INFINITY,
             own: 0,
-            pending: 0,
-            queue: TicketQueue::default(),
-            waiting_since: 0.0,
-            answered_at: f64::NEG_INFINITY,
-            latency: 0.0,
-            silence: Silence::default(),
-            logins: Box::default(),
-            pace: JoinPace::new(),
+            backlog: EndpointBacklog::new(),
             base_precedence: INELIGIBLE,
             next_turn: 0.0,
             peers: 0.0,
@@ -310,8 +225,7 @@ impl Row {
             turn: 0.0,
             hash: super::rendezvous::hash_endpoint(id),
             failure_streak: 0,
-            part: None,
-            credit: 0.0,
+            ration: Ration::default(),
             precedence: INELIGIBLE,
         }
     }
@@ -334,18 +248,14 @@ impl Row {
             | Eligibility::Degraded(_)
             | Eligibility::Open => priority,
         };
-        self.part = match (listing.eligibility, self.part) {
-            (Eligibility::Degraded(factor), _) => Some(factor.share()),
-            (Eligibility::Open, Some(_)) => Some(CATCHING_UP),
-            _ => None,
-        };
+        self.ration.follow(listing.eligibility);
         if self.eligibility == Eligibility::Closed {
             // A broker that was down has lost the CONNECTs that it could answer.
-            self.silence.end();
-            *self.logins = LoginQueue::default();
+            self.backlog.silence.end();
+            *self.backlog.logins = LoginQueue::default();
         }
         if self.eligibility == Eligibility::Closed || was_good && !self.eligibility.is_good() {
-            self.queue.abandon();
+            self.backlog.queue.abandon();
         }
         self.update_precedence();
     }

@@ -1,8 +1,9 @@
 //! The picker's rows, one per endpoint: first the listed ones sorted by id, then vanished ones that still hold connections.
 
+use super::backlog::Limits;
 use super::join_pace;
 use super::queue::{Ticket, Turn};
-use super::row::{INELIGIBLE, Limits, Row, SILENT, SlotKey};
+use super::row::{INELIGIBLE, Row, SILENT, SlotKey};
 use super::silence::SILENT_AFTER;
 use super::{AnswerTimes, Eligibility, Listing, PickRefusal, PickerSettings};
 use crate::endpoint::EndpointId;
@@ -131,12 +132,14 @@ impl RowTable {
     pub(super) fn awaiting_logins(&self, now: f64) -> u32 {
         let is_backed_up = |row: &&Row| {
             let is_long = |since| now - since >= NEWEST_FIRST_AFTER.as_secs_f64();
-            row.pending_max(now, &self.limits).is_some() && row.queue.since().is_some_and(is_long)
+            row.backlog.pending_max(now, &self.limits).is_some()
+                && row.backlog.queue.since().is_some_and(is_long)
         };
         // CONNECTs above the limit are from before it began, and most of their clients have given up.
         let waiting = |row: &Row| {
-            let max = row.pending_max(now, &self.limits).map_or(0, super::whole);
-            row.queue.len() + row.pending.min(u32::try_from(max).unwrap_or(u32::MAX))
+            let max = row.backlog.pending_max(now, &self.limits).map_or(0, super::whole);
+            row.backlog.queue.len()
+                + row.backlog.pending.min(u32::try_from(max).unwrap_or(u32::MAX))
         };
         self.rows.iter().filter(is_backed_up).map(waiting).sum()
     }
@@ -238,7 +241,7 @@ impl RowTable {
     }
 
     fn update_flags(&mut self) {
-        self.has_parts = self.listed().iter().any(|row| row.part.is_some());
+        self.has_parts = self.listed().iter().any(|row| row.ration.applies());
         self.has_trials = self.listed().iter().any(|row| row.eligibility.is_on_trial());
     }
 
@@ -249,7 +252,7 @@ impl RowTable {
             return;
         }
         row.eligibility = Eligibility::Closed;
-        row.queue.abandon();
+        row.backlog.queue.abandon();
         (row.peers, row.unresponsive) = (0.0, 0.0);
         rows.push(row);
     }
@@ -312,9 +315,12 @@ impl RowTable {
 
     /// An endpoint has accepted or refused a client.
     pub(super) fn record_answer(&mut self, key: SlotKey, now: f64) {
-        if self.row_mut(key).record_answer(now) {
+        if self.row_mut(key).backlog.record_answer(now) {
             // Clients that queue for another silent endpoint have a better choice now.
-            self.rows.iter_mut().filter(|row| row.is_silent()).for_each(|row| row.queue.abandon());
+            self.rows
+                .iter_mut()
+                .filter(|row| row.is_silent())
+                .for_each(|row| row.backlog.queue.abandon());
         }
     }
 
@@ -323,9 +329,9 @@ impl RowTable {
         self.record_answer(key, now);
         self.ledger_mut(key).closed_at = None;
         let row = self.row_mut(key);
-        debug_assert!(row.pending > 0, "a connection is established once");
+        debug_assert!(row.backlog.pending > 0, "a connection is established once");
         row.failure_streak = 0;
-        row.remove_pending();
+        row.backlog.remove_pending();
         row.update_precedence();
         row.eligibility
     }
@@ -336,17 +342,17 @@ impl RowTable {
         self.pay_join_rate(index, now);
         let row = &mut self.rows[index];
         row.own += 1;
-        row.spend();
+        row.ration.spend();
         self.own_sum += 1;
-        let ticket = if row.queue.is_empty() && row.has_capacity(now, &self.limits) {
-            row.add_pending(now);
+        let ticket = if row.backlog.queue.is_empty() && row.has_capacity(now, &self.limits) {
+            row.backlog.add_pending(now);
             self.ledgers[row.key.0 as usize].picks_total += 1;
             None
         } else {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;
             self.queued += 1;
-            row.queue.push(ticket, now);
+            row.backlog.queue.push(ticket, now);
             Some(ticket)
         };
         row.update_precedence();
@@ -355,12 +361,12 @@ impl RowTable {
 
     /// Only a client that finds no token needs the other rows, so a pick at ordinary rates does not visit them again.
     fn pay_join_rate(&mut self, index: usize, now: f64) {
-        if self.rows[index].pace.take(self.limits.join_rate, now) {
+        if self.rows[index].backlog.pace.take(self.limits.join_rate, now) {
             return;
         }
         let is_emptier = join_pace::is_emptier(&self.rows[index], self.listed());
         let row = &mut self.rows[index];
-        row.pace.borrow(is_emptier, !row.queue.is_empty(), now);
+        row.backlog.pace.borrow(is_emptier, !row.backlog.queue.is_empty(), now);
     }
 
     fn find_quickest(&mut self, now: f64) {
@@ -372,7 +378,7 @@ impl RowTable {
 
     /// Whether an endpoint has time to spare: few clients wait for it, and not for long.
     pub(super) fn has_spare(&self, now: f64) -> bool {
-        let is_prompt = |row: &Row| row.stalled_for(now) < NEWEST_FIRST_AFTER.as_secs_f64();
+        let is_prompt = |row: &Row| row.backlog.stalled_for(now) < NEWEST_FIRST_AFTER.as_secs_f64();
         self.listed().iter().any(|row| row.is_calm() && is_prompt(row))
     }
 
@@ -382,24 +388,24 @@ impl RowTable {
         }
         self.find_quickest(now);
         let has_spare = self.has_spare(now);
-        for row in self.rows.iter_mut().filter(|row| !row.queue.is_empty()) {
+        for row in self.rows.iter_mut().filter(|row| !row.backlog.queue.is_empty()) {
             // Behind a limit, no further CONNECT may be sent that could become overdue.
             let hangs = has_spare
-                && row.logins.window(now).is_some()
-                && row.stalled_for(now) >= SILENT_AFTER.as_secs_f64();
+                && row.backlog.logins.window(now).is_some()
+                && row.backlog.stalled_for(now) >= SILENT_AFTER.as_secs_f64();
             if hangs || row.is_trial_overdue(now, &self.limits) {
                 row.mark_silent();
             }
-            row.pace.refill(self.limits.join_rate, now);
-            let leaves = row.queue.take_abandoned();
-            let is_limited = !leaves && row.pending_max(now, &self.limits).is_some();
+            row.backlog.pace.refill(self.limits.join_rate, now);
+            let leaves = row.backlog.queue.take_abandoned();
+            let is_limited = !leaves && row.backlog.pending_max(now, &self.limits).is_some();
             while leaves || row.has_capacity(now, &self.limits) {
-                let Some(ticket) = row.queue.pop(is_limited, now) else {
+                let Some(ticket) = row.backlog.queue.pop(is_limited, now) else {
                     break;
                 };
                 self.queued -= 1;
                 if !leaves {
-                    row.add_pending(now);
+                    row.backlog.add_pending(now);
                     self.ledgers[row.key.0 as usize].picks_total += 1;
                 }
                 let turn = if leaves { Turn::ChooseAgain } else { Turn::Connect };
@@ -412,8 +418,8 @@ impl RowTable {
     /// Removes a client that waits for capacity or has to choose again. True if it was the last one of a vanished endpoint.
     pub(super) fn leave(&mut self, key: SlotKey, ticket: Ticket) -> bool {
         let row = self.row_mut(key);
-        row.pace.refund();
-        let was_queued = row.queue.remove(ticket);
+        row.backlog.pace.refund();
+        let was_queued = row.backlog.queue.remove(ticket);
         self.queued -= u32::from(was_queued);
         self.release(key, false)
     }
@@ -443,12 +449,12 @@ impl RowTable {
         }
         let all: f64 = eligible().map(Row::total_reported).sum();
         let mean = all / weights;
-        let whole = eligible().filter(|row| row.part.is_none() && (row.is_near || near <= 0.0));
-        let backlog = whole.map(Row::backlog).min_by(f64::total_cmp).unwrap_or(0.0);
+        let whole = eligible().filter(|row| !row.ration.applies() && (row.is_near || near <= 0.0));
+        let backlog = whole.map(Row::backlog_per_weight).min_by(f64::total_cmp).unwrap_or(0.0);
         for row in self.listed_mut() {
             row.earn(if row.is_near { near.max(row.weight) } else { weights }, mean, backlog);
         }
-        self.has_parts = self.listed().iter().any(|row| row.part.is_some());
+        self.has_parts = self.listed().iter().any(|row| row.ration.applies());
     }
 
     /// Counts a connection that exists already.
@@ -488,7 +494,7 @@ impl RowTable {
         debug_assert!(row.own >= u32::from(pending), "a connection ends once");
         row.own = row.own.saturating_sub(1);
         if pending {
-            row.remove_pending();
+            row.backlog.remove_pending();
         }
         row.update_precedence();
         let emptied = row.own == 0;
@@ -514,9 +520,9 @@ impl RowTable {
                 id: row.id,
                 listed: index < self.listed,
                 own: row.own,
-                pending: row.pending + row.queue.len(),
-                queued: row.queue.len(),
-                is_silent: row.silence.is_shown(row.pending),
+                pending: row.backlog.clients(),
+                queued: row.backlog.queue.len(),
+                is_silent: row.backlog.silence.is_shown(row.backlog.pending),
                 peers: super::whole(row.peers + row.unresponsive),
                 picks_total: ledger.picks_total,
                 ejections_total: ledger.ejections_total,
@@ -555,11 +561,11 @@ impl RowTable {
     pub(super) fn check_invariants(&self) {
         debug_assert!(self.listed().is_sorted_by(|a, b| a.id < b.id), "listed rows are sorted");
         debug_assert!(
-            self.rows.iter().all(|row| row.pending + row.queue.len() <= row.own),
+            self.rows.iter().all(|row| row.backlog.clients() <= row.own),
             "waiting clients are a part of own"
         );
         debug_assert!(
-            self.queued == self.rows.iter().map(|row| row.queue.len()).sum::<u32>(),
+            self.queued == self.rows.iter().map(|row| row.backlog.queue.len()).sum::<u32>(),
             "all queues are counted"
         );
         debug_assert!(

@@ -285,7 +285,7 @@ impl Picker {
     pub fn has_answered_since(&self, id: EndpointId, since: Instant) -> bool {
         self.table
             .key_of(id)
-            .is_none_or(|key| self.table.row(key).answered_at >= self.seconds(since))
+            .is_none_or(|key| self.table.row(key).backlog.answered_at >= self.seconds(since))
     }
 
     /// Call this when a CONNECT from `sent_at` has had no answer for [`SILENT_AFTER`]. Returns whether the endpoint has
@@ -303,7 +303,7 @@ impl Picker {
     /// A client is about to leave its unanswered CONNECT. `true`: keep the connection, and report its end with [`Picker::end_watch`].
     /// Otherwise impatient clients would hide a broker that hangs. One connection for each endpoint is enough.
     pub fn begin_watch(&mut self, key: SlotKey) -> bool {
-        self.table.row_mut(key).silence.begin_watch()
+        self.table.row_mut(key).backlog.silence.begin_watch()
     }
 
     /// The kept connection has ended. `answered_at`: when the broker answered there, if it did.
@@ -316,7 +316,7 @@ impl Picker {
             self.table.record_answer(key, at);
         }
         let row = self.table.row_mut(key);
-        row.silence.end_watch(row.pending);
+        row.backlog.silence.end_watch(row.backlog.pending);
         row.update_precedence();
     }
 
@@ -329,7 +329,7 @@ impl Picker {
     pub fn review_silence(&mut self, now: Instant) {
         let now = self.seconds(now);
         for row in self.table.listed_mut().iter_mut().filter(|row| row.is_silent()) {
-            row.silence.review(row.pending, now);
+            row.backlog.silence.review(row.backlog.pending, now);
             row.update_precedence();
         }
     }
@@ -366,7 +366,7 @@ impl Picker {
         others.any(|row| {
             row.evaluate(excluded).is_ok()
                 && !row.is_silent()
-                && row.stalled_for(now) < stalled_after.as_secs_f64()
+                && row.backlog.stalled_for(now) < stalled_after.as_secs_f64()
         })
     }
 
@@ -401,8 +401,13 @@ impl Picker {
     pub fn record_latency(&mut self, key: SlotKey, latency: Duration, now: Instant) {
         let now = self.seconds(now);
         let row = self.table.row_mut(key);
-        row.latency = latency.as_secs_f64();
-        row.logins.record_answer(row.latency, row.pending, !row.queue.is_empty(), now);
+        row.backlog.latency = latency.as_secs_f64();
+        row.backlog.logins.record_answer(
+            row.backlog.latency,
+            row.backlog.pending,
+            !row.backlog.queue.is_empty(),
+            now,
+        );
         self.table.ledger_mut(key).answer_times.record(latency);
         self.answer_rate.add(1.0, now);
     }
@@ -413,7 +418,7 @@ impl Picker {
         // A limit that an operator has set is the only one.
         if self.settings.pending_max.is_none() {
             let row = self.table.row_mut(key);
-            row.logins.record_departure(waited.as_secs_f64(), row.pending, now);
+            row.backlog.logins.record_departure(waited.as_secs_f64(), row.backlog.pending, now);
         }
     }
 

@@ -1,0 +1,52 @@
+//! Limits an endpoint to a part of its share of the new clients: less while it is slow, and twice as many while it catches up afterwards.
+
+use super::Eligibility;
+
+/// Most times its share that a recovered endpoint gets until it has caught up. As the emptiest one it would otherwise get every client.
+const CATCHING_UP: f64 = 2.0;
+
+const CREDIT_MAX: f64 = 2.0;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Ration {
+    /// `None`: the endpoint is not limited.
+    part: Option<f64>,
+    /// Dispatches that it may get; every dispatch of the pool adds to it.
+    credit: f64,
+}
+
+impl Ration {
+    pub(super) const fn applies(&self) -> bool {
+        self.part.is_some()
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.applies() && self.credit < 1.0
+    }
+
+    pub(super) fn follow(&mut self, eligibility: Eligibility) {
+        self.part = match (eligibility, self.part) {
+            (Eligibility::Degraded(factor), _) => Some(factor.share()),
+            (Eligibility::Open, Some(_)) => Some(CATCHING_UP),
+            _ => None,
+        };
+    }
+
+    /// The pool has dispatched a client, of which `share` is this endpoint's. In a burst, its past says nothing about the load.
+    pub(super) fn earn(&mut self, share: f64, is_burst: bool, has_caught_up: bool) {
+        let Some(part) = self.part else {
+            return;
+        };
+        let earned = if is_burst { 1.0 - self.credit.min(1.0) } else { part * share };
+        self.credit = (self.credit + earned).min(CREDIT_MAX);
+        if part >= CATCHING_UP && has_caught_up {
+            *self = Self::default();
+        }
+    }
+
+    /// Pays for a dispatch. An endpoint that gets more than its part, because no other takes clients, owes nothing.
+    pub(super) fn spend(&mut self) {
+        self.credit = (self.credit - 1.0).max(0.0);
+    }
+}
