@@ -221,11 +221,11 @@ impl Control {
             &self.metrics,
             &self.history,
         );
-        let (old_process, inherited_orders) = taking.await?;
+        let (old_process, inherited) = taking.await?;
         self.old_process = old_process;
         let file = OrderFile::of(config, self.file.as_ref().map(|(path, _)| path.as_path()));
         let mut stored = file.as_ref().map(OrderFile::read).unwrap_or_default();
-        stored.orders.extend(inherited_orders);
+        stored.orders.extend(inherited.orders);
         let name = &config.instance.name;
         let orders = Orders::new(name, Vec::new(), system_clock());
         orders.restore(stored.orders, &stored.lifted);
@@ -243,7 +243,7 @@ impl Control {
             let cluster = joined.await.map_err(|error| StartError::Cluster(Box::new(error)))?;
             self.metrics.collector(Box::new(cluster.collector()));
             if self.old_process.is_some() {
-                cluster_link::wait_for_members(&cluster).await;
+                cluster_link::wait_for_members(&cluster, &inherited.will_holders).await;
             }
             Tier::new(orders, cluster)
         } else {

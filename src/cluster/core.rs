@@ -177,6 +177,11 @@ impl Core {
     fn handle_command(&mut self, command: ClusterCommand) {
         match command {
             ClusterCommand::AnnounceLeaving => self.protocol.set_phase(MemberPhase::Leaving, now()),
+            ClusterCommand::Contact(addrs) => {
+                for addr in addrs {
+                    self.protocol.contact(addr, now());
+                }
+            }
             ClusterCommand::Inquire { text, to, timeout, requester } => {
                 self.channels.inquiries.exchange.query(
                     text.into_bytes(),

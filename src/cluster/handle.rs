@@ -272,6 +272,11 @@ impl Cluster {
             .map_err(|_| ClusterError::Busy)
     }
 
+    /// Makes itself known to the members at these addresses now. Otherwise gossip finds them a little later.
+    pub fn contact(&self, addrs: Vec<SocketAddr>) {
+        self.inner.commands.try_send(ClusterCommand::Contact(addrs)).ok();
+    }
+
     /// Publishes that all counts are zero, twice to all members, and ends the tasks. Returns when that is done, or after a second.
     pub async fn leave(&self) {
         let (done, confirmation) = oneshot::channel();

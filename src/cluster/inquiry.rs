@@ -143,6 +143,8 @@ impl Inquiries {
 pub(super) enum ClusterCommand {
     /// This instance is shutting down and still has connections.
     AnnounceLeaving,
+    /// Members are at these addresses.
+    Contact(Vec<SocketAddr>),
     /// Query these members, which have this time to reply.
     Inquire { text: String, to: Vec<SocketAddr>, timeout: Duration, requester: Requester },
     /// Send the reply to another member's query.

@@ -17,7 +17,7 @@ use crate::relay::AbuseTracker;
 use crate::release::{COMMIT, VERSION};
 use crate::tasks::Tasks;
 use crate::wills::Wills;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -191,11 +191,18 @@ fn warn_if_alone(cluster: &Cluster) {
     );
 }
 
-/// Waits briefly for the state of another member. Without it, this instance would accept clients without knowing the brokers' load.
-pub(crate) async fn wait_for_members(cluster: &Cluster) {
+/// Waits briefly for the state of another member, and for that of the members that hold wills. Without it, this instance would accept
+/// clients without knowing the brokers' load, and without ending their holds.
+pub(crate) async fn wait_for_members(cluster: &Cluster, will_holders: &[SocketAddr]) {
     const TIMEOUT: Duration = Duration::from_millis(250);
+    cluster.contact(will_holders.to_vec());
     let mut view = cluster.view();
-    let joined = view.wait_for(|view| !view.is_alone());
+    let joined = view.wait_for(|view| {
+        let has_record = |addr: &SocketAddr| {
+            view.members.iter().any(|member| member.addr == *addr && !member.pools.is_empty())
+        };
+        !view.is_alone() && will_holders.iter().all(has_record)
+    });
     // After the timeout, there may be no other member.
     drop(tokio::time::timeout(TIMEOUT, joined).await);
 }

@@ -235,14 +235,15 @@ impl Starting {
         Self { world: Arc::clone(world), threads, slot, pool_deps, link, active }
     }
 
-    async fn join(self, number: usize, replaces: bool) -> Process {
+    /// `will_holders`: from the process that it replaces, if any.
+    async fn join(self, number: usize, will_holders: Option<Vec<SocketAddr>>) -> Process {
         let config = self.active.borrow().config.clone();
         let cluster_tasks = Tasks::default().on(self.threads.control.clone());
         let joining =
             self.link.join(config.cluster.unwrap(), &config.instance.name, None, &cluster_tasks);
         let cluster = joining.await.unwrap();
-        if replaces {
-            cluster_link::wait_for_members(&cluster).await;
+        if let Some(will_holders) = will_holders {
+            cluster_link::wait_for_members(&cluster, &will_holders).await;
         }
         let tier = Tier::new(self.link.orders.clone(), cluster.clone());
         let running = self.link.pools.now().current[0].clone();
@@ -334,7 +335,7 @@ impl Starting {
 
 impl Process {
     pub(super) async fn start(world: &Arc<World>, instance: usize, number: usize) -> Arc<Self> {
-        Arc::new(Starting::new(world, instance).join(number, false).await)
+        Arc::new(Starting::new(world, instance).join(number, None).await)
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -413,7 +414,8 @@ impl Process {
             .link
             .orders
             .restore(Vec::clone(&self.upgrader.link.orders.now().all), &LiftedOrders::default());
-        let new = Arc::new(starting.join(number, true).await);
+        let will_holders = self.lifecycle.wills.responsive_holders();
+        let new = Arc::new(starting.join(number, Some(will_holders)).await);
         self.cluster_tasks.end.cancel();
         let (old, successor) = (Arc::clone(self), Arc::clone(&new.worker));
         self.threads.control.spawn(async move {

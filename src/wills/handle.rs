@@ -246,6 +246,12 @@ impl Wills {
         }
     }
 
+    /// The other members that hold wills and can be expected to reply.
+    pub fn responsive_holders(&self) -> Vec<SocketAddr> {
+        let holders = self.holders.load();
+        holders.iter().filter(|holder| holder.is_responsive).map(|holder| holder.addr).collect()
+    }
+
     /// What this member reports: the filter of logins for earlier releases, and that of keys.
     pub fn filters(&self) -> (WillFilter, KeyFilter) {
         if !self.has_own.load(Relaxed) {

@@ -11,6 +11,7 @@ use crate::process::systemd::service;
 use crate::running::pool_set::PoolSet;
 use crate::wills::Wills;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tidegate_tier::event::PoolEvent;
@@ -22,16 +23,23 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it then waits for the keys of the wills that the old process holds. They were sent before, so it hardly ever does.
 const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Makes the old process stop accepting when this one is ready, and applies its state. Returns operators' orders for the caller to apply.
+/// What the caller applies when it joins the cluster.
+#[derive(Default)]
+pub(crate) struct InheritedTier {
+    pub(crate) orders: Vec<Order>,
+    pub(crate) will_holders: Vec<SocketAddr>,
+}
+
+/// Makes the old process stop accepting when this one is ready, and applies its state.
 pub(crate) async fn take_over(
     old_process: Option<OldProcess>,
     pools: &PoolSet,
     wills: &Arc<Wills>,
     metrics: &Metrics,
     history: &MetricHistory,
-) -> Result<(Option<OldProcess>, Vec<Order>), HandoverError> {
+) -> Result<(Option<OldProcess>, InheritedTier), HandoverError> {
     let Some(mut old_process) = old_process else {
-        return Ok((None, Vec::new()));
+        return Ok((None, InheritedTier::default()));
     };
     let has_keys = old_process.link.take().map(|link| wills.link_predecessor(link));
     let serve = async {
@@ -64,7 +72,8 @@ pub(crate) async fn take_over(
             running.pool.events().try_send(ejected).ok();
         }
     }
-    Ok((Some(old_process), inherited_state.orders))
+    let (orders, will_holders) = (inherited_state.orders, inherited_state.will_holders);
+    Ok((Some(old_process), InheritedTier { orders, will_holders }))
 }
 
 fn pools_without_a_broker(pools: &PoolSet) -> Vec<String> {

@@ -208,6 +208,7 @@ impl Upgrader {
             passes_wills: true,
             links_wills: true,
             name_members: self.link.pools.name().roster().export(now),
+            will_holders: self.link.wills.responsive_holders(),
         };
         // The history gets the bytes that are left in the message.
         let rest = serde_json::to_vec(&state).map_or(usize::MAX, |rest| rest.len());
