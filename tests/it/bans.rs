@@ -88,7 +88,8 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
 
     tier.folder().write("deny.cidr", "127.7.0.0/16\n");
     let is_loaded = |line: &str| line.contains("deny_file of") && line.contains("ranges=1");
-    wait::until("it is taken", || tier.log(0).lines().any(is_loaded)).await;
+    wait::for_watched_file("it is taken", async || tier.log(0).lines().any(is_loaded), |is| *is)
+        .await;
     assert!(connect(&tier, 0, "127.7.0.2").await.is_none());
     assert!(connect(&tier, 0, "127.7.0.1").await.is_some());
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
@@ -98,7 +99,12 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
 
     // An invalid file leaves the previous list active.
     tier.folder().write("deny.cidr", "127.8.0.0/16\n127.9/16\n");
-    wait::until("it is named", || tier.log(0).contains("line 2 \\\"127.9/16\\\"")).await;
+    wait::for_watched_file(
+        "it is named",
+        async || tier.log(0).contains("line 2 \\\"127.9/16\\\""),
+        |is| *is,
+    )
+    .await;
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
     assert!(connect(&tier, 0, "127.7.0.2").await.is_none());
     let (_, status) = run_cli(&tier, 0, &["status"]);
@@ -110,7 +116,12 @@ async fn changed_address_lists_are_loaded_and_allowed_addresses_are_always_admit
     // yet.
     tier.folder().write("deny.cidr", "127.0.0.0/8\n127.7.0.0/1");
     tier.folder().write("allow.cidr", "127.7.0.3\n");
-    wait::until_async("it is taken", async || connect(&tier, 0, "127.7.0.3").await.is_some()).await;
+    wait::for_watched_file(
+        "it is taken",
+        async || connect(&tier, 0, "127.7.0.3").await.is_some(),
+        |is| *is,
+    )
+    .await;
     assert!(connect(&tier, 0, "127.8.0.1").await.is_some());
 }
 
