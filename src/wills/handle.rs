@@ -2,7 +2,7 @@
 
 use super::expiry::{self, StallWatch};
 use super::held::{HeldConnection, HeldSocket};
-use super::lookup::{self, ClientLookup};
+use super::lookup::{self, ClientLookup, ClientScan, LookupQueue};
 use super::members::HolderMessage;
 use super::sealed::ExportedWill;
 use super::{Settings, members};
@@ -38,8 +38,6 @@ pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Comebacks that wait to be sent to other members, or to the old process. Further ones are dropped.
 pub(super) const QUEUED_MAX: usize = 16 * 1024;
 
-type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
-
 /// What the holds need from the rest of the instance.
 pub struct WillHost {
     /// Whether a client waits because the instance is at its limit of connections.
@@ -60,7 +58,7 @@ pub struct Wills {
     pub(super) holders: ArcSwap<Vec<WillHolder>>,
     pub(super) cluster: ArcSwapOption<Cluster>,
     pub(super) host: WillHost,
-    pub(super) lookups: mpsc::Sender<ClientLookup>,
+    pub(super) lookups: LookupQueue,
     /// Those of its thread.
     pub(super) tasks: Tasks,
     pub(super) signals: WillSignals,
@@ -193,7 +191,9 @@ impl Wills {
         tasks.spawn(expiry::publish_doubtful(Arc::clone(&wills)));
         tasks.spawn(members::publish_filters(Arc::clone(&wills)));
         tasks.spawn(members::send_comebacks(Arc::clone(&wills), requests));
-        tasks.spawn(lookup::answer_lookups(Arc::clone(&wills), waiting));
+        let own = Arc::clone(&wills);
+        let scan: Arc<ClientScan> = Arc::new(move |visit| (own.host.scan_clients)(visit));
+        tasks.spawn(lookup::answer_lookups(tasks.clone(), scan, waiting));
         wills
     }
 
@@ -214,7 +214,7 @@ impl Wills {
             holders: ArcSwap::default(),
             cluster: ArcSwapOption::empty(),
             host,
-            lookups,
+            lookups: LookupQueue(lookups),
             tasks,
             signals: WillSignals::default(),
             to_members,

@@ -1,9 +1,9 @@
 //! The last query before wills are published: whether a client is connected to another member. Both sides of it.
 
-use super::Wills;
 use super::request::{FoundClient, WANTS_CONNECTIONS, WillRequest, age_ms};
 use crate::clock::now;
-use crate::cluster::QueryPurpose;
+use crate::cluster::{Cluster, QueryPurpose};
+use crate::tasks::Tasks;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,11 +32,11 @@ const PATIENCE: Duration = Duration::from_secs(6);
 /// process, all seem lost. A member that is known to be alive is asked again, because a busy one may have the client.
 /// `due_at`: when the first of their wills was due.
 pub(super) async fn find_clients(
-    wills: &Wills,
+    cluster: Option<Arc<Cluster>>,
     clients: Vec<(WillKey, Instant)>,
     due_at: Instant,
 ) -> Vec<FoundClient> {
-    let Some(cluster) = wills.cluster.load_full().filter(|_| !clients.is_empty()) else {
+    let Some(cluster) = cluster.filter(|_| !clients.is_empty()) else {
         return Vec::new();
     };
     let addresses = |is_meant: fn(&Member) -> bool| -> Vec<SocketAddr> {
@@ -75,6 +75,8 @@ fn can_reply(member: &Member) -> bool {
         && !member.is_deaf
         && member.jobs().is_some()
 }
+
+pub(super) type ClientScan = dyn Fn(&mut dyn FnMut(ClientKeys, Duration)) + Send + Sync;
 
 /// A query of another member.
 #[derive(Debug)]
@@ -126,7 +128,11 @@ impl ClientLookup {
     }
 }
 
-impl Wills {
+/// The way to [`answer_lookups`].
+#[derive(Debug)]
+pub(super) struct LookupQueue(pub(super) mpsc::Sender<ClientLookup>);
+
+impl LookupQueue {
     /// The connections here that have one of these keys, and are younger than its milliseconds. The holder judges them.
     pub(super) async fn connected(&self, clients: Vec<(WillKey, u64)>) -> Option<Vec<FoundClient>> {
         let wants_connections = clients.contains(&WANTS_CONNECTIONS);
@@ -138,27 +144,31 @@ impl Wills {
         }
         let (reply, found) = oneshot::channel();
         let lookup = ClientLookup { asked, wants_connections, found: Vec::new(), reply };
-        self.lookups.try_send(lookup).ok()?;
+        self.0.try_send(lookup).ok()?;
         found.await.ok()
     }
 }
 
 /// One visit of the connections serves all queries that wait. Visits take half of a core at most, however many members ask.
-pub(super) async fn answer_lookups(wills: Arc<Wills>, mut queue: mpsc::Receiver<ClientLookup>) {
+pub(super) async fn answer_lookups(
+    tasks: Tasks,
+    scan: Arc<ClientScan>,
+    mut queue: mpsc::Receiver<ClientLookup>,
+) {
     let mut waiting = Vec::new();
     while queue.recv_many(&mut waiting, WAITING_MAX).await > 0 {
-        let (lookups, host, began_at) = (std::mem::take(&mut waiting), Arc::clone(&wills), now());
-        wills.tasks.aside(move || visit_connections(&host, lookups)).await;
+        let (lookups, scan, began_at) = (std::mem::take(&mut waiting), Arc::clone(&scan), now());
+        tasks.aside(move || visit_connections(&*scan, lookups)).await;
         sleep(now().saturating_duration_since(began_at)).await;
     }
 }
 
-fn visit_connections(wills: &Wills, mut lookups: Vec<ClientLookup>) {
+fn visit_connections(scan: &ClientScan, mut lookups: Vec<ClientLookup>) {
     let mut by_key = HashMap::<_, Vec<_>>::new();
     for (index, lookup) in lookups.iter().enumerate() {
         lookup.asked.keys().for_each(|key| by_key.entry(*key).or_default().push(index));
     }
-    (wills.host.scan_clients)(&mut |keys, age| {
+    scan(&mut |keys, age| {
         let [by_id, by_topic] = [keys.id, keys.topic]
             .map(|key| key.and_then(|key| by_key.get(&key)).map_or(&[][..], Vec::as_slice));
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);

@@ -204,7 +204,7 @@ impl Wills {
     async fn execute(self: &Arc<Self>, request: WillRequest) -> Option<String> {
         match request {
             WillRequest::Comebacks(comebacks) => Some(json(&self.receive(comebacks).await)),
-            WillRequest::Connected(clients) => Some(json(&self.connected(clients).await?)),
+            WillRequest::Connected(clients) => Some(json(&self.lookups.connected(clients).await?)),
             WillRequest::Logins { logins, pool: _ } => {
                 let of_login = |login| {
                     let keys = ClientKeys { login: Some(login), ..ClientKeys::default() };
