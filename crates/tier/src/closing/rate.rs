@@ -94,24 +94,40 @@ impl PeerJobs {
         u32::try_from(self.0.iter().filter(runs).count() + 1).unwrap_or(u32::MAX)
     }
 
-    /// The most that one job may close per second over the tier, beside the others. `own`: the jobs of this member.
-    pub(super) fn rate_max(&self, own: impl Iterator<Item = JobReport>) -> f64 {
+    /// The most that a job may close per second over the tier, beside the others. `own`: the jobs of this member.
+    pub(super) fn rate_max(&self, own: impl Iterator<Item = JobReport>) -> RateLimits {
         let mut by_tag = BTreeMap::new();
         for JobReport { tag, rate, .. } in own.chain(self.reports().copied()) {
             let known = by_tag.entry(tag).or_default();
             *known = rate.max(*known);
         }
-        let mut rates: Vec<u32> = by_tag.into_values().collect();
-        rates.sort_unstable();
-        let mut unused = f64::from(rates.last().copied().unwrap_or(0));
-        let mut part = unused;
-        // Slow jobs leave the rest of their part to the faster ones.
-        for (index, rate) in rates.iter().enumerate() {
-            part = unused / (rates.len() - index) as f64;
-            unused -= part.min(f64::from(*rate));
+        let drain = equal_part(by_tag.values().copied().collect());
+        for cause in [JobCause::Drain, JobCause::Upgrade] {
+            by_tag.remove(&JobKey::new(cause).tag());
         }
-        part
+        RateLimits { drain, other: equal_part(by_tag.into_values().collect()).min(drain) }
     }
+}
+
+/// Connections per second, for one job.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct RateLimits {
+    pub(super) drain: f64,
+    /// A process that ends may exceed the configured rate. That is no reason for other jobs to do so.
+    pub(super) other: f64,
+}
+
+/// The most that one job gets of the highest rate.
+fn equal_part(mut rates: Vec<u32>) -> f64 {
+    rates.sort_unstable();
+    let mut unused = f64::from(rates.last().copied().unwrap_or(0));
+    let mut part = unused;
+    // Slow jobs leave the rest of their part to the faster ones.
+    for (index, rate) in rates.iter().enumerate() {
+        part = unused / (rates.len() - index) as f64;
+        unused -= part.min(f64::from(*rate));
+    }
+    part
 }
 
 #[cfg(test)]
@@ -137,12 +153,22 @@ mod tests {
         assert_eq!([false, true].map(|is_new| peers.sharers(&drain, is_new)), [2, 3]);
     }
 
+    #[test]
+    fn a_process_that_ends_in_haste_lends_its_rate_to_no_other_job() {
+        for cause in [JobCause::Drain, JobCause::Upgrade] {
+            let hasty = JobReport { tag: JobKey::new(cause).tag(), rate: 900, held: 0 };
+            let limits =
+                PeerJobs::default().rate_max(reports(&[10, 10]).into_iter().chain([hasty]));
+            assert_eq!(limits, RateLimits { drain: 880.0, other: 5.0 });
+        }
+    }
+
     proptest! {
         #[test]
         fn the_jobs_together_get_the_rate_of_the_fastest(rates in prop::collection::vec(1..1000_u32, 1..8), own in 0..8_usize) {
             let all = reports(&rates);
             let peers = PeerJobs(vec![MemberJobs { reports: Some(all.clone()), is_shutting_down: false }]);
-            let rate_max = peers.rate_max(all.into_iter().take(own));
+            let rate_max = peers.rate_max(all.into_iter().take(own)).other;
             let sum: f64 = rates.iter().map(|rate| rate_max.min(f64::from(*rate))).sum();
             prop_assert!((sum - f64::from(*rates.iter().max().unwrap())).abs() < 1e-6, "{sum}");
         }

@@ -219,7 +219,7 @@ impl<C, R> JobTable<C, R> {
         now: Instant,
         mut close: impl FnMut(&JobKey, C) -> bool,
     ) {
-        let rate_max = peers.rate_max(self.reports());
+        let limits = peers.rate_max(self.reports());
         for (key, job) in &mut self.jobs {
             // Each member plans its part of a levelling from the counts, so they must not change before all have the request.
             if key.cause == JobCause::Level && job.is_new(now) {
@@ -227,6 +227,7 @@ impl<C, R> JobTable<C, R> {
             }
             let sharers = peers.sharers(key, job.is_new(now));
             let share = if key.cause.can_wait() { hold_share } else { 1.0 } / f64::from(sharers);
+            let rate_max = if key.cause == JobCause::Drain { limits.drain } else { limits.other };
             let mut due = job.due(rate_max.min(f64::from(job.rate)) * share, now);
             while due > 0
                 && let Some(connection) = job.connections.pop_front()
