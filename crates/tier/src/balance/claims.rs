@@ -36,8 +36,6 @@ pub struct ClaimedClients {
 /// How much of the gaps between the endpoints a member may fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entitlement {
-    /// None, because a peer's claim may have taken all.
-    Nothing,
     /// Its share, as far as the peers' claims leave it.
     Unclaimed,
     /// Its share.

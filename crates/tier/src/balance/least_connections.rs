@@ -174,13 +174,7 @@ impl LeastConnections {
         }
         let unevenness = Unevenness::of(table.listed(), candidates, peers.members())?;
         if !unevenness.is_large() && !self.is_contended(&unevenness, peers, now) {
-            // A peer's claim takes the whole gap, this member's share included.
-            let entitlement = if peers.have_waiting_clients() {
-                Entitlement::Nothing
-            } else {
-                Entitlement::Share
-            };
-            let choice = choose(self, table, entitlement)?;
+            let choice = choose(self, table, Entitlement::Share)?;
             if !unevenness.is_coarse() || unevenness.is_among_lowest(&table.listed()[choice.row()?])
             {
                 return Some(choice);
@@ -263,9 +257,6 @@ impl LeastConnections {
         candidates: Candidates,
         now: f64,
     ) -> Option<Choice> {
-        if entitlement == Entitlement::Nothing {
-            return in_turn(table, peers, candidates).map(Choice::Row);
-        }
         self.expect(Expectation::new(entitlement, candidates, now), 1, table, peers);
         let (rows, last_turn) = (table.listed(), table.last_turn());
         let (first, part) = (peers.first_row(rows.len()), own_part(table, peers));
