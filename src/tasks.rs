@@ -68,6 +68,13 @@ impl Tasks {
         }
     }
 
+    /// Returns when its thread has had time for a task.
+    pub(crate) async fn responds(&self) {
+        let (reply, replied) = tokio::sync::oneshot::channel::<()>();
+        self.spawn(async move { drop(reply) });
+        drop(replied.await);
+    }
+
     /// Runs work that may block on another thread. `None`: it has panicked.
     pub(crate) async fn aside<T: Send + 'static>(
         &self,

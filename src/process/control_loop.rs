@@ -52,7 +52,7 @@ impl ControlLoop {
             () = self.stop.cancelled() => None,
             () = self.shutdown.until_drained() => None,
             sender = self.changes.run(self.shutdown.signals.clone()) => Some(sender),
-            () = feed_watchdog(self.shutdown.handles_signals, || true) => None,
+            () = self.shutdown.feed_watchdog(|| true) => None,
         };
         if let Some(sender) = replaced {
             // The new process has this instance's name, its sockets and the admin API.
@@ -94,7 +94,7 @@ impl ControlLoop {
             () = stop.cancelled() => {}
             () = changes.upgrader.serve_remaining(sender, api, lifecycle, first_signal()) => {}
             () = at_once => {}
-            () = feed_watchdog(shutdown.handles_signals, is_watched) => {}
+            () = shutdown.feed_watchdog(is_watched) => {}
         }
     }
 }
@@ -165,12 +165,12 @@ impl Shutdown {
         }
         self.lifecycle.stopping();
     }
-}
 
-/// Runs forever. Does nothing for an instance embedded in another program.
-async fn feed_watchdog(handles_signals: bool, is_watched: impl Fn() -> bool) {
-    if !handles_signals {
-        return std::future::pending().await;
+    /// Runs forever. Does nothing for an instance embedded in another program.
+    async fn feed_watchdog(&self, is_watched: impl Fn() -> bool) {
+        if !self.handles_signals {
+            return std::future::pending().await;
+        }
+        notify::feed_watchdog(&self.lifecycle.closer.tasks, is_watched).await;
     }
-    notify::feed_watchdog(is_watched).await;
 }
